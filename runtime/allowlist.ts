@@ -38,10 +38,11 @@ export class Allowlist {
     this.#flags = [...allowedMounts.map(parseAllowance), ...allowedDevices.map(deviceEntry)];
   }
 
-  /** Throws `precondition`, with the command that allows it, unless this node allows a privilege. */
-  require(privilege: HostPrivilege): void {
-    if (this.#entries().includes(privilege)) return;
-    throw new RuntimeError("precondition", `Cannot use "${privilege}": ${notAllowed(privilege)}`);
+  /** Throws `precondition`, with the command that allows them, unless this node allows these privileges. */
+  require(...privileges: HostPrivilege[]): void {
+    const missing = privileges.filter((each) => !this.#entries().includes(each));
+    if (missing.length === 0) return;
+    throw new RuntimeError("precondition", `Cannot use "${missing.join(" ")}": ${notAllowed(...missing)}`);
   }
 
   paths(): AllowedPath[] {

@@ -80,7 +80,18 @@ export interface SecurityOptions {
   seccomp?: string;
   /** `unconfined`, or the name of an AppArmor profile that is loaded. */
   appArmor?: string;
+  /** Whether no paths in /proc and /sys are hidden, and none in /proc are read-only. */
+  hasUnconfinedPaths?: boolean;
+  /** Whether it has all devices of the host, and can write to /sys. Its capabilities are then for root only. */
+  isPrivileged?: boolean;
 }
+
+/** Namespaces that a container can share with the host, besides those of the network and the users. */
+export const HOST_NAMESPACES = ["pid", "ipc", "uts", "cgroup"] as const;
+export type HostNamespace = typeof HOST_NAMESPACES[number];
+
+/** What a container has instead of a network of its own: the host's, only a loopback interface, or that of the container `id`. */
+export type NetworkMode = { type: "host" } | { type: "none" } | { type: "container"; id: string };
 
 /** Resource limit of each process of a container, as in setrlimit(2); Infinity means unlimited. */
 export interface Ulimit {

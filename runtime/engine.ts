@@ -97,6 +97,8 @@ export interface ContainerEngine extends AsyncDisposable {
   /** Returns the free and total space of the file system with the containers' writable layers; zeros if it is not accessible. */
   diskSpace(): Promise<{ freeBytes: number; totalBytes: number }>;
   setLabels(id: string, labels: Record<string, string>): Promise<void>;
+  /** Reports whether two containers run in different network namespaces. False if one has ended. */
+  haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean>;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**
@@ -257,6 +259,8 @@ export interface ContainerInfo {
   address?: string;
   /** Restrictions of the container's connections; absent if there are none. */
   networkRules?: NetworkRules;
+  /** Memory limit with which it was created, bytes. */
+  memoryLimitBytes?: number;
   /** Health check of the image; absent if there is none. */
   healthcheck?: ImageHealthcheck;
   createdAtMs: number;
@@ -307,7 +311,7 @@ export interface ContainerUsage {
   clockUs: number;
   /** CPU time of all cores, microseconds. */
   cpuUs: number;
-  /** Working set: memory usage without the inactive page cache, which the kernel can reclaim at once. */
+  /** Memory usage without cached files, which the kernel can reclaim. Shared memory and tmpfs count. */
   memoryBytes: number;
   diskReadBytes: number;
   diskWrittenBytes: number;

@@ -1,12 +1,15 @@
-import type { Message } from "@bufbuild/protobuf";
+import { isMessage, type Message } from "@bufbuild/protobuf";
 import { Code, ConnectError, createContextKey, type Interceptor } from "@connectrpc/connect";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
+import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { callName, type ClientApi, type MethodRule } from "../rpc/access.ts";
 import { seeEach } from "../rpc/first_message.ts";
-import { CLIENT } from "../rpc/principal.ts";
-import { type FieldRules, limitRequest } from "../rpc/scope.ts";
+import { CLIENT, hasRole } from "../rpc/principal.ts";
+import { allMessages, denied, type FieldRules, limitRequest } from "../rpc/scope.ts";
 import { WARNING_HEADER } from "../rpc/warning_header.ts";
+import { checkHostRole } from "../spec/host_privileges.ts";
 import { ACCESS_LOST } from "./guard.ts";
 
 /** Rules of all methods that the API serves, by `callName`. */
@@ -42,6 +45,33 @@ export function limitToScopes(table: AccessTable): Interceptor {
     );
     if (response.stream || filter === undefined) return response;
     return { ...response, message: filter(response.message, scope) };
+  };
+}
+
+/** Returns an interceptor that lets only administrators ask for workloads with host privileges, or enter them. */
+export function guardHostPrivileges(table: AccessTable, view: Pick<ClusterView, "find">): Interceptor {
+  return (next) => (request) => {
+    const client = request.contextValues.get(CLIENT)?.principal;
+    if (client === undefined || hasRole(client, "admin")) return next(request);
+    const { entersWorkload } = table.get(callName(request.method))!;
+    const check = (whole: Message) => {
+      for (const message of allMessages(whole, request.method.input)) {
+        if (isMessage(message, VmSpawnRequestSchema)) checkHostRole(message, client);
+        if (!entersWorkload || !("id" in message)) continue;
+        const { id, hasHostPrivileges } = view.find(String(message.id)).workload;
+        if (hasHostPrivileges) {
+          throw denied(
+            "enter workload",
+            id,
+            "none with host privileges can be entered; use one with the role admin",
+          );
+        }
+        // A name could belong to another workload by the time of the call.
+        message.id = id;
+      }
+    };
+    if (!request.stream) check(request.message);
+    return next(request.stream ? { ...request, message: seeEach(request.message, check) } : request);
   };
 }
 

@@ -20,10 +20,11 @@ import type { FolderUse } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../placement/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
-import type { OnBehalf } from "../rpc/principal.ts";
+import type { OnBehalf, Principal } from "../rpc/principal.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../spec/folders.ts";
+import { checkHostRole } from "../spec/host_privileges.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
@@ -37,6 +38,7 @@ import {
   notFound,
   refusal,
 } from "./check_application.ts";
+import type { AppsView } from "./core/apps_core.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
 import { releasesOf, replicaCount, survivorsOf, withDependencies } from "./core/releases.ts";
@@ -52,6 +54,7 @@ const KEY_BYTES = 32;
 /** Dependencies of {@linkcode AppChanges}. */
 export interface AppChangesOptions {
   store: AppStore;
+  view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
@@ -71,6 +74,8 @@ export interface AppChangesOptions {
 export interface ChangeOptions extends OnBehalf {
   signal?: AbortSignal;
   isDryRun?: boolean;
+  /** Absent if the cluster acts by itself. */
+  client?: Principal;
 }
 
 /** Options of a deployment. */
@@ -103,6 +108,8 @@ interface Next extends Pick<ChoiceRequest, "policyOf"> {
   isUsable?: (id: string) => boolean;
   /** Reports whether a service is to run. If it was stopped on a node that is lost, it then gets new replicas. */
   isStarted?: (service: string) => boolean;
+  /** See `AppRevision.follows_nodes`. No replica is then replaced for having ended. */
+  followsNodes?: boolean;
 }
 
 /** An application before a change. */
@@ -274,6 +281,23 @@ export class AppChanges {
   }
 
   /**
+   * Adapts the global services to the nodes, and gives up the replicas with these ids. Throws `precondition` during a rollout, and if
+   * nothing changes.
+   */
+  async followNodes(name: string, ids: readonly string[]): Promise<void> {
+    const action = `adapt "${name}" to its nodes`;
+    const { plan } = await this.#change(name, { action, isRepair: true }, (current) => {
+      const { key, rollout } = required(current, name);
+      if (rollout?.revision !== key || rollout.phase === "rolling") {
+        throw refusal(action, "precondition", "it is rolling out");
+      }
+      const isUsable = (id: string) => !ids.includes(id);
+      return { services: servicesOf(current!), cause: "change of nodes", followsNodes: true, isUsable };
+    });
+    if (isNoChange(plan.changes)) throw refusal(action, "precondition", "they have changed back");
+  }
+
+  /**
    * Marks an application for removal. The node that controls it then stops the replicas and deletes the records. Throws `unavailable`
    * if a volume to delete is on an unreachable node.
    */
@@ -417,9 +441,9 @@ export class AppChanges {
   }
 
   /** Returns the next revision. If the change has no effect, returns the current desired revision. */
-  #revise(name: string, next: Next & { current: Current | undefined }, { by }: ChangeOptions) {
+  #revise(name: string, next: Next & { current: Current | undefined }, { by, client }: ChangeOptions) {
     const { core, newId, nowMs } = this.#options;
-    const { current, cause, isRenewed } = next;
+    const { current, cause, isRenewed, followsNodes } = next;
     const contentKey = contentKeyAfter(current?.revision);
     const { services: named, contents } = withKeyedNames(
       { services: next.services, contents: next.contents ?? [] },
@@ -441,9 +465,15 @@ export class AppChanges {
     const releases = releasesOf(services, {
       bases: [...bases, { services: current?.survivors ?? [] }],
       isRenewed,
-      isUsable: (id) => !core.isStopped(id) && !ended.has(id) && next.isUsable?.(id) !== false,
+      isUsable: (id) =>
+        (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
+      liveNodes: this.#options.view.liveNodes(),
       newId,
     });
+    const known = new Set(bases.flatMap((base) => base.services).flatMap(({ replicaIds }) => replicaIds));
+    for (const { service, replicaIds } of releases) {
+      if (replicaIds.some((id) => !known.has(id))) checkHostRole(service!.template!, client);
+    }
     const isCurrent = current !== undefined && bases[0] === current.revision &&
       isSameBackups(current.revision, { services, backup });
     if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
@@ -458,6 +488,7 @@ export class AppChanges {
       cause,
       backup,
       contentKey,
+      followsNodes,
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };
@@ -581,7 +612,8 @@ function dataNotes(
 ): Pick<Plan, "notes" | "warnings"> {
   const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
   const changed = services.filter((service) =>
-    replicaCount(service) > 0 && !["keep", "configure"].includes(actions.get(service.name)!)
+    replicaCount(service) > 0 && !service.isGlobal &&
+    !["keep", "configure"].includes(actions.get(service.name)!)
   );
   return {
     notes: [

@@ -19,6 +19,7 @@ import type { AppChanges } from "./app_changes.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import type { AppVolumes } from "./app_volumes.ts";
 import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
+import type { LiveNode } from "./core/global_services.ts";
 import { MAX_REVISIONS } from "./core/limits.ts";
 import type { AbsentHolder, AppStep } from "./core/situation.ts";
 
@@ -59,7 +60,7 @@ export interface AppControllerOptions {
   nodeName: string;
   store: AppStore;
   view: AppsView;
-  changes: Pick<AppChanges, "replace">;
+  changes: Pick<AppChanges, "replace" | "followNodes">;
   garbage: Pick<AppGarbage, "collect">;
   appVolumes: Pick<AppVolumes, "of">;
   placer: Pick<StandbyPlacer, "place" | "standBy">;
@@ -158,6 +159,8 @@ export class AppController implements Disposable {
       case "replace":
         await changes.replace(application, step.ids);
         return;
+      case "follow":
+        return await changes.followNodes(application, step.ids);
       case "forget":
         if (step.removesVolumes) await this.#removeVolumes(application, by);
         await store.forget(application);
@@ -265,6 +268,14 @@ export class LiveAppsView implements AppsView {
     return this.#options.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
   }
 
+  liveNodes(): LiveNode[] {
+    const { core, enrolled } = this.#options;
+    return core.nodes().flatMap(({ id, name, life, kind, member, header }) => {
+      if (life !== "live" || kind !== "hypercore" || header === undefined || enrolled.isDenied(id)) return [];
+      return { id, name, tags: { ...member?.tags, ...header.tags }, cordoned: header.cordoned };
+    });
+  }
+
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
     const { core, enrolled, volumeRecords } = this.#options;
     const [nodeId] = core.unreachable(
@@ -326,6 +337,10 @@ export class AppGarbage {
       if (lock.changedOn !== undefined) return;
       const revisions = store.revisions(application);
       const needed = [store.record(application)?.revision, store.rollout(application)?.value.serving];
+      // Nodes that come and go must not push out the revisions to which one may roll back.
+      needed.push(
+        ...revisions.filter(({ value }) => !value.followsNodes).slice(0, MAX_REVISIONS).map(({ key }) => key),
+      );
       const kept = revisions.filter(({ key }, at) => at < MAX_REVISIONS || needed.includes(key));
       for (const { key } of revisions) {
         if (!kept.some((each) => each.key === key)) await store.removeRevision(application, key);

@@ -6,7 +6,7 @@ import {
 import type { AppService, Plan, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
-import { clientName, scopeOf } from "../rpc/principal.ts";
+import { CLIENT, clientName, scopeOf } from "../rpc/principal.ts";
 import { limitRequest, Scope } from "../rpc/scope.ts";
 import { parseImage } from "../spec/mod.ts";
 import type { Adoption } from "./adoption.ts";
@@ -139,7 +139,7 @@ function servicesToStart({ changes }: Plan, named: readonly string[] | undefined
 }
 
 function optionsOf(context: HandlerContext) {
-  return { by: clientName(context), signal: context.signal };
+  return { by: clientName(context), client: context.values.get(CLIENT)?.principal, signal: context.signal };
 }
 
 /**

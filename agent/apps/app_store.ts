@@ -27,7 +27,7 @@ import { applicationAddresses } from "./check_application.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { allDependencies } from "./core/releases.ts";
 import { serviceGroups } from "./core/service_groups.ts";
-import { slotId } from "./core/situation.ts";
+import { desiredReplicas, slotId } from "./core/situation.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 
 const APP = "app/";
@@ -190,8 +190,8 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
   /** Returns the template of a replica in the desired or the serving revision; undefined if it is in neither. */
   templateOf(name: string, id: string): VmSpawnRequest | undefined {
     return [this.record(name)?.revision, this.rollout(name)?.value.serving]
-      .flatMap((key) => this.revision(name, key ?? "")?.services ?? [])
-      .find(({ replicaIds }) => replicaIds.includes(id))?.service?.template;
+      .flatMap((key) => desiredReplicas(this.revision(name, key ?? "")))
+      .find((replica) => replica.id === id)?.release.service?.template;
   }
 
   /** Returns the revisions of an application, newest first. */

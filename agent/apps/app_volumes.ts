@@ -6,7 +6,8 @@ import { type BackupPlan, parseBackup } from "../spec/backup_plan.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeHolder, VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
-import { slotId } from "./core/situation.ts";
+import { onNode } from "./core/global_services.ts";
+import { desiredReplicas, slotId, slotIdOf } from "./core/situation.ts";
 
 /** Dependencies of {@linkcode AppVolumes}. */
 export interface AppVolumesOptions {
@@ -53,9 +54,9 @@ export class AppVolumes {
     const { store, volumeRecords } = this.#options;
     const keys = [store.record(application)?.revision, store.rollout(application)?.value.serving];
     const current = keys.flatMap((key) => store.revision(application, key ?? "")?.services ?? [])
-      .map(({ service }) => service!);
+      .flatMap(variantsOf);
     const releases = store.revisions(application).flatMap(({ value }) => value.services);
-    const all = releases.map(({ service }) => service!);
+    const all = releases.flatMap(variantsOf);
     const [used, known] = [current, all].map(volumesOf);
     const external = new Set(all.flatMap(({ externalVolumes }) => externalVolumes));
     const slots = slotsOf(application, releases);
@@ -89,15 +90,16 @@ export class AppVolumes {
       ...slotsOf(application, store.revisions(application).flatMap(({ value }) => value.services)),
     ];
     const used = new Map<string, UsedVolume>();
-    for (const { service, replicaIds } of store.releases(application)) {
-      const named = requestedVolumes(service!.template!);
+    for (const release of store.releases(application)) {
+      const { service, replicaIds, nodes } = release;
+      const named = [...volumesOf(variantsOf(release))];
       // The former slots of a service with named volumes stay with these. Others may be on any node.
       const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
       const current = Array.from(
         { length: replicaIds.length || 1 },
-        (_, i) => slotId({ application, service: service!.name, slot: i + 1 }),
+        (_, i) => slotId({ application, service: service!.name, slot: nodes.at(i)?.id ?? i + 1 }),
       );
-      const prefixes = (named.length > 0 ? own : current).map(slotPrefix);
+      const prefixes = (named.length > 0 && !service!.isGlobal ? own : current).map(slotPrefix);
       const plan = parseBackup(service!.template!.backup);
       for (const holder of holders) {
         const { id, name } = holder;
@@ -132,6 +134,11 @@ function hasPrefix(application: string, volume: string): boolean {
   return volume.startsWith(`${application}_`) || volume.startsWith(`${application}.`);
 }
 
+/** Returns a service or, if it is global, its form on each of its nodes. */
+function variantsOf({ service, nodes }: ServiceRelease): Service[] {
+  return service!.isGlobal ? nodes.map((node) => onNode(service!, node)) : [service!];
+}
+
 function volumesOf(services: readonly Service[]): Set<string> {
   return new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
 }
@@ -139,8 +146,8 @@ function volumesOf(services: readonly Service[]): Set<string> {
 /** Returns the services of all slots that an application has had, by slot id. */
 function slotsOf(application: string, releases: readonly ServiceRelease[]): Map<string, string> {
   return new Map(
-    releases.flatMap(({ service, replicaIds }) =>
-      replicaIds.map((_, i) => [slotId({ application, service: service!.name, slot: i + 1 }), service!.name])
-    ),
+    desiredReplicas({ services: releases }).map((
+      replica,
+    ) => [slotIdOf(application, replica), replica.release.service!.name]),
   );
 }

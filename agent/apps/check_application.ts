@@ -4,11 +4,15 @@ import { parseReference } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { ownerOfImage } from "../images/built_images.ts";
+import { parseConstraints } from "../placement/constraints.ts";
 import { type Address, addressesOf } from "../placement/uniqueness.ts";
+import { requestedVolumes } from "../spec/mounts.ts";
+import { joinedService, joinedWorkload } from "../spec/namespaces.ts";
 import { overlap, parseHostPorts } from "../spec/ports.ts";
 import { MAX_VALUE_BYTES } from "../records/core/limits.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
+import { isVm } from "../spec/vm.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
 
@@ -47,6 +51,8 @@ export function checkApplication(
   for (const service of services) {
     try {
       checkService(service, names);
+      checkNetworkOwner(service, services);
+      if (service.isGlobal) checkGlobal(service, services);
       checkPullPolicy(service.pullPolicy);
     } catch (error) {
       throw refuse(`service "${service.name}": ${reasonOf(error).replace(/^Cannot accept /, "")}`);
@@ -174,6 +180,37 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
     if (!names.has(name) && !optional) {
       throw new Error(`it depends on "${name.slice(0, 64)}", which does not exist`);
     }
+  }
+}
+
+function checkNetworkOwner({ template, dependsOn, isGlobal }: Service, services: readonly Service[]): void {
+  if (joinedWorkload(template!) !== undefined) throw new Error("it can join only the network of a service");
+  const name = joinedService(template!);
+  if (name === undefined) return;
+  const refuse = (reason: string) => new Error(`it cannot join the network of "${name}": ${reason}`);
+  const owner = services.find((each) => each.name === name);
+  if (owner?.template === undefined) throw refuse("there is no such service");
+  if (!dependsOn.some(({ service, condition }) => service === name && condition !== "completed")) {
+    throw refuse("it must depend on its start or health");
+  }
+  if (!["", "none"].includes(owner.template.networkMode)) throw refuse("that has none of its own");
+  if (isVm(owner.template) || owner.template.sleepAfterMs > 0) {
+    throw refuse("that is a virtual machine, or sleeps");
+  }
+  if (owner.isGlobal !== isGlobal) throw refuse("only one of them is global");
+}
+
+function checkGlobal({ template, replicas }: Service, services: readonly Service[]): void {
+  if (replicas > 1) throw new Error("it is global, and has 1 replica on each node, or 0");
+  if (template!.node !== "") throw new Error("it is global; choose its nodes by constraints");
+  parseConstraints(template!.constraints);
+  for (const { name, template: other, isGlobal } of services) {
+    const volume = other &&
+      requestedVolumes(other).find((each) => requestedVolumes(template!).includes(each));
+    if (isGlobal || volume === undefined) continue;
+    throw new Error(
+      `it has a volume "${volume}" on each node, which "${name}" cannot share; mount a folder of the nodes in both`,
+    );
   }
 }
 

@@ -151,7 +151,17 @@ export function openApps(options: AppsOptions): Apps {
   });
   cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
   const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
+  const appsView = new LiveAppsView({
+    nodeId,
+    config: config.cluster,
+    store,
+    core,
+    enrolled,
+    volumeRecords,
+    recordSync,
+  });
   const changes = new AppChanges({
+    view: appsView,
     store,
     locks: appLocks,
     core,
@@ -171,15 +181,7 @@ export function openApps(options: AppsOptions): Apps {
       nodeId,
       nodeName,
       store,
-      view: new LiveAppsView({
-        nodeId,
-        config: config.cluster,
-        store,
-        core,
-        enrolled,
-        volumeRecords,
-        recordSync,
-      }),
+      view: appsView,
       changes,
       garbage: new AppGarbage({ store, locks }),
       appVolumes,
@@ -295,7 +297,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds"),
         ...all("nested", "template dependsOn declaredBackup"),
-        ...all("free", "name replicas isDisabled stopFirst sticky externalVolumes"),
+        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
       }),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),

@@ -14,6 +14,7 @@ import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
 import { allocatedBytes } from "../spec/memory_limit.ts";
+import { joinedService } from "../spec/namespaces.ts";
 import type { Usage } from "../workloads/admission.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { newId } from "../workloads/mod.ts";
@@ -69,6 +70,17 @@ export class Preflight {
     application: string,
     subject: Subject,
   ): Promise<RoomPlan & { warnings: string[] }> {
+    const idle = subject.value.services.find(({ service, nodes }) =>
+      service!.isGlobal && !service!.isDisabled && nodes.length === 0 &&
+      joinedService(service!.template!) === undefined
+    );
+    if (idle !== undefined) {
+      throw refusal(
+        subject.action,
+        "precondition",
+        `service "${idle.service!.name}": no open node meets its constraints`,
+      );
+    }
     const turnover = await this.#turnover(application, subject);
     if (turnover.starts.length === 0) return { plannedNodes: {}, volumeNodes: {}, warnings: [] };
     const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
@@ -142,7 +154,9 @@ export class Preflight {
         templates.has(id) && sourceRequest?.replica?.slotId === request.replica!.slotId
       );
       const eligibility = await placer.eligibility(request, {
-        to: before && followsFolders(replica, templates.get(before.workload.id)!) ? before.nodeId : undefined,
+        to: before && followsFolders(replica, templates.get(before.workload.id)!)
+          ? before.nodeId
+          : replica.node?.id,
         // Policies do not count the workload with this id.
         id: before && ending.has(before) ? before.workload.id : replica.id,
         signal,
@@ -160,7 +174,8 @@ export class Preflight {
     options: Turnover & { signal?: AbortSignal },
   ): Promise<{ room?: Usage; warnings: string[] }> {
     const { starts, signal } = options;
-    const services = [...Map.groupBy(starts, ({ service }) => service).values()];
+    const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
+    const services = [...Map.groupBy(own, ({ service }) => service).values()];
     const requests = services.map(([{ eligibility }]) => withoutSecrets(eligibility.request));
     try {
       const answer = await this.#ask(nodeId, { ...options, requests });
@@ -229,6 +244,8 @@ function serviceError(error: unknown, { service, action }: { service: Service; a
   return refusal(
     action,
     error.code,
-    `service "${service.name}": ${error.message.replace(/^Cannot place "[^"]*": /, "")}`,
+    `service "${service.name}": ${error.message.replace(/^Cannot place "[^"]*": /, "")}${
+      service.isGlobal ? "; or exclude the node by a placement constraint" : ""
+    }`,
   );
 }

@@ -81,10 +81,13 @@ async function settle(
   { sources: { store, core, watcher, urls }, signal }: { sources: RolloutSources; signal: AbortSignal },
 ): Promise<{ problem?: string; warnings?: string[]; urls?: string[] }> {
   const services = store.revision(name, revision)?.services ?? [];
-  const counts = new Map(services.map(({ service, replicaIds }) => [service!.name, replicaIds.length]));
+  const slots = new Set(
+    desiredReplicas({ services }).map(({ release, slot }) => `${release.service!.name} ${slot}`),
+  );
   const isSurplus = ({ isLive, workload: { sourceRequest } }: ListedCopy) => {
     const { service = "", slot = 0 } = sourceRequest?.replica ?? {};
-    return isLive && slot > (counts.get(service) ?? Infinity);
+    return isLive && !slots.has(`${service} ${slot}`) &&
+      services.some((each) => each.service!.name === service);
   };
   const beganMs = performance.now();
   while (store.record(name)?.revision === revision) {

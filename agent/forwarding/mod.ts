@@ -64,8 +64,9 @@ import { clusterWorkloads, WorkloadApi } from "./workload_service.ts";
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
 const INSPECT: AccessRule = { role: "read", scope: "request" };
-/** Logs and files can contain secrets. */
+/** Logs can contain secrets. */
 const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
+const ENTER = { role: "operate", scope: "request", entersWorkload: true } as const;
 const SESSION: Recorded = { fields: ["id"], isSession: true };
 const CONNECTION: Recorded = { fields: ["id", "port"], isSession: true };
 const FILE_READ: Recorded = { fields: ["id", "path"] };
@@ -228,10 +229,10 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       restart: CHANGE,
       suspend: CHANGE,
       resume: CHANGE,
-      forwardPort: { role: "operate", scope: "request", recorded: CONNECTION },
+      forwardPort: { ...ENTER, recorded: CONNECTION },
       streamLogs: READ_CONTENT,
-      exec: { role: "operate", scope: "request", recorded: SESSION },
-      attach: { role: "operate", scope: "request", recorded: SESSION },
+      exec: { ...ENTER, recorded: SESSION },
+      attach: { ...ENTER, recorded: SESSION },
       watchEvents: INSPECT,
     },
     fields: [
@@ -258,7 +259,7 @@ function terminalApi(methods: ServiceImpl<typeof TerminalService>): ClientApi {
   return clientApi(TerminalService, {
     methods,
     access: {
-      open: { role: "operate", scope: "request", recorded: SESSION },
+      open: { ...ENTER, recorded: SESSION },
       // The service accepts only the token that has opened the terminal.
       send: { role: "operate", scope: "any" },
     },
@@ -270,9 +271,9 @@ function fileApi(methods: ServiceImpl<typeof FileService>): ClientApi {
   return clientApi(FileService, {
     methods,
     access: {
-      stat: READ_CONTENT,
-      read: { ...READ_CONTENT, recorded: FILE_READ },
-      write: { role: "operate", scope: "request", recorded: FILE_WRITE },
+      stat: ENTER,
+      read: { ...ENTER, recorded: FILE_READ },
+      write: { ...ENTER, recorded: FILE_WRITE },
     },
     fields: [
       rules(StatFileRequestSchema, { id: ownWorkload, path: "free" }),

@@ -30,6 +30,7 @@ export const SPAWN_FIELDS: FieldRules = [
       if (devices.length > 0) throw denied("use device", devices[0], "no devices can be used");
     },
     ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
+    ...contained("privileged", "networkMode", "hostNamespaces", "unconfinedPaths"),
     ...all("nested", "health mounts publish job backup files"),
     // Set by nodes, and after builds.
     ...all("refused", "imageDigest workloadId replica"),

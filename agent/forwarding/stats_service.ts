@@ -11,7 +11,6 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import { memoryLimit } from "../spec/memory_limit.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { askNodes } from "../rpc/ask_nodes.ts";
 
@@ -20,7 +19,7 @@ type Stats = ServiceImpl<typeof StatsService>;
 /** Dependencies of {@linkcode localStats}. */
 export interface LocalStatsOptions {
   nodeName: string;
-  manager: Pick<WorkloadManager, "list" | "capacity">;
+  manager: Pick<WorkloadManager, "list">;
   engine: Pick<ContainerEngine, "usage">;
 }
 
@@ -28,13 +27,13 @@ export interface LocalStatsOptions {
 export function localStats({ nodeName, manager, engine }: LocalStatsOptions): Stats {
   return {
     async read({ ids }) {
-      const running = manager.list().flatMap(({ id, spec, phase, container }) =>
+      const running = manager.list().flatMap(({ id, spec, phase, container, memoryShareBytes }) =>
         phase === "running" && container !== undefined && (ids.length === 0 || ids.includes(id))
-          ? [{ id, spec, pid: container.pid }]
+          ? [{ id, spec, memoryShareBytes, pid: container.pid }]
           : []
       );
       const usage = await engine.usage(running);
-      const workloads = running.flatMap(({ id, spec }) => {
+      const workloads = running.flatMap(({ id, spec, memoryShareBytes }) => {
         const used = usage.get(id);
         if (used === undefined) return [];
         return [create(WorkloadStatsSchema, {
@@ -44,7 +43,7 @@ export function localStats({ nodeName, manager, engine }: LocalStatsOptions): St
           clockUs: BigInt(used.clockUs),
           cpuUs: BigInt(used.cpuUs),
           memoryBytes: BigInt(used.memoryBytes),
-          memoryLimitBytes: BigInt(memoryLimit(spec, manager.capacity)),
+          memoryLimitBytes: BigInt(memoryShareBytes ?? spec.memoryBytes),
           networkInBytes: BigInt(used.networkInBytes),
           networkOutBytes: BigInt(used.networkOutBytes),
           diskReadBytes: BigInt(used.diskReadBytes),

@@ -95,6 +95,7 @@ export class Snapshots {
       replicas.delete(id);
       if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
       if (hasEnded(state) || status === "stopping" || status === "stopped") return [];
+      if (sourceRequest.replica?.isGlobal) return [];
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;
@@ -176,7 +177,7 @@ export class Snapshots {
       const isRolling = rollout.phase === "rolling";
       for (const { id, slot, release } of desiredReplicas(revision)) {
         const { name: service, template, sticky } = release.service!;
-        if (rollout.completedIds.includes(id)) continue;
+        if (rollout.completedIds.includes(id) || release.service!.isGlobal) continue;
         if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
         const sharers = revision!.services.map((each) => each.service!)
           .filter((other) => other.name !== service && shareData(template!, other.template!)).map((

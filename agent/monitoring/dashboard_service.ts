@@ -239,6 +239,6 @@ function workloadView({ nodeId, isLive, workload }: ListedCopy): WorkloadView {
     service,
     slot,
     milliCpus: request?.milliCpus || (request?.cores ?? 0) * 1000,
-    memoryBytes: BigInt(request?.memory ?? 0) << 20n,
+    memoryBytes: workload.memoryShareBytes || BigInt(request?.memory ?? 0) << 20n,
   });
 }

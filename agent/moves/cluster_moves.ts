@@ -174,14 +174,19 @@ export class ClusterMoves {
     );
     const replicasOf = (service: string) =>
       here.filter(({ workload }) => workload.sourceRequest!.replica!.service === service);
-    return apps.groupOf(replica).services.flatMap(({ name: service, dependsOn }) => {
+    const group = apps.groupOf(replica);
+    return group.services.flatMap(({ name: service, dependsOn }) => {
       const awaitedIds = dependsOn.filter(({ condition }) => condition === "healthy")
         .flatMap(({ service }) => replicasOf(service)).map(({ workload }) => workload.id);
       return replicasOf(service).map((copy) => {
         const name = replicaName(copy.workload.sourceRequest!.replica!);
         const reason = obstacleOf(copy);
         if (reason !== undefined) {
-          throw refusal(id, "precondition", `${name} shares its volumes, and ${reason}`);
+          throw refusal(
+            id,
+            "precondition",
+            `${name} shares its ${group.volumes.length > 0 ? "volumes" : "network"}, and ${reason}`,
+          );
         }
         return { ...this.#movable(copy), name, awaitedIds };
       });
@@ -459,6 +464,7 @@ export class ClusterMoves {
 function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedCopy): string | undefined {
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
+  if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";
   const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
   return folder &&
     `its data is in the folder "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;

@@ -184,12 +184,22 @@ export class Mover {
     await this.#cluster.cordon(node, cordoned, options);
   }
 
-  /** Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed". */
+  /**
+   * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed". Replicas of global
+   * services stop last, because the others may need them.
+   */
   async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
     checkUptime(options);
     const nodeId = this.#cluster.node(node).id;
     await this.#cluster.cordon(nodeId, true, options);
     yield* this.moveAll(nodeId, { ...options, needsHealthySet: true });
+    for (const workload of this.#cluster.on(nodeId).filter(({ replica }) => replica?.isGlobal)) {
+      const { id, nodeName: node } = workload;
+      yield await this.#cluster.evict(workload, { ...options, generation: Number.MAX_SAFE_INTEGER }).then(
+        () => ({ id, step: "stopped", node }),
+        (error) => ({ id, step: "failed", detail: reasonOf(error) }),
+      );
+    }
   }
 
   /** Like {@linkcode drain}, for a node that accepts no workloads already. With `only`, moves only the workloads with these ids. */
@@ -201,8 +211,8 @@ export class Mover {
     // The workloads of a group move as one.
     const waiting: Movable[][] = [];
     const look = () => {
-      const others = this.#cluster.on(nodeId).filter(({ id }) =>
-        !found.has(id) && (options.only?.has(id) ?? true)
+      const others = this.#cluster.on(nodeId).filter(({ id, replica }) =>
+        !replica?.isGlobal && !found.has(id) && (options.only?.has(id) ?? true)
       );
       for (const { id } of others) found.add(id);
       waiting.push(...Map.groupBy(others, ({ groupKey }) => groupKey).values());

@@ -28,6 +28,7 @@ import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import { invalid } from "../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../spec/mod.ts";
+import { joinedWorkload } from "../spec/namespaces.ts";
 import type { ServiceGroups } from "../volumes/service_groups.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
@@ -35,6 +36,7 @@ import type { FolderRecords } from "./folder_records.ts";
 import { creatableSources, nodesWithSources, type SurveyContext } from "./folder_survey.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { Lock } from "./locks.ts";
+import { chooseByNetwork, withNetworkOwner } from "./network_choice.ts";
 import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
 import { GroupRoom, NO_IMAGE, plannedCompanions, Round, type RoundOptions } from "./round.ts";
@@ -56,7 +58,7 @@ export interface PlacerOptions {
   nodeId: string;
   local: Pick<LocalNode, "offer" | "start">;
   manager: SurveyContext["manager"];
-  core: Pick<ClusterCore, "nodes" | "list">;
+  core: Pick<ClusterCore, "nodes" | "list" | "find">;
   membership: Pick<SerfMember, "ask" | "members">;
   network: Pick<PeerNetwork, "peer">;
   states: Pick<StateFetcher, "catchUp">;
@@ -136,7 +138,7 @@ export class Placer {
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
     checkClientDigest(given);
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
-    const request = this.#withLoadedImage(given);
+    const request = withNetworkOwner(this.#withLoadedImage(given), this.#options.core);
     if (dryRun) {
       await uniqueness.check(spec);
       return (await this.choose(request, options)).response;
@@ -209,12 +211,15 @@ export class Placer {
   }
 
   /** Starts the workload on the best node that accepts it. If no node does, throws an error with the reasons of all nodes. */
-  async place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+  async place(given: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+    const request = withNetworkOwner(given, this.#options.core);
     await using folderLock = pinnedFolders(request).length === 0
       ? undefined
       : await this.#options.folders.lock(request, options.signal);
-    // Pinned folders determine the nodes of their replicas.
-    using spread = folderLock === undefined ? this.#options.spreading.begin(request, options.id) : undefined;
+    // Pinned folders, global services and joined networks determine the nodes of their replicas.
+    const isFree = folderLock === undefined && !request.replica?.isGlobal &&
+      joinedWorkload(request) === undefined;
+    using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
     const { nodes, reason } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes, spread, isSure: true });
     const { companionRequests, to, signal } = options;
@@ -276,8 +281,11 @@ export class Placer {
     request: VmSpawnRequest,
     options: RoundOptions,
   ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string }> {
-    const { core, volumes, folders } = this.#options;
-    const others = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
+    const { core, apps, volumes, folders } = this.#options;
+    const candidates = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
+    const others = options.isFollowing
+      ? candidates
+      : chooseByNetwork(request, { candidates, core, apps, folders });
     const all = options.isFollowing || options.dataFrom !== undefined
       ? others
       : options.lostNodeId !== undefined

@@ -70,7 +70,7 @@ export class VolumeNodes {
   #ofGroup({ replica }: VmSpawnRequest): string[] {
     const { apps, volumeRecords } = this.#options;
     const group = replica && apps.groupOf(replica);
-    if (group === undefined || group.volumes.length === 0) return [];
+    if (group === undefined || group.volumes.length + group.services.length === 0) return [];
     const recorded = volumeRecords.holders().map(({ name }) => name).filter((name) => isOfGroup(name, group));
     return [...new Set([...group.volumes.filter((name) => this.#holders(name).length > 0), ...recorded])];
   }

@@ -7,6 +7,7 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SecurityOptions } from "../../runtime/engine.ts";
 import { DEFAULT_CORES, DEFAULT_MEMORY_MIB } from "../spec/limits.ts";
+import { reservedMemoryMib } from "../spec/memory_limit.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
 import { defined, type Policy } from "./policy.ts";
 
@@ -178,7 +179,7 @@ export function placedState({ id, sourceRequest }: WorkloadState): PlacedWorkloa
     image: sourceRequest?.imageRef ?? "",
     labels: sourceRequest?.labels ?? {},
     milliCpus,
-    memoryBytes: (sourceRequest?.memory || DEFAULT_MEMORY_MIB) * MEBIBYTE,
+    memoryBytes: (sourceRequest ? reservedMemoryMib(sourceRequest) : DEFAULT_MEMORY_MIB) * MEBIBYTE,
   };
 }
 

@@ -86,6 +86,7 @@ export function requestFindings(
   }
   securityFindings(permissions, request.security, add);
   for (const patterns of permissions.allowedDevices) {
+    if (request.security?.isPrivileged) add("allowed_devices", "a privileged workload has all devices");
     for (const { source } of request.devices ?? []) {
       if (anyOf(patterns.map(glob))(source)) continue;
       add("allowed_devices", `device "${shown(source)}" is none of ${patterns.join(", ") || "none"}`);
@@ -169,10 +170,13 @@ export function deniesRawSockets({ mode, permissions }: Policy): boolean {
 
 function securityFindings(
   { denySecurityOpt, allowedCapabilities }: Permissions,
-  { capabilities, seccomp, appArmor, hasNewPrivileges }: SecurityOptions = {},
+  { capabilities, seccomp, appArmor, hasNewPrivileges, hasUnconfinedPaths }: SecurityOptions = {},
   add: Add,
 ): void {
-  if (denySecurityOpt && (seccomp !== undefined || appArmor !== undefined || hasNewPrivileges)) {
+  if (
+    denySecurityOpt &&
+    (seccomp !== undefined || appArmor !== undefined || hasNewPrivileges || hasUnconfinedPaths)
+  ) {
     add("deny_security_opt", "its confinement would differ from the default (--security-opt)");
   }
   const added = addedCapabilities(capabilities).map((name) => name.slice("CAP_".length));

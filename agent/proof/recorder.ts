@@ -228,7 +228,7 @@ export class ProofRecorder implements AsyncDisposable {
         ? `${VM_RUNTIME}/${vm.provider}/${vm.accelerator}`
         : container?.runtime ?? spec.runtime.name,
       milliCpus: spec.usesIdleCpus ? 0 : spec.milliCpus,
-      memoryLimitBytes: allocatedBytes(spec),
+      memoryLimitBytes: spec.usesFreeMemory ? 0 : allocatedBytes(spec),
       pid: container?.pid ?? 0,
     };
   }
@@ -395,7 +395,7 @@ export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
     memory_bytes: spec.memoryBytes,
     milli_cpus: spec.milliCpus,
     name: spec.name ?? "",
-    pids_limit: spec.pidsLimit,
+    pids_limit: spec.pidsLimit ?? 0,
     ports: spec.ports.map(({ hostPort, containerPort, isHttp2 }) =>
       `${hostPort}:${containerPort}${isHttp2 ? "/h2c" : ""}`
     ),

@@ -40,6 +40,8 @@ export interface MethodRule<Response = Message> extends AccessRule {
   stores?: string;
   /** Set if the call frees space, but first writes to containerd's database or the records, for which the node makes room. */
   freesSpace?: true;
+  /** Set if the call reaches into the workload in its field `id`. If that has host privileges, it needs the role `admin`. */
+  entersWorkload?: true;
 }
 
 /** Rule of a call that changes nothing and that every token without a scope may make. */

@@ -115,6 +115,14 @@ export function denied(action: string, object: string, rule: string): RuntimeErr
   return new RuntimeError("denied", `Cannot ${action} "${object.slice(0, 128)}": with this token ${rule}`);
 }
 
+/** Yields a message and all messages in it, at any depth. */
+export function* allMessages(message: Message, schema: DescMessage): Generator<Message> {
+  yield message;
+  for (const field of schema.fields.filter((each) => isFieldSet(message, each))) {
+    for (const inner of messagesIn(message, field)) yield* allMessages(inner, field.message!);
+  }
+}
+
 /** Returns the messages that a set field contains. */
 function messagesIn(message: Message, field: DescField): Message[] {
   if (field.message === undefined) return [];

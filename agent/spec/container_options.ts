@@ -14,15 +14,17 @@ import type {
 } from "../../runtime/engine.ts";
 import type { LogLimits } from "../../runtime/io/log_window.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { refusedCapability, selectCapabilities, userNamespaceNeed } from "../../runtime/oci/capabilities.ts";
+import { needsHostUsers, selectCapabilities, userNamespaceNeed } from "../../runtime/oci/capabilities.ts";
 import { isCdiName } from "../../runtime/oci/cdi.ts";
 import { parseSeccompProfile } from "../../runtime/oci/seccomp_profile.ts";
 import { DEFAULT_SHM_BYTES, isUlimit } from "../../runtime/oci/spec.ts";
+import { hasHostUsers } from "./host_privileges.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import { MAX_MEMORY_MIB } from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
+import { isOwnSysctl, parseHostNamespaces, parseNetworkMode } from "./namespaces.ts";
 
-/** Default process limit of a workload. */
+/** Default process limit of a workload without `exceeds_defaults`. */
 export const DEFAULT_PIDS = 512;
 /** Maximum process limit of a workload (the kernel's PID_MAX_LIMIT). */
 export const MAX_PIDS = 4_194_304;
@@ -80,9 +82,6 @@ const PROFILE_NAME = /^[A-Za-z0-9][A-Za-z0-9_./-]{0,127}$/;
 
 /** Name of a host, with up to 63 characters. */
 const HOST_NAME = /^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$/;
-/** Sysctls that belong to a network or IPC namespace. Global ones are read-only in containers. */
-const SYSCTL =
-  /^(net(\.[\w-]+)+|fs\.mqueue\.\w+|kernel\.(msgmax|msgmnb|msgmni|sem|shm(all|max|mni|_rmid_forced)))$/;
 
 const RUNTIME_NAME = /^[A-Za-z0-9][A-Za-z0-9._/-]{0,127}$/;
 
@@ -113,7 +112,9 @@ export function parseContainerOptions(request: VmSpawnRequest) {
       max: MAX_MEMORY_MIB * MEBIBYTE,
       unit: "bytes",
     }) ?? DEFAULT_SHM_BYTES,
-    pidsLimit: ifSet(request.pidsLimit, { field: "pids_limit", min: 1, max: MAX_PIDS }) ?? DEFAULT_PIDS,
+    pidsLimit: ifSet(request.pidsLimit, { field: "pids_limit", min: 1, max: MAX_PIDS }) ??
+      (request.exceedsDefaults ? undefined : DEFAULT_PIDS),
+    hasAllOpenFiles: request.exceedsDefaults,
     connectionsLimit: ifSet(request.connectionsLimit, {
       field: "connections_limit",
       min: 1,
@@ -129,10 +130,12 @@ export function parseContainerOptions(request: VmSpawnRequest) {
     ulimits: parseUlimits(request),
 
     runtime: parseRuntime(request.runtime),
-    security: parseSecurity(request),
-    hasHostUsers: parseUserns(request.userns),
+    security: parseSecurity(withImplied(request)),
+    hasHostUsers: parseUserns(request),
+    networkMode: parseNetworkMode(request),
+    hostNamespaces: parseHostNamespaces(request),
     devices: parseDevices(request),
-    sysctls: parseSysctls(request.sysctls),
+    sysctls: parseSysctls(request),
 
     hostname: parseHostname(request.hostname),
     extraHosts: parseExtraHosts(request.extraHosts),
@@ -229,9 +232,23 @@ function parseLogLimits(
   return { maxBytes, maxFiles };
 }
 
-/** Validates the privileges of a workload. Rejects privileges that allow a container escape. */
-export function parseSecurity(request: VmSpawnRequest): SecurityOptions {
-  const { readOnly, newPrivileges, seccomp, apparmor, userns, runtime } = request;
+/** Returns a request with the options that `privileged` implies in Docker. */
+function withImplied(request: VmSpawnRequest): VmSpawnRequest {
+  if (!request.privileged) return request;
+  const profiles = { seccomp: request.seccomp || "unconfined", apparmor: request.apparmor || "unconfined" };
+  return {
+    ...request,
+    ...profiles,
+    capAdd: ["ALL"],
+    capDrop: [],
+    newPrivileges: true,
+    unconfinedPaths: true,
+  };
+}
+
+/** Validates the privileges of a workload. `hostPrivileges` tells which of them its node must allow. */
+function parseSecurity(request: VmSpawnRequest): SecurityOptions {
+  const { readOnly, newPrivileges, seccomp, apparmor, runtime } = request;
   if (seccomp !== "" && seccomp !== "unconfined") {
     try {
       parseSeccompProfile(seccomp);
@@ -249,19 +266,19 @@ export function parseSecurity(request: VmSpawnRequest): SecurityOptions {
     ...(capabilities !== undefined && { capabilities }),
     ...(seccomp !== "" && { seccomp }),
     ...(apparmor !== "" && { appArmor: apparmor }),
+    ...(request.unconfinedPaths && { hasUnconfinedPaths: true }),
     isReadOnly: readOnly,
     hasNewPrivileges: newPrivileges,
   };
   if (hasOwnKernel(runtime?.name ?? "")) return options;
-  const hasHostUsers = userns === "host";
-  const refused = refusedCapability(capabilities, { hasHostUsers });
-  if (refused !== undefined) {
-    throw invalid("cap_add", refused.name.slice("CAP_".length), refused.reason);
+  if (hasHostUsers(request)) return { ...options, ...(request.privileged && { isPrivileged: true }) };
+  const useless = capabilities?.find(needsHostUsers)?.slice("CAP_".length);
+  if (useless !== undefined) {
+    throw invalid("cap_add", useless, "it has no effect in a user namespace; use the host's (--userns host)");
   }
   const need = userNamespaceNeed(options);
   if (need === undefined) return options;
   const danger = `the host's root would control the machine with ${need}`;
-  if (hasHostUsers) throw invalid("userns", userns, danger);
   // containerd finds the shim by the last two parts of such a name, so any of them may be runc.
   if (runtime?.name.includes(".")) {
     throw invalid("runtime", runtime.name, `it may have no user namespace, and ${danger}`);
@@ -303,13 +320,16 @@ function parseHostname(hostname: string): string | undefined {
   throw invalid("hostname", hostname, "it must be 1 to 63 letters, digits, ., _ and -");
 }
 
-function parseSysctls(sysctls: Readonly<Record<string, string>>): Record<string, string> {
+function parseSysctls(request: VmSpawnRequest): Record<string, string> {
+  const { sysctls } = request;
   const entries = Object.entries(sysctls);
   if (entries.length > MAX_SYSCTLS) {
     throw invalid("sysctls", String(entries.length), `at most ${MAX_SYSCTLS} sysctls`);
   }
   for (const [name, value] of entries) {
-    if (!SYSCTL.test(name)) throw invalid("sysctls", name, "it belongs to the machine, not to the workload");
+    if (!isOwnSysctl(name, request)) {
+      throw invalid("sysctls", name, "it belongs to the machine, not to the workload");
+    }
     if (!/^[\x20-\x7e\t]{1,256}$/.test(value)) {
       throw invalid("sysctls", name, "its value is not printable text");
     }
@@ -385,9 +405,10 @@ function parseRuntime(selection: RuntimeSelection | undefined): Runtime {
   return { name, options: { ...selection.options } };
 }
 
-function parseUserns(mode: string): boolean {
+function parseUserns(request: VmSpawnRequest): boolean {
+  const mode = request.userns;
   if (mode !== "" && mode !== "host") throw invalid("userns", mode, "it must be host, or empty");
-  return mode === "host";
+  return hasHostUsers(request);
 }
 
 function parseDns(servers: readonly string[]): string[] {

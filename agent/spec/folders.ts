@@ -57,7 +57,8 @@ export function howToLeave({ replica }: Pick<VmSpawnRequest, "replica">): string
 
 /** Reports whether neither the node that a request names nor its folders keep it on one node. Ignores volumes. */
 export function isPortable(request: VmSpawnRequest): boolean {
-  return namedNode(request) === undefined && pinnedFolders(request).length === 0;
+  return !request.replica?.isGlobal && namedNode(request) === undefined &&
+    pinnedFolders(request).length === 0;
 }
 
 /** Returns the setting with which the user names the node of a service or workload. */

@@ -6,6 +6,8 @@ export const DEFAULT_CORES = 1;
 export const MAX_CORES = 4_096;
 /** Default memory limit of a workload, MiB. */
 export const DEFAULT_MEMORY_MIB = 512;
+/** Memory that a node reserves for a service without a limit or reservation, MiB. Ten and their successors fit a machine with 2 GiB. */
+export const DEFAULT_RESERVATION_MIB = 64;
 /** Minimum memory limit of a workload, MiB. Containers cannot start with less. */
 export const MIN_MEMORY_MIB = 4;
 /** Maximum memory limit of a workload, MiB (16 TiB). */

@@ -1,6 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { vmMemory } from "../../runtime/vm/selection.ts";
-import { DEFAULT_MEMORY_MIB, MIN_MEMORY_MIB } from "./limits.ts";
+import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB, MIN_MEMORY_MIB } from "./limits.ts";
 import { isVm } from "./vm.ts";
 
 const MEBIBYTE = 1_048_576;
@@ -17,9 +17,15 @@ type MemoryRequest = Pick<
 export function reservedMemoryMib(request: MemoryRequest): number {
   const { memory, exceedsDefaults, memoryReservationBytes } = request;
   if (memory !== 0) return memory;
-  if (!exceedsDefaults || memoryReservationBytes === 0n) return DEFAULT_MEMORY_MIB;
+  if (!exceedsDefaults) return DEFAULT_MEMORY_MIB;
+  if (memoryReservationBytes === 0n && !isVm(request)) return DEFAULT_RESERVATION_MIB;
   const leastMib = isVm(request) ? DEFAULT_MEMORY_MIB : MIN_MEMORY_MIB;
   return Math.max(leastMib, Math.ceil(Number(memoryReservationBytes) / MEBIBYTE));
+}
+
+/** Reports whether a workload has no memory limit but its share of the node; see {@linkcode memoryLimit}. */
+export function usesFreeMemory(request: MemoryRequest): boolean {
+  return request.exceedsDefaults && request.memory === 0 && !isVm(request);
 }
 
 interface MemorySpec {

@@ -17,8 +17,9 @@ import { writtenFolders } from "./folders.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
-import { reservedMemoryMib } from "./memory_limit.ts";
+import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
 import { checkFileTarget, parseMounts } from "./mounts.ts";
+import { joinedService } from "./namespaces.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { checkVm, isVm } from "./vm.ts";
@@ -153,6 +154,9 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     throw invalid("node", request.node, `this node is "${context.nodeName}"`);
   }
   checkPolicy(request);
+  if (joinedService(request) !== undefined && !context.isService && request.replica === undefined) {
+    throw invalid("network_mode", request.networkMode, "only a service can name another; use container:NAME");
+  }
   const ports = parsePorts(request, context.reservedPorts);
   const published = parsePublished(
     request,
@@ -170,7 +174,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
       max: limits.MAX_MEMORY_MIB,
       unit: "MiB",
     }),
-    usesFreeMemory: request.exceedsDefaults && request.memory === 0 && !isVm(request),
+    usesFreeMemory: usesFreeMemory(request),
     ...parseContainerOptions(request),
     ports,
     published,

@@ -6,7 +6,18 @@ import { affectsOnlyContainer } from "../../runtime/oci/capabilities.ts";
 /** Fields of a spawn request that determine how a workload is separated from its node. */
 export type Privileges = Pick<
   VmSpawnRequest,
-  "userns" | "seccomp" | "apparmor" | "newPrivileges" | "capAdd" | "ulimits" | "runtime" | "dns"
+  | "userns"
+  | "seccomp"
+  | "apparmor"
+  | "newPrivileges"
+  | "capAdd"
+  | "ulimits"
+  | "runtime"
+  | "dns"
+  | "privileged"
+  | "networkMode"
+  | "hostNamespaces"
+  | "unconfinedPaths"
 >;
 
 /**
@@ -15,6 +26,13 @@ export type Privileges = Pick<
  */
 export function weakerContainment(request: Partial<Privileges>): string | undefined {
   const { userns, seccomp, apparmor, newPrivileges, capAdd = [], ulimits = [], runtime, dns = [] } = request;
+  if (request.privileged) return named("security option", "privileged");
+  if (request.unconfinedPaths) return named("security option", "systempaths=unconfined");
+  if (request.hostNamespaces?.length) return named("namespace of the node", request.hostNamespaces[0]);
+  // Only a service is known to belong to the same application.
+  if (/^(host|container:)/.test(request.networkMode ?? "")) {
+    return named("network mode", request.networkMode!);
+  }
   if (userns) return named("user namespace", userns);
   if (seccomp) return named("seccomp profile", seccomp);
   if (apparmor) return named("AppArmor profile", apparmor);

@@ -12,7 +12,7 @@ export interface Group<T> {
 
 /** The group of a replica as its application defines it, with the services that have no running replica. */
 export interface ServiceGroup {
-  /** Dependencies first. Empty if the replica's service has no volumes but those that its image declares. */
+  /** Dependencies first. Empty if the replica's service is global, or has neither a shared network nor volumes in its template. */
   services: Service[];
   /** Names of the volumes in their templates. */
   volumes: string[];
@@ -27,8 +27,9 @@ export interface ServiceGroups {
 
 /** Returns a text that is the same for all workloads of a group, and for no others. */
 export function groupKey(id: string, replica: Replica | undefined, groups: ServiceGroups): string {
-  const volume = replica && groups.groupOf(replica).volumes.at(0);
-  return volume === undefined ? id : `group/${volume}`;
+  const { volumes = [], services = [] } = replica ? groups.groupOf(replica) : {};
+  if (volumes.length > 0) return `group/${volumes[0]}`;
+  return services.length > 0 ? `group/${replica!.application}/${services[0].name}` : id;
 }
 
 /** Reports whether a volume belongs to a group. Copies that were set aside do not. */

@@ -30,7 +30,7 @@ export function statefulSets(
   declaresVolumes: (service: string) => boolean,
 ): SetMember[][] {
   const stateful = releases.filter(({ service }) =>
-    dataOf(service!).length > 0 || declaresVolumes(service!.name)
+    !service!.isGlobal && (dataOf(service!).length > 0 || declaresVolumes(service!.name))
   );
   const groups = groupsOf(stateful, ({ service }) => {
     const data = dataOf(service!);
@@ -44,6 +44,17 @@ export function statefulSets(
   return groupsOf(stateful, ({ service }) => [`service ${service!.name}`, ...imageKeys(service!)])
     .map(({ members }) => [...Map.groupBy(members.flatMap(replicasOf), memberOf).values()])
     .filter((members) => members.length > 1);
+}
+
+/** Returns the global services as sets whose members are their nodes. Those that share volumes are one set. */
+export function globalSets(releases: readonly ServiceRelease[]): SetMember[][] {
+  const global = releases.filter(({ service }) => service!.isGlobal);
+  const nodeOf = ({ id, release }: SetReplica) => release.nodes[release.replicaIds.indexOf(id)].id;
+  return groupsOf(
+    global,
+    ({ service }) => [`service ${service!.name}`, ...requestedVolumes(service!.template!)],
+  )
+    .map(({ members }) => [...Map.groupBy(members.flatMap(replicasOf), nodeOf).values()]);
 }
 
 /** Returns the replicas of the other members of the set that a replica is in; none if it is in no set. */
@@ -72,5 +83,5 @@ function dataOf({ template }: Service): string[] {
 }
 
 function replicasOf(release: ServiceRelease): SetReplica[] {
-  return release.replicaIds.map((id, at) => ({ id, slot: at + 1, release }));
+  return release.replicaIds.map((id, at) => ({ id, slot: release.nodes.at(at)?.slot ?? at + 1, release }));
 }

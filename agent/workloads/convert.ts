@@ -9,8 +9,9 @@ import {
 import type { ImageSchema, PullProgressSchema } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import type { Image, PullProgress } from "../../runtime/image/mod.ts";
 import { DEFAULT_PIDS } from "../spec/container_options.ts";
+import { hostPrivileges } from "../spec/host_privileges.ts";
 import { DEFAULT_CORES } from "../spec/limits.ts";
-import { reservedMemoryMib } from "../spec/memory_limit.ts";
+import { reservedMemoryMib, usesFreeMemory } from "../spec/memory_limit.ts";
 import type { Workload } from "./workload.ts";
 
 /** Placeholder for secret values in output. */
@@ -29,6 +30,8 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     restarts: record.restarts,
     url,
     address: workload.address,
+    memoryShareBytes: BigInt(workload.memoryShareBytes ?? 0),
+    hasHostPrivileges: hostPrivileges(record.request).length > 0,
     createdAtMs: BigInt(record.createdAtMs),
     startedAtMs: BigInt(record.startedAtMs),
     exitCode: record.exitCode,
@@ -43,13 +46,14 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
   });
 }
 
-/** Returns a request with defaults applied. Redacts arguments, commands and the values of environment variables. */
+/** Returns a request with the default limits that apply to it. Redacts arguments, commands and the values of environment variables. */
 export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
   return create(VmSpawnRequestSchema, {
     ...request,
-    cores: request.cores || Math.ceil(request.milliCpus / 1000) || DEFAULT_CORES,
-    memory: reservedMemoryMib(request),
-    pidsLimit: request.pidsLimit || DEFAULT_PIDS,
+    cores: request.cores || Math.ceil(request.milliCpus / 1000) ||
+      (request.exceedsDefaults ? 0 : DEFAULT_CORES),
+    memory: usesFreeMemory(request) ? 0 : reservedMemoryMib(request),
+    pidsLimit: request.pidsLimit || (request.exceedsDefaults ? 0 : DEFAULT_PIDS),
     env: request.env.map(redactEntry),
     args: request.args.map(() => REDACTED),
     entrypoint: request.entrypoint.map(() => REDACTED),

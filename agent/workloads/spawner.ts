@@ -22,6 +22,7 @@ import { type Admission, canShareData, type Capacity } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
+import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
 import { requireStaying, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
 import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
@@ -91,6 +92,7 @@ export async function checkAdmission(
   const { node, policies, volumes, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
+  await checkSharing(context, request);
   const chosen = await policies.choose(request);
   await Promise.all([volumes.check(spec.mounts, containmentOf(spec)), devices.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
@@ -127,6 +129,7 @@ async function admit(
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
+  await checkSharing(context, request);
   await devices.check(spec);
   await context.options.volumes.check(spec.mounts.filter(({ type }) => type === "bind"), containmentOf(spec));
   const chosen = await policies.choose(request);
@@ -259,6 +262,7 @@ async function complete(
   const request = pinImage(workload.record.request, container);
   const record = { ...workload.record, request, isComplete: true, startedAtMs: nowMs() };
   workload.run(container, record);
+  rejoinNetworks(context);
   const [failures] = await Promise.all([
     isExposed(workload.spec) ? context.routes.sync() : [],
     // The request of a replica is stored again, because SlotVolumes can have added mounts to it.
@@ -314,12 +318,13 @@ export function containerSpec(
     mounts: ContainerSpec["mounts"];
   },
 ): ContainerSpec {
+  const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
     // Not `spec` itself, whose other fields the engine would store, and compare with those of a standby.
     ...parseContainerOptions(request),
     id,
     name: listedName(spec) ?? id,
-    hostname: spec.hostname ?? spec.name ?? id,
+    hostname: spec.hostname ?? (hasNodeName ? Deno.hostname() : spec.name ?? id),
     image: spec.image,
     imageDigest: spec.imageDigest,
     signatures: admission.signatures,

@@ -10,6 +10,7 @@ import { TEMPORARY_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { parseStored } from "../spec/mod.ts";
 import { type Action, reconcile } from "./reconcile.ts";
+import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
 import { stopWorkload } from "./stopper.ts";
 import { decideLater } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
@@ -267,6 +268,7 @@ export class Supervisor {
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
+      await checkSharing(this.#context, record.request);
       const secrets = await this.#context.openSecrets(workload, signal);
       using _place = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets };
@@ -279,6 +281,7 @@ export class Supervisor {
       }
       const started = this.#context.afterBoot(workload, next);
       workload.run(container, started);
+      rejoinNetworks(this.#context);
       if (container.isDiskNew || started !== next) await engine.setLabels(workload.id, encodeState(started));
     } catch (error) {
       return this.#restartFailed(workload, error);
@@ -367,6 +370,7 @@ export class Supervisor {
       await queue.run(id, () => isCurrent() ? this.#act(action, { isFirst }) : Promise.resolve())
         .catch((error) => this.#actionFailed(id, action, error));
     }));
+    rejoinNetworks(this.#context);
     await this.#context.syncRoutes();
   }
 

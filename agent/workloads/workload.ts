@@ -217,6 +217,11 @@ export class Workload {
     this.#cancelTimer = cancel;
   }
 
+  /** Share of the node's memory that its container has got, bytes; undefined if it has a limit of its own, or no container yet. */
+  get memoryShareBytes(): number | undefined {
+    return this.spec.usesFreeMemory ? this.container?.memoryLimitBytes : undefined;
+  }
+
   /** IP address of the workload's container; undefined before its first start since the machine's boot, and once it has ended for good. */
   get address(): string | undefined {
     const { container, record, phase } = this;

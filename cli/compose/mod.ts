@@ -8,7 +8,7 @@ import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/images/built_images.ts";
 import { parseImageName } from "../../agent/policy/pattern.ts";
-import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
+import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB } from "../../agent/spec/limits.ts";
 import { isVm } from "../../agent/spec/vm.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
@@ -26,6 +26,7 @@ import {
   parseApplicationName,
 } from "./model/project_files.ts";
 import { readService } from "./service/mod.ts";
+import { linkNetworks } from "./service/namespace_keys.ts";
 import { pinReaders } from "./service/pinned_folders.ts";
 import { settlePorts } from "./service/ports.ts";
 import { readProxyLabels } from "./service/proxy_labels.ts";
@@ -94,6 +95,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     }
   }
   useBuiltImages(services, name);
+  linkNetworks(services);
   linkServices(services);
   pinReaders(services.map(({ service }) => service));
   readProxyLabels(services, notes);
@@ -224,7 +226,7 @@ function noteDefaults(services: readonly ReadService[], notes: Notes): void {
     ({ restart }) => restart === "",
   );
   add(
-    `without mem_limit or mem_reservation, a node reserves ${DEFAULT_MEMORY_MIB} MiB for a service, which may use up to half ` +
+    `without mem_limit or mem_reservation, a node reserves ${DEFAULT_RESERVATION_MIB} MiB for a service, which may use up to half ` +
       "of the node's memory",
     (template) => template.memory === 0 && template.memoryReservationBytes === 0n && !isVm(template),
   );

@@ -20,7 +20,9 @@ export interface WorkloadJson {
   node: string;
   status: string;
   url: string;
+  /** Limit; 0 if it may use all idle CPUs. */
   cpus: number;
+  /** Limit, or the share of its node; 0 until that is known. */
   memoryMib: number;
   /** Container ports by host port. */
   ports: Record<string, number>;
@@ -98,7 +100,7 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     status: state.status,
     url: state.url,
     cpus: request === undefined ? 0 : request.milliCpus > 0 ? request.milliCpus / 1000 : request.cores,
-    memoryMib: request?.memory ?? 0,
+    memoryMib: request?.memory || Number(state.memoryShareBytes >> 20n),
     ports: request?.ports ?? {},
     http2Ports: request?.http2Ports.length ? request.http2Ports : undefined,
     networks: request?.networks ?? [],

@@ -15,6 +15,7 @@ import { filesInMemory, type MountRequest, type PreparedMounts } from "../volume
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endLostProcesses } from "./lost_processes.ts";
+import { enterNetwork, inheritedNames, ownAddress } from "./network_modes.ts";
 import {
   containerInfo,
   decodeRecord,
@@ -71,6 +72,7 @@ export class Creation {
   #files: MountedFiles | undefined;
   #attaching!: Promise<unknown>;
   #network!: Reachable;
+  #inherited: Partial<ContainerSpec> = {};
   #namespace: TaskNamespace | undefined;
   #taskSpec!: Record<string, unknown>;
   #record!: EngineRecord;
@@ -301,7 +303,10 @@ export class Creation {
    */
   async #attachNetwork(signal: AbortSignal): Promise<void> {
     const reachable = Promise.withResolvers<Reachable>();
-    const complete = this.#context.network.attach(this.#spec.id, {
+    this.#inherited = await inheritedNames(this.#context, this.#spec);
+    const complete = enterNetwork(this.#context, {
+      id: this.#spec.id,
+      networkMode: this.#spec.networkMode,
       tap: this.#runtime.vm !== undefined,
       rules: this.#spec.networkRules,
       connectionsLimit: this.#spec.connectionsLimit,
@@ -330,7 +335,7 @@ export class Creation {
     const inGuest = this.#runtime.vm &&
       { security: { ...security, seccomp: security?.seccomp ?? "unconfined" } };
     this.#built = await this.#context.specs.build({
-      container: { ...this.#spec, ...inGuest },
+      container: { ...this.#spec, ...this.#inherited, ...inGuest },
       image: this.#image,
       netnsPath,
       address,
@@ -362,12 +367,12 @@ export class Creation {
     const { name, digest, chainId, config } = this.#image;
     this.#record = {
       phase: "creating",
-      options: storedOptions(this.#spec),
+      options: storedOptions({ ...this.#spec, ...this.#inherited }),
       imageDigest: digest,
       chainId,
       stopSignal: stopSignalNumber(stopSignal ?? config.StopSignal),
       vm: storedVm(this.#runtime),
-      address: this.#network.address,
+      address: ownAddress(this.#spec, this.#network),
       networkRules: networkRules ?? null,
       healthcheck: config.Healthcheck ?? null,
       hasUserNamespace: this.#hasUserNamespace,

@@ -47,6 +47,7 @@ import {
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
+import { areApart } from "./network_modes.ts";
 import { processAgeMs } from "./processes.ts";
 import { containerInfo, decodeJson, decodeRecord, recordLabels, updateLabels } from "./record.ts";
 import { removeContainer, retireContainer } from "./remove.ts";
@@ -228,11 +229,19 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   async spec(id: string): Promise<Record<string, unknown>> {
-    const { container } = await this.#find("inspect", id);
+    const { container, record: { hasUserNamespace, options: { networkMode } } } = await this.#find(
+      "inspect",
+      id,
+    );
     if (container.spec === undefined) return {};
     const spec = decodeJson(container.spec) as Record<string, unknown>;
-    const firstHostId = (await this.#context.network.get(id))?.firstHostId;
+    const owner = hasUserNamespace && networkMode?.type === "container" ? networkMode.id : id;
+    const firstHostId = (await this.#context.network.get(owner))?.firstHostId;
     return firstHostId === undefined ? spec : inUserNamespace(spec, { firstHostId });
+  }
+
+  haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean> {
+    return areApart([a.pid, b.pid]);
   }
 
   async metrics(id: string, options: MetricsOptions = {}): Promise<ContainerMetrics> {

@@ -192,6 +192,7 @@ export function containerInfo(options: {
     ...(record.networkRules && { networkRules: record.networkRules }),
     ...(record.healthcheck && { healthcheck: record.healthcheck }),
     createdAtMs: container.createdAt ? timestampMs(container.createdAt) : 0,
+    memoryLimitBytes: record.options.memoryBytes,
     tty: record.options.tty,
     logPath,
     ...(record.options.logLimits && { logLimits: record.options.logLimits }),

@@ -11,6 +11,7 @@ import { mergeEnv, type SpecMount } from "../oci/spec.ts";
 import { mountsOf } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
+import { enterNetwork, ownAddress } from "./network_modes.ts";
 import {
   decodeJson,
   decodeRecord,
@@ -208,10 +209,12 @@ class Restart {
   }
 
   async #attachNetwork(signal: AbortSignal): Promise<void> {
-    const { network, userNamespaces } = this.#context;
+    const { userNamespaces } = this.#context;
     const { id } = this.#container;
-    const { vm, networkRules, hasUserNamespace, options: { connectionsLimit } } = this.#record;
-    this.#network = await network.attach(id, {
+    const { vm, networkRules, hasUserNamespace, options: { connectionsLimit, networkMode } } = this.#record;
+    this.#network = await enterNetwork(this.#context, {
+      id,
+      networkMode,
       tap: vm !== null,
       rules: networkRules ?? undefined,
       connectionsLimit,
@@ -219,7 +222,7 @@ class Restart {
       hasUserNamespace: hasUserNamespace && userNamespaces.obstacle === undefined,
       signal,
     });
-    this.#record.address = this.#network.address;
+    this.#record.address = ownAddress({ networkMode }, this.#network);
     this.#namespace = new TaskNamespace(this.#context, id, this.#network);
   }
 
@@ -230,8 +233,8 @@ class Restart {
 
   async #refreshFiles(): Promise<void> {
     const { id } = this.#container;
-    const { gateway, firstHostId } = this.#network;
-    const { address, options: { hostname = id, dns, extraHosts, diskBytes } } = this.#record;
+    const { address, gateway, firstHostId } = this.#network;
+    const { hostname = id, dns, extraHosts, diskBytes, networkMode } = this.#record.options;
     await this.#context.specs.refresh(id, {
       hostname,
       address,
@@ -239,6 +242,7 @@ class Restart {
       firstHostId,
       dns,
       extraHosts,
+      networkMode,
       ...diskBytes !== undefined && { dir: this.#context.ownDisks.filesDir(id) },
     });
     const { env = [] } = this.#options;

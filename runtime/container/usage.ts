@@ -43,7 +43,7 @@ export async function measureContainers(
 function legacyUsage(files: KeptFiles, root: string, path: string): CgroupUsage {
   const read = (controller: string, file: string) =>
     files.read(`${root}/${controller}/${path}/${controller}.${file}`);
-  const cached = valueOf(read("memory", "stat"), "total_inactive_file");
+  const cached = sumOf(read("memory", "stat"), /^total_(?:in)?active_file (\d+)$/gm);
   const disk = read("blkio", "throttle.io_service_bytes_recursive");
   return {
     cpuUs: Math.round(Number(read("cpuacct", "usage")) / 1000),
@@ -56,10 +56,11 @@ function legacyUsage(files: KeptFiles, root: string, path: string): CgroupUsage 
 
 function unifiedUsage(files: KeptFiles, root: string, path: string): CgroupUsage {
   const read = (file: string) => files.read(`${root}/${path}/${file}`);
+  const cached = sumOf(read("memory.stat"), /^(?:in)?active_file (\d+)$/gm);
   const disk = textOrNone(files, `${root}/${path}/io.stat`); // missing if the controller is off
   return {
     cpuUs: valueOf(read("cpu.stat"), "usage_usec"),
-    memoryBytes: Math.max(0, Number(read("memory.current")) - valueOf(read("memory.stat"), "inactive_file")),
+    memoryBytes: Math.max(0, Number(read("memory.current")) - cached),
     diskReadBytes: sumOf(disk, /\brbytes=(\d+)/g),
     diskWrittenBytes: sumOf(disk, /\bwbytes=(\d+)/g),
     pids: Number(read("pids.current")),

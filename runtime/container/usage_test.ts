@@ -25,7 +25,7 @@ Deno.test("the unified cgroup hierarchy is measured, without containers that hav
   assert.ok(clockUs > 0 && networkInBytes >= 0 && networkOutBytes >= 0);
   assert.deepEqual(rest, {
     cpuUs: 70,
-    memoryBytes: 1000,
+    memoryBytes: 900,
     diskReadBytes: 4,
     diskWrittenBytes: 6,
     pids: 8,

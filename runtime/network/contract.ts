@@ -5,7 +5,7 @@ import type { HostAccess } from "./ruleset.ts";
 export interface ContainerNetwork {
   /** Path of the container's network namespace. */
   netnsPath: string;
-  /** IPv4 address without prefix length. */
+  /** IPv4 address without prefix length; empty if it has only a loopback interface. */
   address: string;
   gateway: string;
   /** Host uid and gid of the container's root; absent without a user namespace. */
@@ -16,6 +16,8 @@ export interface ContainerNetwork {
 export interface NetworkAttachOptions {
   /** Whether to add a tap device, for runtimes that run the container in a virtual machine. */
   tap?: boolean;
+  /** Whether the namespace gets only its loopback interface. */
+  isLoopbackOnly?: boolean;
   /** Network rules that restrict the container's connections from the first packet on. If absent, there are no restrictions. */
   rules?: NetworkRules;
   /** Maximum number of open connections; absent for no limit. */

@@ -63,6 +63,8 @@ export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
 
+const NO_LINK = { address: "", gateway: "127.0.0.1" };
+
 export interface ContainerNetworksOptions {
   /** Directory for leases and CNI results. */
   dataDir: string;
@@ -244,7 +246,7 @@ export class ContainerNetworks implements Network {
       this.#cni.find(this.#plugin.type);
       // Without a record and a namespace, only a lease can remain, which garbage collection removes.
       if (this.#netns.exists(id) || await this.#records.read(id)) await this.#detach(id);
-      const prepared = await this.#takePrepared(id, options);
+      const prepared = options.isLoopbackOnly ? undefined : await this.#takePrepared(id, options);
       if (prepared !== undefined) return prepared;
       try {
         return await this.#create(id, options);
@@ -346,12 +348,15 @@ export class ContainerNetworks implements Network {
 
   async #existing(id: string): Promise<ContainerNetwork | undefined> {
     const record = await this.#records.read(id);
-    const link = completeLink(record);
+    const link = record?.isLoopbackOnly && record.complete ? NO_LINK : completeLink(record);
     if (link === undefined || !this.#netns.isUsable(id)) return undefined;
     return this.#container(record!, link);
   }
 
-  #container({ id, firstHostId }: NetworkRecord, { address, gateway }: VethLink): ContainerNetwork {
+  #container(
+    { id, firstHostId }: NetworkRecord,
+    { address, gateway }: Pick<VethLink, "address" | "gateway">,
+  ): ContainerNetwork {
     const netnsPath = this.#netns.path(id);
     return { netnsPath, address, gateway, ...(firstHostId !== undefined && { firstHostId }) };
   }
@@ -400,6 +405,10 @@ export class ContainerNetworks implements Network {
     const { signal } = options;
     await this.#records.write(record);
     const netnsPath = await this.#netns.create(id, { firstHostId: record.firstHostId });
+    if (options.isLoopbackOnly) {
+      await this.#records.write({ ...record, isLoopbackOnly: true, complete: true });
+      return this.#container(record, NO_LINK);
+    }
     const result = withInterfaces(await this.#lease({ cniId: id, netnsPath, signal }), netnsPath);
     const link = vethLink(result);
     if (link === undefined) {
@@ -438,6 +447,7 @@ export class ContainerNetworks implements Network {
 
   async #setRules(id: string, rules: NetworkRules | undefined): Promise<void> {
     const record = await this.#records.read(id);
+    if (record?.isLoopbackOnly) return;
     if (record === undefined || isolatedContainer(record) === undefined) {
       throw new RuntimeError("not-found", `Cannot set network rules of "${id}": it has no network`);
     }

@@ -22,6 +22,8 @@ export interface NetworkRecord {
   complete: boolean;
   /** Network rules that restrict the container's connections. If absent, there are no restrictions. */
   rules?: NetworkRules;
+  /** Whether the namespace has only its loopback interface. */
+  isLoopbackOnly?: boolean;
   /** Maximum number of open connections; absent for no limit. */
   connectionsLimit?: number;
   /** Host uid and gid of the container's root; absent without a user namespace. */

@@ -24,7 +24,7 @@ const names = (text: string): readonly string[] => text.trim().split(/\s+/).map(
 /** Non-default capabilities that are permitted with and without a user namespace, because they affect only the container. */
 const NAMESPACED = names("IPC_OWNER NET_ADMIN NET_BROADCAST NET_RAW SETFCAP SYS_PTRACE");
 
-/** Capabilities that are permitted only in a user namespace. Without one, they would give the container control of the machine. */
+/** Capabilities that give control of the machine unless the container has a user namespace. */
 const NEEDS_USER_NAMESPACE = names("CHECKPOINT_RESTORE DAC_READ_SEARCH SYS_ADMIN SYS_BOOT");
 
 /**
@@ -35,20 +35,19 @@ const NEEDS_HOST_USERS = names(
   "AUDIT_WRITE BLOCK_SUSPEND IPC_LOCK LEASE MKNOD SYS_NICE SYS_RESOURCE WAKE_ALARM",
 );
 
-/** Capabilities that control the machine. They are permitted only for containers with a kernel of their own (virtual machines). */
+/** Capabilities that control the machine. The kernel ignores them in a user namespace. */
 const CONTROLS_MACHINE = names(
   `AUDIT_CONTROL AUDIT_READ BPF LINUX_IMMUTABLE MAC_ADMIN MAC_OVERRIDE PERFMON SYSLOG
   SYS_MODULE SYS_PACCT SYS_RAWIO SYS_TIME SYS_TTY_CONFIG`,
 );
 
-/** All capabilities of Linux 6. */
-const ALL_CAPABILITIES = [
-  ...CONTAINER_CAPABILITIES,
-  ...NAMESPACED,
-  ...NEEDS_USER_NAMESPACE,
-  ...NEEDS_HOST_USERS,
-  ...CONTROLS_MACHINE,
-];
+/** All capabilities of Linux 6, in the order of their numbers. */
+const ALL_CAPABILITIES = names(
+  `CHOWN DAC_OVERRIDE DAC_READ_SEARCH FOWNER FSETID KILL SETGID SETUID SETPCAP LINUX_IMMUTABLE NET_BIND_SERVICE NET_BROADCAST
+  NET_ADMIN NET_RAW IPC_LOCK IPC_OWNER SYS_MODULE SYS_RAWIO SYS_CHROOT SYS_PTRACE SYS_PACCT SYS_ADMIN SYS_BOOT SYS_NICE
+  SYS_RESOURCE SYS_TIME SYS_TTY_CONFIG MKNOD LEASE AUDIT_WRITE AUDIT_CONTROL SETFCAP MAC_OVERRIDE MAC_ADMIN SYSLOG WAKE_ALARM
+  BLOCK_SUSPEND AUDIT_READ PERFMON BPF CHECKPOINT_RESTORE`,
+);
 
 /**
  * Applies Docker's options `--cap-add` and `--cap-drop` to the default capabilities, and returns the result. Both lists may contain
@@ -82,25 +81,32 @@ export function affectsOnlyContainer(text: string): boolean {
   return [...CONTAINER_CAPABILITIES, ...NAMESPACED].includes(fullName(text));
 }
 
+/** Reports whether a value of `--cap-add` includes a capability that controls the machine. */
+export function controlsMachine(text: string): boolean {
+  return text.toUpperCase() === "ALL" || CONTROLS_MACHINE.includes(fullName(text));
+}
+
+/** Reports whether a value of `--cap-add` is a capability that controls the machine unless the container has a user namespace. */
+export function needsUserNamespace(text: string): boolean {
+  return NEEDS_USER_NAMESPACE.includes(fullName(text));
+}
+
+/** Reports whether a value of `--cap-add` is a capability that has no effect in a user namespace, and does not control the machine. */
+export function needsHostUsers(text: string): boolean {
+  return NEEDS_HOST_USERS.includes(fullName(text));
+}
+
 /**
- * Checks the capabilities of a container that shares the host's kernel. Returns the first one that is not permitted, with the
- * reason; undefined if all are permitted. `hasHostUsers` is true for a container without a user namespace.
+ * If a container is to have all capabilities, reduces them to those that the agent can pass on, as Docker does. `status` is the
+ * content of /proc/self/status.
  */
-export function refusedCapability(
-  capabilities: readonly string[] = [],
-  { hasHostUsers }: { hasHostUsers: boolean },
-): { name: string; reason: string } | undefined {
-  const find = (refused: readonly string[], reason: string) => {
-    const name = capabilities.find((each) => refused.includes(each));
-    return name === undefined ? undefined : { name, reason };
-  };
-  return find(
-    CONTROLS_MACHINE,
-    "it controls the whole machine; only runtimes with a kernel of their own permit it",
-  ) ??
-    (hasHostUsers
-      ? find(NEEDS_USER_NAMESPACE, "the host's root would control the machine with it; use a user namespace")
-      : find(NEEDS_HOST_USERS, "it has no effect in a user namespace; use the host's (--userns host)"));
+export function withinBoundingSet(
+  security: SecurityOptions | undefined,
+  status: string,
+): SecurityOptions | undefined {
+  if (security?.capabilities?.length !== ALL_CAPABILITIES.length) return security;
+  const bits = BigInt(`0x${/^CapBnd:\s*(\w+)/m.exec(status)![1]}`);
+  return { ...security, capabilities: ALL_CAPABILITIES.filter((_, number) => bits >> BigInt(number) & 1n) };
 }
 
 function capabilitiesOf(text: string): readonly string[] {
@@ -122,8 +128,8 @@ function fullName(text: string): string {
 export function userNamespaceNeed(
   { capabilities, seccomp, appArmor }: SecurityOptions = {},
 ): string | undefined {
-  const refused = refusedCapability(capabilities, { hasHostUsers: true });
-  if (refused !== undefined) return `capability ${refused.name.slice("CAP_".length)}`;
+  const name = capabilities?.find((each) => controlsMachine(each) || needsUserNamespace(each));
+  if (name !== undefined) return `capability ${name.slice("CAP_".length)}`;
   if (seccomp !== undefined) return "a seccomp profile of its own";
   return appArmor === undefined ? undefined : "an AppArmor profile of its own";
 }

@@ -1,8 +1,18 @@
+import { isDeepStrictEqual } from "node:util";
 import { posix } from "node:path";
 import type { DeviceRequest } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
 import { cdiChanges, isCdiName } from "./cdi.ts";
-import { DEFAULT_DEVICES, mergeEnv, type RuntimeSpec, type SpecMount, type SpecResources } from "./spec.ts";
+import {
+  ALL_DEVICES,
+  DEFAULT_DEVICES,
+  mergeEnv,
+  type RuntimeSpec,
+  type SpecDevice,
+  type SpecMount,
+  type SpecResources,
+} from "./spec.ts";
 
 /** Maximum number of device files of a container. */
 export const MAX_DEVICE_FILES = 256;
@@ -17,7 +27,7 @@ export async function withDevices(
   devices: readonly DeviceRequest[] = [],
   options: { hasUserNamespace: boolean; cdiDirs?: readonly string[] },
 ): Promise<RuntimeSpec> {
-  if (devices.length === 0) return spec;
+  if (devices.length === 0 && !isPrivileged(spec)) return spec;
   const { process } = spec;
   const cdi = await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), options.cdiDirs);
   const plain = devices.filter(({ source }) => !isCdiName(source));
@@ -33,10 +43,14 @@ export async function withDevices(
 
 /**
  * Returns a container's spec with cgroup rules for its devices. Call it before each start, because device numbers can
- * change at a reboot. Throws `precondition` if the machine no longer has a device.
+ * change at a reboot. A privileged container gets the devices that the machine has now.
+ * Throws `precondition` if the machine no longer has a device.
  */
 export async function withDeviceRules<S extends Pick<RuntimeSpec, "mounts" | "linux">>(spec: S): Promise<S> {
   const rules = await deviceRules(spec.mounts ?? []);
+  if (isPrivileged(spec)) {
+    return { ...spec, linux: { ...spec.linux, devices: await allDevices(spec.mounts) } };
+  }
   if (rules.length === 0) return spec;
   const { linux } = spec;
   const devices = [...DEFAULT_DEVICES, ...rules];
@@ -86,16 +100,42 @@ export async function deviceRules(mounts: readonly SpecMount[]): Promise<SpecRes
     !options.includes("nodev")
   );
   return await Promise.all(files.map(async ({ source, options }) => {
-    const { isBlockDevice, rdev } = await statDevice(source);
     return {
       allow: true,
-      type: isBlockDevice ? "b" : "c",
-      // Encoding of device numbers in glibc's gnu_dev_major and gnu_dev_minor.
-      major: (rdev >>> 8) & 0xfff,
-      minor: (rdev & 0xff) | ((rdev >>> 12) & 0xfff00),
+      ...numbersOf(await statDevice(source)),
       access: options.includes("ro") ? "r" : "rw",
     };
   }));
+}
+
+/** Reports whether a spec is that of a privileged container. */
+export function isPrivileged({ linux }: Pick<RuntimeSpec, "linux">): boolean {
+  return isDeepStrictEqual(linux.resources.devices, ALL_DEVICES);
+}
+
+/** Returns the machine's devices at or below a path, except its console and where the container has a mount. */
+async function allDevices(mounts: readonly SpecMount[], path = "/dev"): Promise<SpecDevice[]> {
+  const isCovered = mounts.some(({ destination, type }) =>
+    destination === path && (path !== "/dev" || type === "bind")
+  );
+  if (isCovered || ["/dev/console", "/dev/ptmx"].includes(path)) return [];
+  const info = await Deno.lstat(path).catch(ignoreMissing);
+  if (info?.isCharDevice || info?.isBlockDevice) {
+    return [{ path, ...numbersOf(info), fileMode: info.mode! & 0o777, uid: info.uid!, gid: info.gid! }];
+  }
+  if (!info?.isDirectory) return [];
+  return (await Array.fromAsync(Deno.readDir(path), ({ name }) => allDevices(mounts, `${path}/${name}`)))
+    .flat();
+}
+
+/** Decodes a device number like glibc's gnu_dev_major and gnu_dev_minor. */
+function numbersOf(info: Deno.FileInfo): Pick<SpecDevice, "type" | "major" | "minor"> {
+  const rdev = info.rdev ?? 0;
+  return {
+    type: info.isBlockDevice ? "b" : "c",
+    major: (rdev >>> 8) & 0xfff,
+    minor: (rdev & 0xff) | ((rdev >>> 12) & 0xfff00),
+  };
 }
 
 /** Returns the requested device files with their modes. A request for a directory includes all devices below it. */
@@ -111,11 +151,11 @@ async function deviceFiles(
   return (await Promise.all(inside)).flat();
 }
 
-async function statDevice(path: string): Promise<Deno.FileInfo & { rdev: number }> {
+async function statDevice(path: string): Promise<Deno.FileInfo> {
   const info = await Deno.stat(path).catch(() => undefined); // does not exist
   if (info === undefined) throw refusal(path, "this node does not have it");
   if (!info.isDirectory && !info.isCharDevice && !info.isBlockDevice) throw refusal(path, "it is no device");
-  return { ...info, rdev: info.rdev ?? 0 };
+  return info;
 }
 
 function refusal(path: string, reason: string): RuntimeError {

@@ -1,4 +1,4 @@
-import { type ExtraHost, HOST_GATEWAY } from "../engine.ts";
+import { type ExtraHost, HOST_GATEWAY, type NetworkMode } from "../engine.ts";
 import { allDone } from "../lib/async.ts";
 import type { HostFiles } from "./spec.ts";
 import { readIfExists } from "../lib/files.ts";
@@ -31,6 +31,8 @@ export interface HostFileOptions {
   dns?: readonly string[];
   /** Host uid and gid of the container's root, which owns the files; 0 by default. */
   firstHostId?: number;
+  /** With the host's network, the container also gets the host's names and, by default, its resolv.conf. */
+  networkMode?: NetworkMode;
 }
 
 /**
@@ -44,11 +46,15 @@ export async function writeHostFiles(options: HostFileOptions): Promise<void> {
   await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
   const candidates = await Promise.all(["/etc/resolv.conf", UPSTREAM_RESOLV_CONF].map(readResolvConf));
   const hostAddresses = Deno.networkInterfaces().map(({ address }) => address);
-  const text = containerResolvConf({ candidates, servers: dns, gateway, hostAddresses });
+  const hasHostNetwork = options.networkMode?.type === "host";
+  const hostEntries = hasHostNetwork ? `${await readIfExists("/etc/hosts") ?? ""}\n` : "";
+  const text = hasHostNetwork && !dns?.length
+    ? candidates[0]
+    : containerResolvConf({ candidates, servers: dns, gateway, hostAddresses });
   const owner = options.firstHostId ?? 0;
   await allDone([
     write(files.resolvConf, { text, owner }),
-    write(files.hosts, { text: hostsFile(options), owner }),
+    write(files.hosts, { text: hostEntries + hostsFile(options), owner }),
     write(files.hostname, { text: `${options.hostname}\n`, owner }),
   ]);
 }
@@ -67,7 +73,7 @@ export function hostsFile(
   return [
     "127.0.0.1\tlocalhost",
     "::1\tlocalhost ip6-localhost ip6-loopback",
-    `${address ?? "127.0.1.1"}\t${names}`,
+    `${address || "127.0.1.1"}\t${names}`,
     ...extraHosts.map(({ name, address }) => `${address === HOST_GATEWAY ? gateway : address}\t${name}`),
   ]
     .join("\n") + "\n";

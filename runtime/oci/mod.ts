@@ -9,6 +9,7 @@ import type { ContainerSpec } from "../engine.ts";
 import { directories, removeAll } from "../lib/files.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { AppArmor } from "./apparmor.ts";
+import { withinBoundingSet } from "./capabilities.ts";
 import { type BlockDevice, blockDeviceOf, type CgroupInfo, readCgroupInfo } from "./cgroup.ts";
 import { withDeviceRules, withDevices } from "./devices.ts";
 import { type HostFileOptions, hostFilePaths, writeHostFiles } from "./host_files.ts";
@@ -27,6 +28,9 @@ const INIT_PROGRAMS = [
   "/usr/libexec/docker/docker-init",
   "/usr/libexec/podman/catatonit",
 ];
+
+/** Share of the machine's processes and threads that a container without a limit may have. */
+const PIDS_SHARE = 0.25;
 
 /** Input of {@linkcode HostSpecBuilder.build}. */
 export interface SpecInput {
@@ -108,7 +112,10 @@ export class HostSpecBuilder {
       }),
     );
     const dir = input.filesDir ?? `${this.#dir}/${container.id}`;
-    const spec = buildSpec(image, container, {
+    const security = container.hasHostUsers
+      ? withinBoundingSet(container.security, Deno.readTextFileSync("/proc/self/status"))
+      : container.security;
+    const spec = buildSpec(image, { ...container, security }, {
       hostFiles: hostFilePaths(dir),
       architecture: this.#checkArchitecture(),
       cgroup: await this.#cgroup(container.id),
@@ -116,14 +123,24 @@ export class HostSpecBuilder {
       user,
       netnsPath,
       maxOpenFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
+      pidsShare: pidsShare(),
       disks: container.diskBytesPerSecond === undefined ? undefined : await disksOf(input.mounts),
       appArmorProfile: await this.#appArmor.profile(container.security?.appArmor),
       kernel: Deno.osRelease(),
       initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
     });
-    const { hostname, dns, extraHosts } = container;
+    const { hostname, dns, extraHosts, networkMode } = container;
     const { address, gateway, firstHostId } = input;
-    await this.#writeHostFiles({ dir, hostname, address, extraHosts, gateway, dns, firstHostId });
+    await this.#writeHostFiles({
+      dir,
+      hostname,
+      address,
+      extraHosts,
+      gateway,
+      dns,
+      firstHostId,
+      networkMode,
+    });
     const whole = { ...spec, mounts: withMounts(spec.mounts, input.ownMounts) };
     const hasUserNamespace = firstHostId !== undefined;
     return {
@@ -221,6 +238,13 @@ function withMounts(mounts: readonly SpecMount[], own: readonly SpecMount[] = []
     !targets.has(destination) && (type === "bind" || !targets.has(destination.split("/", 2).join("/")));
   const files = mounts.findIndex(({ type }) => type === "bind");
   return [...mounts.slice(0, files).filter(isKept), ...ordered, ...mounts.slice(files).filter(isKept)];
+}
+
+function pidsShare(): number {
+  const limits = ["pid_max", "threads-max"].map((name) =>
+    Number(Deno.readTextFileSync(`/proc/sys/kernel/${name}`))
+  );
+  return Math.floor(Math.min(...limits) * PIDS_SHARE);
 }
 
 /** Returns the path of this machine's init program for containers. Throws `precondition` if there is none. */

@@ -1,4 +1,4 @@
-import type { SecurityOptions, Ulimit } from "../container_options.ts";
+import type { HostNamespace, NetworkMode, SecurityOptions, Ulimit } from "../container_options.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { BlockDevice, CgroupInfo } from "./cgroup.ts";
 import { addedCapabilities, rootCapabilities } from "./capabilities.ts";
@@ -97,7 +97,10 @@ export interface OciOptions {
   memoryReservationBytes?: number;
   /** Size of /dev/shm, bytes; {@linkcode DEFAULT_SHM_BYTES} by default. */
   shmBytes?: number;
-  pidsLimit: number;
+  /** Limit of processes and threads; {@linkcode SpecContext.pidsShare} by default. */
+  pidsLimit?: number;
+  /** Whether the default soft limit of open files is the hard one, as in Docker. */
+  hasAllOpenFiles?: boolean;
   /**
    * Soft and hard limit of open files per process. By default, the soft limit is 1,024, and programs can raise it to
    * {@linkcode SpecContext.maxOpenFiles}.
@@ -109,6 +112,10 @@ export interface OciOptions {
   ulimits?: readonly Ulimit[];
   /** Kernel parameters (sysctls) of the container's namespaces, in addition to the default ones. */
   sysctls?: Readonly<Record<string, string>>;
+  /** Absent for a network of its own. With the host's, it must have no user namespace. */
+  networkMode?: NetworkMode;
+  /** Namespaces that it shares with the host. With any, it must have no user namespace. */
+  hostNamespaces?: readonly HostNamespace[];
 }
 
 /** Input of {@linkcode buildSpec} besides the image and the request: properties of the machine, and results of earlier steps. */
@@ -121,6 +128,8 @@ export interface SpecContext {
   netnsPath: string;
   /** Hard limit of open files per process. */
   maxOpenFiles: number;
+  /** Limit of processes and threads for a container that sets none. */
+  pidsShare: number;
   hostFiles: HostFiles;
   /** Disks with the container's files; required for a throughput limit. */
   disks?: readonly BlockDevice[];
@@ -162,6 +171,7 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
     throw invalid(request.id, `arguments and environment are over ${MAX_ARGUMENT_BYTES} bytes`);
   }
   const seccomp = seccompOf(request.security, context);
+  const hasOwnNetwork = request.networkMode === undefined || request.networkMode.type === "none";
   return {
     ociVersion: "1.0.2",
     process: {
@@ -177,34 +187,43 @@ export function buildSpec(image: ImageProcess, request: OciOptions, context: Spe
       ...(context.appArmorProfile !== undefined && { apparmorProfile: context.appArmorProfile }),
     },
     root: { path: "rootfs", readonly: request.security?.isReadOnly ?? false },
-    hostname: request.hostname,
-    mounts: containerMounts(context, request.shmBytes),
+    hostname: request.hostNamespaces?.includes("uts") ? "" : request.hostname,
+    mounts: containerMounts(context, request),
     linux: {
       resources: resources(request, context),
       cgroupsPath: `/${context.containerdNamespace}/${request.id}`,
-      namespaces: [
-        { type: "pid" },
-        { type: "ipc" },
-        { type: "uts" },
-        { type: "mount" },
-        { type: "network", path: context.netnsPath },
-        // With cgroup v1, a cgroup namespace would not hide the container's path, because the controllers'
-        // mounts reveal it.
-        ...context.cgroup.mode === "v2" ? [{ type: "cgroup" }] : [],
-      ],
+      namespaces: namespacesOf(request, context),
       ...(seccomp !== undefined && { seccomp }),
-      sysctl: { ...DEFAULT_SYSCTLS, ...request.sysctls },
-      maskedPaths: [...MASKED_PATHS],
-      readonlyPaths: [...READONLY_PATHS],
+      sysctl: { ...(hasOwnNetwork && DEFAULT_SYSCTLS), ...request.sysctls },
+      maskedPaths: request.security?.hasUnconfinedPaths ? [] : [...MASKED_PATHS],
+      readonlyPaths: request.security?.hasUnconfinedPaths ? [] : [...READONLY_PATHS],
     },
   };
 }
 
-/** Returns the default mounts of a container; `shmBytes` is the size of /dev/shm. */
+/** Returns the namespaces that a container does not share with the host. */
+function namespacesOf(
+  { networkMode, hostNamespaces = [] }: OciOptions,
+  { netnsPath, cgroup }: SpecContext,
+): SpecLinux["namespaces"] {
+  return [
+    { type: "pid" },
+    { type: "ipc" },
+    { type: "uts" },
+    { type: "mount" },
+    ...networkMode?.type === "host" ? [] : [{ type: "network", path: netnsPath }],
+    // With cgroup v1, a cgroup namespace would not hide the container's path, because the controllers'
+    // mounts reveal it.
+    ...cgroup.mode === "v2" ? [{ type: "cgroup" }] : [],
+  ].filter(({ type }) => !hostNamespaces.some((shared) => shared === type));
+}
+
+/** Returns the default mounts of a container. */
 function containerMounts(
   { hostFiles, initProgram }: { hostFiles: HostFiles; initProgram?: string },
-  shmBytes = DEFAULT_SHM_BYTES,
+  { shmBytes = DEFAULT_SHM_BYTES, security, hostNamespaces }: OciOptions,
 ): SpecMount[] {
+  const sysAccess = security?.isPrivileged ? "rw" : "ro";
   const noExec = ["nosuid", "noexec", "nodev"];
   const mount = (destination: string, type: string, options: string[], source = type): SpecMount => ({
     destination,
@@ -219,10 +238,12 @@ function containerMounts(
     mount("/proc", "proc", noExec),
     mount("/dev", "tmpfs", ["nosuid", "strictatime", "mode=755", "size=65536k"]),
     mount("/dev/pts", "devpts", ["nosuid", "noexec", "newinstance", "ptmxmode=0666", "mode=0620", "gid=5"]),
-    mount("/dev/shm", "tmpfs", [...noExec, "mode=1777", `size=${Math.ceil(shmBytes / 1024)}k`], "shm"),
+    hostNamespaces?.includes("ipc")
+      ? bind("/dev/shm", "/dev/shm")
+      : mount("/dev/shm", "tmpfs", [...noExec, "mode=1777", `size=${Math.ceil(shmBytes / 1024)}k`], "shm"),
     mount("/dev/mqueue", "mqueue", noExec),
-    mount("/sys", "sysfs", [...noExec, "ro"]),
-    mount("/sys/fs/cgroup", "cgroup", [...noExec, "relatime", "ro"]),
+    mount("/sys", "sysfs", [...noExec, sysAccess]),
+    mount("/sys/fs/cgroup", "cgroup", [...noExec, "relatime", sysAccess]),
     bind("/etc/resolv.conf", hostFiles.resolvConf),
     bind("/etc/hosts", hostFiles.hosts),
     bind("/etc/hostname", hostFiles.hostname),
@@ -238,7 +259,7 @@ function containerMounts(
  */
 function resources(
   limits: OciOptions,
-  { cgroup, disks }: { cgroup: CgroupInfo; disks?: readonly BlockDevice[] },
+  { cgroup, disks, pidsShare }: SpecContext,
 ): SpecResources {
   const shares = Math.min(
     Math.max(Math.round(limits.milliCpus * 1024 / 1000), MIN_CPU_SHARES),
@@ -250,14 +271,14 @@ function resources(
   // This limit covers memory and swap together. With the same value as the memory limit, it disables swap.
   if (cgroup.hasSwapAccounting) memory.swap = limits.memoryBytes;
   return {
-    devices: DEFAULT_DEVICES.map((device) => ({ ...device })),
+    devices: (limits.security?.isPrivileged ? ALL_DEVICES : DEFAULT_DEVICES).map((device) => ({ ...device })),
     memory,
     cpu: {
       shares,
       quota: limits.usesIdleCpus ? UNLIMITED : Math.max(quota, MIN_CPU_QUOTA_US),
       period: CPU_PERIOD_US,
     },
-    pids: { limit: limits.pidsLimit },
+    pids: { limit: limits.pidsLimit ?? pidsShare },
     ...(limits.diskBytesPerSecond !== undefined && disks &&
       { blockIO: throttle(disks, limits.diskBytesPerSecond) }),
     ...(cgroup.mode === "v2" && { unified: unifiedSettings(shares) }),
@@ -298,11 +319,11 @@ function throttle(disks: readonly BlockDevice[], rate: number): SpecResources["b
  * can raise their soft limit to `maxOpenFiles`.
  */
 function ulimitsOf(
-  { openFilesLimit, ulimits = [] }: OciOptions,
+  { openFilesLimit, hasAllOpenFiles, ulimits = [] }: OciOptions,
   { maxOpenFiles }: SpecContext,
 ): readonly Ulimit[] {
   if (ulimits.some(({ name }) => name === "nofile")) return ulimits;
-  const soft = openFilesLimit ?? Math.min(OPEN_FILES_SOFT, maxOpenFiles);
+  const soft = openFilesLimit ?? (hasAllOpenFiles ? maxOpenFiles : Math.min(OPEN_FILES_SOFT, maxOpenFiles));
   return [{ name: "nofile", soft, hard: openFilesLimit ?? maxOpenFiles }, ...ulimits];
 }
 
@@ -336,7 +357,7 @@ function capabilitySets(
 ): SpecProcess["capabilities"] {
   const all = () => rootCapabilities(security);
   const sets = { bounding: all(), effective: all(), permitted: all() };
-  const added = addedCapabilities(security?.capabilities);
+  const added = security?.isPrivileged ? [] : addedCapabilities(security?.capabilities);
   return uid === 0 || added.length === 0 ? sets : { ...sets, inheritable: added, ambient: [...added] };
 }
 
@@ -361,7 +382,9 @@ function check(request: OciOptions, { maxOpenFiles }: SpecContext): void {
   if (!/^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/.test(request.id)) refuse("the id is not a plain name");
   const isCount = (value: number) => Number.isSafeInteger(value) && value > 0;
   if (!isCount(request.milliCpus)) refuse(`${request.milliCpus} is not a number of CPU thousandths`);
-  if (!isCount(request.pidsLimit)) refuse(`${request.pidsLimit} is not a limit of processes`);
+  if (request.pidsLimit !== undefined && !isCount(request.pidsLimit)) {
+    refuse(`${request.pidsLimit} is not a limit of processes`);
+  }
   const openFiles = request.ulimits?.find(({ name }) => name === "nofile")?.hard ?? request.openFilesLimit ??
     0;
   if (openFiles > maxOpenFiles) {
@@ -443,6 +466,9 @@ export const DEFAULT_DEVICES: SpecResources["devices"] = [
   { allow: true, type: "c", major: 136, access: "rwm" },
 ];
 
+/** Permitted devices of a privileged container. */
+export const ALL_DEVICES: SpecResources["devices"] = [{ allow: true, access: "rwm" }];
+
 /** The fields of an OCI runtime spec (1.0.2) that containers use, with their JSON names. */
 export interface RuntimeSpec {
   ociVersion: string;
@@ -494,6 +520,18 @@ export interface SpecLinux {
   sysctl: Record<string, string>;
   maskedPaths: string[];
   readonlyPaths: string[];
+  devices?: SpecDevice[];
+}
+
+/** A device file that the runtime creates in the container. */
+export interface SpecDevice {
+  path: string;
+  type: string;
+  major: number;
+  minor: number;
+  fileMode: number;
+  uid: number;
+  gid: number;
 }
 
 /** Cgroup limits. */

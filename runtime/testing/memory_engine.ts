@@ -142,6 +142,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
         pid: this.#nextPid++,
         address: `${this.network}.${this.#nextAddress++}`,
         createdAtMs: this.#nowMs(),
+        memoryLimitBytes: spec.memoryBytes,
         tty: spec.tty,
         ...(spec.networkRules !== undefined && { networkRules: spec.networkRules }),
         ...(this.healthchecks.has(spec.image) && { healthcheck: this.healthchecks.get(spec.image) }),
@@ -258,6 +259,10 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     const metrics = this.#last.get(id);
     if (metrics !== undefined) return { ...metrics };
     throw new RuntimeError("not-found", `Cannot measure container "${id}": it has no task`);
+  }
+
+  haveDifferentNetworks(): Promise<boolean> {
+    return Promise.resolve(false);
   }
 
   async setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void> {

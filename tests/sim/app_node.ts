@@ -108,6 +108,7 @@ export class AppNode implements AppsView {
   revision = (name: string, key: string) => this.#records.get<AppRevision>(`app-revision/${name}/${key}`);
   replicas = (name: string) => this.#agent.core.replicas(name);
   isStopped = (id: string) => this.#agent.core.isStopped(id);
+  liveNodes = () => [];
   isCordoned = () => false;
   absentHolder = () => undefined;
   declaredBy = () => [];

@@ -25,6 +25,7 @@ import type { AccessRule } from "../../rpc/access.ts";
 import type { Audit } from "../../rpc/audit_entry.ts";
 import type { Principal } from "../../rpc/principal.ts";
 import { limitRequest, type Scope } from "../../rpc/scope.ts";
+import { checkHostRole } from "../../spec/host_privileges.ts";
 import { recordRefusal } from "../audit/record_calls.ts";
 import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, isLoopbackName } from "../guard.ts";
 import { tokenScope } from "../scope.ts";
@@ -116,6 +117,7 @@ const ROUTES: Readonly<Record<string, Route>> = {
       if (scope !== undefined) {
         limitRequest(request, { schema: VmSpawnRequestSchema, fields: SPAWN_FIELDS, scope });
       }
+      checkHostRole(request, c.var.client);
       const response = await api.spawn(request, { signal: c.var.signal, by: c.var.client?.name });
       c.set("object", `${request.name} ${response.id}`.trim());
       return answer(c, toJson(VmSpawnResponseSchema, response, { useProtoFieldName: true }));

@@ -33,6 +33,7 @@ export interface AppsView {
   isStopped(id: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
+  liveNodes: Situation["liveNodes"];
   absentHolder: Situation["absentHolder"];
   declaredBy: Situation["declaredBy"];
   /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
@@ -167,6 +168,7 @@ export class AppsCore {
       isKnown: (revision) => view.revision(application, revision) !== undefined,
       isCordoned: (nodeId) => view.isCordoned(nodeId),
       isLive: (nodeId) => view.isLive(nodeId),
+      liveNodes: () => view.liveNodes(),
       absentHolder: (volumes) => view.absentHolder(volumes),
       declaredBy: (slotId) => view.declaredBy(slotId),
       memory,

@@ -65,3 +65,7 @@ export const SWEEP_MS = 5_000;
  * revision.
  */
 export const UNKNOWN_MS = 600_000;
+/** Time after which a cordoned or unreachable node without its global replica counts as having left the service, milliseconds. */
+export const DRAINED_MS = 1_000;
+/** Time for which a replica may be on another node than the one whose network it joins, as during a move, milliseconds. */
+export const APART_MS = 60_000;

@@ -1,24 +1,38 @@
+import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import {
   type AppRollout,
   AppRolloutSchema,
   FailedRevisionSchema,
+  type ReplicaNode,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isServing } from "../../cluster/core/copies.ts";
+import { hasEnded, isServing } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
+import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
+import { nodesFor } from "./global_services.ts";
 import {
+  APART_MS,
   ARRIVAL_MS,
   DRAIN_MS,
+  DRAINED_MS,
   MAX_REVISIONS,
   MAX_STARTS,
   MISSING_MS,
   READY_MS,
+  SWEEP_MS,
   UNKNOWN_MS,
+  UNREACHABLE_MS,
 } from "./limits.ts";
 import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
-import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
+import {
+  type AppStep,
+  type DesiredReplica,
+  desiredReplicas,
+  replicaOn,
+  type Situation,
+} from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
 import { isSuspended } from "./troubles.ts";
 
@@ -66,6 +80,7 @@ function roll(situation: Situation): AppStep[] {
   const { rollout, copies, target, memory, nowMs } = situation;
   const serving = new Set(rollout.servingIds);
   const desired = desiredReplicas(target);
+  if (target.followsNodes) return [succeeded(situation, desired)];
   const starts = new StartPlan(situation, desired);
   for (const replica of desired) {
     if (serving.has(replica.id)) continue;
@@ -160,17 +175,22 @@ function keep(
   for (const { id } of rollout.halted) {
     if (!isDesired.has(id) && !copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
-  const stopped: string[] = [];
+  const stopped = partedOwners(situation, desired);
   for (const replica of desired) {
     const { id } = replica;
     if (copies.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
-    if (!isHalted && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) continue;
+    if (replica.node !== undefined && !isOpen(situation, replica.node.id)) continue;
+    // No other node can be about to report a global replica.
+    if (!isHalted && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) {
+      continue;
+    }
     if (isStopped(id)) stopped.push(id);
     else starts.resume(replica);
   }
   steps.push(...starts.finish());
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
+  else steps.push(...followNodes(situation));
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   const observed = { copies, suspendedIds: rollout.suspendedIds };
   const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
@@ -185,6 +205,41 @@ function keep(
     }
   }
   return steps;
+}
+
+/** Returns a step if the global services of the serving revision should have other nodes. */
+function followNodes(situation: Situation): AppStep[] {
+  const { serving, copies, memory, nowMs } = situation;
+  const services = serving?.services.filter(({ service }) => service!.isGlobal) ?? [];
+  if (services.length === 0) return [];
+  // A change of a node is no change of the application.
+  memory.wakeAt(nowMs + SWEEP_MS);
+  const live = situation.liveNodes(), ids: string[] = [];
+  const changed = services.filter((release) => {
+    const keeps = (node: ReplicaNode) => {
+      const id = replicaOn(release, node)!, copy = copies.get(id);
+      const isLost = !copy?.isLive && memory.hasHeld(`left ${id}`, copy ? UNREACHABLE_MS : DRAINED_MS, nowMs);
+      if (isLost) ids.push(id);
+      return !isLost;
+    };
+    const nodes = nodesFor(release.service!, { live, before: release.nodes, keeps });
+    const owner = services.find(({ service }) => service!.name === joinedService(release.service!.template!));
+    return !isDeepStrictEqual(nodes.filter((node) => !owner || replicaOn(owner, node)), release.nodes);
+  });
+  return changed.length > 0 ? [{ kind: "follow", ids }] : [];
+}
+
+function isOpen({ isLive, isCordoned }: Situation, nodeId: string): boolean {
+  return isLive(nodeId) && !isCordoned(nodeId);
+}
+
+/** Returns the ids of replicas that have failed over without one that joins their network. Their successors start beside its data. */
+function partedOwners({ copies, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
+  return desired.flatMap(({ id, release }) => {
+    const own = copies.get(id), owner = copies.get(joinedWorkload(release.service!.template!) ?? "");
+    if (!own?.isLive || !owner?.isLive || hasEnded(own.workload) || own.nodeId === owner.nodeId) return [];
+    return memory.hasHeld(`apart ${id}`, APART_MS, nowMs) ? owner.workload.id : [];
+  });
 }
 
 /**

@@ -31,7 +31,7 @@ export function changesBetween(
     const { name } = release.service!;
     const earlier = known.get(name);
     known.delete(name);
-    const fields = fieldChanges(earlier?.service, release.service!);
+    const fields = [...fieldChanges(earlier?.service, release.service!), ...nodeChanges(earlier, release)];
     return create(ServiceChangeSchema, { service: name, action: actionOf(earlier, release, fields), fields });
   });
   const removed = [...known.keys()].map((service) =>
@@ -50,8 +50,19 @@ function actionOf(
     !["backup", "pull_policy", "pull_refresh_seconds"].includes(field)
   );
   if (others.length > 0) return others.every(({ field }) => field === "replicas") ? "scale" : "update";
+  const nodeIds = ({ nodes }: ServiceRelease) => nodes.map(({ id }) => id).join();
+  if (after.replicaIds.length !== before.replicaIds.length || nodeIds(after) !== nodeIds(before)) {
+    return "scale";
+  }
   if (after.replicaIds.some((id) => !before.replicaIds.includes(id))) return "restart";
   return fields.length > 0 ? "configure" : "keep";
+}
+
+function nodeChanges(...releases: [ServiceRelease | undefined, ServiceRelease]): FieldChange[] {
+  const [before, after] = releases.map((release) =>
+    shown("nodes", release?.nodes.map(({ name }) => name).join(" "))
+  );
+  return before === after ? [] : [create(FieldChangeSchema, { field: "nodes", before, after })];
 }
 
 /** Returns the settings that differ. For a new service, this is only its image. */
@@ -152,11 +163,11 @@ export function earlierRevision(
   )?.value;
 }
 
-/** Returns the services without the application's backup settings, which a rollback does not change. */
+/** Returns the services without the application's backup settings and the nodes, which a rollback does not change. */
 function declared({ services }: AppRevision): ServiceRelease[] {
   return services.map((release) => {
     const service = release.service!;
     const template = { ...service.template!, backup: service.declaredBackup };
-    return { ...release, service: { ...service, template } };
+    return { ...release, replicaIds: [], nodes: [], service: { ...service, template } };
   });
 }

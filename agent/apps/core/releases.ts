@@ -3,12 +3,16 @@ import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cl
 import {
   type AppRollout,
   type Dependency,
+  type ReplicaNode,
   type Service,
   type ServiceRelease,
   ServiceReleaseSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import { hasData } from "../../spec/folders.ts";
+import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
+import { type LiveNode, nodesFor } from "./global_services.ts";
+import { desiredReplicas, replicaOn } from "./situation.ts";
 
 /** Options of {@linkcode releasesOf}. */
 export interface ReleaseOptions {
@@ -20,28 +24,46 @@ export interface ReleaseOptions {
   isRenewed?: (service: string) => boolean;
   /** Returns a new workload id. */
   newId: () => string;
+  /** The nodes for global services; none by default. */
+  liveNodes?: readonly LiveNode[];
 }
 
 /**
  * Assigns workload ids to the replicas of a new revision. A service whose template is unchanged keeps its existing replicas, even
- * if it is scaled.
+ * if it is scaled. Replicas that join the network of another are replaced and stopped with it.
  */
 export function releasesOf(services: readonly Service[], options: ReleaseOptions): ServiceRelease[] {
   const renewed = new Set<string>();
   const releases = new Map<string, ServiceRelease>();
+  const earlier = options.bases.flatMap((base) => base.services);
+  const joined = new Map(
+    options.bases.toReversed().flatMap(desiredReplicas).map((
+      { id, release },
+    ) => [id, joinedWorkload(release.service!.template!)]),
+  );
   for (const service of inOrder(services)) {
     const isRenewed = options.isRenewed?.(service.name) === true ||
       service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name));
     const base = isRenewed ? undefined : baseOf(service, options.bases);
-    const kept = base?.replicaIds ?? [];
-    const replicaIds = Array.from({ length: replicaCount(service) }, (_, slot) => {
-      return slot < kept.length && options.isUsable(kept[slot]) ? kept[slot] : options.newId();
-    });
-    const isReplaced = replicaIds.some((id, slot) => slot < kept.length && id !== kept[slot]);
+    const owner = releases.get(joinedService(service.template!) ?? "");
+    const isUsable = (id: string | undefined, node?: ReplicaNode): id is string =>
+      id !== undefined && options.isUsable(id) &&
+      (owner === undefined || joined.get(id) === replicaOn(owner, node));
+    const nodes = !service.isGlobal ? [] : nodesFor(service, {
+      live: options.liveNodes ?? [],
+      before: (base ?? earlier.find((each) => each.service!.name === service.name))?.nodes ?? [],
+      keeps: (node) => isUsable(replicaOn(base, node), node),
+    }).filter((node) => owner === undefined || replicaOn(owner, node) !== undefined);
+    const length = owner?.replicaIds.length === 0 ? 0 : replicaCount(service);
+    const kept = service.isGlobal
+      ? nodes.map((node) => replicaOn(base, node))
+      : Array.from({ length }, (_, at) => base?.replicaIds.at(at));
+    const replicaIds = kept.map((id, at) => isUsable(id, nodes.at(at)) ? id : options.newId());
+    const isReplaced = kept.some((id, at) => id !== undefined && id !== replicaIds[at]);
     if (isRenewed || isReplaced || isNewFor(service, options)) renewed.add(service.name);
     releases.set(
       service.name,
-      create(ServiceReleaseSchema, { service: withDigest(service, base), replicaIds }),
+      create(ServiceReleaseSchema, { service: withDigest(service, base), replicaIds, nodes }),
     );
   }
   return services.map(({ name }) => releases.get(name)!);
@@ -67,7 +89,7 @@ export function survivorsOf(
   );
 }
 
-/** Returns the number of replicas that a service should have. */
+/** Returns the number of replicas that a service should have; for a global one, on each node. */
 export function replicaCount({ replicas, isDisabled }: Pick<Service, "replicas" | "isDisabled">): number {
   return isDisabled ? 0 : replicas || 1;
 }
@@ -130,7 +152,8 @@ function isSameTemplate(before: Service, after: Service): boolean {
   const known = before.template!;
   const imageDigest = after.template!.imageDigest || known.imageDigest;
   const next = { ...after.template!, imageDigest, backup: known.backup };
-  return before.sticky === after.sticky && equals(VmSpawnRequestSchema, known, next);
+  return before.sticky === after.sticky && before.isGlobal === after.isGlobal &&
+    equals(VmSpawnRequestSchema, known, next);
 }
 
 function baseOf(service: Service, bases: ReleaseOptions["bases"]): ServiceRelease | undefined {

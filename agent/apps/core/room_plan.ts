@@ -1,6 +1,7 @@
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { joinedWorkload } from "../../spec/namespaces.ts";
 import { groupsOf } from "../../volumes/service_groups.ts";
 import type { Usage } from "../../workloads/admission.ts";
 import { type Bundle, fitInAnyOrder, fits, minus, pack, type Rooms, total } from "./packing.ts";
@@ -38,7 +39,7 @@ export function planRoom(
     return {
       problem: `the replicas of ${
         namesOf([torn])
-      } share data, and no node takes them all; give them the same constraints`,
+      } share data or a network, and no node takes them all; give them the same constraints`,
     };
   }
   for (
@@ -91,10 +92,11 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
   }));
 }
 
-/** Returns keys that replicas have in common if their data keeps them on one node. */
+/** Returns keys that replicas have in common if their data or their network keeps them on one node. */
 function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   const foldersOf = ({ service: { template } }: NewReplica) =>
     template!.onePerNode ? [] : pinnedFolders(template!);
+  const owner = joinedWorkload(replica.service.template!);
   // Services that no node takes together mean different folders by the same path.
   const sharers = all.filter((other) =>
     commonFolder(foldersOf(replica), foldersOf(other)) !== undefined &&
@@ -102,6 +104,7 @@ function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
   );
   return [
     ...requestedVolumes(replica.service.template!),
+    ...owner === undefined ? [] : [`replica/${owner}`],
     ...sharers.map(({ service }) => `folder/${service.name}`),
   ];
 }

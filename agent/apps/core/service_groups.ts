@@ -4,9 +4,13 @@ import type { AppRevision, Service } from "../../../proto/gen/hypercore/v1/app_p
 import { isSamePolicy, parseBackup } from "../../spec/backup_plan.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { joinedService } from "../../spec/namespaces.ts";
 import { groupsOf, type ServiceGroup } from "../../volumes/service_groups.ts";
 import { inOrder, replicaCount } from "./releases.ts";
 import { slotId } from "./situation.ts";
+
+/** Prefix with which a shared network ties a group like a volume. */
+const NETWORK = "network/";
 
 type Revision = Pick<AppRevision, "services">;
 
@@ -16,11 +20,19 @@ export function serviceGroups(
   { current, all }: { current: readonly Revision[]; all: readonly Revision[] },
 ): ServiceGroup[] {
   const versions = Map.groupBy(
-    current.flatMap(({ services }) => inOrder(services.map(({ service }) => service!))),
+    current.flatMap(({ services }) => inOrder(services.map(({ service }) => service!))).filter((
+      { isGlobal },
+    ) => !isGlobal),
     ({ name }) => name,
   );
-  return groupsOf(versions.keys(), (name) => versions.get(name)!.flatMap(volumesOf)).map(
-    ({ members, volumes }) => {
+  const owners = new Set([...versions.values()].flat().map(({ template }) => joinedService(template!)));
+  const tiesOf = (service: Service) => {
+    const owner = joinedService(service.template!) ?? service.name;
+    return [...volumesOf(service), ...owners.has(owner) ? [`${NETWORK}${owner}`] : []];
+  };
+  return groupsOf(versions.keys(), (name) => versions.get(name)!.flatMap(tiesOf)).map(
+    ({ members, volumes: ties }) => {
+      const volumes = ties.filter((name) => !name.startsWith(NETWORK));
       const releases = all.flatMap(({ services }) => services);
       const slotIds = members.flatMap((service) => {
         const own = releases.filter((release) => release.service!.name === service);
@@ -107,7 +119,7 @@ export function withBackups(services: readonly Service[], fallback: BackupPolicy
     const group = groups.find(({ members }) => members.includes(service))?.members ?? [service];
     const declared = group.flatMap(({ declaredBackup }) => declaredBackup ?? []);
     const wanted = declared.length > 1 ? strictest(declared) : declared.at(0) ?? fallback;
-    const stays = group.length > 1 && group.some(isTied);
+    const stays = service.isGlobal || (group.length > 1 && group.some(isTied));
     const backup = wanted && stays ? { ...wanted, restoreAfterSeconds: 0 } : wanted;
     return { ...service, template: { ...service.template!, backup } };
   });

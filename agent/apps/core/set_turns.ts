@@ -2,10 +2,10 @@ import { isServing } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../spec/limits.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { MEMBER_WAIT_MS, type SetMember, statefulSets } from "../../volumes/stateful_sets.ts";
+import { globalSets, MEMBER_WAIT_MS, type SetMember, statefulSets } from "../../volumes/stateful_sets.ts";
 import { READY_MS, SWEEP_MS } from "./limits.ts";
 import { hasCompleted, waitOf } from "./readiness.ts";
-import { type DesiredReplica, type Situation, slotId } from "./situation.ts";
+import { type DesiredReplica, desiredReplicas, type Situation, slotId, slotIdOf } from "./situation.ts";
 
 /** A member of a stateful set during one evaluation. */
 interface MemberState {
@@ -16,7 +16,7 @@ interface MemberState {
 }
 
 /**
- * Lets the members of stateful sets stop one at a time, in updates and in rollbacks. A member that works stops only while the others
+ * Lets the members of stateful sets and global services stop one at a time, in updates and in rollbacks. A member that works stops only while the others
  * work. One that does not work never waits, so that an update can repair a set whose members need each other.
  */
 export class SetTurns {
@@ -31,9 +31,13 @@ export class SetTurns {
     const { application, copies, serving, target, rollout, declaredBy } = situation;
     const obsolete = [...copies.values()].filter(({ workload }) => !desired.has(workload.id));
     if (serving === undefined || (obsolete.length === 0 && rollout.phase !== "rolling")) return;
+    const releases = [...serving.services, ...target.services];
     const sets = statefulSets(
-      [...serving.services, ...target.services],
+      releases,
       (service) => declaredBy(slotId({ application, service, slot: 1 })).length > 0,
+    );
+    const replicas = new Map(
+      [serving, target].flatMap(desiredReplicas).map((replica) => [replica.id, replica]),
     );
     const bySlot = Map.groupBy(obsolete, ({ workload }) => {
       const replica = workload.sourceRequest?.replica;
@@ -42,9 +46,11 @@ export class SetTurns {
     // Neither jobs nor members that are being added or removed take turns.
     const hasServed = (member: SetMember) =>
       member.some(({ id }) => rollout.servingIds.includes(id) && !hasCompleted(situation, id));
-    this.#sets = sets.map((members) =>
+    this.#sets = [...sets, ...globalSets(releases)].map((members) =>
       members.filter(hasServed).map((member) => ({
-        wanted: member.filter(({ id }) => desired.has(id) && !hasCompleted(situation, id)),
+        wanted: member.filter(({ id }) => desired.has(id) && !hasCompleted(situation, id)).map(({ id }) =>
+          replicas.get(id)!
+        ),
         obsolete: member.flatMap(({ slot, release }) => bySlot.get(`${release.service!.name} ${slot}`) ?? []),
       })).filter(({ wanted }) => wanted.length > 0)
     );
@@ -88,7 +94,8 @@ export class SetTurns {
   }
 
   /** Returns for how long the other members wait for a replica that is down, milliseconds. It may be their change that repairs it. */
-  #waitMs({ id, slot, release: { service } }: DesiredReplica, { obsolete }: MemberState): number {
+  #waitMs(replica: DesiredReplica, { obsolete }: MemberState): number {
+    const { id, release: { service } } = replica;
     const situation = this.#situation;
     const { application, copies, rollout, memory, nowMs, absentHolder, declaredBy } = situation;
     const copy = copies.get(id);
@@ -98,7 +105,7 @@ export class SetTurns {
       return copy === undefined && obsolete.some(works) ? READY_MS : Infinity;
     }
     if (rollout.phase === "failed") {
-      const declared = declaredBy(slotId({ application, service: service!.name, slot }));
+      const declared = declaredBy(slotIdOf(application, replica));
       // Nobody has asked for this rollback, and it does not bring a node back.
       if (copy?.isLive === false || absentHolder([...requestedVolumes(service!.template!), ...declared])) {
         memory.wakeAt(nowMs + SWEEP_MS);

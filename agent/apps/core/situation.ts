@@ -1,8 +1,15 @@
 import { createHash } from "node:crypto";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppRevision, AppRollout, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type {
+  AppRevision,
+  AppRollout,
+  ReplicaNode,
+  ServiceRelease,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
+import { joinedService } from "../../spec/namespaces.ts";
 import type { AppMemory } from "./app_memory.ts";
+import { type LiveNode, onNode } from "./global_services.ts";
 
 /** State of an application, from which its next steps are derived. */
 export interface Situation {
@@ -23,6 +30,7 @@ export interface Situation {
   isKnown(revision: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
+  liveNodes(): readonly LiveNode[];
   /** Returns an unreachable node that has one of these volumes; undefined if there is none. */
   absentHolder(volumes: readonly string[]): AbsentHolder | undefined;
   /** Returns the names of the volumes that the images of a slot's replicas have declared. */
@@ -74,6 +82,8 @@ export type AppStep =
   | { kind: "write"; rollout: AppRollout; logsOf?: string }
   /** Replaces replicas of the desired revision that were stopped permanently. */
   | { kind: "replace"; ids: readonly string[] }
+  /** Adapts the global services to the nodes. `ids` are replicas that cordoned or unreachable nodes have lost. */
+  | { kind: "follow"; ids: readonly string[] }
   /** Removes all records of an application whose replicas have ended. */
   | { kind: "forget"; removesVolumes: boolean };
 
@@ -82,16 +92,49 @@ export interface DesiredReplica {
   id: string;
   /** Index of the replica within its service, starting at 1. */
   slot: number;
+  /** Its service, with a template that names its node, if the service is global, and the replica whose network it joins. */
   release: ServiceRelease;
+  /** Absent unless its service is global. */
+  node?: ReplicaNode;
 }
 
 /** Returns the replicas that a revision asks for; none without a revision. */
 export function desiredReplicas(
   revision: { services: readonly ServiceRelease[] } | undefined,
 ): DesiredReplica[] {
-  return (revision?.services ?? []).flatMap((release) =>
-    release.replicaIds.map((id, at) => ({ id, slot: at + 1, release }))
-  );
+  const releases = revision?.services ?? [];
+  return releases.flatMap((release) => {
+    const common = resolved(release, { releases });
+    return release.replicaIds.map((id, at) => {
+      const node = release.nodes.at(at);
+      if (node === undefined) return { id, slot: at + 1, release: common };
+      return { id, slot: node.slot, release: resolved(release, { releases, node }), node };
+    });
+  });
+}
+
+function resolved(
+  release: ServiceRelease,
+  { releases, node }: { releases: readonly ServiceRelease[]; node?: ReplicaNode },
+): ServiceRelease {
+  const service = node === undefined ? release.service! : onNode(release.service!, node);
+  const name = joinedService(service.template!);
+  const owner = name && replicaOn(releases.find((each) => each.service!.name === name), node);
+  const template = owner ? { ...service.template!, networkMode: `container:${owner}` } : service.template;
+  return template === release.service!.template ? release : { ...release, service: { ...service, template } };
+}
+
+/** Returns the id of a global service's replica on a node or, without a node, of the first one. Undefined if there is none. */
+export function replicaOn(
+  release: ServiceRelease | undefined,
+  node: ReplicaNode | undefined,
+): string | undefined {
+  return release?.replicaIds[node === undefined ? 0 : release.nodes.findIndex(({ id }) => id === node.id)];
+}
+
+/** Like {@linkcode slotId}. The slot of a global replica is identified by its node, so that it finds its volumes whenever it returns. */
+export function slotIdOf(application: string, { release, slot, node }: DesiredReplica): string {
+  return slotId({ application, service: release.service!.name, slot: node?.id ?? slot });
 }
 
 /**
@@ -100,7 +143,7 @@ export function desiredReplicas(
  * could search for the name of a service that gets the volumes of another application.
  */
 export function slotId(
-  { application, service, slot }: { application: string; service: string; slot: number },
+  { application, service, slot }: { application: string; service: string; slot: number | string },
 ): string {
   const text = `hypercore slot\n${application}\n${service}\n${slot}`;
   return createHash("sha256").update(text).digest("hex").slice(0, 24);

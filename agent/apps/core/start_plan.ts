@@ -20,11 +20,12 @@ import {
   writtenFolders,
 } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { joinedWorkload } from "../../spec/namespaces.ts";
 import { groupWith } from "../../volumes/service_groups.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { isHealthOptional } from "./readiness.ts";
 import { SetTurns } from "./set_turns.ts";
-import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotId } from "./situation.ts";
+import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
@@ -89,7 +90,7 @@ export class StartPlan {
   resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, copies, absentHolder, declaredBy } = this.#situation;
     const template = replica.release.service!.template!;
-    const ownSlot = slotId({ application, service: replica.release.service!.name, slot: replica.slot });
+    const ownSlot = slotIdOf(application, replica);
     const declared = declaredBy(ownSlot);
     const holder = absentHolder([...requestedVolumes(template), ...declared]);
     if (holder === undefined) return this.start(replica);
@@ -133,7 +134,7 @@ export class StartPlan {
       id,
       request: this.#request(replica),
       generation: Number(halted?.generation ?? 0) + 1,
-      to: this.#nodeWithData(replica) ?? this.#plannedNode(replica),
+      to: replica.node?.id ?? this.#nodeWithData(replica) ?? this.#plannedNode(replica),
       lostNodeId,
     });
   }
@@ -181,9 +182,9 @@ export class StartPlan {
    */
   #hasImage(replica: DesiredReplica, others: readonly ListedCopy[]): boolean {
     const { application, memory, nowMs, rollout } = this.#situation;
-    const { id, slot, release: { service } } = replica;
+    const { id } = replica;
     const all = others.filter(({ workload }) => rollout.servingIds.includes(workload.id));
-    const ownSlot = slotId({ application, service: service!.name, slot });
+    const ownSlot = slotIdOf(application, replica);
     const predecessor = all.find(({ workload }) => workload.sourceRequest?.replica?.slotId === ownSlot);
     const serving = predecessor ?? all.at(0);
     const step = `pull ${id}`;
@@ -233,7 +234,8 @@ export class StartPlan {
    */
   #mustWaitFor(replica: DesiredReplica, other: DesiredReplica): boolean {
     const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
-    const needsVersion = replica.release === other.release && this.#digest(replica) === "" &&
+    const needsVersion = replica.release.service!.name === other.release.service!.name &&
+      this.#digest(replica) === "" &&
       !own.imageRef.includes("@");
     const needsNode = [own, theirs].every((each) => pinnedFolders(each).length > 0) &&
       this.#nodeWithData(replica) === undefined;
@@ -296,7 +298,7 @@ export function followsFolders({ slot, release }: DesiredReplica, earlier: VmSpa
 
 /** Returns the spawn request of a replica. `revision` is the key of the revision with these `services`. */
 export function replicaRequest(
-  { slot, release }: DesiredReplica,
+  replica: DesiredReplica,
   { application, revision, services, imageDigest, healthIsOptional }: {
     application: string;
     revision: string;
@@ -305,9 +307,10 @@ export function replicaRequest(
     healthIsOptional?: boolean;
   },
 ): VmSpawnRequest {
-  const service = release.service!;
+  const { slot, release } = replica, service = release.service!;
+  const declared = services.find((each) => each.service!.name === service.name)?.service ?? service;
   const sharers = services.map((release) => release.service!)
-    .filter(({ name, template }) => name !== service.name && shareData(service.template!, template!));
+    .filter(({ name, template }) => name !== service.name && shareData(declared.template!, template!));
   return create(VmSpawnRequestSchema, {
     ...service.template!,
     imageDigest: imageDigest ?? service.template!.imageDigest,
@@ -315,7 +318,8 @@ export function replicaRequest(
       application,
       service: service.name,
       slot,
-      slotId: slotId({ application, service: service.name, slot }),
+      slotId: slotIdOf(application, replica),
+      isGlobal: service.isGlobal,
       sticky: service.sticky,
       revision,
       sharers: sharers.map(({ name }) => name),
@@ -326,22 +330,26 @@ export function replicaRequest(
 
 /**
  * Returns those of the `others` that must stop before a replica starts: those that use its data and, if its service has `stopFirst`,
- * all of the service. `templates` has their templates by workload id, because a published request may lack mounts.
+ * or would listen in the same network, all of the service. For a global replica, only its node counts.
+ * `templates` has their templates by workload id, because a published request may lack mounts.
  */
 export function inTheWay(
-  { slot, release: { service } }: DesiredReplica,
+  replica: DesiredReplica,
   { application, others, templates }: {
     application: string;
     others: readonly ListedCopy[];
     templates: ReadonlyMap<string, VmSpawnRequest>;
   },
 ): ListedCopy[] {
-  const ownSlot = slotId({ application, service: service!.name, slot });
-  return others.filter(({ isLive, workload }) => {
-    if (!isLive) return false;
+  const ownSlot = slotIdOf(application, replica);
+  const { node, release: { service } } = replica, { networkMode } = service!.template!;
+  const sharesPorts = networkMode === "host" || joinedWorkload({ networkMode }) !== undefined;
+  return others.filter(({ isLive, nodeId, workload }) => {
+    if (!isLive || (node !== undefined && node.id !== nodeId)) return false;
     const { sourceRequest } = workload;
     const theirs = templates.get(workload.id) ?? sourceRequest;
-    const isReplaced = service!.stopFirst && sourceRequest?.replica?.service === service!.name;
+    const isReplaced = (service!.stopFirst || (sharesPorts && theirs?.networkMode === networkMode)) &&
+      sourceRequest?.replica?.service === service!.name;
     // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
       [sourceRequest, theirs!].some(hasData);

@@ -164,6 +164,7 @@ export class AppBench implements AppsView {
   revision = (_application: string, key: string) => this.revisions.get(key);
   replicas = () => [...this.copies.values()];
   isStopped = (id: string) => this.stopped.has(id);
+  liveNodes = () => [];
   isCordoned = (nodeId: string) => this.cordoned.has(nodeId);
   isLive = (nodeId: string) => !this.down.has(nodeId);
   rank = () => 0;

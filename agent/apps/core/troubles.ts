@@ -24,11 +24,15 @@ export interface Observed {
 
 /** Returns the troubles of these services, at most one of each. */
 export function troublesOf(services: readonly ServiceRelease[], observed: Observed): Trouble[] {
-  return services.flatMap(({ service, replicaIds }): Trouble | [] => {
+  return services.flatMap(({ service, replicaIds, nodes }): Trouble | [] => {
     const { name } = service!;
+    if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
+      return { status: "down", text: `"${name}" is down: no open node meets its constraints` };
+    }
     const absent = replicaIds.filter((id) => !isAvailable(id, observed) && !isSuspended(id, observed));
     if (absent.length > 0) {
-      const reason = absenceOf(observed.copies.get(absent[0]));
+      const copy = observed.copies.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
+      const reason = node && !copy ? `node "${node.name}" has not started it` : absenceOf(copy);
       return absent.length === replicaIds.length
         ? { status: "down", text: `"${name}" is down: ${reason}` }
         : {

@@ -309,8 +309,8 @@ export class Failover implements RescheduleView {
 
 /** Reports whether a workload is of a kind that another node starts if its node fails. */
 export function canFailOver(state: WorkloadState): boolean {
-  const { restart, node } = state.sourceRequest ?? {};
-  return !hasEnded(state) && state.status !== "stopped" && restart !== "no" && !node &&
+  const { restart, node, replica } = state.sourceRequest ?? {};
+  return !hasEnded(state) && restart !== "no" && state.status !== "stopped" && !node && !replica?.isGlobal &&
     restoreDelay(state) !== undefined;
 }
 

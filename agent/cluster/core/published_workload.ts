@@ -31,7 +31,7 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
     reason: given.reason.slice(0, MAX_REASON_LENGTH),
     backupProblem: given.backupProblem.slice(0, MAX_REASON_LENGTH),
     sourceRequest: source && publishedRequest(source),
-    requestIsCut: given.requestIsCut || isIncomplete(source),
+    requestIsCut: given.requestIsCut || hasSecrets(source),
   });
   const published = { state, ...workloadDigest(state) };
   if (published.bytes <= MAX_WORKLOAD_BYTES || source === undefined) return published;
@@ -50,15 +50,7 @@ export function publishedWorkload(given: WorkloadState): PublishedWorkload {
 
 /** Returns the published request of a workload if another node can start the workload with it; otherwise undefined. */
 export function completeRequest({ sourceRequest, requestIsCut }: WorkloadState): VmSpawnRequest | undefined {
-  return requestIsCut || isIncomplete(sourceRequest) ? undefined : sourceRequest;
-}
-
-/**
- * Reports whether a workload cannot be started with the published form of its request. The published `cores` and `memory` include the
- * defaults, which would become limits of a workload that may exceed them.
- */
-function isIncomplete(request: VmSpawnRequest | undefined): boolean {
-  return hasSecrets(request) || request?.exceedsDefaults === true;
+  return requestIsCut || hasSecrets(sourceRequest) ? undefined : sourceRequest;
 }
 
 /**
@@ -91,6 +83,9 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     replica,
     ownPorts,
     aliases,
+    exceedsDefaults: source.exceedsDefaults,
+    memoryReservationBytes: source.memoryReservationBytes,
+    networkMode: source.networkMode,
     hostname: source.hostname,
     publish: source.publish,
     http2Ports: source.http2Ports,

@@ -96,7 +96,10 @@ function Attributes({ cluster, workload }: { cluster: Cluster; workload: Workloa
         </>
       )}
       <dt>Limits</dt>
-      <dd>{formatCount(milliCpus / 1000, "vCPU")}, {formatBytes(memoryBytes)}</dd>
+      <dd>
+        {milliCpus === 0 ? "all idle CPUs" : formatCount(milliCpus / 1000, "vCPU")},{" "}
+        {memoryBytes === 0n ? "a share of the node's memory" : formatBytes(memoryBytes)}
+      </dd>
       <dt>Running</dt>
       <dd>
         {runMs === undefined ? "no" : `for ${formatDuration(runMs)}`}, {formatCount(restarts, "restart")}

@@ -61,7 +61,7 @@ function attributesOf(
     ["created", age(createdAt)],
     ["started", age(startedAt)],
     ["restarts", restartsText(workload)],
-    ["limits", `${workload.cpus} vCPU, ${workload.memoryMib} MiB`],
+    ["limits", limitsText(workload)],
     ["VM", vm && `${vm.provider}, ${vm.accelerator}, kernel ${vm.kernel}`],
     ["address", address],
     ["networks", workload.networks.join(", ")],
@@ -71,10 +71,15 @@ function attributesOf(
   return attributes.map(([name, value = ""]) => [name, printable(value, MAX_VALUE_LENGTH)]);
 }
 
+function limitsText({ cpus, memoryMib }: { cpus: number; memoryMib: number }): string {
+  const memory = memoryMib === 0 ? "a share of the node's memory" : `${memoryMib} MiB`;
+  return `${cpus === 0 ? "all idle CPUs" : `${cpus} vCPU`}, ${memory}`;
+}
+
 /** Returns the limits that `inspect --json` prints in addition to the fields of `list --json`. Unset limits are null. */
 function limitsOf(request: VmSpawnRequest | undefined) {
   return {
-    processes: request?.pidsLimit ?? null,
+    processes: request?.pidsLimit || null,
     connections: request?.connectionsLimit || null,
     openFilesPerProcess: request?.openFilesLimit || null,
     diskBytes: Number(request?.diskBytes) || null,

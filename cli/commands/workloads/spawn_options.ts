@@ -5,6 +5,7 @@ import type {
   HealthCheckSchema,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { HOST_NAMESPACES } from "../../../runtime/container_options.ts";
 import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -100,7 +101,11 @@ export function spawnRequest(
     http2Ports: [...ports].filter(([, { isHttp2 }]) => isHttp2).map(([hostPort]) => hostPort),
     publish: options.publish,
     name: options.name ?? workloadName(hac),
-    networks: options.network,
+    ...networkFields(options.network),
+    privileged: options.privileged,
+    hostNamespaces: HOST_NAMESPACES.filter((name) =>
+      options[name === "cgroup" ? "cgroupns" : name] === "host"
+    ),
     domains: options.domain,
     responseTimeoutMs: options.responseTimeout,
     idleTimeoutMs: options.idleTimeout,
@@ -145,6 +150,22 @@ export function spawnRequest(
     ...logLimits(options.logOpt),
     memoryReservationBytes: BigInt(options.memoryReservation ?? 0),
   };
+}
+
+/** Separates the values of `--network` into private networks and a network mode. Throws {@linkcode UsageError}. */
+function networkFields(names?: string[]): Pick<SpawnMessage, "networks" | "networkMode"> {
+  const networkMode = names?.find(isNetworkMode);
+  if (networkMode === undefined) return { networks: names };
+  if (names!.length > 1) throw new UsageError(`--network ${printable(networkMode)} excludes other networks`);
+  return { networkMode };
+}
+
+function isNetworkMode(text: string): boolean {
+  return /^(host|none|container:.+)$/.test(text);
+}
+
+function namespaceOption<Flags extends string>(flags: Flags, shared: string) {
+  return new Option(flags, `host: share the node's ${shared}`).choices(["host", "private"] as const);
 }
 
 /** Adds the options of `hypercore run`. Returns a function that reads their values after parsing. */
@@ -246,11 +267,16 @@ function addSecurityOptions(command: Command) {
   return command
     .addOption(collected("--cap-add <capability>", "adds a capability, e.g. NET_ADMIN", (name) => name))
     .addOption(collected("--cap-drop <capability>", "removes a capability, or ALL", (name) => name))
+    .option("--privileged", "give it all capabilities and devices of its node, without confinement")
+    .addOption(namespaceOption("--pid <mode>", "processes"))
+    .addOption(namespaceOption("--ipc <mode>", "shared memory"))
+    .addOption(namespaceOption("--uts <mode>", "host name"))
+    .addOption(namespaceOption("--cgroupns <mode>", "view of the cgroups"))
     .option("--read-only", "make its root file system read-only; volumes stay writable")
     .addOption(
       collected(
         "--security-opt <key=value>",
-        "no-new-privileges=false, seccomp=FILE, apparmor=PROFILE, or unconfined for the last two",
+        "no-new-privileges=false, seccomp=FILE, apparmor=PROFILE, or unconfined for these two and systempaths",
         parseSecurityOpt,
       ),
     );
@@ -269,8 +295,8 @@ function addKernelOptions(command: Command) {
     .addOption(
       collected(
         "--network <name>",
-        "private network, whose members reach each other by name",
-        parseNetworkName,
+        "private network, whose members reach each other by name; or host, none, container:NAME",
+        (text) => isNetworkMode(text) ? text : parseNetworkName(text),
       ),
     )
     .addOption(
@@ -518,9 +544,10 @@ export function logLimits(
  * {@linkcode UsageError}.
  */
 export function securityRequest(given: readonly SecurityOpt[] = [], io: Pick<Io, "readTextFile">) {
-  const request = { newPrivileges: false, seccomp: "", apparmor: "" };
+  const request = { newPrivileges: false, seccomp: "", apparmor: "", unconfinedPaths: false };
   for (const option of given) {
     if (option.kind === "no-new-privileges") request.newPrivileges = !option.value;
+    else if (option.kind === "systempaths") request.unconfinedPaths = true;
     else if (option.kind === "apparmor") request.apparmor = option.value;
     else request.seccomp = option.value === "unconfined" ? option.value : readProfile(option.value, io);
   }
@@ -571,6 +598,7 @@ function healthRequest(
 /** Parsed value of `--security-opt`. */
 export type SecurityOpt =
   | { kind: "no-new-privileges"; value: boolean }
+  | { kind: "systempaths"; value: "unconfined" }
   /** `unconfined`, or the path of a profile. */
   | { kind: "seccomp"; value: string }
   /** `unconfined`, or the name of a profile. */
@@ -582,11 +610,12 @@ export function parseSecurityOpt(text: string): SecurityOpt {
   if (kind === "no-new-privileges" && ["", "true", "false"].includes(value)) {
     return { kind, value: value !== "false" };
   }
+  if (kind === "systempaths" && value === "unconfined") return { kind, value };
   if ((kind === "seccomp" || kind === "apparmor") && value !== "") return { kind, value };
   throw new Error(
     `"${
       printable(text)
-    }" is none of no-new-privileges=true|false, seccomp=unconfined|FILE, apparmor=unconfined|PROFILE`,
+    }" is none of no-new-privileges=true|false, seccomp=unconfined|FILE, apparmor=unconfined|PROFILE, systempaths=unconfined`,
   );
 }
 

@@ -1,13 +1,9 @@
 import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { MAX_PIDS, parseSecurity } from "../../../agent/spec/container_options.ts";
+import { MAX_PIDS } from "../../../agent/spec/container_options.ts";
 import { MAX_GRACE_MS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
 import { parseLabels } from "../../../agent/spec/mod.ts";
-import {
-  RuntimeSelectionSchema,
-  UlimitSchema,
-  VmSpawnRequestSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeSelectionSchema, UlimitSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   logLimits,
   parseSecurityOpt,
@@ -125,16 +121,8 @@ export const PROCESS_KEYS: KeyReaders = {
 
 /** Readers for the Compose keys that configure a service's privileges, kernel limits and devices. */
 export const SECURITY_KEYS: KeyReaders = {
-  cap_add(value, { project, section, template }) {
-    const userns = entryOf(section, "userns_mode") === undefined ? "" : "host";
-    for (const item of itemsOf(value)) {
-      try {
-        parseSecurity(create(VmSpawnRequestSchema, { capAdd: [textOf(item)], userns }));
-        template.capAdd.push(textOf(item));
-      } catch (error) {
-        project.notes.add(item, `the service does not get it: ${(error as Error).message}`);
-      }
-    }
+  cap_add(value, { template }) {
+    template.capAdd = textsOf(value);
   },
   cap_drop(value, { template }) {
     template.capDrop = textsOf(value);
@@ -142,12 +130,8 @@ export const SECURITY_KEYS: KeyReaders = {
   read_only(value, { template }) {
     template.readOnly = booleanOf(value);
   },
-  privileged(value) {
-    if (!booleanOf(value)) return;
-    throw invalid(
-      value,
-      "it would give the service control of its node; give what it needs by cap_add and devices",
-    );
+  privileged(value, { template }) {
+    template.privileged = booleanOf(value);
   },
   userns_mode(value, { template }) {
     if (textOf(value) !== "host") throw invalid(value, 'it can only be "host"');
@@ -262,9 +246,15 @@ export const RESOURCE_KEYS: KeyReaders = {
 /** Readers for the keys of `deploy`. */
 export const DEPLOY_KEYS: KeyReaders = {
   replicas: readReplicas,
-  mode(value) {
-    if (textOf(value) !== "replicated") {
-      throw invalid(value, "only services with a number of replicas are supported, not one per node");
+  mode(value, { project, service }) {
+    const [, mode, job] = /^(replicated|global)(-job)?$/.exec(textOf(value)) ?? [];
+    if (mode === undefined) throw invalid(value, "it must be replicated or global");
+    service.isGlobal = mode === "global";
+    if (job !== undefined) {
+      project.notes.add(
+        value,
+        `it counts as ${mode}; the restart policy decides whether a replica completes`,
+      );
     }
   },
   endpoint_mode() {},
@@ -331,7 +321,6 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   annotations: "they have no effect",
   attach: "it has no effect; `hypercore logs -f` follows the output",
   blkio_config: "it has no effect",
-  cgroup: "a service always has its own cgroup",
   cgroup_parent: "it has no effect",
   cpu_count: "it has no effect; cpus limits the CPU time",
   cpu_percent: "it has no effect; cpus limits the CPU time",
@@ -362,13 +351,11 @@ const REFUSED: Readonly<Record<string, string>> = {
   credential_spec: "only services for Linux are supported",
   isolation: "only services for Linux are supported",
   models: "language models are not supported",
-  pid: "a service cannot see the processes of its node or of other services",
   post_start: "commands after the start are not supported",
   pre_start: "commands before the start are not supported",
   pre_stop: "commands before the stop are not supported",
   provider: "only services with an image are supported",
   use_api_socket: "a service cannot control its node",
-  uts: "a service always has its own host name",
 };
 
 /** Readers for unsupported keys of Compose: they ignore the key with a note, or reject it. */
@@ -383,10 +370,6 @@ export const OTHER_KEYS: KeyReaders = {
       throw invalid(value, reason);
     }]),
   ),
-  ipc(value) {
-    if (["private", "shareable", "none"].includes(textOf(value))) return;
-    throw invalid(value, "a service cannot share memory with its node or with other services");
-  },
 };
 
 /** Returns the words of a command. A string is split as Docker Compose does; a list is used unchanged. */
@@ -524,9 +507,8 @@ function readCpus(value: Value, draft: ServiceDraft): void {
 
 function readPids(value: Value, draft: ServiceDraft): void {
   const text = textOf(value);
-  const limit = text === "-1" || text === "0"
-    ? MAX_PIDS
-    : parsedBy(value, (count) => parseInteger(count, 1, MAX_PIDS));
+  if (text === "-1" || text === "0") return;
+  const limit = parsedBy(value, (count) => parseInteger(count, 1, MAX_PIDS));
   setLimit(draft, "pidsLimit", { value, limit });
 }
 

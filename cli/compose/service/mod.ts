@@ -13,6 +13,7 @@ import { CONTENT_KEYS } from "./content_keys.ts";
 import { readDependencies } from "../dependencies.ts";
 import { readExtension } from "./extension.ts";
 import { readHealthCheck } from "./health.ts";
+import { completeNamespaces, NAMESPACE_KEYS } from "./namespace_keys.ts";
 import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS, PROCESS_KEYS, RESOURCE_KEYS, SECURITY_KEYS } from "./keys.ts";
 import { completeFolders } from "./pinned_folders.ts";
@@ -30,6 +31,7 @@ export const SERVICE_KEYS: KeyReaders = {
   ...SECURITY_KEYS,
   ...RESOURCE_KEYS,
   ...NETWORK_KEYS,
+  ...NAMESPACE_KEYS,
   ...CONTENT_KEYS,
   ...PULL_KEYS,
   ...OTHER_KEYS,
@@ -61,6 +63,7 @@ export async function readService(key: string, { section, project }: { section: 
   const extension = entryOf(section, "x-hypercore");
   if (extension !== undefined) readExtension(extension, draft);
   completeNetworks(draft, key);
+  completeNamespaces(draft);
   completeFolders(draft);
   if (template.imageRef === "" && entryOf(section, "build") === undefined) {
     throw invalid(section, "it has neither image nor build");

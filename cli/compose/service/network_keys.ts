@@ -39,19 +39,6 @@ export const NETWORK_KEYS: KeyReaders = {
       }
     }
   },
-  network_mode(value, { section, template }) {
-    const mode = textOf(value);
-    if (entryOf(section, "networks") !== undefined) {
-      throw invalid(value, "a service has either network_mode or networks");
-    }
-    if (mode === "bridge" || mode === "default") return;
-    if (mode === "none") throw invalid(value, "a service without a network is not supported");
-    const reason = mode === "host"
-      ? "a service cannot have the network of its node; list what it serves in ports"
-      : "a service cannot have the network of another one; give both a common network";
-    template.networks = [];
-    throw invalid(value, reason);
-  },
   // As in Docker, the container's name is also an alias in its networks.
   container_name(value, { template }) {
     addAliases(template.aliases, [textOf(value)]);

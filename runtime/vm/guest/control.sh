@@ -19,13 +19,13 @@ signal() {
   kill "-$2" "$pid"
 }
 
-# usage SECONDS: prints the container's working set in bytes, its processes and its out-of-memory kills. Corrects the clock.
+# usage SECONDS: prints the container's memory without cached files in bytes, its processes and its out-of-memory kills. Corrects the clock.
 usage() {
   error=$((EPOCHSECONDS - $1))
   [ "${error#-}" -le 1 ] || date -s "@$1" >/dev/null
   cd /sys/fs/cgroup/workload
-  set -- $(grep -h -e '^[0-9]' -e '^inactive_file ' -e '^oom_kill ' memory.current pids.current memory.stat memory.events)
-  echo "$(($1 > $4 ? $1 - $4 : 0)) $2 $6"
+  set -- $(grep -h -e '^[0-9]' -e '^inactive_file ' -e '^active_file ' -e '^oom_kill ' memory.current pids.current memory.stat memory.events)
+  echo "$(($1 > $4 + $6 ? $1 - $4 - $6 : 0)) $2 $8"
 }
 
 exec 2>/dev/null

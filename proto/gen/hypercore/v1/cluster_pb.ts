@@ -1031,7 +1031,7 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   id: string;
 
   /**
-   * "waiting", "placing", "copying", "started", "stopping", "moved" or "failed".
+   * "waiting", "placing", "copying", "started", "stopping", "moved" or "failed"; "stopped" for the replica of a global service.
    *
    * @generated from field: string step = 2;
    */

@@ -1,0 +1,49 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { HOST_PRIVILEGES, type HostPrivilege } from "../../runtime/allowlist.ts";
+import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { controlsMachine, needsUserNamespace } from "../../runtime/oci/capabilities.ts";
+import { hasRole, type Principal } from "../rpc/principal.ts";
+
+/**
+ * Returns what a node must allow to run a request. Only administrators may ask for any of it. Takes requests that are not validated
+ * yet. See docs/decisions/node-agents.md.
+ */
+export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
+  const {
+    privileged,
+    networkMode,
+    hostNamespaces,
+    unconfinedPaths,
+    capAdd,
+    seccomp,
+    apparmor,
+    userns,
+    runtime,
+  } = request;
+  if (hasOwnKernel(runtime?.name ?? "")) return [];
+  const sharesUsers = userns === "host" || networkMode === "host" || hostNamespaces.length > 0;
+  const reliesOnOwnUsers = capAdd.some(needsUserNamespace) || seccomp !== "" || apparmor !== "";
+  const needs: Record<HostPrivilege, boolean> = {
+    "host-network": networkMode === "host" || hostNamespaces.includes("uts"),
+    "host-pid": hostNamespaces.some((name) => name !== "uts"),
+    "privileged": privileged || unconfinedPaths || capAdd.some(controlsMachine) ||
+      (sharesUsers && reliesOnOwnUsers),
+  };
+  return HOST_PRIVILEGES.filter((name) => needs[name]);
+}
+
+/** Reports whether a workload runs without a user namespace. Host privileges have no effect in one. */
+export function hasHostUsers(request: VmSpawnRequest): boolean {
+  return request.userns === "host" || hostPrivileges(request).length > 0;
+}
+
+/** Throws `denied` if a client that is no administrator chooses what runs with host privileges. */
+export function checkHostRole(request: VmSpawnRequest, client: Principal | undefined): void {
+  const [privilege] = hostPrivileges(request);
+  if (privilege === undefined || client === undefined || hasRole(client, "admin")) return;
+  throw new RuntimeError(
+    "denied",
+    `Cannot use "${privilege}": it opens the node, which needs a token with the role admin`,
+  );
+}

@@ -1,0 +1,64 @@
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
+import { HOST_NAMESPACES, type HostNamespace, type NetworkMode } from "../../runtime/container_options.ts";
+import { invalid } from "./invalid.ts";
+
+const JOINED = /^(container|service):([A-Za-z0-9][A-Za-z0-9_.-]{0,62})$/;
+const NETWORK_SYSCTL = /^net(\.[\w-]+)+$/;
+const IPC_SYSCTL = /^(fs\.mqueue\.\w+|kernel\.(msgmax|msgmnb|msgmni|sem|shm(all|max|mni|_rmid_forced)))$/;
+
+type Sharing = Pick<VmSpawnRequest, "networkMode">;
+
+/** Returns the id or name of the workload whose network a request joins, its network owner; undefined if there is none. */
+export function joinedWorkload({ networkMode }: Sharing): string | undefined {
+  return networkMode.startsWith("container:") ? JOINED.exec(networkMode)?.[2] : undefined;
+}
+
+/** Returns the name of the service whose network a template joins; undefined if there is none. */
+export function joinedService({ networkMode }: Sharing): string | undefined {
+  return networkMode.startsWith("service:") ? JOINED.exec(networkMode)?.[2] : undefined;
+}
+
+/** Validates `network_mode`, and that nothing else needs a network of the workload's own. Throws `invalid`. */
+export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefined {
+  const { networkMode: text, ports, publish, networks, domains, health, connectionsLimit, runtime } = request;
+  if (text === "") return undefined;
+  const id = JOINED.exec(text)?.[2];
+  const conflicts = {
+    "ports": Object.keys(ports).length + publish.length > 0,
+    "private networks": networks.length > 0 || request.internal,
+    "domains": domains.length > 0,
+    "a health check by HTTP": Boolean(health?.httpPath),
+    "a limit of connections": connectionsLimit > 0,
+    "a kernel of its own": hasOwnKernel(runtime?.name ?? ""),
+    "a host name, name servers or extra hosts": id !== undefined &&
+      request.hostname.length + request.dns.length + request.extraHosts.length > 0,
+  };
+  const conflict = Object.entries(conflicts).find(([, applies]) => applies)?.[0];
+  if (conflict !== undefined) {
+    throw invalid("network_mode", text, `with it a workload cannot have ${conflict}`);
+  }
+  if (id !== undefined) return { type: "container", id };
+  if (text === "host" || text === "none") return { type: text };
+  throw invalid("network_mode", text, "it must be host, none, container:NAME or service:NAME");
+}
+
+/** Validates the namespaces that a workload shares with its node. Throws `invalid`. */
+export function parseHostNamespaces({ hostNamespaces, hostname, runtime }: VmSpawnRequest): HostNamespace[] {
+  return [...new Set(hostNamespaces)].map((text) => {
+    const refuse = (reason: string) => invalid("host_namespaces", text, reason);
+    const name = HOST_NAMESPACES.find((each) => each === text);
+    if (name === undefined) throw refuse(`it is none of ${HOST_NAMESPACES.join(", ")}`);
+    if (hasOwnKernel(runtime?.name ?? "")) throw refuse(`runtime ${runtime!.name} has a kernel of its own`);
+    if (name === "uts" && hostname !== "") {
+      throw refuse("with it a workload cannot have a host name of its own");
+    }
+    return name;
+  });
+}
+
+/** Reports whether a kernel parameter belongs to a namespace that the workload does not share with its node. */
+export function isOwnSysctl(name: string, { networkMode, hostNamespaces }: VmSpawnRequest): boolean {
+  return (NETWORK_SYSCTL.test(name) && networkMode !== "host") ||
+    (IPC_SYSCTL.test(name) && !hostNamespaces.includes("ipc"));
+}

@@ -1,0 +1,143 @@
+import { create } from "@bufbuild/protobuf";
+import { hasHostUsers } from "../../../agent/spec/host_privileges.ts";
+import { isOwnSysctl } from "../../../agent/spec/namespaces.ts";
+import { DependencySchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
+import type { HostNamespace } from "../../../runtime/container_options.ts";
+import { needsHostUsers } from "../../../runtime/oci/capabilities.ts";
+import { printable } from "../../output/mod.ts";
+import type { ReadService } from "../dependencies.ts";
+import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
+import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
+
+/** Devices that are open to all users of a node by default, so that a service can use them from its user namespace. */
+const OPEN_DEVICES = /^\/dev\/(net\/tun|fuse|null|zero|full|u?random)(:|$)/;
+
+/** Readers for the Compose keys by which a service shares namespaces with its node or with another service. */
+export const NAMESPACE_KEYS: KeyReaders = {
+  network_mode(value, { section, project, template }) {
+    if (entriesOf(entryOf(section, "networks")).size > 0) {
+      throw invalid(value, "a service has either network_mode or networks");
+    }
+    template.networkMode = networkModeOf(value, { project, trail: [section] });
+  },
+  pid: namespaceReader("pid", ["private"]),
+  ipc: namespaceReader("ipc", ["private", "shareable", "none"]),
+  uts: namespaceReader("uts", ["private"]),
+  cgroup: namespaceReader("cgroup", ["private"]),
+};
+
+/** Leaves out, with a note each, what has no effect in the namespaces that a service has. */
+export function completeNamespaces(draft: ServiceDraft): void {
+  const { section, project: { notes }, template } = draft;
+  const drop = (key: string, { fields, reason }: { fields: Partial<typeof template>; reason: string }) => {
+    const value = entryOf(section, key);
+    if (value === undefined) return;
+    notes.add(value, `it has no effect: ${reason}`);
+    Object.assign(template, fields);
+  };
+  const { networkMode } = template;
+  if (networkMode === "host" || networkMode === "none") {
+    const reason = networkMode === "host"
+      ? "the service listens on its node itself"
+      : "the service has no network";
+    drop("ports", { fields: { ports: {}, publish: [], ownPorts: [], http2Ports: [] }, reason });
+  } else if (networkMode !== "") {
+    const reason = "that of the service with the network applies";
+    drop("hostname", { fields: { hostname: "" }, reason });
+    drop("dns", { fields: { dns: [] }, reason });
+    drop("extra_hosts", { fields: { extraHosts: [] }, reason });
+  }
+  for (const [name, entry] of entriesOf(entryOf(section, "sysctls"))) {
+    if (isOwnSysctl(name, template)) continue;
+    notes.add(entry, "it is not set, because it belongs to the node; set it there, in /etc/sysctl.d");
+    delete template.sysctls[name];
+  }
+  if (!hasHostUsers(template) && !hasOwnKernel(template.runtime?.name ?? "")) settleUsers(draft);
+}
+
+/** Gives a service the node's users if its devices need them. Otherwise leaves out the capabilities that do. */
+function settleUsers({ section, project: { notes }, template }: ServiceDraft): void {
+  if (template.devices.some((device) => device.startsWith("/") && !OPEN_DEVICES.test(device))) {
+    template.userns = "host";
+    notes.add(
+      entryOf(section, "devices") ?? section,
+      "to open them, root in the service is the node's (userns_mode: host)",
+    );
+    return;
+  }
+  for (const item of itemsOf(entryOf(section, "cap_add")).filter((each) => needsHostUsers(textOf(each)))) {
+    notes.add(item, "the service gets it only with userns_mode: host");
+  }
+  template.capAdd = template.capAdd.filter((name) => !needsHostUsers(name));
+}
+
+/**
+ * Ties the services that join a network to its owner: they wait for it, have its users, and all have the constraints of all.
+ * Call it before `linkServices`, which replaces the keys in their dependencies.
+ */
+export function linkNetworks(services: readonly ReadService[]): void {
+  for (const { key, service: owner } of services) {
+    const joining = services.map(({ service }) => service).filter(({ template }) =>
+      template!.networkMode === `service:${key}`
+    );
+    if (joining.length === 0) continue;
+    const templates = [owner, ...joining].map(({ template }) => template!);
+    const constraints = new Set(templates.flatMap((template) => template.constraints));
+    for (const template of templates) template.constraints = [...constraints];
+    for (const { template, dependsOn } of joining) {
+      template!.networkMode = `service:${owner.name}`;
+      if (hasHostUsers(owner.template!)) template!.userns = "host";
+      if (dependsOn.every(({ service }) => service !== key)) {
+        dependsOn.push(create(DependencySchema, { service: key, condition: "started" }));
+      }
+    }
+  }
+}
+
+/** Returns a network mode in which a service is named by its key. Follows services that have the network of another, or the node's. */
+function networkModeOf(
+  value: Value,
+  { project, trail }: { project: Project; trail: readonly Value[] },
+): string {
+  const text = textOf(value);
+  if (["", "bridge", "default"].includes(text)) return "";
+  if (text === "host" || text === "none") return text;
+  const [, kind, name] = /^(service|container):(.+)$/.exec(text) ?? [];
+  if (kind === undefined) {
+    throw invalid(
+      value,
+      `"${printable(text)}" is none of bridge, host, none and service:NAME; name a network in networks`,
+    );
+  }
+  const [key, section] = [...entriesOf(entryOf(project.model, "services"))].find(([key, section]) => {
+    const own = entryOf(section, "container_name");
+    return name === (kind === "service" ? key : own ? textOf(own) : `${project.name}-${key}-1`);
+  }) ?? [];
+  if (section === undefined || !project.sections.some(({ path }) => path === section.path)) {
+    throw invalid(
+      value,
+      `"${printable(name)}" is no active service of this application; deploy both together`,
+    );
+  }
+  if (trail.some(({ path }) => path === section.path)) {
+    throw invalid(value, "the services have each other's network");
+  }
+  const next = entryOf(section, "network_mode");
+  const mode = next === undefined ? "" : networkModeOf(next, { project, trail: [...trail, section] });
+  return mode === "" || mode === "none" ? `service:${key}` : mode;
+}
+
+/** Returns the reader of a key whose value is `host`, or one of `own` for a namespace of the service's own. */
+function namespaceReader(name: HostNamespace, own: readonly string[]): KeyReaders[string] {
+  return (value, { template }) => {
+    const text = textOf(value);
+    if (text === "host") template.hostNamespaces = [...template.hostNamespaces, name].sort();
+    else if (!own.includes(text)) {
+      throw invalid(
+        value,
+        `services share only networks with each other; give both "${name}: host" and one node`,
+      );
+    }
+  };
+}

@@ -1,0 +1,62 @@
+import type { ContainerSpec } from "../engine.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing } from "../lib/files.ts";
+import type { ContainerNetwork, NetworkAttachOptions } from "../network/mod.ts";
+import { type EngineContext, findContainer } from "./context.ts";
+import { decodeRecord } from "./record.ts";
+
+const HOST_NETWORK: ContainerNetwork = { netnsPath: "", address: "", gateway: "127.0.0.1" };
+
+type Networked = Pick<ContainerSpec, "id" | "networkMode">;
+
+/**
+ * Returns the network in which a container starts, and creates it if it is its own. With the network of another container it also gets
+ * the user namespace that owns it. Throws `precondition` if that container has no network, or lacks the user namespace.
+ */
+export async function enterNetwork(
+  { network }: Pick<EngineContext, "network">,
+  { id, networkMode, ...options }: Networked & NetworkAttachOptions,
+): Promise<ContainerNetwork> {
+  if (networkMode?.type === "host") return HOST_NETWORK;
+  if (networkMode?.type !== "container") {
+    return await network.attach(id, { ...options, isLoopbackOnly: networkMode?.type === "none" });
+  }
+  const joined = await network.get(networkMode.id);
+  if (joined === undefined) {
+    throw refusal(networkMode.id, "it does not run on this node with a network of its own");
+  }
+  if (!options.hasUserNamespace) return { ...joined, firstHostId: undefined };
+  if (joined.firstHostId !== undefined) return joined;
+  throw refusal(networkMode.id, "it has no user namespace; use none either (--userns host)");
+}
+
+/** Returns the address that leads to a container; empty if it has none of its own. */
+export function ownAddress({ networkMode }: Partial<Networked>, { address }: ContainerNetwork): string {
+  return networkMode === undefined ? address : "";
+}
+
+/** Returns the names and name servers that a container takes from the one whose network it joins; none for others. Throws `precondition`. */
+export async function inheritedNames(
+  context: Pick<EngineContext, "client">,
+  { networkMode }: Networked,
+): Promise<Partial<Pick<ContainerSpec, "hostname" | "dns" | "extraHosts">>> {
+  if (networkMode?.type !== "container") return {};
+  const container = await findContainer(context, networkMode.id);
+  const record = container && decodeRecord(container);
+  if (record === undefined) throw refusal(networkMode.id, "it is not on this node");
+  if (record.vm !== null) throw refusal(networkMode.id, "it is a virtual machine");
+  const { hostname = networkMode.id, dns, extraHosts } = record.options;
+  return { hostname, dns, extraHosts };
+}
+
+/** Reports whether two processes are in different network namespaces. False if one has ended. */
+export async function areApart(pids: readonly [number, number]): Promise<boolean> {
+  const [a, b] = await Promise.all(
+    pids.map((pid) => Deno.readLink(`/proc/${pid}/ns/net`).catch(ignoreMissing)),
+  );
+  return a !== undefined && b !== undefined && a !== b;
+}
+
+function refusal(id: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot join the network of "${id}": ${reason}`);
+}
