@@ -47,7 +47,7 @@ function actionOf(
 ): string {
   if (before === undefined) return "create";
   const others = fields.filter(({ field }) =>
-    !["backup", "pull_policy", "pull_refresh_seconds"].includes(field)
+    !["backup", "nodes", "pull_policy", "pull_refresh_seconds"].includes(field)
   );
   if (others.length > 0) return others.every(({ field }) => field === "replicas") ? "scale" : "update";
   const nodeIds = ({ nodes }: ServiceRelease) => nodes.map(({ id }) => id).join();

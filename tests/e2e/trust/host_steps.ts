@@ -1,0 +1,76 @@
+import assert from "node:assert/strict";
+import { Allowlist, HOST_PRIVILEGES } from "../../../runtime/allowlist.ts";
+import { IMAGE, type Steps } from "./trust_cluster.ts";
+
+const COMPOSE = `
+x-common: &common {image: "${IMAGE}", stop_grace_period: 0s, deploy: {placement: {constraints: [node.hostname == n1]}}}
+services:
+  node: {<<: *common, command: sleep 999, privileged: true, network_mode: host, pid: host, ipc: host, uts: host, cgroup: host}
+  web: {<<: *common}
+  side: {<<: *common, command: sleep 999, network_mode: "service:web"}
+  alone: {<<: *common, network_mode: none}
+`;
+const PAGE = "until wget -qO- 127.0.0.1:8080; do sleep 0.1; done";
+
+export const steps: Steps = async (test, trust) => {
+  const { agents: [n1, n2] } = trust, allowlist = new Allowlist(n1);
+  const file = `${trust.allowedFolder}/host.yaml`, deploy = ["deploy", "-f", file, "-p", "host", "--yes"];
+  await Deno.writeTextFile(file, COMPOSE);
+  const operator = await trust.client("host-operator", "--role", "operate");
+  const shell = async (service: string, script: string) =>
+    (await n1.ok("exec", `host/${service}`, "timeout", "30", "sh", "-ec", script)).trim();
+  const inspect = async (service: string) => JSON.parse(await n1.ok("inspect", "--json", `host/${service}`));
+
+  await test.step("host privileges need an administrator, and a node that allows them", async () => {
+    assert.match((await n1.cli(deploy)).err, /hypercore node allow host-network host-pid privileged/);
+    await allowlist.add(HOST_PRIVILEGES);
+    await n1.ok(...deploy);
+    const namespaces = "for n in net pid ipc uts user; do readlink /proc/PID/ns/$n; done";
+    assert.equal(
+      await shell("node", namespaces.replace("PID", "self")),
+      await shell("node", namespaces.replace("PID", `${n1.pid}`)),
+    );
+    await shell(
+      "node",
+      "mount -t tmpfs none /tmp; test -c /dev/loop-control; grep -q 'Seccomp:.0' /proc/self/status",
+    );
+    const refused = [
+      deploy,
+      ["spawn", "--image", IMAGE, "--network", "host"],
+      ["spawn", "--image", IMAGE, "--cap-add", "SYS_TIME", "--schedule", "@daily"],
+      ["exec", "host/node", "true"],
+      ["cp", "host/node:/etc/hosts", "-"],
+      ["restart", "host"],
+    ];
+    for (const args of refused) {
+      assert.match((await operator.cli(n2, ...args)).err, /the role admin/, args.join(" "));
+    }
+  });
+
+  await test.step("a service keeps the network of another through its restart", async () => {
+    assert.match(await shell("alone", `ls /sys/class/net; ${PAGE}`), /^lo\nHello/);
+    await n1.ok("restart", (await inspect("web")).id);
+    const script = `${PAGE}; hostname; cat /etc/resolv.conf /proc/self/uid_map`;
+    assert.equal(await shell("side", script), await shell("web", script));
+  });
+
+  await test.step("a service without limits has a share of its node, as inspect says", async () => {
+    const read = (v1: string, v2: string) =>
+      `cat /sys/fs/cgroup/${v1} 2>/dev/null || cat /sys/fs/cgroup/${v2}`;
+    const script = `ulimit -Sn; ulimit -Hn; ${read("pids/pids.max", "pids.max")}; ${
+      read("memory/memory.limit_in_bytes", "memory.max")
+    }`;
+    const [soft, hard, pids, bytes] = (await shell("web", script)).split("\n").map(Number);
+    const { cpus, memoryMib } = await inspect("web");
+    assert.deepEqual([soft, cpus, memoryMib], [hard, 0, Math.floor(bytes / 2 ** 20)]);
+    assert(pids > 1_000, `${pids} processes`);
+  });
+
+  await test.step("a node that no longer allows a privilege does not restart with it", async () => {
+    const { id } = await inspect("node");
+    await n1.ok("restart", id);
+    await allowlist.remove(HOST_PRIVILEGES);
+    assert.match((await n1.cli(["restart", id])).err, /the node does not allow it/);
+  });
+  await n1.ok("remove", "host");
+};
