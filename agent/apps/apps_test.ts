@@ -117,7 +117,6 @@ Deno.test("a boot follows the dependencies of the revision that serves, not of a
 Deno.test("rule 8: the number of applications is limited", async () => {
   const names = new Set(Array.from({ length: MAX_APPLICATIONS }, (_, i) => `app-${i}`));
   const changes = new AppChanges({
-    view: { liveNodes: () => [] },
     store: { names, record: () => undefined } as unknown as AppStore,
     locks: { take: granted },
 

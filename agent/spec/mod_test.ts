@@ -26,6 +26,7 @@ import {
   MAX_SYSCTLS,
   parseEnv,
 } from "./container_options.ts";
+import { hostPrivileges } from "./host_privileges.ts";
 import * as limits from "./limits.ts";
 import { memoryLimit } from "./memory_limit.ts";
 import { parseIdOrName, parseSpawn } from "./mod.ts";
@@ -280,22 +281,23 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     { capDrop: Array(MAX_CAPABILITIES + 1).fill("KILL") },
     /cap_drop "65": at most/,
   ],
-  ["a capability over its node", { capAdd: ["SYS_MODULE"] }, /cap_add "SYS_MODULE": it controls the whole/],
-  ["all capabilities", { capAdd: ["ALL"] }, /it controls the whole machine/],
+  ["an unknown network mode", { networkMode: "nat" }, /network_mode "nat": it must be host/],
+  ["ports in the node's network", { networkMode: "host", ports: { 80: 80 } }, /cannot have ports/],
+  [
+    "a sysctl of the node's network",
+    { networkMode: "host", sysctls: { "net.ipv4.ip_forward": "1" } },
+    /belongs to the machine/,
+  ],
+  ["the node's mounts", { hostNamespaces: ["mount"] }, /host_namespaces "mount": it is none of/],
+  [
+    "the node's processes in a VM",
+    { hostNamespaces: ["pid"], runtime: { name: "vm" } },
+    /a kernel of its own/,
+  ],
   [
     "a capability that user namespaces lack",
     { capAdd: ["cap_ipc_lock"] },
     /cap_add "IPC_LOCK": it has no effect in a user namespace; use the host's \(--userns host\)/,
-  ],
-  [
-    "a capability for the host's root",
-    { capAdd: ["SYS_ADMIN"], userns: "host" },
-    /cap_add "SYS_ADMIN": the host's root would control/,
-  ],
-  [
-    "no seccomp filter for the host's root",
-    { seccomp: "unconfined", userns: "host" },
-    /userns "host": .* with a seccomp profile of its own/,
   ],
   [
     "a capability for the root of a runtime that may have no user namespace",
@@ -423,7 +425,7 @@ Deno.test("without default limits, a workload may use idle CPUs and half of the 
   const node = { memoryBytes: 8 * 2 ** 30 };
   const free = parse({ exceedsDefaults: true });
   assert.deepEqual([free.memoryBytes, free.usesIdleCpus, memoryLimit(free, node)], [
-    2 ** 29,
+    2 ** 26,
     true,
     4 * 2 ** 30,
   ]);
@@ -499,4 +501,28 @@ Deno.test("ids and names are validated", () => {
   }
   assert.equal(parseIdOrName("0123456789ab"), "0123456789ab");
   assert.equal(parseIdOrName("web-1"), "web-1");
+});
+
+Deno.test("whatever controls a node needs its consent, and runs without a user namespace", () => {
+  const cases: [Parameters<typeof parse>[0], string][] = [
+    [{ capAdd: ["SYS_ADMIN"], seccomp: "unconfined", networkMode: "none" }, ""],
+    [{ privileged: true, runtime: { name: "vm" } }, ""],
+    [{ privileged: true }, "privileged"],
+    [{ unconfinedPaths: true }, "privileged"],
+    [{ capAdd: ["cap_sys_module"] }, "privileged"],
+    [{ capAdd: ["all"] }, "privileged"],
+    [{ capAdd: ["SYS_ADMIN"], userns: "host" }, "privileged"],
+    [{ seccomp: "unconfined", userns: "host" }, "privileged"],
+    [{ networkMode: "host", capAdd: ["NET_ADMIN"] }, "host-network"],
+    [{ networkMode: "host", apparmor: "unconfined" }, "host-network privileged"],
+    [{ hostNamespaces: ["uts", "ipc"] }, "host-network host-pid"],
+  ];
+  for (const [fields, expected] of cases) {
+    assert.equal(hostPrivileges(create(VmSpawnRequestSchema, fields)).join(" "), expected);
+    assert.equal(parse(fields).hasHostUsers, expected !== "");
+  }
+});
+
+Deno.test("ten services without settings and their successors fit in 1.5 GiB", () => {
+  assert(20 * parse({ exceedsDefaults: true }).memoryBytes <= 1.5 * 2 ** 30);
 });

@@ -217,7 +217,7 @@ networks:
 Deno.test("each key that has no effect is noted, and each that cannot work is refused", async () => {
   const { notes, template } = await serviceOf(
     "cpuset: '0'",
-    "cap_add: [SYS_MODULE, NET_ADMIN]",
+    "cap_add: [SYS_NICE, NET_ADMIN]",
     "group_add: [video]",
   );
   assert.deepEqual(notes.map((note) => note.slice(0, note.indexOf(": ", 18))), [
@@ -228,12 +228,12 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
   assert.deepEqual(template.capAdd, ["NET_ADMIN"]);
   for (
     const [line, reason] of [
-      ["privileged: true", "it would give the service control of its node"],
-      ["network_mode: host", "a service cannot have the network of its node"],
-      ["pid: host", "a service cannot see the processes of its node"],
+      ["network_mode: container:vpn", '"vpn" is no active service of this application'],
+      ["network_mode: service:web", "the services have each other's network"],
+      ["pid: service:web", "services share only networks with each other"],
       ["depends_on: [web]", "the services wait for each other: web → web"],
       ["depends_on: [other]", 'there is no service "other", or its profile is not active'],
-      ["deploy: {mode: global}", "only services with a number of replicas are supported"],
+      ["deploy: {mode: daily}", "it must be replicated or global"],
       ["hostname: a b", '"a b": it must be 1 to 63 letters'],
       ["environment: {A: [1]}", "it must be text, not a list"],
     ]

@@ -41,8 +41,8 @@ const compose = (keys: string, root = "") => ({
 const INSIDE = `
   version services
   image command entrypoint user working_dir hostname init tty stdin_open stop_signal stop_grace_period restart platform pull_policy pull_refresh_after
-  labels cap_drop read_only privileged sysctls mem_limit mem_reservation cpus pids_limit shm_size scale logging deploy ports expose
-  network_mode container_name extra_hosts links healthcheck tmpfs volumes_from depends_on profiles
+  labels cap_drop read_only sysctls mem_limit mem_reservation cpus pids_limit shm_size scale logging deploy ports expose
+  container_name extra_hosts links healthcheck tmpfs volumes_from depends_on profiles
   deploy.replicas deploy.mode deploy.endpoint_mode deploy.labels deploy.restart_policy deploy.placement deploy.update_config
   deploy.rollback_config
   x-hypercore.domains x-hypercore.backup x-hypercore.sticky x-hypercore.response_timeout x-hypercore.idle_timeout
@@ -83,7 +83,7 @@ const OUTSIDE: Record<string, [reaches: string, keys: string, root?: string][]> 
     ["file out/vars", "volumes: ['./html:/a:ro']"],
     ["file out", "volumes: [a:/a]", "volumes: {a: {driver_opts: {o: bind, device: ../out}}}"],
     ["folder /srv:ro; folder /mnt:rw", "volumes: ['/srv:/a:ro', /mnt:/b]"],
-    ["device /dev/dri:/dev/dri", "volumes: [/dev/dri:/dev/dri]"],
+    ['device /dev/dri:/dev/dri; privilege user namespace "host"', "volumes: [/dev/dri:/dev/dri]"],
     [
       "volume bank_data; volume b",
       "volumes: [a:/a, b:/b]",
@@ -99,6 +99,12 @@ const OUTSIDE: Record<string, [reaches: string, keys: string, root?: string][]> 
     "cap_add: [SYS_ADMIN, SYS_BOOT]",
   ]],
   "dns": [['privilege private name server "127.0.0.53"', "dns: [203.0.113.53, 127.0.0.53]"]],
+  "privileged": [['privilege security option "privileged"', "privileged: true"]],
+  "network_mode": [['privilege network mode "host"', "network_mode: host"], ["", "network_mode: none"]],
+  "pid": [['privilege namespace of the node "pid"', "pid: host"]],
+  "ipc": [['privilege namespace of the node "ipc"', "ipc: host"]],
+  "uts": [['privilege namespace of the node "uts"', "uts: host"]],
+  "cgroup": [['privilege namespace of the node "cgroup"', "cgroup: host"]],
   "userns_mode": [['privilege user namespace "host"', "userns_mode: host"]],
   "security_opt": [
     [

@@ -47,6 +47,7 @@ const CONTEXT: SpecContext = {
   user: { uid: 0, gid: 0, additionalGids: [0] },
   netnsPath: "/run/netns/hc-c1",
   maxOpenFiles: 4096,
+  pidsShare: 8192,
   kernel: "6.1.0-9-amd64",
   hostFiles: { resolvConf: "/d/resolv.conf", hosts: "/d/hosts", hostname: "/d/hostname" },
 };

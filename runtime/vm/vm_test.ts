@@ -19,6 +19,7 @@ const MACHINE: Machine = {
   cpus: 2,
   memoryMiB: 192,
   maxOpenFiles: 20_000,
+  pidsShare: 8192,
   address: "10.0.0.2",
   gateway: "10.0.0.1",
 };

@@ -5,7 +5,7 @@ import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts"
 import { Allowlist } from "../../runtime/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, startNodes } from "./nodes.ts";
+import { clientOf, isolate, startNodes } from "./nodes.ts";
 
 async function succeeds(stream: AsyncIterable<RolloutEvent>): Promise<void> {
   const { event } = (await Array.fromAsync(stream)).at(-1)!;
@@ -31,7 +31,7 @@ function volume(source: string): JsonObject {
 }
 
 Deno.test("replicas run on each node, or beside the one whose network they join", async (t) => {
-  await using cluster = await startNodes(["n1", "n2", "n3"]);
+  await using cluster = await startNodes(["n1", "n2", "n3"], () => ({ isEnrolled: true }));
   const { nodes } = cluster, { core } = nodes[0].running.cluster;
   const apps = clientOf(nodes[0], AppService), admin = clientOf(nodes[0], ClusterAdminService);
   const deploy = (name: string, ...services: JsonObject[]) =>
@@ -119,6 +119,7 @@ Deno.test("replicas run on each node, or beside the one whose network they join"
 
   await t.step("a drain moves them together, and stops the global replicas", async () => {
     await assert.rejects(Array.fromAsync(admin.move({ id: agents()[0].id })), /its service is global/);
+    await Deno.mkdir(`${nodes[1].dataDir}/volumes/media_data/data`, { recursive: true });
     const steps = await Array.fromAsync(admin.drain({ node: "n2" }));
     assert.deepEqual(steps.filter(({ step }) => step === "failed"), []);
     assert.notEqual((await together()).nodeName, "n2");
@@ -145,5 +146,15 @@ Deno.test("replicas run on each node, or beside the one whose network they join"
       "they are gone",
       () => ownVolumes.every((name) => nodes[0].running.volumeRecords.holders(name).length === 0),
     );
+  });
+
+  await t.step("services that share a network fail over together", async () => {
+    isolate(nodes[1], [nodes[0], nodes[2]]);
+    await until(
+      "they have left n2",
+      () => core.replicas("media").every(({ nodeName }) => nodeName !== "n2"),
+      180_000,
+    );
+    await together();
   });
 });

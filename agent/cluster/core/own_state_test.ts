@@ -195,12 +195,12 @@ Deno.test("published states contain no secrets, and mark truncated requests", ()
   for (const { sourceRequest } of [a4, a5]) assert.deepEqual(sourceRequest!.labels, { team: "a" });
 });
 
-Deno.test("other nodes need the complete request of a service that may exceed its defaults", () => {
+Deno.test("the published request of a service without limits has none", () => {
   const own = ownState();
-  const sourceRequest = redactRequest(spawnRequest({ exceedsDefaults: true }));
+  const sourceRequest = redactRequest(spawnRequest({ exceedsDefaults: true, cores: 0, memory: 0 }));
   own.update(local([workload("a1", { sourceRequest })]), at(0));
-  // The published request has the defaults as limits.
-  assert.equal(own.workloads.get("a1")!.state.requestIsCut, true);
+  const { cores, memory, pidsLimit } = own.workloads.get("a1")!.state.sourceRequest!;
+  assert.deepEqual([cores, memory, pidsLimit], [0, 0, 0]);
 });
 
 Deno.test("tombstones in a state are limited in number and time", () => {

@@ -24,6 +24,9 @@ import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 
 /** Sockets of container engines. Through one, a service would control its node. */
 const ENGINE_SOCKET = /\/(docker|podman|containerd|crio)\.sock(\.raw)?$/;
+const INSTEAD_OF_SOCKET =
+  "remove the mount or the service: host labels of Traefik and Caddy become domains, " +
+  "`deploy --pull` updates images, and `dashboard`, `logs` and `stats` show the containers";
 /** Paths in /dev that are no devices. */
 const NO_DEVICE = /^\/dev\/(shm|log|disk|hugepages|mqueue)(\/|$)/;
 
@@ -152,7 +155,9 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
   if (ENGINE_SOCKET.test(path)) {
     throw invalid(
       item,
-      `with the socket ${printable(path)} the service would control its node, which is not supported`,
+      `with the socket ${
+        printable(path)
+      } the service would control its node, and see no workload; ${INSTEAD_OF_SOCKET}`,
     );
   }
   if (!isBeside(source, { item, path }) && !TIME_ZONE_FILES.includes(path)) {
@@ -349,6 +354,13 @@ function keepFolder(
   const part = subpath === "" ? "" : `${printable(subpath)} in `;
   if (statOf(folder) === undefined) {
     return project.notes.add(entry.item, `it is ${part}the new volume ${volume}`);
+  }
+  const mode = entryOf(entryOf(draft.section, "deploy"), "mode");
+  if (mode !== undefined && textOf(mode).startsWith("global")) {
+    throw invalid(
+      entry.item,
+      "a global service gets only small files and folders of the project that no service writes; add :ro, or use a volume or a path of the nodes",
+    );
   }
   const seed = project.seeds.get(volume) ?? { volume, folder, services: [], isReadOnly: root === undefined };
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
