@@ -13,6 +13,8 @@ import { invalid } from "./invalid.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
 import { isVm } from "./vm.ts";
 
+export { isPublicPath };
+
 /** Fields of a mount in a spawn request. */
 export type MountFields =
   & Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes">

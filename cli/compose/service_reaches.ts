@@ -5,7 +5,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import type { ReadService } from "./dependencies.ts";
 import type { Reaches } from "./reaches.ts";
 import type { Reach } from "./types.ts";
-import { isPublicPath } from "../../runtime/volumes/names.ts";
+import { isPublicPath } from "../../agent/spec/mounts.ts";
 
 /**
  * Adds what services use in the cluster and on their nodes, beyond their application. This depends on their spawn requests only, so it

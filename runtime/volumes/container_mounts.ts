@@ -12,7 +12,7 @@ import { anonymousName, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart }
 import { TakenVolumes } from "./taken_volumes.ts";
 import { fnv1a } from "../lib/text.ts";
 import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
-import type { FolderMounts } from "./folder_mounts.ts";
+import type { FileReference } from "../files/file_references.ts";
 
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
 const FLAGS = ["nosuid", "nodev"];
@@ -40,17 +40,23 @@ export interface PreparedMounts {
   undo(): Promise<void>;
 }
 
+/** Creates missing folders without following links; see `FolderMounts`. */
+interface FolderMaker {
+  create(source: string): void;
+  openPart(root: string, subpath: string): FileReference;
+}
+
 /** Prepares the volumes, host directories and tmpfs that containers mount. */
 export class ContainerMounts {
   readonly #volumes: VolumeStore;
   readonly #layerFiles: LayerAccess;
-  readonly #folders: FolderMounts;
+  readonly #folders: FolderMaker;
   /** Serializes the filling per volume, because services of an application that share a new volume can start together. */
   readonly #filling = new KeyedLock();
 
   constructor(
     volumes: VolumeStore,
-    { layerFiles, folders }: { layerFiles: LayerAccess; folders: FolderMounts },
+    { layerFiles, folders }: { layerFiles: LayerAccess; folders: FolderMaker },
   ) {
     this.#folders = folders;
     this.#volumes = volumes;

@@ -263,15 +263,15 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
     .argument("[what...]", allowances)
     .addOption(dataDirOption())
     .action(async (texts, options) => {
-      const { nodeAllow } = await import("./node_allow.ts");
-      finish(await nodeAllow(texts, options, io));
+      const { changeAllowlist } = await import("./node_allow.ts");
+      finish(await changeAllowlist(texts, { ...options, isAllowed: true }, io));
     });
   node.command("disallow").description("take back what workloads may use of this machine")
     .argument("<what...>", allowances)
     .addOption(dataDirOption())
     .action(async (texts, options) => {
-      const { nodeDisallow } = await import("./node_allow.ts");
-      finish(await nodeDisallow(texts, options, io));
+      const { changeAllowlist } = await import("./node_allow.ts");
+      finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));
     });
   clientCommand(node, "lost")
     .description("give up nodes that will not return, and continue their workloads from backups")

@@ -15,12 +15,13 @@ import {
 } from "./machine.ts";
 import { isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
-import { executablePath, firstAllowlist, installedFiles, type Layout, SERVICE } from "./layout.ts";
+import { executablePath, installedFiles, type Layout, SERVICE } from "./layout.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import { versionInfo } from "../../version.ts";
+import { firstAllowlist } from "../../../agent/node/allowances.ts";
 
 const NO_CHANGE = "nothing to change\n";
 
@@ -63,7 +64,7 @@ export async function install(
   const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
   // An upgrade must not allow more than before.
   if (!existsSync(machine.root + executablePath(options)) || settings === undefined) {
-    files.push(firstAllowlist(await readAgentSettings(read)));
+    files.push({ ...firstAllowlist((await readAgentSettings(read)).dataDir), isSettings: true });
   }
   const steps = planInstall(files, options, {
     read,

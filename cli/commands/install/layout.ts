@@ -1,6 +1,5 @@
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
-import { ALLOWLIST_FILE } from "../../../runtime/allowlist.ts";
 
 /** Name of the systemd service. */
 export const SERVICE = "hypercore.service";
@@ -53,14 +52,6 @@ export function installedFiles(layout: Layout, { join }: { join?: string } = {})
       text: "hypercore completion fish | source\n",
     },
   ];
-}
-
-/** The folder that workloads can mount after a first installation. */
-const DEFAULT_ALLOWED_FOLDER = "/srv";
-
-/** Returns the allowlist with which a new node begins. */
-export function firstAllowlist({ dataDir }: { dataDir: string }): InstalledFile {
-  return { path: `${dataDir}/${ALLOWLIST_FILE}`, text: `${DEFAULT_ALLOWED_FOLDER}\n`, isSettings: true };
 }
 
 function settings(join: string | undefined): string {

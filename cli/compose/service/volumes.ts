@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { basename, dirname, join, relative, resolve } from "node:path";
-import { isPublicPath } from "../../../runtime/volumes/names.ts";
+import { isPublicPath } from "../../../agent/spec/mounts.ts";
 import { printable } from "../../output/mod.ts";
 import { parseTmpfs } from "../../parse/mounts.ts";
 import { accessOf } from "../contents.ts";

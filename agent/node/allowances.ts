@@ -1,0 +1,65 @@
+/** Changes of a node's allowlist by root, whether or not its agent runs. `entries` are results of {@linkcode parseAllowance}. */
+
+import {
+  allowedPath,
+  Allowlist,
+  ALLOWLIST_FILE,
+  parseAllowance,
+  pathEntry,
+  subjectOf,
+} from "../../runtime/allowlist.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { isWithin } from "../../runtime/volumes/names.ts";
+import { follow } from "../../runtime/volumes/node_paths.ts";
+
+export { parseAllowance };
+
+/** The allowlist after a change, and what the operator should know about that. */
+export type Allowances = ReturnType<Allowlist["list"]> & { notes: string[] };
+
+/** Adds entries. Throws `precondition` for a path behind a symbolic link in an allowed folder. */
+export async function allow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
+  const allowlist = new Allowlist({ dataDir }), keysDir = await Deno.realPath(dataDir);
+  const added = await Promise.all(entries.map((entry) => resolved(entry, allowlist)));
+  if (added.length > 0) await allowlist.add(added);
+  const notes = added.flatMap((entry) => allowedPath(entry) ?? []).filter(({ path }) =>
+    isWithin(keysDir, path)
+  )
+    .map(({ path }) => `warning: whoever can mount ${path} can read the cluster's keys in ${dataDir}`);
+  return { ...allowlist.list(), notes };
+}
+
+/** Removes entries. Throws `not-found`, and removes none, if one was not added by {@linkcode allow}. */
+export async function disallow(dataDir: string, entries: readonly string[]): Promise<Allowances> {
+  const allowlist = new Allowlist({ dataDir }), { stored, flags } = allowlist.list();
+  const isIn = (list: string[], entry: string) => list.map(subjectOf).includes(subjectOf(entry));
+  const removed = await Promise.all(
+    entries.map((entry) => isIn(stored, entry) ? entry : resolved(entry, allowlist)),
+  );
+  const other = removed.find((entry) => !isIn(stored, entry));
+  if (other !== undefined) {
+    const reason = isIn(flags, other)
+      ? "it is a setting of the agent (--allow-mount, --allow-device); remove that, and restart the agent"
+      : 'it is not in the list that "hypercore node allow" prints';
+    throw new RuntimeError("not-found", `Cannot disallow "${other}": ${reason}`);
+  }
+  await allowlist.remove(removed);
+  return {
+    ...allowlist.list(),
+    notes: ["note: existing workloads can keep what they have until they are removed"],
+  };
+}
+
+/** Returns the file of the allowlist with which a new node begins. */
+export function firstAllowlist(dataDir: string): { path: string; text: string } {
+  return { path: `${dataDir}/${ALLOWLIST_FILE}`, text: "/srv\n" };
+}
+
+/** Replaces the symbolic links in the path of an entry, because the agent follows none there. */
+async function resolved(entry: string, allowlist: Allowlist): Promise<string> {
+  const given = allowedPath(entry);
+  if (given === undefined) return entry;
+  const allowed = Object.values(allowlist.list()).flat().flatMap((each) => allowedPath(each) ?? []);
+  const { path } = await follow(given.path, allowed);
+  return parseAllowance(pathEntry({ ...given, path }));
+}
