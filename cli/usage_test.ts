@@ -22,7 +22,15 @@ Deno.test("invalid input exits with 2 and one line that names flag and value", a
       [["frobnicate"], /unknown command "frobnicate"; see --help/],
       [["lsit"], /unknown command "lsit"; did you mean list\?/],
       [["pss"], /unknown command "pss"; did you mean ps\?/],
-      [["kill", "web"], /unknown command "kill"; did you mean stop\?/],
+      [["delete", "web"], /unknown command "delete"; did you mean remove\?/],
+      [["volume", "move", "data"], /did you mean "hypercore move ID --to NODE"/],
+      [["keys", "rotate"], /did you mean gossip keys\?/],
+      [["down"], /which application\?/],
+      [["rm"], /remove what\?/],
+      [["kill", "-s", "LOUD", "web"], /--signal: "LOUD" is no signal/],
+      [["stop", "--timeout", "soon", "web"], /--grace: "soon" is not a time/],
+      [["spawn", "a", "-d", "-e", "A=1", "-v", "d:/d", "--cpus", "1", "--memory", "x"], /--mem: "x"/],
+      [["port-forward", "db", "1:70000"], /"1:70000" is not PORT or LOCAL:PORT/],
       [["image", "pul"], /unknown command "pul"; did you mean pull\?/],
       [["agent", "--join", "a b"], /--join.*"a b" is not an address to join/],
       [["cluster", "10.0.0.1:79460"], /"10\.0\.0\.1:79460" has a port outside 1 to 65535/],
@@ -134,5 +142,21 @@ Deno.test("every flag of the Go original is accepted", async () => {
     const flag of ["grpc-bind-addr", "cpu", "mem", "image-ref", "ports", "env", "policy", "hac", "provider"]
   ) {
     assert.ok(spawn.includes(`--${flag}`), flag);
+  }
+});
+
+Deno.test("help has everyday commands first, and the connection's flags last", async () => {
+  const { out } = await runCli(["--help"]);
+  assert.match(out, /^Everyday:\n {2}deploy, up /m);
+  assert.doesNotMatch(out, /^Commands:/m, "each command needs a group in cli/commands/help.ts");
+  assert.match(
+    (await runCli(["up", "--help"])).out,
+    /Examples:\n.*Options:\n {2}-f, .*Connection:\n.*--api /s,
+  );
+});
+
+Deno.test("ls and rm are list and remove everywhere", async () => {
+  for (const group of ["image", "token", "join-token", "volume", "secret", "context"]) {
+    assert.match((await runCli([group, "--help"])).out, /list, ls .*remove, rm /s);
   }
 });

@@ -14,6 +14,7 @@ import { type ClientImages, imageService, MAX_IMAGE_TRANSFERS } from "../images/
 import { request, startManager } from "../workloads/testing.ts";
 import { LocalCalls, type LocalCallsOptions, MAX_LOG_RESPONSE_BYTES } from "./cluster_calls.ts";
 import { localFiles, MAX_FILE_COPIES } from "./file_service.ts";
+import { MAX_FORWARDED } from "./port_forward.ts";
 import { MAX_LOG_STREAMS, MAX_SESSIONS, WorkloadApi } from "./workload_service.ts";
 
 const CONNECTIONS = 4;
@@ -25,6 +26,18 @@ Deno.test("exec and attach sessions share a limit", async () => {
   const attach = (options: CallOptions) => api.workloads().attach(begin(api.id), options);
   await fill(MAX_SESSIONS, (n) => n % 2 ? attach : exec, [exec, attach]);
   while (api.openSessions() > 0) await new Promise((resolve) => setTimeout(resolve, 1));
+});
+
+Deno.test("forwarded connections are bounded", async () => {
+  await using api = await start();
+  using stack = new DisposableStack();
+  const server = stack.use(Deno.listen({ hostname: (await api.engine.get(api.id)).address, port: 0 }));
+  void (async () => {
+    for await (const connection of server) await stack.use(connection).write(new Uint8Array(1));
+  })();
+  const { port } = server.addr;
+  const connect = (options: CallOptions) => api.workloads().forwardPort(begin(api.id, port), options);
+  await fill(MAX_FORWARDED, () => connect, [connect]);
 });
 
 Deno.test("log streams are bounded", async () => {
@@ -77,6 +90,7 @@ Deno.test("responses to clients on this machine are not compressed", async () =>
 /** Starts the services on fakes. */
 async function start() {
   const { manager, engine } = await startManager();
+  engine.network = "127.0.0";
   const { id } = await manager.spawn(request());
   let open = 0;
   engine.exec = engine.attach = () => {
@@ -168,8 +182,8 @@ function isExhausted(error: unknown): boolean {
   return true;
 }
 
-async function* begin(id: string) {
-  yield await Promise.resolve({ request: { case: "start" as const, value: { id, args: ["sleep"] } } });
+async function* begin(id: string, port?: number) {
+  yield await Promise.resolve({ request: { case: "start" as const, value: { id, port, args: ["sleep"] } } });
 }
 
 /** Creates a process that prints nothing and runs until it is disposed. */

@@ -1,5 +1,4 @@
-import { connect } from "node:net";
-import { pipeline } from "node:stream/promises";
+import { addAbortListener } from "node:events";
 import type { ForwardPortRequest } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Workload } from "../workloads/workload.ts";
@@ -20,18 +19,22 @@ export async function* forwardPort(
   const action = `Cannot reach port ${port} of workload "${id}"`;
   if (port < 1 || port > 65_535) throw new RuntimeError("invalid", `${action}: a port is 1 to 65535`);
   if (!host) throw new RuntimeError("precondition", `${action}: it does not run, or has no address`);
-  const socket = connect({ host, port, signal, noDelay: true, allowHalfOpen: true });
-  pipeline(dataOf(requests), socket).catch((error) => socket.destroy(error));
   try {
-    for await (const data of socket) yield { data };
+    using connection = await Deno.connect({ hostname: host, port, signal });
+    connection.setNoDelay(true);
+    // Also while this generator is suspended, because the client does not read.
+    using _closing = addAbortListener(signal, () => connection[Symbol.dispose]());
+    // A reset or an abort also ends the reading, which reports it after the data that came before.
+    send(requests, connection).catch(() => {});
+    for await (const data of connection.readable) yield { data };
   } catch (cause) {
     signal.throwIfAborted();
     throw new RuntimeError("precondition", `${action}: ${reasonOf(cause)}`, { cause });
-  } finally {
-    socket.destroy();
   }
 }
 
-async function* dataOf(requests: Requests): AsyncGenerator<Uint8Array> {
-  for await (const request of requests) if (request.case === "data") yield request.value;
+async function send(requests: Requests, connection: Deno.TcpConn): Promise<void> {
+  const writer = connection.writable.getWriter();
+  for await (const request of requests) if (request.case === "data") await writer.write(request.value);
+  await connection.closeWrite();
 }

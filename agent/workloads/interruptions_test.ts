@@ -102,3 +102,21 @@ Deno.test("a job is not suspended, because it would run twice", async () => {
   await assert.rejects(manager.suspendUsers(["pg"], "a test"), /it is a job, which must end first/);
   assert.equal(job.phase, "running");
 });
+
+Deno.test("a stopped workload frees its memory, and stays stopped under the next agent", async () => {
+  const first = await startManager();
+  const { id } = await first.manager.spawn(request({ restart: "always" }));
+  await drain(first.clock, first.manager.suspend(id), { stepMs: 50 });
+  await first.manager[Symbol.asyncDispose]();
+  const { manager, engine, clock } = await startManager({ engine: first.engine });
+  await using _manager = manager;
+  clock.advance(60_000);
+  await settle();
+  assert.deepEqual([manager.get(id).phase, manager.usage.memoryBytes], ["stopped", 0]);
+
+  const other = await manager.spawn(request({ memory: manager.capacity.memoryBytes / 1_048_576 }));
+  await assert.rejects(manager.resume(id), { code: "exhausted" });
+  await drain(clock, manager.stop(other.id), { stepMs: 50 });
+  await drain(clock, manager.resume(id), { stepMs: 50 });
+  assert.deepEqual([(await engine.get(id)).status, manager.get(id).record.restarts], ["running", 0]);
+});

@@ -8,7 +8,7 @@ const COMMAND_GROUPS = {
   "Data:": "volume backup backups restore acknowledge offsite recover secret image images login logout",
   "Cluster:": "check members info join-token join leave cordon uncordon drain node webhook gossip",
   "Access and trust:": "context token certificates audit policy proof attest identity beacon",
-  "This machine:": "install uninstall agent completion version help",
+  "This machine:": "install upgrade uninstall agent completion version help",
 };
 const CONNECTION_FLAGS = [
   "context",

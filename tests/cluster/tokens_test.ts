@@ -51,6 +51,7 @@ const OPERATE = words(`
   /logs /spawn /stop
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
+  AppService/Run AppService/Start AppService/Stop
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew
   ClusterAdminService/Move
@@ -63,6 +64,7 @@ const OPERATE = words(`
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
   TerminalService/Open TerminalService/Send
   VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove
+  WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);
 

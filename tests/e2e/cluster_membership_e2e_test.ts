@@ -278,7 +278,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         {
           args: ["gossip", "query", "q", "--timeout", "0"],
           code: 2,
-          err: /--timeout: "0" is not a whole number from 1/,
+          err: /--timeout: "0" is not a time such as/,
         },
       ], facts);
       for (const { name, shows } of streams) assert(!shows({ kind: "user", what: "e" }), name);

@@ -4,6 +4,7 @@ import { startRegistry } from "../support/registry.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
 import { nameSteps } from "./name_steps.ts";
+import { projectSteps } from "./project_steps.ts";
 
 const IMAGE = "test/web:1";
 const REGISTRY = "127.0.0.1:5000";
@@ -123,5 +124,6 @@ Deno.test("a rollback returns to the earlier version of an image that no registr
     await ok("deploy");
     await serves("five");
   });
+  await projectSteps(t, { agent, image: IMAGE });
   await nameSteps(t, { agent, image: IMAGE });
 });

@@ -123,6 +123,7 @@ Deno.test("a rollout shows its plan, its progress and its result", async () => {
 Deno.test("an interrupt ends the command, but not the rollout", async () => {
   await using api = await serveFakeApi({
     apps: {
+      list,
       async *remove(_request, { signal }) {
         yield {
           event: { case: "plan" as const, value: { changes: [{ service: "web", action: "remove" }] } },
@@ -147,6 +148,7 @@ Deno.test("remove prints each deleted volume, and each kept one with its command
   ];
   await using api = await serveFakeApi({
     apps: {
+      list,
       async *remove() {
         yield { event: { case: "plan" as const, value: { changes: [] } } };
         yield { event: { case: "outcome" as const, value: { volumes } } };

@@ -55,7 +55,7 @@ export async function deployProject(
 ): Promise<number> {
   const { application, notes } = project;
   const { seeds, folderVolumes, builds } = neededBy(services, project);
-  const overwritten = (options.overwrite ?? []).map((folder) => resolve(folder));
+  const overwritten = (options.overwrite ?? []).map((folder) => resolve(io.cwd(), folder));
   const unknown = overwritten.find((path) => !seeds.some((seed) => sourceOf(seed) === path));
   if (unknown !== undefined) {
     throw new UsageError(

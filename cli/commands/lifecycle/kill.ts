@@ -1,6 +1,6 @@
+import { constants } from "node:os";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { signalNumber } from "../../../runtime/container/signals.ts";
 import { type Api, CALL_TIMEOUT_MS } from "../../client/mod.ts";
 import { expandNames } from "../../client/names.ts";
 import { UsageError } from "../../exit.ts";
@@ -10,16 +10,19 @@ import { findTargets, perform, type TargetOptions, type Targets } from "./target
 
 /** Runs `hypercore kill`. After SIGKILL its targets stay stopped. Other signals are only sent, and the restart policy applies. */
 export async function kill(
-  given: readonly string[],
+  names: readonly string[],
   options: TargetOptions & { signal: string },
   io: Io,
 ): Promise<number> {
-  const signal = signalNumber(options.signal);
+  const given = options.signal.toUpperCase();
+  const signal = Object.entries(constants.signals).find(([name, number]) =>
+    [name, name.slice(3), `${number}`].includes(given)
+  )?.[1];
   if (signal === undefined) {
     throw new UsageError(`--signal: "${printable(options.signal)}" is no signal such as HUP or 1`);
   }
-  const isFinal = signal === signalNumber("KILL");
-  const targets = await findTargets(given, { verb: "kill", options, io });
+  const isFinal = signal === constants.signals.SIGKILL;
+  const targets = await findTargets(names, { verb: "kill", options, io });
   const workloads = targets.api.client(WorkloadService);
   return await perform(isFinal ? targets : await asReplicas(targets), {
     onServices: (selection, call) => targets.api.client(AppService).stop({ ...selection, graceMs: 0 }, call),

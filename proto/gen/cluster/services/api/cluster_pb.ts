@@ -1345,7 +1345,8 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
   proof?: WorkloadProof | undefined;
 
   /**
-   * "starting", "running", "sleeping" (until the next request), "backing-off", "stopping", "completed" (exit code 0) or "failed" (no
+   * "starting", "running", "sleeping" (until the next request), "backing-off", "stopped" (until it is started),
+   * "stopping" (it is being removed), "completed" (exit code 0) or "failed" (no
    * further restarts).
    *
    * @generated from field: string status = 100;

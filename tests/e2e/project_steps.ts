@@ -1,0 +1,55 @@
+import assert from "node:assert/strict";
+import { until } from "../support/until.ts";
+import type { LiveAgent } from "./live_agent.ts";
+
+/** Runs the everyday commands of Compose on a project of its own. `image` has BusyBox. */
+export async function projectSteps(
+  t: Deno.TestContext,
+  { agent, image }: { agent: LiveAgent; image: string },
+): Promise<void> {
+  const folder = `${agent.dir}/diary`;
+  await Deno.mkdir(folder);
+  const db = {
+    image,
+    command: ["sh", "-c", "trap 'echo reloaded' HUP; httpd -p 80 -h /data; while :; do sleep 0.2; done"],
+    volumes: ["data:/data"],
+    stop_grace_period: "0s",
+    restart: "always",
+  };
+  const tool = {
+    image,
+    profiles: ["tools"],
+    depends_on: ["db"],
+    environment: { A: "a", B: "b" },
+    volumes: ["data:/data", "./note:/note:ro"],
+  };
+  await Deno.writeTextFile(
+    `${folder}/compose.yaml`,
+    JSON.stringify({ services: { db, tool }, volumes: { data: {} } }),
+  );
+  const file = ["-f", `${folder}/compose.yaml`];
+  const ok = (...args: string[]) => agent.ok(...file, ...args);
+
+  await t.step("run has the present settings, the network and the volumes of a service", async () => {
+    for (const note of ["first", "second"]) {
+      await Deno.writeTextFile(`${folder}/note`, note);
+      const script = "echo $A $B $(cat /note) >/data/row; wget -qO- db/row; exit 3";
+      const { code, out, err } = await agent.cli([...file, "run", "-e", "B=c", "tool", "sh", "-c", script]);
+      assert.deepEqual([code, out], [3, `a c ${note}\n`], err);
+    }
+  });
+  await t.step("a service keeps its files through stop and start, and gets signals", async () => {
+    await ok("exec", "-T", "db", "cp", "/data/row", "/kept");
+    await ok("kill", "-s", "HUP", "db");
+    await until("it has the signal", async () => await ok("logs", "--tail", "1", "db") === "reloaded\n");
+    await ok("stop");
+    assert.match((await agent.cli([...file, "exec", "db", "true"])).err, /it is stopped/);
+    await ok("start");
+    assert.equal(await ok("exec", "db", "cat", "/kept"), "a c second\n");
+  });
+  await t.step("down -v leaves no replica, job or volume, and down can be repeated", async () => {
+    await ok("down", "-v", "-t", "0", "--remove-orphans");
+    assert.doesNotMatch(await agent.ok("ps") + await agent.ok("volume", "ls"), /diary/);
+    await ok("down");
+  });
+}
