@@ -4,7 +4,12 @@ import {
   type VmSpawnRequest,
   type VmSpawnResponse,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Application, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  type Application,
+  type Service,
+  type ServiceRelease,
+  ServiceReleaseSchema,
+} from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { Cluster } from "../cluster/mod.ts";
@@ -15,6 +20,7 @@ import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_chang
 import type { WorkloadCalls } from "./app_controller.ts";
 import type { AppStore } from "./app_store.ts";
 import { checkApplication, checkImages, checkSecrets, notFound, refusal } from "./check_application.ts";
+import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
 /** Dependencies of {@linkcode ServiceJobs}. */
@@ -45,25 +51,29 @@ export class ServiceJobs {
   ): Promise<VmSpawnResponse> {
     const { store, core, states, placer, imageChoice, workloadSecrets, newId } = this.#options;
     const { name } = application, action = `run a service of "${name.slice(0, 64)}"`;
-    if (checkApplication(application, action).length > 1) {
-      throw refusal(action, "invalid", "several are given");
-    }
-    checkImages(application, action);
-    await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
+    if (application.services.length !== 1) throw refusal(action, "invalid", "exactly one must be given");
     const record = store.record(name);
     if (record === undefined || record.isRemoving) throw notFound(name);
     const revision = store.revision(name, store.rollout(name)?.value.serving || record.revision);
+    const [given] = application.services, releases = revision?.services ?? [];
+    const before = releases.map(({ service }) => service!);
+    checkApplication({
+      ...application,
+      services: [...before.filter((each) => each.name !== given.name), given],
+    }, action);
+    checkImages(application, action);
+    await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     const keyed = withKeyedNames(application, { application: name, key: contentKeyAfter(revision) });
     const { services: [service], warnings } = await imageChoice.choose(name, {
       ...options,
       action,
       services: keyed.services,
-      before: (revision?.services ?? []).map(({ service }) => service!),
+      before,
       policyOf: ({ pullPolicy }) => pullPolicy,
     });
     await store.addContents(name, keyed.contents);
     const id = newId();
-    const request = jobRequest(service, {
+    const request = jobRequest(asFirstReplica(service, releases), {
       id,
       application: name,
       isTemporary,
@@ -82,6 +92,13 @@ export class ServiceJobs {
     );
     await Promise.all(jobs.map(({ workload }) => calls.stopReplica(workload.id, { by })));
   }
+}
+
+/** Returns a service with the network that its replicas join and, if it is global, with the node and volumes of the first one. */
+function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): Service {
+  const { nodes } = releases.find((each) => each.service!.name === service.name) ?? {};
+  const own = create(ServiceReleaseSchema, { service, nodes, replicaIds: [""] });
+  return desiredReplicas({ services: [own, ...releases] })[0].release.service!;
 }
 
 /** Returns the request for a job of a service. It gets none of the service's requests, and runs where its folders are. */

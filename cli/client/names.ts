@@ -6,8 +6,8 @@ import { workloadsJson } from "../output/json.ts";
 import { isWorkloadId } from "../parse/values.ts";
 import { type Api, apiError } from "./mod.ts";
 
-/** Error codes that mean "no such application". Tokens whose scope excludes the application get `PermissionDenied`. */
-const WITHOUT_APPLICATIONS = new Set([Code.NotFound, Code.PermissionDenied]);
+/** Error codes that mean "no such application": also for a token with another scope, and from the Go original. */
+const WITHOUT_APPLICATIONS = new Set([Code.NotFound, Code.PermissionDenied, Code.Unimplemented]);
 
 /** A workload selected by a command's arguments, directly or as a replica of an application. */
 export interface NamedWorkload {

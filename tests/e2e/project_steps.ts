@@ -19,7 +19,7 @@ export async function projectSteps(
   const tool = {
     image,
     profiles: ["tools"],
-    depends_on: ["db"],
+    network_mode: "service:db",
     environment: { A: "a", B: "b" },
     volumes: ["data:/data", "./note:/note:ro"],
   };
@@ -33,7 +33,7 @@ export async function projectSteps(
   await t.step("run has the present settings, the network and the volumes of a service", async () => {
     for (const note of ["first", "second"]) {
       await Deno.writeTextFile(`${folder}/note`, note);
-      const script = "echo $A $B $(cat /note) >/data/row; wget -qO- db/row; exit 3";
+      const script = "echo $A $B $(cat /note) >/data/row; wget -qO- 127.0.0.1/row; exit 3";
       const { code, out, err } = await agent.cli([...file, "run", "-e", "B=c", "tool", "sh", "-c", script]);
       assert.deepEqual([code, out], [3, `a c ${note}\n`], err);
     }

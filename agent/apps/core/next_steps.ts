@@ -216,6 +216,7 @@ function followNodes(situation: Situation): AppStep[] {
   memory.wakeAt(nowMs + SWEEP_MS);
   const live = situation.liveNodes(), ids: string[] = [];
   const changed = services.filter((release) => {
+    if (release.replicaIds.some((id) => situation.rollout.suspendedIds.includes(id))) return false;
     const keeps = (node: ReplicaNode) => {
       const id = replicaOn(release, node)!, copy = copies.get(id);
       const isLost = !copy?.isLive && memory.hasHeld(`left ${id}`, copy ? UNREACHABLE_MS : DRAINED_MS, nowMs);

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { canFailOver } from "../../cluster/core/failover.ts";
 import { create } from "@bufbuild/protobuf";
 import { MountSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRecordSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -505,6 +506,20 @@ Deno.test("a job runs once, and services wait for its completion", () => {
   bench.deploy({ ...services, other: { image: "other:v1" } });
   bench.advance(SETTLED_MS * 4);
   assert.deepEqual([bench.phase, bench.log], ["done", ["start other.1 v1"]]);
+});
+
+Deno.test("a stopped replica is not started when its node is gone", () => {
+  const services = { web: { image: "web:v1" } };
+  const bench = deployed(services);
+  const [{ workload }] = bench.copies.values();
+  workload.status = "stopped";
+  assert(!canFailOver(workload));
+  bench.changed();
+  bench.advance(SETTLED_MS);
+  bench.copies.clear();
+  bench.deploy({ ...services, other: { image: "other:v1" } });
+  bench.advance(SETTLED_MS + 2 * MISSING_MS);
+  assert.deepEqual([bench.phase, bench.running], ["done", ["other.1 v1"]]);
 });
 
 Deno.test("a replica that no node has is started again", () => {

@@ -45,7 +45,8 @@ export async function startServiceJob(
   const [service] = selectServices(application, [name]);
   const dependencies = options.deps ? withDependencies(application.services, [name]).slice(1) : [];
   // The application gets a new service without replicas, so that it owns the job's volumes.
-  Object.assign(service, { isDisabled: true, dependsOn: [] });
+  service.isDisabled = true;
+  service.dependsOn = service.dependsOn.map((each) => ({ ...each, optional: true }));
   if (await provide(project, { name, dependencies, action, options, api, io }) !== exitCode.ok) {
     throw new CommandError(`${action}: a service that it needs does not run; --no-deps runs it alone`);
   }
