@@ -298,3 +298,14 @@ Deno.test("a completed job is ready after the removal of its container", async (
   const [{ status, services }] = new AppStates(parts as never).list("shop");
   assert.deepEqual([status, services[0].ready], ["running", 1]);
 });
+
+Deno.test("rule 8: an application remembers the versions of its latest tags", async () => {
+  const versions = new ImageVersionRecords(await memoryStore());
+  await versions.put(
+    "shop",
+    Array.from({ length: MAX_SERVICES }, (_, i) => ({ imageRef: `web:${i}` })) as never,
+  );
+  await versions.put("shop", [{ imageRef: "web:new" }] as never);
+  assert.equal(versions.list("shop").length, MAX_SERVICES);
+  assert.ok(versions.get("shop", "web:new"));
+});

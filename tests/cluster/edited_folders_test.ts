@@ -8,6 +8,10 @@ import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { clientOf, startNodes } from "./nodes.ts";
 
+async function* stream<T>(messages: T[]): AsyncGenerator<T> {
+  yield* messages;
+}
+
 function write(dir: string, files: Record<string, string>): void {
   for (const [path, text] of Object.entries(files)) {
     Deno.mkdirSync(dirname(`${dir}/${path}`), { recursive: true });
@@ -86,7 +90,7 @@ Deno.test("edits of a folder reach its volume, and destroy nothing unasked", asy
   await t.step("an update changes nothing if it is late, incomplete or leaves the volume", async () => {
     const update = (removed: string, count = 4) =>
       clientOf(n1, FolderService).update(
-        ReadableStream.from([
+        stream([
           {
             request: {
               case: "start" as const,
@@ -96,7 +100,7 @@ Deno.test("edits of a folder reach its volume, and destroy nothing unasked", asy
           { request: { case: "data" as const, value: new Uint8Array(10_240) } },
           { request: { case: "removed" as const, value: removed } },
           { request: { case: "end" as const, value: true } },
-        ].slice(0, count)).values(),
+        ].slice(0, count)),
       );
     await assert.rejects(update("rows"), /a service has just written/);
     await assert.rejects(update("rows", 3), /incomplete/);
