@@ -214,6 +214,14 @@ networks:
   assert.deepEqual([web.template!.internal, db.template!.internal], [false, true]);
 });
 
+Deno.test("names that Docker accepts are made fit for host names", async () => {
+  const { application: { name, services: [{ template }] } } = await readFiles({
+    "compose.yaml":
+      "{name: My_Shop, services: {a: {image: a, container_name: a-}}, networks: {default: {name: V1.2}}}",
+  });
+  assert.deepEqual([name, template!.networks, template!.aliases], ["my-shop", ["v1-2"], ["a-"]]);
+});
+
 Deno.test("each key that has no effect is noted, and each that cannot work is refused", async () => {
   const { notes, template } = await serviceOf(
     "cpuset: '0'",

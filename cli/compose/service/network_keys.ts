@@ -113,7 +113,10 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
 }
 
 function parsedName(value: Value, name: string): string {
-  return parsedBy({ ...value, kind: "scalar", value: name.toLowerCase() }, parseNetworkName);
+  return parsedBy(
+    { ...value, kind: "scalar", value: name.toLowerCase().replaceAll(".", "-") },
+    parseNetworkName,
+  );
 }
 
 function addAliases(aliases: string[], names: readonly string[]): void {
