@@ -38,11 +38,11 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
   const senderId = () => core.arbiters("webhook", 1).at(0) ?? nodeId;
   const shared = {
     records: new AlertRecords(options.records),
-    assessment: () => assess(snapshots.take(), appStates.list("")),
     origin: () => ({ cluster: config.baseUrl, node: config.nodeName, headcount: core.headcount }),
   };
   const notifier = new Notifier({
     ...shared,
+    assessment: () => assess(snapshots.take(), appStates.list("")),
     isSender: () => !signal.aborted && senderId() === nodeId && !recordSync.isBehind,
     steadyMs: () => performance.now(),
     signal,
@@ -54,7 +54,6 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
     clientApis: [clientApi(AlertService, {
       methods: alertService({ ...shared, sender: () => view.node(senderId()).name }),
       access: {
-        listTroubles: READ,
         getWebhook: READ,
         setWebhook: changes("admin"),
         removeWebhook: changes("admin"),
@@ -69,7 +68,7 @@ export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifi
 }
 
 function alertService(
-  { records, assessment, origin, sender }: Pick<NotifierOptions, "records" | "assessment" | "origin"> & {
+  { records, origin, sender }: Pick<NotifierOptions, "records" | "origin"> & {
     sender: () => string;
   },
 ): ServiceImpl<typeof AlertService> {
@@ -86,7 +85,6 @@ function alertService(
     };
   };
   return {
-    listTroubles: () => ({ troubles: assessment().troubles }),
     getWebhook,
     async setWebhook(webhook, { signal }) {
       if (!/^https?:$/.test(URL.parse(webhook.url)?.protocol ?? "")) {

@@ -27,7 +27,7 @@ const PUBLIC = words(
 /** Calls that the role `read` permits. */
 const READ = words(`
   /list /login /metrics /openapi.json
-  AlertService/GetWebhook AlertService/ListTroubles
+  AlertService/GetWebhook
   AppService/List AppService/ListBackups
   BeaconService/Attest BeaconService/List
   CertificateService/List

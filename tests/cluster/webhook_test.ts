@@ -44,7 +44,6 @@ Deno.test("a webhook reports once per cluster, also when its sender fails", asyn
     await Array.fromAsync(apps.deploy({ application: { name: "shop", services } }));
     await reported(nodes, 1);
     assert.deepEqual(about("shop"), ["firing rollout shop"]);
-    assert.equal((await alerts.listTroubles({})).troubles[0].subject, "shop");
   });
 
   await t.step("each side of a partition reports the other, and nothing old again", async () => {

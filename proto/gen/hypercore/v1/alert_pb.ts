@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/alert.proto.
  */
 export const file_hypercore_v1_alert: GenFile = /*@__PURE__*/
-  fileDesc("ChhoeXBlcmNvcmUvdjEvYWxlcnQucHJvdG8SDGh5cGVyY29yZS52MSJGCgdUcm91YmxlEgwKBGtpbmQYASABKAkSDwoHc3ViamVjdBgCIAEoCRIOCgZzdGF0dXMYAyABKAkSDAoEdGV4dBgEIAEoCSIVChNMaXN0VHJvdWJsZXNSZXF1ZXN0Ij8KFExpc3RUcm91Ymxlc1Jlc3BvbnNlEicKCHRyb3VibGVzGAEgAygLMhUuaHlwZXJjb3JlLnYxLlRyb3VibGUiLQoHV2ViaG9vaxILCgN1cmwYASABKAkSFQoNYWZ0ZXJfc2Vjb25kcxgCIAEoDSITChFHZXRXZWJob29rUmVxdWVzdCJwCg1XZWJob29rU3RhdHVzEhUKDWFmdGVyX3NlY29uZHMYASABKA0SDgoGc2VuZGVyGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSJwoIcmVwb3J0ZWQYBCADKAsyFS5oeXBlcmNvcmUudjEuVHJvdWJsZSIWChRSZW1vdmVXZWJob29rUmVxdWVzdCIXChVSZW1vdmVXZWJob29rUmVzcG9uc2UyzQIKDEFsZXJ0U2VydmljZRJVCgxMaXN0VHJvdWJsZXMSIS5oeXBlcmNvcmUudjEuTGlzdFRyb3VibGVzUmVxdWVzdBoiLmh5cGVyY29yZS52MS5MaXN0VHJvdWJsZXNSZXNwb25zZRJACgpTZXRXZWJob29rEhUuaHlwZXJjb3JlLnYxLldlYmhvb2saGy5oeXBlcmNvcmUudjEuV2ViaG9va1N0YXR1cxJKCgpHZXRXZWJob29rEh8uaHlwZXJjb3JlLnYxLkdldFdlYmhvb2tSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLldlYmhvb2tTdGF0dXMSWAoNUmVtb3ZlV2ViaG9vaxIiLmh5cGVyY29yZS52MS5SZW1vdmVXZWJob29rUmVxdWVzdBojLmh5cGVyY29yZS52MS5SZW1vdmVXZWJob29rUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChhoeXBlcmNvcmUvdjEvYWxlcnQucHJvdG8SDGh5cGVyY29yZS52MSJGCgdUcm91YmxlEgwKBGtpbmQYASABKAkSDwoHc3ViamVjdBgCIAEoCRIOCgZzdGF0dXMYAyABKAkSDAoEdGV4dBgEIAEoCSItCgdXZWJob29rEgsKA3VybBgBIAEoCRIVCg1hZnRlcl9zZWNvbmRzGAIgASgNIhMKEUdldFdlYmhvb2tSZXF1ZXN0InAKDVdlYmhvb2tTdGF0dXMSFQoNYWZ0ZXJfc2Vjb25kcxgBIAEoDRIOCgZzZW5kZXIYAiABKAkSDwoHcHJvYmxlbRgDIAEoCRInCghyZXBvcnRlZBgEIAMoCzIVLmh5cGVyY29yZS52MS5Ucm91YmxlIhYKFFJlbW92ZVdlYmhvb2tSZXF1ZXN0IhcKFVJlbW92ZVdlYmhvb2tSZXNwb25zZTL2AQoMQWxlcnRTZXJ2aWNlEkAKClNldFdlYmhvb2sSFS5oeXBlcmNvcmUudjEuV2ViaG9vaxobLmh5cGVyY29yZS52MS5XZWJob29rU3RhdHVzEkoKCkdldFdlYmhvb2sSHy5oeXBlcmNvcmUudjEuR2V0V2ViaG9va1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuV2ViaG9va1N0YXR1cxJYCg1SZW1vdmVXZWJob29rEiIuaHlwZXJjb3JlLnYxLlJlbW92ZVdlYmhvb2tSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLlJlbW92ZVdlYmhvb2tSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * Also the value of the record "alert/HASH", which says that the webhook has reported it.
@@ -53,36 +53,6 @@ export const TroubleSchema: GenMessage<Trouble> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_alert, 0);
 
 /**
- * @generated from message hypercore.v1.ListTroublesRequest
- */
-export type ListTroublesRequest = Message<"hypercore.v1.ListTroublesRequest"> & {
-};
-
-/**
- * Describes the message hypercore.v1.ListTroublesRequest.
- * Use `create(ListTroublesRequestSchema)` to create a new message.
- */
-export const ListTroublesRequestSchema: GenMessage<ListTroublesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_alert, 1);
-
-/**
- * @generated from message hypercore.v1.ListTroublesResponse
- */
-export type ListTroublesResponse = Message<"hypercore.v1.ListTroublesResponse"> & {
-  /**
-   * @generated from field: repeated hypercore.v1.Trouble troubles = 1;
-   */
-  troubles: Trouble[];
-};
-
-/**
- * Describes the message hypercore.v1.ListTroublesResponse.
- * Use `create(ListTroublesResponseSchema)` to create a new message.
- */
-export const ListTroublesResponseSchema: GenMessage<ListTroublesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_alert, 2);
-
-/**
  * Also the value of the sealed record "webhook/settings".
  *
  * @generated from message hypercore.v1.Webhook
@@ -106,7 +76,7 @@ export type Webhook = Message<"hypercore.v1.Webhook"> & {
  * Use `create(WebhookSchema)` to create a new message.
  */
 export const WebhookSchema: GenMessage<Webhook> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_alert, 3);
+  messageDesc(file_hypercore_v1_alert, 1);
 
 /**
  * @generated from message hypercore.v1.GetWebhookRequest
@@ -119,7 +89,7 @@ export type GetWebhookRequest = Message<"hypercore.v1.GetWebhookRequest"> & {
  * Use `create(GetWebhookRequestSchema)` to create a new message.
  */
 export const GetWebhookRequestSchema: GenMessage<GetWebhookRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_alert, 4);
+  messageDesc(file_hypercore_v1_alert, 2);
 
 /**
  * @generated from message hypercore.v1.WebhookStatus
@@ -157,7 +127,7 @@ export type WebhookStatus = Message<"hypercore.v1.WebhookStatus"> & {
  * Use `create(WebhookStatusSchema)` to create a new message.
  */
 export const WebhookStatusSchema: GenMessage<WebhookStatus> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_alert, 5);
+  messageDesc(file_hypercore_v1_alert, 3);
 
 /**
  * @generated from message hypercore.v1.RemoveWebhookRequest
@@ -170,7 +140,7 @@ export type RemoveWebhookRequest = Message<"hypercore.v1.RemoveWebhookRequest"> 
  * Use `create(RemoveWebhookRequestSchema)` to create a new message.
  */
 export const RemoveWebhookRequestSchema: GenMessage<RemoveWebhookRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_alert, 6);
+  messageDesc(file_hypercore_v1_alert, 4);
 
 /**
  * @generated from message hypercore.v1.RemoveWebhookResponse
@@ -183,24 +153,14 @@ export type RemoveWebhookResponse = Message<"hypercore.v1.RemoveWebhookResponse"
  * Use `create(RemoveWebhookResponseSchema)` to create a new message.
  */
 export const RemoveWebhookResponseSchema: GenMessage<RemoveWebhookResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_alert, 7);
+  messageDesc(file_hypercore_v1_alert, 5);
 
 /**
- * What is in trouble, and the webhook that reports it. Implemented in agent/alerts/.
+ * The webhook that reports what is in trouble. Implemented in agent/alerts/.
  *
  * @generated from service hypercore.v1.AlertService
  */
 export const AlertService: GenService<{
-  /**
-   * Returns what is in trouble now, as the callee sees it. Calls no other node.
-   *
-   * @generated from rpc hypercore.v1.AlertService.ListTroubles
-   */
-  listTroubles: {
-    methodKind: "unary";
-    input: typeof ListTroublesRequestSchema;
-    output: typeof ListTroublesResponseSchema;
-  },
   /**
    * Sends a test message, and stores the webhook for the whole cluster if the receiver accepts it.
    *
