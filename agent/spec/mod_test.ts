@@ -285,7 +285,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["ports in the node's network", { networkMode: "host", ports: { 80: 80 } }, /cannot have ports/],
   [
     "a sysctl of the node's network",
-    { networkMode: "host", sysctls: { "net.ipv4.ip_forward": "1" } },
+    { networkMode: "host", ports: {}, sysctls: { "net.ipv4.ip_forward": "1" } },
     /belongs to the machine/,
   ],
   ["the node's mounts", { hostNamespaces: ["mount"] }, /host_namespaces "mount": it is none of/],
@@ -429,7 +429,7 @@ Deno.test("without default limits, a workload may use idle CPUs and half of the 
     true,
     4 * 2 ** 30,
   ]);
-  assert.equal(memoryLimit(free, { memoryBytes: 2 ** 29 }), 2 ** 29);
+  assert.equal(memoryLimit(free, { memoryBytes: 2 ** 26 }), 2 ** 26);
   for (const mib of [64, 1024]) {
     const reserved = parse({ exceedsDefaults: true, memoryReservationBytes: BigInt(mib * 2 ** 20) });
     assert.deepEqual([reserved.memoryBytes, memoryLimit(reserved, node)], [mib * 2 ** 20, 4 * 2 ** 30]);
@@ -518,8 +518,8 @@ Deno.test("whatever controls a node needs its consent, and runs without a user n
     [{ hostNamespaces: ["uts", "ipc"] }, "host-network host-pid"],
   ];
   for (const [fields, expected] of cases) {
-    assert.equal(hostPrivileges(create(VmSpawnRequestSchema, fields)).join(" "), expected);
-    assert.equal(parse(fields).hasHostUsers, expected !== "");
+    assert.equal(hostPrivileges(spawnRequest(fields)).join(" "), expected);
+    assert.equal(parse({ ...fields, ports: {} }).hasHostUsers, expected !== "");
   }
 });
 

@@ -24,6 +24,9 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
   const { networkMode: text, ports, publish, networks, domains, health, connectionsLimit, runtime } = request;
   if (text === "") return undefined;
   const id = JOINED.exec(text)?.[2];
+  if (id === undefined && text !== "host" && text !== "none") {
+    throw invalid("network_mode", text, "it must be host, none, container:NAME or service:NAME");
+  }
   const conflicts = {
     "ports": Object.keys(ports).length + publish.length > 0,
     "private networks": networks.length > 0 || request.internal,
@@ -38,9 +41,7 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
   if (conflict !== undefined) {
     throw invalid("network_mode", text, `with it a workload cannot have ${conflict}`);
   }
-  if (id !== undefined) return { type: "container", id };
-  if (text === "host" || text === "none") return { type: text };
-  throw invalid("network_mode", text, "it must be host, none, container:NAME or service:NAME");
+  return id === undefined ? { type: text === "host" ? "host" : "none" } : { type: "container", id };
 }
 
 /** Validates the namespaces that a workload shares with its node. Throws `invalid`. */

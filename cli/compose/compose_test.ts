@@ -228,7 +228,7 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
     "cap_add: [SYS_NICE, NET_ADMIN]",
     "group_add: [video]",
   );
-  assert.deepEqual(notes.map((note) => note.slice(0, note.indexOf(": ", 18))), [
+  assert.deepEqual(notes.map((note) => note.slice(0, note.indexOf(": ", 18))).sort(), [
     "compose.yaml:4:5: services.web.cpuset",
     "compose.yaml:5:15: services.web.cap_add[0]",
     "compose.yaml:6:5: services.web.group_add",

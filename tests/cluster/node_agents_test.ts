@@ -114,6 +114,13 @@ Deno.test("replicas run on each node, or beside the one whose network they join"
     const app = joining("app:1", "vpn", volume("media_data"));
     await deploy("media", service("vpn:1", { constraints: ["node.name=n2"] }), app);
     await deploy("media", service("vpn:2"), app);
+    const application = fromJson(ApplicationSchema, {
+      name: "media",
+      services: [service("job:1", { networkMode: "service:vpn" })],
+    });
+    const job = await apps.run({ application });
+    assert.equal(job.node, "n2");
+    await nodes[0].running.calls.stop(job.id, {});
     assert.equal((await together()).nodeName, "n2");
   });
 

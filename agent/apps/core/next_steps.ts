@@ -180,7 +180,7 @@ function keep(
     const { id } = replica;
     if (copies.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
-    if (replica.node !== undefined && !isOpen(situation, replica.node.id)) continue;
+    if (replica.node !== undefined && !isDue(situation, replica)) continue;
     // No other node can be about to report a global replica.
     if (!isHalted && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) {
       continue;
@@ -230,8 +230,10 @@ function followNodes(situation: Situation): AppStep[] {
   return changed.length > 0 ? [{ kind: "follow", ids }] : [];
 }
 
-function isOpen({ isLive, isCordoned }: Situation, nodeId: string): boolean {
-  return isLive(nodeId) && !isCordoned(nodeId);
+/** Reports whether a missing global replica should start: its node takes workloads, and the others of its service are not all stopped. */
+function isDue({ isLive, isCordoned, copies }: Situation, { node, release }: DesiredReplica): boolean {
+  const statuses = new Set(release.replicaIds.flatMap((id) => copies.get(id)?.workload.status ?? []));
+  return isLive(node!.id) && !isCordoned(node!.id) && !(statuses.size === 1 && statuses.has("stopped"));
 }
 
 /** Returns the ids of replicas that have failed over without one that joins their network. Their successors start beside its data. */

@@ -6,7 +6,7 @@ const COMPOSE = `
 x-common: &common {image: "${IMAGE}", stop_grace_period: 0s, deploy: {placement: {constraints: [node.hostname == n1]}}}
 services:
   node: {<<: *common, command: sleep 999, privileged: true, network_mode: host, pid: host, ipc: host, uts: host, cgroup: host}
-  web: {<<: *common}
+  web: {<<: *common, volumes: [/data]}
   side: {<<: *common, command: sleep 999, network_mode: "service:web"}
   alone: {<<: *common, network_mode: none}
 `;
@@ -47,11 +47,36 @@ export const steps: Steps = async (test, trust) => {
     }
   });
 
-  await test.step("a service keeps the network of another through its restart", async () => {
+  await test.step("a service keeps the network of another through restarts and updates", async () => {
     assert.match(await shell("alone", `ls /sys/class/net; ${PAGE}`), /^lo\nHello/);
     await n1.ok("restart", (await inspect("web")).id);
     const script = `${PAGE}; hostname; cat /etc/resolv.conf /proc/self/uid_map`;
     assert.equal(await shell("side", script), await shell("web", script));
+    // The old replica stops first, and returns in a new network.
+    await Deno.writeTextFile(file, COMPOSE.replace("[/data]", "[/data], entrypoint: /missing"));
+    assert.notEqual((await n1.cli(deploy)).code, 0);
+    await trust.cluster.until("it has rejoined", async () => {
+      const { restarts, status } = await inspect("side");
+      return restarts === 1 && status === "running";
+    });
+    assert.match(await shell("side", PAGE), /^Hello/);
+    const network = `container:${(await inspect("web")).id}`;
+    assert.match(
+      await n2.ok(
+        "run",
+        "--rm",
+        "--network",
+        network,
+        "--entrypoint",
+        "timeout",
+        IMAGE,
+        "30",
+        "sh",
+        "-c",
+        PAGE,
+      ),
+      /^Hello/,
+    );
   });
 
   await test.step("a service without limits has a share of its node, as inspect says", async () => {
@@ -72,5 +97,5 @@ export const steps: Steps = async (test, trust) => {
     await allowlist.remove(HOST_PRIVILEGES);
     assert.match((await n1.cli(["restart", id])).err, /the node does not allow it/);
   });
-  await n1.ok("remove", "host");
+  await n1.ok("remove", "host", "--volumes");
 };
