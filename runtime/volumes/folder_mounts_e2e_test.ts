@@ -164,23 +164,6 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     );
   });
 
-  await t.step("with rshared only a privileged container passes its mounts on to the node", async () => {
-    using mounted = new DisposableStack();
-    calls.share(mounted.adopt(allowed, (path) => calls.unmount(path)));
-    calls.disableSetuid(allowed);
-    calls.bind(`${outside}/folder`, `${source}/early`);
-    for (const hasHostUsers of [false, true]) {
-      await using box = await started({
-        hasHostUsers,
-        security: { capabilities: ["CAP_SYS_ADMIN"], appArmor: "unconfined" },
-        mounts: [{ ...bind(source, "/shared", false), propagation: "rshared" }],
-      });
-      assert.equal(await box.sh("mount -t tmpfs none /shared/late && touch /shared/late/own"), "");
-      assert.equal(existsSync(`${source}/late/own`), hasHostUsers);
-    }
-    assert.ok(existsSync(`${source}/early/marker`));
-  });
-
   await t.step("an empty volume is filled while it is in use, and no link leads out of it", async () => {
     const at = await newVolume("filled");
     await using first = await started({

@@ -292,3 +292,12 @@ Deno.test("systemd is told when the agent is ready, also at an abstract address"
     if (prefix !== "@") Deno.removeSync(prefix, { recursive: true });
   }
 });
+
+Deno.test("a first installation allows /srv, and a later one allows nothing", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0"), file = "/var/lib/hypercore/allowed";
+  await machine.run(install, { binary });
+  assert.equal(machine.read(file), "/srv\n");
+  Deno.removeSync(machine.root + file);
+  assert.equal(await machine.run(install, { binary, dryRun: true as const }), "nothing to change\n");
+});
