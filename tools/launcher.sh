@@ -97,14 +97,22 @@ if [ "$(state_of "$dir")" != "$expected" ]; then
 fi
 [ -x "$dir/hypercore" ] || fail "cannot run from the cache $cache: it is mounted noexec; $hint"
 
+# Sets `command`. The flags of a project can come before it, and each of them has a value.
+find_command() {
+  while [ $# -gt 1 ]; do
+    case $1 in --*=* | -[!-]?*) shift ;; -*) shift 2 ;; *) break ;; esac
+  done
+  command=${1:-}
+}
+find_command "$@"
 # Most commands only connect to the agent and read files. These also write files or run programs such as tar and docker.
-case ${1:-} in
-  agent | cluster | context | cp | deploy | image | proof | uninstall | upgrade) allow=--allow-all ;;
+case $command in
+  agent | cluster | context | cp | deploy | image | node | proof | pull | run | uninstall | up | upgrade) allow=--allow-all ;;
   install) allow=--allow-all; export HYPERCORE_EXECUTABLE="$0" ;;
   *) allow='--allow-net --allow-read --allow-env --allow-sys' ;;
 esac
 # A command hides a token or key from the process list by writing to /proc/self/mem, which Deno permits only with --allow-all.
-case " $* " in ' keys '* | *' --token '* | *' --token='*) allow=--allow-all ;; esac
+case " $* " in ' gossip keys '* | *' --token '* | *' --token='*) allow=--allow-all ;; esac
 export DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1
 # Deno's caches need disk space. With fewer than 1,000 free blocks, or without inodes, it keeps them in memory, which is slower.
 room=$(stat -f -c '%a %d %c' -- "$dir")

@@ -172,6 +172,23 @@ Deno.test("the build is one self-contained executable", async (t) => {
         assert(line.includes(args.join("\0").replace(key, "*".repeat(key.length))), line);
       }
     });
+    await t.step("commands that write files may do so, also after the flags of a project", async () => {
+      const cache = join(dir, "b");
+      const allowed = await run(["node", "allow", "host-pid", "--data-dir", dir], cache);
+      assert.equal(allowed.code, 0, allowed.err);
+      await Deno.writeTextFile(join(dir, "compose.yaml"), "services: {web: {image: web}}");
+      for (const line of ["up", "pull", "run web", "-f compose.yaml -pshop --profile=a deploy"]) {
+        using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
+        await using child = new Deno.Command(hypercore, {
+          args: line.split(" "),
+          cwd: dir,
+          env: { HYPERCORE_CACHE_DIR: cache, HYPERCORE_API: `127.0.0.1:${listener.addr.port}` },
+          stderr: "null",
+        }).spawn();
+        using _connection = await listener.accept();
+        assert.match(Deno.readTextFileSync(`/proc/${child.pid}/cmdline`), /--allow-all/, line);
+      }
+    });
     await t.step("the build is reproducible", async () => {
       // The test of the demo may have left a build of the same sources.
       if ((await command("cmp", [hypercore, join(ROOT, "hypercore")])).code === 0) return;
