@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { HOST_PRIVILEGES, type HostPrivilege } from "../../runtime/allowlist.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { controlsMachine, needsUserNamespace } from "../../runtime/oci/capabilities.ts";
+import { controlsMachine, needsHostUsers, needsUserNamespace } from "../../runtime/oci/capabilities.ts";
 import { hasRole, type Principal } from "../rpc/principal.ts";
 
 /**
@@ -36,6 +36,13 @@ export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
 /** Reports whether a workload runs without a user namespace. Host privileges have no effect in one. */
 export function hasHostUsers(request: VmSpawnRequest): boolean {
   return request.userns === "host" || hostPrivileges(request).length > 0;
+}
+
+/** Returns the values of `cap_add` that would have no effect in the workload's user namespace. */
+export function idleCapabilities(request: VmSpawnRequest): string[] {
+  return hasHostUsers(request) || hasOwnKernel(request.runtime?.name ?? "")
+    ? []
+    : request.capAdd.filter(needsHostUsers);
 }
 
 /** Throws `denied` if a client that is no administrator chooses what runs with host privileges. */

@@ -518,7 +518,7 @@ Deno.test("whatever controls a node needs its consent, and runs without a user n
     [{ hostNamespaces: ["uts", "ipc"] }, "host-network host-pid"],
   ];
   for (const [fields, expected] of cases) {
-    assert.equal(hostPrivileges(spawnRequest(fields)).join(" "), expected);
+    assert.equal(hostPrivileges(request(fields)).join(" "), expected);
     assert.equal(parse({ ...fields, ports: {} }).hasHostUsers, expected !== "");
   }
 });

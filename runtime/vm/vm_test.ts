@@ -19,7 +19,6 @@ const MACHINE: Machine = {
   cpus: 2,
   memoryMiB: 192,
   maxOpenFiles: 20_000,
-  pidsShare: 8192,
   address: "10.0.0.2",
   gateway: "10.0.0.1",
 };
@@ -91,6 +90,7 @@ function specOf(options: Partial<ContainerSpec>): RuntimeSpec {
     user: { uid: 7, gid: 7, additionalGids: [] },
     netnsPath: "/netns",
     maxOpenFiles: 4096,
+    pidsShare: 8192,
     hostFiles: hostFilePaths("/files"),
     kernel: "6.1",
   });

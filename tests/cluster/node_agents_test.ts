@@ -116,7 +116,7 @@ Deno.test("replicas run on each node, or beside the one whose network they join"
     await deploy("media", service("vpn:2"), app);
     const application = fromJson(ApplicationSchema, {
       name: "media",
-      services: [service("job:1", { networkMode: "service:vpn" })],
+      services: [joining("job:1", "vpn")],
     });
     const job = await apps.run({ application });
     assert.equal(job.node, "n2");

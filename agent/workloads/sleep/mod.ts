@@ -16,6 +16,7 @@ import { isVm } from "../../spec/vm.ts";
 import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import { encodeState, type WorkloadRecord } from "../labels.ts";
 import { isForwarded } from "../routes.ts";
+import { checkSharing } from "../shared_namespaces.ts";
 import type { Workload } from "../workload.ts";
 import { allocationOf, CANNOT_WAKE, msUntilSleep, totalUse } from "./sleep_plan.ts";
 
@@ -310,6 +311,7 @@ export class Sleeper implements WorkloadSleeper {
   async #start(workload: Workload, next: WorkloadRecord, signal: AbortSignal): Promise<void> {
     const { options: { engine, volumes } } = this.#context;
     const { id, container } = workload;
+    await checkSharing(this.#context, next.request);
     await volumes.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);

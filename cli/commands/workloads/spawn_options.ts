@@ -5,7 +5,6 @@ import type {
   HealthCheckSchema,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { HOST_NAMESPACES } from "../../../runtime/container_options.ts";
 import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -103,9 +102,13 @@ export function spawnRequest(
     name: options.name ?? workloadName(hac),
     ...networkFields(options.network),
     privileged: options.privileged,
-    hostNamespaces: HOST_NAMESPACES.filter((name) =>
-      options[name === "cgroup" ? "cgroupns" : name] === "host"
-    ),
+    hostNamespaces: Object.entries({
+      pid: options.pid,
+      ipc: options.ipc,
+      uts: options.uts,
+      cgroup: options.cgroupns,
+    })
+      .flatMap(([name, mode]) => mode === "host" ? name : []),
     domains: options.domain,
     responseTimeoutMs: options.responseTimeout,
     idleTimeoutMs: options.idleTimeout,

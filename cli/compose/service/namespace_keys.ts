@@ -1,10 +1,7 @@
 import { create } from "@bufbuild/protobuf";
-import { hasHostUsers } from "../../../agent/spec/host_privileges.ts";
+import { hasHostUsers, idleCapabilities } from "../../../agent/spec/host_privileges.ts";
 import { isOwnSysctl } from "../../../agent/spec/namespaces.ts";
 import { DependencySchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
-import type { HostNamespace } from "../../../runtime/container_options.ts";
-import { needsHostUsers } from "../../../runtime/oci/capabilities.ts";
 import { printable } from "../../output/mod.ts";
 import type { ReadService } from "../dependencies.ts";
 import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
@@ -53,7 +50,7 @@ export function completeNamespaces(draft: ServiceDraft): void {
     notes.add(entry, "it is not set, because it belongs to the node; set it there, in /etc/sysctl.d");
     delete template.sysctls[name];
   }
-  if (!hasHostUsers(template) && !hasOwnKernel(template.runtime?.name ?? "")) settleUsers(draft);
+  if (!hasHostUsers(template)) settleUsers(draft);
 }
 
 /** Gives a service the node's users if its devices need them. Otherwise leaves out the capabilities that do. */
@@ -66,10 +63,11 @@ function settleUsers({ section, project: { notes }, template }: ServiceDraft): v
     );
     return;
   }
-  for (const item of itemsOf(entryOf(section, "cap_add")).filter((each) => needsHostUsers(textOf(each)))) {
+  const idle = idleCapabilities(template);
+  for (const item of itemsOf(entryOf(section, "cap_add")).filter((each) => idle.includes(textOf(each)))) {
     notes.add(item, "the service gets it only with userns_mode: host");
   }
-  template.capAdd = template.capAdd.filter((name) => !needsHostUsers(name));
+  template.capAdd = template.capAdd.filter((name) => !idle.includes(name));
 }
 
 /**
@@ -129,7 +127,7 @@ function networkModeOf(
 }
 
 /** Returns the reader of a key whose value is `host`, or one of `own` for a namespace of the service's own. */
-function namespaceReader(name: HostNamespace, own: readonly string[]): KeyReaders[string] {
+function namespaceReader(name: string, own: readonly string[]): KeyReaders[string] {
   return (value, { template }) => {
     const text = textOf(value);
     if (text === "host") template.hostNamespaces = [...template.hostNamespaces, name].sort();
