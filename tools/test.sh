@@ -103,7 +103,7 @@ e2e_groups() {
   }
   # The test of the build follows that of the demo, and compares their executables.
   take 2 '/(demo|build)_e2e'
-  take 1 '/(cluster_workloads|trust_cluster|postgres_restore_cluster|application_cluster|faults_cluster)_e2e'
+  take 1 '/(cluster_workloads|trust_cluster|postgres_restore_cluster|application_cluster|faults_cluster|recorded)_e2e'
   take 2 '^runtime/vm/'
   take 4 "$(git grep -l --untracked sharedAgent "*_e2e_test.ts")"
   take 4 '^runtime/container/'

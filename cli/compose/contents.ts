@@ -46,11 +46,11 @@ export class Contents {
 }
 
 /**
- * Returns the owner and permissions that a local file gets in containers. World-readable files become read-only files of root.
+ * Returns the owner and permissions that a local file gets in containers. World-readable files become files of root that no other user can write.
  * Other files keep their owner and permissions.
  */
 export function accessOf({ uid, gid, mode }: Pick<Deno.FileInfo, "uid" | "gid" | "mode">): FileAccess {
   const permissions = (mode ?? 0o644) & 0o777;
-  if ((permissions & 0o004) !== 0) return { uid: 0, gid: 0, mode: 0o444 | (permissions & 0o111) };
+  if ((permissions & 0o004) !== 0) return { uid: 0, gid: 0, mode: 0o444 | (permissions & 0o311) };
   return { uid: uid ?? 0, gid: gid ?? 0, mode: permissions };
 }

@@ -8,15 +8,13 @@ import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/images/built_images.ts";
 import { parseImageName } from "../../agent/policy/pattern.ts";
-import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB } from "../../agent/spec/limits.ts";
-import { isVm } from "../../agent/spec/vm.ts";
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import { serviceNameOf } from "../parse/values.ts";
 import { buildOf } from "./build.ts";
 import { Contents } from "./contents.ts";
+import { noteDefaults } from "./defaults.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { ModelReader } from "./model/mod.ts";
 import {
@@ -211,29 +209,6 @@ function withoutEmptyTexts(section: Value): Value {
     !(OPTIONAL_TEXTS.has(key) && [plain(value)].flat().join() === "")
   );
   return { ...section, entries: new Map(entries) };
-}
-
-/** Adds notes about defaults that differ from those of Docker Compose. */
-function noteDefaults(services: readonly ReadService[], notes: Notes): void {
-  const add = (text: string, isConcerned: (template: VmSpawnRequest) => boolean) => {
-    const names = services.filter(({ service }) => isConcerned(service.template!)).map(({ service }) =>
-      service.name
-    );
-    if (names.length > 0) notes.addText(`${text}: ${names.join(", ")}`);
-  };
-  add(
-    "without restart, a service is restarted if it fails, and completed if it ends with exit code 0",
-    ({ restart }) => restart === "",
-  );
-  add(
-    `without mem_limit or mem_reservation, a node reserves ${DEFAULT_RESERVATION_MIB} MiB for a service, which may use up to half ` +
-      "of the node's memory",
-    (template) => template.memory === 0 && template.memoryReservationBytes === 0n && !isVm(template),
-  );
-  add(
-    `without mem_limit, a service in a virtual machine is limited to ${DEFAULT_MEMORY_MIB} MiB, or to a higher mem_reservation`,
-    (template) => template.memory === 0 && isVm(template),
-  );
 }
 
 /** Gives the services with `build` the names of their application's own images, and also the services that use one of these images. */

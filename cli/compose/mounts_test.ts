@@ -12,7 +12,7 @@ async function mountsOf(files: TestFiles) {
   const { mounts, files: contents, devices } = application.services[0].template!;
   return {
     application,
-    notes: notes.filter((note) => /volumes/.test(note)),
+    notes: notes.filter((note) => /\.volumes|: volumes/.test(note)),
     seeds: seeds.map((seed) => ({ ...seed, folder: seed.folder.slice(folder.length) })),
     mounts: mounts.map(({ type, source, target }) => `${type} ${source} ${target}`),
     contents: contents.map(({ target, mode, isDirectory }) => [target, mode.toString(8), isDirectory]),
@@ -28,7 +28,7 @@ Deno.test("files and folders that a service only reads are sent with the applica
     "html/css/a.css": "",
   };
   const { application, mounts, contents, notes } = await mountsOf(files);
-  assert.deepEqual(contents, [["/etc/nginx/nginx.conf", "444", false], ["/html", "555", true]]);
+  assert.deepEqual(contents, [["/etc/nginx/nginx.conf", "644", false], ["/html", "755", true]]);
   assert.deepEqual([mounts, notes.length], [[], 0]);
   const [text, archive] = application.contents;
   assert.equal(new TextDecoder().decode(text.data), "events {}");
@@ -250,7 +250,7 @@ configs:
       mode.toString(8),
     ]),
     [
-      ["secret", "/run/secrets/password", 0, "444"],
+      ["secret", "/run/secrets/password", 0, "644"],
       ["t", "/token", 5, "440"],
       ["secret/shop-key", "/run/secrets/stored", 0, "0"],
       ["port=80", "/etc/site", 0, "444"],

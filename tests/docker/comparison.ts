@@ -2,7 +2,7 @@ import { until } from "../support/until.ts";
 import { type Difference, KNOWN_DIFFERENCES } from "./differences.ts";
 import type { Engine } from "./engines.ts";
 import { type Observation, Project } from "./project.ts";
-import { type Scenario, titleOf } from "./scenario.ts";
+import { type Scenario, type Step, titleOf } from "./scenario.ts";
 
 /**
  * Plays a scenario on Hypercore. Returns a line for each difference from Docker's observations that is not known, or whose note no command
@@ -25,7 +25,7 @@ export async function compare(
     const found = await until("the services are compared", async () => {
       const lines = unexplained(
         differencesOf(observations[index], await project.observe()),
-        project.transcript,
+        { steps: scenario.steps.slice(0, index + 1), transcript: project.transcript },
       )
         .filter((line) => !problems.has(line));
       return lines.length === 0 || performance.now() > endMs ? lines : undefined;
@@ -54,9 +54,12 @@ export function differencesOf(docker: Observation, hypercore: Observation): Diff
 }
 
 /** Describes the differences that are not known, or whose note is not in the transcript of Hypercore's commands. */
-export function unexplained(differences: readonly Difference[], transcript: string): string[] {
+export function unexplained(
+  differences: readonly Difference[],
+  { steps, transcript }: { steps: readonly Step[]; transcript: string },
+): string[] {
   return differences.flatMap((difference) => {
-    const known = KNOWN_DIFFERENCES.filter(({ covers }) => covers(difference));
+    const known = KNOWN_DIFFERENCES.filter(({ covers }) => covers(difference, steps));
     if (known.some(({ note }) => transcript.includes(note))) return [];
     const { service, fact, docker, hypercore } = difference;
     const line = `${service}, ${fact}: ${JSON.stringify(hypercore)}, in Docker ${JSON.stringify(docker)}`;

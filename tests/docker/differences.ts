@@ -1,3 +1,5 @@
+import type { Service, Step } from "./scenario.ts";
+
 /** A fact with its two values; `absent` if one side does not have it. */
 export interface Difference {
   service: string;
@@ -10,7 +12,72 @@ export interface Difference {
 interface KnownDifference {
   /** Words that `deploy` must print, and with which a row of the table in docs/compose.md begins. */
   note: string;
-  covers(difference: Difference): boolean;
+  /** `steps` are those taken so far. */
+  covers(difference: Difference, steps: readonly Step[]): boolean;
 }
 
-export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [];
+/** Bits of MKNOD, AUDIT_WRITE and SETFCAP. */
+const LACKING = 0xa800_0000n;
+
+export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
+  note: "setuid programs such as sudo have no effect",
+  covers: ({ service, fact, docker }, steps) =>
+    fact === "setuid programs" && docker === "work" && !has(steps, service, /security_opt|privileged/),
+}, {
+  note: "root lacks MKNOD, AUDIT_WRITE and SETFCAP",
+  covers: ({ fact, docker, hypercore }) =>
+    fact === "capabilities" && docker !== "all" &&
+    hypercore === `0x${(BigInt(docker) & ~LACKING).toString(16)}`,
+}, {
+  note: "users other than root get the capabilities of cap_add too",
+  covers: ({ service, fact, docker }, steps) =>
+    fact === "capabilities" && docker === "0x0" && has(steps, service, /cap_add/),
+}, {
+  note: "may use up to half of the node's memory",
+  covers: ({ fact, docker }) => fact === "memory limit" && docker === "none",
+}, {
+  note: "processes are limited to a share of the node's",
+  covers: ({ fact, docker }) => fact === "process limit" && docker === "none",
+}, {
+  note: "a variable without a value keeps that of the image",
+  covers: ({ fact, docker, hypercore }) =>
+    fact === "environment" && hypercore.replace("OF_IMAGE=1 | ", "") === docker,
+}, {
+  note: "without restart, a service is restarted if it fails",
+  covers: ({ service, fact, docker }, steps) =>
+    fact === "process" && docker === "absent" && steps.at(-1)!.crash === service,
+}, {
+  note: "a completed service runs again only when it changes",
+  covers: ({ fact, hypercore }) => fact === "data /data/runs" && hypercore === "run",
+}, {
+  note: "restart makes new containers from the newest images",
+  covers: ({ service, fact, docker, hypercore }, steps) =>
+    steps.some(({ command }) => command === "restart" || command === `restart ${service}`) &&
+    (fact === "starts of the container" && Number(hypercore) < Number(docker) ||
+      fact === "image" && hypercore > docker),
+}, {
+  note: "anonymous volumes are used again after down",
+  covers: ({ fact }, steps) =>
+    fact.startsWith("data /declared/") &&
+    steps.findLast(({ command }) => command?.startsWith("down"))?.command === "down",
+}, {
+  note: "files of the project are sent as copies",
+  covers: ({ service, fact, hypercore }, steps) =>
+    fact === "process" && hypercore === "new" &&
+    Object.keys(steps.at(-1)!.files ?? {}).some((path) =>
+      `${keysOf(steps, service).volumes}`.includes(`./${path}:`)
+    ),
+}, {
+  note: "the volumes are read-only, although Docker Compose ignores this :ro",
+  covers: ({ service, hypercore }, steps) =>
+    ["ro", "not writable"].includes(hypercore) && has(steps, service, /volumes_from/),
+}];
+
+/** Returns a service's part of the latest Compose file. */
+function keysOf(steps: readonly Step[], service: string): Service {
+  return steps.findLast(({ compose }) => compose)?.compose!.services[service.replaceAll("+", "")] ?? {};
+}
+
+function has(steps: readonly Step[], service: string, key: RegExp): boolean {
+  return Object.keys(keysOf(steps, service)).some((each) => key.test(each));
+}

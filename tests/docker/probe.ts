@@ -48,8 +48,13 @@ export function findProbes(cgroup: string): Probe[] {
 export async function reportOf({ pid, service }: Probe): Promise<string | undefined> {
   const file = "root/dev/shm/report";
   unlessGone(() => Deno.removeSync(`/proc/${pid}/${file}`));
-  unlessGone(() => Deno.kill(pid, "SIGUSR1"));
-  await until(`${service} reports`, () => readOf(pid, file) !== undefined || !isReady(pid));
+  await until(`${service} reports`, () => {
+    const isWriting = readOf(pid, "root/dev/shm/draft") !== undefined;
+    if (readOf(pid, file) !== undefined || !isReady(pid)) return true;
+    // Repeated, because a shell misses a signal that arrives just before it waits.
+    if (!isWriting) unlessGone(() => Deno.kill(pid, "SIGUSR1"));
+    return false;
+  });
   return readOf(pid, file);
 }
 
@@ -68,7 +73,10 @@ function unlessGone<T>(action: () => T): T | undefined {
   try {
     return action();
   } catch (error) {
-    if (error instanceof Deno.errors.NotFound || /No such process/.test(String(error))) return undefined;
+    // /proc denies access to a process that ends during the call.
+    if (error instanceof Deno.errors.NotFound || /No such process|Permission denied/.test(String(error))) {
+      return undefined;
+    }
     throw error;
   }
 }

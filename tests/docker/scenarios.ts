@@ -2,6 +2,9 @@ import type { ComposeFile, Scenario, Service } from "./scenario.ts";
 
 const UP = "up -d";
 
+/** Without one, Hypercore watches each update for some seconds. */
+const healthcheck = { test: "test -e /dev/shm/pid", interval: "2s" };
+
 const PROCESSES: Scenario = {
   name: "processes",
   steps: [
@@ -41,6 +44,7 @@ const PROCESSES: Scenario = {
     },
     { command: "exec -T words id" },
     { command: "exec -T limited cat /proc/sys/net/core/somaxconn /missing" },
+    { crash: "plain" },
   ],
 };
 
@@ -48,6 +52,7 @@ function shop(web: Service = {}): ComposeFile {
   return {
     services: {
       web: {
+        healthcheck,
         restart: "always",
         ports: ["8080:80"],
         depends_on: ["db"],
@@ -55,6 +60,7 @@ function shop(web: Service = {}): ComposeFile {
         ...web,
       },
       db: {
+        healthcheck,
         restart: "unless-stopped",
         stop_signal: "SIGUSR2",
         volumes: ["data:/data"],
@@ -93,15 +99,19 @@ const LIFE: Scenario = {
   ],
 };
 
+function single(web: Service): ComposeFile {
+  return { services: { web: { healthcheck, ...web } } };
+}
+
 const TAGS: Scenario = {
   name: "tags",
   steps: [
-    { push: 1, compose: { services: { web: {} } }, command: UP },
+    { push: 1, compose: single({}), command: UP },
     { push: 2, command: "up -d --pull always" },
-    { push: 3, compose: { services: { web: { pull_policy: "always" } } }, command: UP },
+    { push: 3, compose: single({ pull_policy: "always" }), command: UP },
     { command: UP },
     { push: 4, command: UP },
-    { push: 5, compose: { services: { web: { command: "edited" } } }, command: UP },
+    { push: 5, compose: single({ command: "edited" }), command: UP },
     { command: "restart" },
   ],
 };

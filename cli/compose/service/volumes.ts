@@ -330,7 +330,7 @@ async function sendFolder(
     const { archive, links = [] } = await archiveFolder(path) ?? {};
     if (archive === undefined || archive.length > MAX_CONTENT_BYTES) return false;
     for (const link of links) draft.project.reaches.file(link, entry.item.path);
-    const target = { path: entry.target, access: { uid: 0, gid: 0, mode: 0o555 }, isDirectory: true };
+    const target = { path: entry.target, access: { uid: 0, gid: 0, mode: 0o755 }, isDirectory: true };
     draft.template.files.push(draft.project.contents.add(archive, target));
     return true;
   } catch (error) {

@@ -1,0 +1,48 @@
+import { DEFAULT_MEMORY_MIB, DEFAULT_RESERVATION_MIB } from "../../agent/spec/limits.ts";
+import { isVm } from "../../agent/spec/vm.ts";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ReadService } from "./dependencies.ts";
+import type { Notes } from "./value.ts";
+
+/** Adds notes about defaults that differ from those of Docker Compose. tests/docker/differences.ts requires them. */
+export function noteDefaults(services: readonly ReadService[], notes: Notes): void {
+  const add = (text: string, isConcerned: (template: VmSpawnRequest) => boolean) => {
+    const names = services.filter(({ service }) => isConcerned(service.template!)).map(({ service }) =>
+      service.name
+    );
+    if (names.length > 0) notes.addText(`${text}: ${names.join(", ")}`);
+  };
+  add(
+    "without restart, a service is restarted if it fails, and completed if it ends with exit code 0",
+    ({ restart }) => restart === "",
+  );
+  add(
+    `without mem_limit or mem_reservation, a node reserves ${DEFAULT_RESERVATION_MIB} MiB for a service, which may use up to half ` +
+      "of the node's memory",
+    (template) => template.memory === 0 && template.memoryReservationBytes === 0n && !isVm(template),
+  );
+  add(
+    `without mem_limit, a service in a virtual machine is limited to ${DEFAULT_MEMORY_MIB} MiB, or to a higher mem_reservation`,
+    (template) => template.memory === 0 && isVm(template),
+  );
+  add(
+    "files of the project are sent as copies, and a service is replaced when they change",
+    ({ files }) => files.some(({ record }) => !record.startsWith("secret/")),
+  );
+  add(
+    "users other than root get the capabilities of cap_add too",
+    ({ capAdd }) => capAdd.length > 0,
+  );
+  const jobs = services.flatMap(({ service }) => service.dependsOn)
+    .filter(({ condition }) => condition === "completed").map(({ service }) => service);
+  if (jobs.length > 0) {
+    notes.addText(
+      `a completed service runs again only when it changes, or by restart: ${[...new Set(jobs)].join(", ")}`,
+    );
+  }
+  notes.addText(
+    "unlike in Docker, by default setuid programs such as sudo have no effect, root lacks MKNOD, AUDIT_WRITE and SETFCAP, " +
+      "processes are limited to a share of the node's, restart makes new containers from the newest images, " +
+      "and anonymous volumes are used again after down",
+  );
+}
