@@ -385,7 +385,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         {
           args: ["gossip", "keys", "turn", key],
           code: 2,
-          err: /'turn' is invalid .*show, list, install, use, remove, rotate/,
+          err: /'turn' is invalid .*show, list, ls, install, use, remove, rm, rotate/,
         },
       ], facts);
       assert.deepEqual(await keys(n3, "remove", old), everyone);
