@@ -119,7 +119,7 @@ export function containmentOf(
   if (isVm({ runtime })) return { hasUserNamespace, isVm: true };
   const canRemount = security?.capabilities?.includes("CAP_SYS_ADMIN");
   if (!["runc", "crun"].includes(runtime.name)) return { obstacle: canRemount ? "SYS_ADMIN" : "its runtime" };
-  if (!hasUserNamespace) return {};
+  if (security?.isPrivileged || (canRemount && hasHostUsers)) return {};
   if (canRemount) return { hasUserNamespace, obstacle: "SYS_ADMIN" };
   return { hasUserNamespace, ...security?.seccomp === "unconfined" && { obstacle: "its seccomp profile" } };
 }

@@ -89,12 +89,12 @@ export async function checkAdmission(
   request: VmSpawnRequest,
   replacedIds: readonly string[] = [],
 ): Promise<WorkloadSpec> {
-  const { node, policies, volumes, devices } = context.options;
+  const { node, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
   await checkSharing(context, request);
   const chosen = await policies.choose(request);
-  await Promise.all([volumes.check(spec.mounts, containmentOf(spec)), devices.check(spec)]);
+  await Promise.all([checkMounts(context, spec), devices.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
@@ -131,7 +131,7 @@ async function admit(
   await checkNode(context, spec.runtime);
   await checkSharing(context, request);
   await devices.check(spec);
-  await context.options.volumes.check(spec.mounts.filter(({ type }) => type === "bind"), containmentOf(spec));
+  await checkMounts(context, { ...spec, mounts: spec.mounts.filter(({ type }) => type === "bind") });
   const chosen = await policies.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));
@@ -151,6 +151,16 @@ async function admit(
   context.workloads.set(id, workload);
   context.options.onChange();
   return { workload, admission };
+}
+
+/** Throws `precondition` if this node cannot provide a workload's mounts. */
+async function checkMounts(
+  { options: { engine, volumes } }: WorkloadContext,
+  spec: WorkloadSpec,
+): Promise<void> {
+  const hasFolders = spec.mounts.some(({ type }) => type === "bind");
+  const hasHostUsers = spec.hasHostUsers || (hasFolders && Boolean((await engine.health()).usernsObstacle));
+  await volumes.check(spec.mounts, containmentOf({ ...spec, hasHostUsers }));
 }
 
 /** Throws `unavailable` if the agent or the machine is stopping. */

@@ -13,6 +13,9 @@ const LINKS_OF_LOOP = 40;
 /** Links that the operating system makes, such as /lib, /var/run and /etc/localtime. */
 const SYSTEM_LINK = /^\/([^/]+|var\/[^/]+|(etc|usr|proc|sys|dev)\/.+)$/;
 
+/** Types of file systems that have no ID-mapped mounts. */
+const UNMAPPABLE = /^(nfs4?|cifs|smb3|9p|fuse(blk)?(\..+)?|ramfs)$/;
+
 type Source = Pick<BindMount, "source" | "isReadOnly" | "createsSource">;
 
 /** Why no filter of system calls can keep a container from creating setuid files. */
@@ -121,15 +124,15 @@ export function needsOwners({ source, isReadOnly }: Source): boolean {
   return !isReadOnly && !isSystemPath(source) && !["/run", "/dev/shm"].some((each) => isWithin(source, each));
 }
 
-/** Throws `precondition` if a container with a user namespace would write to a network file system, which cannot translate owners. */
+/** Throws `precondition` if a container with a user namespace would write to a file system that cannot translate owners. */
 function checkOwners(mounts: readonly Source[]): void {
   for (const { source } of mounts.filter(needsOwners)) {
-    const remote = mountsAt(source).find(({ type }) => /^(nfs4?|cifs|smb3)$/.test(type));
-    if (remote === undefined) continue;
+    const other = mountsAt(source).find(({ type }) => UNMAPPABLE.test(type));
+    if (other === undefined) continue;
     const remedy = "make it readonly, or use --userns host (in Compose, userns_mode: host)";
     throw mountRefusal(
       source,
-      `${remote.type} cannot translate the owners of files for a user namespace; ${remedy}`,
+      `${other.type} cannot translate the owners of files for a user namespace; ${remedy}`,
     );
   }
 }

@@ -3,6 +3,7 @@ import { busyboxImage } from "../support/images.ts";
 import { startRegistry } from "../support/registry.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
+import { mountSteps } from "./mount_steps.ts";
 import { nameSteps } from "./name_steps.ts";
 import { projectSteps } from "./project_steps.ts";
 
@@ -34,7 +35,7 @@ services:
 secrets: {token: {environment: TOKEN}}
 `;
 
-Deno.test("a service has the files, secrets, limits, names and ports of its Compose file", async () => {
+Deno.test("a service has the files, secrets, limits, names and ports of its Compose file", async (t) => {
   await using agent = await LiveAgent.start({ flags: ["--profile", "lan"] });
   await agent.load(busyboxImage(), IMAGE);
   const cwd = `${agent.dir}/shop`;
@@ -82,6 +83,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   await Deno.writeTextFile(`${cwd}/data/new`, "new");
   assert.match(await deploy(), /^= web +keep$/m);
   assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row", "/data/new"), "changed\nnew");
+  await mountSteps(t, { agent, image: IMAGE });
 });
 
 Deno.test("a rollback returns to the earlier version of an image that no registry has", async (t) => {
