@@ -29,6 +29,13 @@ const { values: options, positionals: names } = parseArgs({
 });
 const scenarios = chosenScenarios();
 await using owned = new AsyncDisposableStack();
+for (const signal of ["SIGINT", "SIGTERM"] as const) {
+  Deno.addSignalListener(signal, () => {
+    console.log("ending after this scenario");
+    scenarios.length = 0;
+    Deno.exitCode = 1;
+  });
+}
 const docker = await startDocker(owned, options.compose);
 const judge = (await docker.run(["version"], docker.dir)).out.trim();
 console.log(judge);
@@ -54,7 +61,7 @@ for (const scenario of scenarios) {
   }
 }
 
-function chosenScenarios(): readonly Scenario[] {
+function chosenScenarios(): Scenario[] {
   if (options.random !== undefined) {
     const [length, first] = [options.random, options.seed].map(Number);
     if (!(length > 0 && Number.isInteger(first))) throw new Error("--random and --seed take numbers");
