@@ -73,7 +73,12 @@ Deno.test("a folder that is too large to be sent becomes a volume", async () => 
   const text = volumes("./large:/large:ro", "./many:/many:ro");
   const { seeds } = await readFiles({ "compose.yaml": text, "large/x": large, ...many });
   assert.deepEqual(seeds.map(({ volume }) => volume), ["shop.large", "shop.many"]);
-  const tooLarge = { "compose.yaml": volumes("./x:/x"), x: `${large}x` };
+  const mounted = await readFiles({ "compose.yaml": volumes("./x:/x"), x: `${large}x` });
+  assert.deepEqual(mounted.seeds.map(({ volume }) => volume), ["shop.x"]);
+  const tooLarge = {
+    "compose.yaml": "{services: {a: {image: x, configs: [x]}}, configs: {x: {file: ./x}}}",
+    x: `${large}x`,
+  };
   assert.match(
     await errorOf(tooLarge),
     new RegExp(`Cannot read "\\./x": it has more than ${MAX_CONTENT_BYTES} bytes$`),

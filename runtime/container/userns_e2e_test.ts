@@ -133,7 +133,7 @@ Deno.test("files are copied to and from a container, whatever links it makes mea
     await shell(bench, id, "busybox rm /etc/group");
     Deno.kill(process!.pid, "SIGKILL");
     await bench.client.tasks.wait({ containerId: id });
-    assert.match(await read(id, "/tmp/new"), /^new\/\0.*new\/a\0.*0000041\x000000042.*hello/s);
+    assert.match(await read(id, "/tmp/new"), /^new\/\0.*new\/a\0.*0000041[\0]0000042.*hello/s);
     assert.match(await read(id, "/tmp/up/etc/passwd"), /web:x:33/);
     for (const path of ["/tmp/out/file", "/tmp/magic/etc/passwd", "/etc/group"]) {
       await assert.rejects(read(id, path), { code: "not-found" });

@@ -75,7 +75,7 @@ export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
 
 /** Returns a service's part of the latest Compose file. */
 function keysOf(steps: readonly Step[], service: string): Service {
-  return steps.findLast(({ compose }) => compose)?.compose!.services[service.replaceAll("+", "")] ?? {};
+  return steps.findLast(({ compose }) => compose)?.compose?.services[service.replaceAll("+", "")] ?? {};
 }
 
 function has(steps: readonly Step[], service: string, key: RegExp): boolean {
