@@ -1,3 +1,4 @@
+import { Allowlist } from "../runtime/allowlist.ts";
 import { Ballast } from "../runtime/ballast.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
 import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
@@ -149,6 +150,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   ]);
   runtimeCheck.start(options.onRuntimeResult);
   const access = own.access = new FirewallPorts({ networks, log });
+  stack.use(access.follow(new Allowlist({ dataDir })));
   const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
   const fence = new WatchdogFence({ stateDir, containerdNamespace, cgroup });
   const tunnel = stack.use(new KernelTunnel({ table: networks.table("tunnel"), cgroup, log }));

@@ -1,5 +1,4 @@
 import { posix } from "node:path";
-import { RuntimeError } from "./lib/errors.ts";
 import { ignoreMissing, writeAtomically } from "./lib/files.ts";
 
 /** What a container can share with its node, besides paths and devices. */
@@ -38,11 +37,14 @@ export class Allowlist {
     this.#flags = [...allowedMounts.map(parseAllowance), ...allowedDevices.map(deviceEntry)];
   }
 
-  /** Throws `precondition`, with the command that allows them, unless this node allows these privileges. */
-  require(...privileges: HostPrivilege[]): void {
-    const missing = privileges.filter((each) => !this.#entries().includes(each));
-    if (missing.length === 0) return;
-    throw new RuntimeError("precondition", `Cannot use "${missing.join(" ")}": ${notAllowed(...missing)}`);
+  /** Returns those of the privileges that this node does not allow. */
+  refused(privileges: readonly HostPrivilege[]): HostPrivilege[] {
+    return privileges.filter((each) => !this.#entries().includes(each));
+  }
+
+  /** Returns the TCP and UDP ports of this node that its workloads may reach. */
+  ports(): number[] {
+    return this.#entries().flatMap((entry) => allowedPort(entry) ?? []);
   }
 
   paths(): AllowedPath[] {
@@ -88,13 +90,16 @@ export class Allowlist {
   }
 }
 
-/** Returns an entry in its shortest form: `/PATH[:ro|:suid]`, `device:NAME` or a privilege. Throws an Error with the reason. */
+/** Returns an entry in its shortest form: `/PATH[:ro|:suid]`, `device:NAME`, `port:NUMBER` or a privilege. Throws an Error with the reason. */
 export function parseAllowance(text: string): string {
   if (/\p{Cc}/u.test(text)) throw new Error("it has a control character");
   const path = allowedPath(text);
   if (path !== undefined) return pathEntry(path);
+  if (allowedPort(text) !== undefined) return text;
   if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;
-  throw new Error(`it is none of /PATH, /PATH:ro, /PATH:suid, device:NAME, ${HOST_PRIVILEGES.join(", ")}`);
+  throw new Error(
+    `it is none of /PATH, /PATH:ro, /PATH:suid, device:NAME, port:NUMBER, ${HOST_PRIVILEGES.join(", ")}`,
+  );
 }
 
 /** Returns the path that an entry allows; undefined for other entries. */
@@ -130,6 +135,11 @@ export function allowCommand(...entries: string[]): string {
     /^[\w/.:=@+-]+$/.test(each) ? each : `'${each.replaceAll("'", "'\\''")}'`
   );
   return `sudo hypercore node allow ${words.join(" ")}`;
+}
+
+function allowedPort(entry: string): number | undefined {
+  const port = Number(/^port:([1-9]\d*)$/.exec(entry)?.[1]);
+  return port <= 65_535 ? port : undefined;
 }
 
 function readLines(file: string): string[] {

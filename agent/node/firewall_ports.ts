@@ -1,3 +1,4 @@
+import type { Allowlist } from "../../runtime/allowlist.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Network } from "../../runtime/network/mod.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
@@ -10,6 +11,7 @@ export const MAX_NODE_PORTS = 256;
  * could block web or DNS ports for all containers.
  */
 const FIRST_UNPRIVILEGED_PORT = 1_024;
+const ALLOWLIST_POLL_MS = 2_000;
 
 /** Options of {@linkcode FirewallPorts}. */
 export interface FirewallPortsOptions {
@@ -25,6 +27,7 @@ export class FirewallPorts {
   readonly #options: FirewallPortsOptions;
   #proxyPorts: readonly number[] = [];
   #nodePorts: readonly number[] = [];
+  #allowedPorts: readonly number[] = [];
 
   constructor(options: FirewallPortsOptions) {
     this.#options = options;
@@ -42,11 +45,27 @@ export class FirewallPorts {
     this.#update();
   }
 
+  /** Opens the ports of this node that the allowlist names, and follows its changes until disposal. */
+  follow(allowlist: Pick<Allowlist, "ports">): Disposable {
+    this.#allowedPorts = allowlist.ports();
+    const timer = setInterval(() => {
+      const earlier = this.#allowedPorts;
+      try {
+        this.#allowedPorts = allowlist.ports();
+      } catch (error) {
+        this.#options.log.warn("cannot read which ports the node allows", { error: String(error) });
+      }
+      if (earlier.join() !== this.#allowedPorts.join()) this.#update();
+    }, ALLOWLIST_POLL_MS);
+    return { [Symbol.dispose]: () => clearInterval(timer) };
+  }
+
   #update(): void {
     const openPorts = this.#proxyPorts;
     // Proxy ports stay open: they are the same on all nodes, and closing one would block workload URLs.
     const closedPorts = this.#nodePorts.filter((port) => !openPorts.includes(port));
-    this.#options.networks.setHostAccess({ openPorts, closedPorts }).catch((error) => {
+    const allowedPorts = this.#allowedPorts.filter((port) => !closedPorts.includes(port));
+    this.#options.networks.setHostAccess({ openPorts, allowedPorts, closedPorts }).catch((error) => {
       this.#options.log.warn(
         "the ports that containers reach are updated with the next check of the firewall",
         {

@@ -11,13 +11,14 @@ Deno.test("the proxy's ports are open to containers, those between nodes are clo
   const set: unknown[] = [];
   const networks = { setHostAccess: (access: unknown) => Promise.resolve(void set.push(access)) };
   const access = new FirewallPorts({ networks, log: silentLog });
+  using _following = access.follow({ ports: () => [7946, 9100] });
   access.proxyListens([443]);
   access.membersAre([member(7946, 7947), member(7946, 8443)]);
   access.proxyListens([443, 8443]);
   assert.deepEqual(set, [
-    { openPorts: [443], closedPorts: [] },
-    { openPorts: [443], closedPorts: [7946, 7947, 8443] },
-    { openPorts: [443, 8443], closedPorts: [7946, 7947] },
+    { openPorts: [443], allowedPorts: [7946, 9100], closedPorts: [] },
+    { openPorts: [443], allowedPorts: [9100], closedPorts: [7946, 7947, 8443] },
+    { openPorts: [443, 8443], allowedPorts: [9100], closedPorts: [7946, 7947] },
   ]);
   await Promise.resolve();
 });

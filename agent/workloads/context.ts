@@ -83,7 +83,7 @@ export interface WorkloadManagerOptions {
   /** Disk space for removals while the disk is full; absent for none. */
   ballast?: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
   /** What workloads may use of this node. */
-  allowlist: Pick<Allowlist, "require">;
+  allowlist: Pick<Allowlist, "refused" | "paths">;
   /** Devices of this node. */
   devices: Pick<NodeDevices, "check">;
   /** Dependencies between the services of applications. */

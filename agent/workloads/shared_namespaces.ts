@@ -1,6 +1,9 @@
 import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { notAllowed } from "../../runtime/allowlist.ts";
+import type { ContainerMount } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { missingEntries } from "../../runtime/volumes/node_paths.ts";
 import { hostPrivileges } from "../spec/host_privileges.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -8,11 +11,22 @@ import { interruptWorkload } from "./interruptions.ts";
 
 /**
  * Throws `precondition` unless this node allows the host privileges of a request, or if the network rules of a policy would not reach
- * the workload. Called before each start, because both can change.
+ * the workload. Called before each start, because both can change. The command in a refusal also allows its `mounts`.
  */
-export async function checkSharing(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
+export async function checkSharing(
+  context: WorkloadContext,
+  request: VmSpawnRequest,
+  mounts: readonly ContainerMount[],
+): Promise<void> {
   const { allowlist, policies } = context.options;
-  allowlist.require(...hostPrivileges(request));
+  const refused = allowlist.refused(hostPrivileges(request));
+  if (refused.length > 0) {
+    const paths = await missingEntries(mounts.filter((mount) => mount.type === "bind"), allowlist.paths());
+    throw new RuntimeError(
+      "precondition",
+      `Cannot use "${refused.join(" ")}": ${notAllowed(...refused, ...paths)}`,
+    );
+  }
   const owner = context.workloads.get(joinedWorkload(request) ?? "");
   if (request.networkMode !== "host" && owner === undefined) return;
   const rulesOf = async (each: VmSpawnRequest) => policies.networkRules((await policies.choose(each)).own);

@@ -92,7 +92,7 @@ export async function checkAdmission(
   const { node, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
-  await checkSharing(context, request);
+  await checkSharing(context, request, spec.mounts);
   const chosen = await policies.choose(request);
   await Promise.all([checkMounts(context, spec), devices.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
@@ -129,7 +129,7 @@ async function admit(
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
-  await checkSharing(context, request);
+  await checkSharing(context, request, spec.mounts);
   await devices.check(spec);
   await checkMounts(context, { ...spec, mounts: spec.mounts.filter(({ type }) => type === "bind") });
   const chosen = await policies.choose(request);

@@ -268,7 +268,7 @@ export class Supervisor {
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
-      await checkSharing(this.#context, record.request);
+      await checkSharing(this.#context, record.request, workload.spec.mounts);
       const secrets = await this.#context.openSecrets(workload, signal);
       using _place = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets };

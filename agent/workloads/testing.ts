@@ -264,7 +264,7 @@ export async function startManager(
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
     transfers: () => undefined,
     backupProgram: { require: done },
-    allowlist: { require() {} },
+    allowlist: { refused: () => [], paths: () => [] },
     devices: { check: done },
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: () => undefined,

@@ -64,9 +64,9 @@ export class Isolation {
     routed = this.#routed,
   ): Promise<void> {
     if (this.#rules === undefined && this.#access === NO_ACCESS) {
-      // Until the agent has received the cluster's members, the closed ports of an earlier agent remain in effect.
+      // Until the agent has received the cluster's members, the closed and allowed ports of an earlier agent remain in effect.
       const earlier = parseListing(await this.#nft.list({ signal }) ?? "");
-      this.#access = { openPorts: [], closedPorts: earlier.access.closedPorts };
+      this.#access = { ...earlier.access, openPorts: [] };
     }
     this.#containers = new Map(containers.map((container) => [container.address, container]));
     await this.#nft.change(
@@ -174,8 +174,9 @@ export class Isolation {
 }
 
 function isSameAccess(a: Listing["access"], b: Listing["access"]): boolean {
-  const text = ({ openPorts, closedPorts }: HostAccess) =>
-    [openPorts, closedPorts].map((ports) => [...new Set(ports)].sort((x, y) => x - y).join()).join(";");
+  const text = ({ openPorts, allowedPorts = [], closedPorts }: HostAccess) =>
+    [openPorts, allowedPorts, closedPorts].map((ports) => [...new Set(ports)].sort((x, y) => x - y).join())
+      .join(";");
   return text(a) === text(b);
 }
 

@@ -24,6 +24,8 @@ export interface IsolatedContainer extends VethLink, LimitedContainer {
 export interface HostAccess {
   /** TCP ports of this host that are open to containers: the ports of the proxy. */
   openPorts: readonly number[];
+  /** TCP and UDP ports of this host that its root has opened to containers. */
+  allowedPorts?: readonly number[];
   /** TCP and UDP ports that containers cannot reach on any machine: the ports for communication between nodes. */
   closedPorts: readonly number[];
 }
@@ -141,6 +143,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ${IS_ADMITTED} goto by_policy
     ${toProxy} ct mark set ${OPEN_PORT_MARK} goto by_policy
     ${toDns} ct timeout set "queries" goto by_policy
+    meta l4proto { tcp, udp } th dport @allowed_ports fib daddr type local goto by_policy
     fib daddr type != unicast drop
     ip daddr ${subnet.cidr} goto by_policy
     fib daddr oifname ${tunnel} goto by_policy
@@ -233,6 +236,10 @@ function setBlocks(
     typeof tcp dport
     ${elements(access.openPorts)}
   }
+  set allowed_ports {
+    typeof tcp dport
+    ${elements(access.allowedPorts ?? [])}
+  }
   set closed_ports {
     typeof tcp dport
     ${elements(access.closedPorts)}
@@ -294,7 +301,11 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
     `flush set ${table} ${set}`,
     ...ports.length > 0 ? [`add element ${table} ${set} { ${ports.join(", ")} }`] : [],
   ];
-  return [...replace("open_ports", access.openPorts), ...replace("closed_ports", access.closedPorts)]
+  return [
+    ...replace("open_ports", access.openPorts),
+    ...replace("allowed_ports", access.allowedPorts ?? []),
+    ...replace("closed_ports", access.closedPorts),
+  ]
     .join("\n") + "\n";
 }
 
@@ -323,7 +334,11 @@ export function parseListing(text: string): Listing {
   return {
     rules: withoutChains(text).replace(/^\s*elements = \{[^}]*\}\n|\s+# count \d+$/gm, ""),
     sources: new Set([...pairs].map(([, face, address]) => `${face} ${address}`)),
-    access: { openPorts: ports("open_ports"), closedPorts: ports("closed_ports") },
+    access: {
+      openPorts: ports("open_ports"),
+      allowedPorts: ports("allowed_ports"),
+      closedPorts: ports("closed_ports"),
+    },
     connections: parseConnectionElements(text),
     ...parseChains(text),
   };

@@ -36,6 +36,25 @@ export async function resolveSources<M extends Source>(
   mounts: readonly M[],
   allowed: readonly AllowedPath[],
 ): Promise<M[]> {
+  const { found, refused } = await locate(mounts, allowed);
+  if (refused.length > 0) {
+    throw mountRefusal(refused[0].mount.source, notAllowed(...new Set(refused.map(pathEntry))));
+  }
+  const absent = found.find(({ isAbsent }) => isAbsent);
+  if (absent !== undefined) throw mountRefusal(absent.mount.source, "it does not exist on the node");
+  return found.map(({ mount, path }) => ({ ...mount, source: path }));
+}
+
+/** Returns the entries that the allowlist lacks for these mounts. */
+export async function missingEntries(
+  mounts: readonly Source[],
+  allowed: readonly AllowedPath[],
+): Promise<string[]> {
+  return [...new Set((await locate(mounts, allowed)).refused.map(pathEntry))];
+}
+
+/** Returns the real path of each mount and the access that it needs, and those of them that are not allowed. */
+async function locate<M extends Source>(mounts: readonly M[], allowed: readonly AllowedPath[]) {
   const found = [];
   for (const mount of mounts) {
     const { path, isMissing } = await follow(mount.source, allowed);
@@ -45,12 +64,7 @@ export async function resolveSources<M extends Source>(
     found.push({ mount, path, access, isAbsent: isMissing && !isCreated });
   }
   const refused = found.filter((each) => allowedFolder(each, allowed) === undefined);
-  if (refused.length > 0) {
-    throw mountRefusal(refused[0].mount.source, notAllowed(...new Set(refused.map(pathEntry))));
-  }
-  const absent = found.find(({ isAbsent }) => isAbsent);
-  if (absent !== undefined) throw mountRefusal(absent.mount.source, "it does not exist on the node");
-  return found.map(({ mount, path }) => ({ ...mount, source: path }));
+  return { found, refused };
 }
 
 /** Throws `precondition` if a container with this containment cannot use one of these results of {@linkcode resolveSources}. */

@@ -311,7 +311,7 @@ export class Sleeper implements WorkloadSleeper {
   async #start(workload: Workload, next: WorkloadRecord, signal: AbortSignal): Promise<void> {
     const { options: { engine, volumes } } = this.#context;
     const { id, container } = workload;
-    await checkSharing(this.#context, next.request);
+    await checkSharing(this.#context, next.request, workload.spec.mounts);
     await volumes.requireCurrent(workload.spec.mounts, signal);
     const secrets = await this.#context.openSecrets(workload, signal);
     const isPrepared = container !== undefined && isDeepStrictEqual(this.#prepared.get(id), secrets);

@@ -258,7 +258,8 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
       finish(await check(app, options, io));
     });
   const node = program.command("node").description("decide about nodes");
-  const allowances = "/PATH, /PATH:ro, /PATH:suid, device:NAME, host-network, host-pid or privileged";
+  const allowances =
+    "/PATH, /PATH:ro, /PATH:suid, device:NAME, port:NUMBER, host-network, host-pid or privileged";
   node.command("allow").description("let workloads use something of this machine, and list what they may use")
     .argument("[what...]", allowances)
     .addOption(dataDirOption())

@@ -45,6 +45,12 @@ export function completeNamespaces(draft: ServiceDraft): void {
     drop("dns", { fields: { dns: [] }, reason });
     drop("extra_hosts", { fields: { extraHosts: [] }, reason });
   }
+  const opening = "only after this command there: sudo hypercore node allow port:NUMBER";
+  if (networkMode === "host") {
+    notes.add(entryOf(section, "network_mode")!, `other services on its node reach a port of it ${opening}`);
+  } else if (template.extraHosts.some((entry) => entry.endsWith("=host-gateway"))) {
+    notes.add(entryOf(section, "extra_hosts")!, `the service reaches a program of its node ${opening}`);
+  }
   for (const [name, entry] of entriesOf(entryOf(section, "sysctls"))) {
     if (isOwnSysctl(name, template)) continue;
     notes.add(entry, "it is not set, because it belongs to the node; set it there, in /etc/sysctl.d");

@@ -35,3 +35,10 @@ Deno.test("a global service cannot write to a folder of the project", async () =
   const compose = "services: {agent: {image: x, volumes: [./conf:/conf], deploy: {mode: global}}}";
   assert.match(await errorOf({ "compose.yaml": compose, "conf/a": "a" }), /a global service gets only small/);
 });
+
+Deno.test("a note says how services reach the ports of their node", async () => {
+  for (const key of ["network_mode: host", 'extra_hosts: ["node:host-gateway"]']) {
+    const { notes } = await readFiles({ "compose.yaml": `services: {a: {image: x, ${key}}}` });
+    assert.match(notes.join(), /node allow port:NUMBER/);
+  }
+});

@@ -6,7 +6,7 @@ const COMPOSE = `
 x-common: &common {image: "${IMAGE}", stop_grace_period: 0s, deploy: {placement: {constraints: [node.hostname == n1]}}}
 services:
   node: {<<: *common, command: sleep 999, privileged: true, network_mode: host, pid: host, ipc: host, uts: host, cgroup: host}
-  web: {<<: *common, volumes: [/data]}
+  web: {<<: *common, volumes: [/data], extra_hosts: ["gateway:host-gateway"]}
   side: {<<: *common, command: sleep 999, network_mode: "service:web"}
   alone: {<<: *common, network_mode: none}
 `;
@@ -23,6 +23,9 @@ export const steps: Steps = async (test, trust) => {
 
   await test.step("host privileges need an administrator, and a node that allows them", async () => {
     assert.match((await n1.cli(deploy)).err, /hypercore node allow host-network host-pid privileged/);
+    const mount = "type=bind,source=/var,target=/host,readonly";
+    const withFolder = await n1.cli(["spawn", "--image", IMAGE, "--pid", "host", "--mount", mount]);
+    assert.match(withFolder.err, /hypercore node allow host-pid \/var:ro/);
     await allowlist.add(HOST_PRIVILEGES);
     await n1.ok(...deploy);
     const namespaces = "for n in net pid ipc uts user; do readlink /proc/PID/ns/$n; done";
@@ -45,6 +48,17 @@ export const steps: Steps = async (test, trust) => {
     for (const args of refused) {
       assert.match((await operator.cli(n2, ...args)).err, /the role admin/, args.join(" "));
     }
+  });
+
+  await test.step("a workload reaches a port of its node only while root allows that", async () => {
+    await shell("node", "httpd -p 9100 -h /etc");
+    const reaches = async () =>
+      await shell("web", "timeout 1 wget -qO /dev/null gateway:9100/hosts && echo yes || echo no") === "yes";
+    assert(!await reaches());
+    await allowlist.add(["port:9100"]);
+    await trust.cluster.until("the port is open", reaches);
+    await allowlist.remove(["port:9100"]);
+    await trust.cluster.until("the port is closed", async () => !await reaches());
   });
 
   await test.step("a service keeps the network of another through restarts and updates", async () => {
