@@ -115,12 +115,15 @@ export class AppStates {
     const rollout = store.rollout(name)?.value;
     const lineage = lineageOf(revisions, store.record(name)?.revision ?? "");
     const byKey = new Map(revisions.map(({ key, value }) => [key, value]));
+    const problems = new Map(rollout?.failures.map(({ revision, problem }) => [revision, problem]));
     return revisions.map(({ key, value }) => {
-      const problem = rollout?.failures.find(({ revision }) => revision === key)?.problem ?? "";
+      const problem = problems.get(key) ?? "";
+      // A failed revision was taken back, so its successor changes the one before it.
+      const previous = [...lineageOf(revisions, value.previous)].find((each) => !problems.has(each));
       const isReplaced = lineage.has(key) || numberOf(key) < Math.min(...[...lineage].map(numberOf));
       const earlier = problem === "" ? isReplaced ? "replaced" : "lost" : "failed";
       return revisionState(value, {
-        before: byKey.get(value.previous),
+        before: byKey.get(previous ?? value.previous),
         status: rollout?.serving === key
           ? "serving"
           : rollout?.revision === key && problem === ""
@@ -189,8 +192,8 @@ export class AppUrls {
   }
 
   /**
-   * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain, and one per service with TCP
-   * ports. If only one service has TCP ports, its host name is the application's name.
+   * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain, and for each service one of its HTTP
+   * ports and one of its published TCP ports. If only one service has TCP ports, its host name is the application's name.
    */
   of(application: string): string[] {
     const { store, manager } = this.#options;
@@ -204,11 +207,15 @@ export class AppUrls {
       .filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
     return services.flatMap(({ name, domains, ports, ownPorts, published }) => {
       const id = services.length === 1 ? application : serviceLabel(application, name);
-      if (ports.length === 0) {
-        return publishedUrl(`${id}.${this.#options.baseUrl}`, published.filter(isOpenTcp));
-      }
+      const open = published.filter(isOpenTcp);
+      const direct = open.length === 0 ? [] : [publishedUrl(`${id}.${this.#options.baseUrl}`, open)];
+      if (ports.length === 0) return direct;
       const spec = { ports, ownPorts };
-      return [...domains.map((domain) => manager.domainUrl(domain, spec)), manager.url({ id, spec })];
+      return [
+        ...domains.map((domain) => manager.domainUrl(domain, spec)),
+        manager.url({ id, spec }),
+        ...direct,
+      ];
     });
   }
 }

@@ -94,7 +94,9 @@ export class Snapshots {
       const template = replicas.get(id);
       replicas.delete(id);
       if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
-      if (hasEnded(state) || status === "stopping" || status === "stopped") return [];
+      if (hasEnded(state) || status === "stopping") return [];
+      // The data of a stopped workload is at risk like any other, but nothing starts it when its node is gone.
+      if (status === "stopped" && nodes.get(nodeId)!.life !== "live") return [];
       if (sourceRequest.replica?.isGlobal) return [];
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??

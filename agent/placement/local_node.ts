@@ -294,7 +294,8 @@ export class LocalNode {
       id,
       url: manager.url(workload),
       node: nodeName,
-      warnings: spawnWarnings(workload),
+      // They are about moves, and a job does not move.
+      warnings: workload.spec.job ? [] : spawnWarnings(workload),
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
     });
   }

@@ -35,6 +35,7 @@ import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { Supervisor } from "./supervisor.ts";
 import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } from "./transfer/hold.ts";
 import type { Successor, Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
+import { replicaName } from "../spec/replica_name.ts";
 import { decideNow, type IncomingMove, undecidedMoves } from "./transfer/takeover.ts";
 import { usersOfAny, volumesOf } from "./workload_volumes.ts";
 
@@ -236,7 +237,12 @@ export class WorkloadManager implements AsyncDisposable {
   /** Returns this node's volumes, each with the workload that uses it. */
   async volumes(): Promise<NodeVolume[]> {
     const volumes = await this.#context.options.volumes.list();
-    return volumes.map((volume) => ({ ...volume, usedBy: this.#volumeOwner(volume.name) }));
+    return volumes.map((volume) => {
+      const usedBy = this.#volumeOwner(volume.name);
+      // The volume records the last workload that mounted it, which can be a job of its service that is gone.
+      const replica = this.#context.workloads.get(usedBy ?? "")?.spec.replica;
+      return { ...volume, usedBy, ...(replica && { workload: replicaName(replica) }) };
+    });
   }
 
   /** Returns the workloads that mount a volume and have not ended permanently, or that move with it. */

@@ -34,14 +34,20 @@ export function composeInput(options: ClientOptions & ProjectOptions, io: Io): C
   };
 }
 
-/** Returns the project; undefined if there is none. With `-p`, it needs no files. Throws {@linkcode UsageError} for invalid ones. */
-export async function findProject({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
+/** Returns the project of the Compose files; undefined if there are none. Throws {@linkcode UsageError} for invalid ones. */
+export async function outlineOfFiles({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
   const { grpcBindAddr, dataDir, project } = options;
   const input = composeInput({ grpcBindAddr, dataDir, project }, io);
   if (input.files.length > 0 || io.env("COMPOSE_FILE") || hasDefaultFile(input.cwd)) {
     return (await import("../compose/mod.ts")).readOutline(input);
   }
-  const given = input.projectName ?? io.env("COMPOSE_PROJECT_NAME");
+}
+
+/** Like {@linkcode outlineOfFiles}, but with `-p` the project needs no files. */
+export async function findProject({ options, io }: Lookup): Promise<ProjectOutline | undefined> {
+  const outline = await outlineOfFiles({ options, io });
+  if (outline !== undefined) return outline;
+  const given = options.project?.projectName ?? io.env("COMPOSE_PROJECT_NAME");
   if (!given) return undefined;
   const name = serviceNameOf(given);
   const { findApplication } = await import("../client/names.ts");

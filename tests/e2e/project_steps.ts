@@ -12,7 +12,7 @@ export async function projectSteps(
   const db = {
     image,
     command: ["sh", "-c", "trap 'echo reloaded' HUP; httpd -p 80 -h /data; while :; do sleep 0.2; done"],
-    volumes: ["data:/data"],
+    volumes: ["data:/data", "./note:/note:ro"],
     stop_grace_period: "0s",
     restart: "always",
   };
@@ -38,13 +38,19 @@ export async function projectSteps(
       assert.deepEqual([code, out], [3, `a c ${note}\n`], err);
     }
   });
+  await t.step("a volume is listed with its service, also after a job has used it", async () => {
+    assert.match(await agent.ok("volume", "ls"), /^diary_data +\S+ +diary\/db\.1 /m);
+  });
   await t.step("a service keeps its files through stop and start, and gets signals", async () => {
     await ok("exec", "-T", "db", "cp", "/data/row", "/kept");
     await ok("kill", "-s", "HUP", "db");
     await until("it has the signal", async () => await ok("logs", "--tail", "1", "db") === "reloaded\n");
     await ok("stop");
     assert.match((await agent.cli([...file, "exec", "db", "true"])).err, /it is stopped/);
-    await ok("start");
+    assert.match((await agent.cli(["check", "diary"])).out, /db loses data/);
+    const started = await agent.cli([...file, "start"]);
+    assert.equal(started.code, 0, started.err);
+    assert.match(started.err, /your edit of file \/note is not applied/);
     assert.equal(await ok("exec", "db", "cat", "/kept"), "a c second\n");
   });
   await t.step("down -v leaves no replica, job or volume, and down can be repeated", async () => {

@@ -233,6 +233,7 @@ function folderObstacle({ request }: WorkloadInfo): Obstacle | undefined {
 
 /** Returns why a workload is of a kind that is never rescheduled. */
 function ownObstacle({ state, request }: WorkloadInfo): Obstacle | undefined {
+  if (state.status === "stopped") return { reason: "it is stopped", remedy: `run "hypercore start"` };
   const node = namedNode(request);
   if (node !== undefined) return { reason: `it may run only on ${node}`, remedy: "do not name its node" };
   if (request.restart === "no") return { reason: `its restart policy is "no"`, remedy: "choose another one" };

@@ -21,6 +21,20 @@ export interface FolderOptions {
   isDryRun?: boolean;
 }
 
+/** Compares the files of a folder (`local`, summarized as `now`) with what was last sent (`base`). `edited` has the parts that differ. */
+export async function findEdits(
+  seed: VolumeSeed,
+  { api, interrupt }: Pick<FolderOptions, "api" | "interrupt">,
+): Promise<{ base: Summary; local: FolderFile[]; now: Summary; edited: Set<string> }> {
+  const { volume, folder } = seed, { signal } = interrupt;
+  const stored = await api.client(FolderService).getSummary({ volume }, { signal })
+    .catch(api.failure(`Cannot update volume "${volume}"`, interrupt));
+  const base = { depth: stored.depth, parts: new Map(Object.entries(stored.parts)) };
+  const local = listFolder(seed);
+  const now = await summarize(local, { folder, depth: base.depth, known: base, signal });
+  return { base, local, now, edited: editedParts(base, now) };
+}
+
 /** Sends what was edited in a folder since it was last sent. Sends nothing, with a warning, if that could destroy data. */
 export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promise<void> {
   const { volume, folder } = seed,
@@ -28,11 +42,7 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
     { signal, callOptions } = interrupt;
   const client = api.client(FolderService),
     failure = api.failure(`Cannot update volume "${volume}"`, interrupt);
-  const stored = await client.getSummary({ volume }, { signal }).catch(failure);
-  const base = { depth: stored.depth, parts: new Map(Object.entries(stored.parts)) };
-  const local = listFolder(seed), source = sourceOf(seed);
-  const now = await summarize(local, { folder, depth: base.depth, known: base, signal });
-  const edited = editedParts(base, now);
+  const { base, local, now, edited } = await findEdits(seed, options), source = sourceOf(seed);
   if (edited.size === 0) return;
   const paths = coveringPaths(edited);
   const remote = (await Array.fromAsync(client.listFiles({ volume, paths }, callOptions)).catch(failure))
