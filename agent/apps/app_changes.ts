@@ -62,7 +62,7 @@ export interface AppChangesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
-  imageChoice: Pick<ImageChoice, "choose">;
+  imageChoice: Pick<ImageChoice, "choose" | "keep">;
   preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
   newId: () => string;
@@ -319,6 +319,12 @@ export class AppChanges {
         const reason =
           `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
         throw refusal(action, "unavailable", reason);
+      }
+      // During a rollout, a database may have the newer version already.
+      const rollout = store.rollout(name)?.value;
+      if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
+        const serving = store.revision(name, rollout.serving)?.services ?? [];
+        await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
       }
       await store.putRecord(name, {
         ...record,

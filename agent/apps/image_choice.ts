@@ -10,6 +10,7 @@ import {
   keptDigest,
   type KnownVersion,
   pulledVersion,
+  servingVersions,
   takenVersions,
 } from "./core/image_versions.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
@@ -82,6 +83,12 @@ export class ImageChoice {
           ...takenVersions(versions.list(application).filter(isUnasked), services),
         ]),
     };
+  }
+
+  /** Stores the versions that these services run, for a deployment after the application's removal. Needs its lock. */
+  async keep(application: string, services: readonly Service[]): Promise<void> {
+    const { versions } = this.#options;
+    await versions.put(application, servingVersions(versions.list(application), services));
   }
 
   /** Asks the registries once about each tag of these services. Returns the digests and the reasons of failures, by tag. */

@@ -95,13 +95,14 @@ export class Snapshots {
       replicas.delete(id);
       if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
       if (hasEnded(state) || status === "stopping") return [];
-      // The data of a stopped workload is at risk like any other, but nothing starts it when its node is gone.
-      if (status === "stopped" && nodes.get(nodeId)!.life !== "live") return [];
       if (sourceRequest.replica?.isGlobal) return [];
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;
       const info = describe(state, { whole, nodeId });
+      // Nothing starts a stopped workload when its node is gone, but until then its data is at risk like any other.
+      const hasData = info.volumes.length + pinnedFolders(info.request).length > 0;
+      if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
       if (move === undefined) return info;
       const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
       return { ...info, move, volumes: [...new Set([...info.volumes, ...moved])] };
@@ -180,6 +181,7 @@ export class Snapshots {
       for (const { id, slot, release } of desiredReplicas(revision)) {
         const { name: service, template, sticky } = release.service!;
         if (rollout.completedIds.includes(id) || release.service!.isGlobal) continue;
+        if (rollout.suspendedIds.includes(id)) continue;
         if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
         const sharers = revision!.services.map((each) => each.service!)
           .filter((other) => other.name !== service && shareData(template!, other.template!)).map((

@@ -116,6 +116,8 @@ Deno.test("an application is deployed, updated and removed through any node", as
     const scaled = await follow(first.scale({ application: "shop", replicas: { web: 1 } }));
     assert.deepEqual([scaled.changes, scaled.problem], [["web scale", "db keep"], ""]);
     await settled(["db:1", "web:2"]);
+    const [{ changes }] = (await first.list({ application: "shop" })).applications[0].revisions;
+    assert.deepEqual(changes.map(({ action }) => action), ["scale"], "the failed update does not count");
     const ids = async () =>
       (await first.list({})).applications[0].services.map(({ workloadIds }) => workloadIds[0]);
     const [web, db] = await ids();

@@ -84,4 +84,11 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
     await Array.fromAsync(apps.remove({ application }));
     assert.equal(await after(deploy()), "4");
   });
+  await t.step("a rollback outlasts a removal", async () => {
+    latest = 5;
+    assert.equal(await after(apps.restart({ application })), "5");
+    assert.equal(await after(apps.rollback({ application })), "4");
+    await Array.fromAsync(apps.remove({ application }));
+    assert.equal(await after(deploy()), "4");
+  });
 });

@@ -43,3 +43,17 @@ export function takenVersions(known: readonly KnownVersion[], services: readonly
     return isPending && users.length > 0 && users.every(({ template }) => template!.imageDigest === digest);
   }).map((version) => ({ ...version, isPending: false }));
 }
+
+/** Returns the entries whose version was rolled back or has failed, with the one that the services run. Pending pulls stay. */
+export function servingVersions(
+  known: readonly KnownVersion[],
+  services: readonly Service[],
+): KnownVersion[] {
+  return known.flatMap((version) => {
+    const digests = services.flatMap(({ template }) =>
+      template!.imageRef === version.imageRef ? template!.imageDigest || [] : []
+    );
+    const stays = version.isPending || digests.length === 0 || digests.includes(version.digest);
+    return stays ? [] : { ...version, digest: digests[0] };
+  });
+}

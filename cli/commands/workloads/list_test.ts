@@ -53,10 +53,12 @@ Deno.test("list shows why a workload has ended beside its status", async () => {
     { id: "w2", status: "running", exitReason: "unhealthy", restarts: 2 },
     { id: "w3", status: "backing-off", exitCode: 1, reason: "ended: exit code 1" },
     { id: "w4", status: "backing-off", exitCode: 1, reason: "Cannot restart it: the disk is full" },
+    { id: "w5", status: "unreachable", health: "healthy" },
   ];
   const cluster: FakeApi["cluster"] = { list: () => ({ states: [{ workloads }] }) };
   const { out } = await against({ cluster }, ["list"]);
   assert.match(out, /^w1 .* failed \(out of memory\) +- +0 .*\nw2 .* running +- +2 \(unhealthy\) /m);
+  assert.match(out, /^w5 .* unreachable +- /m);
   assert.match(out, /^w3 .* backing-off \(1\) +- +0 .*\nw4 .* backing-off +- +0 /m);
 });
 
