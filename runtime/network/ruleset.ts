@@ -79,7 +79,7 @@ export interface RulesetOptions {
  * - Other software is not affected: the rules match only packets from or to the containers' interfaces (`veths`), packets from other
  *   networks to the gateway address or with a container's address, and packets that would not be routed without the agent.
  * - A forwarded connection reaches a container or the tunnel only if another table has admitted it (tables.ts).
- * - Of the machine's own programs only those of root, such as the agent, reach containers.
+ * - Of the machine's own programs only those of root, such as the agent, reach containers. Others only answer from the allowed ports.
  * - Packets from containers are filtered before address translation. Otherwise, connections to published ports of other programs
  *   would bypass the rules.
  * - Packets of an established connection bypass the rules only if they are responses, masqueraded or marked. The rules therefore
@@ -204,6 +204,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ip daddr vmap @ingress
   }
   chain other_users {
+    ct direction reply meta l4proto { tcp, udp } th sport @allowed_ports return
     ${IS_ADMITTED} return
     goto rejected
   }

@@ -51,7 +51,7 @@ export const steps: Steps = async (test, trust) => {
   });
 
   await test.step("a workload reaches a port of its node only while root allows that", async () => {
-    await shell("node", "httpd -p 9100 -h /etc");
+    await shell("node", "httpd -u 65534:65534 -p 9100 -h /etc");
     const reaches = async () =>
       await shell("web", "timeout 1 wget -qO /dev/null gateway:9100/hosts && echo yes || echo no") === "yes";
     assert(!await reaches());
