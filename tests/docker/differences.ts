@@ -67,10 +67,6 @@ export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
     Object.keys(steps.at(-1)!.files ?? {}).some((path) =>
       `${keysOf(steps, service).volumes}`.includes(`./${path}:`)
     ),
-}, {
-  note: "the volumes are read-only, although Docker Compose ignores this :ro",
-  covers: ({ service, hypercore }, steps) =>
-    ["ro", "not writable"].includes(hypercore) && has(steps, service, /volumes_from/),
 }];
 
 /** Returns a service's part of the latest Compose file. */

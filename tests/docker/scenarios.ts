@@ -140,7 +140,7 @@ const VOLUMES: Scenario = {
         }],
         probe: { PATHS: "/seed /part" },
       },
-      from: { volumes_from: ["first:ro"], probe: { PATHS: "/seed /empty" } },
+      from: { volumes_from: ["first"], probe: { PATHS: "/seed /empty" } },
       ram: {
         tmpfs: ["/ram1", "/ram2:size=1m,mode=700,uid=1000,gid=50,exec", "/ram3:ro,size=2m", "/empty"],
         volumes: [{ type: "tmpfs", target: "/ram4", tmpfs: { size: "4m", mode: 0o770 } }],

@@ -37,9 +37,6 @@ export async function inheritVolumes(
     new Map(
       itemsOf(entryOf(heir, "volumes_from")).flatMap((item) => {
         const { key, isReadOnly } = sourceOf(item);
-        if (isReadOnly) {
-          project.notes.add(item, "the volumes are read-only, although Docker Compose ignores this :ro");
-        }
         return Array.from(mountsOf(key, item), ([target, { entry, owner }]) => {
           const volume = { ...entry.volume, noCopy: true };
           return [target, {
