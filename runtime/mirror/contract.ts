@@ -1,0 +1,171 @@
+/**
+ * The data path of mirrored volumes on one node. It decides nothing: agent/mirrors says who holds a volume and which copies are in
+ * sync, and carries the calls of a {@linkcode Peer} to the other node's {@linkcode BlockCopy}. All methods throw RuntimeError.
+ *
+ * @module
+ */
+import type { DiskLevel } from "../disk_level.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+
+/** Unit in which copies are compared and caught up, bytes. */
+export const BLOCK_BYTES = 64 << 10;
+/** Maximum number of blocks in a {@linkcode BlockWrite}. */
+export const MAX_WRITE_BLOCKS = 16;
+/** Maximum number of blocks in a {@linkcode BlockRange}. */
+export const MAX_CHECKSUM_BLOCKS = 1_024;
+/** Smallest size of a copy, bytes. Sizes are multiples of 1 MiB. */
+export const MIN_COPY_BYTES = 16 << 20;
+
+/** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. */
+export interface BlockStore {
+  /** Returns what this node lacks for copies, with the way out; undefined if nothing. */
+  lacks(): Promise<string | undefined>;
+  /** Returns a copy, which need not exist. `id` matches `[\w-]{1,64}`; `image` is the path of its file, in an existing directory. */
+  copy(id: string, image: string): BlockCopy;
+  /** Returns the ids of the copies that have daemons or mounts. */
+  active(): Promise<string[]>;
+  /** Ends the daemons and mounts of a copy at once, whatever they wait for. Its file can then be renamed or deleted. */
+  abort(id: string): Promise<void>;
+}
+
+/** A node's copy of a volume: a sparse file with an ext4 file system. */
+export interface BlockCopy {
+  /** Creates the file atomically: with an empty file system, or blank for a mirror that will catch up. */
+  create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void>;
+  /** Returns the sizes. Does not wait for a stalled volume. */
+  usage(): Promise<CopyUsage>;
+  readonly holder: Holder;
+  readonly mirror: Mirror;
+}
+
+/** Sizes of a copy. */
+export interface CopyUsage {
+  sizeBytes: number;
+  /** Space that the file takes on the node's disk. */
+  allocatedBytes: number;
+  /** Level of the file system, while it is mounted. */
+  level?: DiskLevel;
+}
+
+/** What the holder does with its copy. */
+export interface Holder {
+  /**
+   * Closes the copy's export, and mounts it. Each write is confirmed by all `peers`, which must be equal to this copy: after a clean
+   * {@linkcode unmount} on any node, or after {@linkcode catchUp}. Throws {@linkcode PeerError}, and then leaves nothing mounted.
+   */
+  mount(peers: readonly Peer[]): Promise<void>;
+  /** Shows the mounted volume's files at the directory `target`, which is created, until the unmount. Idempotent. */
+  bind(target: string): Promise<void>;
+  /**
+   * Replaces the back end by one with exactly these peers, each with a new export and key. Writes wait meanwhile, and none fails.
+   * Leave a peer out only AFTER an epoch without it is decided. A new peer must have caught up just before; it is equal and
+   * synchronous when this resolves, so add it to the set AFTERWARDS. After a {@linkcode PeerError}, writes may wait until the next call.
+   */
+  serve(peers: readonly Peer[]): Promise<void>;
+  /** Probes the daemons and peers, also of an idle volume; takes at most about `stallMs`. Call it twice a second, also during other calls. */
+  check(stallMs: number): Promise<HolderState>;
+  /**
+   * Sends a peer that is not served what it lacks, until little is left for {@linkcode serve}: by dirty bitmap if it was served since the
+   * mount, otherwise by checksums. The workload never waits for it. Without a mount it makes the peer equal, and a peer that
+   * differed only in unconfirmed writes stays promotable throughout. Throws {@linkcode PeerError}.
+   */
+  catchUp(peer: Peer, options: PassOptions & { distrustsBitmap?: boolean }): Promise<void>;
+  /** Returns the numbers of the blocks in which a served peer differs, while the workload runs. Changes nothing. */
+  compare(peer: Peer, options: PassOptions): Promise<number[]>;
+  /**
+   * Enlarges the mounted copy and those of the served `peers`. Returns false if the kernel refuses to grow a mounted file system; it then
+   * grows at the next mount. Throws `invalid` for a smaller size.
+   */
+  grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean>;
+  /**
+   * Makes the mounted volume's files equal to a directory's (`in`), or the reverse (`out`), durably. Call it while the workload runs,
+   * and with `isFinal` after its stop, which copies only the changes. Throws `exhausted` if they do not fit.
+   */
+  copyFiles(
+    direction: "in" | "out",
+    options: { dir: string; isFinal: boolean; signal: AbortSignal },
+  ): Promise<void>;
+  /**
+   * Unmounts and ends the daemons; by force after `timeoutMs` (0 for a lost lease), or if the volume is still in use. Returns whether the
+   * end was clean, so that all served peers are equal to this copy. Idempotent, but false without a mount.
+   */
+  unmount(timeoutMs: number): Promise<boolean>;
+}
+
+/** Result of {@linkcode Holder.check}. Peers are given by their ids. */
+export type HolderState =
+  | { kind: "unmounted" }
+  /** Writes wait if a peer is `stalled`: it is dead or cut off, or its disk is full, fails or hangs. */
+  | { kind: "serving"; peers: string[]; stalled: string[] }
+  /** A call is mounting, unmounting or replacing the back end. */
+  | { kind: "changing" }
+  /** The back end has ended or does not answer. Writes wait for {@linkcode Holder.serve}. */
+  | { kind: "no-back-end"; peers: string[] }
+  /** This node's disk is full or fails. Writes wait. Let a mirror take over; if `isFull`, `serve` can also try again. */
+  | { kind: "disk-failed"; reason: string; isFull: boolean }
+  /** The front end has ended, so the workload gets I/O errors. Stop it and unmount, which is an unclean end. */
+  | { kind: "broken" };
+
+/** Options of a pass over a copy's blocks. */
+export interface PassOptions {
+  /** Limit of what is sent; for a comparison, of what is read. */
+  bytesPerSecond: number;
+  onProgress?(progress: { doneBytes: number; totalBytes: number }): void;
+  signal: AbortSignal;
+}
+
+/** What a mirror does with its copy. The caller admits only the holder of the newest epoch; the arguments are validated here. */
+export interface Mirror {
+  /**
+   * Replaces the export by one for `request.key` on the IP address `host`, and returns its TCP port. Nothing else starts an export.
+   * Throws `precondition` if the copy is mounted, or if `isContinued` and the former export has ended.
+   */
+  open(request: ExportRequest, host: string): Promise<number>;
+  /** Returns the SHA-256 of each block, concatenated; nothing if the whole range is a hole. */
+  checksums(range: BlockRange): Promise<Uint8Array>;
+  /** Writes blocks durably. Throws `precondition` unless the export with that key is open. */
+  write(request: BlockWrite): Promise<void>;
+  /** Ends the export and syncs the file. Afterwards no write of the holder is confirmed. Idempotent. */
+  close(): Promise<void>;
+  /** Returns the state of the export. After a restart of the machine it is `closed`. */
+  state(): Promise<{ kind: "closed" | "open" } | { kind: "failed"; reason: string }>;
+}
+
+/** Another node's {@linkcode Mirror}, reached over an encrypted connection. */
+export interface Peer {
+  /** Id of that copy, `[\w-]{1,64}`. A file that is created anew needs a new id, or `distrustsBitmap`. */
+  id: string;
+  open(request: ExportRequest, signal: AbortSignal): Promise<{ host: string; port: number }>;
+  checksums(range: BlockRange, signal: AbortSignal): Promise<Uint8Array>;
+  write(request: BlockWrite, signal: AbortSignal): Promise<void>;
+}
+
+/** Request for an export. */
+export interface ExportRequest {
+  /** Pre-shared key for TLS, 64 hexadecimal digits. */
+  key: string;
+  /** Size of the holder's copy, which the mirror's takes on. */
+  sizeBytes: number;
+  /** Whether the holder counts on writes that the former export has not flushed. */
+  isContinued: boolean;
+}
+
+/** Consecutive blocks, by their numbers. */
+export interface BlockRange {
+  first: number;
+  count: number;
+}
+
+/** Blocks for a copy that catches up: their numbers, and their contents concatenated. */
+export interface BlockWrite {
+  key: string;
+  blocks: number[];
+  data: Uint8Array;
+}
+
+/** Failure of one peer, without which the operation can be tried again. */
+export class PeerError extends RuntimeError {
+  constructor(readonly peerId: string, cause: unknown) {
+    super("unavailable", `Cannot use copy "${peerId}": ${reasonOf(cause)}`, { cause });
+  }
+}
