@@ -10,6 +10,8 @@ import { RuntimeError } from "./lib/errors.ts";
 import { ignoreMissing } from "./lib/files.ts";
 import { silentLog } from "./lib/log.ts";
 import { type RunCommand, runCommand } from "./lib/command.ts";
+import { readMounts } from "./lib/mounts.ts";
+import { QemuBlockStore } from "./mirror/mod.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./network/interface_names.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
@@ -59,6 +61,8 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   const must = mustRun(run);
   const traces = await findNetworkTraces(options);
   const add = (name: string, remove: Trace["remove"]) => traces.push({ name, remove });
+  const copies = new QemuBlockStore({ stateDir, log: silentLog });
+  for (const id of await copies.active()) add(`the daemons of the volume copy ${id}`, () => copies.end(id));
   if (appArmor.isLoaded()) add("the AppArmor profile of containers", () => appArmor.unload());
   // The containerd of an agent that was killed still runs in the second one.
   for (const name of [containerdNamespace, shimCgroup(containerdNamespace)]) {
@@ -164,12 +168,9 @@ async function removeWithMounts(dir: string, must: MustRun): Promise<void> {
   await Deno.remove(dir, { recursive: true });
 }
 
-/** Returns the mount points at and below a directory, the oldest first; see proc_pid_mountinfo(5). */
+/** Returns the mount points at and below a directory, the oldest first. */
 function mountsIn(dir: string): string[] {
-  return Deno.readTextFileSync("/proc/self/mountinfo").split("\n")
-    .map((line) => line.split(" ")[4] ?? "")
-    .map((path) => path.replace(/\\([0-7]{3})/g, (_, code) => String.fromCharCode(parseInt(code, 8))))
-    .filter((path) => `${path}/`.startsWith(`${dir}/`));
+  return readMounts().map(({ path }) => path).filter((path) => `${path}/`.startsWith(`${dir}/`));
 }
 
 /** Returns the paths of a top-level cgroup: one with cgroups v2, otherwise one per hierarchy. */

@@ -131,6 +131,7 @@ export class TestHost implements AsyncDisposable {
       await child.status;
     }
     await this.#endTunnel();
+    await this.endStorageDaemons();
     // Network namespaces that are mounted in a separate mount namespace are removed with it.
     const guests = this.#keeper === undefined ? await this.guestNetns({ isAll: true }) : [];
     if (this.#keeper !== undefined) {
@@ -141,6 +142,18 @@ export class TestHost implements AsyncDisposable {
     for (const name of [...guests, this.name]) {
       await runCommand({ program: "ip", args: ["netns", "delete", name], timeoutMs: COMMAND_TIMEOUT_MS });
     }
+  }
+
+  /**
+   * Kills the daemons of mirrored volumes in this network, as a power cut does. Left behind, they would block each `sync` of the machine.
+   * They must end before their mount namespace, whose last process waits for them when it unmounts.
+   */
+  async endStorageDaemons(): Promise<void> {
+    const script = `for pid in $(ip netns pids "$0"); do
+      read -r name </proc/$pid/comm && [ "$name" = qemu-storage-da ] && kill -9 $pid && killed="$killed $pid"
+    done
+    for pid in $killed; do while [ -n "$(readlink /proc/$pid/task/*/ns/mnt)" ]; do sleep 0.01; done; done`;
+    await runCommand({ program: "sh", args: ["-c", script, this.name], timeoutMs: COMMAND_TIMEOUT_MS });
   }
 
   /** Ends an agent's wireguard-go, which would keep the namespace alive, by deleting its interface. */

@@ -1,0 +1,18 @@
+/** A line of /proc/self/mountinfo; see proc_pid_mountinfo(5). */
+export interface MountEntry {
+  /** Device of the file system, `MAJOR:MINOR`. */
+  device: string;
+  /** The mount point. */
+  path: string;
+}
+
+/** Returns the mounts of this process, the oldest first. Touches none of them, so it never waits for a disk. */
+export function readMounts(): MountEntry[] {
+  return Deno.readTextFileSync("/proc/self/mountinfo").trimEnd().split("\n").map((line) => {
+    const [, , device, , path] = line.split(" ");
+    return {
+      device,
+      path: path.replace(/\\([0-7]{3})/g, (_, code) => String.fromCharCode(parseInt(code, 8))),
+    };
+  });
+}

@@ -1,0 +1,150 @@
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
+import type { CopyContext } from "./context.ts";
+import type { HolderState } from "./contract.ts";
+import { Daemon, faultReason } from "./daemon.ts";
+import type { Image } from "./image.ts";
+import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { blaming, type CallLimits, type PeerLink } from "./peer_link.ts";
+import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
+
+/** Properties of an NBD client whose requests wait for a lost connection, for as many seconds as QEMU can count. */
+export const PATIENT_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
+/** Name of the link to the current back end's socket, in the copy's directory. */
+export const BACK_END_SOCKET = "socket";
+const PREFIX = "back-";
+
+/** A back end: the name of its daemon, and the ids of its peers. */
+export interface BackEnd {
+  name: string;
+  peers: string[];
+}
+
+/** The holder's successive back ends: daemons that confirm a write once the local file and a fixed set of peers have it. */
+export class BackEnds {
+  readonly #context: CopyContext;
+  readonly #image: Image;
+  readonly #record: string;
+  /** Probes without an answer, by daemon and export. Further ones would pile up in the daemon. */
+  readonly #probes = new Map<string, Promise<void>>();
+
+  constructor(context: CopyContext, image: Image) {
+    this.#context = context;
+    this.#image = image;
+    this.#record = `${context.dir}/current.json`;
+  }
+
+  /** Returns the last back end that could confirm writes, whether or not it runs. */
+  async current(): Promise<BackEnd | undefined> {
+    const text = await readIfExists(this.#record);
+    return text === undefined ? undefined : JSON.parse(text);
+  }
+
+  /** Replaces the back end. `whilePaused` runs when neither can write; if it throws, no back end is left. `limits` apply to each peer. */
+  async replace(
+    links: readonly PeerLink[],
+    { whilePaused, ...limits }: CallLimits & { whilePaused?: () => Promise<unknown> },
+  ): Promise<void> {
+    const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
+    using file = await Deno.open(this.#image.path);
+    try {
+      await this.#start(next, links, limits);
+      // The front end reconnects at once and waits in the socket's backlog. After a refusal it would sleep for seconds.
+      await next.pause();
+      await Deno.symlink(`${next.name}/nbd`, `${next.dir}/link`);
+      await Deno.rename(`${next.dir}/link`, `${this.#context.dir}/${BACK_END_SOCKET}`);
+      await this.#removeDaemons(next.name);
+      await whilePaused?.();
+      // QEMU ignores a flush until it has written something itself.
+      await untilAborted(file.sync(), limits.signal);
+      const record: BackEnd = { name: next.name, peers: links.map(({ peer }) => peer.id) };
+      await writeAtomically(this.#record, JSON.stringify(record), { isVolatile: true });
+      await next.signal("SIGCONT");
+    } catch (error) {
+      await next.remove();
+      throw error;
+    }
+  }
+
+  /** Probes a back end's peers over its own connections. While the volume `isBusy` the probes write, which finds a hanging disk. */
+  async check(
+    { name, peers }: BackEnd,
+    { stallMs, isBusy }: { stallMs: number; isBusy: boolean },
+  ): Promise<HolderState> {
+    const daemon = new Daemon(this.#context, name), stalled: string[] = [];
+    const isRunning = async () => (await daemon.process())?.isStopped === false;
+    if (await isRunning()) {
+      using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
+      await Promise.all(
+        peers.map((id, index) =>
+          untilAborted(this.#probe(daemon, { node: peerNode(index), isBusy }), scope.signal).catch(
+            (error) => {
+              this.#context.log.debug("a mirror does not answer", { id, reason: reasonOf(error) });
+              stalled.push(id);
+            },
+          )
+        ),
+      );
+      if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled };
+    }
+    const fault = daemon.fault();
+    if (fault === undefined) return { kind: "no-back-end", peers };
+    return { kind: "disk-failed", reason: faultReason(fault), isFull: fault === "ENOSPC" };
+  }
+
+  /** Ends all back ends. */
+  async remove(): Promise<void> {
+    await this.#removeDaemons();
+    for (const path of [this.#record, `${this.#context.dir}/${BACK_END_SOCKET}`]) await removeAll(path);
+  }
+
+  async #start(daemon: Daemon, links: readonly PeerLink[], limits: CallLimits): Promise<void> {
+    const { signal } = limits;
+    await daemon.start([...MONITOR_OPTIONS, LOCAL_SERVER, ["blockdev", this.#image.blockdev]], {
+      stopsOnError: true,
+      signal,
+    });
+    using monitor = await Monitor.open(daemon, signal);
+    const add = async (node: string, properties: object) => {
+      await monitor.execute("blockdev-add", { "node-name": node, ...properties });
+      await monitor.execute("block-export-add", { type: "nbd", id: node, "node-name": node, writable: true });
+    };
+    for (const [index, { peer, key, host, port }] of links.entries()) {
+      const tls = `tls${index}`, server = { type: "inet", host, port: String(port) };
+      await monitor.execute("object-add", await daemon.credentials(tls, { key, endpoint: "client" }));
+      await blaming(
+        peer,
+        () => add(peerNode(index), { ...PATIENT_CLIENT, server, export: "disk", "tls-creds": tls }),
+        limits,
+      );
+    }
+    const children = ["disk", ...links.map((_, index) => peerNode(index))];
+    await add("all", {
+      driver: "quorum",
+      children,
+      "vote-threshold": children.length,
+      "read-pattern": "fifo",
+    });
+  }
+
+  #probe(daemon: Daemon, { node, isBusy }: { node: string; isBusy: boolean }): Promise<void> {
+    const key = `${daemon.name}/${node}`;
+    const ask = async () => {
+      using client = await NbdClient.open(daemon, { name: node });
+      await (isBusy ? client.probeWrite() : client.probeRead());
+    };
+    if (!this.#probes.has(key)) this.#probes.set(key, ask().finally(() => this.#probes.delete(key)));
+    return this.#probes.get(key)!;
+  }
+
+  async #removeDaemons(except?: string): Promise<void> {
+    for (const name of await directories(this.#context.dir)) {
+      if (name.startsWith(PREFIX) && name !== except) await new Daemon(this.#context, name).remove();
+    }
+  }
+}
+
+function peerNode(index: number): string {
+  return `peer${index}`;
+}

@@ -1,0 +1,43 @@
+import { untilAborted } from "../lib/async.ts";
+import { runCommand } from "../lib/command.ts";
+import { isDiskFull, RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import type { SystemCalls } from "./system_calls.ts";
+
+/** Timeout of a program, milliseconds; long, because some visit the whole file system. */
+const PROGRAM_TIMEOUT_MS = 30 * 60_000;
+
+/** What the parts of one copy share. */
+export interface CopyContext {
+  /** Directory of the copy's daemons and mounts, without symbolic links. Nothing in it matters after a restart of the machine. */
+  dir: string;
+  calls: SystemCalls;
+  log: Log;
+  /** Top-level cgroup for the daemons; by default they stay in the agent's. */
+  cgroup?: string;
+  /** Command that is put before that of each daemon, such as `nsenter`. */
+  launcher?: readonly string[];
+}
+
+/**
+ * Runs a program; throws `exhausted` or `failed` unless it exits with at most `maxCode`. Rejects as soon as `signal` aborts, because a
+ * program that waits for a stalled volume cannot be killed.
+ */
+export async function run(
+  [program, ...args]: readonly string[],
+  { signal, maxCode = 0 }: { signal?: AbortSignal; maxCode?: number } = {},
+): Promise<void> {
+  const { code, stderr } = await untilAborted(
+    runCommand({ program, args, timeoutMs: PROGRAM_TIMEOUT_MS, signal }),
+    signal,
+  );
+  if (code <= maxCode) return;
+  const reason = stderr.trim().replace(/\s+/g, " ") || `it exits with ${code}`;
+  throw new RuntimeError(isDiskFull(reason) ? "exhausted" : "failed", `Cannot run "${program}": ${reason}`);
+}
+
+/** Throws `invalid` unless the id of a copy can be part of a path and of QEMU's names. */
+export function checkedId(id: string): string {
+  if (/^[\w-]{1,64}$/.test(id)) return id;
+  throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": that is no valid id`);
+}

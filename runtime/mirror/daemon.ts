@@ -1,0 +1,206 @@
+import { type ChildProcess, spawn } from "node:child_process";
+import { closeSync, constants, existsSync, openSync, readSync, writeSync } from "node:fs";
+import { setTimeout as delay } from "node:timers/promises";
+import { readIfThere } from "../container/lost_processes.ts";
+import { moveToCgroup } from "../containerd/shim_cgroup.ts";
+import { helperEnvironment } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing, removeAll } from "../lib/files.ts";
+import type { CopyContext } from "./context.ts";
+
+/** The program of all daemons. */
+export const DAEMON_PROGRAM = "qemu-storage-daemon";
+/** Time that a daemon has to start or to end, milliseconds. */
+const TIMEOUT_MS = 30_000;
+const POLL_MS = 5;
+/** Trace events that QEMU's NBD server logs just before it answers with an error. Their names depend on its version. */
+const ERROR_EVENTS = "nbd_co_send_*_error";
+
+/** An option of the daemon and its value; an object is passed as JSON. */
+export type DaemonOption = readonly [name: string, value: string | object];
+
+/**
+ * A qemu-storage-daemon that outlives the agent. All its state is in its working directory, so any later agent finds it.
+ *
+ * A daemon with `stopsOnError` never answers an NBD request with an error, for which QEMU has no option: it logs the error to a pipe
+ * first, and that makes the kernel stop it. See docs/decisions/mirror-data-path.md.
+ */
+export class Daemon {
+  readonly dir: string;
+  readonly #context: CopyContext;
+  readonly #pidFile: string;
+
+  constructor(context: CopyContext, readonly name: string) {
+    this.#context = context;
+    this.dir = `${context.dir}/${name}`;
+    this.#pidFile = `${this.dir}/pid-${Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim()}`;
+  }
+
+  /** Whether it was started since the machine's boot, and not removed. */
+  get wasStarted(): boolean {
+    return existsSync(this.#pidFile);
+  }
+
+  /** Starts the daemon, and resolves when its options have taken effect. Removes it after a failure. */
+  async start(
+    options: readonly DaemonOption[],
+    { stopsOnError = false, signal }: { stopsOnError?: boolean; signal?: AbortSignal },
+  ): Promise<void> {
+    await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });
+    let child: ChildProcess | undefined, message = "", hasEnded = false;
+    try {
+      child = this.#spawn(options, stopsOnError);
+      child.stderr!.on("data", (text) => message += text);
+      child.once("close", () => hasEnded = true);
+      for (const endMs = performance.now() + TIMEOUT_MS; !existsSync(`${this.dir}/ready`);) {
+        if (hasEnded) throw new Error(message.trim().split("\n")[0].replace(/^.*}: /, "") || "it has ended");
+        if (performance.now() > endMs) throw new Error("it does not get ready");
+        await delay(POLL_MS, undefined, { signal });
+      }
+      await this.#protect(child.pid!);
+    } catch (cause) {
+      await this.remove();
+      throw new RuntimeError("failed", `Cannot start "${DAEMON_PROGRAM}": ${reasonOf(cause)}`, { cause });
+    } finally {
+      // A log would grow with each connection of a stranger.
+      child?.stderr?.destroy();
+      child?.unref();
+    }
+  }
+
+  /** Returns the process; undefined once its last thread has ended, so that it writes nothing more. */
+  async process(): Promise<{ pid: number; isStopped: boolean } | undefined> {
+    const [pid, startedAt] = (await readIfThere(this.#pidFile)).split(" ");
+    if (startedAt === undefined) return undefined;
+    const stat = parseStat(await readIfThere(`/proc/${pid}/stat`));
+    if (stat.startedAt !== startedAt || (stat.state === "Z" && stat.threads === 1)) return undefined;
+    return { pid: Number(pid), isStopped: stat.state === "T" };
+  }
+
+  /** Returns the name of the error, such as `ENOSPC`, at which the daemon has stopped; undefined if there was none. */
+  fault(): string | undefined {
+    if (!existsSync(`${this.dir}/errors`)) return undefined;
+    const fd = openSync(`${this.dir}/errors`, constants.O_RDWR | constants.O_NONBLOCK);
+    try {
+      const buffer = new Uint8Array(512);
+      const line = buffer.subarray(0, readSync(fd, buffer));
+      // Back into the pipe for the next call, because a file may need space on the full disk.
+      writeSync(fd, line);
+      return /\((E[A-Z]+)\)/.exec(new TextDecoder().decode(line))?.[1] ?? "EIO";
+    } catch (error) {
+      if ((error as { code?: string }).code !== "EAGAIN") throw error;
+    } finally {
+      closeSync(fd);
+    }
+  }
+
+  /** Connects to a socket in the daemon's directory, whose own path may be too long for that. */
+  async connect(socket: string): Promise<Deno.UnixConn> {
+    const running = await this.process();
+    if (running === undefined) {
+      throw new RuntimeError("unavailable", `Cannot reach "${this.dir}": it has ended`);
+    }
+    return await Deno.connect({ transport: "unix", path: `/proc/${running.pid}/cwd/${socket}` });
+  }
+
+  /** Sends a signal, if the daemon runs. */
+  async signal(signal: Deno.Signal): Promise<void> {
+    const running = await this.process();
+    try {
+      if (running !== undefined) Deno.kill(running.pid, signal);
+    } catch (error) {
+      ignoreMissing(error);
+    }
+  }
+
+  /** Stops the daemon until SIGCONT. */
+  async pause(): Promise<void> {
+    await this.signal("SIGSTOP");
+    await this.#until(async () => (await this.process())?.isStopped !== false);
+  }
+
+  /** Kills the daemon, waits for its end, and deletes its directory. Throws `timeout` if it hangs in the kernel. */
+  async remove(): Promise<void> {
+    await this.signal("SIGKILL");
+    await this.#until(async () => await this.process() === undefined);
+    await removeAll(this.dir);
+  }
+
+  /** Writes a key for TLS, and returns the properties of the QEMU object `id` that uses it. */
+  async credentials(
+    id: string,
+    { key, endpoint }: { key: string; endpoint: "client" | "server" },
+  ): Promise<object> {
+    const dir = `${this.dir}/${id}`;
+    await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
+    await Deno.writeTextFile(`${dir}/keys.psk`, `qemu:${key}\n`, { mode: 0o600 });
+    return { "qom-type": "tls-creds-psk", id, endpoint, dir };
+  }
+
+  /** Reports whether the object `id` of {@linkcode credentials} has this key. */
+  async hasKey(id: string, key: string): Promise<boolean> {
+    return await readIfThere(`${this.dir}/${id}/keys.psk`) === `qemu:${key}\n`;
+  }
+
+  #spawn(options: readonly DaemonOption[], stopsOnError: boolean): ChildProcess {
+    const { calls, launcher = [] } = this.#context;
+    const [program, ...args] = [
+      ...launcher,
+      DAEMON_PROGRAM,
+      ...stopsOnError ? ["--trace", `enable=${ERROR_EVENTS},file=errors`] : [],
+      ...options.flatMap((
+        [name, value],
+      ) => [`--${name}`, typeof value === "string" ? value : JSON.stringify(value)]),
+      `--pidfile=${this.dir}/ready`,
+    ];
+    calls.makeFifo(`${this.dir}/errors`);
+    // As its standard input, the pipe stays open for as long as the daemon runs.
+    const errors = openSync(`${this.dir}/errors`, constants.O_RDONLY | constants.O_NONBLOCK);
+    let child: ChildProcess | undefined;
+    try {
+      const settings = { detached: true, cwd: this.dir, env: helperEnvironment() };
+      child = calls.asIoFlusher(() =>
+        spawn(program, args, { ...settings, stdio: [errors, "ignore", "pipe"] })
+      );
+      child.once("error", () => {}); // the missing pid reports it
+      if (child.pid === undefined) throw new Error("the program cannot be run");
+      if (stopsOnError) calls.stopOnInput(errors, child.pid);
+      const { startedAt } = parseStat(Deno.readTextFileSync(`/proc/${child.pid}/stat`));
+      Deno.writeTextFileSync(this.#pidFile, `${child.pid} ${startedAt}`);
+      return child;
+    } catch (error) {
+      child?.kill("SIGKILL");
+      throw error;
+    } finally {
+      closeSync(errors);
+    }
+  }
+
+  async #protect(pid: number): Promise<void> {
+    const { cgroup, log } = this.#context;
+    if (cgroup !== undefined) await moveToCgroup(pid, cgroup);
+    await Deno.writeTextFile(`/proc/${pid}/oom_score_adj`, "-1000").catch((error) => {
+      if (!(error instanceof Deno.errors.PermissionDenied)) throw error;
+      log.info("without CAP_SYS_RESOURCE, a volume's daemon is not protected from a lack of memory", { pid });
+    });
+  }
+
+  async #until(isDone: () => Promise<boolean>): Promise<void> {
+    for (const endMs = performance.now() + TIMEOUT_MS; !await isDone(); await delay(POLL_MS)) {
+      if (performance.now() > endMs) {
+        throw new RuntimeError("timeout", `Cannot stop "${this.dir}": its disk hangs`);
+      }
+    }
+  }
+}
+
+/** Returns the reason for users that belongs to a result of {@linkcode Daemon.fault}. */
+export function faultReason(fault: string): string {
+  return fault === "ENOSPC" ? "its disk is full" : `its disk fails (${fault})`;
+}
+
+/** Parses proc_pid_stat(5). */
+function parseStat(text: string): { state: string; threads: number; startedAt?: string } {
+  const fields = text.slice(text.lastIndexOf(")") + 2).split(" ");
+  return { state: fields[0], threads: Number(fields[17]), startedAt: fields[19] };
+}

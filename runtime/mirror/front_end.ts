@@ -1,0 +1,184 @@
+import { setTimeout as delay } from "node:timers/promises";
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
+import { Semaphore } from "../lib/locks.ts";
+import { BACK_END_SOCKET, PATIENT_CLIENT } from "./back_end.ts";
+import { checkedId, type CopyContext, run } from "./context.ts";
+import { BLOCK_BYTES } from "./contract.ts";
+import { Daemon } from "./daemon.ts";
+import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
+
+const NODE = "volume";
+const EOPNOTSUPP = 95;
+/** Timeout of a session with the daemon, milliseconds. */
+const TIMEOUT_MS = 60_000;
+const POLL_MS = 5;
+
+/** Returns the dirty blocks of a bitmap at the time of the call. */
+export type ReadBitmap = () => Promise<number[]>;
+
+/**
+ * The daemon that shows the volume as a file, and repeats unanswered requests to the next back end. It lives as long as the mount, so it
+ * also has the dirty bitmaps; a block becomes dirty when its write completes. While a request waits, it accepts no connection or command.
+ */
+export class FrontEnd {
+  readonly daemon: Daemon;
+  /** Path of the FUSE file. */
+  readonly device: string;
+  readonly #turn = new Semaphore(1);
+
+  constructor(context: CopyContext) {
+    this.daemon = new Daemon(context, "front");
+    this.device = `${context.dir}/device`;
+  }
+
+  /** Starts the daemon. A back end must run. */
+  async start(signal: AbortSignal): Promise<void> {
+    await Deno.writeFile(this.device, new Uint8Array(), { mode: 0o600 });
+    const image = {
+      ...PATIENT_CLIENT,
+      export: "all",
+      server: { type: "unix", path: `../${BACK_END_SOCKET}` },
+    };
+    // The loop device zeroes blocks by punching holes, which the quorum would confirm and drop. After a refusal the kernel writes zeros.
+    const refusals = ["discard", "write-zeroes"].map((iotype) => ({
+      event: "none",
+      iotype,
+      errno: EOPNOTSUPP,
+    }));
+    await this.daemon.start([
+      ...MONITOR_OPTIONS,
+      LOCAL_SERVER,
+      ["blockdev", {
+        driver: "blkdebug",
+        "node-name": NODE,
+        discard: "unmap",
+        image,
+        "inject-error": refusals,
+      }],
+      ["export", {
+        type: "fuse",
+        id: "device",
+        "node-name": NODE,
+        mountpoint: this.device,
+        writable: true,
+        "allow-other": "off",
+      }],
+    ], { signal });
+  }
+
+  /** Resolves when all writes that have begun are on the disks of the back end's copies. */
+  flush(signal: AbortSignal): Promise<void> {
+    return run(["sync", "--", this.device], { signal });
+  }
+
+  /** Adopts the size of a new, larger back end. */
+  async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
+    // Only a request makes the daemon reconnect.
+    await run(["dd", `if=${this.device}`, "of=/dev/null", "count=1"], { signal });
+    await this.#session(
+      (monitor) => monitor.execute("block_resize", { "node-name": NODE, size: sizeBytes }),
+      signal,
+    );
+    await run(["stat", "--cached=never", "--", this.device], { signal });
+  }
+
+  /** Starts a bitmap, and returns its name. Removes all others of the same `owner` except `keeps`. */
+  async addBitmap(
+    owner: string,
+    { keeps, signal }: { keeps?: string; signal: AbortSignal },
+  ): Promise<string> {
+    const added = `${owner}.${crypto.randomUUID()}`;
+    await this.#session(async (monitor) => {
+      const nodes = await monitor.execute<{ "dirty-bitmaps"?: { name: string }[] }[]>(
+        "query-named-block-nodes",
+      );
+      for (const { name } of nodes.flatMap((node) => node["dirty-bitmaps"] ?? [])) {
+        if (name.startsWith(`${owner}.`) && name !== keeps) {
+          await monitor.execute("block-dirty-bitmap-remove", { node: NODE, name });
+        }
+      }
+      await monitor.execute("block-dirty-bitmap-add", { node: NODE, name: added, granularity: BLOCK_BYTES });
+    }, signal);
+    return added;
+  }
+
+  /** Runs `work` with readers of bitmaps, which answer also while a request waits. */
+  withBitmaps<T>(
+    names: readonly string[],
+    work: (readers: ReadBitmap[]) => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T> {
+    return this.#session(async (monitor, signal) => {
+      using clients = new DisposableStack();
+      const readers: ReadBitmap[] = [];
+      for (const name of names) {
+        // QEMU exports a bitmap that still records only with a writable disk.
+        await monitor.execute("block-export-add", {
+          type: "nbd",
+          id: name,
+          name,
+          "node-name": NODE,
+          writable: true,
+          bitmaps: [name],
+        });
+        const client = clients.use(await NbdClient.open(this.daemon, { name, hasBitmap: true, signal }));
+        readers.push(() => untilAborted(client.dirtyBlocks(), signal));
+      }
+      return await work(readers);
+    }, signal);
+  }
+
+  /** Returns the dirty blocks of a bitmap. */
+  dirtyBlocks(name: string, signal: AbortSignal): Promise<number[]> {
+    return this.withBitmaps([name], ([read]) => read(), signal);
+  }
+
+  /** Returns the name of the bitmap outside of which a peer's disk is equal to this copy; undefined if there is none. */
+  bitmapOf(peerId: string): Promise<string | undefined> {
+    return readIfExists(this.#bitmapRecord(peerId));
+  }
+
+  /** Starts a new bitmap for a peer. It replaces the former one if `settle` reports that the peer's disk has all earlier writes. */
+  async advanceBitmap(
+    peerId: string,
+    settle: (former?: string) => Promise<boolean>,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const former = await this.bitmapOf(peerId);
+    const next = await this.addBitmap(`peer-${peerId}`, { keeps: former, signal });
+    if (!await settle(former)) return;
+    signal.throwIfAborted();
+    await writeAtomically(this.#bitmapRecord(peerId), next, { isVolatile: true });
+  }
+
+  /** Records that a peer may differ anywhere. */
+  forgetBitmap(peerId: string): Promise<void> {
+    return removeAll(this.#bitmapRecord(peerId));
+  }
+
+  #bitmapRecord(peerId: string): string {
+    return `${this.daemon.dir}/bitmap-${checkedId(peerId)}`;
+  }
+
+  /** Runs `work` alone, and without the exports of earlier sessions: an exported bitmap can be neither removed nor resized. */
+  async #session<T>(
+    work: (monitor: Monitor, signal: AbortSignal) => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T> {
+    using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
+    return await this.#turn.run(async () => {
+      using monitor = await Monitor.open(this.daemon, scope.signal);
+      for (;;) {
+        const all = await monitor.execute<{ id: string; type: string; "shutting-down": boolean }[]>(
+          "query-block-exports",
+        );
+        const left = all.find(({ type }) => type === "nbd");
+        if (left === undefined) return await work(monitor, scope.signal);
+        if (left["shutting-down"]) await delay(POLL_MS);
+        else await monitor.execute("block-export-del", { id: left.id, mode: "hard" });
+      }
+    }, scope.signal);
+  }
+}

@@ -1,0 +1,262 @@
+import { setTimeout as delay } from "node:timers/promises";
+import { type DiskLevel, formatSize } from "../disk_level.ts";
+import { AbortScope, allDone } from "../lib/async.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { makeDirectory, syncFileSystem } from "../lib/files.ts";
+import { KeyedLock, Semaphore } from "../lib/locks.ts";
+import type { FileReceiver } from "../volumes/rsync.ts";
+import { type BackEnd, BackEnds } from "./back_end.ts";
+import type { CopyContext } from "./context.ts";
+import {
+  type Holder,
+  type HolderState,
+  type Mirror,
+  type PassOptions,
+  type Peer,
+  PeerError,
+} from "./contract.ts";
+import { FileSystem } from "./file_system.ts";
+import { FrontEnd } from "./front_end.ts";
+import type { Image } from "./image.ts";
+import { localReceiver } from "./local_files.ts";
+import { catchUp, compare, sendDifferences } from "./passes.ts";
+import { openLink } from "./peer_link.ts";
+import { STEP_TIMEOUT_MS, switchBackEnd } from "./switch.ts";
+
+/** Interval at which the bitmaps of served peers start anew, milliseconds. A peer that leaves gets the writes since then again. */
+const CHECKPOINT_MS = 30_000;
+/** Interval at which the peers are probed during a mount, milliseconds. */
+const MOUNT_PROBE_MS = 500;
+
+/** The holder's stack: file system, front end and back end. It orders their changes; their state is in the kernel and in files. */
+export class HolderStack implements Holder {
+  readonly #context: CopyContext;
+  readonly #image: Image;
+  readonly #mirror: Mirror;
+  readonly #front: FrontEnd;
+  readonly #backs: BackEnds;
+  readonly #fileSystem: FileSystem;
+  readonly #turn = new Semaphore(1);
+  /** Keeps two calls from advancing the bitmap of one peer. */
+  readonly #bitmaps = new KeyedLock();
+  /** Receivers of unfinished conversions, by direction and directory. */
+  readonly #receivers = new Map<string, FileReceiver>();
+  /** Aborts all calls at the unmount. */
+  #calls = new AbortController();
+  #changes = { begun: 0, ended: 0 };
+  #nextCheckpointMs = performance.now() + CHECKPOINT_MS;
+
+  constructor(context: CopyContext, { image, mirror }: { image: Image; mirror: Mirror }) {
+    this.#context = context;
+    this.#image = image;
+    this.#mirror = mirror;
+    this.#front = new FrontEnd(context);
+    this.#backs = new BackEnds(context, image);
+    this.#fileSystem = new FileSystem(context.dir, this.#front.device);
+  }
+
+  /** Whether the copy is mounted, or that is changing. */
+  get isActive(): boolean {
+    return this.#changes.begun > this.#changes.ended || this.#front.daemon.wasStarted;
+  }
+
+  /** Returns the level of the file system; undefined without a mount. */
+  level(): Promise<DiskLevel | undefined> {
+    return this.#fileSystem.level();
+  }
+
+  mount(peers: readonly Peer[]): Promise<void> {
+    return this.#change(async (signal) => {
+      if (this.#fileSystem.isMounted) throw this.#refusal("mount", "it is mounted already");
+      await this.#mirror.close();
+      await this.#remove();
+      try {
+        const request = { sizeBytes: await this.#image.sizeBytes(), isContinued: false };
+        const limits = { signal, timeoutMs: STEP_TIMEOUT_MS };
+        await this.#backs.replace(
+          await allDone(peers.map((peer) => openLink(peer, request, limits))),
+          limits,
+        );
+        await this.#front.start(signal);
+        for (const { id } of peers) await this.#front.advanceBitmap(id, () => Promise.resolve(true), signal);
+        await this.#mountUnlessStalled(signal);
+      } catch (error) {
+        await this.#remove();
+        throw error;
+      }
+    });
+  }
+
+  async bind(target: string): Promise<void> {
+    this.#requireMount("bind");
+    await this.#fileSystem.bind(target, this.#calls.signal);
+  }
+
+  serve(peers: readonly Peer[]): Promise<void> {
+    return this.#change(async (signal) => {
+      this.#requireMount("serve");
+      await switchBackEnd(peers, { image: this.#image, front: this.#front, backs: this.#backs, signal });
+    });
+  }
+
+  async check(stallMs: number): Promise<HolderState> {
+    const { ended } = this.#changes, isSteady = () => this.#changes.begun === ended;
+    const state = isSteady() ? await this.#observe(stallMs) : undefined;
+    return state !== undefined && isSteady() ? state : { kind: "changing" };
+  }
+
+  async catchUp(peer: Peer, options: PassOptions & { distrustsBitmap?: boolean }): Promise<void> {
+    using scope = new AbortScope([options.signal, this.#calls.signal]);
+    const { signal } = scope, pass = { ...options, image: this.#image, signal };
+    await this.#bitmaps.run(peer.id, async () => {
+      const { isMounted } = this.#fileSystem;
+      if (await this.#serving(peer) !== undefined) throw this.#refusal("catch up with", "the peer is served");
+      if (!isMounted) await this.#mirror.close();
+      if (options.distrustsBitmap) await this.#front.forgetBitmap(peer.id);
+      const link = await openLink(peer, { sizeBytes: await this.#image.sizeBytes(), isContinued: false }, {
+        signal,
+      });
+      await (isMounted ? catchUp(link, this.#front, pass) : sendDifferences(link, pass));
+    }, { signal });
+  }
+
+  async compare(peer: Peer, options: PassOptions): Promise<number[]> {
+    using scope = new AbortScope([options.signal, this.#calls.signal]);
+    const before = await this.#serving(peer);
+    if (before === undefined) throw this.#refusal("compare", "the peer is not served");
+    const blocks = await compare(peer, this.#front, { ...options, image: this.#image, signal: scope.signal });
+    if (blocks.length === 0 || await this.#serving(peer) === before) return blocks;
+    throw this.#refusal("compare", "its peers have changed meanwhile");
+  }
+
+  async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {
+    this.#requireMount("grow");
+    const { signal } = this.#calls, formerBytes = await this.#image.sizeBytes();
+    if (sizeBytes < formerBytes) {
+      throw new RuntimeError(
+        "invalid",
+        `Cannot shrink a volume: it has ${formatSize(formerBytes)}, and can only grow`,
+      );
+    }
+    await this.#change(() => this.#image.resize(sizeBytes));
+    await this.serve(peers);
+    await this.#front.resize(sizeBytes, signal);
+    return await this.#fileSystem.grow(signal);
+  }
+
+  async copyFiles(...[direction, { dir, isFinal, signal }]: Parameters<Holder["copyFiles"]>): Promise<void> {
+    this.#requireMount("copy the files of");
+    using scope = new AbortScope([signal, this.#calls.signal]);
+    if (direction === "out") await makeDirectory(dir);
+    const key = `${direction} ${dir}`, { files } = this.#fileSystem;
+    const receiver = this.#receivers.get(key) ??
+      (direction === "in" ? localReceiver(dir, files) : localReceiver(files, dir));
+    this.#receivers.delete(key);
+    await receiver.receive({ isFinal, signal: scope.signal });
+    if (isFinal) return;
+    // Otherwise the final pass would write all of it back, while the workload is stopped.
+    await syncFileSystem(direction === "in" ? files : dir, scope.signal);
+    this.#receivers.set(key, receiver);
+  }
+
+  unmount(timeoutMs: number): Promise<boolean> {
+    this.#calls.abort(
+      new RuntimeError("canceled", `Cannot use "${this.#image.path}": it is being unmounted`),
+    );
+    this.#calls = new AbortController();
+    return this.#change(async (signal) => {
+      using scope = new AbortScope([signal], { timeoutMs });
+      try {
+        if (timeoutMs === 0 || !this.#fileSystem.isMounted) return false;
+        await this.#fileSystem.unmount(scope.signal);
+        await this.#front.flush(scope.signal);
+        return true;
+      } catch (error) {
+        this.#context.log.warn("a volume is unmounted by force", {
+          dir: this.#context.dir,
+          reason: reasonOf(error),
+        });
+        return false;
+      } finally {
+        await this.#remove();
+      }
+    });
+  }
+
+  async #observe(stallMs: number): Promise<HolderState> {
+    if (!this.#front.daemon.wasStarted && !this.#fileSystem.isMounted) return { kind: "unmounted" };
+    const [back, front, isBusy] = await allDone([
+      this.#backs.current(),
+      this.#front.daemon.process(),
+      this.#fileSystem.isBusy(),
+    ]);
+    if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
+    const state = await this.#backs.check(back, { stallMs, isBusy });
+    const isHealthy = state.kind === "serving" && state.stalled.length === 0;
+    if (isHealthy && performance.now() > this.#nextCheckpointMs) void this.#checkpoint(back);
+    return state;
+  }
+
+  /** Restarts the bitmaps of a back end's peers before a flush, so that they hold also if a peer loses power. Never throws. */
+  async #checkpoint({ name, peers }: BackEnd): Promise<void> {
+    this.#nextCheckpointMs = Infinity;
+    const { signal } = this.#calls;
+    const settle = async () => {
+      await this.#front.flush(signal);
+      return (await this.#backs.current())?.name === name;
+    };
+    try {
+      for (const id of peers) {
+        await this.#bitmaps.run(id, () => this.#front.advanceBitmap(id, settle, signal));
+      }
+    } catch (error) {
+      if (!signal.aborted) {
+        this.#context.log.warn("cannot renew the dirty bitmaps of a volume", { reason: reasonOf(error) });
+      }
+    }
+    this.#nextCheckpointMs = performance.now() + CHECKPOINT_MS;
+  }
+
+  async #mountUnlessStalled(signal: AbortSignal): Promise<void> {
+    const back = (await this.#backs.current())!, done = new AbortController();
+    using scope = new AbortScope([signal, done.signal]);
+    const watch = async () => {
+      for (;;) {
+        await delay(MOUNT_PROBE_MS, undefined, { signal: done.signal });
+        const state = await this.#backs.check(back, { stallMs: STEP_TIMEOUT_MS, isBusy: true });
+        if (state.kind !== "serving") {
+          throw this.#refusal("mount", "reason" in state ? state.reason : "its daemon has ended");
+        }
+        if (state.stalled.length > 0) throw new PeerError(state.stalled[0], "it does not answer");
+      }
+    };
+    await Promise.race([this.#fileSystem.mount(scope.signal), watch()]).finally(() => done.abort());
+  }
+
+  /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
+  async #remove(): Promise<void> {
+    this.#receivers.clear();
+    await this.#front.daemon.remove();
+    await allDone([this.#backs.remove(), this.#fileSystem.remove()]);
+  }
+
+  /** Returns the name of the back end, if it serves the peer. */
+  async #serving(peer: Peer): Promise<string | undefined> {
+    const back = await this.#backs.current();
+    return this.#fileSystem.isMounted && back?.peers.includes(peer.id) ? back.name : undefined;
+  }
+
+  #change<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
+    const { signal } = this.#calls;
+    this.#changes.begun++;
+    return this.#turn.run(() => work(signal)).finally(() => this.#changes.ended++);
+  }
+
+  #requireMount(action: string): void {
+    if (!this.#fileSystem.isMounted) throw this.#refusal(action, "it is not mounted");
+  }
+
+  #refusal(action: string, reason: string): RuntimeError {
+    return new RuntimeError("precondition", `Cannot ${action} "${this.#image.path}": ${reason}`);
+  }
+}

@@ -1,0 +1,138 @@
+import { Buffer } from "node:buffer";
+import { createHash } from "node:crypto";
+import { open } from "node:fs/promises";
+import { dirname } from "node:path";
+import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { exists, removeAll, syncDirectory, syncFile, writeAll } from "../lib/files.ts";
+import { run } from "./context.ts";
+import { BLOCK_BYTES, type BlockRange, MAX_WRITE_BLOCKS, MIN_COPY_BYTES } from "./contract.ts";
+import type { SystemCalls } from "./system_calls.ts";
+
+/** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
+const FORMAT =
+  `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -E lazy_itable_init=1,lazy_journal_init=1`;
+const CHECKSUM_BYTES = 32;
+
+/** The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. */
+export class Image {
+  readonly #calls: SystemCalls;
+
+  /** `path` changes when the volume's directory is renamed. */
+  constructor(public path: string, calls: SystemCalls) {
+    this.#calls = calls;
+  }
+
+  /** QEMU's description of the file, as the node `disk`. Without a lock, because a back end starts before its predecessor ends. */
+  get blockdev(): object {
+    return { driver: "file", "node-name": "disk", filename: this.path, locking: "off" };
+  }
+
+  /** Creates the file atomically and durably. Throws `invalid` and `already-exists`. */
+  async create({ sizeBytes, isBlank = false }: { sizeBytes: number; isBlank?: boolean }): Promise<void> {
+    checkSize(sizeBytes);
+    if (await exists(this.path)) {
+      throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
+    }
+    const draft = `${this.path}.new`;
+    try {
+      await Deno.writeFile(draft, new Uint8Array(), { mode: 0o600 });
+      await Deno.truncate(draft, sizeBytes);
+      if (!isBlank) await run(["mke2fs", ...FORMAT.split(" "), draft]);
+      await syncFile(draft);
+      await Deno.rename(draft, this.path);
+    } finally {
+      await removeAll(draft);
+    }
+    await syncDirectory(dirname(this.path));
+  }
+
+  async sizeBytes(): Promise<number> {
+    return (await Deno.stat(this.path)).size;
+  }
+
+  /** Sets the size, and syncs the file. Throws `invalid`. */
+  async resize(sizeBytes: number): Promise<void> {
+    checkSize(sizeBytes);
+    if (sizeBytes !== await this.sizeBytes()) await Deno.truncate(this.path, sizeBytes);
+    await syncFile(this.path);
+  }
+
+  /** Returns the contents of blocks, concatenated. */
+  async read(blocks: readonly number[]): Promise<Uint8Array> {
+    using file = await Deno.open(this.path);
+    const data = new Uint8Array(blocks.length * BLOCK_BYTES);
+    for (const [index, block] of blocks.entries()) {
+      file.seekSync(block * BLOCK_BYTES, Deno.SeekMode.Start);
+      if (await file.read(blockOf(data, index)) !== BLOCK_BYTES) {
+        throw new RuntimeError("failed", `Cannot read "${this.path}": block ${block} is incomplete`);
+      }
+    }
+    return data;
+  }
+
+  /** Writes blocks durably. */
+  async write(blocks: readonly number[], data: Uint8Array): Promise<void> {
+    using file = await Deno.open(this.path, { write: true });
+    for (const [index, block] of blocks.entries()) {
+      file.seekSync(block * BLOCK_BYTES, Deno.SeekMode.Start);
+      await writeAll(file, blockOf(data, index));
+    }
+    await file.syncData();
+  }
+
+  /** Returns the checksums of blocks, concatenated; nothing for a hole. Reads the disk, whose faults the page cache would hide. */
+  async checksums({ first, count }: BlockRange): Promise<Uint8Array> {
+    await using file = await open(this.path);
+    const part = { offset: first * BLOCK_BYTES, bytes: count * BLOCK_BYTES };
+    const nextData = (block: number) =>
+      Math.floor(this.#calls.nextData(file.fd, block * BLOCK_BYTES) / BLOCK_BYTES);
+    const end = first + count;
+    if (nextData(first) >= end) return new Uint8Array();
+    const sums = holeChecksums(count);
+    await this.#calls.uncache(file.fd, part);
+    for (let block = nextData(first); block < end; block = nextData(block + MAX_WRITE_BLOCKS)) {
+      const blocks = blocksOf({ first: block, count: Math.min(MAX_WRITE_BLOCKS, end - block) });
+      const data = await this.read(blocks);
+      blocks.forEach((each, index) =>
+        sums.set(checksum(blockOf(data, index)), (each - first) * CHECKSUM_BYTES)
+      );
+    }
+    await this.#calls.uncache(file.fd, part);
+    return sums;
+  }
+}
+
+/** Returns the blocks of a range in which two results of {@linkcode Image.checksums} differ. */
+export function differingBlocks(range: BlockRange, results: readonly [Uint8Array, Uint8Array]): number[] {
+  if (Buffer.compare(...results) === 0) return [];
+  const [ours, theirs] = results.map((sums) => sums.length === 0 ? holeChecksums(range.count) : sums);
+  const at = (sums: Uint8Array, index: number) =>
+    sums.subarray(index * CHECKSUM_BYTES, (index + 1) * CHECKSUM_BYTES);
+  return blocksOf(range).filter((_, index) => Buffer.compare(at(ours, index), at(theirs, index)) !== 0);
+}
+
+/** Throws `invalid` unless a copy can have this size. */
+export function checkSize(sizeBytes: number): void {
+  if (Number.isSafeInteger(sizeBytes) && sizeBytes >= MIN_COPY_BYTES && sizeBytes % 2 ** 20 === 0) return;
+  throw new RuntimeError(
+    "invalid",
+    `Cannot use size "${sizeBytes}": a copy has whole MiB, and at least ${formatSize(MIN_COPY_BYTES)}`,
+  );
+}
+
+function blocksOf({ first, count }: BlockRange): number[] {
+  return Array.from({ length: count }, (_, index) => first + index);
+}
+
+function blockOf(data: Uint8Array, index: number): Uint8Array {
+  return data.subarray(index * BLOCK_BYTES, (index + 1) * BLOCK_BYTES);
+}
+
+function holeChecksums(count: number): Uint8Array {
+  return Buffer.alloc(count * CHECKSUM_BYTES, checksum(new Uint8Array(BLOCK_BYTES)));
+}
+
+function checksum(block: Uint8Array): Uint8Array {
+  return createHash("sha256").update(block).digest();
+}

@@ -1,0 +1,120 @@
+/**
+ * The data path of mirrored volumes (`contract.ts`), made of QEMU's block layer. See docs/decisions/mirror-data-path.md.
+ *
+ * ```text
+ * ext4 → loop device → FUSE file → front end ─ NBD → back end: quorum ─┬─ local image
+ *                                                                      └─ NBD with TLS-PSK → export → the mirror's image
+ * ```
+ *
+ * @module
+ */
+import { helperEnvironment } from "../lib/command.ts";
+import { directories, exists } from "../lib/files.ts";
+import { findProgram } from "../lib/programs.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { checkedId, type CopyContext, run } from "./context.ts";
+import type { BlockCopy, BlockStore, CopyUsage } from "./contract.ts";
+import { DAEMON_PROGRAM } from "./daemon.ts";
+import { MirrorExport } from "./export.ts";
+import { HolderStack } from "./holder.ts";
+import { Image } from "./image.ts";
+import { SystemCalls } from "./system_calls.ts";
+
+/** Programs that copies need, with their packages in Debian. */
+const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common", mke2fs: "e2fsprogs" };
+/** Devices that copies need, with their kernel modules. */
+const DEVICES = { "/dev/fuse": "fuse", "/dev/loop-control": "loop" };
+/** Time after which {@linkcode QemuBlockStore.end} uses force, milliseconds. */
+const END_TIMEOUT_MS = 10_000;
+
+/** Options of {@linkcode QemuBlockStore}. */
+export type BlockStoreOptions = Omit<CopyContext, "dir" | "calls"> & { stateDir: string };
+
+/** The copies of a node, served by qemu-storage-daemon. Disposal leaves the daemons and mounts in place. */
+export class QemuBlockStore implements BlockStore, Disposable {
+  readonly #options: BlockStoreOptions;
+  readonly #calls = new SystemCalls();
+  readonly #copies = new Map<string, QemuCopy>();
+
+  constructor(options: BlockStoreOptions) {
+    this.#options = options;
+  }
+
+  async lacks(): Promise<string | undefined> {
+    const dirs = helperEnvironment().PATH.split(":");
+    for (const [program, name] of Object.entries(PROGRAMS)) {
+      if (findProgram(program, dirs) === undefined) {
+        return `${program} is missing (Debian: apt-get install ${name})`;
+      }
+    }
+    for (const [device, module] of Object.entries(DEVICES)) {
+      try {
+        (await Deno.open(device, { read: true, write: true })).close();
+      } catch (error) {
+        return `${device} is unusable (${reasonOf(error).split(" (")[0]}); try \`modprobe ${module}\``;
+      }
+    }
+  }
+
+  copy(id: string, image: string): BlockCopy {
+    const copy = this.#copy(id);
+    copy.image.path = image;
+    return copy;
+  }
+
+  async active(): Promise<string[]> {
+    const dir = `${this.#options.stateDir}/mirrors`, ids = await directories(dir);
+    const parts = await Promise.all(ids.map((id) => directories(`${dir}/${id}`)));
+    return ids.filter((_, index) => parts[index].length > 0);
+  }
+
+  async abort(id: string): Promise<void> {
+    const { holder, mirror, dir } = this.#copy(id);
+    await holder.unmount(0);
+    await mirror.abort();
+    if (await exists(dir)) await run(["rmdir", "--ignore-fail-on-non-empty", "--", dir]);
+  }
+
+  /** Like {@linkcode abort}, but first gives a mounted volume some time to write everything back. */
+  async end(id: string): Promise<void> {
+    await this.#copy(id).holder.unmount(END_TIMEOUT_MS);
+    await this.abort(id);
+  }
+
+  [Symbol.dispose](): void {
+    this.#calls[Symbol.dispose]();
+  }
+
+  #copy(id: string): QemuCopy {
+    if (!this.#copies.has(id)) {
+      const parent = `${this.#options.stateDir}/mirrors`;
+      Deno.mkdirSync(parent, { recursive: true, mode: 0o711 });
+      const dir = `${Deno.realPathSync(parent)}/${checkedId(id)}`;
+      this.#copies.set(id, new QemuCopy({ ...this.#options, dir, calls: this.#calls }));
+    }
+    return this.#copies.get(id)!;
+  }
+}
+
+class QemuCopy implements BlockCopy {
+  readonly dir: string;
+  readonly image: Image;
+  readonly holder: HolderStack;
+  readonly mirror: MirrorExport;
+
+  constructor(context: CopyContext) {
+    this.dir = context.dir;
+    const image = this.image = new Image("", context.calls);
+    this.mirror = new MirrorExport(context, { image, isHeld: () => this.holder.isActive });
+    this.holder = new HolderStack(context, { image, mirror: this.mirror });
+  }
+
+  create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void> {
+    return this.image.create(options);
+  }
+
+  async usage(): Promise<CopyUsage> {
+    const { size, blocks } = await Deno.stat(this.image.path);
+    return { sizeBytes: size, allocatedBytes: 512 * blocks!, level: await this.holder.level() };
+  }
+}

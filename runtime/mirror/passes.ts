@@ -1,0 +1,114 @@
+/**
+ * Passes over the blocks of the holder's copy: catch-up and comparison. They read the local file and call the peer's agent, so the
+ * workload's writes never depend on them.
+ *
+ * @module
+ */
+import { setTimeout as delay } from "node:timers/promises";
+import { allDone } from "../lib/async.ts";
+import {
+  BLOCK_BYTES,
+  type BlockRange,
+  MAX_CHECKSUM_BLOCKS,
+  MAX_WRITE_BLOCKS,
+  type PassOptions,
+  type Peer,
+  PeerError,
+} from "./contract.ts";
+import type { FrontEnd } from "./front_end.ts";
+import { differingBlocks, type Image } from "./image.ts";
+import { blaming, type PeerLink, sendBlocks } from "./peer_link.ts";
+
+/** Duration of a pass after which writes may wait for the next one, milliseconds. */
+const SHORT_PASS_MS = 1_000;
+/** Number of passes after which a catch-up gives up. */
+const PASSES = 20;
+
+/** Options of a pass, with the holder's file. */
+type Options = PassOptions & { image: Image };
+
+/** Sends a peer all blocks whose checksums differ. */
+export async function sendDifferences(link: PeerLink, options: Options): Promise<void> {
+  const onSent = pacer(options);
+  for await (const range of ranges(options)) {
+    await sendBlocks(link, (await compareRange(link.peer, range, options)).blocks, { ...options, onSent });
+  }
+}
+
+/**
+ * Sends a peer what it lacks of a mounted volume, then what was written meanwhile, and so on until a pass is short. If a pass does not
+ * halve the rest, the rate doubles: a mirror must take the workload's rate anyway.
+ */
+export async function catchUp(link: PeerLink, front: FrontEnd, options: Options): Promise<void> {
+  const { signal, onProgress } = options;
+  let { bytesPerSecond } = options, doneBytes = 0, lastCount = Infinity, isShort = false;
+  const pass = async (bitmap?: string) => {
+    if (bitmap === undefined) {
+      await sendDifferences(link, options);
+      doneBytes = await options.image.sizeBytes();
+      return true;
+    }
+    const blocks = await front.dirtyBlocks(bitmap, signal), startedMs = performance.now();
+    if (blocks.length > lastCount / 2) bytesPerSecond *= 2;
+    lastCount = blocks.length;
+    const pace = pacer({ bytesPerSecond, signal }), totalBytes = doneBytes + blocks.length * BLOCK_BYTES;
+    const onSent = (bytes: number) => {
+      doneBytes += bytes;
+      onProgress?.({ doneBytes, totalBytes });
+      return pace(bytes);
+    };
+    await sendBlocks(link, blocks, { ...options, onSent });
+    isShort = blocks.length <= MAX_WRITE_BLOCKS || performance.now() - startedMs < SHORT_PASS_MS;
+    return true;
+  };
+  for (let count = 0; !isShort; count++) {
+    if (count === PASSES) throw new PeerError(link.peer.id, "the workload writes faster than it catches up");
+    await front.advanceBitmap(link.peer.id, pass, signal);
+  }
+}
+
+/** Returns the blocks in which a served peer differs. A block that is written just while it is compared does not count. */
+export async function compare(peer: Peer, front: FrontEnd, options: Options): Promise<number[]> {
+  const { signal } = options, pace = pacer(options), found: number[] = [];
+  for await (const range of ranges(options)) {
+    const { blocks, isHole } = await compareRange(peer, range, options);
+    if (!isHole) await pace(range.count * BLOCK_BYTES);
+    if (blocks.length === 0) continue;
+    const bitmap = await front.addBitmap(`compare-${peer.id}`, { signal });
+    const suspect = { first: blocks[0], count: blocks.at(-1)! - blocks[0] + 1 };
+    const again = await compareRange(peer, suspect, options);
+    await front.flush(signal);
+    const written = new Set(await front.dirtyBlocks(bitmap, signal));
+    found.push(...again.blocks.filter((block) => !written.has(block)));
+    await pace(suspect.count * BLOCK_BYTES);
+  }
+  return found;
+}
+
+async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Options) {
+  const sums = await allDone([
+    image.checksums(range),
+    blaming(peer, (signal) => peer.checksums(range, signal), { signal }),
+  ]);
+  return { blocks: differingBlocks(range, sums), isHole: sums.every(({ length }) => length === 0) };
+}
+
+/** Yields the whole image in ranges, and reports the progress after each. */
+async function* ranges({ image, onProgress }: Options): AsyncGenerator<BlockRange> {
+  const totalBytes = await image.sizeBytes(), end = totalBytes / BLOCK_BYTES;
+  for (let first = 0; first < end; first += MAX_CHECKSUM_BLOCKS) {
+    const count = Math.min(MAX_CHECKSUM_BLOCKS, end - first);
+    yield { first, count };
+    onProgress?.({ doneBytes: (first + count) * BLOCK_BYTES, totalBytes });
+  }
+}
+
+/** Returns a function that waits until the time for some bytes has passed since its last return. */
+function pacer({ bytesPerSecond, signal }: PassOptions): (bytes: number) => Promise<void> {
+  let lastMs = performance.now();
+  return async (bytes) => {
+    const leftMs = lastMs + 1_000 * bytes / bytesPerSecond - performance.now();
+    if (leftMs > 0) await delay(leftMs, undefined, { signal });
+    lastMs = performance.now();
+  };
+}

@@ -1,0 +1,67 @@
+import { randomBytes } from "node:crypto";
+import { isIP } from "node:net";
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { checkedId } from "./context.ts";
+import { type ExportRequest, MAX_WRITE_BLOCKS, type Peer, PeerError } from "./contract.ts";
+import type { Image } from "./image.ts";
+
+/** Timeout of a call to a peer for which no write waits, milliseconds. */
+const CALL_TIMEOUT_MS = 60_000;
+
+/** A peer's open export. */
+export interface PeerLink {
+  peer: Peer;
+  key: string;
+  host: string;
+  port: number;
+}
+
+/** Limits of a call to a peer. */
+export interface CallLimits {
+  signal: AbortSignal;
+  timeoutMs?: number;
+}
+
+/** Runs `work`, whose failure or timeout is the peer's fault: it throws {@linkcode PeerError}, unless `signal` has aborted. */
+export async function blaming<T>(
+  peer: Peer,
+  work: (signal: AbortSignal) => Promise<T>,
+  { signal, timeoutMs = CALL_TIMEOUT_MS }: CallLimits,
+): Promise<T> {
+  signal.throwIfAborted();
+  using scope = new AbortScope([signal], { timeoutMs, ignoresStalls: true });
+  try {
+    return await untilAborted(work(scope.signal), scope.signal);
+  } catch (error) {
+    signal.throwIfAborted();
+    throw error instanceof PeerError ? error : new PeerError(peer.id, error);
+  }
+}
+
+/** Has a peer replace its export by one with a new key. */
+export function openLink(
+  peer: Peer,
+  request: Omit<ExportRequest, "key">,
+  limits: CallLimits,
+): Promise<PeerLink> {
+  const key = randomBytes(32).toString("hex");
+  return blaming(peer, async (signal) => {
+    checkedId(peer.id);
+    const { host, port } = await peer.open({ ...request, key }, signal);
+    if (isIP(host) === 0 || !Number.isInteger(port)) throw new Error("its address is invalid");
+    return { peer, key, host, port };
+  }, limits);
+}
+
+/** Copies blocks of the image to a peer. Waits for `onSent` after each batch. */
+export async function sendBlocks(
+  { peer, key }: PeerLink,
+  all: readonly number[],
+  { image, signal, onSent }: { image: Image; signal: AbortSignal; onSent?: (bytes: number) => Promise<void> },
+): Promise<void> {
+  for (let at = 0; at < all.length; at += MAX_WRITE_BLOCKS) {
+    const blocks = all.slice(at, at + MAX_WRITE_BLOCKS), data = await image.read(blocks);
+    await blaming(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
+    await onSent?.(data.length);
+  }
+}

@@ -1,0 +1,71 @@
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { writeAll } from "../lib/files.ts";
+import type { Daemon, DaemonOption } from "./daemon.ts";
+
+/** Timeout of a command, milliseconds. */
+const TIMEOUT_MS = 60_000;
+
+/** Options with which a daemon accepts {@linkcode Monitor}. */
+export const MONITOR_OPTIONS: readonly DaemonOption[] = [
+  ["chardev", "socket,id=qmp,path=qmp,server=on,wait=off"],
+  ["monitor", "chardev=qmp"],
+];
+
+/** A session of the QEMU Machine Protocol. A daemon accepts one at a time; it is unusable after a timeout. */
+export class Monitor implements Disposable {
+  readonly #connection: Deno.Conn;
+  readonly #signal: AbortSignal;
+  #unread = "";
+
+  private constructor(connection: Deno.Conn, signal: AbortSignal) {
+    this.#connection = connection;
+    this.#signal = signal;
+  }
+
+  /** Opens a session, whose commands reject when `signal` aborts. */
+  static async open(daemon: Daemon, signal: AbortSignal): Promise<Monitor> {
+    const monitor = new Monitor(await daemon.connect("qmp"), signal);
+    try {
+      await monitor.execute("qmp_capabilities");
+      return monitor;
+    } catch (error) {
+      monitor[Symbol.dispose]();
+      throw error;
+    }
+  }
+
+  /** Runs a command and returns its result. Calls must not overlap. Throws `failed` with QEMU's reason. */
+  async execute<T = unknown>(command: string, args: object = {}): Promise<T> {
+    using scope = new AbortScope([this.#signal], { timeoutMs: TIMEOUT_MS });
+    const id = crypto.randomUUID();
+    await writeAll(
+      this.#connection,
+      new TextEncoder().encode(JSON.stringify({ execute: command, arguments: args, id })),
+    );
+    for (;;) {
+      const message = JSON.parse(await untilAborted(this.#line(), scope.signal));
+      if (message.id !== id) continue; // the greeting, or an event
+      if (message.error === undefined) return message.return;
+      throw new RuntimeError("failed", `Cannot run "${command}": ${message.error.desc}`);
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#connection.close();
+  }
+
+  async #line(): Promise<string> {
+    const buffer = new Uint8Array(4_096);
+    while (!this.#unread.includes("\n")) {
+      const length = await this.#connection.read(buffer);
+      if (length === null) {
+        throw new RuntimeError("unavailable", "Cannot reach a volume's daemon: it has ended");
+      }
+      this.#unread += new TextDecoder().decode(buffer.subarray(0, length));
+    }
+    const [line] = this.#unread.split("\n", 1);
+    this.#unread = this.#unread.slice(line.length + 1);
+    return line;
+  }
+}

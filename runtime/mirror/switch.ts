@@ -1,0 +1,71 @@
+import { AbortScope, allDone } from "../lib/async.ts";
+import type { BackEnds } from "./back_end.ts";
+import { type Peer, PeerError } from "./contract.ts";
+import type { FrontEnd, ReadBitmap } from "./front_end.ts";
+import type { Image } from "./image.ts";
+import { blaming, openLink, type PeerLink, sendBlocks } from "./peer_link.ts";
+
+/** Time that a peer has for a step for which writes wait, milliseconds. */
+export const STEP_TIMEOUT_MS = 4_000;
+
+/** The parts of a mounted volume. */
+interface Parts {
+  image: Image;
+  front: FrontEnd;
+  backs: BackEnds;
+  signal: AbortSignal;
+}
+
+/**
+ * Replaces the back end of a mounted volume by one with these peers. Between the two, a joining peer gets its last dirty blocks. A write
+ * that is unanswered then is in no bitmap, but the front end repeats it to all copies. Throws {@linkcode PeerError}.
+ */
+export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<void> {
+  const { image, front, backs, signal } = parts, limits = { signal, timeoutMs: STEP_TIMEOUT_MS };
+  const sizeBytes = await image.sizeBytes(), served = (await backs.current())?.peers ?? [];
+  const open = (isContinued: boolean) =>
+    allDone(
+      peers.filter(({ id }) => served.includes(id) === isContinued).map((peer) =>
+        openLink(peer, { sizeBytes, isContinued }, limits)
+      ),
+    );
+  const joining = await open(false);
+  if (joining.length === 0) return await backs.replace(await open(true), limits);
+
+  const bitmaps = await allDone(joining.map(async ({ peer }) => {
+    const bitmap = await front.bitmapOf(peer.id);
+    if (bitmap === undefined) throw new PeerError(peer.id, "it has not caught up");
+    return bitmap;
+  }));
+  // The front end of a volume that waits opens no bitmap, and only a switch without the joining peers can end that.
+  const late = new AbortController();
+  const timer = setTimeout(
+    () => late.abort(new PeerError(joining[0].peer.id, "it cannot join while writes wait")),
+    STEP_TIMEOUT_MS,
+  );
+  using scope = new AbortScope([signal, late.signal]);
+  try {
+    await front.withBitmaps(bitmaps, async (readers) => {
+      clearTimeout(timer);
+      const whilePaused = () => allDone(joining.map((link, index) => sendRest(link, readers[index], parts)));
+      await backs.replace([...await open(true), ...joining], { ...limits, whilePaused });
+    }, scope.signal);
+  } catch (error) {
+    scope.signal.throwIfAborted();
+    throw error;
+  } finally {
+    clearTimeout(timer);
+  }
+}
+
+/** Sends the dirty blocks until no more appear: the front end may still be reading the last answers of the former back end. */
+function sendRest(link: PeerLink, read: ReadBitmap, { image, signal }: Parts): Promise<void> {
+  return blaming(link.peer, async (signal) => {
+    for (let sent = new Set<number>(), isFirst = true;; isFirst = false) {
+      const dirty = new Set(await read());
+      if (!isFirst && dirty.size === sent.size) return;
+      await sendBlocks(link, [...dirty.difference(sent)], { image, signal });
+      sent = dirty;
+    }
+  }, { signal, timeoutMs: STEP_TIMEOUT_MS });
+}

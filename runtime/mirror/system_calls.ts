@@ -1,0 +1,72 @@
+import { constants } from "node:fs";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { RuntimeError } from "../lib/errors.ts";
+
+const SYMBOLS = {
+  __errno_location: { parameters: [], result: "pointer" },
+  fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
+  mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
+  posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32", nonblocking: true },
+  prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
+} as const;
+
+const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
+const [SEEK_DATA, ENXIO, POSIX_FADV_DONTNEED, PR_SET_IO_FLUSHER] = [3, 6, 4, 57];
+
+/** The system calls of the data path for which Deno has no API. Opens the C library at the first call. */
+export class SystemCalls implements Disposable {
+  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
+
+  /** Creates a named pipe. */
+  makeFifo(path: string): void {
+    this.#check("mkfifo", this.#library.symbols.mkfifo(cString(path), 0o600));
+  }
+
+  /** Makes the kernel stop a process as soon as a pipe, whose reading end is `fd`, is written to; see F_SETSIG in fcntl(2). */
+  stopOnInput(fd: number, pid: number): void {
+    const settings = [[F_SETOWN, pid], [F_SETSIG, SIGSTOP], [F_SETFL, O_ASYNC | constants.O_NONBLOCK]];
+    for (const [command, value] of settings) {
+      this.#check("fcntl", this.#library.symbols.fcntl(fd, command, value));
+    }
+  }
+
+  /**
+   * Runs `spawn` so that its child is an IO flusher, whose allocations never wait for the writes that it serves; see prctl(2). Without
+   * CAP_SYS_RESOURCE, the child is an ordinary process.
+   */
+  asIoFlusher<T>(spawn: () => T): T {
+    const { prctl } = this.#library.symbols;
+    prctl(PR_SET_IO_FLUSHER, 1n, 0n, 0n, 0n);
+    try {
+      return spawn();
+    } finally {
+      prctl(PR_SET_IO_FLUSHER, 0n, 0n, 0n, 0n);
+    }
+  }
+
+  /** Returns the first offset from `offset` on that is not in a hole of the file; infinity if there is none. */
+  nextData(fd: number, offset: number): number {
+    const found = Number(this.#library.symbols.lseek(fd, BigInt(offset), SEEK_DATA));
+    return found < 0 && errnoOf(this.#library) === ENXIO ? Infinity : this.#check("lseek", found);
+  }
+
+  /** Advises the kernel to drop a part of a file from the page cache. */
+  async uncache(fd: number, { offset, bytes }: { offset: number; bytes: number }): Promise<void> {
+    await this.#library.symbols.posix_fadvise(fd, BigInt(offset), BigInt(bytes), POSIX_FADV_DONTNEED);
+  }
+
+  [Symbol.dispose](): void {
+    this.#opened?.close();
+    this.#opened = undefined;
+  }
+
+  get #library() {
+    return this.#opened ??= openCLibrary(SYMBOLS);
+  }
+
+  #check(call: string, result: number): number {
+    if (result >= 0) return result;
+    throw new RuntimeError("failed", `Cannot call "${call}": error ${errnoOf(this.#library)}`);
+  }
+}
