@@ -21,6 +21,13 @@ export interface BackEnd {
   peers: string[];
 }
 
+/** Options of {@linkcode BackEnds.check}. */
+interface ProbeOptions {
+  stallMs: number;
+  /** Whether requests are pending. The probes then also write and flush, which finds a disk that hangs. */
+  isBusy: boolean;
+}
+
 /** The holder's successive back ends: daemons that confirm a write once the local file and a fixed set of peers have it. */
 export class BackEnds {
   readonly #context: CopyContext;
@@ -67,25 +74,12 @@ export class BackEnds {
     }
   }
 
-  /** Probes a back end's peers over its own connections. While the volume `isBusy` the probes write, which finds a hanging disk. */
-  async check(
-    { name, peers }: BackEnd,
-    { stallMs, isBusy }: { stallMs: number; isBusy: boolean },
-  ): Promise<HolderState> {
-    const daemon = new Daemon(this.#context, name), stalled: string[] = [];
+  /** Returns the state of a back end, after probing its peers. */
+  async check({ name, peers }: BackEnd, options: ProbeOptions): Promise<HolderState> {
+    const daemon = new Daemon(this.#context, name);
     const isRunning = async () => (await daemon.process())?.isStopped === false;
     if (await isRunning()) {
-      using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
-      await Promise.all(
-        peers.map((id, index) =>
-          untilAborted(this.#probe(daemon, { node: peerNode(index), isBusy }), scope.signal).catch(
-            (error) => {
-              this.#context.log.debug("a mirror does not answer", { id, reason: reasonOf(error) });
-              stalled.push(id);
-            },
-          )
-        ),
-      );
+      const stalled = await this.#stalled(daemon, peers, options);
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled };
     }
     const fault = daemon.fault();
@@ -108,7 +102,12 @@ export class BackEnds {
     using monitor = await Monitor.open(daemon, signal);
     const add = async (node: string, properties: object) => {
       await monitor.execute("blockdev-add", { "node-name": node, ...properties });
-      await monitor.execute("block-export-add", { type: "nbd", id: node, "node-name": node, writable: true });
+      await monitor.execute("block-export-add", {
+        type: "nbd",
+        id: node,
+        "node-name": node,
+        writable: node === "all",
+      });
     };
     for (const [index, { peer, key, host, port }] of links.entries()) {
       const tls = `tls${index}`, server = { type: "inet", host, port: String(port) };
@@ -128,14 +127,40 @@ export class BackEnds {
     });
   }
 
-  #probe(daemon: Daemon, { node, isBusy }: { node: string; isBusy: boolean }): Promise<void> {
-    const key = `${daemon.name}/${node}`;
-    const ask = async () => {
-      using client = await NbdClient.open(daemon, { name: node });
-      await (isBusy ? client.probeWrite() : client.probeRead());
+  /** Returns the peers that do not answer over the back end's own connections. */
+  async #stalled(daemon: Daemon, peers: string[], { stallMs, isBusy }: ProbeOptions): Promise<string[]> {
+    if (peers.length === 0) return [];
+    using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
+    const answers = (node: string, probe: () => Promise<void>) => {
+      const key = `${daemon.name}/${node}`;
+      if (!this.#probes.has(key)) this.#probes.set(key, probe().finally(() => this.#probes.delete(key)));
+      return untilAborted(this.#probes.get(key)!, scope.signal).then(() => true, (error) => {
+        this.#context.log.debug("a probe of a volume has failed", { node, reason: reasonOf(error) });
+        return false;
+      });
     };
-    if (!this.#probes.has(key)) this.#probes.set(key, ask().finally(() => this.#probes.delete(key)));
-    return this.#probes.get(key)!;
+    const [writesLocally, writesToAll, ...answered] = await Promise.all([
+      !isBusy || answers("disk", () => this.#image.probe()),
+      !isBusy || answers("all", async () => {
+        using client = await NbdClient.open(daemon, { name: "all" });
+        await client.probeWrite();
+      }),
+      ...peers.map((_, index) =>
+        answers(peerNode(index), async () => {
+          using client = await NbdClient.open(daemon, { name: peerNode(index) });
+          await client.probeRead();
+          if (isBusy) await client.flush();
+        })
+      ),
+    ]);
+    const silent = peers.filter((_, index) => !answered[index]);
+    if (silent.length > 0 || !writesLocally || writesToAll) return silent;
+    // A peer may have failed just after its answer.
+    const late = peers.length === 1
+      ? []
+      : await this.#stalled(daemon, peers, { stallMs: stallMs / 4, isBusy: false });
+    // A quorum lets nobody else write to its children, so a peer at which only writes hang cannot be told from the other.
+    return late.length > 0 ? late : peers;
   }
 
   async #removeDaemons(except?: string): Promise<void> {

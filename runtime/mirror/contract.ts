@@ -15,6 +15,8 @@ export const MAX_WRITE_BLOCKS = 16;
 export const MAX_CHECKSUM_BLOCKS = 1_024;
 /** Smallest size of a copy, bytes. Sizes are multiples of 1 MiB. */
 export const MIN_COPY_BYTES = 16 << 20;
+/** Largest size of a copy, bytes. */
+export const MAX_COPY_BYTES = 2 ** 43;
 
 /** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. */
 export interface BlockStore {

@@ -4,13 +4,15 @@ import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { BACK_END_SOCKET, PATIENT_CLIENT } from "./back_end.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
-import { BLOCK_BYTES } from "./contract.ts";
+import { BLOCK_BYTES, MAX_COPY_BYTES } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
-const NODE = "volume";
-const EOPNOTSUPP = 95;
+/** QEMU's nodes: the NBD client with the bitmaps, the filter above it that the file shows, and the overlay that exports the bitmaps. */
+const [NODE, FILTER, OVERLAY] = ["volume", "filter", "overlay"];
+/** The error by which FUSE learns that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
+const ENOSYS = 38;
 /** Timeout of a session with the daemon, milliseconds. */
 const TIMEOUT_MS = 60_000;
 const POLL_MS = 5;
@@ -38,6 +40,7 @@ export class FrontEnd {
     await Deno.writeFile(this.device, new Uint8Array(), { mode: 0o600 });
     const image = {
       ...PATIENT_CLIENT,
+      "node-name": NODE,
       export: "all",
       server: { type: "unix", path: `../${BACK_END_SOCKET}` },
     };
@@ -45,14 +48,14 @@ export class FrontEnd {
     const refusals = ["discard", "write-zeroes"].map((iotype) => ({
       event: "none",
       iotype,
-      errno: EOPNOTSUPP,
+      errno: ENOSYS,
     }));
     await this.daemon.start([
       ...MONITOR_OPTIONS,
       LOCAL_SERVER,
       ["blockdev", {
         driver: "blkdebug",
-        "node-name": NODE,
+        "node-name": FILTER,
         discard: "unmap",
         image,
         "inject-error": refusals,
@@ -60,12 +63,13 @@ export class FrontEnd {
       ["export", {
         type: "fuse",
         id: "device",
-        "node-name": NODE,
+        "node-name": FILTER,
         mountpoint: this.device,
         writable: true,
         "allow-other": "off",
       }],
     ], { signal });
+    await this.#session((monitor) => this.#addOverlay(monitor), signal);
   }
 
   /** Resolves when all writes that have begun are on the disks of the back end's copies. */
@@ -78,7 +82,7 @@ export class FrontEnd {
     // Only a request makes the daemon reconnect.
     await run(["dd", `if=${this.device}`, "of=/dev/null", "count=1"], { signal });
     await this.#session(
-      (monitor) => monitor.execute("block_resize", { "node-name": NODE, size: sizeBytes }),
+      (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),
       signal,
     );
     await run(["stat", "--cached=never", "--", this.device], { signal });
@@ -91,10 +95,7 @@ export class FrontEnd {
   ): Promise<string> {
     const added = `${owner}.${crypto.randomUUID()}`;
     await this.#session(async (monitor) => {
-      const nodes = await monitor.execute<{ "dirty-bitmaps"?: { name: string }[] }[]>(
-        "query-named-block-nodes",
-      );
-      for (const { name } of nodes.flatMap((node) => node["dirty-bitmaps"] ?? [])) {
+      for (const { name } of (await describeNode(monitor))["dirty-bitmaps"] ?? []) {
         if (name.startsWith(`${owner}.`) && name !== keeps) {
           await monitor.execute("block-dirty-bitmap-remove", { node: NODE, name });
         }
@@ -112,19 +113,19 @@ export class FrontEnd {
   ): Promise<T> {
     return this.#session(async (monitor, signal) => {
       using clients = new DisposableStack();
-      const readers: ReadBitmap[] = [];
+      const readers: ReadBitmap[] = [], sizeBytes = (await describeNode(monitor)).image["virtual-size"];
       for (const name of names) {
         // QEMU exports a bitmap that still records only with a writable disk.
         await monitor.execute("block-export-add", {
           type: "nbd",
           id: name,
           name,
-          "node-name": NODE,
+          "node-name": OVERLAY,
           writable: true,
           bitmaps: [name],
         });
         const client = clients.use(await NbdClient.open(this.daemon, { name, hasBitmap: true, signal }));
-        readers.push(() => untilAborted(client.dirtyBlocks(), signal));
+        readers.push(() => untilAborted(client.dirtyBlocks(sizeBytes), signal));
       }
       return await work(readers);
     }, signal);
@@ -158,6 +159,20 @@ export class FrontEnd {
     return removeAll(this.#bitmapRecord(peerId));
   }
 
+  /** Adds an overlay that stays empty. QEMU refuses an NBD export beside a writable FUSE export, but not one of an overlay. */
+  async #addOverlay(monitor: Monitor): Promise<void> {
+    const file = { driver: "file", filename: `${this.daemon.dir}/overlay` };
+    await Deno.writeFile(file.filename, new Uint8Array());
+    await monitor.execute("blockdev-create", {
+      "job-id": "format",
+      options: { driver: "qcow2", file, size: MAX_COPY_BYTES },
+    });
+    while ((await monitor.execute<{ status: string }[]>("query-jobs"))[0].status !== "concluded") {
+      await delay(POLL_MS);
+    }
+    await monitor.execute("blockdev-add", { driver: "qcow2", "node-name": OVERLAY, file, backing: NODE });
+  }
+
   #bitmapRecord(peerId: string): string {
     return `${this.daemon.dir}/bitmap-${checkedId(peerId)}`;
   }
@@ -181,4 +196,15 @@ export class FrontEnd {
       }
     }, scope.signal);
   }
+}
+
+interface NodeInfo {
+  "node-name": string;
+  "dirty-bitmaps"?: { name: string }[];
+  image: { "virtual-size": number };
+}
+
+async function describeNode(monitor: Monitor): Promise<NodeInfo> {
+  const nodes = await monitor.execute<NodeInfo[]>("query-named-block-nodes", { flat: true });
+  return nodes.find((node) => node["node-name"] === NODE)!;
 }

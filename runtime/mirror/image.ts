@@ -6,7 +6,13 @@ import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, removeAll, syncDirectory, syncFile, writeAll } from "../lib/files.ts";
 import { run } from "./context.ts";
-import { BLOCK_BYTES, type BlockRange, MAX_WRITE_BLOCKS, MIN_COPY_BYTES } from "./contract.ts";
+import {
+  BLOCK_BYTES,
+  type BlockRange,
+  MAX_COPY_BYTES,
+  MAX_WRITE_BLOCKS,
+  MIN_COPY_BYTES,
+} from "./contract.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
 /** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
@@ -71,6 +77,12 @@ export class Image {
     return data;
   }
 
+  /** Writes a zero to the first sector, which ext4 leaves empty for a boot loader. */
+  async probe(): Promise<void> {
+    using file = await Deno.open(this.path, { write: true });
+    await file.write(new Uint8Array(1));
+  }
+
   /** Writes blocks durably. */
   async write(blocks: readonly number[], data: Uint8Array): Promise<void> {
     using file = await Deno.open(this.path, { write: true });
@@ -114,10 +126,12 @@ export function differingBlocks(range: BlockRange, results: readonly [Uint8Array
 
 /** Throws `invalid` unless a copy can have this size. */
 export function checkSize(sizeBytes: number): void {
-  if (Number.isSafeInteger(sizeBytes) && sizeBytes >= MIN_COPY_BYTES && sizeBytes % 2 ** 20 === 0) return;
+  if (sizeBytes >= MIN_COPY_BYTES && sizeBytes <= MAX_COPY_BYTES && sizeBytes % 2 ** 20 === 0) return;
   throw new RuntimeError(
     "invalid",
-    `Cannot use size "${sizeBytes}": a copy has whole MiB, and at least ${formatSize(MIN_COPY_BYTES)}`,
+    `Cannot use size "${sizeBytes}": a copy has whole MiB, from ${formatSize(MIN_COPY_BYTES)} to ${
+      formatSize(MAX_COPY_BYTES)
+    }`,
   );
 }
 

@@ -26,7 +26,6 @@ export const LOCAL_SERVER: DaemonOption = ["nbd-server", { addr: { type: "unix",
  */
 export class NbdClient implements Disposable {
   readonly #connection: Deno.Conn;
-  #sizeBytes = 0;
 
   private constructor(connection: Deno.Conn) {
     this.#connection = connection;
@@ -53,17 +52,20 @@ export class NbdClient implements Disposable {
     await this.#request(COMMAND.read, { bytes: SECTOR_BYTES });
   }
 
-  /** Writes zeros to the first sector, which ext4 leaves empty for a boot loader, and flushes. */
+  /** Writes zeros to the first sector, which ext4 leaves empty for a boot loader. */
   async probeWrite(): Promise<void> {
     await this.#request(COMMAND.write, { bytes: SECTOR_BYTES });
+  }
+
+  async flush(): Promise<void> {
     await this.#request(COMMAND.flush, { bytes: 0 });
   }
 
-  /** Returns the numbers of the bitmap's dirty blocks, in order. */
-  async dirtyBlocks(): Promise<number[]> {
+  /** Returns the numbers of the bitmap's dirty blocks, in order; `sizeBytes` is the size of its disk. */
+  async dirtyBlocks(sizeBytes: number): Promise<number[]> {
     const blocks: number[] = [];
-    for (let offset = 0; offset < this.#sizeBytes;) {
-      const bytes = Math.min(STATUS_BYTES, this.#sizeBytes - offset);
+    for (let offset = 0; offset < sizeBytes;) {
+      const bytes = Math.min(STATUS_BYTES, sizeBytes - offset);
       const extents = await this.#request(COMMAND.blockStatus, { offset, bytes });
       for (let at = 4; at < extents.length; at += 8) {
         const end = offset + extents.readUInt32BE(at), isDirty = extents.readUInt32BE(at + 4) !== 0;
@@ -91,7 +93,7 @@ export class NbdClient implements Disposable {
       );
     }
     await this.#send(Buffer.from("IHAVEOPT"), words(OPTION.exportName), counted(name));
-    this.#sizeBytes = Number((await this.#read(10)).readBigUInt64BE());
+    await this.#read(10);
   }
 
   async #option(option: number, ...parts: Buffer[]): Promise<void> {

@@ -11,6 +11,7 @@ import { hopBench } from "./hop.ts";
 import { imageBench } from "./image.ts";
 import { joinBench } from "./join.ts";
 import { loadBench } from "./load.ts";
+import { mirrorBench } from "./mirror.ts";
 import { moveBench } from "./move.ts";
 import { peerBench } from "./peer.ts";
 import { peersBench } from "./peers/mod.ts";
@@ -42,6 +43,7 @@ const BENCHES = {
   certificates: { title: "Certificates", run: certificatesBench },
   peer: { title: "Calls between nodes", run: () => peerBench() },
   move: { title: "Move of a database", run: () => moveBench() },
+  mirror: { title: "A database on a mirrored volume", run: mirrorBench },
   standby: { title: "Gaps of updates and moves", run: () => standbyBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
   load: { title: "First load of an image", run: () => loadBench() },

@@ -1,0 +1,321 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { setTimeout as delay } from "node:timers/promises";
+import { loopDevices } from "../../tests/support/disk.ts";
+import { DEADLINE_MS, until } from "../../tests/support/until.ts";
+import { writeAll } from "../lib/files.ts";
+import { MountCalls } from "../userns/mount_calls.ts";
+import { run } from "./context.ts";
+import {
+  BLOCK_BYTES,
+  type HolderState,
+  MAX_CHECKSUM_BLOCKS,
+  MAX_WRITE_BLOCKS,
+  type Peer,
+} from "./contract.ts";
+import { type CopyNode, copyNodes, FULL_SPEED } from "./testing.ts";
+
+const sizeBytes = 64 << 20;
+const RECORD_BYTES = 4_096;
+const { signal } = FULL_SPEED;
+
+Deno.test("copies stay equal through faults, and no confirmed write is lost", async (t) => {
+  await using nodes = await copyNodes(3, { hasOwnDisks: true });
+  const [a, b, c] = nodes;
+  const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
+  assert.equal(await a.store.lacks(), undefined);
+  for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
+  await a.mount([]);
+  const writer = new Writer(`${a.data}/log`);
+  const serve = async (...peers: Peer[]) => {
+    await a.copy.holder.serve(peers);
+    await writer.continues();
+  };
+  const join = async (peer: CopyNode, ...others: Peer[]) => {
+    peer.asked = { writtenBytes: 0, checksums: 0 };
+    await a.copy.holder.catchUp(peer, FULL_SPEED);
+    await serve(peer, ...others);
+    const asked = { ...peer.asked };
+    assert.deepEqual(await a.copy.holder.compare(peer, FULL_SPEED), []);
+    return asked;
+  };
+  const stalls = (peer: Peer) =>
+    reaches(a, (state) => state.kind === "serving" && state.stalled.join() === peer.id);
+
+  await step("blank copies join under load, and stay sparse", async () => {
+    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /has not caught up/ });
+    await join(b);
+    await join(c, b);
+    assert.ok((await b.copy.usage()).allocatedBytes < sizeBytes / 2);
+  });
+
+  await step("the next agent adopts the daemons", async () => {
+    for (const node of nodes) node.restartAgent();
+    assert.deepEqual(await a.store.active(), [a.id]);
+    assert.deepEqual(await a.copy.holder.check(DEADLINE_MS), {
+      kind: "serving",
+      peers: [b.id, c.id],
+      stalled: [],
+    });
+    assert.deepEqual(await b.copy.mirror.state(), { kind: "open" });
+  });
+
+  await step("writes wait for a mirror that is cut off, until it is left out", async () => {
+    await c.host.run("ip", "link", "set", c.site.cable!, "down");
+    await stalls(c);
+    await writer.waits(() => stalls(c));
+    await assert.rejects(a.copy.holder.catchUp(c, FULL_SPEED), /is served/);
+    await serve(b);
+  });
+
+  await step("an export that has ended is not continued; the bitmap catches it up", async () => {
+    await b.kill("export", "SIGTERM");
+    await stalls(b);
+    await assert.rejects(a.copy.holder.serve([b]), { peerId: b.id, message: /daemon has ended/ });
+    await serve();
+    assert.equal((await join(b)).checksums, 0);
+  });
+
+  await step("a mirror's full disk is no error of the workload", async () => {
+    await b.site.disk!.fill();
+    const written = random(`${a.data}/large`, 4);
+    await until("the export fails", async () => (await b.copy.mirror.state()).kind === "failed");
+    assert.deepEqual(await b.copy.mirror.state(), { kind: "failed", reason: "its disk is full" });
+    await stalls(b);
+    await serve();
+    await written;
+    await assert.rejects(a.copy.holder.catchUp(b, FULL_SPEED), { peerId: b.id, message: /No space/ });
+    await b.site.disk!.free();
+    await join(b);
+  });
+
+  await step("a mirror whose disk hangs is noticed", async () => {
+    await run(["fsfreeze", "--freeze", b.site.disk!.path]);
+    try {
+      await stalls(b);
+      await serve();
+    } finally {
+      await run(["fsfreeze", "--unfreeze", b.site.disk!.path]);
+    }
+    await join(b);
+  });
+
+  await step("a mirror whose disk fails and forgets writes catches up", async () => {
+    await run([
+      "dd",
+      "if=/dev/urandom",
+      `of=${a.data}/large`,
+      "bs=1M",
+      "count=1",
+      "oflag=direct",
+      "conv=notrunc",
+    ]);
+    b.site.disk!.cutPower();
+    await until("the export fails", async () => (await b.copy.mirror.state()).kind === "failed");
+    await serve();
+    await b.store.abort(b.id);
+    await b.site.disk!.restorePower();
+    assert.equal((await join(b)).checksums, 0);
+  });
+
+  await step("writes wait for a dead back end, and for the holder's full disk", async () => {
+    await a.kill("back");
+    await reaches(a, ({ kind }) => kind === "no-back-end");
+    await serve(b);
+    await a.site.disk!.fill();
+    const written = random(`${a.data}/other`, 4);
+    await reaches(a, (state) => state.kind === "disk-failed" && state.isFull);
+    await a.site.disk!.free();
+    await serve(b);
+    await written;
+  });
+
+  await step("a comparison finds a damaged block, and checksums repair it", async () => {
+    await run([
+      "dd",
+      "if=/dev/urandom",
+      `of=${b.image}`,
+      `bs=${BLOCK_BYTES}`,
+      "seek=1023",
+      "count=1",
+      "conv=notrunc",
+    ]);
+    assert.deepEqual(await a.copy.holder.compare(b, FULL_SPEED), [1023]);
+    await serve();
+    await a.copy.holder.catchUp(b, { ...FULL_SPEED, distrustsBitmap: true });
+    await join(b);
+  });
+
+  await step("a mirror takes over, and the waiting holder can be unmounted", async () => {
+    await b.copy.mirror.close();
+    await stalls(b);
+    await writer.waits(() => b.mount([]));
+    assert.equal(await a.copy.holder.unmount(100), false);
+    await writer.failure;
+    await writer.assertIn(`${b.data}/log`);
+    assert.deepEqual([await a.store.active(), existsSync(a.data)], [[], false]);
+  });
+
+  await step("the former holder returns, and a clean end leaves equal copies", async () => {
+    await b.copy.holder.catchUp(a, FULL_SPEED);
+    await b.copy.holder.serve([a]);
+    assert.equal(await b.copy.holder.unmount(DEADLINE_MS), true);
+    await assertSound(a, b);
+  });
+});
+
+Deno.test("a mirrored volume is converted, grown and mounted like a directory", async (t) => {
+  await using nodes = await copyNodes(2, { hasOwnDisks: false });
+  const [a, b] = nodes, { holder } = a.copy;
+  for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
+
+  await t.step("a catch-up keeps to its rate, and reports its progress", async () => {
+    const startedMs = performance.now(), reports: unknown[] = [], bytesPerSecond = 1 << 20;
+    await holder.catchUp(b, { bytesPerSecond, signal, onProgress: (progress) => reports.push(progress) });
+    assert.ok(performance.now() - startedMs > 900 * b.asked.writtenBytes / bytesPerSecond);
+    assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes });
+  });
+
+  await t.step("an export refuses a holder with another key", async () => {
+    const stranger: Peer = { ...b, open: (request) => b.open({ ...request, key: "0".repeat(64) }, signal) };
+    await assert.rejects(holder.mount([stranger]), { peerId: b.id, message: /TLS/ });
+    assert.deepEqual(await a.store.active(), []);
+  });
+  await a.mount([b]);
+
+  await t.step("invalid requests change nothing", async () => {
+    const key = "0".repeat(64), { mirror } = b.copy;
+    const write = (blocks: number[]) =>
+      mirror.write({ key, blocks, data: new Uint8Array(blocks.length * BLOCK_BYTES) });
+    await assert.rejects(write([0]), /another key/);
+    await assert.rejects(write([1024]), /outside/);
+    await assert.rejects(write(Array(MAX_WRITE_BLOCKS + 1).fill(0)), /number of blocks/);
+    await assert.rejects(mirror.checksums({ first: 0, count: MAX_CHECKSUM_BLOCKS + 1 }), /number of blocks/);
+    await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });
+    await assert.rejects(a.open({ key, sizeBytes, isContinued: false }, signal), /it is mounted/);
+    await assert.rejects(holder.grow(sizeBytes / 2, [b]), /can only grow/);
+    await assert.rejects(a.copy.create({ sizeBytes }), { code: "already-exists" });
+    assert.throws(() => a.store.copy("../x", a.image), { code: "invalid" });
+  });
+
+  await t.step("files are copied in and out, also a change that keeps size and time", async () => {
+    const [dir, out] = [`${a.site.dir}/in`, `${a.site.dir}/out`];
+    const put = (text: string) =>
+      run(["sh", "-c", `mkdir -p $0 && echo ${text} >$0/f && touch -d @1 $0/f && chown -R 70 $0`, dir]);
+    await put("one");
+    await holder.copyFiles("in", { dir, isFinal: false, signal });
+    await put("two");
+    await holder.copyFiles("in", { dir, isFinal: true, signal });
+    await holder.copyFiles("out", { dir: out, isFinal: true, signal });
+    await run(["diff", "-r", dir, out]);
+    assert.equal((await Deno.stat(out)).uid, 70);
+    await run([
+      "fallocate",
+      "-l",
+      String((await a.copy.usage()).level!.free.bytes - (1 << 20)),
+      `${a.site.dir}/mirrors/${a.id}/root/filler`,
+    ]);
+    await random(`${dir}/large`, 4);
+    await assert.rejects(holder.copyFiles("in", { dir, isFinal: false, signal }), { code: "exhausted" });
+  });
+
+  await t.step("it can be mounted with mapped ids", async () => {
+    using calls = new MountCalls();
+    using users = await calls.createUsers([{ inside: 0, outside: 100_000, size: 1_000 }]);
+    const target = await Deno.makeTempDir({ dir: a.site.dir });
+    calls.mountMapped({ source: a.data, target, isReadOnly: false }, users);
+    assert.equal((await Deno.stat(`${target}/f`)).uid, 100_070);
+  });
+
+  await t.step("it refuses to punch holes, which it would not zero", async () => {
+    await assert.rejects(
+      run(["fallocate", "--punch-hole", "-l", "512", `${a.site.dir}/mirrors/${a.id}/device`]),
+      /supported/,
+    );
+  });
+
+  await t.step("it grows, at the latest with the next mount", async () => {
+    if (!await holder.grow(2 * sizeBytes, [b])) {
+      assert.ok(await holder.unmount(DEADLINE_MS));
+      await a.mount([b]);
+    }
+    assert.ok((await a.copy.usage()).level!.total.bytes > 1.5 * sizeBytes);
+    assert.equal((await b.copy.usage()).sizeBytes, 2 * sizeBytes);
+  });
+
+  await t.step("after the front end's death, it is mounted again", async () => {
+    const writer = new Writer(`${a.data}/log`);
+    await writer.continues();
+    await a.kill("front");
+    await writer.failure;
+    await reaches(a, ({ kind }) => kind === "broken");
+    assert.equal(await holder.unmount(DEADLINE_MS), false);
+    await holder.catchUp(b, FULL_SPEED);
+    await a.mount([b]);
+    await writer.assertIn(`${a.data}/log`);
+    await a.store.end(a.id);
+    await assertSound(a, b);
+    assert.deepEqual(loopDevices(a.site.dir), []);
+  });
+});
+
+/** A workload that appends records and syncs each, until its first error. */
+class Writer {
+  /** Resolves with that error. */
+  readonly failure: Promise<unknown>;
+  #confirmed = 0;
+  #error: unknown;
+
+  constructor(path: string) {
+    this.failure = this.#run(path).catch((error) => this.#error = error);
+  }
+
+  async continues(): Promise<void> {
+    const before = this.#confirmed;
+    await until("writes are confirmed", () => this.#error !== undefined || this.#confirmed > before + 1);
+    assert.ifError(this.#error);
+  }
+
+  /** Asserts that no write that begins during `work` is confirmed or fails. */
+  async waits(work: () => Promise<unknown>): Promise<void> {
+    const before = this.#confirmed;
+    await work();
+    assert.ifError(this.#error);
+    assert.ok(this.#confirmed <= before + 1);
+  }
+
+  /** Asserts that a file has all confirmed records. */
+  async assertIn(path: string): Promise<void> {
+    const expected = Array.from({ length: this.#confirmed }, (_, index) => record(index)).join("");
+    assert.ok((await Deno.readTextFile(path)).startsWith(expected));
+  }
+
+  async #run(path: string): Promise<void> {
+    using file = await Deno.open(path, { append: true, create: true });
+    for (;; await delay(20)) {
+      await writeAll(file, new TextEncoder().encode(record(this.#confirmed)));
+      await file.syncData();
+      this.#confirmed++;
+    }
+  }
+}
+
+function record(index: number): string {
+  return String(index).padEnd(RECORD_BYTES);
+}
+
+async function reaches(node: CopyNode, isExpected: (state: HolderState) => boolean): Promise<void> {
+  let state: HolderState;
+  await until(() => JSON.stringify(state), async () => isExpected(state = await node.copy.holder.check(300)));
+}
+
+function random(path: string, mebibytes: number): Promise<void> {
+  const written = run(["dd", "if=/dev/urandom", `of=${path}`, "bs=1M", `count=${mebibytes}`, "conv=fsync"]);
+  written.catch(() => {}); // before it is awaited, a rejection would end the process without any clean-up
+  return written;
+}
+
+async function assertSound(a: CopyNode, b: CopyNode): Promise<void> {
+  await run(["cmp", a.image, b.image]);
+  await run(["e2fsck", "-f", "-n", a.image]);
+}
