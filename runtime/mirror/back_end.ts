@@ -118,7 +118,13 @@ export class BackEnds {
         limits,
       );
     }
-    const children = ["disk", ...links.map((_, index) => peerNode(index))];
+    // Before each read, the quorum would ask all peers for holes. It gives up at the first child that refuses.
+    const local = {
+      driver: "blkdebug",
+      image: "disk",
+      "inject-error": [{ event: "none", iotype: "block-status" }],
+    };
+    const children = [local, ...links.map((_, index) => peerNode(index))];
     await add("all", {
       driver: "quorum",
       children,

@@ -103,6 +103,14 @@ export class Daemon {
     return await Deno.connect({ transport: "unix", path: `/proc/${running.pid}/cwd/${socket}` });
   }
 
+  /** Makes a TCP server send at once. QEMU 7.2 leaves Nagle's algorithm on, which delays the second of two answers by 40 ms. */
+  async disableNagle(): Promise<void> {
+    const { calls, log } = this.#context, running = await this.process();
+    if (running !== undefined && !calls.disableNagle(running.pid)) {
+      log.warn("cannot set TCP_NODELAY for a mirror, which may slow it down");
+    }
+  }
+
   /** Sends a signal, if the daemon runs. */
   async signal(signal: Deno.Signal): Promise<void> {
     const running = await this.process();

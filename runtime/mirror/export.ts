@@ -108,6 +108,7 @@ export class MirrorExport implements Mirror {
           }],
           ["export", { type: "nbd", id: "disk", "node-name": "disk", writable: true }],
         ], { stopsOnError: true });
+        await this.#daemon.disableNagle();
         return port;
       } catch (error) {
         if (!/Address already in use/.test(reasonOf(error))) throw error;

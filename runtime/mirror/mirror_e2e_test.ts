@@ -229,9 +229,19 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
 
   await t.step("it refuses to punch holes, which it would not zero", async () => {
     await assert.rejects(
-      run(["fallocate", "--punch-hole", "-l", "512", `${a.site.dir}/mirrors/${a.id}/device`]),
+      run(["fallocate", "--punch-hole", "-l", "512", a.device]),
       /supported/,
     );
+  });
+
+  await t.step("reads do not wait for the mirror", async () => {
+    await using undo = new AsyncDisposableStack();
+    // They would queue behind a write.
+    await run(["fsfreeze", "--freeze", a.data]);
+    undo.defer(() => run(["fsfreeze", "--unfreeze", a.data]));
+    await b.kill("export", "SIGSTOP");
+    undo.defer(() => b.kill("export", "SIGCONT"));
+    await run(["cmp", "--bytes=1M", a.device, a.image], { signal: AbortSignal.timeout(DEADLINE_MS) });
   });
 
   await t.step("it grows, at the latest with the next mount", async () => {

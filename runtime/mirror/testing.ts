@@ -59,6 +59,11 @@ export class CopyNode implements Peer, AsyncDisposable {
     return this.store.copy(this.id, this.image);
   }
 
+  /** The front end's file. */
+  get device(): string {
+    return `${this.site.dir}/mirrors/${this.id}/device`;
+  }
+
   async mount(peers: readonly Peer[]): Promise<void> {
     await this.copy.holder.mount(peers);
     await this.copy.holder.bind(this.data);

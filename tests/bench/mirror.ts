@@ -6,13 +6,20 @@ import { median } from "./support/stats.ts";
 const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 7);
 const FILE_MIB = 64;
 
-type Measure = (place: { dir: string; port: number }) => Promise<number>;
+/** `cached` are the files below the directory in whose page cache its data can also be. */
+type Measure = (place: { dir: string; port: number; cached: string[] }) => Promise<number>;
 
 const MEASURES: Record<string, Measure> = {
   "`pgbench -N`, 1 client, per s": transactions("-N", 1),
   "`pgbench -N`, 8 clients, per s": transactions("-N", 8),
   "`pgbench -S` (cached reads), 8 clients, per s": transactions("-S", 8),
   "sequential writes, MiB/s": ({ dir }) => dd("if=/dev/zero", `of=${dir}/file`, "conv=fsync"),
+  "sequential reads from the disk, MiB/s": async ({ dir, cached }) => {
+    for (const path of [`${dir}/file`, ...cached]) {
+      await run(["dd", `if=${path}`, "iflag=nocache", "count=0"]);
+    }
+    return await dd(`if=${dir}/file`, "of=/dev/null");
+  },
 };
 
 /** Measures PostgreSQL on a volume with two copies and in a directory, in turns. Both copies share this machine. Returns Markdown. */
@@ -28,7 +35,7 @@ export async function mirrorBench(): Promise<string> {
     const { port } = servers.use(await startPostgres(dir));
     await pgbench(port, ["-i", "-s", "5"]);
     await run(["sync", "--file-system", dir]);
-    places.push({ dir, port });
+    places.push({ dir, port, cached: dir === holder.data ? [holder.device, holder.image] : [] });
   }
   const rows = ["| | directory | two copies | ratio |", "|---|---|---|---|"];
   for (const [name, measure] of Object.entries(MEASURES)) {
