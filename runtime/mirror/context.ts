@@ -17,6 +17,8 @@ export interface CopyContext {
   cgroup?: string;
   /** Command that is put before that of each daemon, such as `nsenter`. */
   launcher?: readonly string[];
+  /** Interval at which the bitmaps of served peers start anew, milliseconds. A peer that leaves gets the writes since then again. */
+  checkpointMs?: number;
 }
 
 /**

@@ -13,6 +13,8 @@ export const DAEMON_PROGRAM = "qemu-storage-daemon";
 /** Time that a daemon has to start or to end, milliseconds. */
 const TIMEOUT_MS = 30_000;
 const POLL_MS = 5;
+/** Priority string of GnuTLS, which would choose ChaCha20 for a pre-shared key, although processors accelerate AES. */
+const CIPHERS = "NORMAL:-CIPHER-ALL:+AES-128-GCM";
 /** Trace events that QEMU's NBD server logs just before it answers with an error. Their names depend on its version. */
 const ERROR_EVENTS = "nbd_co_send_*_error";
 
@@ -142,7 +144,7 @@ export class Daemon {
     const dir = `${this.dir}/${id}`;
     await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
     await Deno.writeTextFile(`${dir}/keys.psk`, `qemu:${key}\n`, { mode: 0o600 });
-    return { "qom-type": "tls-creds-psk", id, endpoint, dir };
+    return { "qom-type": "tls-creds-psk", id, endpoint, dir, priority: CIPHERS };
   }
 
   /** Reports whether the object `id` of {@linkcode credentials} has this key. */

@@ -12,12 +12,10 @@ import {
   MAX_CHECKSUM_BLOCKS,
   MAX_WRITE_BLOCKS,
   type Mirror,
+  MIRROR_PORTS,
 } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
-
-/** TCP ports on which mirrors listen, one per copy. */
-export const MIRROR_PORTS = { first: 7950, count: 256 };
 
 /**
  * A mirror's NBD export. Each back end of the holder gets a daemon and a key of its own, so that neither a delayed write of a former
@@ -93,7 +91,7 @@ export class MirrorExport implements Mirror {
   }
 
   async #listen(key: string, host: string): Promise<number> {
-    const { first, count } = MIRROR_PORTS, start = randomInt(count);
+    const { first, last } = MIRROR_PORTS, count = last - first + 1, start = randomInt(count);
     for (let tried = 0; tried < count; tried++) {
       const port = first + (start + tried) % count;
       try {
@@ -114,7 +112,7 @@ export class MirrorExport implements Mirror {
         if (!/Address already in use/.test(reasonOf(error))) throw error;
       }
     }
-    throw refusal("exhausted", `the ports ${first} to ${first + count - 1} are in use`);
+    throw refusal("exhausted", `the ports ${first} to ${last} are in use`);
   }
 
   async #requireOpen(): Promise<void> {

@@ -23,7 +23,7 @@ import { catchUp, compare, sendDifferences } from "./passes.ts";
 import { openLink } from "./peer_link.ts";
 import { STEP_TIMEOUT_MS, switchBackEnd } from "./switch.ts";
 
-/** Interval at which the bitmaps of served peers start anew, milliseconds. A peer that leaves gets the writes since then again. */
+/** Default of {@linkcode CopyContext.checkpointMs}. */
 const CHECKPOINT_MS = 30_000;
 /** Interval at which the peers are probed during a mount, milliseconds. */
 const MOUNT_PROBE_MS = 500;
@@ -44,7 +44,8 @@ export class HolderStack implements Holder {
   /** Aborts all calls at the unmount. */
   #calls = new AbortController();
   #changes = { begun: 0, ended: 0 };
-  #nextCheckpointMs = performance.now() + CHECKPOINT_MS;
+  /** End of the last checkpoint; infinity while one runs. */
+  #checkpointAtMs = performance.now();
 
   constructor(context: CopyContext, { image, mirror }: { image: Image; mirror: Mirror }) {
     this.#context = context;
@@ -193,13 +194,14 @@ export class HolderStack implements Holder {
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
     const state = await this.#backs.check(back, { stallMs, isBusy });
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
-    if (isHealthy && performance.now() > this.#nextCheckpointMs) void this.#checkpoint(back);
+    const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
+    if (isHealthy && isDue) void this.#checkpoint(back);
     return state;
   }
 
   /** Restarts the bitmaps of a back end's peers before a flush, so that they hold also if a peer loses power. Never throws. */
   async #checkpoint({ name, peers }: BackEnd): Promise<void> {
-    this.#nextCheckpointMs = Infinity;
+    this.#checkpointAtMs = Infinity;
     const { signal } = this.#calls;
     const settle = async () => {
       await this.#front.flush(signal);
@@ -214,7 +216,7 @@ export class HolderStack implements Holder {
         this.#context.log.warn("cannot renew the dirty bitmaps of a volume", { reason: reasonOf(error) });
       }
     }
-    this.#nextCheckpointMs = performance.now() + CHECKPOINT_MS;
+    this.#checkpointAtMs = performance.now();
   }
 
   async #mountUnlessStalled(signal: AbortSignal): Promise<void> {

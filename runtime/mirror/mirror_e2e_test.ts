@@ -13,6 +13,7 @@ import {
   MAX_WRITE_BLOCKS,
   type Peer,
 } from "./contract.ts";
+import { missingForCopies } from "./requirements.ts";
 import { type CopyNode, copyNodes, FULL_SPEED } from "./testing.ts";
 
 const sizeBytes = 64 << 20;
@@ -24,6 +25,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
   const [a, b, c] = nodes;
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   assert.equal(await a.store.lacks(), undefined);
+  assert.match((await missingForCopies([]))!, /apt-get install qemu-system-common/);
   for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
   await a.mount([]);
   const writer = new Writer(`${a.data}/log`);
@@ -234,14 +236,29 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     );
   });
 
-  await t.step("reads do not wait for the mirror", async () => {
-    await using undo = new AsyncDisposableStack();
-    // They would queue behind a write.
-    await run(["fsfreeze", "--freeze", a.data]);
-    undo.defer(() => run(["fsfreeze", "--unfreeze", a.data]));
-    await b.kill("export", "SIGSTOP");
-    undo.defer(() => b.kill("export", "SIGCONT"));
-    await run(["cmp", "--bytes=1M", a.device, a.image], { signal: AbortSignal.timeout(DEADLINE_MS) });
+  await t.step("a mirror that returns gets only what was written since a recent flush", async () => {
+    const record = `${a.site.dir}/mirrors/${a.id}/front/bitmap-${b.id}`;
+    await run(["sync", "--file-system", a.data]);
+    const before = await Deno.readTextFile(record);
+    await until("the bitmap starts anew", async () => {
+      await holder.check(DEADLINE_MS);
+      return await Deno.readTextFile(record) !== before;
+    });
+    await holder.serve([]);
+    b.asked.writtenBytes = 0;
+    await holder.catchUp(b, FULL_SPEED);
+    await holder.serve([b]);
+    assert.ok(b.asked.writtenBytes < 1 << 20, `${b.asked.writtenBytes}`);
+  });
+
+  await t.step("reads stay on the holder", async () => {
+    const packets = async () => {
+      const { stdout } = await b.host.run("ip", "-json", "-statistics", "link", "show", b.site.cable!);
+      return JSON.parse(stdout)[0].stats64.rx.packets;
+    };
+    const before = await packets(), reads = 256;
+    await run(["dd", `if=${a.device}`, "of=/dev/null", "iflag=direct", "bs=4K", `count=${reads}`]);
+    assert.ok(await packets() - before < reads);
   });
 
   await t.step("it grows, at the latest with the next mount", async () => {

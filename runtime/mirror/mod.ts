@@ -8,22 +8,15 @@
  *
  * @module
  */
-import { helperEnvironment } from "../lib/command.ts";
 import { directories, exists } from "../lib/files.ts";
-import { findProgram } from "../lib/programs.ts";
-import { reasonOf } from "../lib/errors.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "./contract.ts";
-import { DAEMON_PROGRAM } from "./daemon.ts";
 import { MirrorExport } from "./export.ts";
 import { HolderStack } from "./holder.ts";
 import { Image } from "./image.ts";
+import { missingForCopies } from "./requirements.ts";
 import { SystemCalls } from "./system_calls.ts";
 
-/** Programs that copies need, with their packages in Debian. */
-const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common", mke2fs: "e2fsprogs" };
-/** Devices that copies need, with their kernel modules. */
-const DEVICES = { "/dev/fuse": "fuse", "/dev/loop-control": "loop" };
 /** Time after which {@linkcode QemuBlockStore.end} uses force, milliseconds. */
 const END_TIMEOUT_MS = 10_000;
 
@@ -40,20 +33,8 @@ export class QemuBlockStore implements BlockStore, Disposable {
     this.#options = options;
   }
 
-  async lacks(): Promise<string | undefined> {
-    const dirs = helperEnvironment().PATH.split(":");
-    for (const [program, name] of Object.entries(PROGRAMS)) {
-      if (findProgram(program, dirs) === undefined) {
-        return `${program} is missing (Debian: apt-get install ${name})`;
-      }
-    }
-    for (const [device, module] of Object.entries(DEVICES)) {
-      try {
-        (await Deno.open(device, { read: true, write: true })).close();
-      } catch (error) {
-        return `${device} is unusable (${reasonOf(error).split(" (")[0]}); try \`modprobe ${module}\``;
-      }
-    }
+  lacks(): Promise<string | undefined> {
+    return missingForCopies();
   }
 
   copy(id: string, image: string): BlockCopy {

@@ -104,6 +104,6 @@ export class CopyNode implements Peer, AsyncDisposable {
 
   #newStore(): QemuBlockStore {
     const launcher = ["nsenter", `--net=${this.host.netnsPath}`];
-    return new QemuBlockStore({ stateDir: this.site.dir, log: silentLog, launcher });
+    return new QemuBlockStore({ stateDir: this.site.dir, log: silentLog, launcher, checkpointMs: 1_000 });
   }
 }

@@ -1,4 +1,5 @@
 import { existsSync } from "node:fs";
+import { MIRROR_PORTS } from "../../../runtime/mirror/contract.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import { type AgentSettings, isActive, type Machine } from "./machine.ts";
 import type { InstalledFile } from "./layout.ts";
@@ -59,6 +60,8 @@ export async function networkAdvice(
       "    ufw allow 8080/tcp",
       "  for the other nodes of a cluster:",
       `    ${cluster.map((port) => `ufw allow ${port}`).join(" && ")}`,
+      "  for volumes with copies:",
+      `    ufw allow ${MIRROR_PORTS.first}:${MIRROR_PORTS.last}/tcp`,
     );
   }
   if (await isActive(machine, "firewalld.service")) {
@@ -71,6 +74,8 @@ export async function networkAdvice(
       change("--add-port=8080/tcp"),
       "  for the other nodes of a cluster:",
       change(cluster.map((port) => `--add-port=${port}`).join(" ")),
+      "  for volumes with copies:",
+      change(`--add-port=${MIRROR_PORTS.first}-${MIRROR_PORTS.last}/tcp`),
     );
   }
   if (await isActive(machine, "dhcpcd.service") && !read("/etc/dhcpcd.conf")?.includes(INTERFACES)) {

@@ -1,6 +1,7 @@
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
+import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import {
@@ -71,6 +72,8 @@ export async function install(
   else if (steps.length === 0) await io.out(NO_CHANGE);
   if (advice !== "") await io.out(advice);
   if (options.dryRun) return exitCode.ok;
+  const lack = machine.root === "" && steps.length > 0 ? await missingForCopies() : undefined;
+  if (lack !== undefined) await io.out(`this node can hold no volume with copies: ${lack}\n`);
   if (await serviceState(machine) === undefined) {
     await io.out("installed; systemd does not run here, so start the agent with: hypercore agent\n");
     return exitCode.ok;

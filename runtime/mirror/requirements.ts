@@ -1,0 +1,27 @@
+import { helperEnvironment } from "../lib/command.ts";
+import { findProgram } from "../lib/programs.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { DAEMON_PROGRAM } from "./daemon.ts";
+
+/** Programs that copies need, with their packages in Debian. */
+const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common", mke2fs: "e2fsprogs" };
+/** Devices that copies need, with their kernel modules. */
+const DEVICES = { "/dev/fuse": "fuse", "/dev/loop-control": "loop" };
+
+/** Returns what this machine lacks for copies, with the way out; undefined if nothing. Needs root. `dirs` have the programs. */
+export async function missingForCopies(
+  dirs = helperEnvironment().PATH.split(":"),
+): Promise<string | undefined> {
+  for (const [program, name] of Object.entries(PROGRAMS)) {
+    if (findProgram(program, dirs) === undefined) {
+      return `${program} is missing (Debian: apt-get install ${name})`;
+    }
+  }
+  for (const [device, module] of Object.entries(DEVICES)) {
+    try {
+      (await Deno.open(device, { read: true, write: true })).close();
+    } catch (error) {
+      return `${device} is unusable (${reasonOf(error).split(" (")[0]}); try \`modprobe ${module}\``;
+    }
+  }
+}
