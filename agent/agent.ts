@@ -5,6 +5,7 @@ import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { HeldSpace } from "../runtime/held_space.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
+import { QemuBlockStore } from "../runtime/mirror/mod.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
@@ -160,6 +161,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         runtimeCheck,
         images,
         fence,
+        blocks: new QemuBlockStore({ stateDir, cgroup, log }),
         proxy,
         networks,
         tunnel,

@@ -1,7 +1,7 @@
 /** A volume, host directory or tmpfs that is mounted into a container at the path `target`. */
 export type ContainerMount =
-  /** A volume, which must exist; see `VolumeStore`. */
-  | { type: "volume"; name: string; target: string; isReadOnly: boolean }
+  /** A volume, which must exist; see `VolumeStore`. `sizeBytes` is its least size, if it is mirrored. */
+  | { type: "volume"; name: string; sizeBytes?: number; target: string; isReadOnly: boolean }
   /** Bind mount of a host directory. The path `source` must not contain symbolic links. */
   | { type: "bind"; source: string; target: string; isReadOnly: boolean }
   /** tmpfs mount. `sizeBytes` is half of the container's memory limit by default. */

@@ -49,6 +49,7 @@ const AGENT_ORDER: readonly string[] = [
   "forwarding",
   "certificates",
   "moves",
+  "mirrors",
   "placement",
   "schedules",
   "proof",

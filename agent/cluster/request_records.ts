@@ -179,13 +179,13 @@ export class RequestRecords implements StoredRequests {
     const values = new Map<string, Uint8Array>();
     let number = 0;
     for (const state of wanted) {
-      const { id, generation, createdAtMs, url, sourceRequest } = state;
+      const { id, generation, createdAtMs, url, mirrored, sourceRequest } = state;
       const [before, whole] = [present.get(id), requests.get(id)];
       if (whole === undefined || (before !== undefined && this.#matches.get(state) === before)) continue;
       // An application may have adopted the workload.
       const request = { ...whole, name: sourceRequest!.name, replica: sourceRequest!.replica };
       const known = before && this.#decode(before)!.record;
-      const next = create(RequestRecordSchema, { id, request, generation, createdAtMs, url, nodeName });
+      const next = create(RequestRecordSchema, { id, request, generation, createdAtMs, url, mirrored, nodeName });
       // Each restart and each wake-up has a new generation, which is not worth a write on all members.
       if (known && equals(RequestRecordSchema, next, { ...known, generation })) {
         this.#matches.set(state, before);
@@ -226,11 +226,11 @@ export class RequestRecords implements StoredRequests {
       this.#unreadable.add(stored);
       return undefined;
     }
-    const { id, request, generation, createdAtMs, url } = record;
+    const { id, request, generation, createdAtMs, url, mirrored } = record;
     if (request === undefined) return undefined;
     const sourceRequest = redactRequest(request);
     const { state } = publishedWorkload(
-      create(WorkloadStateSchema, { id, sourceRequest, status: "running", generation, createdAtMs, url }),
+      create(WorkloadStateSchema, { id, sourceRequest, status: "running", generation, createdAtMs, url, mirrored }),
     );
     const decoded = { record, state, request };
     this.#decoded.set(stored, decoded);

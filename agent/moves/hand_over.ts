@@ -23,7 +23,7 @@ export interface HandOverOptions {
   nodeId: string;
   core: Pick<ClusterCore, "nodes">;
   membership: Pick<SerfMember, "self">;
-  manager: Pick<WorkloadManager, "list">;
+  manager: Pick<WorkloadManager, "list" | "isMirrored">;
   apps: Adopters;
   local: Pick<LocalNode, "close">;
   mover: Pick<Mover, "moveAll">;
@@ -84,7 +84,7 @@ function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
     if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
     const isReplica = (request.replica ?? apps.adopted({ id, name: spec.name })) !== undefined;
     const isRestored = (request.backup?.restoreAfterSeconds ?? 0) > 0;
-    return (requestedVolumes(request).length === 0 || isRestored) && (isReplica || isRespawning);
+    return (requestedVolumes(request).length === 0 || isRestored || manager.isMirrored({ spec })) && (isReplica || isRespawning);
   }).map(({ id }) => id);
 }
 

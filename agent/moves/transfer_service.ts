@@ -54,7 +54,8 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
         volumes: await Promise.all(found.map(async ({ path, ...volume }) => ({
           ...volume,
           ...await volumes.handover.describe(volume.name, signal),
-          sizeBytes: BigInt(await volumeSize(path, signal)),
+          sizeBytes: BigInt(path === undefined ? 0 : await volumeSize(path, signal)),
+          isMirrored: path === undefined,
         }))),
       };
     },
@@ -63,6 +64,7 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       const names = await movedVolumes(options, { id, companionIds });
       if (!names.includes(volume)) throw refusal(volume, `workload "${id}" does not have it`);
       const [{ path }] = await pathsOf(manager, [volume]);
+      if (path === undefined) throw refusal(volume, "it has become mirrored; try again");
       const startedAtMs = BigInt(Date.now());
       using expected = network.streams.expect(signal);
       const { ticket, certificate, opened } = expected;
@@ -133,10 +135,12 @@ function groupChanged(id: string, reason: string): RuntimeError {
   return new RuntimeError("precondition", `Cannot move workload "${id}": ${reason}; try again`);
 }
 
+/** Describes volumes of this node. A mirrored one has no `path`, because it is not read. */
 async function pathsOf(manager: Pick<WorkloadManager, "volumes">, names: readonly string[]) {
   const all = await manager.volumes();
   return await Promise.all(names.map(async (name) => {
-    const { path, workload = "", target = "" } = all.find((volume) => volume.name === name) ?? {};
+    const { path, workload = "", target = "", isMirrored } = all.find((volume) => volume.name === name) ?? {};
+    if (isMirrored) return { name, path: undefined, workload, target };
     if (path === undefined || !await isDirectory(path)) throw refusal(name, "its data is missing");
     return { name, path, workload, target };
   }));

@@ -13,6 +13,7 @@ import type { Restic } from "../backups/restic.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { signCommand } from "../beacon/signed_command.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { Takeovers } from "../mirrors/takeovers.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import type { Companion, IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
@@ -60,12 +61,14 @@ export interface VolumeReceiverOptions {
   /** Backup program (restic). A node must have it to run workloads with backups. */
   restic: Pick<Restic, "require">;
   custody: Pick<BackupCustody, "share">;
+  takeovers: Pick<Takeovers, "prepare" | "switchOver" | "switchBack">;
   log: Log;
 }
 
 /**
  * Transfers the volumes of workloads that move to this node: copies them while the workload runs, creates its standby, then
  * stops it and copies the changes. After a failure the workload stays on the source node, and the next attempt resumes the transfer.
+ * Mirrored volumes are switched to their copies on this node instead.
  */
 export class VolumeReceiver implements IncomingVolumes {
   readonly #options: VolumeReceiverOptions;
@@ -99,8 +102,14 @@ export class VolumeReceiver implements IncomingVolumes {
     request: VmSpawnRequest,
     options: ReceiveOptions & { source: Client<typeof TransferService>; volumes: TransferredVolume[] },
   ): Promise<SourceLease> {
-    const { manager, images, restic, volumes: own } = this.#options;
-    const { id, volumes, signal, onPull: onProgress } = options;
+    const { manager, images, restic, takeovers, volumes: own } = this.#options;
+    const { id, from, signal, onPull: onProgress } = options;
+    const volumes = options.volumes.filter(({ isMirrored }) => !isMirrored);
+    const names = options.volumes.filter(({ isMirrored }) => isMirrored).map(({ name }) => name);
+    const switched = names.length > 0 ? { names, from } : undefined;
+    // Their registers could not change in one step.
+    const plain = switched && volumes.find((volume) => volume.id !== "");
+    if (plain !== undefined) throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others of its group`);
     const check = () => manager.dryRun(withoutVolumes(request));
     // The checks and the image pull come first, so that their failure does not interrupt the workload.
     await requireRsync();
@@ -111,7 +120,8 @@ export class VolumeReceiver implements IncomingVolumes {
       await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
     }
     // The move continues if no node has room for the backups, because it may be what frees a full disk.
-    for (const volume of volumes) await this.#options.custody.share(volume.id, signal);
+    for (const volume of options.volumes) await this.#options.custody.share(volume.id, signal);
+    if (switched) await takeovers.prepare(switched, signal);
     const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
       const startMs = performance.now();
@@ -120,9 +130,10 @@ export class VolumeReceiver implements IncomingVolumes {
     }
     await check();
     // The last pass changes files in place, so the container can already mount the copies.
-    await manager.standBy(request, { id, isIncoming: true, signal });
+    if (!switched) await manager.standBy(request, { id, isIncoming: true, signal });
     const onEnd = () => manager.removeStandby(id);
-    const hold = new SourceHold(options.source, { ...options, identity: this.#options.identity, onEnd });
+    const beforeEnd = () => switched && takeovers.switchBack(switched);
+    const hold = new SourceHold(options.source, { ...options, identity: this.#options.identity, beforeEnd, onEnd });
     try {
       await hold.begin();
       for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });
@@ -130,6 +141,7 @@ export class VolumeReceiver implements IncomingVolumes {
         const copy = epoch.id === "" ? undefined : nextCopy(epoch, randomId());
         await own.taken.complete({ name, copy, workload, target, createdAtMs: Date.now() }, options.from);
       }
+      if (switched) await takeovers.switchOver(switched, hold.signal);
       hold.signal.throwIfAborted();
       return hold;
     } catch (error) {
@@ -173,6 +185,8 @@ export class VolumeReceiver implements IncomingVolumes {
 interface HoldOptions extends ReceiveOptions {
   volumes: readonly TransferredVolume[];
   identity: VolumeReceiverOptions["identity"];
+  /** Called at disposal, while the lease lasts. */
+  beforeEnd(): Promise<void> | undefined;
   /** Called at disposal, after the lease has ended. */
   onEnd(): Promise<void>;
 }
@@ -219,6 +233,7 @@ class SourceHold implements SourceLease {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    await this.#options.beforeEnd();
     this.#lost.abort(refusal(this.#options.id, "the move has ended"));
     this.#scope[Symbol.dispose]();
     // Ends the lease immediately. If this call fails, the lease ends when it expires.

@@ -11,6 +11,7 @@ import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { HeldSpace } from "../../runtime/held_space.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import { openAdmin } from "../admin/mod.ts";
@@ -40,6 +41,7 @@ import type { Images } from "../images/images.ts";
 import { shareImages } from "../images/mod.ts";
 import { openLoss } from "../loss/mod.ts";
 import type { NodeKeys } from "../members/mod.ts";
+import { openCopyFiles, openMirrors } from "../mirrors/mod.ts";
 import { openMonitoring } from "../monitoring/mod.ts";
 import { openMoves, openTransfers } from "../moves/mod.ts";
 import { openOffsite } from "../offsite/mod.ts";
@@ -79,6 +81,8 @@ export interface NodeOptions {
   images: Images;
   /** Ends workloads whose volumes have lost their lease. */
   fence: Fence;
+  /** Data path of mirrored volumes. */
+  blocks: BlockStore;
   proxy: Proxy;
   /** Container network, on which the private networks of workloads are based. */
   networks: Pick<
@@ -177,6 +181,7 @@ export async function startNode(
     evict: (name, reason) => manager.evict(name, reason),
     log,
   });
+  const copyFiles = await openCopyFiles(config, { blocks: options.blocks, volumes });
   const storage = await openBackupStorage(config), { restic } = storage;
   const workloadSecrets = new WorkloadSecrets();
   const ports = openPorts(config, {
@@ -353,6 +358,12 @@ export async function startNode(
     registry,
     log,
   }));
+  const mirrors = add(openMirrors({
+    config, nodeId, cluster, network, enrolled, records, registers, files: copyFiles, manager, volumes, apps: appStore,
+    move: (id, signal): AsyncIterable<unknown> => moves.mover.move(id, { to: "", signal }),
+    registry, log,
+  }));
+  const { takeovers } = mirrors;
   const transfers = add(
     openTransfers({
       core,
@@ -363,6 +374,7 @@ export async function startNode(
       volumes,
       restic,
       custody: backups.custody,
+      takeovers,
       apps: appStore,
       signedCalls,
       log,
@@ -387,7 +399,10 @@ export async function startNode(
     beacon,
     policies,
     receiver: transfers.receiver,
-    lostVolumes: backups.lostVolumes,
+    lostVolumes: {
+      // A mirror has all writes, so it comes before any backup.
+      restore: (request, lost) => takeovers.failOver(request).then(() => backups.lostVolumes.restore(request, lost)),
+    },
     log,
   }));
   const { placer, locks } = placement;
@@ -659,6 +674,7 @@ export async function startNode(
     async shutDown() {
       await moves.handOver();
       await manager.shutDown();
+      await mirrors.shutDown();
     },
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };

@@ -277,10 +277,12 @@ export class LocalNode {
     const replica = this.#options.apps.adopted({ id: workload.id, name: workload.spec.name });
     const isAdopted = replica !== undefined;
     const notice = this.#options.manager.restoreNotice(workload);
+    const mirrored = this.#options.manager.isMirrored(workload);
     const isCurrent = cached?.version === version && cached.record === record && cached.proof === proof &&
-      cached.isAdopted === isAdopted && cached.notice === notice;
+      cached.isAdopted === isAdopted && cached.notice === notice && cached.state.mirrored === mirrored;
     if (isCurrent) return cached.state;
     const state = workloadState(workload, this.#options.manager.url(workload), notice);
+    state.mirrored = mirrored;
     // The workload's name now belongs to the service.
     if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });
     this.#states.set(workload, { version, record, proof, isAdopted, notice, state });

@@ -65,7 +65,7 @@ export interface PlacerOptions {
   records: Pick<Records, "get">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   spreading: Pick<Spreading, "begin">;
-  volumes: Pick<VolumeNodes, "withData" | "afterFailure">;
+  volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "withCopies">;
   apps: ServiceGroups;
   folders: Pick<FolderRecords, "uses" | "lock" | "add">;
   /** Records in a node's reputation whether the node started the workload that it had offered to run. */
@@ -245,8 +245,9 @@ export class Placer {
       : options.lostNodeId !== undefined
       ? volumes.afterFailure(request, others)
       : volumes.withData(request, others);
-    if (pinnedFolders(request).length === 0) return { nodes: all };
-    const choice = chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to });
+    const choice = pinnedFolders(request).length > 0
+      ? chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to })
+      : { allowed: all, preferred: options.dataFrom === undefined ? [] : volumes.withCopies(request, all), reason: undefined };
     const { allowed, preferred, reason } = choice;
     if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
       return { nodes: allowed, reason };

@@ -4,6 +4,8 @@ import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../volumes/service_groups.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
+import { isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
 import { dataIsOn } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 
@@ -49,13 +51,32 @@ export class VolumeNodes {
     throw refusal(`Cannot start apart from volume "${others[0]}" of its group`, this.#holders(others[0]));
   }
 
-  /** Returns the candidate to which the volumes of a failed node's workload have gone with its group; all if there is none. */
+  /**
+   * Returns the candidate to which the volumes of a failed node's workload have gone with its group; otherwise all that have copies in
+   * sync of those that are mirrored. Throws `precondition` if none has.
+   */
   afterFailure<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
     const left = having(
       candidates,
       this.#own(request).flatMap((name) => this.#options.volumeRecords.holders(name)),
     );
-    return left.length > 0 ? left : candidates;
+    if (left.length > 0) return left;
+    const mirrored = this.#mirrored(request);
+    const inSync = inSyncWith(candidates, mirrored);
+    if (inSync.length > 0 || mirrored.length === 0) return inSync;
+    const { name, holderName } = mirrored.find((each) => inSyncWith(candidates, [each]).length === 0) ?? mirrored[0];
+    const reason = `no node that could run it has a copy in sync, so it waits for node "${holderName}"`;
+    throw new RuntimeError("precondition", `Cannot take over volume "${name}": ${reason}`);
+  }
+
+  /** Returns the candidates to which a workload's mirrored volumes can be switched without copying; none if it has no such volumes. */
+  withCopies<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
+    const mirrored = this.#mirrored(request);
+    return mirrored.length === 0 ? [] : inSyncWith(candidates, mirrored);
+  }
+
+  #mirrored(request: VmSpawnRequest): Register[] {
+    return this.#own(request).flatMap((name) => this.#options.volumeRecords.registers(name)).filter(isMirrored);
   }
 
   #own(request: VmSpawnRequest): string[] {
@@ -91,6 +112,10 @@ export class VolumeNodes {
 /** Returns a request without volumes and backups, for the dry run on a node that does not have the volumes yet. */
 export function withoutVolumes(request: VmSpawnRequest): VmSpawnRequest {
   return { ...request, mounts: request.mounts.filter(({ type }) => type !== "volume"), backup: undefined };
+}
+
+function inSyncWith<N extends { id: string }>(nodes: readonly N[], registers: readonly Register[]): N[] {
+  return nodes.filter(({ id }) => registers.every((register) => isInSyncOn(register, id)));
 }
 
 function having<N extends { id: string }>(nodes: readonly N[], holders: readonly { nodeId: string }[]): N[] {

@@ -1,7 +1,14 @@
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount } from "../../runtime/engine.ts";
+import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
 import { isVolumeName, MAX_MOUNTS, targetProblem, VOLUME_NAME_RULE } from "../../runtime/volumes/names.ts";
 import { invalid } from "./invalid.ts";
+
+/** Maximum number of copies that a volume can be set to have. */
+export const MAX_COPIES = 3;
+/** Maximum size of a mirrored volume. A file on ext4 must be smaller than twice that. */
+export const MAX_VOLUME_BYTES = 8 * 2 ** 40;
+const SIZE_RULE = `a volume has a size of ${MIN_COPY_BYTES / 2 ** 20} MiB to ${MAX_VOLUME_BYTES / 2 ** 40} TiB`;
 
 /** Fields of a mount in a spawn request. */
 export type MountFields = Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes" | "pinned">;
@@ -15,12 +22,13 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
     if (problem !== undefined) throw new Error(`nothing can be mounted at "${target}": ${problem}`);
     if (targets.has(target)) throw new Error(`"${target}" is listed twice`);
     targets.add(target);
-    if (type !== "tmpfs" && sizeBytes !== 0n) throw new Error("only a tmpfs has a size");
+    if (type === "bind" && sizeBytes !== 0n) throw new Error("only a tmpfs or a volume has a size");
     if (type !== "bind" && pinned !== undefined) throw new Error("only a bind mount has the option pinned");
     switch (type) {
       case "volume":
         if (!isVolumeName(source)) throw new Error(`"${source}" is no name of a volume: ${VOLUME_NAME_RULE}`);
-        return { type, name: source, target, isReadOnly };
+        if (!isVolumeSize(sizeBytes)) throw new Error(SIZE_RULE);
+        return { type, name: source, target, isReadOnly, ...(sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) }) };
       case "bind":
         if (!source.startsWith("/") || /\p{Cc}/u.test(source)) {
           throw new Error(`"${source}" is no absolute path`);
@@ -50,4 +58,18 @@ export function requestedVolumes({ mounts }: Pick<VmSpawnRequest, "mounts">): st
 export function checkFileTarget(target: string): void {
   const problem = targetProblem(target);
   if (problem !== undefined) throw invalid("files", target, problem);
+}
+
+/** Throws `invalid` for a number of copies that no volume can have. Zero stands for none given. */
+export function checkCopies(copies: number): void {
+  if (copies > MAX_COPIES) throw invalid("copies", String(copies), `a volume has 1 to ${MAX_COPIES}`);
+}
+
+/** Throws `invalid` for a size that no volume can have. Zero stands for none given. */
+export function checkVolumeSize(bytes: bigint): void {
+  if (!isVolumeSize(bytes)) throw invalid("size", String(bytes), SIZE_RULE);
+}
+
+function isVolumeSize(bytes: bigint): boolean {
+  return bytes === 0n || (bytes >= MIN_COPY_BYTES && bytes <= MAX_VOLUME_BYTES);
 }

@@ -89,7 +89,7 @@ export async function openRegisters(
 /** Serves the volumes of all nodes to clients, and those of this node to the other members. */
 export function serveVolumes(options: LocalVolumesOptions & ClusterVolumesOptions): Feature {
   const { nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups } = options;
-  const local = localVolumes({ nodeId, nodeName, manager, volumes, volumeRecords });
+  const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {
     clientApis: [clientApi(VolumeService, {

@@ -6,10 +6,11 @@ import { checkSource } from "../../runtime/volumes/folder_mounts.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../runtime/volumes/file_tools.ts";
-import type { StoredVolume } from "../../runtime/volumes/mod.ts";
+import type { StoredVolume, VolumeStore } from "../../runtime/volumes/mod.ts";
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
+import type { MirrorStatus } from "./mirrored_volumes.ts";
 import { Restores, type VolumeContent, wentBack } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
@@ -30,6 +31,8 @@ export interface ListedVolume extends StoredVolume {
   id: string;
   /** Path of the volume's data; absent if the data is missing. */
   path?: string;
+  /** Absent unless it is mirrored, or should be. */
+  mirror?: MirrorStatus;
 }
 
 /** Result of {@linkcode NodeVolumes.acquire}. */
@@ -50,7 +53,8 @@ export class NodeVolumes implements AsyncDisposable {
   readonly handover: Handover;
   readonly restores: Restores;
   readonly replacements: Replacements;
-  readonly #copies: VolumeCopies;
+  readonly store: VolumeStore;
+  readonly copies: VolumeCopies;
   readonly #leases: Leases;
   readonly #options: NodeVolumesOptions;
 
@@ -59,8 +63,9 @@ export class NodeVolumes implements AsyncDisposable {
       options;
     const requireFree = this.#requireFree.bind(this);
     const requireUnused = this.#requireUnused.bind(this);
-    const copies = this.#copies = new VolumeCopies({ store, nodeId, nodeName, evict, nowMs, log });
+    const copies = this.copies = new VolumeCopies({ store, nodeId, nodeName, evict, nowMs, log });
     this.#leases = new Leases({ nodeId, store, fence, leaseMs, users, interrupt, log }, copies);
+    this.store = store;
     this.taken = new TakenVolumes(store);
     this.handover = new Handover({ store, taken: this.taken, copies, nowMs });
     this.replacements = new Replacements({ store, copies, requireFree, nowMs, log });
@@ -76,18 +81,19 @@ export class NodeVolumes implements AsyncDisposable {
     completeRemovals().catch((error) =>
       log.error("cannot delete removed volumes", { reason: reasonOf(error) })
     );
-    await this.#copies.join(cluster);
+    await this.copies.join(cluster);
     await this.#leases.join();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#leases[Symbol.asyncDispose]();
-    await this.#copies[Symbol.asyncDispose]();
+    await this.copies[Symbol.asyncDispose]();
   }
 
   /** Checks that this node can provide these mounts, without creating anything. Otherwise throws `precondition` with the reason. */
-  async check(mounts: readonly ContainerMount[]): Promise<void> {
+  async check(mounts: readonly ContainerMount[], copies = 0): Promise<void> {
     for (const name of namesIn(mounts)) await this.#find(name);
+    await this.copies.mirrors?.check({ mounts, copies });
     for (const mount of mounts) {
       if (mount.type === "bind") await checkSource(mount.source, this.#options.allowedDirs);
     }
@@ -98,18 +104,20 @@ export class NodeVolumes implements AsyncDisposable {
    * {@linkcode requireCurrent}.
    *
    * - `takenFrom`: source node, if the workload is moving to this node. Volumes copied from there can be used before the handover.
+   * - `volumeCopies`: number of copies that the workload asks for.
    * - `isShared`: reports whether another workload uses a volume too. After a failure, such volumes are kept.
    */
   async acquire(
     mounts: readonly ContainerMount[],
-    { takenFrom, isShared = () => false, signal }: {
+    { takenFrom, isShared = () => false, volumeCopies = 0, signal }: {
+      volumeCopies?: number;
       takenFrom?: string;
       isShared?: (name: string) => boolean;
       signal?: AbortSignal;
     } = {},
   ): Promise<AcquiredMounts> {
     const { store, nowMs, log } = this.#options;
-    const copies = this.#copies;
+    const copies = this.copies;
     const created: string[] = [];
     const starts: (() => void)[] = [];
     const undo = async () => {
@@ -137,6 +145,9 @@ export class NodeVolumes implements AsyncDisposable {
         else await this.#leases.forget(name);
       }
       for (const name of await this.#restOfGroup(mounts)) starts.push(await this.#require(name, signal));
+      if (takenFrom === undefined) await copies.mirrors?.configure({ mounts, copies: volumeCopies }, signal);
+      // A volume that has just become mirrored needs a lease.
+      if (this.areMirrored(mounts) && takenFrom === undefined) await this.requireCurrent(mounts, signal);
       return { mounts: await this.resolve(mounts), undo };
     } catch (error) {
       await undo();
@@ -156,17 +167,23 @@ export class NodeVolumes implements AsyncDisposable {
 
   /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */
   restoreNotices(mounts: readonly ContainerMount[]): string[] {
-    return Array.from(namesIn(mounts), (name) => ({ name, restoredAtMs: this.#copies.restoredAtMs(name) }))
+    return Array.from(namesIn(mounts), (name) => ({ name, restoredAtMs: this.copies.restoredAtMs(name) }))
       .filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack);
+  }
+
+  /** Reports whether there are named volumes among these mounts, and all are mirrored. */
+  areMirrored(mounts: readonly ContainerMount[]): boolean {
+    const names = [...namesIn(mounts)];
+    return names.length > 0 && names.every((name) => this.copies.isMirrored(name));
   }
 
   /** Asks the voters whether this node still holds a volume; a leased one needs their majority. Throws `unavailable` if not. */
   async confirm(name: string, signal: AbortSignal): Promise<void> {
     if (isAnonymous(name)) return;
-    const { register } = await this.#copies.require(name, { signal });
-    const { value, isCurrent } = await this.#copies.cluster.registers.read(register);
+    const { register } = await this.copies.require(name, { signal });
+    const { value, isCurrent } = await this.copies.cluster.registers.read(register);
     if (!isCurrent && value.leaseMs > 0) throw noMajority(value);
-    await this.#copies.require(name, { signal });
+    await this.copies.require(name, { signal });
   }
 
   /** Returns the mounts with the sources of bind mounts normalized. Throws `precondition` for a forbidden source. */
@@ -189,10 +206,10 @@ export class NodeVolumes implements AsyncDisposable {
     await this.#requireUnused(name);
     await this.#requireFree(sizeBytes, `create volume "${name}"`);
     const volume = { ...description, name, createdAtMs: nowMs() };
-    await this.#copies.lock.run(
+    await this.copies.lock.run(
       name,
       () =>
-        this.#copies.register(volume, (copy) =>
+        this.copies.register(volume, (copy) =>
           store.create({ ...volume, copy }, async (dir) => {
             await fill(dir);
             // Checked again, because another node may have created a volume with this name in the meantime.
@@ -204,7 +221,7 @@ export class NodeVolumes implements AsyncDisposable {
   /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */
   async list(): Promise<ListedVolume[]> {
     const { store, nodeId } = this.#options;
-    const copies = this.#copies;
+    const copies = this.copies;
     const holders = copies.hasJoined ? copies.cluster.registers.records.holders() : [];
     const stored = await store.list();
     const own = stored.filter((volume) =>
@@ -213,11 +230,7 @@ export class NodeVolumes implements AsyncDisposable {
     const names = new Set(stored.map(({ name }) => name));
     const lost = holders.filter((holder) => holder.nodeId === nodeId && !names.has(holder.name));
     return [
-      ...own.map((volume) => ({
-        ...volume,
-        id: volume.copy?.volumeId ?? volume.name,
-        path: store.dataPath(volume.name),
-      })),
+      ...own.map((volume) => this.#listed(volume)),
       ...lost.map(({ id, name, createdAtMs }) => ({ id, name, createdAtMs, workload: "", target: "" })),
     ];
   }
@@ -229,7 +242,7 @@ export class NodeVolumes implements AsyncDisposable {
   async remove(name: string): Promise<void> {
     const { store, nodeId } = this.#options;
     if (isAnonymous(name)) return await store.remove(name);
-    const copies = this.#copies;
+    const copies = this.copies;
     const { registers } = copies.cluster;
     await copies.lock.run(name, async () => {
       const own = registers.records.holders(name).find((holder) => holder.nodeId === nodeId);
@@ -239,8 +252,10 @@ export class NodeVolumes implements AsyncDisposable {
       if (value.holder !== nodeId) throw refusal(name, "this node no longer holds it");
       // The data is deleted first. Otherwise, an undecided removal could take effect after the volume was used again.
       const volume = await store.get(name);
+      if (volume?.isMirrored) await copies.mirrors?.close(name);
       if (volume !== undefined && copies.stateOf(volume) === "current") await store.remove(name);
-      await registers.change(value, remove(value, nodeId));
+      // The repairs of a mirrored volume begin epochs too.
+      await registers.change(value, (current) => remove(volume?.isMirrored && current.holder === nodeId ? current : value, nodeId)(current));
     });
   }
 
@@ -249,7 +264,7 @@ export class NodeVolumes implements AsyncDisposable {
    * `unavailable` without a majority of the voters, and `precondition` if the volume has another holder by now.
    */
   async giveUp({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
-    const { cluster, cluster: { registers } } = this.#copies;
+    const { cluster, cluster: { registers } } = this.copies;
     const { nodeId } = this.#options;
     const after = await registers.change(
       registers.records.get(id)!,
@@ -293,6 +308,16 @@ export class NodeVolumes implements AsyncDisposable {
     await this.#requireFree(neededBytes, "copy the volumes");
   }
 
+  #listed(volume: StoredVolume): ListedVolume {
+    const { copies } = this;
+    const id = volume.copy?.volumeId ?? volume.name;
+    const path = this.store.dataPath(volume.name);
+    const { wanted = 1 } = (copies.hasJoined ? copies.cluster.registers.records.get(id)?.mirroring : undefined) ?? {};
+    if (!volume.isMirrored && wanted === 1) return { ...volume, id, path };
+    const mirror = copies.mirrors?.status(volume.name);
+    return { ...volume, id, mirror, ...(mirror !== undefined && mirror.problem === undefined && { path }) };
+  }
+
   async #requireFree(neededBytes: number, action: string): Promise<void> {
     const { store, diskReserve } = this.#options;
     await makeDirectory(store.dir, { mode: 0o700 });
@@ -314,7 +339,7 @@ export class NodeVolumes implements AsyncDisposable {
       ? users().find(({ volumes, isOfGroup }) => isOfGroup && volumes.some((name) => own.has(name)))
       : undefined;
     if (member === undefined) return [];
-    const others = this.#copies.cluster.registers.records.holders().filter(({ name, ...holder }) =>
+    const others = this.copies.cluster.registers.records.holders().filter(({ name, ...holder }) =>
       holder.nodeId === nodeId && !own.has(name) && member.isOfGroup!(name)
     );
     const stored = await Promise.all(others.map(({ name }) => store.get(name)));
@@ -326,10 +351,11 @@ export class NodeVolumes implements AsyncDisposable {
   /** Resolves once a process may start with a volume. Returns a function for the case that it does not start. */
   async #require(name: string, signal: AbortSignal | undefined): Promise<() => void> {
     if (isAnonymous(name)) return () => {};
-    const { volume } = await this.#copies.require(name, { signal, takesBack: true });
+    const { volume, register } = await this.copies.require(name, { signal, takesBack: true });
     const cancel = this.restores.noteStart(name);
     try {
       await this.#leases.require(volume);
+      if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
       return cancel;
     } catch (error) {
       cancel();
@@ -339,7 +365,7 @@ export class NodeVolumes implements AsyncDisposable {
 
   /** Throws `precondition` if a member has, or may have, a volume with this name. */
   async #requireUnused(name: string): Promise<void> {
-    const { cluster } = this.#copies;
+    const { cluster } = this.copies;
     await cluster.catchUp();
     const holders = cluster.registers.records.holders(name);
     if (holders.length > 0) {
@@ -363,8 +389,8 @@ export class NodeVolumes implements AsyncDisposable {
     }
     if (volume !== undefined) return volume;
     if (isAnonymous(name)) throw refusal(name, "this node does not have it");
-    if (!this.#copies.hasJoined) throw refusal(name, "this node is joining the cluster");
-    const { cluster } = this.#copies;
+    if (!this.copies.hasJoined) throw refusal(name, "this node is joining the cluster");
+    const { cluster } = this.copies;
     await cluster.catchUp();
     const holders = cluster.registers.records.holders(name);
     if (holders.some((holder) => holder.nodeId === nodeId)) {

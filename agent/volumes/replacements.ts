@@ -131,6 +131,7 @@ export class Replacements {
     const staged = this.#staged(replacement.id);
     for (const { id, name, oldCopyId, copyId, newestMs } of replacement.volumes) {
       if (await staged.get(name) === undefined) continue;
+      if ((await store.get(name))?.isMirrored) await copies.mirrors?.flatten(name);
       await copies.lock.run(name, async () => {
         const restoredAtMs = replacement.atMs;
         const step: Update = (current) => {

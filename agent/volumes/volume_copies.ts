@@ -15,8 +15,10 @@ import {
   takeOver,
 } from "./core/epochs.ts";
 import { waitMsOf } from "./core/lease.ts";
+import { isMirrored } from "./core/mirroring.ts";
 import { compareValues, majorityOf, type Register, type Voter } from "./core/register.ts";
 import { type Electorate, nextVoters, wantedVoters } from "./core/voter_choice.ts";
+import type { MirroredVolumes } from "./mirrored_volumes.ts";
 import type { Registers } from "./registers.ts";
 import { randomId } from "./vote_store.ts";
 
@@ -76,6 +78,8 @@ export class VolumeCopies implements AsyncDisposable {
   readonly lock = new KeyedLock();
   /** Names of the copies that are being replaced, with the reason. They are neither mounted nor settled. */
   readonly reserved = new Map<string, string>();
+  /** Set by agent/mirrors before this node joins. */
+  mirrors: MirroredVolumes | undefined;
   readonly #options: VolumeCopiesOptions;
   readonly #joined = Promise.withResolvers<void>();
   readonly #closing = new AbortController();
@@ -89,6 +93,8 @@ export class VolumeCopies implements AsyncDisposable {
   readonly #settling = new Set<Promise<void>>();
   /** Result of {@linkcode restoredAtMs} for all volumes; absent after a change of a register. */
   #restored: ReadonlyMap<string, number> | undefined;
+  /** Names for which {@linkcode isMirrored} holds; absent after a change of a register. */
+  #mirrored: ReadonlySet<string> | undefined;
   #member: { cluster: VolumeCluster; upkeep: RegisterUpkeep } | undefined;
   #running: Promise<void> = Promise.resolve();
 
@@ -117,7 +123,7 @@ export class VolumeCopies implements AsyncDisposable {
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
     votes.onChosen = ({ id, name, holder }) => {
       if (holder !== nodeId) this.#asked.delete(id);
-      this.#restored = undefined;
+      this.#restored = this.#mirrored = undefined;
       this.settleSoon(name);
     };
     const stop = records.listen((value) => {
@@ -144,6 +150,13 @@ export class VolumeCopies implements AsyncDisposable {
         .map((holder) => [holder.name, holder.restoredAtMs]),
     );
     return this.#restored.get(name) ?? 0;
+  }
+
+  /** Reports whether the volume with this name is mirrored, if this node holds it or did. */
+  isMirrored(name: string): boolean {
+    if (this.#member === undefined) return false;
+    this.#mirrored ??= new Set(this.cluster.registers.records.registers().filter(isMirrored).map(({ name }) => name));
+    return this.#mirrored.has(name);
   }
 
   /** Returns the fields of a register that make this node the holder, with one of its copies. */
@@ -231,12 +244,15 @@ export class VolumeCopies implements AsyncDisposable {
     const options = { signal: this.#closing.signal };
     const outdated = await this.lock.run(name, () => this.#judge(name), options);
     if (outdated === undefined) return;
+    // First, because a process that waits for a write cannot end.
+    if (outdated.volume.isMirrored) await this.mirrors?.vacate(name);
     // Without the lock, because the stop of a workload that has moved deletes its volumes.
     await evict(name, `its volume "${name}" ${outdated.reason}`);
     await this.lock.run(name, async () => {
       const still = await this.#judge(name);
       if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
-      if (still.volume.isProvisional) await this.discard(name);
+      // The directory of a mirrored volume has no data.
+      if (still.volume.isProvisional || still.volume.isMirrored) await this.discard(name);
       else await this.setAside(still.volume, still.reason);
     }, options);
   }

@@ -3,10 +3,12 @@ import { RegisterValueSchema } from "../../proto/gen/hypercore/v1/register_pb.ts
 import { isOfSlot, isVolumeName, slotPrefix } from "../../runtime/volumes/names.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
+import { copiesOf } from "./core/mirroring.ts";
 import { compareValues, type JointStep, type Register } from "./core/register.ts";
 import type { VoteStore } from "./vote_store.ts";
 
 const PREFIX = "volume/";
+const ID = /^[0-9a-f]{16}$/;
 
 /** A volume, and the node that has its data. */
 export interface VolumeHolder extends Pick<Register, "id" | "name" | "createdAtMs" | "restoredAtMs"> {
@@ -103,8 +105,9 @@ export class VolumeRecords {
 
 /** Reports whether a value that another node has sent is well-formed. Its id and name become parts of paths. */
 export function isRegister(value: Register | undefined): value is Register {
-  return value !== undefined && /^[0-9a-f]{16}$/.test(value.id) && isVolumeName(value.name) &&
+  return value !== undefined && ID.test(value.id) && isVolumeName(value.name) &&
     value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length &&
+    Number.isSafeInteger(value.mirroring?.sizeBytes ?? 0) && copiesOf(value).every(({ id }) => ID.test(id)) &&
     (value.joint === undefined || isJointStep(value.joint, value.id));
 }
 

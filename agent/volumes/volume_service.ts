@@ -20,6 +20,9 @@ import type { PeerNetwork } from "../peer/mod.ts";
 import { askNodes, type KnownNode } from "../rpc/ask_nodes.ts";
 import { withFirst } from "../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../rpc/principal.ts";
+import { isMirrored, mirrorState } from "./core/mirroring.ts";
+import type { Register } from "./core/register.ts";
+import type { MirrorStatus } from "./mirrored_volumes.ts";
 import type { ListedVolume, NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
 
@@ -36,6 +39,7 @@ export interface UsedVolumes {
 export interface LocalVolumesOptions {
   nodeId: string;
   nodeName: string;
+  core: { nodes(): readonly KnownNode[] };
   manager: UsedVolumes;
   volumes: Pick<NodeVolumes, "create" | "requireRoom" | "giveUp" | "restores">;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
@@ -49,7 +53,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
     async list({ name, sizes }, { signal }) {
       const wanted = (await manager.volumes()).filter((volume) => name === "" || volume.name === name);
       const volumes: Volume[] = [];
-      for (const { createdAtMs, path, usedBy, ...volume } of wanted) {
+      for (const { createdAtMs, path, usedBy, mirror, ...volume } of wanted) {
         volumes.push(create(VolumeSchema, {
           ...volume,
           node: nodeName,
@@ -59,7 +63,8 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
           createdAtMs: BigInt(createdAtMs),
           usedBy,
           path,
-          ...(path === undefined && { problem: "its data is missing" }),
+          ...(path === undefined && { problem: mirror?.problem ?? "its data is missing" }),
+          ...mirrorFields(volumeRecords.get(volume.id), { core: options.core, status: mirror }),
           ...(sizes && path !== undefined && { sizeBytes: BigInt(await volumeSize(path, signal)) }),
         }));
       }
@@ -68,10 +73,11 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
     async remove({ name, lost }) {
       const volume = (await manager.volumes()).find((each) => each.name === name);
       if (volume === undefined) throw notFound(name);
-      if (volume.path === undefined && !lost) {
+      const isMissing = volume.path === undefined && !volume.isMirrored;
+      if (isMissing && !lost) {
         throw refusal("remove", name, "its data is missing on its node; --lost gives it up");
       }
-      if (volume.path === undefined && volume.usedBy === undefined) {
+      if (isMissing && volume.usedBy === undefined) {
         await options.volumes.giveUp(volume);
       } else await manager.removeVolume(name);
       return {};
@@ -138,7 +144,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       const { id, name, nodeId, nodeName: node } = holder;
       const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
       const problem = "its node is unreachable";
-      response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, problem }));
+      const mirrored = mirrorFields(volumeRecords.get(id), { core });
+      response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, ...mirrored, problem }));
     }
     const backups = await backupsByName(request.name, context.signal);
     for (const volume of response.volumes) volume.backups = messagesOf(backups.get(volume.id));
@@ -185,6 +192,26 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
   };
 }
 
+/** Returns the fields of a listed volume that describe its copies. Only its holder has the `status`. */
+function mirrorFields(
+  register: Register | undefined,
+  { core, status }: Pick<ClusterVolumesOptions, "core"> & { status?: MirrorStatus },
+) {
+  if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) return {};
+  const { wanted, sizeBytes, copies, differingBlocks } = register.mirroring;
+  const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+  return {
+    wantedCopies: wanted,
+    capacityBytes: BigInt(sizeBytes),
+    copies: copies.map((copy) => ({
+      node: copy.nodeName,
+      state: mirrorState(copy, live.has(copy.nodeId)),
+      progress: status?.progress.get(copy.id),
+    })),
+    warnings: [...differingBlocks > 0 ? [`its copies differ in ${differingBlocks} blocks`] : [], ...status?.warnings ?? []],
+  };
+}
+
 function messagesOf(backups: readonly ListedBackup[] = []): VolumeBackup[] {
   return backups.map((backup) => create(VolumeBackupSchema, backup));
 }
@@ -212,7 +239,7 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
       using _slot = slots.take(slotHolder(context));
       const { signal } = context;
       const volume = (await manager.volumes()).find((each) => each.name === name);
-      if (volume?.path === undefined) throw refusal("export", name, "its data is missing");
+      if (volume?.path === undefined) throw refusal("export", name, volume?.mirror?.problem ?? "its data is missing");
       if (volume.usedBy !== undefined) {
         throw refusal("export", name, `workload ${volume.usedBy} has it; stop it first`);
       }

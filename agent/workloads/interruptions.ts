@@ -58,14 +58,17 @@ export async function restartWorkload(
   }
 }
 
-/** Stops the process of a running workload, and starts it again as soon as that is possible, regardless of its restart policy. */
+/**
+ * Stops the process of a running workload, and starts it again as soon as that is possible, regardless of its restart policy. With
+ * `wakes` also that of a sleeping one, which has its mounts already.
+ */
 export function interruptWorkload(
   context: WorkloadContext,
   workload: Workload,
-  options: { reason: string; graceMs: number },
+  options: { reason: string; graceMs: number; wakes?: boolean },
 ): Promise<void> {
   return context.queue.run(workload.id, async () => {
-    if (workload.phase !== "running") return;
+    if (workload.phase !== "running" && !(options.wakes && workload.phase === "sleeping")) return;
     context.emit("exited", workload.id, options.reason);
     try {
       await endRun(context, workload, options);

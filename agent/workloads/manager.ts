@@ -107,6 +107,11 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#standbys.remove(id);
   }
 
+  /** Removes all standbys, because what they have mounted changes. Never throws. */
+  removeStandbys(): Promise<void> {
+    return this.#standbys.removeAll();
+  }
+
   /** Watches the disk until disposal, and stops workloads that take too much of it; see {@linkcode DiskWatch}. */
   watchDisk(options: DiskWatchOptions): AsyncDisposable {
     return new DiskWatch(this.#context, options, this.#supervisor);
@@ -235,12 +240,18 @@ export class WorkloadManager implements AsyncDisposable {
     return [...this.#context.workloads.values()].flatMap(({ id, spec, record, phase }) => {
       const volumes = volumeNames(spec.mounts);
       if (volumes.length === 0 || record.outcome !== undefined) return [];
-      const mayFailOver = (spec.backup?.restoreAfterSeconds ?? 0) > 0 && record.request.restart !== "no";
+      const isRestored = (spec.backup?.restoreAfterSeconds ?? 0) > 0;
+      const mayFailOver = (isRestored || this.isMirrored({ spec })) && record.request.restart !== "no";
       const user = { id, volumes, mayFailOver, isRunning: phase === "running" };
       const group = spec.replica && this.#context.options.groupOf(spec.replica);
       const isAlone = group === undefined || (group.services.length <= 1 && group.slotIds.length <= 1);
       return isAlone ? user : { ...user, isOfGroup: (name: string) => isOfGroup(name, group) };
     });
+  }
+
+  /** Reports whether a workload has volumes, and all are mirrored. */
+  isMirrored({ spec }: Pick<Workload, "spec">): boolean {
+    return this.#context.options.volumes.areMirrored(spec.mounts);
   }
 
   /** Returns the message for a workload whose volumes went back to a backup; empty if they did not, or that was acknowledged. */
@@ -249,7 +260,7 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /** Stops the process of a workload for a while; see {@linkcode interruptWorkload}. */
-  async interrupt(id: string, options: { reason: string; graceMs: number }): Promise<void> {
+  async interrupt(id: string, options: { reason: string; graceMs: number; wakes?: boolean }): Promise<void> {
     await interruptWorkload(this.#context, this.get(id), options);
   }
 

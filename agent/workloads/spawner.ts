@@ -83,7 +83,7 @@ export async function dryRun(context: WorkloadContext, request: VmSpawnRequest):
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
   const chosen = await policies.choose(request);
-  await Promise.all([volumes.check(spec.mounts), devices.check(spec)]);
+  await Promise.all([volumes.check(spec.mounts, request.volumeCopies), devices.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
@@ -211,6 +211,7 @@ async function createContainer(
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
   const acquired = await volumes.acquire(spec.mounts, {
+    volumeCopies: record.request.volumeCopies,
     takenFrom: record.takenFrom,
     isShared: (name) => ledger.volumeOwner(name, id) !== undefined,
     signal: options.signal,

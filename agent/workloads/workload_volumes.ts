@@ -96,7 +96,7 @@ export class SlotVolumes {
     requireStaying(this.#context, mounts.map(({ name }) => name));
     ledger.change(id, whole);
     this.#workload.spec = whole;
-    const acquired = await volumes.acquire(mounts, { takenFrom: record.takenFrom });
+    const acquired = await volumes.acquire(mounts, { takenFrom: record.takenFrom, volumeCopies: record.request.volumeCopies });
     this.#undo = acquired.undo;
     const added = mounts.map(({ type, name, target }) => create(MountSchema, { type, source: name, target }));
     const request = create(VmSpawnRequestSchema, {

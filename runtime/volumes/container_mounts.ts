@@ -123,7 +123,7 @@ export class ContainerMounts {
     }
     const path = this.#volumes.dataPath(name);
     if (!await exists(path)) {
-      if (volume.workload !== "") {
+      if (volume.workload !== "" || volume.isMirrored) {
         throw new RuntimeError(
           "precondition",
           `Cannot mount volume "${name}": its data is missing at "${path}"`,
@@ -131,6 +131,9 @@ export class ContainerMounts {
       }
       const layers = snapshotLayers(snapshot) ?? [];
       await fillVolume(path, { layers, source: target, layerFiles: this.#layerFiles, signal });
+    }
+    if (volume.isMirrored && volume.workload === "") {
+      await fillMounted(path, { layers: snapshotLayers(snapshot) ?? [], source: target, layerFiles: this.#layerFiles, signal });
     }
     const workload = container.name ?? container.hostname;
     // The write waits for the disk, which would prolong the gap between a replica and its successor.
@@ -276,4 +279,18 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
   await Deno.rename(draft, path);
   await syncDirectory(dirname(path));
   for (const each of [image, links]) await removeAll(each);
+}
+
+/** Like {@linkcode fillVolume} for a mount point, which no rename can replace. Does nothing unless it is empty. */
+async function fillMounted(path: string, options: FillOptions): Promise<void> {
+  const { source, signal } = options;
+  for await (const _entry of Deno.readDir(path)) return;
+  const files = `${path}.first`;
+  await removeAll(files);
+  await fillVolume(files, options);
+  const { code, stderr } = await runCommand({ program: "cp", args: ["-aT", "--", files, path], timeoutMs: COPY_TIMEOUT_MS });
+  await removeAll(files);
+  if (code === 0) return await syncTree(path, signal);
+  for await (const { name } of Deno.readDir(path)) await removeAll(`${path}/${name}`);
+  throw new RuntimeError("failed", `Cannot copy "${source}" of the image to a volume: ${stderr.trim()}`);
 }

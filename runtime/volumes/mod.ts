@@ -31,7 +31,7 @@ export const TAKEN_FROM_FILE = "taken-from";
 const REMOVED = ".removed-";
 
 /** A fact about a copy that an empty file in its directory records, so that it needs no free space. */
-export type VolumeMark = "released" | "leased";
+export type VolumeMark = "released" | "leased" | "mirrored";
 
 /** Identity of a node's copy of a volume. */
 export interface VolumeCopy {
@@ -62,6 +62,8 @@ export interface StoredVolume {
   isReleased?: boolean;
   /** Whether this node has proposed that the volume be held under a lease. */
   isLeased?: boolean;
+  /** Whether its data is, or may be, in a mirrored copy. That is mounted at its data path. */
+  isMirrored?: boolean;
 }
 
 /**
@@ -183,11 +185,12 @@ export class VolumeStore {
 
   /** Reads the description of a volume in the directory `dir`. Replaces damaged values by defaults, so that the data can still be used. */
   async read(name: string, dir = this.path(name)): Promise<StoredVolume> {
-    const [text, takenFrom, isReleased, isLeased] = await Promise.all([
+    const [text, takenFrom, isReleased, isLeased, isMirrored] = await Promise.all([
       readIfExists(`${dir}/volume.json`),
       readIfExists(`${dir}/${TAKEN_FROM_FILE}`),
       exists(`${dir}/released`),
       exists(`${dir}/leased`),
+      exists(`${dir}/mirrored`),
     ]);
     let stored: Partial<StoredVolume> = {};
     try {
@@ -201,6 +204,7 @@ export class VolumeStore {
       ...(isProvisional === true && { isProvisional }),
       ...(isReleased && { isReleased }),
       ...(isLeased && { isLeased }),
+      ...(isMirrored && { isMirrored }),
       ...(isCopy(copy) && { copy }),
       name,
       createdAtMs: Number.isSafeInteger(createdAtMs) ? createdAtMs! : 0,

@@ -144,7 +144,7 @@ export class Failover implements RescheduleView {
     const absent = this.#context.absent.get(best.nodeId);
     const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
     // A clean shutdown must not cause a restore, which would lose writes.
-    if (hasVolumes(best.state) && (!hasBackup || absent?.isAwaited)) return undefined;
+    if (hasVolumes(best.state) && (!(hasBackup || best.state.mirrored) || absent?.isAwaited)) return undefined;
     const deadMs = (absent ?? this.#context.table.get(best.nodeId))?.deadMs;
     if (deadMs === undefined) return undefined;
     // Nobody may have seen an absent node fail: it can be the last one to start.
@@ -338,13 +338,13 @@ function isInRevision(state: WorkloadState): boolean {
  * Returns the delay between a node's failure and the rescheduling of its workload, in milliseconds:
  *
  * - undefined for a workload with a pinned folder, which no backup contains
- * - 0 for a workload without volumes
+ * - 0 for a workload without volumes, or with mirrored ones
  * - the time that the user has set for the restore of its volumes
  * - undefined otherwise: the workload waits for its node
  */
 export function restoreDelay(state: WorkloadState): number | undefined {
   if (state.sourceRequest?.mounts.some(isPinned)) return undefined;
-  if (!hasVolumes(state)) return 0;
+  if (!hasVolumes(state) || state.mirrored) return 0;
   const seconds = state.sourceRequest!.backup?.restoreAfterSeconds ?? 0;
   return seconds > 0 ? seconds * 1000 : undefined;
 }

@@ -5,6 +5,7 @@
  * @module
  */
 import type { VolumeCopy } from "../../../runtime/volumes/mod.ts";
+import { isMirrored } from "./mirroring.ts";
 import type { Register, Span, Update, Voter } from "./register.ts";
 
 /** The fields of a register that name a node and its copy. */
@@ -108,9 +109,12 @@ export function replaceCopy(oldCopyId: string, to: Holding & Rewind): Update {
       : undefined;
 }
 
-/** Step of a failover. It is refused for a volume without a lease, whose holder would not stop, unless it was abandoned. */
+/**
+ * Step of a failover to a backup. Unless the volume was abandoned, it is refused for one without a lease, whose holder would not stop,
+ * and for a mirrored one, which must lose no write.
+ */
 export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
-  return (current) => current.leaseMs > 0 || current.copyId === "" ? takeOver(after, to)(current) : undefined;
+  return (current) => (current.leaseMs > 0 && !isMirrored(current)) || current.copyId === "" ? takeOver(after, to)(current) : undefined;
 }
 
 /** Step that needs no consent of the holder of the epoch `after`. The next holder waits for the end of its lease. */
@@ -119,8 +123,18 @@ export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
     if (current.generation !== after.generation || current.epoch !== after.epoch) return undefined;
     const hasOldCopies = current.hasOldCopies || current.holder !== "";
     const priorLeaseMs = Math.max(current.priorLeaseMs, current.leaseMs);
-    return { ...current, ...to, epoch: current.epoch + 1, hasOldCopies, priorLeaseMs };
+    return { ...current, ...to, ...mirroringAfter(current, to), epoch: current.epoch + 1, hasOldCopies, priorLeaseMs };
   };
+}
+
+/** Returns the mirrors after a takeover. They continue only if it is with the same copy, whose node has a new id. */
+function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pick<Register, "mirroring"> {
+  if (mirroring === undefined) return {};
+  if (to.copyId !== copyId) return { mirroring: { ...mirroring, copies: [], sinceEpoch: epoch + 1 } };
+  const copies = mirroring.copies.map((copy) =>
+    copy.id === copyId ? { ...copy, nodeId: to.holder, nodeName: to.holderName } : copy
+  );
+  return { mirroring: { ...mirroring, copies } };
 }
 
 /**
@@ -143,8 +157,9 @@ export function endWait({ generation, epoch }: Epoch): Update {
 export function remove(after: Epoch, by: string): Update {
   return (current) => {
     const next = takeOver(after, { holder: "", holderName: "", copyId: "", restoredAtMs: 0 })(current);
-    const { holder, hasOldCopies, priorLeaseMs } = current;
-    return next && { ...next, leaseMs: 0, ...(holder === by && { hasOldCopies, priorLeaseMs }) };
+    const { holder, hasOldCopies, priorLeaseMs, mirroring } = current;
+    const consented = { hasOldCopies, priorLeaseMs, ...(mirroring && { mirroring: { ...mirroring, copies: [] } }) };
+    return next && { ...next, leaseMs: 0, ...(holder === by && consented) };
   };
 }
 

@@ -7,6 +7,7 @@
  *
  * @module
  */
+import type { Mirroring } from "./mirroring.ts";
 
 /** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
 export const MAX_ROUNDS = 16;
@@ -62,6 +63,8 @@ export interface Register {
   stepId: string;
   /** Step in progress that also changes other volumes; see `joint_steps.ts`. */
   joint?: JointStep;
+  /** Absent for a volume that was never set to have copies. */
+  mirroring?: Mirroring;
 }
 
 /** The times after the first of these and up to the second, milliseconds since 1970. */

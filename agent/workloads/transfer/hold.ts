@@ -34,14 +34,15 @@ export async function holdWorkload(
     record.outcome === undefined
   );
   const members = [...companions, workload];
-  for (const { id, hold, record } of members) {
+  for (const { id, spec, hold, record } of members) {
     if (hold !== undefined) throw refusal(id, "another node is taking it over");
     // The restart after an earlier hold is still pending. It would get the same generation as the successor.
-    if (record.isHeld) throw refusal(id, "it is starting again after another move");
+    // With mirrored volumes it may be pending for good, because this node's disk has failed.
+    if (record.isHeld && !context.options.volumes.areMirrored(spec.mounts)) throw refusal(id, "it is starting again after another move");
   }
   const other = usersOfAny(context, volumes).find((each) => !members.includes(each));
   if (other !== undefined) throw refusal(leaderId, `workload "${other.id}" uses its volumes too`);
-  const successor = { nodeId, generation: Math.max(generation, record.generation + 1) };
+  const successor = { nodeId, generation: Math.max(generation, record.generation + (record.isHeld ? 2 : 1)) };
   for (const each of members) each.hold = { ...successor, leaderId, volumes, cancel() {} };
   const end = (member: Workload, { hold } = member) =>
     context.queue.run(member.id, async () => {

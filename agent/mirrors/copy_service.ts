@@ -1,0 +1,82 @@
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { CopyReference, CopyService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
+import type { Mirror } from "../../runtime/mirror/contract.ts";
+import { callerOf } from "../peer/mod.ts";
+import { nextCopy } from "../volumes/core/epochs.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import { isRegister, plain } from "../volumes/volume_records.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { missingFile } from "./copy_files.ts";
+import { admits } from "./core/steps.ts";
+import type { HeldVolumes } from "./held_volumes.ts";
+
+/** Returns the service for the other nodes that have copies. Exports listen on the IP address `host`. */
+export function copyService(
+  { registers, files, manager }: MirrorContext,
+  { held, host }: { held: HeldVolumes; host: string },
+): ServiceImpl<typeof CopyService> {
+  /** Stores the caller's value, so that no earlier holder is admitted again, also after a restart. Returns the latest known one. */
+  const learn = async (copy: CopyReference | undefined): Promise<Register> => {
+    const base = copy?.register && plain(copy.register);
+    if (!isRegister(base)) throw new RuntimeError("invalid", "Cannot use a copy: its register is malformed");
+    await registers.votes.vote({ base });
+    return registers.records.get(base.id)!;
+  };
+  const outdated = ({ name }: Register) =>
+    refusal(name, { action: "mirror", reason: "the caller does not hold it, or has given this copy up" });
+  const withMirror = <T>(copy: CopyReference | undefined, call: HandlerContext, work: (mirror: Mirror) => Promise<T>) => {
+    const copyId = copy?.id ?? "";
+    return files.lock.run(copyId, async () => {
+      const value = await learn(copy);
+      if (!admits(value, { caller: callerOf(call).nodeId, copyId })) throw outdated(value);
+      if (files.isShutDown) throw refusal(value.name, { action: "mirror", reason: "this node shuts down" });
+      const isOfVolume = files.list().some(({ id, volumeId }) => id === copyId && volumeId === value.id);
+      if (!isOfVolume || !await files.has(copyId)) throw missingFile(copyId);
+      return await work(files.get(copyId).mirror);
+    }, { signal: call.signal });
+  };
+  const requireRoom = async (neededBytes: number) => {
+    const reason = await files.refusal(neededBytes);
+    if (reason !== undefined) throw new RuntimeError("precondition", reason);
+  };
+  return {
+    async probe({ neededBytes }) {
+      await requireRoom(neededBytes);
+      return {};
+    },
+    async create(copy, call) {
+      const value = await learn(copy);
+      if (value.holder !== callerOf(call).nodeId || !isMirrored(value)) throw outdated(value);
+      await requireRoom(0);
+      await files.create(nextCopy(value, copy.id), { sizeBytes: value.mirroring!.sizeBytes, isBlank: true });
+      return {};
+    },
+    open: async ({ copy, ...request }, call) => ({
+      port: await withMirror(copy, call, (mirror) => mirror.open(request, host)),
+    }),
+    checksums: async ({ copy, ...range }, call) => ({
+      checksums: await withMirror(copy, call, (mirror) => mirror.checksums(range)) as Uint8Array<ArrayBuffer>,
+    }),
+    async write({ copy, ...request }, call) {
+      await withMirror(copy, call, (mirror) => mirror.write(request));
+      return {};
+    },
+    async prepare({ names }, call) {
+      const guest = callerOf(call).nodeId;
+      await Promise.all(names.map((name) => held.require(name).repairs.complete({ guest, signal: call.signal })));
+      return {};
+    },
+    async release({ names }, call) {
+      const holds = names.flatMap((name) => manager.usersOf(name)).map(({ hold }) => hold);
+      const isHeld = (name: string) =>
+        holds.length > 0 && holds.every((hold) => hold?.nodeId === callerOf(call).nodeId && hold.volumes.includes(name));
+      const used = names.find((name) => !isHeld(name));
+      if (used !== undefined) throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
+      await manager.removeStandbys();
+      await Promise.all(names.map((name) => held.require(name).mount.close()));
+      return {};
+    },
+  };
+}

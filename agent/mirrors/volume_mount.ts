@@ -1,0 +1,209 @@
+import { AbortScope } from "../../runtime/lib/async.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { Semaphore } from "../../runtime/lib/locks.ts";
+import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../runtime/mirror/contract.ts";
+import { copiesOf, isMirrored, type MirrorCopy, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import type { Register, Update } from "../volumes/core/register.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { type Effect, join, mirrorsToKeep, mount, narrow, type Procedure, type Result, unmount } from "./core/protocol.ts";
+import { amend, holds, type Tenure } from "./core/steps.ts";
+import { VolumeDirectory } from "./volume_directory.ts";
+
+/** Time without an answer after which a mirror is dropped, milliseconds. */
+const STALL_MS = 2_000;
+/** Time for which a mount after an unclean end waits for the comparison with a mirror, which otherwise catches up later; milliseconds. */
+const EQUALIZE_MS = 5_000;
+/** Time after which an unmount uses force, milliseconds. */
+const UNMOUNT_MS = 20_000;
+
+/** The mount of a volume during one tenure of this node: the driver of `core/protocol.ts`. */
+export class VolumeMount {
+  readonly name: string;
+  readonly tenure: Tenure;
+  readonly directory: VolumeDirectory;
+  readonly #context: MirrorContext;
+  readonly #first: Register;
+  readonly #turn = new Semaphore(1);
+  /** Exists while the files are in the directory. */
+  #mounted: AbortController | undefined;
+  /** Whether a procedure was abandoned, so that the data path may wait for the next one. */
+  #isUnfinished = false;
+
+  constructor(context: MirrorContext, value: Register) {
+    this.#context = context;
+    this.#first = value;
+    this.name = value.name;
+    this.tenure = { holder: value.holder, copyId: value.copyId };
+    this.directory = new VolumeDirectory(value.name, context);
+  }
+
+  /** Latest known value of the register. */
+  get value(): Register {
+    return this.#context.registers.records.get(this.#first.id) ?? this.#first;
+  }
+
+  /** This node's copy. Throws `not-found`. */
+  get copy(): BlockCopy {
+    return this.#context.files.get(this.tenure.copyId);
+  }
+
+  get isOpen(): boolean {
+    return this.#mounted !== undefined;
+  }
+
+  /** Returns a scope that aborts when the present mount ends, or the agent stops. Throws `unavailable` without a mount. */
+  whileOpen(signal?: AbortSignal): AbortScope {
+    if (this.#mounted === undefined) throw this.#unavailable("it is not mounted");
+    return new AbortScope([this.#mounted.signal, this.#context.signal, signal]);
+  }
+
+  peer(mirror: MirrorCopy): Peer {
+    return this.#context.nodes.peer(mirror, this.value);
+  }
+
+  /** Changes the register. Throws `unavailable` without a majority, or if the tenure has ended. */
+  async change(update: Update): Promise<Register> {
+    const { registers, note } = this.#context;
+    const before = this.value;
+    const value = await registers.change(before, update);
+    if (!holds(this.tenure, value)) throw this.#unavailable("this node no longer holds it");
+    for (const { id, nodeName, isInSync } of copiesOf(value)) {
+      if (!copiesOf(before).some((copy) => copy.id === id && copy.isInSync !== isInSync)) continue;
+      note(`the copy of volume "${this.name}" on node "${nodeName}" is ${isInSync ? "in sync" : "no longer in sync"}`);
+    }
+    return value;
+  }
+
+  /**
+   * Makes the files appear in the directory, if that `isWanted` when its turn comes: adopts or makes the mount, or ends a conversion that
+   * leaves a plain directory.
+   */
+  async open(isWanted = () => true): Promise<void> {
+    const { files, nodes, manager } = this.#context;
+    const { directory, tenure } = this;
+    if (this.isOpen) return;
+    await this.#turn.run(async () => {
+      if (this.isOpen || !isWanted() || !await directory.isMarked()) return;
+      const isAdopted = await files.has(tenure.copyId) && (await this.copy.holder.check(STALL_MS)).kind !== "unmounted";
+      if (!isAdopted) {
+        await directory.dropMountPoint();
+        if (!isMirrored(await this.change(amend(tenure, {})))) {
+          await directory.unmark();
+          return await files.remove(tenure.copyId);
+        }
+        await directory.dropPlain();
+        // A standby has mounted what was in the directory before.
+        await manager.removeStandbys();
+        await this.#run(mount(tenure, ({ nodeId }) => nodes.isLive(nodeId)));
+      }
+      await this.copy.holder.bind(directory.data);
+      this.#mounted = new AbortController();
+    });
+  }
+
+  /** Unmounts a volume that no process has, and runs `next` before anything can mount it again. */
+  close(next?: () => Promise<unknown>): Promise<void> {
+    return this.#turn.run(async () => {
+      if (this.isOpen) await this.#run(unmount(this.tenure));
+      await next?.();
+    });
+  }
+
+  /** Ends the mount by force. Processes that have it get I/O errors. */
+  abort(): Promise<void> {
+    return this.#turn.run(async () => {
+      this.#endMount();
+      await this.#context.files.abortMount(this.tenure.copyId);
+      if (await this.directory.isMarked()) await this.directory.dropMountPoint();
+    });
+  }
+
+  /**
+   * Checks the data path, and continues without the mirrors that have failed. Returns the state that it has found; undefined if the
+   * volume is not open. Throws if writes still wait.
+   */
+  mend(): Promise<HolderState | undefined> {
+    return this.#turn.run(async () => {
+      if (!this.isOpen) return undefined;
+      const state = await this.copy.holder.check(STALL_MS);
+      if (state.kind !== "serving" && state.kind !== "no-back-end") return state;
+      const revoked = copiesOf(this.value).filter(({ nodeId }) => this.#context.nodes.isRevoked(nodeId));
+      const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
+      const kept = mirrorsToKeep(this.value, { served: state.peers, failed });
+      if (kept !== undefined || state.kind === "no-back-end" || this.#isUnfinished) {
+        await this.#run(narrow(this.tenure, kept ?? state.peers));
+      }
+      return state;
+    });
+  }
+
+  /** Repeats the writes that have found this node's disk full. */
+  retryWrites(): Promise<void> {
+    return this.#turn.run(() => this.#run(narrow(this.tenure, mirrorsInSync(this.value).map(({ id }) => id))));
+  }
+
+  /** Adds a mirror that has caught up to those in sync. `signal` is of the {@linkcode whileOpen} in which it did. */
+  join(mirror: MirrorCopy, signal: AbortSignal): Promise<void> {
+    return this.#turn.run(async () => {
+      signal.throwIfAborted();
+      if (!await this.#run(join(this.tenure, mirror))) throw this.#unavailable("a mirror has failed");
+    });
+  }
+
+  /** Enlarges the copies to the size in the register. Returns false if the file system follows only at the next mount. */
+  grow(): Promise<boolean> {
+    return this.#turn.run(() => {
+      const { value } = this;
+      return this.copy.holder.grow(value.mirroring!.sizeBytes, mirrorsInSync(value).map((each) => this.peer(each)));
+    });
+  }
+
+  async #run<T>(procedure: Procedure<T>): Promise<T> {
+    let step = procedure.next();
+    while (!step.done) {
+      const result = await this.#perform(step.value).catch((error) => {
+        if (!(error instanceof PeerError)) throw error;
+        this.#context.log.warn("a mirror has failed", { volume: this.name, reason: reasonOf(error) });
+        return { failedId: error.peerId };
+      });
+      step = procedure.next(result ?? {});
+    }
+    this.#isUnfinished = false;
+    return step.value;
+  }
+
+  async #perform(effect: Effect): Promise<Result | void> {
+    switch (effect.kind) {
+      case "change":
+        return { value: await this.change(effect.update) };
+      case "close-export":
+        return await this.#context.files.closeExport(this.tenure.copyId);
+      case "equalize": {
+        using scope = new AbortScope([], { timeoutMs: EQUALIZE_MS });
+        const { signal } = scope;
+        return await this.copy.holder.catchUp(this.peer(effect.mirror), { bytesPerSecond: Infinity, signal }).catch((error) => {
+          throw signal.aborted ? new PeerError(effect.mirror.id, error) : error;
+        });
+      }
+      case "mount":
+      case "serve":
+        this.#isUnfinished = true;
+        return await this.copy.holder[effect.kind](effect.mirrors.map((each) => this.peer(each)));
+      case "unmount": {
+        this.#endMount();
+        const isClean = await this.copy.holder.unmount(UNMOUNT_MS);
+        await this.directory.dropMountPoint();
+        return { isClean };
+      }
+    }
+  }
+
+  #endMount(): void {
+    this.#mounted?.abort(this.#unavailable("it was unmounted"));
+    this.#mounted = undefined;
+  }
+
+  #unavailable(reason: string): Error {
+    return refusal(this.name, { action: "use", reason, code: "unavailable" });
+  }
+}

@@ -1,0 +1,78 @@
+/**
+ * What a register says about the mirrors of its volume. The steps that change it are in agent/mirrors/core.
+ *
+ * @module
+ */
+import type { Register } from "./register.ts";
+
+/** The settings and copies of a volume that is mirrored, or was, or is about to be. */
+export interface Mirroring {
+  /** Number of copies that it should have; 1 for a plain directory. */
+  wanted: number;
+  /** Number that a workload has asked for last; zero for none. Only another one overrides `volume set`. */
+  requested: number;
+  /** Size that its file system should have. */
+  sizeBytes: number;
+  /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
+  copies: MirrorCopy[];
+  /** Whether it is unmounted, and the copies in sync are equal. Otherwise they can differ in writes that were never confirmed. */
+  isClean: boolean;
+  /** Copies that were made before this epoch may have confirmed writes that the volume lacks. */
+  sinceEpoch: number;
+  /** Time of the latest comparison, milliseconds since 1970, and the number of differing blocks that it could not repair. */
+  comparedAtMs: number;
+  differingBlocks: number;
+}
+
+/** A node's copy of a mirrored volume. */
+export interface MirrorCopy {
+  id: string;
+  nodeId: string;
+  /** Name that the node had when it got the copy, for messages. */
+  nodeName: string;
+  /** Whether it has every confirmed write, so that it may take over. */
+  isInSync: boolean;
+}
+
+/** Returns the copies of a volume; none for a plain directory. */
+export function copiesOf(register: Register | undefined): MirrorCopy[] {
+  return register?.mirroring?.copies ?? [];
+}
+
+/** Reports whether a volume's data is in mirrored copies, of which there may be only one at the moment. */
+export function isMirrored(register: Register | undefined): boolean {
+  return copiesOf(register).length > 0;
+}
+
+/** Returns the copies in sync besides the holder's. */
+export function mirrorsInSync(register: Register): MirrorCopy[] {
+  return copiesOf(register).filter(({ id, isInSync }) => isInSync && id !== register.copyId);
+}
+
+/** Reports whether a node has every confirmed write of a mirrored volume. */
+export function isInSyncOn(register: Register, nodeId: string): boolean {
+  return copiesOf(register).some((copy) => copy.isInSync && copy.nodeId === nodeId);
+}
+
+/** State of a copy for operators. */
+export type MirrorState = "in sync" | "catching up" | "missing";
+
+/** Returns the state of a copy whose node is reachable or not. */
+export function mirrorState({ isInSync }: MirrorCopy, isReachable: boolean): MirrorState {
+  return !isReachable ? "missing" : isInSync ? "in sync" : "catching up";
+}
+
+/** Returns a sentence if a volume has fewer good copies than it should. */
+export function mirrorProblem(register: Register, isLive: (nodeId: string) => boolean): string | undefined {
+  const { name, mirroring } = register;
+  if (mirroring === undefined || mirroring.wanted === 1) return undefined;
+  const { wanted, copies, differingBlocks } = mirroring;
+  if (copies.length === 0) return `volume "${name}" is not mirrored yet`;
+  if (differingBlocks > 0) return `the copies of volume "${name}" differ in ${differingBlocks} blocks`;
+  const others = copies.flatMap((copy) => {
+    const state = mirrorState(copy, isLive(copy.nodeId));
+    return state === "in sync" ? [] : `, ${copy.nodeName} is ${state}`;
+  });
+  const good = copies.length - others.length;
+  return good < wanted ? `volume "${name}" has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
+}
