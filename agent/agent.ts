@@ -161,7 +161,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         runtimeCheck,
         images,
         fence,
-        blocks: new QemuBlockStore({ stateDir, cgroup, log }),
+        blocks: stack.use(new QemuBlockStore({ stateDir, cgroup, log })),
         proxy,
         networks,
         tunnel,
@@ -206,7 +206,12 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
-  await endProcesses(config, { log });
+  using blocks = new QemuBlockStore({ stateDir: config.stateDir, log });
+  try {
+    await endProcesses(config, { log });
+  } finally {
+    await Promise.all((await blocks.active()).map((id) => blocks.end(id)));
+  }
 }
 
 /** If the node has a new subnet, ends the processes of its workloads and removes the former one from the machine. */

@@ -14,6 +14,7 @@ import type { Locks } from "../placement/locks.ts";
 import type { StandbyPlacer } from "../placement/standby_placer.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { OnBehalf } from "../rpc/principal.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
@@ -238,7 +239,7 @@ export interface LiveAppsViewOptions {
     "nodes" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
   >;
   enrolled: Pick<EnrolledNodes, "isDenied">;
-  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "registers" | "declaredBy">;
   recordSync: Pick<RecordSync, "isBehind">;
 }
 
@@ -272,7 +273,12 @@ export class LiveAppsView implements AppsView {
     );
     if (nodeId === undefined) return undefined;
     const life = core.nodes().find(({ id }) => id === nodeId)?.life;
-    return { nodeId, hasFailed: life === "failed" || life === "stale" || enrolled.isDenied(nodeId) };
+    const hasMirrors = volumes.flatMap((name) => volumeRecords.registers(name)).some(isMirrored);
+    return {
+      nodeId,
+      hasMirrors,
+      hasFailed: life === "failed" || life === "stale" || enrolled.isDenied(nodeId),
+    };
   }
 
   rank(application: string): number {

@@ -19,6 +19,7 @@ import { pinnedFolders } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { WorkloadSpec } from "../spec/mod.ts";
+import { copiesOf, mirrorState } from "../volumes/core/mirroring.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
@@ -28,8 +29,8 @@ import { replicaCount } from "./core/releases.ts";
 /** Dependencies of {@linkcode AppStates}. */
 export interface AppStatesOptions {
   store: AppStore;
-  core: Pick<ClusterCore, "replicas">;
-  volumeRecords: Pick<VolumeRecords, "holders">;
+  core: Pick<ClusterCore, "replicas" | "unreachable">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "get">;
   urls: AppUrls;
 }
 
@@ -98,12 +99,23 @@ export class AppStates {
       ready: replicaIds.filter(isReady).length,
       workloadIds: replicaIds,
       volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
+      copies: Object.fromEntries(
+        holders.map(({ id, name }) => [name, this.#copiesOf(id)]).filter(([, text]) => text !== ""),
+      ),
       restoredAtMs: Object.fromEntries(
         holders.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
           each,
         ) => [each.name, BigInt(each.restoredAtMs)]),
       ),
     });
+  }
+
+  /** Describes the copies of a mirrored volume; empty for another one. */
+  #copiesOf(volumeId: string): string {
+    const { core, volumeRecords } = this.#options;
+    return copiesOf(volumeRecords.get(volumeId))
+      .map((copy) => `${copy.nodeName} ${mirrorState(copy, core.unreachable([copy.nodeId]).length === 0)}`)
+      .join(", ");
   }
 
   #revisions(name: string): RevisionState[] {

@@ -185,7 +185,15 @@ export class RequestRecords implements StoredRequests {
       // An application may have adopted the workload.
       const request = { ...whole, name: sourceRequest!.name, replica: sourceRequest!.replica };
       const known = before && this.#decode(before)!.record;
-      const next = create(RequestRecordSchema, { id, request, generation, createdAtMs, url, mirrored, nodeName });
+      const next = create(RequestRecordSchema, {
+        id,
+        request,
+        generation,
+        createdAtMs,
+        url,
+        mirrored,
+        nodeName,
+      });
       // Each restart and each wake-up has a new generation, which is not worth a write on all members.
       if (known && equals(RequestRecordSchema, next, { ...known, generation })) {
         this.#matches.set(state, before);
@@ -230,7 +238,15 @@ export class RequestRecords implements StoredRequests {
     if (request === undefined) return undefined;
     const sourceRequest = redactRequest(request);
     const { state } = publishedWorkload(
-      create(WorkloadStateSchema, { id, sourceRequest, status: "running", generation, createdAtMs, url, mirrored }),
+      create(WorkloadStateSchema, {
+        id,
+        sourceRequest,
+        status: "running",
+        generation,
+        createdAtMs,
+        url,
+        mirrored,
+      }),
     );
     const decoded = { record, state, request };
     this.#decoded.set(stored, decoded);

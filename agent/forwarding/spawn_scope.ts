@@ -31,6 +31,7 @@ export const SPAWN_FIELDS: FieldRules = [
     },
     ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
     ...all("nested", "health mounts publish job backup files"),
+    ...all("free", "volumeCopies"),
     // Set by nodes, and after builds.
     ...all("refused", "imageDigest workloadId replica"),
     ...all("free", "cores memory milliCpus pidsLimit shmSizeBytes connectionsLimit openFilesLimit"),

@@ -114,7 +114,10 @@ export class SpareImages {
     const seen = new Set<string>();
     for (const { nodeId, workload } of core.list()) {
       const request = workload.sourceRequest;
-      if (request === undefined || hasEnded(workload) || !canFailOver(request, { isRespawning, isMirrored: workload.mirrored })) continue;
+      if (
+        request === undefined || hasEnded(workload) ||
+        !canFailOver(request, { isRespawning, isMirrored: workload.mirrored })
+      ) continue;
       const { imageRef, imageDigest } = request;
       if (imageDigest === "" || seen.has(`${imageRef} ${imageDigest}`)) continue;
       seen.add(`${imageRef} ${imageDigest}`);
@@ -136,7 +139,10 @@ export class SpareImages {
 }
 
 /** Reports whether a workload can start elsewhere after its node has failed: by itself, or when its volumes are restored. */
-function canFailOver(request: VmSpawnRequest, { isRespawning, isMirrored }: { isRespawning: boolean; isMirrored: boolean }): boolean {
+function canFailOver(
+  request: VmSpawnRequest,
+  { isRespawning, isMirrored }: { isRespawning: boolean; isMirrored: boolean },
+): boolean {
   if (!isPortable(request) || request.restart === "no") return false;
   if (requestedVolumes(request).length > 0) return isMirrored || request.backup !== undefined;
   return request.replica !== undefined || isRespawning;

@@ -76,12 +76,13 @@ function planMessage(
     overridesMajority,
     lostBackups,
     warnings,
-    volumes: volumes.map(({ register: { id, name }, atMs = 0, isOffsite, movedTo }) => ({
+    volumes: volumes.map(({ register: { id, name }, atMs = 0, isOffsite, movedTo, mirror }) => ({
       id,
       name,
       restoreAtMs: BigInt(atMs),
       isOffsite,
       movedTo,
+      mirror: mirror?.nodeName,
     })),
     workloads: groups.flatMap(({ workloads }) => workloads).map((
       { workload: { name, volumes }, obstacle },

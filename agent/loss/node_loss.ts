@@ -19,6 +19,7 @@ import type { RequestRecords } from "../cluster/request_records.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { promote } from "../mirrors/core/steps.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
@@ -27,6 +28,7 @@ import type { Placer } from "../placement/placer.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import { abandon, remove } from "../volumes/core/epochs.ts";
+import { isInSyncOn, isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import { noMajority, type Registers } from "../volumes/registers.ts";
@@ -323,9 +325,12 @@ export class NodeLoss {
   /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if another node holds the volume by now. */
   async #takeAway(volume: VolumePlan): Promise<boolean> {
     const { registers, nodeId } = this.#options;
-    const { register } = volume;
+    const { register, mirror } = volume;
     const update = (current: Register) => {
       if (current.holder !== register.holder) return undefined;
+      if (mirror !== undefined) return promote({ from: register.holder, to: mirror.nodeId })(current);
+      // The plan was made without knowing of that copy.
+      if (mirrorsInSync(current).some((copy) => !isInSyncOn(register, copy.nodeId))) return undefined;
       if (isGone(volume)) return remove(current, nodeId)(current);
       return current.copyId === "" ? undefined : abandon(current);
     };
@@ -333,6 +338,13 @@ export class NodeLoss {
     // Its record is gone if it was removed meanwhile.
     if (known === undefined) return false;
     const after = await registers.change(known, update);
+    if (after.holder === register.holder && isMirrored(after)) {
+      throw refusal(
+        "precondition",
+        after.holderName,
+        `the copies of volume "${after.name}" have changed; try again`,
+      );
+    }
     return after.holder === "" || after.holder === register.holder;
   }
 

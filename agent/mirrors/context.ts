@@ -18,7 +18,10 @@ export interface MirrorContext {
   files: CopyFiles;
   nodes: CopyNodes;
   groups: VolumeGroups;
-  manager: Pick<WorkloadManager, "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers" | "removeStandbys">;
+  manager: Pick<
+    WorkloadManager,
+    "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers" | "removeStandbys"
+  >;
   /** Moves a workload with its group to another node. */
   moveAway: (id: string) => Promise<void>;
   /** Tells the operator something, as an event. */

@@ -83,7 +83,9 @@ export class Conversions {
         const { holder } = mount.copy;
         if ((await holder.check(FLUSH_MS)).kind === "unmounted") await holder.mount([]);
         await holder.copyFiles("in", { dir, isFinal, signal });
-        if (isFinal && !await holder.unmount(FLUSH_MS)) throw refusal(name, { action: "convert", reason: "its copy cannot be written" });
+        if (isFinal && !await holder.unmount(FLUSH_MS)) {
+          throw refusal(name, { action: "convert", reason: "its copy cannot be written" });
+        }
       } else if ((await store.get(name))?.workload !== "") {
         throw refusal(name, { action: "convert", reason: "its data is missing" });
       }
@@ -98,7 +100,9 @@ export class Conversions {
         await copyFiles(true);
         await this.#remount(async () => {
           const volume = await store.get(name);
-          if (volume?.copy?.id !== tenure.copyId || volume.isReleased) throw refusal(name, { action: "convert", reason: "it was moved or replaced" });
+          if (volume?.copy?.id !== tenure.copyId || volume.isReleased) {
+            throw refusal(name, { action: "convert", reason: "it was moved or replaced" });
+          }
           isProposed = true;
           await directory.mark();
           await mount.change(beginMirroring(tenure, Date.now()));

@@ -42,7 +42,9 @@ export class CopyFiles {
     const files = new CopyFiles(options);
     for (const name of await exists(files.#dir) ? await readdir(files.#dir) : []) {
       const [, volumeId, id, generation, epoch] = FILE.exec(name) ?? [];
-      if (id !== undefined) files.#files.set(id, { id, volumeId, generation: Number(generation), epoch: Number(epoch) });
+      if (id !== undefined) {
+        files.#files.set(id, { id, volumeId, generation: Number(generation), epoch: Number(epoch) });
+      }
     }
     return files;
   }
@@ -69,7 +71,9 @@ export class CopyFiles {
     const { blocks, isExcluded } = this.#options;
     if (isExcluded) return "it has the tag copies=no";
     const freeBytes = await this.freeBytes();
-    if (neededBytes >= freeBytes) return `${formatSize(neededBytes)} are needed, ${formatSize(freeBytes)} are free`;
+    if (neededBytes >= freeBytes) {
+      return `${formatSize(neededBytes)} are needed, ${formatSize(freeBytes)} are free`;
+    }
     return await blocks.lacks();
   }
 
@@ -83,7 +87,9 @@ export class CopyFiles {
 
   /** Creates a copy. Throws `already-exists`. */
   async create(file: VolumeCopy, options: Parameters<BlockCopy["create"]>[0]): Promise<BlockCopy> {
-    if (this.#files.has(file.id)) throw new RuntimeError("already-exists", `Cannot create copy "${file.id}": it exists`);
+    if (this.#files.has(file.id)) {
+      throw new RuntimeError("already-exists", `Cannot create copy "${file.id}": it exists`);
+    }
     await makeDirectory(this.#dir, { mode: 0o700 });
     await this.#options.blocks.copy(file.id, this.#path(file)).create(options);
     this.#files.set(file.id, file);

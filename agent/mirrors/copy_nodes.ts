@@ -44,7 +44,10 @@ export class CopyNodes {
   }
 
   /** Returns the live nodes in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Site.hasGroup}. */
-  sites(key: string, { constraints = [], groupNodes = [] }: { constraints?: string[]; groupNodes?: string[] } = {}): Site[] {
+  sites(
+    key: string,
+    { constraints = [], groupNodes = [] }: { constraints?: string[]; groupNodes?: string[] } = {},
+  ): Site[] {
     const live = new Map(this.#live().map((node) => [node.id, node]));
     const parsed = constraints.flatMap((each) => parseConstraints([each]));
     return new Rendezvous(live.keys()).first(key, live.size).map((id) => {
@@ -56,12 +59,19 @@ export class CopyNodes {
   }
 
   /** Returns the first `count` of these other nodes that take a copy with this much data. Throws `precondition` if too few do. */
-  async choose(sites: readonly Site[], { count, neededBytes }: { count: number; neededBytes: number }): Promise<Site[]> {
+  async choose(
+    sites: readonly Site[],
+    { count, neededBytes }: { count: number; neededBytes: number },
+  ): Promise<Site[]> {
     const chosen: Site[] = [], reasons: string[] = [];
     for (const site of sites) {
       if (chosen.length >= count) break;
-      await this.client(site.id).probe({ neededBytes })
-        .then(() => chosen.push(site), (error) => reasons.push(`${site.name}: ${reasonOf(error)}`));
+      const reason = await this.client(site.id).probe({ neededBytes }).then(
+        ({ refusal }) => refusal,
+        reasonOf,
+      );
+      if (reason === "") chosen.push(site);
+      else reasons.push(`${site.name}: ${reason}`);
     }
     if (chosen.length >= count) return chosen;
     const why = reasons.length === 0 ? "; add a node" : ` (${reasons.slice(0, MAX_REASONS).join("; ")})`;
@@ -83,7 +93,8 @@ export class CopyNodes {
         if (host !== undefined) return { host, port };
         throw new RuntimeError("unavailable", `Cannot reach node "${nodeName}": it is no member`);
       },
-      checksums: async (range, signal) => (await client().checksums({ copy, ...range }, { signal })).checksums,
+      checksums: async (range, signal) =>
+        (await client().checksums({ copy, ...range }, { signal })).checksums,
       write: async ({ data, ...request }, signal) => {
         await client().write({ copy, ...request, data: data as Uint8Array<ArrayBuffer> }, { signal });
       },

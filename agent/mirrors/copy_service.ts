@@ -26,7 +26,11 @@ export function copyService(
   };
   const outdated = ({ name }: Register) =>
     refusal(name, { action: "mirror", reason: "the caller does not hold it, or has given this copy up" });
-  const withMirror = <T>(copy: CopyReference | undefined, call: HandlerContext, work: (mirror: Mirror) => Promise<T>) => {
+  const withMirror = <T>(
+    copy: CopyReference | undefined,
+    call: HandlerContext,
+    work: (mirror: Mirror) => Promise<T>,
+  ) => {
     const copyId = copy?.id ?? "";
     return files.lock.run(copyId, async () => {
       const value = await learn(copy);
@@ -37,19 +41,13 @@ export function copyService(
       return await work(files.get(copyId).mirror);
     }, { signal: call.signal });
   };
-  const requireRoom = async (neededBytes: number) => {
-    const reason = await files.refusal(neededBytes);
-    if (reason !== undefined) throw new RuntimeError("precondition", reason);
-  };
   return {
-    async probe({ neededBytes }) {
-      await requireRoom(neededBytes);
-      return {};
-    },
+    probe: async ({ neededBytes }) => ({ refusal: await files.refusal(neededBytes) }),
     async create(copy, call) {
       const value = await learn(copy);
       if (value.holder !== callerOf(call).nodeId || !isMirrored(value)) throw outdated(value);
-      await requireRoom(0);
+      const reason = await files.refusal(0);
+      if (reason !== undefined) throw refusal(value.name, { action: "mirror", reason });
       await files.create(nextCopy(value, copy.id), { sizeBytes: value.mirroring!.sizeBytes, isBlank: true });
       return {};
     },
@@ -65,15 +63,20 @@ export function copyService(
     },
     async prepare({ names }, call) {
       const guest = callerOf(call).nodeId;
-      await Promise.all(names.map((name) => held.require(name).repairs.complete({ guest, signal: call.signal })));
+      await Promise.all(
+        names.map((name) => held.require(name).repairs.complete({ guest, signal: call.signal })),
+      );
       return {};
     },
     async release({ names }, call) {
       const holds = names.flatMap((name) => manager.usersOf(name)).map(({ hold }) => hold);
       const isHeld = (name: string) =>
-        holds.length > 0 && holds.every((hold) => hold?.nodeId === callerOf(call).nodeId && hold.volumes.includes(name));
+        holds.length > 0 &&
+        holds.every((hold) => hold?.nodeId === callerOf(call).nodeId && hold.volumes.includes(name));
       const used = names.find((name) => !isHeld(name));
-      if (used !== undefined) throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
+      if (used !== undefined) {
+        throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
+      }
       await manager.removeStandbys();
       await Promise.all(names.map((name) => held.require(name).mount.close()));
       return {};

@@ -20,10 +20,13 @@ export async function keepFiles(context: MirrorContext, follow: (value: Register
   const checkDisk = async () => {
     const freeBytes = files.list().length > 0 ? await files.freeBytes() : Infinity;
     const isLow = freeBytes < (wasLow ? 2 : 1) * LOW_DISK_BYTES;
-    if (isLow && !wasLow) note(`the disk with this node's copies of volumes has only ${formatSize(freeBytes)} left`);
+    if (isLow && !wasLow) {
+      note(`the disk with this node's copies of volumes has only ${formatSize(freeBytes)} left`);
+    }
     wasLow = isLow;
   };
-  const report = (error: unknown) => log.warn("cannot look after the copies of volumes", { reason: reasonOf(error) });
+  const report = (error: unknown) =>
+    log.warn("cannot look after the copies of volumes", { reason: reasonOf(error) });
   while (await setTimeout(UPKEEP_MS, true, { signal }).catch(() => false)) {
     for (const file of files.list()) {
       const value = registers.records.get(file.volumeId);
@@ -35,7 +38,10 @@ export async function keepFiles(context: MirrorContext, follow: (value: Register
   }
 }
 
-async function settle(context: MirrorContext, { file, value }: { file: VolumeCopy; value: Register }): Promise<void> {
+async function settle(
+  context: MirrorContext,
+  { file, value }: { file: VolumeCopy; value: Register },
+): Promise<void> {
   const { files, nodes, store, directories, note } = context;
   // The holder's own file may be that of a conversion in progress.
   if (value.copyId === file.id) return;
@@ -49,8 +55,13 @@ async function settle(context: MirrorContext, { file, value }: { file: VolumeCop
       await Deno.mkdir(`${dir}/data`);
       await files.link(file, `${dir}/data/${KEPT_FILE}`);
     };
-    await directories.lock.run(volume.name, () => directories.register(volume, (copy) => store.create({ ...volume, copy }, fill)));
-    note(`volume "${value.name}" does not continue this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`);
+    await directories.lock.run(
+      volume.name,
+      () => directories.register(volume, (copy) => store.create({ ...volume, copy }, fill)),
+    );
+    note(
+      `volume "${value.name}" does not continue this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
+    );
   }
   await files.remove(file.id);
 }

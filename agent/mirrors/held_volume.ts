@@ -61,7 +61,12 @@ export class HeldVolume {
   get status(): MirrorStatus {
     const { mount, repairs } = this;
     const unmounted = isMirrored(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
-    const warnings = [this.#spaceWarning(), repairs.problem, this.#failures.get("upkeep"), this.#failures.get("compare")];
+    const warnings = [
+      this.#spaceWarning(),
+      repairs.problem,
+      this.#failures.get("upkeep"),
+      this.#failures.get("compare"),
+    ];
     return {
       problem: this.#blocked ?? this.#failures.get("watch") ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
@@ -93,22 +98,36 @@ export class HeldVolume {
     await this.#makeDirectory();
     await mount.open(() => this.#blocked === undefined && this.isHeld);
     if (this.#blocked === undefined && (mount.isOpen || !await mount.directory.isMarked())) return;
-    throw refusal(mount.name, { action: "use", reason: this.#blocked ?? "it is not mounted", code: "unavailable" });
+    throw refusal(mount.name, {
+      action: "use",
+      reason: this.#blocked ?? "it is not mounted",
+      code: "unavailable",
+    });
   }
 
   async #repeat(
     loop: string,
-    { everyMs, retryMs = everyMs, work }: { everyMs: number; retryMs?: number; work: () => Promise<void> | undefined },
+    { everyMs, retryMs = everyMs, work }: {
+      everyMs: number;
+      retryMs?: number;
+      work: () => Promise<void> | undefined;
+    },
   ): Promise<void> {
     const { signal } = this.#ended;
-    while (await setTimeout(this.#failures.has(loop) ? retryMs : everyMs, true, { signal }).catch(() => false)) {
+    while (
+      await setTimeout(this.#failures.has(loop) ? retryMs : everyMs, true, { signal }).catch(() => false)
+    ) {
       try {
         if (this.isHeld) await work();
         this.#failures.delete(loop);
       } catch (error) {
         const reason = reasonOf(error);
         if (this.isHeld && reason !== this.#failures.get(loop)) {
-          this.#context.log.warn("a mirrored volume has a problem", { volume: this.mount.name, loop, reason });
+          this.#context.log.warn("a mirrored volume has a problem", {
+            volume: this.mount.name,
+            loop,
+            reason,
+          });
         }
         this.#failures.set(loop, reason);
       }
@@ -160,7 +179,9 @@ export class HeldVolume {
     try {
       // Together, because a process that waits for a write ends only with the mount.
       await allDone([
-        ...manager.usersOf(name).map(({ id }) => manager.interrupt(id, { reason: `volume "${name}": ${reason}`, graceMs: 0, wakes: true })),
+        ...manager.usersOf(name).map(({ id }) =>
+          manager.interrupt(id, { reason: `volume "${name}": ${reason}`, graceMs: 0, wakes: true })
+        ),
         this.mount.abort(),
       ]);
       await meanwhile?.();
@@ -193,10 +214,20 @@ export class HeldVolume {
       const present = await store.get(name);
       if (!this.isHeld || present?.copy?.id === mount.tenure.copyId) return;
       if (present !== undefined) {
-        throw refusal(name, { action: "use", reason: "another copy has its name on this node", code: "unavailable" });
+        throw refusal(name, {
+          action: "use",
+          reason: "another copy has its name on this node",
+          code: "unavailable",
+        });
       }
       const { id: volumeId, copyId: id, generation, epoch, createdAtMs } = mount.value;
-      const volume = { name, createdAtMs, workload: "", target: "", copy: { id, volumeId, generation, epoch } };
+      const volume = {
+        name,
+        createdAtMs,
+        workload: "",
+        target: "",
+        copy: { id, volumeId, generation, epoch },
+      };
       await store.create(volume, (dir) => Deno.writeFile(`${dir}/mirrored`, new Uint8Array()));
     });
   }
@@ -209,7 +240,9 @@ export class HeldVolume {
     const warning = this.#spaceWarning();
     if (before === undefined && warning !== undefined) note(`volume "${name}": ${warning}`);
     const isBusy = this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
-      manager.usersOf(name).some(({ phase, record }) => phase === "starting" || record.takenFrom !== undefined);
+      manager.usersOf(name).some(({ phase, record }) =>
+        phase === "starting" || record.takenFrom !== undefined
+      );
     if (!isBusy && await conversions.isDue()) await conversions.convert();
   }
 

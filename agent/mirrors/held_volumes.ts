@@ -27,7 +27,9 @@ export class HeldVolumes implements AsyncDisposable {
     if (known?.isHeld) return known;
     const { groups, directories } = this.#context;
     const value = groups.own(name);
-    if (value?.mirroring === undefined || value.copyId === "" || this.#isClosed || !directories.hasJoined) return undefined;
+    if (value?.mirroring === undefined || value.copyId === "" || this.#isClosed || !directories.hasJoined) {
+      return undefined;
+    }
     known?.end();
     const volume = new HeldVolume(this.#context, value);
     this.#volumes.set(name, volume);
@@ -40,7 +42,10 @@ export class HeldVolumes implements AsyncDisposable {
   require(name: string): HeldVolume {
     const volume = this.find(name);
     if (volume !== undefined && isMirrored(volume.mount.value)) return volume;
-    throw refusal(name, { action: "use the copies of", reason: "it is not mirrored, or has just changed its node" });
+    throw refusal(name, {
+      action: "use the copies of",
+      reason: "it is not mirrored, or has just changed its node",
+    });
   }
 
   /** Begins or ends the supervision of a volume after a change of its register. */
@@ -80,10 +85,18 @@ export class HeldVolumes implements AsyncDisposable {
   /** Unmounts all volumes, after their workloads have stopped, because the machine shuts down. Never throws. */
   async shutDown(): Promise<void> {
     this.#endAll();
-    await Promise.all(Array.from(this.#volumes.values(), ({ mount }) =>
-      mount.close().catch((error) =>
-        this.#context.log.warn("cannot record the clean end of a volume", { volume: mount.name, reason: reasonOf(error) })
-      )));
+    await Promise.all(
+      Array.from(
+        this.#volumes.values(),
+        ({ mount }) =>
+          mount.close().catch((error) =>
+            this.#context.log.warn("cannot record the clean end of a volume", {
+              volume: mount.name,
+              reason: reasonOf(error),
+            })
+          ),
+      ),
+    );
   }
 
   /** Ends the supervision. The mounts stay for the next agent. */

@@ -5,7 +5,11 @@ import type { HeldVolumes } from "./held_volumes.ts";
 
 /** Registers the metrics of the mirrored volumes that this node holds. */
 export function registerMetrics(registry: Registry, held: HeldVolumes): void {
-  const gauge = (name: string, help: string, read: (volume: HeldVolume) => { value?: number; copy?: string }[]) =>
+  const gauge = (
+    name: string,
+    help: string,
+    read: (volume: HeldVolume) => { value?: number; copy?: string }[],
+  ) =>
     new Gauge({
       name,
       help,
@@ -20,11 +24,31 @@ export function registerMetrics(registry: Registry, held: HeldVolumes): void {
         }
       },
     });
-  gauge("hypercore_volume_copies_wanted", "Copies that a mirrored volume should have", ({ mount }) => [{ value: mount.value.mirroring!.wanted }]);
-  gauge("hypercore_volume_copy_in_sync", "Whether the copy on a node has all confirmed writes", ({ mount }) =>
-    copiesOf(mount.value).map(({ nodeName, isInSync }) => ({ copy: nodeName, value: Number(isInSync) })));
-  gauge("hypercore_volume_copy_progress_ratio", "Progress of a copy that catches up", ({ mount, repairs }) =>
-    copiesOf(mount.value).map(({ id, nodeName }) => ({ copy: nodeName, value: repairs.progress.get(id) })));
-  gauge("hypercore_volume_size_bytes", "Size of a mirrored volume", ({ usage }) => [{ value: usage?.sizeBytes }]);
-  gauge("hypercore_volume_free_bytes", "Free space in a mirrored volume", ({ usage }) => [{ value: usage?.level?.free.bytes }]);
+  gauge(
+    "hypercore_volume_copies_wanted",
+    "Copies that a mirrored volume should have",
+    ({ mount }) => [{ value: mount.value.mirroring!.wanted }],
+  );
+  gauge(
+    "hypercore_volume_copy_in_sync",
+    "Whether the copy on a node has all confirmed writes",
+    ({ mount }) =>
+      copiesOf(mount.value).map(({ nodeName, isInSync }) => ({ copy: nodeName, value: Number(isInSync) })),
+  );
+  gauge(
+    "hypercore_volume_copy_progress_ratio",
+    "Progress of a copy that catches up",
+    ({ mount, repairs }) =>
+      copiesOf(mount.value).map(({ id, nodeName }) => ({ copy: nodeName, value: repairs.progress.get(id) })),
+  );
+  gauge(
+    "hypercore_volume_size_bytes",
+    "Size of a mirrored volume",
+    ({ usage }) => [{ value: usage?.sizeBytes }],
+  );
+  gauge(
+    "hypercore_volume_free_bytes",
+    "Free space in a mirrored volume",
+    ({ usage }) => [{ value: usage?.level?.free.bytes }],
+  );
 }

@@ -17,7 +17,9 @@ export function localMirrors(settings: Settings, held: HeldVolumes): Methods {
       checkVolumeSize(sizeBytes);
       return { names: await settings.set(name, { copies, sizeBytes: Number(sizeBytes), signal }) };
     },
-    compare: async ({ name }, { signal }) => ({ differingBlocks: await held.require(name).repairs.compare(signal) }),
+    compare: async ({ name }, { signal }) => ({
+      differingBlocks: await held.require(name).repairs.compare(signal),
+    }),
     getDefault: () => ({ copies: settings.byDefault }),
     async setDefault({ copies }) {
       checkCopies(copies);
@@ -35,16 +37,24 @@ export function clusterMirrors(
   /** Returns the client for a volume's holder; undefined if that is this node. */
   const holderOf = (name: string, action: string) => {
     const [holder, other] = registers.records.holders(name);
-    if (holder === undefined) throw refusal(name, { action, reason: "no named volume has this name", code: "not-found" });
-    if (other !== undefined) {
-      throw refusal(name, { action, reason: `${holder.nodeName} and ${other.nodeName} have one each; remove one` });
+    if (holder === undefined) {
+      throw refusal(name, { action, reason: "no named volume has this name", code: "not-found" });
     }
-    if (!nodes.isLive(holder.nodeId)) throw refusal(name, { action, reason: `node "${holder.nodeName}" is unreachable` });
+    if (other !== undefined) {
+      throw refusal(name, {
+        action,
+        reason: `${holder.nodeName} and ${other.nodeName} have one each; remove one`,
+      });
+    }
+    if (!nodes.isLive(holder.nodeId)) {
+      throw refusal(name, { action, reason: `node "${holder.nodeName}" is unreachable` });
+    }
     return holder.nodeId === nodeId ? undefined : network.client(MirrorService, holder.nodeId);
   };
   return {
     ...local,
-    set: (request, call) => holderOf(request.name, "change")?.set(request, forwarded(call)) ?? local.set(request, call),
+    set: (request, call) =>
+      holderOf(request.name, "change")?.set(request, forwarded(call)) ?? local.set(request, call),
     compare: (request, call) =>
       holderOf(request.name, "compare")?.compare(request, forwarded(call)) ?? local.compare(request, call),
   };

@@ -29,14 +29,19 @@ import { Takeovers } from "./takeovers.ts";
 import { VolumeGroups } from "./volume_groups.ts";
 
 /** Finds the copies on this node's disk. */
-export function openCopyFiles(config: AgentConfig, { blocks, volumes }: { blocks: BlockStore; volumes: NodeVolumes }): Promise<CopyFiles> {
+export function openCopyFiles(
+  config: AgentConfig,
+  { blocks, volumes }: { blocks: BlockStore; volumes: NodeVolumes },
+): Promise<CopyFiles> {
   const { diskReserve, cluster: { tags } } = config;
   return CopyFiles.open({ blocks, store: volumes.store, diskReserve, isExcluded: tags.copies === "no" });
 }
 
 /** Options of {@linkcode openMirrors}. */
 export interface MirrorsOptions
-  extends Pick<MirrorContext, "nodeId" | "registers" | "files" | "manager" | "log">, Pick<CopyNodesOptions, "network" | "enrolled"> {
+  extends
+    Pick<MirrorContext, "nodeId" | "registers" | "files" | "manager" | "log">,
+    Pick<CopyNodesOptions, "network" | "enrolled"> {
   config: AgentConfig;
   cluster: Cluster;
   records: Pick<Records, "get" | "put">;
@@ -79,7 +84,11 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
     peerApis: [
       peerApi(MirrorService, {
         methods: local,
-        recorded: { set: { fields: ["name"] }, compare: { fields: ["name"] }, setDefault: { fields: ["copies"] } },
+        recorded: {
+          set: { fields: ["name"] },
+          compare: { fields: ["name"] },
+          setDefault: { fields: ["copies"] },
+        },
       }),
       peerApi(CopyService, {
         methods: copyService(context, { held, host: config.cluster.bind.host }),
@@ -95,7 +104,9 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
     },
     async shutDown() {
       await held.shutDown();
-      await files.shutDown().catch((error) => log.warn("cannot close the copies of volumes", { reason: reasonOf(error) }));
+      await files.shutDown().catch((error) =>
+        log.warn("cannot close the copies of volumes", { reason: reasonOf(error) })
+      );
     },
     async [Symbol.asyncDispose]() {
       closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
@@ -126,7 +137,10 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
   };
 }
 
-function mirroredVolumes({ store }: MirrorContext, { held, settings }: { held: HeldVolumes; settings: Settings }): MirroredVolumes {
+function mirroredVolumes(
+  { store }: MirrorContext,
+  { held, settings }: { held: HeldVolumes; settings: Settings },
+): MirroredVolumes {
   return {
     check: (request) => settings.check(request),
     configure: (request, signal) => settings.configure(request, signal),
@@ -134,12 +148,17 @@ function mirroredVolumes({ store }: MirrorContext, { held, settings }: { held: H
       const volume = held.find(name);
       if (volume !== undefined) return await volume.open();
       if ((await store.get(name))?.isMirrored) {
-        throw refusal(name, { action: "use", reason: "this node does not hold its copies", code: "unavailable" });
+        throw refusal(name, {
+          action: "use",
+          reason: "this node does not hold its copies",
+          code: "unavailable",
+        });
       }
     },
     close: (name) => held.close(name),
     vacate: (name) => held.vacate(name),
     flatten: async (name) => await held.find(name)?.conversions.flatten(),
-    status: (name) => held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
+    status: (name) =>
+      held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
   };
 }

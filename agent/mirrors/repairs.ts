@@ -92,12 +92,18 @@ export class Repairs {
     using scope = mount.whileOpen(signal);
     const pass = { bytesPerSecond: BYTES_PER_SECOND, signal: scope.signal };
     const differences = new Map<string, number[]>();
-    for (const mirror of mirrors) differences.set(mirror.id, await mount.copy.holder.compare(mount.peer(mirror), pass));
+    for (const mirror of mirrors) {
+      differences.set(mirror.id, await mount.copy.holder.compare(mount.peer(mirror), pass));
+    }
     const { outvoted, undecided } = verdictOf(differences);
     for (const { id, nodeName } of mirrors.filter(({ id }) => differences.get(id)!.length > 0)) {
       if (outvoted.includes(id)) await mount.change(removeCopy(tenure, id));
-      const outcome = outvoted.includes(id) ? "the others agree, so it is replaced" : "it is unknown which one is right";
-      this.#context.note(`the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`);
+      const outcome = outvoted.includes(id)
+        ? "the others agree, so it is replaced"
+        : "it is unknown which one is right";
+      this.#context.note(
+        `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
+      );
     }
     await mount.change(amend(tenure, { comparedAtMs: Date.now(), differingBlocks: undecided }));
     return Object.fromEntries(mirrors.map(({ id, nodeName }) => [nodeName, differences.get(id)!.length]));
@@ -121,11 +127,15 @@ export class Repairs {
     for (const id of this.#behindMs.keys()) if (!behind.includes(id)) this.#behindMs.delete(id);
     for (const id of behind) if (!this.#behindMs.has(id)) this.#behindMs.set(id, nowMs);
     const group = groups.around([name]), [first] = group;
-    const constraints = group.flatMap((each) => manager.usersOf(each)).flatMap(({ record }) => record.request.constraints);
+    const constraints = group.flatMap((each) => manager.usersOf(each)).flatMap(({ record }) =>
+      record.request.constraints
+    );
     const groupNodes = first === name ? [] : copiesOf(groups.own(first)).map(({ nodeId }) => nodeId);
     return {
       sites: nodes.sites(first, { constraints, groupNodes }),
-      gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map(({ id }) => id),
+      gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
+        { id },
+      ) => id),
       overdue: behind.filter((id) => nowMs - this.#behindMs.get(id)! > REPLACE_MS),
       guest: nowMs < (this.#guest?.untilMs ?? 0) ? this.#guest!.nodeId : undefined,
     };
@@ -152,7 +162,8 @@ export class Repairs {
     try {
       await mount.copy.holder.catchUp(mount.peer(copy), {
         bytesPerSecond: BYTES_PER_SECOND,
-        onProgress: ({ doneBytes, totalBytes }) => this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes)),
+        onProgress: ({ doneBytes, totalBytes }) =>
+          this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes)),
         signal: scope.signal,
       });
       await mount.join(copy, scope.signal);

@@ -22,7 +22,10 @@ export class Settings {
   readonly #held: HeldVolumes;
   readonly #records: Pick<Records, "get" | "put">;
 
-  constructor(context: MirrorContext, { held, records }: { held: HeldVolumes; records: Pick<Records, "get" | "put"> }) {
+  constructor(
+    context: MirrorContext,
+    { held, records }: { held: HeldVolumes; records: Pick<Records, "get" | "put"> },
+  ) {
     this.#context = context;
     this.#held = held;
     this.#records = records;
@@ -36,8 +39,12 @@ export class Settings {
   /** Sets {@linkcode byDefault} for the cluster. Throws `precondition` if it has too few nodes for that. */
   async setDefault(copies: number): Promise<void> {
     const isOwnUsable = await this.#context.files.refusal(0) === undefined;
-    const reason = copies === 1 ? undefined : await this.#lackOfNodes({ count: copies - Number(isOwnUsable) });
-    if (reason !== undefined) throw new RuntimeError("precondition", `Cannot keep ${copies} copies of new volumes: ${reason}`);
+    const reason = copies === 1
+      ? undefined
+      : await this.#lackOfNodes({ count: copies - Number(isOwnUsable) });
+    if (reason !== undefined) {
+      throw new RuntimeError("precondition", `Cannot keep ${copies} copies of new volumes: ${reason}`);
+    }
     await this.#records.put(DEFAULT_KEY, Uint8Array.of(copies));
   }
 
@@ -66,7 +73,10 @@ export class Settings {
    * Sets the number of copies of a volume's group, and the size of the volume; zero leaves either. Resolves with the names of the
    * group when the copies are in sync. Throws `precondition` and changes nothing if that is not possible.
    */
-  async set(name: string, { copies, sizeBytes, signal }: { copies: number; sizeBytes: number; signal: AbortSignal }): Promise<string[]> {
+  async set(
+    name: string,
+    { copies, sizeBytes, signal }: { copies: number; sizeBytes: number; signal: AbortSignal },
+  ): Promise<string[]> {
     const { groups, directories } = this.#context;
     const { register } = await directories.require(name, { signal });
     const wanted = copies || (register.mirroring?.wanted ?? 1);
@@ -74,18 +84,28 @@ export class Settings {
       throw refusal(name, { action: "resize", reason: "only a mirrored volume has a size; add --copies 2" });
     }
     if (sizeBytes > 0 && isMirrored(register) && wholeSize(sizeBytes) < register.mirroring!.sizeBytes) {
-      const reason = `it has ${formatSize(register.mirroring!.sizeBytes)} and can only grow; to shrink it, set --copies 1 first`;
+      const reason = `it has ${
+        formatSize(register.mirroring!.sizeBytes)
+      } and can only grow; to shrink it, set --copies 1 first`;
       throw refusal(name, { action: "resize", reason });
     }
     const names = groups.around([name]);
-    const wishes = await this.#checked(new Map(names.map((each) => {
-      const before = this.#wishOf(each);
-      return [each, { ...before, wanted, ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }) }];
-    })));
+    const wishes = await this.#checked(
+      new Map(names.map((each) => {
+        const before = this.#wishOf(each);
+        return [each, {
+          ...before,
+          wanted,
+          ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
+        }];
+      })),
+    );
     await this.#apply(wishes, async () => {
       for (const each of names) await this.#held.find(each)?.conversions.convert();
     });
-    if (wanted > 1) await Promise.all(names.map((each) => this.#held.require(each).repairs.complete({ signal })));
+    if (wanted > 1) {
+      await Promise.all(names.map((each) => this.#held.require(each).repairs.complete({ signal })));
+    }
     return names;
   }
 
@@ -103,7 +123,9 @@ export class Settings {
     } catch (error) {
       for (const { name, wish } of before) {
         if (isMirrored(groups.own(name)) === wishes.get(name)!.wanted > 1) continue;
-        await store(name, wish).catch((cause) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
+        await store(name, wish).catch((cause) =>
+          log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) })
+        );
       }
       throw error;
     }
@@ -121,13 +143,17 @@ export class Settings {
 
   async #wishesOf({ mounts, copies }: MirrorRequest): Promise<Map<string, Wish>> {
     const { groups } = this.#context;
-    const sizes = new Map(mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []));
-    const group = await Promise.all(groups.around([...sizes.keys()]).map(async (name) => ({
-      name,
-      settings: groups.own(name)?.mirroring,
-      isNew: await this.#isNew(name),
-      sizeBytes: sizes.get(name) ?? 0,
-    })));
+    const sizes = new Map(
+      mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
+    );
+    const group = await Promise.all(
+      groups.around([...sizes.keys()]).map(async (name) => ({
+        name,
+        settings: groups.own(name)?.mirroring,
+        isNew: await this.#isNew(name),
+        sizeBytes: sizes.get(name) ?? 0,
+      })),
+    );
     return changedWishes(group, { requested: copies, byDefault: this.byDefault });
   }
 
@@ -136,7 +162,10 @@ export class Settings {
     const checked = new Map<string, Wish>();
     for (const [name, wish] of wishes) {
       const neededBytes = await this.#dataBytes(name);
-      const sized = { ...wish, sizeBytes: wish.wanted === 1 ? 0 : wish.sizeBytes || defaultSize(neededBytes) };
+      const sized = {
+        ...wish,
+        sizeBytes: wish.wanted === 1 ? 0 : wish.sizeBytes || defaultSize(neededBytes),
+      };
       const reason = await this.#obstacle(name, { ...sized, neededBytes });
       const action = wish.wanted === 1 ? "convert" : `keep ${wish.wanted} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
@@ -152,7 +181,10 @@ export class Settings {
     return await this.#isNew(name) ? 0 : await volumeSize(store.dataPath(name), signal);
   }
 
-  async #obstacle(name: string, { wanted, sizeBytes, neededBytes }: Wish & { neededBytes: number }): Promise<string | undefined> {
+  async #obstacle(
+    name: string,
+    { wanted, sizeBytes, neededBytes }: Wish & { neededBytes: number },
+  ): Promise<string | undefined> {
     const { groups, files } = this.#context;
     const having = copiesOf(groups.own(name)).map(({ nodeId }) => nodeId);
     if (having.length > 0 !== wanted > 1) {
@@ -166,7 +198,9 @@ export class Settings {
   }
 
   /** Returns why the cluster cannot make `count` copies on other nodes than this one and those `having` one; undefined if it can. */
-  async #lackOfNodes({ count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number }): Promise<string | undefined> {
+  async #lackOfNodes(
+    { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },
+  ): Promise<string | undefined> {
     const { nodes, nodeId } = this.#context;
     const sites = nodes.sites(nodeId);
     if (sites.length < MIN_NODES) {

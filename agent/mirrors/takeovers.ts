@@ -38,7 +38,10 @@ export class Takeovers {
     const lost = (await this.#read(known)).filter(({ holder }) => holder !== nodeId);
     const kept = lost.find(({ holder }) => nodes.isLive(holder));
     if (kept !== undefined) {
-      throw refusal(kept.name, { action: "take over", reason: `node "${kept.holderName}" has it, and is reachable` });
+      throw refusal(kept.name, {
+        action: "take over",
+        reason: `node "${kept.holderName}" has it, and is reachable`,
+      });
     }
     await this.take(lost);
   }
@@ -69,7 +72,9 @@ export class Takeovers {
       await directories.lockAll(names, async () => {
         const mounts = names.flatMap((name) => this.#held.find(name)?.mount ?? []);
         await allDone(mounts.map((mount) => mount.close()));
-        await registers.changeAll(mounts.map(({ value }) => ({ known: value, update: promote({ from: nodeId, to: from }) })));
+        await registers.changeAll(
+          mounts.map(({ value }) => ({ known: value, update: promote({ from: nodeId, to: from }) })),
+        );
       });
     } catch (error) {
       log.warn("cannot give back the volumes of a failed move", { names, reason: reasonOf(error) });
@@ -79,14 +84,17 @@ export class Takeovers {
   /** Takes volumes from the holders in these values, all or none, and mounts them. Throws like {@linkcode failOver}. */
   async take(values: readonly Register[]): Promise<void> {
     const { nodeId, files, registers, directories, note } = this.#context;
-    const lacking = (name: string) => refusal(name, { action: "take over", reason: "this node has no copy in sync" });
+    const lacking = (name: string) =>
+      refusal(name, { action: "take over", reason: "this node has no copy in sync" });
     for (const value of values) {
       const own = copiesOf(value).find((copy) => copy.nodeId === nodeId);
       if (!isInSyncOn(value, nodeId) || !await files.has(own!.id)) throw lacking(value.name);
       // This node may still have the directory and the workloads of an earlier tenure.
       await directories.settle(value.name);
     }
-    await registers.changeAll(values.map((known) => ({ known, update: promote({ from: known.holder, to: nodeId }) })));
+    await registers.changeAll(
+      values.map((known) => ({ known, update: promote({ from: known.holder, to: nodeId }) })),
+    );
     for (const { id, name, holderName } of values) {
       if (registers.records.get(id)?.holder !== nodeId) throw lacking(name);
       note(`volume "${name}" of node "${holderName}" continues with the copy on this node`);

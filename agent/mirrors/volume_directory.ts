@@ -44,13 +44,18 @@ export class VolumeDirectory {
   async dropPlain(): Promise<void> {
     const deleteData = await this.#store.hideDirectory(this.plain);
     deleteData().catch((error) =>
-      this.#log.error("cannot delete the files of a converted volume", { name: this.name, reason: reasonOf(error) })
+      this.#log.error("cannot delete the files of a converted volume", {
+        name: this.name,
+        reason: reasonOf(error),
+      })
     );
   }
 
   /** Removes the mount point after an unmount. Keeps the files of a conversion that was interrupted. */
   async dropMountPoint(): Promise<void> {
-    if (await exists(this.data) && (await readdir(this.data)).length === 0) await Deno.remove(this.data).catch(ignoreMissing);
+    if (await exists(this.data) && (await readdir(this.data)).length === 0) {
+      await Deno.remove(this.data).catch(ignoreMissing);
+    }
   }
 
   /** Reports whether there are plain files, after {@linkcode dropMountPoint}. */

@@ -34,11 +34,15 @@ export class VolumeGroups {
     const others = names.flatMap((name) => manager.usersOf(name))
       .flatMap(({ spec }) => this.ofWorkload(volumeNames(spec.mounts), spec.replica))
       .filter(({ holder }) => holder === nodeId);
-    return [...new Set([...names, ...others.map(({ name }) => name)])].filter((name) => !isAnonymous(name)).sort();
+    return [...new Set([...names, ...others.map(({ name }) => name)])].filter((name) => !isAnonymous(name))
+      .sort();
   }
 
   /** Returns the registers of the existing volumes that a workload mounts, and of the others of its group, on any node. */
-  ofWorkload(mounted: readonly string[], replica?: Pick<Replica, "application" | "service" | "slotId">): Register[] {
+  ofWorkload(
+    mounted: readonly string[],
+    replica?: Pick<Replica, "application" | "service" | "slotId">,
+  ): Register[] {
     const { records, apps } = this.#options;
     const group = replica && apps.groupOf(replica);
     const own = [...mounted, ...replica ? records.declaredBy(replica.slotId) : []];

@@ -5,12 +5,21 @@ import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../ru
 import { copiesOf, isMirrored, type MirrorCopy, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register, Update } from "../volumes/core/register.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { type Effect, join, mirrorsToKeep, mount, narrow, type Procedure, type Result, unmount } from "./core/protocol.ts";
+import {
+  type Effect,
+  join,
+  mirrorsToKeep,
+  mount,
+  narrow,
+  type Procedure,
+  type Result,
+  unmount,
+} from "./core/protocol.ts";
 import { amend, holds, type Tenure } from "./core/steps.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Time without an answer after which a mirror is dropped, milliseconds. */
-const STALL_MS = 2_000;
+const STALL_MS = 2_500;
 /** Time for which a mount after an unclean end waits for the comparison with a mirror, which otherwise catches up later; milliseconds. */
 const EQUALIZE_MS = 5_000;
 /** Time after which an unmount uses force, milliseconds. */
@@ -69,7 +78,11 @@ export class VolumeMount {
     if (!holds(this.tenure, value)) throw this.#unavailable("this node no longer holds it");
     for (const { id, nodeName, isInSync } of copiesOf(value)) {
       if (!copiesOf(before).some((copy) => copy.id === id && copy.isInSync !== isInSync)) continue;
-      note(`the copy of volume "${this.name}" on node "${nodeName}" is ${isInSync ? "in sync" : "no longer in sync"}`);
+      note(
+        `the copy of volume "${this.name}" on node "${nodeName}" is ${
+          isInSync ? "in sync" : "no longer in sync"
+        }`,
+      );
     }
     return value;
   }
@@ -84,7 +97,8 @@ export class VolumeMount {
     if (this.isOpen) return;
     await this.#turn.run(async () => {
       if (this.isOpen || !isWanted() || !await directory.isMarked()) return;
-      const isAdopted = await files.has(tenure.copyId) && (await this.copy.holder.check(STALL_MS)).kind !== "unmounted";
+      const isAdopted = await files.has(tenure.copyId) &&
+        (await this.copy.holder.check(STALL_MS)).kind !== "unmounted";
       if (!isAdopted) {
         await directory.dropMountPoint();
         if (!isMirrored(await this.change(amend(tenure, {})))) {
@@ -139,7 +153,9 @@ export class VolumeMount {
 
   /** Repeats the writes that have found this node's disk full. */
   retryWrites(): Promise<void> {
-    return this.#turn.run(() => this.#run(narrow(this.tenure, mirrorsInSync(this.value).map(({ id }) => id))));
+    return this.#turn.run(() =>
+      this.#run(narrow(this.tenure, mirrorsInSync(this.value).map(({ id }) => id)))
+    );
   }
 
   /** Adds a mirror that has caught up to those in sync. `signal` is of the {@linkcode whileOpen} in which it did. */
@@ -154,7 +170,10 @@ export class VolumeMount {
   grow(): Promise<boolean> {
     return this.#turn.run(() => {
       const { value } = this;
-      return this.copy.holder.grow(value.mirroring!.sizeBytes, mirrorsInSync(value).map((each) => this.peer(each)));
+      return this.copy.holder.grow(
+        value.mirroring!.sizeBytes,
+        mirrorsInSync(value).map((each) => this.peer(each)),
+      );
     });
   }
 
@@ -181,9 +200,10 @@ export class VolumeMount {
       case "equalize": {
         using scope = new AbortScope([], { timeoutMs: EQUALIZE_MS });
         const { signal } = scope;
-        return await this.copy.holder.catchUp(this.peer(effect.mirror), { bytesPerSecond: Infinity, signal }).catch((error) => {
-          throw signal.aborted ? new PeerError(effect.mirror.id, error) : error;
-        });
+        return await this.copy.holder.catchUp(this.peer(effect.mirror), { bytesPerSecond: Infinity, signal })
+          .catch((error) => {
+            throw signal.aborted ? new PeerError(effect.mirror.id, error) : error;
+          });
       }
       case "mount":
       case "serve":

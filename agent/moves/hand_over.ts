@@ -84,7 +84,8 @@ function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
     if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
     const isReplica = (request.replica ?? apps.adopted({ id, name: spec.name })) !== undefined;
     const isRestored = (request.backup?.restoreAfterSeconds ?? 0) > 0;
-    return (requestedVolumes(request).length === 0 || isRestored || manager.isMirrored({ spec })) && (isReplica || isRespawning);
+    return (requestedVolumes(request).length === 0 || isRestored || manager.isMirrored({ spec })) &&
+      (isReplica || isRespawning);
   }).map(({ id }) => id);
 }
 

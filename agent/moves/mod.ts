@@ -44,10 +44,32 @@ export interface Transfers extends Feature {
 
 /** Lets this node send and receive the volumes of workloads that move. */
 export function openTransfers(options: TransfersOptions): Transfers {
-  const { core, network, identity, manager, images, volumes, restic, custody, takeovers, apps, signedCalls, log } =
-    options;
+  const {
+    core,
+    network,
+    identity,
+    manager,
+    images,
+    volumes,
+    restic,
+    custody,
+    takeovers,
+    apps,
+    signedCalls,
+    log,
+  } = options;
   return {
-    receiver: new VolumeReceiver({ network, identity, manager, images, volumes, restic, custody, takeovers, log }),
+    receiver: new VolumeReceiver({
+      network,
+      identity,
+      manager,
+      images,
+      volumes,
+      restic,
+      custody,
+      takeovers,
+      log,
+    }),
     calls: new TransferCalls({ core, network, identity }),
     peerApis: [peerApi(TransferService, {
       methods: transferService({ manager, volumes, apps, network, signedCalls }),

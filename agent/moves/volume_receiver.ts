@@ -109,7 +109,9 @@ export class VolumeReceiver implements IncomingVolumes {
     const switched = names.length > 0 ? { names, from } : undefined;
     // Their registers could not change in one step.
     const plain = switched && volumes.find((volume) => volume.id !== "");
-    if (plain !== undefined) throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others of its group`);
+    if (plain !== undefined) {
+      throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others of its group`);
+    }
     const check = () => manager.dryRun(withoutVolumes(request));
     // The checks and the image pull come first, so that their failure does not interrupt the workload.
     await requireRsync();
@@ -133,7 +135,12 @@ export class VolumeReceiver implements IncomingVolumes {
     if (!switched) await manager.standBy(request, { id, isIncoming: true, signal });
     const onEnd = () => manager.removeStandby(id);
     const beforeEnd = () => switched && takeovers.switchBack(switched);
-    const hold = new SourceHold(options.source, { ...options, identity: this.#options.identity, beforeEnd, onEnd });
+    const hold = new SourceHold(options.source, {
+      ...options,
+      identity: this.#options.identity,
+      beforeEnd,
+      onEnd,
+    });
     try {
       await hold.begin();
       for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });

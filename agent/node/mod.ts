@@ -359,9 +359,20 @@ export async function startNode(
     log,
   }));
   const mirrors = add(openMirrors({
-    config, nodeId, cluster, network, enrolled, records, registers, files: copyFiles, manager, volumes, apps: appStore,
+    config,
+    nodeId,
+    cluster,
+    network,
+    enrolled,
+    records,
+    registers,
+    files: copyFiles,
+    manager,
+    volumes,
+    apps: appStore,
     move: (id, signal): AsyncIterable<unknown> => moves.mover.move(id, { to: "", signal }),
-    registry, log,
+    registry,
+    log,
   }));
   const { takeovers } = mirrors;
   const transfers = add(
@@ -401,7 +412,8 @@ export async function startNode(
     receiver: transfers.receiver,
     lostVolumes: {
       // A mirror has all writes, so it comes before any backup.
-      restore: (request, lost) => takeovers.failOver(request).then(() => backups.lostVolumes.restore(request, lost)),
+      restore: (request, lost) =>
+        takeovers.failOver(request).then(() => backups.lostVolumes.restore(request, lost)),
     },
     log,
   }));

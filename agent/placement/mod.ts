@@ -61,7 +61,7 @@ export interface PlacementOptions {
   beacon: NodeBeacon;
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
-  lostVolumes: LostVolumes;
+  lostVolumes: Pick<LostVolumes, "restore">;
   log: Log;
 }
 

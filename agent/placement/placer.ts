@@ -247,7 +247,11 @@ export class Placer {
       : volumes.withData(request, others);
     const choice = pinnedFolders(request).length > 0
       ? chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to })
-      : { allowed: all, preferred: options.dataFrom === undefined ? [] : volumes.withCopies(request, all), reason: undefined };
+      : {
+        allowed: all,
+        preferred: options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
+        reason: undefined,
+      };
     const { allowed, preferred, reason } = choice;
     if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
       return { nodes: allowed, reason };

@@ -64,7 +64,8 @@ export class VolumeNodes {
     const mirrored = this.#mirrored(request);
     const inSync = inSyncWith(candidates, mirrored);
     if (inSync.length > 0 || mirrored.length === 0) return inSync;
-    const { name, holderName } = mirrored.find((each) => inSyncWith(candidates, [each]).length === 0) ?? mirrored[0];
+    const { name, holderName } = mirrored.find((each) => inSyncWith(candidates, [each]).length === 0) ??
+      mirrored[0];
     const reason = `no node that could run it has a copy in sync, so it waits for node "${holderName}"`;
     throw new RuntimeError("precondition", `Cannot take over volume "${name}": ${reason}`);
   }
@@ -76,7 +77,9 @@ export class VolumeNodes {
   }
 
   #mirrored(request: VmSpawnRequest): Register[] {
-    return this.#own(request).flatMap((name) => this.#options.volumeRecords.registers(name)).filter(isMirrored);
+    return this.#own(request).flatMap((name) => this.#options.volumeRecords.registers(name)).filter(
+      isMirrored,
+    );
   }
 
   #own(request: VmSpawnRequest): string[] {

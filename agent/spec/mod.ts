@@ -18,7 +18,7 @@ import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib } from "./memory_limit.ts";
-import { checkFileTarget, parseMounts } from "./mounts.ts";
+import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { checkVm, isVm } from "./vm.ts";
@@ -158,6 +158,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   );
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
+  checkCopies(request.volumeCopies);
   const spec: WorkloadSpec = {
     image: parseImage(request.imageRef),
     imageDigest: parseImageDigest(request),

@@ -8,7 +8,10 @@ import { invalid } from "./invalid.ts";
 export const MAX_COPIES = 3;
 /** Maximum size of a mirrored volume. A file on ext4 must be smaller than twice that. */
 export const MAX_VOLUME_BYTES = 8 * 2 ** 40;
-const SIZE_RULE = `a volume has a size of ${MIN_COPY_BYTES / 2 ** 20} MiB to ${MAX_VOLUME_BYTES / 2 ** 40} TiB`;
+/** Description of valid sizes, for error messages. */
+export const VOLUME_SIZE_RULE = `a volume has a size of ${MIN_COPY_BYTES / 2 ** 20} MiB to ${
+  MAX_VOLUME_BYTES / 2 ** 40
+} TiB`;
 
 /** Fields of a mount in a spawn request. */
 export type MountFields = Pick<Mount, "type" | "source" | "target" | "readOnly" | "sizeBytes" | "pinned">;
@@ -27,8 +30,14 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
     switch (type) {
       case "volume":
         if (!isVolumeName(source)) throw new Error(`"${source}" is no name of a volume: ${VOLUME_NAME_RULE}`);
-        if (!isVolumeSize(sizeBytes)) throw new Error(SIZE_RULE);
-        return { type, name: source, target, isReadOnly, ...(sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) }) };
+        if (!isVolumeSize(sizeBytes)) throw new Error(VOLUME_SIZE_RULE);
+        return {
+          type,
+          name: source,
+          target,
+          isReadOnly,
+          ...(sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) }),
+        };
       case "bind":
         if (!source.startsWith("/") || /\p{Cc}/u.test(source)) {
           throw new Error(`"${source}" is no absolute path`);
@@ -67,9 +76,10 @@ export function checkCopies(copies: number): void {
 
 /** Throws `invalid` for a size that no volume can have. Zero stands for none given. */
 export function checkVolumeSize(bytes: bigint): void {
-  if (!isVolumeSize(bytes)) throw invalid("size", String(bytes), SIZE_RULE);
+  if (!isVolumeSize(bytes)) throw invalid("size", String(bytes), VOLUME_SIZE_RULE);
 }
 
-function isVolumeSize(bytes: bigint): boolean {
+/** Reports whether a volume can have this size. Zero stands for none given. */
+export function isVolumeSize(bytes: bigint): boolean {
   return bytes === 0n || (bytes >= MIN_COPY_BYTES && bytes <= MAX_VOLUME_BYTES);
 }

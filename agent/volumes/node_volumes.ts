@@ -255,7 +255,11 @@ export class NodeVolumes implements AsyncDisposable {
       if (volume?.isMirrored) await copies.mirrors?.close(name);
       if (volume !== undefined && copies.stateOf(volume) === "current") await store.remove(name);
       // The repairs of a mirrored volume begin epochs too.
-      await registers.change(value, (current) => remove(volume?.isMirrored && current.holder === nodeId ? current : value, nodeId)(current));
+      await registers.change(
+        value,
+        (current) =>
+          remove(volume?.isMirrored && current.holder === nodeId ? current : value, nodeId)(current),
+      );
     });
   }
 
@@ -312,7 +316,8 @@ export class NodeVolumes implements AsyncDisposable {
     const { copies } = this;
     const id = volume.copy?.volumeId ?? volume.name;
     const path = this.store.dataPath(volume.name);
-    const { wanted = 1 } = (copies.hasJoined ? copies.cluster.registers.records.get(id)?.mirroring : undefined) ?? {};
+    const { wanted = 1 } =
+      (copies.hasJoined ? copies.cluster.registers.records.get(id)?.mirroring : undefined) ?? {};
     if (!volume.isMirrored && wanted === 1) return { ...volume, id, path };
     const mirror = copies.mirrors?.status(volume.name);
     return { ...volume, id, mirror, ...(mirror !== undefined && mirror.problem === undefined && { path }) };

@@ -155,7 +155,9 @@ export class VolumeCopies implements AsyncDisposable {
   /** Reports whether the volume with this name is mirrored, if this node holds it or did. */
   isMirrored(name: string): boolean {
     if (this.#member === undefined) return false;
-    this.#mirrored ??= new Set(this.cluster.registers.records.registers().filter(isMirrored).map(({ name }) => name));
+    this.#mirrored ??= new Set(
+      this.cluster.registers.records.registers().filter(isMirrored).map(({ name }) => name),
+    );
     return this.#mirrored.has(name);
   }
 

@@ -197,7 +197,9 @@ function mirrorFields(
   register: Register | undefined,
   { core, status }: Pick<ClusterVolumesOptions, "core"> & { status?: MirrorStatus },
 ) {
-  if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) return {};
+  if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) {
+    return {};
+  }
   const { wanted, sizeBytes, copies, differingBlocks } = register.mirroring;
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   return {
@@ -208,7 +210,10 @@ function mirrorFields(
       state: mirrorState(copy, live.has(copy.nodeId)),
       progress: status?.progress.get(copy.id),
     })),
-    warnings: [...differingBlocks > 0 ? [`its copies differ in ${differingBlocks} blocks`] : [], ...status?.warnings ?? []],
+    warnings: [
+      ...differingBlocks > 0 ? [`its copies differ in ${differingBlocks} blocks`] : [],
+      ...status?.warnings ?? [],
+    ],
   };
 }
 
@@ -239,7 +244,9 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
       using _slot = slots.take(slotHolder(context));
       const { signal } = context;
       const volume = (await manager.volumes()).find((each) => each.name === name);
-      if (volume?.path === undefined) throw refusal("export", name, volume?.mirror?.problem ?? "its data is missing");
+      if (volume?.path === undefined) {
+        throw refusal("export", name, volume?.mirror?.problem ?? "its data is missing");
+      }
       if (volume.usedBy !== undefined) {
         throw refusal("export", name, `workload ${volume.usedBy} has it; stop it first`);
       }

@@ -67,6 +67,7 @@ export interface WorkloadManagerOptions {
     | "remove"
     | "of"
     | "requireCurrent"
+    | "areMirrored"
     | "restoreNotices"
     | "handover"
   >;

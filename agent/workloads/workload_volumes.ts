@@ -96,7 +96,10 @@ export class SlotVolumes {
     requireStaying(this.#context, mounts.map(({ name }) => name));
     ledger.change(id, whole);
     this.#workload.spec = whole;
-    const acquired = await volumes.acquire(mounts, { takenFrom: record.takenFrom, volumeCopies: record.request.volumeCopies });
+    const acquired = await volumes.acquire(mounts, {
+      takenFrom: record.takenFrom,
+      volumeCopies: record.request.volumeCopies,
+    });
     this.#undo = acquired.undo;
     const added = mounts.map(({ type, name, target }) => create(MountSchema, { type, source: name, target }));
     const request = create(VmSpawnRequestSchema, {

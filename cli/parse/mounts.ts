@@ -1,21 +1,47 @@
-import { type MountFields, parseMounts } from "../../agent/spec/mounts.ts";
+import {
+  isVolumeSize,
+  MAX_COPIES,
+  type MountFields,
+  parseMounts,
+  VOLUME_SIZE_RULE,
+} from "../../agent/spec/mounts.ts";
 import { printable } from "../output/mod.ts";
-import { parseBytes } from "./values.ts";
+import { parseBytes, parseInteger } from "./values.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };
 
-/** Parses a value of `--volume`: `NAME:/path[:ro]`. */
-export function parseVolume(text: string): MountFields {
+/** Parses a value of `--volume`: `NAME:/path[:OPTIONS]`, with `ro`, `rw`, `copies=N` and `size=BYTES` between commas. */
+export function parseVolume(text: string): MountFields & { copies?: number } {
   const [source, target = "", mode = "rw", ...more] = text.split(":");
   if (/^[./~]/.test(source)) {
     throw new Error(
       `"${printable(source)}" is a directory, which --mount type=bind,source=…,target=… mounts`,
     );
   }
-  if (!["ro", "rw"].includes(mode) || more.length > 0 || target === "") {
-    throw new Error(`"${printable(text)}" is not NAME:/path or NAME:/path:ro`);
+  const options = mode.split(",");
+  if (
+    !options.every((option) => /^(r[ow]$|copies=|size=)/.test(option)) || more.length > 0 || target === ""
+  ) {
+    throw new Error(`"${printable(text)}" is not NAME:/path or NAME:/path:ro,copies=N,size=BYTES`);
   }
-  return checked({ ...NONE, source, target, readOnly: mode === "ro" });
+  const [copies, size] = ["copies=", "size="].map((key) =>
+    options.findLast((each) => each.startsWith(key))?.slice(key.length)
+  );
+  const sizeBytes = size === undefined ? 0n : parseVolumeSize(size);
+  const mount = checked({ ...NONE, source, target, readOnly: options.includes("ro"), sizeBytes });
+  return copies === undefined ? mount : { ...mount, copies: parseCopies(copies) };
+}
+
+/** Parses a number of copies of a volume. */
+export function parseCopies(text: string): number {
+  return parseInteger(text, 1, MAX_COPIES);
+}
+
+/** Parses the size of a mirrored volume. Returns bytes. */
+export function parseVolumeSize(text: string): bigint {
+  const bytes = BigInt(parseBytes(text));
+  if (!isVolumeSize(bytes)) throw new Error(VOLUME_SIZE_RULE);
+  return bytes;
 }
 
 /** Parses a value of `--mount` as Docker does: `type=TYPE,source=PATH,target=PATH[,readonly][,pinned=false][,size=BYTES]`. */

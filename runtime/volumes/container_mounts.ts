@@ -133,7 +133,12 @@ export class ContainerMounts {
       await fillVolume(path, { layers, source: target, layerFiles: this.#layerFiles, signal });
     }
     if (volume.isMirrored && volume.workload === "") {
-      await fillMounted(path, { layers: snapshotLayers(snapshot) ?? [], source: target, layerFiles: this.#layerFiles, signal });
+      await fillMounted(path, {
+        layers: snapshotLayers(snapshot) ?? [],
+        source: target,
+        layerFiles: this.#layerFiles,
+        signal,
+      });
     }
     const workload = container.name ?? container.hostname;
     // The write waits for the disk, which would prolong the gap between a replica and its successor.
@@ -288,7 +293,11 @@ async function fillMounted(path: string, options: FillOptions): Promise<void> {
   const files = `${path}.first`;
   await removeAll(files);
   await fillVolume(files, options);
-  const { code, stderr } = await runCommand({ program: "cp", args: ["-aT", "--", files, path], timeoutMs: COPY_TIMEOUT_MS });
+  const { code, stderr } = await runCommand({
+    program: "cp",
+    args: ["-aT", "--", files, path],
+    timeoutMs: COPY_TIMEOUT_MS,
+  });
   await removeAll(files);
   if (code === 0) return await syncTree(path, signal);
   for await (const { name } of Deno.readDir(path)) await removeAll(`${path}/${name}`);

@@ -245,6 +245,14 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
     runtimeCheck: { failure: undefined, hasResult: true },
     images: NO_IMAGES,
     fence: new MemoryFence(),
+    blocks: {
+      lacks: () => Promise.resolve("qemu-storage-daemon is missing"),
+      copy: () => {
+        throw new Error("this machine has no copies");
+      },
+      active: () => Promise.resolve([]),
+      abort: done,
+    },
     proxy: new FakeProxy(),
     networks: {
       gateway: "127.0.0.1",

@@ -184,6 +184,7 @@ export class LiveAgent implements AsyncDisposable {
     await killAndWait(containerdPid);
     const pids = this.#shims().flatMap(({ pid }) => [pid, ...childrenOf(pid)]);
     for (const pid of pids) await killAndWait(pid);
+    await this.host.endStorageDaemons();
   }
 
   /** Removes what a reboot removes: mounts, the state directory and guests' networks. Only after {@linkcode killMachine}. */

@@ -103,9 +103,11 @@ function rollBack(situation: Situation): AppStep[] {
   const tolerated = survivors(situation);
   const desired = desiredReplicas(serving).filter(({ id, slot, release: { service } }) => {
     if (copies.has(id) || !rollout.halted.some((each) => each.id === id)) return true;
-    const successor = copies.values().find(({ isLive, workload: { sourceRequest, status, generation } }) =>
+    const successor = copies.values().find((
+      { isLive, workload: { sourceRequest, status, generation, mirrored } },
+    ) =>
       sourceRequest?.replica?.service === service!.name && sourceRequest.replica.slot === slot &&
-      (sourceRequest.backup?.restoreAfterSeconds ?? 0) > 0 &&
+      (mirrored || (sourceRequest.backup?.restoreAfterSeconds ?? 0) > 0) &&
       (!isLive || (status === "starting" && generation > 1n))
     );
     if (successor !== undefined) tolerated.add(successor.workload.id);

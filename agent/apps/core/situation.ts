@@ -35,6 +35,8 @@ export interface AbsentHolder {
   nodeId: string;
   /** Whether it is known to have failed, or was revoked. Otherwise its agent may have been stopped on purpose. */
   hasFailed: boolean;
+  /** Whether the volumes are mirrored, so that another node can continue with them at once. */
+  hasMirrors?: boolean;
 }
 
 /** A step of a rollout or removal. */

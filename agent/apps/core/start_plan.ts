@@ -94,14 +94,14 @@ export class StartPlan {
     if (holder === undefined) return this.start(replica);
     // The return of a node without replicas is no change of the application.
     memory.wakeAt(nowMs + SWEEP_MS);
-    const afterMs = (template.backup?.restoreAfterSeconds ?? 0) * 1000;
+    const afterMs = holder.hasMirrors ? 0 : (template.backup?.restoreAfterSeconds ?? 0) * 1000;
     const isBound = template.restart === "no" || template.node !== "" || pinnedFolders(template).length > 0;
     const isRescheduled = copies.values().some(({ nodeId, workload }) =>
       nodeId === holder.nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
       (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
-    if (!holder.hasFailed || afterMs === 0 || isBound || isRescheduled) return;
+    if (!holder.hasFailed || (afterMs === 0 && !holder.hasMirrors) || isBound || isRescheduled) return;
     if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + afterMs, nowMs)) {
       this.start(replica, holder.nodeId);
     }

@@ -144,7 +144,9 @@ export class Failover implements RescheduleView {
     const absent = this.#context.absent.get(best.nodeId);
     const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
     // A clean shutdown must not cause a restore, which would lose writes.
-    if (hasVolumes(best.state) && (!(hasBackup || best.state.mirrored) || absent?.isAwaited)) return undefined;
+    if (hasVolumes(best.state) && (!(hasBackup || best.state.mirrored) || absent?.isAwaited)) {
+      return undefined;
+    }
     const deadMs = (absent ?? this.#context.table.get(best.nodeId))?.deadMs;
     if (deadMs === undefined) return undefined;
     // Nobody may have seen an absent node fail: it can be the last one to start.

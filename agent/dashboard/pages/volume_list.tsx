@@ -50,10 +50,21 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
       ),
     },
     {
+      title: "Copies",
+      cell: ({ copies }) =>
+        copies.map(({ node, state, progress }) => (
+          <small key={node} class={`reason ${state === "in sync" ? "good" : "warn"}`}>
+            {node} {state}
+            {state === "catching up" && ` (${Math.floor(100 * progress)} %)`}
+          </small>
+        )),
+    },
+    {
       title: "Problem",
-      cell: ({ problem, restoredAtMs }) => (
+      cell: ({ problem, warnings, restoredAtMs }) => (
         <>
           {problem && <span class="bad">{problem}</span>}
+          {warnings.map((text) => <small key={text} class="reason warn">{text}</small>)}
           {restoredAtMs > 0n && (
             <small class="reason bad">restored as of {new Date(Number(restoredAtMs)).toLocaleString()}</small>
           )}

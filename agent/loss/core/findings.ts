@@ -1,6 +1,7 @@
 import type { Finding as FindingMessage } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { isMajority } from "../../cluster/core/rank.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
+import { mirrorProblem } from "../../volumes/core/mirroring.ts";
 import { majorityOf } from "../../volumes/core/register.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
 import {
@@ -8,6 +9,7 @@ import {
   backupTimes,
   durationText,
   isLiveVoter,
+  liveMirrors,
   type NodeInfo,
   nodeName,
   type Snapshot,
@@ -389,7 +391,18 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
       });
     }
     const isLive = snapshot.nodes.get(holder)?.life === "live";
-    const isSaved = volume.offsiteAtMs !== undefined || backupTimes(volume, new Set([holder])).length > 0;
+    const text = mirrorProblem(volume.register, (id) => snapshot.nodes.get(id)?.life === "live");
+    if (text !== undefined) {
+      found.push({
+        status: "warning",
+        topic: "copies",
+        subject,
+        text,
+        remedy: `if that lasts, see "hypercore volume list"`,
+      });
+    }
+    const isSaved = liveMirrors(snapshot, volume.register).length > 0 || volume.offsiteAtMs !== undefined ||
+      backupTimes(volume, new Set([holder])).length > 0;
     if (isLive && !used.has(volume) && !isSaved) {
       found.push({
         status: "warning",

@@ -7,11 +7,13 @@ import { isVm, providerOf } from "../../spec/vm.ts";
 import { majorityOf } from "../../volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import { namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
+import { isInSyncOn, isMirrored } from "../../volumes/core/mirroring.ts";
 import {
   backupCommand,
   backupTimes,
   groupsAmong,
   isLiveVoter,
+  liveMirrors,
   type NodeInfo,
   type Resources,
   resourcesOf,
@@ -49,6 +51,7 @@ export interface Fate extends Partial<Obstacle> {
 }
 
 const ADD_NODE = "add a node, or bring an unreachable one back";
+const SEE_COPIES = `see "hypercore volume list"`;
 
 /** Predicts what the failover (`agent/cluster/core/failover.ts`, then the placement) does if one node dies. */
 export class Forecast {
@@ -103,6 +106,11 @@ export class Forecast {
       const reason = `no backup contains its folder ${folder}`;
       return { workload, nodeId, outcome: "lost", reason, remedy: "use a volume with backups in its place" };
     }
+    if (
+      volumes.length > 0 && volumes.every(({ register }) => liveMirrors(this.#snapshot, register).length > 0)
+    ) {
+      return { workload, nodeId, outcome: obstacle ? "waits" : "returns", ...obstacle };
+    }
     const newest = volumes.map((volume) => Math.max(0, ...backupTimes(volume, new Set([nodeId]))));
     const unsaved = volumes.filter((_, at) => newest[at] === 0);
     const lost = unsaved.find(({ offsiteAtMs }) => offsiteAtMs === undefined);
@@ -132,7 +140,10 @@ export class Forecast {
     return workload.volumes.length === 0 && nodeIds.values().some((id) => id !== workload.nodeId);
   }
 
-  #noBackup({ state, request }: WorkloadInfo, { register: { name } }: VolumeInfo): Obstacle {
+  #noBackup({ state, request }: WorkloadInfo, { register, register: { name } }: VolumeInfo): Obstacle {
+    if (isMirrored(register)) {
+      return { reason: `volume ${name} has no other copy in sync, and no backup`, remedy: SEE_COPIES };
+    }
     const remedy = this.#live.length === 1
       ? `add a node, which can store backups, or run "hypercore offsite set TARGET"`
       : state.sourceRequest!.backup !== undefined
@@ -164,7 +175,7 @@ export class Forecast {
       const left = register.voters.filter((voter) =>
         voter.nodeId !== nodeId && isLiveVoter(this.#snapshot, voter)
       );
-      if (register.leaseMs > 0 && left.length >= majorityOf(register)) continue;
+      if ((register.leaseMs > 0 || isMirrored(register)) && left.length >= majorityOf(register)) continue;
       const reason = `volume ${register.name} has too few voters on other nodes`;
       return { reason, remedy: `${ADD_NODE}; ${lost}` };
     }
@@ -270,7 +281,12 @@ function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) 
     if (node.probe?.refusal) {
       return refuse("it cannot start containers", `see "hypercore info" on ${node.name}`);
     }
-    if (volumes.length > 0 && node.probe?.hasRestic === false) {
+    const behind = volumes.find(({ register }) => isMirrored(register) && !isInSyncOn(register, node.id));
+    if (behind !== undefined) {
+      return refuse(`it has no copy of volume ${behind.register.name} in sync`, SEE_COPIES);
+    }
+    const needsRestic = volumes.some(({ register }) => !isMirrored(register) || request.backup !== undefined);
+    if (needsRestic && node.probe?.hasRestic === false) {
       return refuse("it lacks restic", "install restic");
     }
   };

@@ -5,11 +5,13 @@ import { isMajority } from "../../cluster/core/rank.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
+import { isInSyncOn, type MirrorCopy, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import { majorityOf, type Register } from "../../volumes/core/register.ts";
 import {
   backupTimes,
   groupsAmong,
   isLiveVoter,
+  liveMirrors,
   type NodeInfo,
   nodeName,
   type Snapshot,
@@ -18,7 +20,7 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 
-/** What becomes of a volume of a lost node. Without `atMs` and `movedTo`, its data is gone. */
+/** What becomes of a volume of a lost node. Without `atMs`, `movedTo` and `mirror`, its data is gone. */
 export interface VolumePlan {
   register: Register;
   /** Time of the backup with which it continues, milliseconds since the epoch. */
@@ -27,6 +29,8 @@ export interface VolumePlan {
   isOffsite?: boolean;
   /** Name of the node that has received it in a move that the lost node did not complete. */
   movedTo?: string;
+  /** The copy in sync with which it continues. */
+  mirror?: MirrorCopy;
 }
 
 /** Volumes that continue on one node, and the workloads that use them. */
@@ -96,13 +100,15 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
       places.length > 0 && places.every(({ nodeId }) => ids.has(nodeId))
     )
       .map(({ register }) => register.name),
-    warnings: groups.flatMap(({ volumes }) => volumes).flatMap((volume) => warningsOf(volume, others)),
+    warnings: groups.flatMap(({ volumes }) => volumes).flatMap((volume) =>
+      volume.mirror === undefined ? warningsOf(volume, others) : mirrorWarnings(volume, outvoted)
+    ),
   };
 }
 
 /** Reports whether the data of a volume is given up without a replacement. */
-export function isGone({ atMs, movedTo }: VolumePlan): boolean {
-  return atMs === undefined && movedTo === undefined;
+export function isGone({ atMs, movedTo, mirror }: VolumePlan): boolean {
+  return atMs === undefined && movedTo === undefined && mirror === undefined;
 }
 
 /** Returns the error for nodes that cannot be declared lost. */
@@ -139,16 +145,22 @@ function groupPlans(loss: Loss): GroupPlan[] {
     const moved = workloads.filter((workload) => completesMove(workload, loss));
     const receiverOf = ({ register }: VolumeInfo) =>
       moved.find(({ move }) => move!.volumeIds.includes(register.id))?.nodeId;
-    const backups = chooseBackups(lost.filter((volume) => receiverOf(volume) === undefined), loss);
+    const mirrors = chooseMirrors(lost, loss);
+    const backups = chooseBackups(
+      lost.filter((volume) => receiverOf(volume) === undefined && !mirrors.has(volume)),
+      loss,
+    );
     return {
       volumes: lost.map((volume) => {
         const [{ register }, receiver] = [volume, receiverOf(volume)];
+        if (mirrors.has(volume)) return { register, mirror: mirrors.get(volume) };
         return { register, ...backups.get(volume), movedTo: receiver && nodeName(snapshot, receiver) };
       }),
       workloads: workloads.map((workload) =>
         moved.includes(workload) ? { workload, isMoved: true } : { workload, obstacle: obstacleOf(workload) }
       ),
-      nodeId: moved.at(0)?.nodeId ?? volumes.map(({ register }) => register.holder).find(isLive),
+      nodeId: moved.at(0)?.nodeId ?? [...mirrors.values()].at(0)?.nodeId ??
+        volumes.map(({ register }) => register.holder).find(isLive),
     };
   };
   const used = new Set(affected.flatMap(({ volumes }) => volumes));
@@ -176,6 +188,26 @@ function completesMove({ move, nodeId, volumes }: WorkloadInfo, { ids }: Loss): 
   const areHeldBy = (id?: string) =>
     moved.length === move.volumeIds.length && moved.every(({ register }) => register.holder === id);
   return areHeldBy(nodeId) || (areHeldBy(move.from) && !moved.every(hasNewerBackup));
+}
+
+/** Chooses the copies in sync with which volumes continue, on one node if possible. Throws if the only ones may still return. */
+function chooseMirrors(
+  volumes: readonly VolumeInfo[],
+  { snapshot, ids, needs }: Loss,
+): Map<VolumeInfo, MirrorCopy> {
+  const count = ({ nodeId }: MirrorCopy) =>
+    volumes.filter(({ register }) => isInSyncOn(register, nodeId)).length;
+  return new Map(volumes.flatMap((volume) => {
+    const { register } = volume;
+    const [best] = liveMirrors(snapshot, register).sort((a, b) =>
+      count(b) - count(a) || a.nodeId.localeCompare(b.nodeId)
+    );
+    if (best !== undefined) return [[volume, best]];
+    const away = mirrorsInSync(register).map(({ nodeId }) => nodeId)
+      .filter((id) => !ids.has(id) && snapshot.nodes.get(id)?.life !== "revoked");
+    if (away.length > 0) throw needs(`volume "${register.name}" has a copy in sync on`, away);
+    return [];
+  }));
 }
 
 /**
@@ -262,6 +294,16 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
     ...copies.map((copy) =>
       `volume ${name} has a copy that may be newer: ${copy.name} on ${copy.holderName}`
     ),
+  ];
+}
+
+/** Warns if the lost nodes were a majority, which could drop a mirror without its knowledge. */
+function mirrorWarnings({ register, mirror }: VolumePlan, outvoted: readonly Register[]): string[] {
+  if (!outvoted.includes(register)) return [];
+  return [
+    `volume ${register.name} lacks the latest writes if the lost nodes had gone on without ${
+      mirror!.nodeName
+    }`,
   ];
 }
 

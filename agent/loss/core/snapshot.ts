@@ -12,6 +12,7 @@ import type { Register, Voter } from "../../volumes/core/register.ts";
 import { groupsOf } from "../../volumes/service_groups.ts";
 import { DEFAULT_CORES } from "../../spec/limits.ts";
 import { allocatedMib } from "../../spec/memory_limit.ts";
+import { type MirrorCopy, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;
@@ -110,6 +111,11 @@ export interface VolumeInfo {
 export function backupTimes({ register, places }: VolumeInfo, without: ReadonlySet<string>): number[] {
   return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs)
     .filter((atMs) => !isReplaced(register, atMs));
+}
+
+/** Returns the mirrors of a volume that could take over now. */
+export function liveMirrors({ nodes }: Pick<Snapshot, "nodes">, register: Register): MirrorCopy[] {
+  return mirrorsInSync(register).filter(({ nodeId }) => nodes.get(nodeId)?.life === "live");
 }
 
 /** Reports whether a voter answers. */

@@ -38,7 +38,10 @@ export interface Surroundings {
 export type CopyChange = { kind: "add"; sites: Site[] } | { kind: "remove"; id: string };
 
 /** Returns the next change of a volume's copies; undefined if none is due. A copy that may return stays until its successor is in sync. */
-export function nextChange(value: Register, { sites, gone, overdue, guest }: Surroundings): CopyChange | undefined {
+export function nextChange(
+  value: Register,
+  { sites, gone, overdue, guest }: Surroundings,
+): CopyChange | undefined {
   const { wanted, copies } = value.mirroring!;
   const mirrors = copies.filter(({ id }) => id !== value.copyId);
   const lost = mirrors.find(({ id }) =>
@@ -51,7 +54,9 @@ export function nextChange(value: Register, { sites, gone, overdue, guest }: Sur
     const site = sites.find(({ id }) => id === nodeId);
     if (site === undefined) return -1;
     const sharesZone = site.zone !== undefined &&
-      sites.some(({ id, zone }) => id !== nodeId && zone === site.zone && useful.some((copy) => copy.nodeId === id));
+      sites.some(({ id, zone }) =>
+        id !== nodeId && zone === site.zone && useful.some((copy) => copy.nodeId === id)
+      );
     return 4 * Number(site.hasGroup) + 2 * Number(site.isEligible) + Number(!sharesZone);
   };
   const ranked = sites.toSorted((a, b) => merit(b.id) - merit(a.id));
@@ -64,7 +69,8 @@ export function nextChange(value: Register, { sites, gone, overdue, guest }: Sur
     if (needed.length > 0) return { kind: "add", sites: needed };
     if (guest !== undefined) return undefined;
   }
-  const isNeeded = (nodeId: string) => nodeId === guest || sites.some(({ id, hasGroup }) => id === nodeId && hasGroup);
+  const isNeeded = (nodeId: string) =>
+    nodeId === guest || sites.some(({ id, hasGroup }) => id === nodeId && hasGroup);
   const rank = (nodeId: string) => ranked.toReversed().findIndex(({ id }) => id === nodeId);
   const [worst] = mirrors.filter(({ nodeId }) => !isNeeded(nodeId))
     .sort((a, b) => Number(a.isInSync) - Number(b.isInSync) || rank(a.nodeId) - rank(b.nodeId));
@@ -76,9 +82,13 @@ export function nextChange(value: Register, { sites, gone, overdue, guest }: Sur
  * Judges a comparison. `differences` has the blocks in which each mirror differs from the holder, by its id. A mirror is `outvoted` if
  * another one agrees with the holder in all these blocks. The other blocks are `undecided`.
  */
-export function verdictOf(differences: ReadonlyMap<string, readonly number[]>): { outvoted: string[]; undecided: number } {
+export function verdictOf(
+  differences: ReadonlyMap<string, readonly number[]>,
+): { outvoted: string[]; undecided: number } {
   const all = Array.from(differences, ([id, blocks]) => ({ id, blocks: new Set(blocks) }));
-  const outvoted = all.filter(({ blocks }) => blocks.size > 0 && all.some((other) => other.blocks.isDisjointFrom(blocks)));
+  const outvoted = all.filter(({ blocks }) =>
+    blocks.size > 0 && all.some((other) => other.blocks.isDisjointFrom(blocks))
+  );
   const open = all.filter((each) => !outvoted.includes(each)).flatMap(({ blocks }) => [...blocks]);
   return { outvoted: outvoted.map(({ id }) => id), undecided: new Set(open).size };
 }

@@ -40,7 +40,9 @@ export function* mount(tenure: Tenure, isUsable: (mirror: MirrorCopy) => boolean
   const value = yield* change(amend(tenure, {}));
   const equal: string[] = [];
   for (const mirror of mirrorsInSync(value).filter(isUsable)) {
-    if (value.mirroring!.isClean || (yield { kind: "equalize", mirror }).failedId === undefined) equal.push(mirror.id);
+    if (value.mirroring!.isClean || (yield { kind: "equalize", mirror }).failedId === undefined) {
+      equal.push(mirror.id);
+    }
   }
   yield* connect(tenure, { kind: "mount", ids: equal });
 }
@@ -74,7 +76,10 @@ export function mirrorsToKeep(
   return kept.length === served.length && kept.length === inSync.length ? undefined : kept;
 }
 
-function* connect(tenure: Tenure, { kind, ids }: { kind: "mount" | "serve"; ids: readonly string[] }): Procedure {
+function* connect(
+  tenure: Tenure,
+  { kind, ids }: { kind: "mount" | "serve"; ids: readonly string[] },
+): Procedure {
   for (;;) {
     const mirrors = mirrorsInSync(yield* change(keepInSync(tenure, ids)));
     const { failedId } = yield { kind, mirrors };

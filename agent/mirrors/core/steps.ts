@@ -30,7 +30,9 @@ export function holds({ holder, copyId }: Tenure, value: Register | undefined): 
 /** Sets fields within the epoch. It always writes, so that no earlier proposal can be chosen afterwards. */
 export function amend(tenure: Tenure, fields: Partial<Omit<Mirroring, "copies">>): Update {
   return (current) =>
-    holds(tenure, current) ? { ...current, mirroring: { ...PLAIN, ...current.mirroring, ...fields } } : undefined;
+    holds(tenure, current)
+      ? { ...current, mirroring: { ...PLAIN, ...current.mirroring, ...fields } }
+      : undefined;
 }
 
 /** Step after which the data is in the holder's copy, and no longer in its directory. */
@@ -39,7 +41,8 @@ export function beginMirroring(tenure: Tenure, nowMs: number): Update {
     const own = { id: tenure.copyId, nodeId: tenure.holder, nodeName: current.holderName, isInSync: true };
     const next = withCopies(tenure, () => [own])(current);
     // The record must outlast the volume, so that a mirror that is away learns of the removal.
-    return next && amend(tenure, { comparedAtMs: nowMs, differingBlocks: 0 })({ ...next, hasOldCopies: true });
+    return next &&
+      amend(tenure, { comparedAtMs: nowMs, differingBlocks: 0 })({ ...next, hasOldCopies: true });
   };
 }
 
@@ -70,7 +73,10 @@ export function keepInSync(tenure: Tenure, ids: readonly string[]): Update {
 
 /** Step for a mirror that has caught up, and confirms each write already. */
 export function markInSync(tenure: Tenure, id: string): Update {
-  return withCopies(tenure, (copies) => copies.map((copy) => copy.id === id ? { ...copy, isInSync: true } : copy));
+  return withCopies(
+    tenure,
+    (copies) => copies.map((copy) => copy.id === id ? { ...copy, isInSync: true } : copy),
+  );
 }
 
 /**
@@ -92,14 +98,16 @@ export function promote({ from, to }: { from: string; to: string }): Update {
 
 /** Reports whether the node `caller` may read and write a mirror, by the latest value that the mirror's node knows. */
 export function admits(value: Register, { caller, copyId }: { caller: string; copyId: string }): boolean {
-  return value.holder === caller && value.copyId !== copyId && copiesOf(value).some(({ id }) => id === copyId);
+  return value.holder === caller && value.copyId !== copyId &&
+    copiesOf(value).some(({ id }) => id === copyId);
 }
 
 /** Returns what a node does with the file of a copy that was made for an epoch. */
 export function fateOfFile(file: Epoch & { id: string }, value: Register): "keep" | "delete" | "set-aside" {
   const isPending = (value.generation - file.generation || value.epoch - file.epoch) < 0;
   if (isPending || copiesOf(value).some(({ id }) => id === file.id)) return "keep";
-  const isContinued = file.generation === value.generation && file.epoch >= (value.mirroring?.sinceEpoch ?? Infinity);
+  const isContinued = file.generation === value.generation &&
+    file.epoch >= (value.mirroring?.sinceEpoch ?? Infinity);
   return isContinued ? "delete" : "set-aside";
 }
 

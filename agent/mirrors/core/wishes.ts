@@ -46,7 +46,8 @@ export function changedWishes(
       requested: requested || (settings?.requested ?? 0),
       sizeBytes: Math.max(wholeSize(sizeBytes), settings?.sizeBytes ?? 0),
     };
-    const isSame = wanted === settings?.wanted && wish.requested === settings.requested && wish.sizeBytes === settings.sizeBytes;
+    const isSame = wanted === settings?.wanted && wish.requested === settings.requested &&
+      wish.sizeBytes === settings.sizeBytes;
     if (!isSame) changed.set(name, wish);
   }
   return changed;
@@ -66,5 +67,7 @@ export function defaultSize(dataBytes: number): number {
 export function sizeProblem(sizeBytes: number, dataBytes: number): string | undefined {
   if (dataBytes <= sizeBytes * USABLE_SHARE) return undefined;
   const least = wholeSize(dataBytes / USABLE_SHARE) / MIB;
-  return `its ${formatSize(dataBytes)} of data do not fit into ${formatSize(sizeBytes)}; give it a size of at least ${least}m`;
+  return `its ${formatSize(dataBytes)} of data do not fit into ${
+    formatSize(sizeBytes)
+  }; give it a size of at least ${least}m`;
 }

@@ -114,7 +114,10 @@ export function replaceCopy(oldCopyId: string, to: Holding & Rewind): Update {
  * and for a mirrored one, which must lose no write.
  */
 export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
-  return (current) => (current.leaseMs > 0 && !isMirrored(current)) || current.copyId === "" ? takeOver(after, to)(current) : undefined;
+  return (current) =>
+    (current.leaseMs > 0 && !isMirrored(current)) || current.copyId === ""
+      ? takeOver(after, to)(current)
+      : undefined;
 }
 
 /** Step that needs no consent of the holder of the epoch `after`. The next holder waits for the end of its lease. */
@@ -123,7 +126,14 @@ export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
     if (current.generation !== after.generation || current.epoch !== after.epoch) return undefined;
     const hasOldCopies = current.hasOldCopies || current.holder !== "";
     const priorLeaseMs = Math.max(current.priorLeaseMs, current.leaseMs);
-    return { ...current, ...to, ...mirroringAfter(current, to), epoch: current.epoch + 1, hasOldCopies, priorLeaseMs };
+    return {
+      ...current,
+      ...to,
+      ...mirroringAfter(current, to),
+      epoch: current.epoch + 1,
+      hasOldCopies,
+      priorLeaseMs,
+    };
   };
 }
 
@@ -158,7 +168,11 @@ export function remove(after: Epoch, by: string): Update {
   return (current) => {
     const next = takeOver(after, { holder: "", holderName: "", copyId: "", restoredAtMs: 0 })(current);
     const { holder, hasOldCopies, priorLeaseMs, mirroring } = current;
-    const consented = { hasOldCopies, priorLeaseMs, ...(mirroring && { mirroring: { ...mirroring, copies: [] } }) };
+    const consented = {
+      hasOldCopies,
+      priorLeaseMs,
+      ...(mirroring && { mirroring: { ...mirroring, copies: [] } }),
+    };
     return next && { ...next, leaseMs: 0, ...(holder === by && consented) };
   };
 }

@@ -63,16 +63,18 @@ export function mirrorState({ isInSync }: MirrorCopy, isReachable: boolean): Mir
 }
 
 /** Returns a sentence if a volume has fewer good copies than it should. */
-export function mirrorProblem(register: Register, isLive: (nodeId: string) => boolean): string | undefined {
-  const { name, mirroring } = register;
+export function mirrorProblem(
+  { mirroring }: Register,
+  isLive: (nodeId: string) => boolean,
+): string | undefined {
   if (mirroring === undefined || mirroring.wanted === 1) return undefined;
   const { wanted, copies, differingBlocks } = mirroring;
-  if (copies.length === 0) return `volume "${name}" is not mirrored yet`;
-  if (differingBlocks > 0) return `the copies of volume "${name}" differ in ${differingBlocks} blocks`;
+  if (copies.length === 0) return "it is not mirrored yet";
+  if (differingBlocks > 0) return `its copies differ in ${differingBlocks} blocks`;
   const others = copies.flatMap((copy) => {
     const state = mirrorState(copy, isLive(copy.nodeId));
     return state === "in sync" ? [] : `, ${copy.nodeName} is ${state}`;
   });
   const good = copies.length - others.length;
-  return good < wanted ? `volume "${name}" has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
+  return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
 }

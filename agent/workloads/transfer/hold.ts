@@ -38,7 +38,9 @@ export async function holdWorkload(
     if (hold !== undefined) throw refusal(id, "another node is taking it over");
     // The restart after an earlier hold is still pending. It would get the same generation as the successor.
     // With mirrored volumes it may be pending for good, because this node's disk has failed.
-    if (record.isHeld && !context.options.volumes.areMirrored(spec.mounts)) throw refusal(id, "it is starting again after another move");
+    if (record.isHeld && !context.options.volumes.areMirrored(spec.mounts)) {
+      throw refusal(id, "it is starting again after another move");
+    }
   }
   const other = usersOfAny(context, volumes).find((each) => !members.includes(each));
   if (other !== undefined) throw refusal(leaderId, `workload "${other.id}" uses its volumes too`);

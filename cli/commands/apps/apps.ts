@@ -46,7 +46,7 @@ function overview(applications: readonly AppState[]): string {
       ];
     }),
   );
-  return table + formatLines(applications.flatMap(restoreLines));
+  return table + formatLines(applications.flatMap(volumeLines));
 }
 
 function statusText({ status, services }: Pick<AppState, "status" | "services">): string {
@@ -55,15 +55,16 @@ function statusText({ status, services }: Pick<AppState, "status" | "services">)
     : status;
 }
 
-/** Returns a line for each volume of an application that went back to a backup. */
-function restoreLines({ name, services }: AppState): string[] {
+/** Returns a line for each volume of an application that is mirrored, or went back to a backup. */
+function volumeLines({ name, services }: AppState): string[] {
   const times = new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs)));
+  const copies = new Map(services.flatMap(({ copies }) => Object.entries(copies)));
   return Array.from(
     times,
     ([volume, atMs]) =>
       `volume ${volume} is restored as of ${formatTime(atMs)}; ` +
       `acknowledge with: hypercore acknowledge ${name}`,
-  );
+  ).concat(Array.from(copies, ([volume, states]) => `copies of volume ${volume}: ${states}`));
 }
 
 function sum(services: readonly ServiceState[], field: "ready" | "replicas"): number {
@@ -82,7 +83,7 @@ function details(application: AppState, nowMs: number): string {
       ? `${name}: the last rollout failed, revision ${revision} still serves`
       : `${name}: ${statusText(application)}`,
     ...(problem === "" ? [] : [problem]),
-    ...restoreLines(application),
+    ...volumeLines(application),
     ...urls,
   ];
   return [
@@ -122,13 +123,16 @@ function appJson({ name, revision, status, problem, services, revisions, urls }:
     status,
     problem: problem || undefined,
     urls,
-    services: services.map(({ name, image, replicas, ready, workloadIds, volumes, restoredAtMs }) => ({
+    services: services.map((
+      { name, image, replicas, ready, workloadIds, volumes, copies, restoredAtMs },
+    ) => ({
       name,
       image,
       replicas,
       ready,
       workloadIds,
       volumes,
+      ...(Object.keys(copies).length > 0 && { copies }),
       ...(Object.keys(restoredAtMs).length > 0 && {
         restoredAt: Object.fromEntries(
           Object.entries(restoredAtMs).map(([name, atMs]) => [name, formatTime(atMs)]),

@@ -1,6 +1,7 @@
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
+import { settleCopies } from "../../compose/volume_copies.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -17,6 +18,7 @@ export interface DeployOptions extends ClientOptions {
   profile?: string[];
   envFile?: string[];
   backup?: BackupFields;
+  copies?: number;
   dryRun?: true;
   yes?: true;
   json?: true;
@@ -37,6 +39,7 @@ export async function deploy(options: DeployOptions, io: Io): Promise<number> {
   });
   const { application, notes, seeds, builds } = project;
   const { backup } = options;
+  settleCopies(application, options.copies);
   const declaring = application.services.filter(({ template }) => backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} keeps the backup settings of its x-hypercore`);
   await io.err([...notes, ...kept].map((note) => `note: ${note}\n`).join(""));

@@ -24,6 +24,7 @@ import {
   type ServiceScale,
 } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
+import { parseCopies } from "../../parse/mounts.ts";
 
 const text = (text: string) => text;
 
@@ -45,6 +46,9 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         "back up its volumes from now on, e.g. every=1h; until --backup off",
         parseAppBackup,
       )),
+    )
+    .addOption(
+      onlyFlag(parsed("--copies <count>", "nodes that have each write to its volumes, 1 to 3", parseCopies)),
     )
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(

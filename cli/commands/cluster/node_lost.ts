@@ -81,6 +81,7 @@ function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, w
 }
 
 function outcomeOf(volume: LostVolume): string {
+  if (volume.mirror !== "") return `continues with its copy on ${volume.mirror}`;
   if (volume.movedTo !== "") return `continues on ${volume.movedTo}, to which it was moving`;
   if (isGone(volume)) return "is GONE: it has no backup";
   const age = formatAge(Date.now() - Number(volume.restoreAtMs));
@@ -99,6 +100,7 @@ function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups, w
       restoredAt: timeOf(volume),
       isOffsite: volume.isOffsite || undefined,
       movedTo: volume.movedTo || undefined,
+      mirror: volume.mirror || undefined,
       isGone: isGone(volume),
     })),
     lostBackups,
@@ -111,8 +113,8 @@ function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups, w
   };
 }
 
-function isGone({ restoreAtMs, movedTo }: LostVolume): boolean {
-  return restoreAtMs === 0n && movedTo === "";
+function isGone({ restoreAtMs, movedTo, mirror }: LostVolume): boolean {
+  return restoreAtMs === 0n && movedTo === "" && mirror === "";
 }
 
 function timeOf({ restoreAtMs }: LostVolume): string | undefined {

@@ -8,7 +8,9 @@ import type { Command } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
+import { onlyFlag } from "../../options/settings.ts";
 import { parseTime } from "../../parse/backup.ts";
+import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
 
 /** Adds the commands for volumes and their backups. */
 export function addVolumeCommands(program: Command, io: Io, finish: Finish): void {
@@ -26,6 +28,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeInspect } = await import("./volume.ts");
       finish(await volumeInspect(name, options, io));
     });
+  addCopyCommands(volume, io, finish);
   clientCommand(volume, "backup").description("back up a volume to another node now")
     .argument("<name>", "of the volume")
     .option("--node <node>", "its node, if several have a volume with this name")
@@ -83,4 +86,24 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeImport } = await import("./volume.ts");
       finish(await volumeImport(name, options, io));
     });
+}
+
+function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
+  const load = () => import("./copies.ts");
+  const copies = () =>
+    onlyFlag(parsed("--copies <count>", "nodes that have each write, 1 to 3", parseCopies));
+  clientCommand(volume, "set").description("mirror a volume to other nodes, end that, or enlarge it")
+    .argument("<name>", "of the volume")
+    .addOption(copies())
+    .addOption(onlyFlag(parsed("--size <bytes>", "size of a mirrored volume, e.g. 50g", parseVolumeSize)))
+    .addOption(jsonOption())
+    .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));
+  clientCommand(volume, "compare").description("compare the copies of a mirrored volume now")
+    .argument("<name>", "of the volume")
+    .addOption(jsonOption())
+    .action(async (name, options) => finish(await (await load()).volumeCompare(name, options, io)));
+  clientCommand(volume, "default").description("show or set the number of copies of new volumes")
+    .addOption(copies())
+    .addOption(jsonOption())
+    .action(async (options) => finish(await (await load()).volumeDefault(options, io)));
 }

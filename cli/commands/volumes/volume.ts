@@ -1,11 +1,19 @@
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { formatSize } from "../../../runtime/disk_level.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { formatAge, formatTable, formatTime, printable, terminalWidth } from "../../output/mod.ts";
+import {
+  formatAge,
+  formatLines,
+  formatTable,
+  formatTime,
+  printable,
+  terminalWidth,
+} from "../../output/mod.ts";
 
 /** Timeout for removing a volume, milliseconds. Long, because a volume can have millions of files. */
 const REMOVE_TIMEOUT_MS = 10 * 60_000;
@@ -29,6 +37,7 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
       ]),
       { width: terminalWidth(io), optional: ["WORKLOAD", "BACKUP", "PATH"] },
     ));
+    await io.out(formatLines(volumes.flatMap(copyLines)));
   }
   return isComplete ? exitCode.ok : exitCode.failed;
 }
@@ -199,6 +208,19 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
   return volume.restoredAtMs === 0n ? status : `${status}, restored as of ${restoreTime(volume)}`;
 }
 
+/** Returns the lines about the copies of a mirrored volume. */
+function copyLines({ name, copies, wantedCopies, capacityBytes, warnings }: Volume): string[] {
+  if (wantedCopies === 0) return [];
+  const states = copies.map(({ node, state, progress }) =>
+    `${node} ${state}${state === "catching up" ? ` (${Math.floor(100 * progress)} %)` : ""}`
+  );
+  const head = `${name} (${wantedCopies} copies of ${formatSize(Number(capacityBytes))})`;
+  return [
+    `${head}: ${states.join(", ") || "not mirrored yet"}`,
+    ...warnings.map((each) => `${name}: ${each}`),
+  ];
+}
+
 function restoreTime({ restoredAtMs }: Pick<Volume, "restoredAtMs">): string | undefined {
   return restoredAtMs === 0n ? undefined : formatTime(restoredAtMs);
 }
@@ -217,6 +239,16 @@ function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest
     sizeBytes: sizeBytes === undefined ? undefined : Number(sizeBytes),
     problem: rest.problem || undefined,
     restoredAt: restoreTime(rest),
+    ...(rest.wantedCopies > 0 && {
+      wantedCopies: rest.wantedCopies,
+      capacityBytes: Number(rest.capacityBytes),
+      copies: rest.copies.map(({ node, state, progress }) => ({
+        node,
+        state,
+        ...(state === "catching up" && { progress }),
+      })),
+      warnings: rest.warnings,
+    }),
     backups: rest.backups.map(({ atMs, nodes }) => ({ at: formatTime(atMs), nodes })),
   };
 }

@@ -117,6 +117,7 @@ export function spawnRequest(
     shmSizeBytes: BigInt(options.shmSize ?? 0),
     dns: options.dns,
     mounts: [...(options.volume ?? []), ...(options.mount ?? [])],
+    volumeCopies: Math.max(0, ...(options.volume ?? []).map(({ copies = 0 }) => copies)),
     userns: options.userns,
     backup: options.backup,
     ...secretFields(options.secret),
@@ -364,7 +365,13 @@ function addResourceOptions(command: Command) {
       ),
     )
     .addOption(parsed("--shm-size <bytes>", "size of /dev/shm, e.g. 256m (default: 64m)", parseBytes))
-    .addOption(collected("--volume <name:path[:ro]>", "volume, which keeps its data", parseVolume))
+    .addOption(
+      collected(
+        "--volume <name:path[:ro]>",
+        "volume, which keeps its data; also :copies=2,size=10g",
+        parseVolume,
+      ),
+    )
     .addOption(
       collected(
         "--mount <type=…,source=…,target=…>",

@@ -19,6 +19,7 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
+import { readVolumeCopies } from "../volume_copies.ts";
 import { splitVolume, targetOf } from "../volume_syntax.ts";
 import { externalName } from "./external.ts";
 import type { Project, ServiceDraft } from "./service_draft.ts";
@@ -81,6 +82,7 @@ async function mountVolume(entry: VolumeEntry, draft: ServiceDraft): Promise<voi
   const volume = volumeName(definition, source, draft.project);
   if (externalName(definition, source) !== undefined) draft.service.externalVolumes.push(volume);
   addMount(draft, entry, { type: "volume", source: volume });
+  readVolumeCopies(definition, draft.template);
 }
 
 /** Returns the cluster-wide name of a volume that the Compose file defines. */

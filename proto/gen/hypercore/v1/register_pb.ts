@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/register.proto.
  */
 export const file_hypercore_v1_register: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSLpAwoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0SGQoRcmVwbGFjZWRfYWZ0ZXJfbXMYECABKAESGQoRcmVwbGFjZWRfdW50aWxfbXMYESABKAESDwoHc3RlcF9pZBgSIAEoCRIuCgVqb2ludBgUIAEoCzIfLmh5cGVyY29yZS52MS5SZWdpc3RlckpvaW50U3RlcBIuCgprZXB0X3NwYW5zGBUgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyU3BhbiIyCgxSZWdpc3RlclNwYW4SEAoIYWZ0ZXJfbXMYASABKAESEAoIdW50aWxfbXMYAiABKAEibwoRUmVnaXN0ZXJKb2ludFN0ZXASCgoCaWQYASABKAkSDwoHdm9sdW1lcxgCIAMoCRISCgppc19kZWNpZGVkGAMgASgIEikKBG5leHQYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIsCg1SZWdpc3RlclZvdGVyEgoKAmlkGAEgASgJEg8KB25vZGVfaWQYAiABKAkiMQoOUmVnaXN0ZXJCYWxsb3QSDQoFcm91bmQYASABKA0SEAoIcHJvcG9zZXIYAiABKAkipAEKC1ZvdGVSZXF1ZXN0EhAKCHZvdGVyX2lkGAEgASgJEikKBGJhc2UYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIsCgZiYWxsb3QYAyABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYBCABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSKIAgoMVm90ZVJlc3BvbnNlEisKBmNob3NlbhgBIAEoCzIbLmh5cGVyY29yZS52MS5SZWdpc3RlclZhbHVlEi4KCHByb21pc2VkGAIgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EjUKCGFjY2VwdGVkGAMgASgLMiMuaHlwZXJjb3JlLnYxLlZvdGVSZXNwb25zZS5BY2NlcHRlZBpkCghBY2NlcHRlZBIsCgZiYWxsb3QYASABKAsyHC5oeXBlcmNvcmUudjEuUmVnaXN0ZXJCYWxsb3QSKgoFdmFsdWUYAiABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSI2ChJSZW5ld0xlYXNlc1JlcXVlc3QSEAoIdm90ZXJfaWQYASABKAkSDgoGZGlnZXN0GAIgASgMIjUKE1JlbmV3TGVhc2VzUmVzcG9uc2USDgoGZGlnZXN0GAEgASgMEg4KBnN0YW1wcxgCIAMoCTKeAQoPUmVnaXN0ZXJTZXJ2aWNlEj0KBFZvdGUSGS5oeXBlcmNvcmUudjEuVm90ZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuVm90ZVJlc3BvbnNlEkwKBVJlbmV3EiAuaHlwZXJjb3JlLnYxLlJlbmV3TGVhc2VzUmVxdWVzdBohLmh5cGVyY29yZS52MS5SZW5ld0xlYXNlc1Jlc3BvbnNlYgZwcm90bzM");
+  fileDesc("ChtoeXBlcmNvcmUvdjEvcmVnaXN0ZXIucHJvdG8SDGh5cGVyY29yZS52MSKdBAoNUmVnaXN0ZXJWYWx1ZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAESEgoKZ2VuZXJhdGlvbhgEIAEoDRIPCgdmb3VuZGVyGAUgASgJEg8KB3ZlcnNpb24YBiABKA0SKwoGdm90ZXJzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVm90ZXISDQoFZXBvY2gYCCABKA0SDgoGaG9sZGVyGAkgASgJEhMKC2hvbGRlcl9uYW1lGAogASgJEg8KB2NvcHlfaWQYCyABKAkSFgoOcmVzdG9yZWRfYXRfbXMYDCABKAESFgoOaGFzX29sZF9jb3BpZXMYDSABKAgSEAoIbGVhc2VfbXMYDiABKA0SFgoOcHJpb3JfbGVhc2VfbXMYDyABKA0SGQoRcmVwbGFjZWRfYWZ0ZXJfbXMYECABKAESGQoRcmVwbGFjZWRfdW50aWxfbXMYESABKAESDwoHc3RlcF9pZBgSIAEoCRIuCgVqb2ludBgUIAEoCzIfLmh5cGVyY29yZS52MS5SZWdpc3RlckpvaW50U3RlcBIuCgprZXB0X3NwYW5zGBUgAygLMhouaHlwZXJjb3JlLnYxLlJlZ2lzdGVyU3BhbhIyCgltaXJyb3JpbmcYFiABKAsyHy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJNaXJyb3JpbmcizwEKEVJlZ2lzdGVyTWlycm9yaW5nEg4KBndhbnRlZBgBIAEoDRIRCglyZXF1ZXN0ZWQYAiABKA0SEgoKc2l6ZV9ieXRlcxgDIAEoARIqCgZjb3BpZXMYBCADKAsyGi5oeXBlcmNvcmUudjEuUmVnaXN0ZXJDb3B5EhAKCGlzX2NsZWFuGAUgASgIEhMKC3NpbmNlX2Vwb2NoGAYgASgNEhYKDmNvbXBhcmVkX2F0X21zGAcgASgBEhgKEGRpZmZlcmluZ19ibG9ja3MYCCABKA0iUgoMUmVnaXN0ZXJDb3B5EgoKAmlkGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEQoJbm9kZV9uYW1lGAMgASgJEhIKCmlzX2luX3N5bmMYBCABKAgiMgoMUmVnaXN0ZXJTcGFuEhAKCGFmdGVyX21zGAEgASgBEhAKCHVudGlsX21zGAIgASgBIm8KEVJlZ2lzdGVySm9pbnRTdGVwEgoKAmlkGAEgASgJEg8KB3ZvbHVtZXMYAiADKAkSEgoKaXNfZGVjaWRlZBgDIAEoCBIpCgRuZXh0GAQgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiLAoNUmVnaXN0ZXJWb3RlchIKCgJpZBgBIAEoCRIPCgdub2RlX2lkGAIgASgJIjEKDlJlZ2lzdGVyQmFsbG90Eg0KBXJvdW5kGAEgASgNEhAKCHByb3Bvc2VyGAIgASgJIqQBCgtWb3RlUmVxdWVzdBIQCgh2b3Rlcl9pZBgBIAEoCRIpCgRiYXNlGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSLAoGYmFsbG90GAMgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EioKBXZhbHVlGAQgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiiAIKDFZvdGVSZXNwb25zZRIrCgZjaG9zZW4YASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIuCghwcm9taXNlZBgCIAEoCzIcLmh5cGVyY29yZS52MS5SZWdpc3RlckJhbGxvdBI1CghhY2NlcHRlZBgDIAEoCzIjLmh5cGVyY29yZS52MS5Wb3RlUmVzcG9uc2UuQWNjZXB0ZWQaZAoIQWNjZXB0ZWQSLAoGYmFsbG90GAEgASgLMhwuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyQmFsbG90EioKBXZhbHVlGAIgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiNgoSUmVuZXdMZWFzZXNSZXF1ZXN0EhAKCHZvdGVyX2lkGAEgASgJEg4KBmRpZ2VzdBgCIAEoDCI1ChNSZW5ld0xlYXNlc1Jlc3BvbnNlEg4KBmRpZ2VzdBgBIAEoDBIOCgZzdGFtcHMYAiADKAkyngEKD1JlZ2lzdGVyU2VydmljZRI9CgRWb3RlEhkuaHlwZXJjb3JlLnYxLlZvdGVSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlZvdGVSZXNwb25zZRJMCgVSZW5ldxIgLmh5cGVyY29yZS52MS5SZW5ld0xlYXNlc1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuUmVuZXdMZWFzZXNSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * A value of a volume's register; also the value of the record volume/ID.
@@ -117,6 +117,11 @@ export type RegisterValue = Message<"hypercore.v1.RegisterValue"> & {
    * @generated from field: repeated hypercore.v1.RegisterSpan kept_spans = 21;
    */
   keptSpans: RegisterSpan[];
+
+  /**
+   * @generated from field: hypercore.v1.RegisterMirroring mirroring = 22;
+   */
+  mirroring?: RegisterMirroring | undefined;
 };
 
 /**
@@ -125,6 +130,92 @@ export type RegisterValue = Message<"hypercore.v1.RegisterValue"> & {
  */
 export const RegisterValueSchema: GenMessage<RegisterValue> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_register, 0);
+
+/**
+ * See agent/volumes/core/mirroring.ts.
+ *
+ * @generated from message hypercore.v1.RegisterMirroring
+ */
+export type RegisterMirroring = Message<"hypercore.v1.RegisterMirroring"> & {
+  /**
+   * @generated from field: uint32 wanted = 1;
+   */
+  wanted: number;
+
+  /**
+   * @generated from field: uint32 requested = 2;
+   */
+  requested: number;
+
+  /**
+   * @generated from field: double size_bytes = 3;
+   */
+  sizeBytes: number;
+
+  /**
+   * @generated from field: repeated hypercore.v1.RegisterCopy copies = 4;
+   */
+  copies: RegisterCopy[];
+
+  /**
+   * @generated from field: bool is_clean = 5;
+   */
+  isClean: boolean;
+
+  /**
+   * @generated from field: uint32 since_epoch = 6;
+   */
+  sinceEpoch: number;
+
+  /**
+   * @generated from field: double compared_at_ms = 7;
+   */
+  comparedAtMs: number;
+
+  /**
+   * @generated from field: uint32 differing_blocks = 8;
+   */
+  differingBlocks: number;
+};
+
+/**
+ * Describes the message hypercore.v1.RegisterMirroring.
+ * Use `create(RegisterMirroringSchema)` to create a new message.
+ */
+export const RegisterMirroringSchema: GenMessage<RegisterMirroring> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_register, 1);
+
+/**
+ * @generated from message hypercore.v1.RegisterCopy
+ */
+export type RegisterCopy = Message<"hypercore.v1.RegisterCopy"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string node_id = 2;
+   */
+  nodeId: string;
+
+  /**
+   * @generated from field: string node_name = 3;
+   */
+  nodeName: string;
+
+  /**
+   * @generated from field: bool is_in_sync = 4;
+   */
+  isInSync: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.RegisterCopy.
+ * Use `create(RegisterCopySchema)` to create a new message.
+ */
+export const RegisterCopySchema: GenMessage<RegisterCopy> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_register, 2);
 
 /**
  * @generated from message hypercore.v1.RegisterSpan
@@ -146,7 +237,7 @@ export type RegisterSpan = Message<"hypercore.v1.RegisterSpan"> & {
  * Use `create(RegisterSpanSchema)` to create a new message.
  */
 export const RegisterSpanSchema: GenMessage<RegisterSpan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 1);
+  messageDesc(file_hypercore_v1_register, 3);
 
 /**
  * @generated from message hypercore.v1.RegisterJointStep
@@ -178,7 +269,7 @@ export type RegisterJointStep = Message<"hypercore.v1.RegisterJointStep"> & {
  * Use `create(RegisterJointStepSchema)` to create a new message.
  */
 export const RegisterJointStepSchema: GenMessage<RegisterJointStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 2);
+  messageDesc(file_hypercore_v1_register, 4);
 
 /**
  * @generated from message hypercore.v1.RegisterVoter
@@ -200,7 +291,7 @@ export type RegisterVoter = Message<"hypercore.v1.RegisterVoter"> & {
  * Use `create(RegisterVoterSchema)` to create a new message.
  */
 export const RegisterVoterSchema: GenMessage<RegisterVoter> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 3);
+  messageDesc(file_hypercore_v1_register, 5);
 
 /**
  * @generated from message hypercore.v1.RegisterBallot
@@ -222,7 +313,7 @@ export type RegisterBallot = Message<"hypercore.v1.RegisterBallot"> & {
  * Use `create(RegisterBallotSchema)` to create a new message.
  */
 export const RegisterBallotSchema: GenMessage<RegisterBallot> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 4);
+  messageDesc(file_hypercore_v1_register, 6);
 
 /**
  * @generated from message hypercore.v1.VoteRequest
@@ -256,7 +347,7 @@ export type VoteRequest = Message<"hypercore.v1.VoteRequest"> & {
  * Use `create(VoteRequestSchema)` to create a new message.
  */
 export const VoteRequestSchema: GenMessage<VoteRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 5);
+  messageDesc(file_hypercore_v1_register, 7);
 
 /**
  * @generated from message hypercore.v1.VoteResponse
@@ -283,7 +374,7 @@ export type VoteResponse = Message<"hypercore.v1.VoteResponse"> & {
  * Use `create(VoteResponseSchema)` to create a new message.
  */
 export const VoteResponseSchema: GenMessage<VoteResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 6);
+  messageDesc(file_hypercore_v1_register, 8);
 
 /**
  * @generated from message hypercore.v1.VoteResponse.Accepted
@@ -305,7 +396,7 @@ export type VoteResponse_Accepted = Message<"hypercore.v1.VoteResponse.Accepted"
  * Use `create(VoteResponse_AcceptedSchema)` to create a new message.
  */
 export const VoteResponse_AcceptedSchema: GenMessage<VoteResponse_Accepted> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 6, 0);
+  messageDesc(file_hypercore_v1_register, 8, 0);
 
 /**
  * @generated from message hypercore.v1.RenewLeasesRequest
@@ -329,7 +420,7 @@ export type RenewLeasesRequest = Message<"hypercore.v1.RenewLeasesRequest"> & {
  * Use `create(RenewLeasesRequestSchema)` to create a new message.
  */
 export const RenewLeasesRequestSchema: GenMessage<RenewLeasesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 7);
+  messageDesc(file_hypercore_v1_register, 9);
 
 /**
  * Empty if the stamps have the digest of the request, so that an idle node sends the same for any number of volumes.
@@ -353,7 +444,7 @@ export type RenewLeasesResponse = Message<"hypercore.v1.RenewLeasesResponse"> & 
  * Use `create(RenewLeasesResponseSchema)` to create a new message.
  */
 export const RenewLeasesResponseSchema: GenMessage<RenewLeasesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_register, 8);
+  messageDesc(file_hypercore_v1_register, 10);
 
 /**
  * Votes on the registers of volumes, for nodes only. agent/volumes/core/register.ts describes the protocol and the fields.

@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/volume.proto.
  */
 export const file_hypercore_v1_volume: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEiqgIKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDQg0KC19zaXplX2J5dGVzIiwKDFZvbHVtZUJhY2t1cBINCgVhdF9tcxgBIAEoAxINCgVub2RlcxgCIAMoCSIxChJMaXN0Vm9sdW1lc1JlcXVlc3QSDAoEbmFtZRgBIAEoCRINCgVzaXplcxgCIAEoCCKtAQoTTGlzdFZvbHVtZXNSZXNwb25zZRIlCgd2b2x1bWVzGAEgAygLMhQuaHlwZXJjb3JlLnYxLlZvbHVtZRI/CgdtaXNzaW5nGAIgAygLMi4uaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVzcG9uc2UuTWlzc2luZ0VudHJ5Gi4KDE1pc3NpbmdFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSIxChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIkChRFeHBvcnRWb2x1bWVSZXNwb25zZRIMCgRkYXRhGAEgASgMInEKE0ltcG9ydFZvbHVtZVJlcXVlc3QSMAoFc3RhcnQYASABKAsyHy5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lU3RhcnRIABIOCgRkYXRhGAIgASgMSAASDQoDZW5kGAMgASgISABCCQoHcmVxdWVzdCIvChFJbXBvcnRWb2x1bWVTdGFydBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkiJAoUSW1wb3J0Vm9sdW1lUmVzcG9uc2USDAoEbm9kZRgBIAEoCSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTKzAwoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoARJeCgtBY2tub3dsZWRnZRImLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlcXVlc3QaJy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEilQMKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSEAoId2FybmluZ3MYFyADKAlCDQoLX3NpemVfYnl0ZXMiOwoKVm9sdW1lQ29weRIMCgRub2RlGAEgASgJEg0KBXN0YXRlGAIgASgJEhAKCHByb2dyZXNzGAMgASgBIiwKDFZvbHVtZUJhY2t1cBINCgVhdF9tcxgBIAEoAxINCgVub2RlcxgCIAMoCSIxChJMaXN0Vm9sdW1lc1JlcXVlc3QSDAoEbmFtZRgBIAEoCRINCgVzaXplcxgCIAEoCCKtAQoTTGlzdFZvbHVtZXNSZXNwb25zZRIlCgd2b2x1bWVzGAEgAygLMhQuaHlwZXJjb3JlLnYxLlZvbHVtZRI/CgdtaXNzaW5nGAIgAygLMi4uaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVzcG9uc2UuTWlzc2luZ0VudHJ5Gi4KDE1pc3NpbmdFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIj8KE1JlbW92ZVZvbHVtZVJlcXVlc3QSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJEgwKBGxvc3QYAyABKAgiFgoUUmVtb3ZlVm9sdW1lUmVzcG9uc2UiKAoYQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiGwoZQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZSIxChNFeHBvcnRWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCSIkChRFeHBvcnRWb2x1bWVSZXNwb25zZRIMCgRkYXRhGAEgASgMInEKE0ltcG9ydFZvbHVtZVJlcXVlc3QSMAoFc3RhcnQYASABKAsyHy5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lU3RhcnRIABIOCgRkYXRhGAIgASgMSAASDQoDZW5kGAMgASgISABCCQoHcmVxdWVzdCIvChFJbXBvcnRWb2x1bWVTdGFydBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkiJAoUSW1wb3J0Vm9sdW1lUmVzcG9uc2USDAoEbm9kZRgBIAEoCSJeCgxGb2xkZXJSZWNvcmQSEQoJbm9kZV9uYW1lGAEgASgJEg0KBW93bmVyGAIgASgJEg8KB3NlcnZpY2UYAyABKAkSDAoEc2xvdBgEIAEoDRINCgVwYXRocxgFIAMoCTKzAwoNVm9sdW1lU2VydmljZRJLCgRMaXN0EiAuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlEk8KBlJlbW92ZRIhLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlc3BvbnNlElEKBkV4cG9ydBIhLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlc3BvbnNlMAESUQoGSW1wb3J0EiEuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVzcG9uc2UoARJeCgtBY2tub3dsZWRnZRImLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlcXVlc3QaJy5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXNwb25zZWIGcHJvdG8z");
 
 /**
  * @generated from message hypercore.v1.Volume
@@ -105,6 +105,32 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
    * @generated from field: int64 restored_at_ms = 14;
    */
   restoredAtMs: bigint;
+
+  /**
+   * The copies of a mirrored volume, with that of its node; empty for a plain directory.
+   *
+   * @generated from field: repeated hypercore.v1.VolumeCopy copies = 20;
+   */
+  copies: VolumeCopy[];
+
+  /**
+   * Number of copies that it should have, and the size of its file system; zero for a plain directory.
+   *
+   * @generated from field: uint32 wanted_copies = 21;
+   */
+  wantedCopies: number;
+
+  /**
+   * @generated from field: uint64 capacity_bytes = 22;
+   */
+  capacityBytes: bigint;
+
+  /**
+   * Sentences about a lack of space, and about copies that differ or cannot be made.
+   *
+   * @generated from field: repeated string warnings = 23;
+   */
+  warnings: string[];
 };
 
 /**
@@ -113,6 +139,39 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
  */
 export const VolumeSchema: GenMessage<Volume> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_volume, 0);
+
+/**
+ * @generated from message hypercore.v1.VolumeCopy
+ */
+export type VolumeCopy = Message<"hypercore.v1.VolumeCopy"> & {
+  /**
+   * Name of its node.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * "in sync", "catching up" or "missing".
+   *
+   * @generated from field: string state = 2;
+   */
+  state: string;
+
+  /**
+   * While it catches up: from 0 to 1.
+   *
+   * @generated from field: double progress = 3;
+   */
+  progress: number;
+};
+
+/**
+ * Describes the message hypercore.v1.VolumeCopy.
+ * Use `create(VolumeCopySchema)` to create a new message.
+ */
+export const VolumeCopySchema: GenMessage<VolumeCopy> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 1);
 
 /**
  * @generated from message hypercore.v1.VolumeBackup
@@ -138,7 +197,7 @@ export type VolumeBackup = Message<"hypercore.v1.VolumeBackup"> & {
  * Use `create(VolumeBackupSchema)` to create a new message.
  */
 export const VolumeBackupSchema: GenMessage<VolumeBackup> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 1);
+  messageDesc(file_hypercore_v1_volume, 2);
 
 /**
  * @generated from message hypercore.v1.ListVolumesRequest
@@ -164,7 +223,7 @@ export type ListVolumesRequest = Message<"hypercore.v1.ListVolumesRequest"> & {
  * Use `create(ListVolumesRequestSchema)` to create a new message.
  */
 export const ListVolumesRequestSchema: GenMessage<ListVolumesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 2);
+  messageDesc(file_hypercore_v1_volume, 3);
 
 /**
  * @generated from message hypercore.v1.ListVolumesResponse
@@ -188,7 +247,7 @@ export type ListVolumesResponse = Message<"hypercore.v1.ListVolumesResponse"> & 
  * Use `create(ListVolumesResponseSchema)` to create a new message.
  */
 export const ListVolumesResponseSchema: GenMessage<ListVolumesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 3);
+  messageDesc(file_hypercore_v1_volume, 4);
 
 /**
  * @generated from message hypercore.v1.RemoveVolumeRequest
@@ -219,7 +278,7 @@ export type RemoveVolumeRequest = Message<"hypercore.v1.RemoveVolumeRequest"> & 
  * Use `create(RemoveVolumeRequestSchema)` to create a new message.
  */
 export const RemoveVolumeRequestSchema: GenMessage<RemoveVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 4);
+  messageDesc(file_hypercore_v1_volume, 5);
 
 /**
  * @generated from message hypercore.v1.RemoveVolumeResponse
@@ -232,7 +291,7 @@ export type RemoveVolumeResponse = Message<"hypercore.v1.RemoveVolumeResponse"> 
  * Use `create(RemoveVolumeResponseSchema)` to create a new message.
  */
 export const RemoveVolumeResponseSchema: GenMessage<RemoveVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 5);
+  messageDesc(file_hypercore_v1_volume, 6);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeVolumeRequest
@@ -249,7 +308,7 @@ export type AcknowledgeVolumeRequest = Message<"hypercore.v1.AcknowledgeVolumeRe
  * Use `create(AcknowledgeVolumeRequestSchema)` to create a new message.
  */
 export const AcknowledgeVolumeRequestSchema: GenMessage<AcknowledgeVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 6);
+  messageDesc(file_hypercore_v1_volume, 7);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeVolumeResponse
@@ -262,7 +321,7 @@ export type AcknowledgeVolumeResponse = Message<"hypercore.v1.AcknowledgeVolumeR
  * Use `create(AcknowledgeVolumeResponseSchema)` to create a new message.
  */
 export const AcknowledgeVolumeResponseSchema: GenMessage<AcknowledgeVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 7);
+  messageDesc(file_hypercore_v1_volume, 8);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeRequest
@@ -286,7 +345,7 @@ export type ExportVolumeRequest = Message<"hypercore.v1.ExportVolumeRequest"> & 
  * Use `create(ExportVolumeRequestSchema)` to create a new message.
  */
 export const ExportVolumeRequestSchema: GenMessage<ExportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 8);
+  messageDesc(file_hypercore_v1_volume, 9);
 
 /**
  * @generated from message hypercore.v1.ExportVolumeResponse
@@ -303,7 +362,7 @@ export type ExportVolumeResponse = Message<"hypercore.v1.ExportVolumeResponse"> 
  * Use `create(ExportVolumeResponseSchema)` to create a new message.
  */
 export const ExportVolumeResponseSchema: GenMessage<ExportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 9);
+  messageDesc(file_hypercore_v1_volume, 10);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeRequest
@@ -340,7 +399,7 @@ export type ImportVolumeRequest = Message<"hypercore.v1.ImportVolumeRequest"> & 
  * Use `create(ImportVolumeRequestSchema)` to create a new message.
  */
 export const ImportVolumeRequestSchema: GenMessage<ImportVolumeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 10);
+  messageDesc(file_hypercore_v1_volume, 11);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeStart
@@ -364,7 +423,7 @@ export type ImportVolumeStart = Message<"hypercore.v1.ImportVolumeStart"> & {
  * Use `create(ImportVolumeStartSchema)` to create a new message.
  */
 export const ImportVolumeStartSchema: GenMessage<ImportVolumeStart> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 11);
+  messageDesc(file_hypercore_v1_volume, 12);
 
 /**
  * @generated from message hypercore.v1.ImportVolumeResponse
@@ -383,7 +442,7 @@ export type ImportVolumeResponse = Message<"hypercore.v1.ImportVolumeResponse"> 
  * Use `create(ImportVolumeResponseSchema)` to create a new message.
  */
 export const ImportVolumeResponseSchema: GenMessage<ImportVolumeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 12);
+  messageDesc(file_hypercore_v1_volume, 13);
 
 /**
  * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
@@ -428,7 +487,7 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
  * Use `create(FolderRecordSchema)` to create a new message.
  */
 export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 13);
+  messageDesc(file_hypercore_v1_volume, 14);
 
 /**
  * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/volumes/volume_service.ts.

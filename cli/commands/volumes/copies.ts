@@ -1,0 +1,49 @@
+import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { connectApi } from "../../client/mod.ts";
+import { exitCode, UsageError } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { formatLines, printable } from "../../output/mod.ts";
+
+type Options = ClientOptions & { copies?: number; json?: true };
+
+/** Runs `hypercore volume set NAME`. Prints the volumes of its group when their copies are in sync. */
+export async function volumeSet(name: string, options: Options & { size?: bigint }, io: Io): Promise<number> {
+  const { copies, size: sizeBytes } = options;
+  if (copies === undefined && sizeBytes === undefined) {
+    throw new UsageError("set what? Give --copies or --size");
+  }
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  const { names } = await api.client(MirrorService).set({ name, copies, sizeBytes }, interrupt.callOptions)
+    .catch(api.failure(`Cannot change volume "${printable(name)}"`, interrupt));
+  await io.out(options.json ? `${JSON.stringify({ names })}\n` : formatLines(names));
+  return exitCode.ok;
+}
+
+/** Runs `hypercore volume compare NAME`. Fails if a copy differs. */
+export async function volumeCompare(name: string, options: Options, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  using interrupt = untilInterrupted(io);
+  const { differingBlocks } = await api.client(MirrorService).compare({ name }, interrupt.callOptions)
+    .catch(api.failure(`Cannot compare volume "${printable(name)}"`, interrupt));
+  const lines = Object.entries(differingBlocks).map(([node, count]) =>
+    `the copy on ${node} ${count === 0 ? "is equal" : `differs in ${count} blocks`}`
+  );
+  await io.out(options.json ? `${JSON.stringify({ name, differingBlocks })}\n` : formatLines(lines));
+  return Object.values(differingBlocks).some((count) => count > 0) ? exitCode.failed : exitCode.ok;
+}
+
+/** Runs `hypercore volume default`. Prints the number of copies of new volumes, after setting it if one is given. */
+export async function volumeDefault(options: Options, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const client = api.client(MirrorService);
+  const { copies } = options.copies === undefined
+    ? await client.getDefault({}).catch(api.failure("Cannot read the default of volumes"))
+    : await client.setDefault({ copies: options.copies }).catch(
+      api.failure("Cannot set the default of volumes"),
+    );
+  await io.out(options.json ? `${JSON.stringify({ copies })}\n` : `copies of new volumes: ${copies}\n`);
+  return exitCode.ok;
+}

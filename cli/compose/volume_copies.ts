@@ -1,0 +1,27 @@
+import { requestedVolumes } from "../../agent/spec/mounts.ts";
+import { groupsOf } from "../../agent/volumes/service_groups.ts";
+import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { parseCopies, parseVolumeSize } from "../parse/mounts.ts";
+import { entriesOf, entryOf, invalid, parsedBy, type Value } from "./value.ts";
+
+/** Reads `x-hypercore` of a volume's definition into the template whose last mount is that volume. */
+export function readVolumeCopies(definition: Value, template: VmSpawnRequest): void {
+  for (const [key, value] of entriesOf(entryOf(definition, "x-hypercore"))) {
+    if (key === "copies") {
+      template.volumeCopies = Math.max(template.volumeCopies, parsedBy(value, parseCopies));
+    } else if (key === "size") template.mounts.at(-1)!.sizeBytes = parsedBy(value, parseVolumeSize);
+    else throw invalid(value, "a volume has only the settings copies and size");
+  }
+}
+
+/** Gives services that share volumes, and so fail over together, the most copies that one asks for; `fallback` if none does. */
+export function settleCopies({ services }: Application, fallback = 0): void {
+  const templates = services.map(({ template }) => template!);
+  for (const { members } of groupsOf(templates, requestedVolumes)) {
+    const most = Math.max(...members.map(({ volumeCopies }) => volumeCopies));
+    for (const template of members) template.volumeCopies = most;
+  }
+  // Also those without mounts, whose images may declare volumes.
+  for (const template of templates) template.volumeCopies ||= fallback;
+}

@@ -1,0 +1,222 @@
+/** What operators do with mirrored volumes, on three real agents: `deno task mirrors`. */
+import assert from "node:assert/strict";
+import { existsSync, readdirSync } from "node:fs";
+import { busyboxImage } from "../support/images.ts";
+import type { LiveAgent } from "./live_agent.ts";
+import { aliveNames, listOn, LiveCluster, step } from "./live_cluster.ts";
+import { untilInSync, volumesOn } from "./mirrored_volumes.ts";
+
+const IMAGE = "test/notes:1";
+const NAME = "app_data";
+/** Two services that share a volume. Their image declares another one. */
+const COMPOSE = `
+x-service: &service
+  image: ${IMAGE}
+  mem_limit: 32m
+  cpus: 0.1
+  volumes: ["data:/data"]
+services: { a: *service, b: *service }
+volumes: { data: {} }
+`;
+/** Fails once after the file `crash` was created. */
+const SCRIPT = `if rm /data/crash; then exit 1; fi; trap exit TERM; sleep 1000000 & wait`;
+
+/** A cluster, and lines that a workload has synced to its volume. */
+class Scene {
+  #lines = "from the image\n";
+  via: LiveAgent;
+
+  constructor(readonly cluster: LiveCluster, readonly names: { workload: string; volume: string }) {
+    [this.via] = cluster.agents;
+  }
+
+  static async start(): Promise<LiveCluster> {
+    await using stack = new AsyncDisposableStack();
+    const flags = ["--profile", "lan", "--respawn-on-node-failure"];
+    const cluster = stack.use(await LiveCluster.start(3, { flags, isUrgent: true }));
+    const image = await busyboxImage({
+      layers: [{ "data/lines": { content: "from the image\n" } }],
+      config: { Entrypoint: ["sh", "-c", SCRIPT], Cmd: [], Volumes: { "/declared": {} } },
+    });
+    for (const agent of cluster.agents) await agent.load(image, IMAGE);
+    stack.move();
+    return cluster;
+  }
+
+  /** Runs a step, after which the workload has all lines and can add one. */
+  step(t: Deno.TestContext, name: string, take: () => Promise<unknown>): Promise<void> {
+    return step(t, name, async () => {
+      try {
+        await take();
+      } catch (cause) {
+        throw new Error(await this.cluster.logs(), { cause });
+      }
+      await this.cluster.until("it has all lines", async () => {
+        return (await this.via.cli(["exec", this.names.workload, "cat", "/data/lines"])).out === this.#lines;
+      });
+      await this.sh(`echo "${name}" | dd of=/data/lines bs=1 seek=${this.#lines.length} conv=fsync`);
+      this.#lines += `${name}\n`;
+    });
+  }
+
+  sh(script: string): Promise<string> {
+    return this.via.ok("exec", this.names.workload, "sh", "-c", script);
+  }
+
+  set(...flags: string[]): Promise<string> {
+    return this.via.ok("volume", "set", this.names.volume, ...flags);
+  }
+
+  inSync(count: number, name = this.names.volume): Promise<LiveAgent[]> {
+    return untilInSync(this.cluster, { name, count, via: this.via });
+  }
+
+  untilNoFiles(): Promise<void> {
+    return this.cluster.until("no copy is left", () => this.cluster.agents.flatMap(filesOf).length === 0);
+  }
+}
+
+function filesOf({ dataDir }: LiveAgent): string[] {
+  const dir = `${dataDir}/volumes/.mirrors`;
+  return existsSync(dir) ? readdirSync(dir).map((name) => `${dir}/${name}`) : [];
+}
+
+Deno.test("a volume is converted, grown, moved, repaired and converted back", async (t) => {
+  await using cluster = await Scene.start();
+  const scene = new Scene(cluster, { workload: "notes", volume: "notes" }), [n1] = cluster.agents;
+  const spawn = ["spawn", "--json", "--image-ref", IMAGE, "--mem", "64", "--name", "notes", "--volume"];
+  const { id } = JSON.parse(await n1.ok(...spawn, "notes:/data"));
+  await scene.step(t, "a size below the data changes nothing", async () => {
+    await scene.sh("dd if=/dev/urandom of=/data/big bs=1M count=20");
+    await assert.rejects(scene.set("--copies", "2", "--size", "16m"), /of data do not fit into 16.0 MiB/);
+    assert.deepEqual(cluster.agents.flatMap(filesOf), []);
+  });
+  await scene.step(t, "it is converted while in use", () => scene.set("--copies", "2", "--size", "64m"));
+  await scene.step(t, "it grows", async () => {
+    await assert.rejects(scene.set("--size", "32m"), /can only grow/);
+    await scene.set("--size", "256m");
+  });
+  await scene.step(t, "restarts of the agents end no workload", async () => {
+    await scene.sh("dd if=/dev/zero of=/data/big bs=1M count=80 conv=fsync");
+    const [holder, mirror] = await scene.inSync(2), [pid] = holder.workloadPids(id);
+    for (const agent of [holder, mirror]) {
+      await agent.end("SIGTERM");
+      await agent.run();
+      await cluster.isWhole();
+    }
+    await scene.inSync(2);
+    assert(holder.workloadPids(id).includes(pid));
+    assert.match(await holder.metrics(), /hypercore_volume_copy_in_sync\{volume="notes",copy="n\d".*\} 1/);
+    const [{ outcome, maxLossSeconds }] = JSON.parse((await n1.cli(["check", id, "--json"])).out).findings;
+    assert.deepEqual([outcome, maxLossSeconds], ["returns", undefined]);
+  });
+  await scene.step(t, "a failed move switches back", async () => {
+    const [holder, mirror] = await scene.inSync(2);
+    await scene.sh("touch /data/crash");
+    await assert.rejects(n1.ok("move", id, "--to", mirror.name), /exit code 1/);
+    assert.equal((await scene.inSync(2))[0].name, holder.name);
+  });
+  await scene.step(t, "it moves to a node without a copy", async () => {
+    const having = await scene.inSync(2), third = cluster.agents.find((agent) => !having.includes(agent))!;
+    await n1.ok("move", id, "--to", third.name, "--min-uptime", "1s");
+    await scene.set("--copies", "3");
+    assert.equal((await scene.inSync(3))[0].name, third.name);
+  });
+  await scene.step(t, "two copies outvote a damaged one", async () => {
+    const [, mirror] = await scene.inSync(3);
+    using file = await Deno.open(filesOf(mirror)[0], { write: true });
+    await file.seek(-1, Deno.SeekMode.End);
+    await file.write(Uint8Array.of(1));
+    assert.match((await n1.cli(["volume", "compare", "notes"])).out, RegExp(`${mirror.name} differs in 1 `));
+    await scene.inSync(3);
+    await n1.ok("volume", "compare", "notes");
+  });
+  await scene.step(t, "it restarts after the death of its daemons", async () => {
+    const [holder] = await scene.inSync(3), [pid] = holder.workloadPids(id);
+    await holder.host.endStorageDaemons();
+    await cluster.until("its process has ended", () => !holder.workloadPids(id).includes(pid));
+    await scene.inSync(3);
+  });
+  await scene.step(t, "it becomes a directory again", async () => {
+    await scene.sh("rm /data/big");
+    await scene.set("--copies", "1");
+    await scene.untilNoFiles();
+  });
+  await scene.step(t, "it is exported, removed and imported", async () => {
+    await n1.ok("stop", id);
+    await scene.set("--copies", "2");
+    const stdin = await n1.ok("volume", "export", "notes");
+    await n1.ok("volume", "remove", "notes");
+    await scene.untilNoFiles();
+    assert.equal((await n1.cli(["volume", "import", "notes"], { stdin })).code, 0);
+    await n1.ok(...spawn, "notes:/data:copies=2");
+    await scene.inSync(2);
+  });
+  await scene.step(t, "the last node continues with its copy", async () => {
+    [, scene.via] = await scene.inSync(2);
+    const lost = cluster.agents.filter((agent) => agent !== scene.via);
+    await Promise.all(lost.map((agent) => agent.killMachine()));
+    await cluster.until("they have failed", async () => (await aliveNames(scene.via)).length === 1);
+    assert.match(
+      await scene.via.ok("node", "lost", "--yes", ...lost.map(({ name }) => name)),
+      /continues with its copy/,
+    );
+  });
+});
+
+Deno.test("a group of mirrored volumes is updated, restored, drained and failed over", async (t) => {
+  await using cluster = await Scene.start();
+  const scene = new Scene(cluster, { workload: "app/a", volume: NAME }), [n1] = cluster.agents;
+  await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
+  const deploy = (...flags: string[]) =>
+    n1.ok("deploy", "--yes", "-p", "app", "-f", `${n1.dir}/compose.yaml`, ...flags);
+  let names: string[] = [];
+  const allInSync = async (count: number) => {
+    const all = await Promise.all(names.map((name) => scene.inSync(count, name)));
+    assert.equal(new Set(all.flat()).size, count);
+    return all[0];
+  };
+  await scene.step(t, "new volumes get the default of the cluster", async () => {
+    await n1.ok("volume", "default", "--copies", "2");
+    await deploy();
+    names = (await volumesOn(n1)).map(({ name }) => name);
+    assert.equal(names.length, 3);
+    await allInSync(2);
+  });
+  await scene.step(t, "a restore goes back, and is mirrored again", async () => {
+    await n1.ok("backup", "app");
+    await scene.sh("echo later >>/data/lines");
+    await n1.ok("restore", "app", "--yes");
+    await allInSync(2);
+  });
+  await scene.step(t, "a drain switches the group", async () => {
+    const [holder, mirror] = await allInSync(2);
+    await n1.ok("drain", holder.name, "--min-uptime", "1s");
+    await n1.ok("uncordon", holder.name);
+    assert.equal((await allInSync(2))[0].name, mirror.name);
+  });
+  await scene.step(t, "deploy changes the number of copies", async () => {
+    await deploy("--copies", "3");
+    await allInSync(3);
+  });
+  await scene.step(t, "the group leaves a node that is cut off", async () => {
+    const [holder, ...mirrors] = await allInSync(3), at = (agent: LiveAgent) => cluster.agents.indexOf(agent);
+    [scene.via] = mirrors;
+    await cluster.lan.cut([at(holder)], mirrors.map(at));
+    await cluster.until("both run elsewhere", async () => {
+      return (await listOn(scene.via)).filter(({ node, status }) =>
+        node !== holder.name && status === "running"
+      ).length === 2;
+    });
+    await cluster.lan.heal();
+    await allInSync(3);
+  });
+  await scene.step(t, "a revoked node loses its copies", async () => {
+    const [holder, revoked] = await allInSync(3);
+    scene.via = holder;
+    await holder.ok("members", "revoke", revoked.name);
+    await cluster.until("two are listed", async () => {
+      return (await volumesOn(holder)).every(({ copies = [] }) => copies.length < 3);
+    });
+  });
+});

@@ -1,0 +1,34 @@
+import assert from "node:assert/strict";
+import type { MirrorCanary } from "./mirror_agent.ts";
+import { runMirrorScenario } from "./mirror_scenario.ts";
+
+const SEEDS = Number(Deno.env.get("HYPERCORE_MIRROR_SEEDS") ?? 60);
+
+/** For each deliberate bug, a seed that detects it, and the violation. */
+const DETECTED: Record<MirrorCanary, [number, RegExp]> = {
+  "dropped-before-vote": [1, /a confirmed write is missing/],
+  "in-sync-before-served": [1, /a confirmed write is missing/],
+  "any-copy-promoted": [1, /a confirmed write is missing/],
+  "export-left-open": [1, /two holders confirm/],
+  "any-caller-admitted": [101, /a confirmed write is missing/],
+  "export-reopened": [1, /copies in sync differ/],
+  "no-comparison": [1, /copies in sync differ/],
+  "always-clean": [5, /copies in sync differ/],
+};
+
+Deno.test("a simulated mirrored volume loses no confirmed write, and repairs itself", () => {
+  const reports = Array.from({ length: SEEDS }, (_, i) => {
+    try {
+      return runMirrorScenario({ seed: i + 1 });
+    } catch (cause) {
+      throw new Error(`seed ${i + 1} fails`, { cause });
+    }
+  });
+  assert(reports.reduce((sum, { takeovers }) => sum + takeovers, 0) > SEEDS);
+});
+
+Deno.test("the simulation of mirrors detects deliberate bugs", () => {
+  for (const [canary, [seed, violation]] of Object.entries(DETECTED)) {
+    assert.throws(() => runMirrorScenario({ seed, canary: canary as MirrorCanary }), violation, canary);
+  }
+});
