@@ -16,6 +16,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "agent",
     "proto",
     "runtime/image/archive.ts",
+    "runtime/mirror/requirements.ts",
     "runtime/network/interface_names.ts",
     "runtime/traces.ts",
     "runtime/vm/host.ts",

@@ -1,8 +1,9 @@
+import { setTimeout as delay } from "node:timers/promises";
 import { AbortScope, untilAborted } from "../lib/async.ts";
-import { reasonOf } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
-import type { HolderState } from "./contract.ts";
+import { type HolderState, PeerError } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import type { Image } from "./image.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
@@ -14,6 +15,8 @@ export const PATIENT_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
 /** Name of the link to the current back end's socket, in the copy's directory. */
 export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
+/** Timing of the probes of {@linkcode BackEnds.watch}. */
+const WATCH = { intervalMs: 500, stallMs: 3_500 };
 
 /** A back end: the name of its daemon, and the ids of its peers. */
 export interface BackEnd {
@@ -54,7 +57,12 @@ export class BackEnds {
     { whilePaused, ...limits }: CallLimits & { whilePaused?: () => Promise<unknown> },
   ): Promise<void> {
     const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
+    // The sync below reports the failures from here on. After an earlier one, the file may lack writes without any further error.
     using file = await Deno.open(this.#image.path);
+    const former = await this.current(), fault = former && new Daemon(this.#context, former.name).fault();
+    if (fault !== undefined && fault !== "ENOSPC") {
+      throw this.#failure(faultReason(fault));
+    }
     try {
       await this.#start(next, links, limits);
       // The front end reconnects at once and waits in the socket's backlog. After a refusal it would sleep for seconds.
@@ -85,6 +93,23 @@ export class BackEnds {
     const fault = daemon.fault();
     if (fault === undefined) return { kind: "no-back-end", peers };
     return { kind: "disk-failed", reason: faultReason(fault), isFull: fault === "ENOSPC" };
+  }
+
+  /** Probes the current back end until the disposal. The signal aborts when writes wait: with a {@linkcode PeerError} if for a peer. */
+  watch(): Disposable & { signal: AbortSignal } {
+    const stalled = new AbortController(), done = new AbortController();
+    const probe = async () => {
+      for (;;) {
+        await delay(WATCH.intervalMs, undefined, { signal: done.signal });
+        const state = await this.check((await this.current())!, { stallMs: WATCH.stallMs, isBusy: true });
+        if (state.kind !== "serving") {
+          throw this.#failure("reason" in state ? state.reason : "its daemon has ended");
+        }
+        if (state.stalled.length > 0) throw new PeerError(state.stalled[0], "it does not answer");
+      }
+    };
+    probe().catch((error) => done.signal.aborted || stalled.abort(error));
+    return { signal: stalled.signal, [Symbol.dispose]: () => done.abort() };
   }
 
   /** Ends all back ends. */
@@ -167,6 +192,10 @@ export class BackEnds {
       : await this.#stalled(daemon, peers, { stallMs: stallMs / 4, isBusy: false });
     // A quorum lets nobody else write to its children, so a peer at which only writes hang cannot be told from the other.
     return late.length > 0 ? late : peers;
+  }
+
+  #failure(reason: string): RuntimeError {
+    return new RuntimeError("failed", `Cannot serve "${this.#image.path}": ${reason}`);
   }
 
   async #removeDaemons(except?: string): Promise<void> {

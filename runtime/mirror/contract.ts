@@ -17,8 +17,6 @@ export const MAX_CHECKSUM_BLOCKS = 1_024;
 export const MIN_COPY_BYTES = 16 << 20;
 /** Largest size of a copy, bytes. */
 export const MAX_COPY_BYTES = 2 ** 43;
-/** TCP ports on which mirrors listen, one per copy. */
-export const MIRROR_PORTS = { first: 7700, last: 7899 };
 
 /** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. */
 export interface BlockStore {

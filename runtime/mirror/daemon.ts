@@ -81,18 +81,18 @@ export class Daemon {
 
   /** Returns the name of the error, such as `ENOSPC`, at which the daemon has stopped; undefined if there was none. */
   fault(): string | undefined {
-    if (!existsSync(`${this.dir}/errors`)) return undefined;
-    const fd = openSync(`${this.dir}/errors`, constants.O_RDWR | constants.O_NONBLOCK);
+    let fd: number | undefined;
     try {
+      fd = openSync(`${this.dir}/errors`, constants.O_RDWR | constants.O_NONBLOCK);
       const buffer = new Uint8Array(512);
       const line = buffer.subarray(0, readSync(fd, buffer));
       // Back into the pipe for the next call, because a file may need space on the full disk.
       writeSync(fd, line);
       return /\((E[A-Z]+)\)/.exec(new TextDecoder().decode(line))?.[1] ?? "EIO";
     } catch (error) {
-      if ((error as { code?: string }).code !== "EAGAIN") throw error;
+      if (!["EAGAIN", "ENOENT"].includes((error as { code: string }).code)) throw error;
     } finally {
-      closeSync(fd);
+      if (fd !== undefined) closeSync(fd);
     }
   }
 

@@ -12,10 +12,10 @@ import {
   MAX_CHECKSUM_BLOCKS,
   MAX_WRITE_BLOCKS,
   type Mirror,
-  MIRROR_PORTS,
 } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
+import { MIRROR_PORTS } from "./requirements.ts";
 
 /**
  * A mirror's NBD export. Each back end of the holder gets a daemon and a key of its own, so that neither a delayed write of a former
@@ -26,6 +26,8 @@ export class MirrorExport implements Mirror {
   readonly #daemon: Daemon;
   readonly #isHeld: () => boolean;
   readonly #turn = new Semaphore(1);
+  /** Whether the daemon is being replaced, so that its end is no failure. */
+  #isOpening = false;
 
   /** `isHeld` reports whether this node has the copy mounted, or is about to. */
   constructor(context: CopyContext, { image, isHeld }: { image: Image; isHeld: () => boolean }) {
@@ -44,11 +46,16 @@ export class MirrorExport implements Mirror {
       // Opened before the daemon ends, so that the sync reports also a failure that only the daemon has seen.
       using file = await Deno.open(this.#image.path);
       if (isContinued) await this.#requireOpen();
-      await this.#daemon.remove();
-      // QEMU ignores a flush until it has written something itself.
-      await file.sync();
-      if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes);
-      return await this.#listen(key, host);
+      this.#isOpening = true;
+      try {
+        await this.#daemon.remove();
+        // QEMU ignores a flush until it has written something itself.
+        await file.sync();
+        if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes);
+        return await this.#listen(key, host);
+      } finally {
+        this.#isOpening = false;
+      }
     });
   }
 
@@ -84,6 +91,7 @@ export class MirrorExport implements Mirror {
 
   async state(): ReturnType<Mirror["state"]> {
     const isRunning = await this.#daemon.process() !== undefined;
+    if (this.#isOpening) return { kind: "open" };
     if (!this.#daemon.wasStarted) return { kind: "closed" };
     const fault = this.#daemon.fault();
     if (fault !== undefined) return { kind: "failed", reason: faultReason(fault) };

@@ -1,20 +1,12 @@
-import { setTimeout as delay } from "node:timers/promises";
 import { type DiskLevel, formatSize } from "../disk_level.ts";
-import { AbortScope, allDone } from "../lib/async.ts";
+import { AbortScope, allDone, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory, syncFileSystem } from "../lib/files.ts";
 import { KeyedLock, Semaphore } from "../lib/locks.ts";
 import type { FileReceiver } from "../volumes/rsync.ts";
 import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
-import {
-  type Holder,
-  type HolderState,
-  type Mirror,
-  type PassOptions,
-  type Peer,
-  PeerError,
-} from "./contract.ts";
+import { type Holder, type HolderState, type Mirror, type PassOptions, type Peer } from "./contract.ts";
 import { FileSystem } from "./file_system.ts";
 import { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
@@ -25,8 +17,6 @@ import { STEP_TIMEOUT_MS, switchBackEnd } from "./switch.ts";
 
 /** Default of {@linkcode CopyContext.checkpointMs}. */
 const CHECKPOINT_MS = 30_000;
-/** Interval at which the peers are probed during a mount, milliseconds. */
-const MOUNT_PROBE_MS = 500;
 
 /** The holder's stack: file system, front end and back end. It orders their changes; their state is in the kernel and in files. */
 export class HolderStack implements Holder {
@@ -80,7 +70,9 @@ export class HolderStack implements Holder {
         );
         await this.#front.start(signal);
         for (const { id } of peers) await this.#front.advanceBitmap(id, () => Promise.resolve(true), signal);
-        await this.#mountUnlessStalled(signal);
+        using watch = this.#backs.watch();
+        using scope = new AbortScope([signal, watch.signal]);
+        await untilAborted(this.#fileSystem.mount(scope.signal), scope.signal);
       } catch (error) {
         await this.#remove();
         throw error;
@@ -217,22 +209,6 @@ export class HolderStack implements Holder {
       }
     }
     this.#checkpointAtMs = performance.now();
-  }
-
-  async #mountUnlessStalled(signal: AbortSignal): Promise<void> {
-    const back = (await this.#backs.current())!, done = new AbortController();
-    using scope = new AbortScope([signal, done.signal]);
-    const watch = async () => {
-      for (;;) {
-        await delay(MOUNT_PROBE_MS, undefined, { signal: done.signal });
-        const state = await this.#backs.check(back, { stallMs: STEP_TIMEOUT_MS, isBusy: true });
-        if (state.kind !== "serving") {
-          throw this.#refusal("mount", "reason" in state ? state.reason : "its daemon has ended");
-        }
-        if (state.stalled.length > 0) throw new PeerError(state.stalled[0], "it does not answer");
-      }
-    };
-    await Promise.race([this.#fileSystem.mount(scope.signal), watch()]).finally(() => done.abort());
   }
 
   /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */

@@ -8,6 +8,7 @@
  *
  * @module
  */
+
 import { directories, exists } from "../lib/files.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "./contract.ts";

@@ -3,8 +3,10 @@ import { findProgram } from "../lib/programs.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { DAEMON_PROGRAM } from "./daemon.ts";
 
-/** Programs that copies need, with their packages in Debian. */
-const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common", mke2fs: "e2fsprogs" };
+/** TCP ports on which mirrors listen, one per copy. */
+export const MIRROR_PORTS = { first: 7700, last: 7899 };
+/** Programs that copies need, with their packages. The daemon is in the first in Debian 12, and in the second in 13. */
+const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common qemu-utils", mke2fs: "e2fsprogs" };
 /** Devices that copies need, with their kernel modules. */
 const DEVICES = { "/dev/fuse": "fuse", "/dev/loop-control": "loop" };
 

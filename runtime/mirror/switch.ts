@@ -38,23 +38,18 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
     return bitmap;
   }));
   // The front end of a volume that waits opens no bitmap, and only a switch without the joining peers can end that.
-  const late = new AbortController();
-  const timer = setTimeout(
-    () => late.abort(new PeerError(joining[0].peer.id, "it cannot join while writes wait")),
-    STEP_TIMEOUT_MS,
-  );
-  using scope = new AbortScope([signal, late.signal]);
+  using watch = backs.watch();
+  using scope = new AbortScope([signal, watch.signal]);
   try {
     await front.withBitmaps(bitmaps, async (readers) => {
-      clearTimeout(timer);
+      watch[Symbol.dispose]();
       const whilePaused = () => allDone(joining.map((link, index) => sendRest(link, readers[index], parts)));
       await backs.replace([...await open(true), ...joining], { ...limits, whilePaused });
     }, scope.signal);
   } catch (error) {
-    scope.signal.throwIfAborted();
-    throw error;
-  } finally {
-    clearTimeout(timer);
+    throw watch.signal.aborted
+      ? new PeerError(joining[0].peer.id, "it cannot join while writes wait")
+      : error;
   }
 }
 

@@ -1,5 +1,5 @@
 import { existsSync } from "node:fs";
-import { MIRROR_PORTS } from "../../../runtime/mirror/contract.ts";
+import { MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import { type AgentSettings, isActive, type Machine } from "./machine.ts";
 import type { InstalledFile } from "./layout.ts";
