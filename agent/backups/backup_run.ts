@@ -3,7 +3,7 @@ import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
-import { MAX_BACKUP_COPIES } from "../spec/backup_plan.ts";
+import { MAX_BACKUP_STORES } from "../spec/backup_plan.ts";
 import type { NodeVolume, WorkloadManager } from "../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { commonTimes, expiredSnapshots, MAX_DATE_MS, newestBackup } from "./catalog.ts";
@@ -63,9 +63,9 @@ export class BackupRuns {
     const ids = (await party.meet({ volumes: volumes.map(({ id }) => id) })).flatMap((each) => each.volumes);
     const open: OpenRepository[] = [];
     for (const volume of volumes) {
-      const before = Math.min(MAX_BACKUP_COPIES, Math.max(1, backupRecords.places(volume.id).length));
+      const before = Math.min(MAX_BACKUP_STORES, Math.max(1, backupRecords.places(volume.id).length));
       open.push(
-        await repositories.open(volume, { ...task, copies: task.copies[volume.name] || before }, signal),
+        await repositories.open(volume, { ...task, stores: task.copies[volume.name] || before }, signal),
       );
     }
     const { snapshots, ...times } = await this.#copy(open, { task, party }).catch(async (error) => {

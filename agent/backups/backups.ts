@@ -446,7 +446,7 @@ function tasksOf({ volumes, isWhole }: BackupScope) {
   const retrySeconds = Math.min(first.everySeconds, ...plans.map(({ everySeconds }) => everySeconds));
   const holders = Map.groupBy(volumes, ({ nodeId }) => nodeId);
   return new Map(Array.from(holders, ([nodeId, own]) => {
-    const copies = Object.fromEntries(own.map(({ name, plan }) => [name, plan?.copies ?? 0]));
+    const copies = Object.fromEntries(own.map(({ name, plan }) => [name, plan?.stores ?? 0]));
     const value = { copies, keep, retrySeconds, isWhole, hasOthers: holders.size > 1 };
     return [nodeId, { order: { case: "backup" as const, value } }];
   }));

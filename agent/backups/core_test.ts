@@ -21,15 +21,15 @@ Deno.test("backups stay on their nodes, and move only after a long absence of on
   const n2 = { nodeId: "2", nodeName: "n2", newestMs: 5 };
   const n3 = { nodeId: "3", nodeName: "n3", newestMs: 7 };
   const away = { ...n2, unreachableSinceMs: 100 };
-  const choose = (places: typeof n2[], copies: number, nowMs = 100) =>
-    choosePlaces({ places, others: ["4", "2", "5"], copies, nowMs });
+  const choose = (places: typeof n2[], stores: number, nowMs = 100) =>
+    choosePlaces({ places, others: ["4", "2", "5"], stores, nowMs });
   assert.deepEqual(choose([], 2), { used: ["4", "2"], surplus: [] });
   assert.deepEqual(choose([n2, n3], 2), { used: ["3", "2"], surplus: [] });
   assert.deepEqual(choose([n2, n3], 1), { used: ["3"], surplus: ["2"] });
   assert.deepEqual(choose([away, n3], 2), { used: ["3"], surplus: [] });
   assert.deepEqual(choose([away], 1), { reason: 'its backups are on "n2", which cannot be reached' });
   assert.deepEqual(choose([away], 1, 100 + REPLACE_PLACE_MS), { used: ["4"], surplus: [] });
-  assert.deepEqual(choosePlaces({ places: [], others: [], copies: 1, nowMs: 0 }), {
+  assert.deepEqual(choosePlaces({ places: [], others: [], stores: 1, nowMs: 0 }), {
     reason: 'no other node can be reached; a single machine needs "hypercore offsite set TARGET"',
   });
 });
@@ -37,8 +37,8 @@ Deno.test("backups stay on their nodes, and move only after a long absence of on
 Deno.test("a full node is replaced even while another one with backups is unreachable", () => {
   const n2 = { nodeId: "2", nodeName: "n2", newestMs: 7, unreachableSinceMs: 100 };
   const n3 = { nodeId: "3", nodeName: "n3", newestMs: 5 };
-  const choose = (others: string[], copies: number) =>
-    choosePlaces({ places: [n2, n3], others, full: new Set(["3"]), copies, nowMs: 100 });
+  const choose = (others: string[], stores: number) =>
+    choosePlaces({ places: [n2, n3], others, full: new Set(["3"]), stores, nowMs: 100 });
   assert.deepEqual(choose(["4", "3"], 1), { used: ["4"], surplus: ["3"] });
   assert.deepEqual(choose(["3"], 1), { used: ["3"], surplus: [] });
   assert.deepEqual(choose(["4", "3", "5"], 2), { used: ["4"], surplus: ["3"] });

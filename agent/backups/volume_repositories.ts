@@ -87,7 +87,7 @@ export class VolumeRepositories {
   /** Chooses the nodes for the next backup and prepares their repository. Throws `unavailable` if no node can store the backup. */
   async open(
     volume: ListedVolume,
-    { copies, keep }: Pick<BackupPlan, "copies" | "keep">,
+    { stores, keep }: Pick<BackupPlan, "stores" | "keep">,
     signal: AbortSignal,
   ): Promise<OpenRepository> {
     const { core, enrolled, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#options;
@@ -120,7 +120,7 @@ export class VolumeRepositories {
         const [own, mirrored] = [catalogOn(id), catalogOn(first) ?? other?.catalog];
         return own === undefined || mirrored === undefined || !wouldLoseBackups(own, mirrored, keep);
       },
-      copies,
+      stores,
       nowMs: nowMs(),
     });
     if ("reason" in chosen) {
@@ -320,12 +320,12 @@ export interface ChosenPlaces {
  * mirror of the first one; by default, every node can. Returns a reason if no node can be chosen.
  */
 export function choosePlaces(
-  { places, others, full = new Set(), isMirror = () => true, copies, nowMs }: {
+  { places, others, full = new Set(), isMirror = () => true, stores, nowMs }: {
     places: readonly KnownPlace[];
     others: readonly string[];
     full?: ReadonlySet<string>;
     isMirror?: (nodeId: string, first: string) => boolean;
-    copies: number;
+    stores: number;
     nowMs: number;
   },
 ): ChosenPlaces | { reason: string } {
@@ -341,10 +341,10 @@ export function choosePlaces(
   const candidates = [...unused.filter(isFree), ...reachable.filter(isFull), ...unused.filter(isFull)];
   const [first] = [...free, ...candidates];
   const isUsable = (id: string) => id === first || isMirror(id, first);
-  const kept = free.filter(isUsable).slice(0, copies);
+  const kept = free.filter(isUsable).slice(0, stores);
   // A full node is replaced now, so no unreachable one is awaited in its place.
-  const awaitedCopies = Math.min(awaited.length, Math.max(0, copies - reachable.length));
-  const missing = Math.max(0, copies - kept.length - awaitedCopies);
+  const awaitedStores = Math.min(awaited.length, Math.max(0, stores - reachable.length));
+  const missing = Math.max(0, stores - kept.length - awaitedStores);
   const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];
   if (used.length > 0) return { used, surplus: reachable.filter((id) => !used.includes(id)) };
   const names = awaited.map(({ nodeName }) => `"${nodeName}"`).join(" and ");

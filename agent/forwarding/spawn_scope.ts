@@ -73,7 +73,7 @@ export const SPAWN_FIELDS: FieldRules = [
   }),
   // A job with the id of a schedule would count as one of its runs.
   rules(api.JobSchema, { ...all("refused", "scheduleId dueMs"), ...all("free", "attached temporary") }),
-  rules(api.BackupPolicySchema, all("free", "everySeconds copies keep restoreAfterSeconds")),
+  rules(api.BackupPolicySchema, all("free", "everySeconds stores keep restoreAfterSeconds")),
   rules(api.HealthCheckSchema, {
     ...all("free", "test httpPath intervalMs timeoutMs retries startPeriodMs startIntervalMs onFailure"),
   }),

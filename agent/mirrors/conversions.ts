@@ -92,6 +92,10 @@ export class Conversions {
     };
     // What an interrupted conversion has left.
     await files.remove(tenure.copyId);
+    const reason = await files.refusal(0);
+    if (reason !== undefined) {
+      throw refusal(name, { action: "convert", reason: `its node takes no copy: ${reason}` });
+    }
     await files.create(nextCopy(register, tenure.copyId), { sizeBytes: register.mirroring!.sizeBytes });
     let isProposed = false;
     try {
@@ -125,7 +129,13 @@ export class Conversions {
         await mount.copy.holder.copyFiles("out", { ...pass, isFinal: true });
         pass.signal.throwIfAborted();
         isProposed = true;
-        await this.#remount(() => mount.change(endMirroring(tenure)));
+        await this.#remount(async () => {
+          // A new mount in between has deleted them.
+          if (!await exists(pass.dir)) {
+            throw refusal(mount.name, { action: "convert", reason: "it was interrupted" });
+          }
+          await mount.change(endMirroring(tenure));
+        });
       });
     } finally {
       if (!isProposed) await directory.dropPlain();

@@ -8,8 +8,7 @@ import type { SerfMember } from "../cluster/serf_member.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { brokenConstraint, parseConstraints } from "../placement/constraints.ts";
-import type { MirrorCopy } from "../volumes/core/mirroring.ts";
-import type { Register } from "../volumes/core/register.ts";
+import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Site } from "./core/copy_plan.ts";
 
 /** Maximum number of nodes whose refusals a message names. */

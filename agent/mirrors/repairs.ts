@@ -1,7 +1,8 @@
 import { setTimeout } from "node:timers/promises";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { PeerError } from "../../runtime/mirror/contract.ts";
-import { copiesOf, isInSyncOn, type MirrorCopy, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import type { MirrorCopy } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { nextChange, type Site, type Surroundings, verdictOf } from "./core/copy_plan.ts";

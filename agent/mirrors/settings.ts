@@ -1,6 +1,7 @@
 import { formatSize } from "../../runtime/disk_level.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { exists } from "../../runtime/lib/files.ts";
+import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { volumeSize } from "../../runtime/volumes/file_tools.ts";
 import type { Records } from "../records/records.ts";
 import { MAX_COPIES, volumeNames } from "../spec/mounts.ts";
@@ -21,6 +22,8 @@ export class Settings {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
   readonly #records: Pick<Records, "get" | "put">;
+  /** Makes the workloads that start together with a new volume wait for its copies. */
+  readonly #starts = new KeyedLock();
 
   constructor(
     context: MirrorContext,
@@ -59,12 +62,16 @@ export class Settings {
     const wishes = await this.#checked(await this.#wishesOf(request));
     await this.#apply(wishes, async () => {
       for (const name of volumeNames(request.mounts)) {
-        const volume = this.#held.find(name);
-        if (volume === undefined || !await volume.conversions.isDue()) continue;
-        const isNew = await this.#isNew(name);
-        if (isNew || manager.usersOf(name).length === 1) await volume.conversions.convertUnused();
-        // Even its first write must survive this node.
-        if (isNew && volume.mount.isOpen) await volume.repairs.complete({ signal });
+        await this.#starts.run(name, async () => {
+          const volume = this.#held.find(name);
+          if (volume === undefined || !await volume.conversions.isDue()) return;
+          const isNew = await this.#isNew(name);
+          if (isNew || (wishes.has(name) && manager.usersOf(name).length === 1)) {
+            await volume.conversions.convertUnused();
+          }
+          // Even its first write must survive this node.
+          if (isNew && volume.mount.isOpen) await volume.repairs.complete({ signal });
+        }, { signal });
       }
     });
   }

@@ -2,8 +2,8 @@ import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../runtime/mirror/contract.ts";
-import { copiesOf, isMirrored, type MirrorCopy, mirrorsInSync } from "../volumes/core/mirroring.ts";
-import type { Register, Update } from "../volumes/core/register.ts";
+import { copiesOf, isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import {
   type Effect,

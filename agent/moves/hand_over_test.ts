@@ -35,6 +35,7 @@ async function scene(
     core: { nodes: () => headers.map((header, id) => ({ id, header, kind: "hypercore", life: "live" })) },
     membership: { self: { tags } },
     manager: {
+      isMirrored: () => false,
       list: () =>
         Object.entries(REQUESTS).map(([id, request]) => (
           { id, spec: {}, record: { request: create(VmSpawnRequestSchema, request) } }

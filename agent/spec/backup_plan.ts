@@ -9,7 +9,7 @@ export const MIN_BACKUP_SECONDS = 60;
 /** Maximum interval between the backups of a workload, and maximum delay of a restore after a node's failure, seconds. */
 export const MAX_BACKUP_SECONDS = 2_592_000;
 /** Maximum number of nodes that store the backups of a volume. */
-export const MAX_BACKUP_COPIES = 3;
+export const MAX_BACKUP_STORES = 3;
 /** Maximum number of backups to retain per volume. */
 export const MAX_KEPT_BACKUPS = 1_000;
 /**
@@ -22,7 +22,7 @@ export const MAX_BACKUP_VOLUMES = 8;
 export interface BackupPlan {
   everySeconds: number;
   /** Number of other nodes that store each backup. */
-  copies: number;
+  stores: number;
   /** Number of backups to retain per volume. */
   keep: number;
   /**
@@ -35,7 +35,7 @@ export interface BackupPlan {
 /** Default values of a backup plan. */
 export const DEFAULT_BACKUPS: Readonly<BackupPlan> = {
   everySeconds: 900,
-  copies: 1,
+  stores: 1,
   keep: 24,
   restoreAfterSeconds: 0,
 };
@@ -59,10 +59,10 @@ export function parseBackup(
       min: MIN_BACKUP_SECONDS,
       max: MAX_BACKUP_SECONDS,
     }),
-    copies: inRange(given.copies || DEFAULT_BACKUPS.copies, {
-      field: "backup.copies",
+    stores: inRange(given.stores || DEFAULT_BACKUPS.stores, {
+      field: "backup.stores",
       min: 1,
-      max: MAX_BACKUP_COPIES,
+      max: MAX_BACKUP_STORES,
     }),
     keep: inRange(given.keep || DEFAULT_BACKUPS.keep, {
       field: "backup.keep",

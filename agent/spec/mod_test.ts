@@ -4,8 +4,8 @@ import { MAX_SECCOMP_BYTES } from "../../runtime/oci/seccomp_profile.ts";
 import { MAX_MOUNTS } from "../../runtime/volumes/names.ts";
 import { request } from "../workloads/testing.ts";
 import {
-  MAX_BACKUP_COPIES,
   MAX_BACKUP_SECONDS,
+  MAX_BACKUP_STORES,
   MAX_BACKUP_VOLUMES,
   MAX_KEPT_BACKUPS,
   MIN_BACKUP_SECONDS,
@@ -144,7 +144,8 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["a mount in /proc", { mounts: [mount({ target: "/proc/1" })] }, /\/proc belongs to the kernel/],
   ["a relative directory", { mounts: [mount({ type: "bind", source: "etc" })] }, /"etc" is no absolute path/],
   ["two mounts at a path", { mounts: [mount(), mount({ source: "b" })] }, /"\/data" is listed twice/],
-  ["a volume with a size", { mounts: [mount({ sizeBytes: 1n })] }, /only a tmpfs has a size/],
+  ["a tiny volume", { mounts: [mount({ sizeBytes: 1n })] }, /a volume has a size of 16 MiB/],
+  ["four copies", { volumeCopies: 4 }, /a volume has 1 to 3/],
   [
     "too many mounts",
     {
@@ -176,8 +177,8 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ],
   [
     "backups on too many nodes",
-    { backup: { copies: MAX_BACKUP_COPIES + 1 }, mounts: [mount()] },
-    /backup.copies "4": it must be 1 to 3/,
+    { backup: { stores: MAX_BACKUP_STORES + 1 }, mounts: [mount()] },
+    /backup.stores "4": it must be 1 to 3/,
   ],
   [
     "too many backups",

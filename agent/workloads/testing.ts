@@ -203,6 +203,7 @@ const NO_POLICIES: WorkloadManagerOptions["policies"] = {
 
 /** Volumes that always exist and are current. They cannot move. */
 const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
+  areMirrored: () => false,
   check: done,
   acquire: (mounts) => Promise.resolve({ mounts: [...mounts], undo: done }),
   resolve: (mounts) => Promise.resolve([...mounts]),

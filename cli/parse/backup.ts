@@ -1,7 +1,7 @@
 import type { BackupPolicy } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
-  MAX_BACKUP_COPIES,
   MAX_BACKUP_SECONDS,
+  MAX_BACKUP_STORES,
   MAX_KEPT_BACKUPS,
   MIN_BACKUP_SECONDS,
 } from "../../agent/spec/backup_plan.ts";
@@ -18,17 +18,17 @@ const MAX_RESTORE_SECONDS = 23 * 3_600;
 /** Backup policy of a spawn request; zeros mean the defaults. */
 export type BackupFields = Omit<BackupPolicy, "$typeName" | "$unknown">;
 
-/** Parses a backup policy: `every=TIME[,copies=N][,keep=N][,restore-after=TIME]`. */
+/** Parses a backup policy: `every=TIME[,stores=N][,keep=N][,restore-after=TIME]`. */
 export function parseBackupPolicy(text: string): BackupFields {
-  const policy = { everySeconds: 0, copies: 0, keep: 0, restoreAfterSeconds: 0 };
+  const policy = { everySeconds: 0, stores: 0, keep: 0, restoreAfterSeconds: 0 };
   for (const part of text.split(",")) {
     const [key] = part.split("=", 1);
     const value = part.slice(key.length + 1);
     if (key === "every") policy.everySeconds = seconds(value, MIN_BACKUP_SECONDS);
     else if (key === "restore-after") policy.restoreAfterSeconds = seconds(value, 1, MAX_RESTORE_SECONDS);
-    else if (key === "copies") policy.copies = parseInteger(value, 1, MAX_BACKUP_COPIES);
+    else if (key === "stores") policy.stores = parseInteger(value, 1, MAX_BACKUP_STORES);
     else if (key === "keep") policy.keep = parseInteger(value, 1, MAX_KEPT_BACKUPS);
-    else throw new Error(`"${printable(key)}" is none of every, copies, keep and restore-after`);
+    else throw new Error(`"${printable(key)}" is none of every, stores, keep and restore-after`);
   }
   if (policy.everySeconds === 0) throw new Error("every=TIME is missing, for example every=15m");
   return policy;
@@ -37,7 +37,7 @@ export function parseBackupPolicy(text: string): BackupFields {
 /** Parses the backup policy of an application: like {@linkcode parseBackupPolicy}, or `off`, which has a zero interval. */
 export function parseAppBackup(text: string): BackupFields {
   return text === "off"
-    ? { everySeconds: 0, copies: 0, keep: 0, restoreAfterSeconds: 0 }
+    ? { everySeconds: 0, stores: 0, keep: 0, restoreAfterSeconds: 0 }
     : parseBackupPolicy(text);
 }
 

@@ -21,6 +21,7 @@ import { pullsBench } from "./pulls.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { standbyBench } from "./standby.ts";
+import { takeoverBench } from "./takeover.ts";
 import { vmBench } from "./vm.ts";
 import { volumesBench } from "./volumes.ts";
 import { wakeBench } from "./wake.ts";
@@ -44,6 +45,7 @@ const BENCHES = {
   peer: { title: "Calls between nodes", run: () => peerBench() },
   move: { title: "Move of a database", run: () => moveBench() },
   mirror: { title: "A database on a mirrored volume", run: mirrorBench },
+  takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
   standby: { title: "Gaps of updates and moves", run: () => standbyBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
   load: { title: "First load of an image", run: () => loadBench() },

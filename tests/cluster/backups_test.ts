@@ -28,7 +28,7 @@ async function backupsOf(via: TestNode, name: string): Promise<{ nodes: string[]
 Deno.test("a volume is backed up to other nodes and restored on any, without changing the original", async () => {
   await using cluster = await startNodes(["n1", "n2", "n3"]);
   const [n1, n2, n3] = cluster.nodes;
-  const backup = { everySeconds: 3600, copies: 2, keep: 2 };
+  const backup = { everySeconds: 3600, stores: 2, keep: 2 };
   const { id, data } = await spawnWithData(n1, "pg", { backup });
   const write = (text: string) => Deno.writeTextFile(`${data}/table`, text);
   const create = async () => {

@@ -11,7 +11,7 @@ import { clientOf, isolate, newJoinToken, startNodes, type TestNode } from "./no
 
 const KEY = new Uint8Array(32).fill(1);
 const ENROLLED = { isEnrolled: true, cluster: { key: KEY } };
-const BACKUP = { everySeconds: 3600, copies: 2 };
+const BACKUP = { everySeconds: 3600, stores: 2 };
 
 function mountsOf(volume: string) {
   return [{ type: "volume", source: volume, target: "/data" }];

@@ -186,7 +186,7 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
   await scene.step(t, "a restore goes back, and is mirrored again", async () => {
     await n1.ok("backup", "app");
     await scene.sh("echo later >>/data/lines");
-    await n1.ok("restore", "app", "--yes");
+    await n1.ok("restore", "app");
     await allInSync(2);
   });
   await scene.step(t, "a drain switches the group", async () => {

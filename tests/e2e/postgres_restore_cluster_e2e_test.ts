@@ -12,7 +12,7 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   const [n1, n2, n3] = cluster.agents;
   const image = await postgresImage();
   await n1.load(image, IMAGE);
-  const backup = ["--volume", `pg:${DATA}`, "--backup", "every=1h,copies=2,restore-after=1s"];
+  const backup = ["--volume", `pg:${DATA}`, "--backup", "every=1h,stores=2,restore-after=1s"];
   const { id } = JSON.parse(await n1.ok(...SPAWN, ...backup));
   const table = new Table(n1, id);
   await table.create();

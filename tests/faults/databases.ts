@@ -80,7 +80,7 @@ class Database {
         test: "wget -qO- http://127.0.0.1:8080/",
         ...{ interval: "1m", timeout: "1m", start_period: "1m", start_interval: "1s" },
       },
-      "x-hypercore": { backup: { every: "4m", copies: 2, ...this.failsOver && { restore_after: "1s" } } },
+      "x-hypercore": { backup: { every: "4m", stores: 2, ...this.failsOver && { restore_after: "1s" } } },
     };
     const reader = {
       image: IMAGE,

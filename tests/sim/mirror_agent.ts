@@ -20,9 +20,10 @@ import {
   type Tenure,
 } from "../../agent/mirrors/core/steps.ts";
 import { nextCopy } from "../../agent/volumes/core/epochs.ts";
-import { copiesOf, type MirrorCopy, mirrorsInSync } from "../../agent/volumes/core/mirroring.ts";
+import { copiesOf, mirrorsInSync } from "../../agent/volumes/core/mirroring.ts";
 import {
   changeRegister,
+  type MirrorCopy,
   readRegister,
   type Register,
   type Update,

@@ -93,10 +93,10 @@ function settingsOf(service: Service): Record<string, string> {
 }
 
 /** Formats backup settings as `--backup` takes them. */
-function backupText({ everySeconds, copies, keep, restoreAfterSeconds }: BackupPolicy): string {
+function backupText({ everySeconds, stores, keep, restoreAfterSeconds }: BackupPolicy): string {
   const parts = [
     everySeconds > 0 && `every=${intervalText(everySeconds)}`,
-    copies > 0 && `copies=${copies}`,
+    stores > 0 && `stores=${stores}`,
     keep > 0 && `keep=${keep}`,
     restoreAfterSeconds > 0 && `restore-after=${intervalText(restoreAfterSeconds)}`,
   ];

@@ -118,7 +118,7 @@ function strictest(policies: readonly BackupPolicy[]): BackupPolicy {
   const delays = plans.map((plan) => plan.restoreAfterSeconds).filter((seconds) => seconds > 0);
   return create(BackupPolicySchema, {
     everySeconds: Math.min(...plans.map(({ everySeconds }) => everySeconds)),
-    copies: Math.max(...plans.map(({ copies }) => copies)),
+    stores: Math.max(...plans.map(({ stores }) => stores)),
     keep: Math.max(...plans.map(({ keep }) => keep)),
     restoreAfterSeconds: delays.length === 0 ? 0 : Math.min(...delays),
   });

@@ -5,8 +5,8 @@ import { isMajority } from "../../cluster/core/rank.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
-import { isInSyncOn, type MirrorCopy, mirrorsInSync } from "../../volumes/core/mirroring.ts";
-import { majorityOf, type Register } from "../../volumes/core/register.ts";
+import { isInSyncOn, mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import { majorityOf, type MirrorCopy, type Register } from "../../volumes/core/register.ts";
 import {
   backupTimes,
   groupsAmong,

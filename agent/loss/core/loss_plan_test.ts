@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
+import { addCopy, beginMirroring, markInSync } from "../../mirrors/core/steps.ts";
 import { NO_REWIND, rewind } from "../../volumes/core/epochs.ts";
 import { isGone, planLoss } from "./loss_plan.ts";
 import { NOW_MS, Scene } from "./testing.ts";
@@ -143,4 +144,18 @@ Deno.test("the plan names the copy that the sender of a move has set aside", () 
   assert.deepEqual(planLoss(scene, ["n1"]).warnings, [
     `volume a has a copy that may be newer: ${names[0]} on n2`,
   ]);
+});
+
+Deno.test("a copy in sync comes before a backup, and is awaited unless it is lost too", () => {
+  const scene = sceneWithout(5, "n1");
+  const volume = scene.volume("pg", { n3: [5] }), tenure = volume.register;
+  const first = beginMirroring(tenure, 0)(tenure)!;
+  volume.register = markInSync(tenure, "m")(
+    addCopy(first, { id: "m", nodeId: "n4", nodeName: "n4" })(first)!,
+  )!;
+  const [{ mirror, atMs }] = planLoss(scene, ["n1"]).groups[0].volumes;
+  assert.deepEqual([mirror?.nodeId, atMs], ["n4", undefined]);
+  scene.set(["n4"], { life: "unreachable" });
+  assert.throws(() => planLoss(scene, ["n1"]), /has a copy in sync on n4, which cannot be reached/);
+  assert.deepEqual(agesOf(scene, "n1", "n4"), { pg: 5 });
 });

@@ -8,11 +8,11 @@ import type { NodeProbe } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import type { Headcount } from "../../cluster/core/rank.ts";
 import { TAG } from "../../cluster/core/tags.ts";
 import { isReplaced } from "../../volumes/core/epochs.ts";
-import type { Register, Voter } from "../../volumes/core/register.ts";
+import type { MirrorCopy, Register, Voter } from "../../volumes/core/register.ts";
 import { groupsOf } from "../../volumes/service_groups.ts";
 import { DEFAULT_CORES } from "../../spec/limits.ts";
 import { allocatedMib } from "../../spec/memory_limit.ts";
-import { type MirrorCopy, mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import { mirrorsInSync } from "../../volumes/core/mirroring.ts";
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;

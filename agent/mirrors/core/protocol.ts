@@ -6,8 +6,8 @@
  *
  * @module
  */
-import { type MirrorCopy, mirrorsInSync } from "../../volumes/core/mirroring.ts";
-import type { Register, Update } from "../../volumes/core/register.ts";
+import { mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import type { MirrorCopy, Register, Update } from "../../volumes/core/register.ts";
 import { amend, keepInSync, markInSync, type Tenure } from "./steps.ts";
 
 /** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */

@@ -5,8 +5,8 @@
  * @module
  */
 import type { Epoch } from "../../volumes/core/epochs.ts";
-import { copiesOf, type MirrorCopy, type Mirroring, mirrorsInSync } from "../../volumes/core/mirroring.ts";
-import type { Register, Update } from "../../volumes/core/register.ts";
+import { copiesOf, mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 
 /** A node as the holder of a volume. */
 export type Tenure = Pick<Register, "holder" | "copyId">;

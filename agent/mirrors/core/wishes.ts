@@ -4,7 +4,7 @@
  * @module
  */
 import { formatSize } from "../../../runtime/disk_level.ts";
-import type { Mirroring } from "../../volumes/core/mirroring.ts";
+import type { Mirroring } from "../../volumes/core/register.ts";
 
 /** Size of a mirrored volume for which none is given, unless its data needs more. */
 export const DEFAULT_SIZE_BYTES = 10 * 2 ** 30;

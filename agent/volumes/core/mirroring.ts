@@ -3,36 +3,7 @@
  *
  * @module
  */
-import type { Register } from "./register.ts";
-
-/** The settings and copies of a volume that is mirrored, or was, or is about to be. */
-export interface Mirroring {
-  /** Number of copies that it should have; 1 for a plain directory. */
-  wanted: number;
-  /** Number that a workload has asked for last; zero for none. Only another one overrides `volume set`. */
-  requested: number;
-  /** Size that its file system should have. */
-  sizeBytes: number;
-  /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
-  copies: MirrorCopy[];
-  /** Whether it is unmounted, and the copies in sync are equal. Otherwise they can differ in writes that were never confirmed. */
-  isClean: boolean;
-  /** Copies that were made before this epoch may have confirmed writes that the volume lacks. */
-  sinceEpoch: number;
-  /** Time of the latest comparison, milliseconds since 1970, and the number of differing blocks that it could not repair. */
-  comparedAtMs: number;
-  differingBlocks: number;
-}
-
-/** A node's copy of a mirrored volume. */
-export interface MirrorCopy {
-  id: string;
-  nodeId: string;
-  /** Name that the node had when it got the copy, for messages. */
-  nodeName: string;
-  /** Whether it has every confirmed write, so that it may take over. */
-  isInSync: boolean;
-}
+import type { MirrorCopy, Register } from "./register.ts";
 
 /** Returns the copies of a volume; none for a plain directory. */
 export function copiesOf(register: Register | undefined): MirrorCopy[] {

@@ -7,7 +7,6 @@
  *
  * @module
  */
-import type { Mirroring } from "./mirroring.ts";
 
 /** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
 export const MAX_ROUNDS = 16;
@@ -65,6 +64,35 @@ export interface Register {
   joint?: JointStep;
   /** Absent for a volume that was never set to have copies. */
   mirroring?: Mirroring;
+}
+
+/** The settings and copies of a volume that is mirrored, or was, or is about to be. */
+export interface Mirroring {
+  /** Number of copies that it should have; 1 for a plain directory. */
+  wanted: number;
+  /** Number that a workload has asked for last; zero for none. Only another one overrides `volume set`. */
+  requested: number;
+  /** Size that its file system should have. */
+  sizeBytes: number;
+  /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
+  copies: MirrorCopy[];
+  /** Whether it is unmounted, and the copies in sync are equal. Otherwise they can differ in writes that were never confirmed. */
+  isClean: boolean;
+  /** Copies that were made before this epoch may have confirmed writes that the volume lacks. */
+  sinceEpoch: number;
+  /** Time of the latest comparison, milliseconds since 1970, and the number of differing blocks that it could not repair. */
+  comparedAtMs: number;
+  differingBlocks: number;
+}
+
+/** A node's copy of a mirrored volume. */
+export interface MirrorCopy {
+  id: string;
+  nodeId: string;
+  /** Name that the node had when it got the copy, for messages. */
+  nodeName: string;
+  /** Whether it has every confirmed write, so that it may take over. */
+  isInSync: boolean;
 }
 
 /** The times after the first of these and up to the second, milliseconds since 1970. */

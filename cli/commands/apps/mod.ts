@@ -42,7 +42,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     )
     .addOption(
       onlyFlag(parsed(
-        "--backup <every=…,copies=…,keep=…,restore-after=…>",
+        "--backup <every=…,stores=…,keep=…,restore-after=…>",
         "back up its volumes from now on, e.g. every=1h; until --backup off",
         parseAppBackup,
       )),

@@ -1,6 +1,5 @@
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { formatSize } from "../../../runtime/disk_level.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
@@ -8,6 +7,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import {
   formatAge,
+  formatBytes,
   formatLines,
   formatTable,
   formatTime,
@@ -214,7 +214,7 @@ function copyLines({ name, copies, wantedCopies, capacityBytes, warnings }: Volu
   const states = copies.map(({ node, state, progress }) =>
     `${node} ${state}${state === "catching up" ? ` (${Math.floor(100 * progress)} %)` : ""}`
   );
-  const head = `${name} (${wantedCopies} copies of ${formatSize(Number(capacityBytes))})`;
+  const head = `${name} (${wantedCopies} copies of ${formatBytes(Number(capacityBytes))})`;
   return [
     `${head}: ${states.join(", ") || "not mirrored yet"}`,
     ...warnings.map((each) => `${name}: ${each}`),

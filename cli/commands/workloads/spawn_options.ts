@@ -381,8 +381,8 @@ function addResourceOptions(command: Command) {
     )
     .addOption(
       parsed(
-        "--backup <every=…,copies=…,keep=…,restore-after=…>",
-        "back up its volumes to other nodes, e.g. every=15m (copies=1, keep=24)",
+        "--backup <every=…,stores=…,keep=…,restore-after=…>",
+        "back up its volumes to other nodes, e.g. every=15m (stores=1, keep=24)",
         parseBackupPolicy,
       ),
     );

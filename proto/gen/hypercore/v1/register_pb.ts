@@ -132,8 +132,6 @@ export const RegisterValueSchema: GenMessage<RegisterValue> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_register, 0);
 
 /**
- * See agent/volumes/core/mirroring.ts.
- *
  * @generated from message hypercore.v1.RegisterMirroring
  */
 export type RegisterMirroring = Message<"hypercore.v1.RegisterMirroring"> & {

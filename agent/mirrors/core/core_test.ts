@@ -1,0 +1,123 @@
+import assert from "node:assert/strict";
+import { abandon, failOver, firstValue, remove } from "../../volumes/core/epochs.ts";
+import { copiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
+import type { Register } from "../../volumes/core/register.ts";
+import { MAX_LISTED_COPIES, nextChange, type Site, type Surroundings, verdictOf } from "./copy_plan.ts";
+import {
+  addCopy,
+  amend,
+  beginMirroring,
+  fateOfFile,
+  keepInSync,
+  markInSync,
+  promote,
+  removeCopy,
+} from "./steps.ts";
+import { changedWishes, type GroupVolume, sizeProblem } from "./wishes.ts";
+
+const A = { holder: "a", copyId: "a" };
+
+/** Returns a volume of node a that should have two copies. Each letter is a mirror and its node; a capital one is in sync. */
+function volume(mirrors: string): Register {
+  const first = firstValue({ id: "v", name: "v", createdAtMs: 0, holderName: "a", ...A }, []);
+  return [...mirrors].reduce((value, letter) => {
+    const id = letter.toLowerCase();
+    const added = addCopy(value, { id, nodeId: id, nodeName: id })(value)!;
+    return id === letter ? added : markInSync(A, id)(added)!;
+  }, beginMirroring(A, 0)(amend(A, { wanted: 2 })(first)!)!);
+}
+
+function plan(mirrors: string, given: Partial<Surroundings> & { of?: Record<string, Partial<Site>> } = {}) {
+  const sites = [..."abcd"].map((id) => ({
+    id,
+    name: id,
+    isEligible: true,
+    hasGroup: false,
+    ...given.of?.[id],
+  }));
+  const change = nextChange(volume(mirrors), { sites, gone: [], overdue: [], ...given });
+  return change &&
+    (change.kind === "add" ? `add ${change.sites.map(({ id }) => id).join("")}` : `remove ${change.id}`);
+}
+
+Deno.test("of a holder that drops its mirror and that mirror, only one succeeds", () => {
+  const [drop, takeOver] = [keepInSync(A, []), promote({ from: "a", to: "b" })];
+  assert.equal(takeOver(drop(volume("B"))!), undefined);
+  assert.equal(drop(takeOver(volume("B"))!), undefined);
+  for (const isClean of [true, false]) {
+    assert.equal(copiesOf(takeOver(amend(A, { isClean })(volume("B"))!))[0].isInSync, isClean);
+  }
+});
+
+Deno.test("a mirrored volume does not fail over to a backup", () => {
+  const value = { ...volume("b"), leaseMs: 1 };
+  assert.equal(failOver(value, { holder: "c", holderName: "c", copyId: "c" })(value), undefined);
+  assert.equal(mirrorProblem(value, (id) => id === "a"), "it has 1 of 2 copies in sync, b is missing");
+});
+
+Deno.test("the file of a copy is deleted only if the volume has all its writes", () => {
+  const value = volume("b"), file = { id: "b", generation: 0, epoch: value.epoch };
+  const after = [
+    volume(""),
+    value,
+    removeCopy(A, "b")(value),
+    remove(value, "a")(value),
+    remove(value, "c")(value),
+    abandon(value),
+  ];
+  assert.deepEqual(after.map((each) => fateOfFile(file, each!)), [
+    "keep",
+    "keep",
+    "delete",
+    "delete",
+    "set-aside",
+    "set-aside",
+  ]);
+});
+
+Deno.test("copies go to the nodes of their group, to eligible ones, and to other zones", () => {
+  assert.equal(plan("", { of: { a: { zone: "x" }, b: { zone: "x" }, c: { zone: "y" } } }), "add cdb");
+  assert.equal(plan("", { of: { b: { isEligible: false }, d: { hasGroup: true } } }), "add dcb");
+  assert.equal(plan("B", { of: { d: { hasGroup: true } } }), "add d");
+  assert.equal(plan("BD", { of: { d: { hasGroup: true } } }), "remove b");
+  assert.equal(plan("B", { guest: "d" }), "add d");
+  assert.equal(plan("BD", { guest: "d" }), undefined);
+});
+
+Deno.test("a copy that stays away is given up once its successor is in sync", () => {
+  assert.equal(plan("b"), undefined);
+  assert.deepEqual(["b", "bc", "bC"].map((each) => plan(each, { overdue: ["b"] })), [
+    "add cd",
+    undefined,
+    "remove b",
+  ]);
+  assert.equal(plan("B", { gone: ["b"] }), "remove b");
+});
+
+Deno.test("rule 8: a register lists a limited number of copies", () => {
+  const away = "stuvwxyz".slice(0, MAX_LISTED_COPIES - 1);
+  assert.equal(plan(away, { overdue: [...away] }), "remove s");
+});
+
+Deno.test("only two equal copies outvote a third one", () => {
+  const verdict = (differences: Record<string, number[]>) => verdictOf(new Map(Object.entries(differences)));
+  assert.deepEqual(verdict({ b: [1] }), { outvoted: [], undecided: 1 });
+  assert.deepEqual(verdict({ b: [1], c: [] }), { outvoted: ["b"], undecided: 0 });
+  assert.deepEqual(verdict({ b: [1], c: [1] }), { outvoted: [], undecided: 1 });
+});
+
+Deno.test("a group has one number of copies, which only a new request changes", () => {
+  const wanted = (group: Partial<GroupVolume>[], requested = 0, byDefault = 1) => {
+    const volumes = group.map((each, at) => ({ name: String(at), isNew: false, sizeBytes: 0, ...each }));
+    return Array.from(changedWishes(volumes, { requested, byDefault }).values(), (wish) => wish.wanted);
+  };
+  const set = { settings: { wanted: 3, requested: 2, sizeBytes: 0 } };
+  assert.deepEqual(
+    [wanted([{}]), wanted([{}], 1), wanted([{}], 0, 2), wanted([set], 2), wanted([set])].flat(),
+    [],
+  );
+  assert.deepEqual(wanted([{ isNew: true }], 0, 2), [2]);
+  assert.deepEqual(wanted([set, { isNew: true }]), [3]);
+  assert.deepEqual(wanted([set], 1), [1]);
+  assert.match(sizeProblem(16 << 20, 20 << 20)!, /at least 24m/);
+});
