@@ -16,6 +16,7 @@ import { startNodes } from "./nodes.ts";
 const OF_NODES = [
   "BlobService",
   "CertificateOrderService",
+  "CopyService",
   "MetricsService",
   "JointService",
   "OffsiteNodeService",

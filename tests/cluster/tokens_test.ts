@@ -34,6 +34,7 @@ const READ = words(`
   IdentityService/Show
   ImageService/ListImages
   LossService/Check
+  MirrorService/GetDefault
   NodeService/Info
   OffsiteService/Status
   PolicyService/Explain PolicyService/Get
@@ -54,6 +55,7 @@ const OPERATE = words(`
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
+  MirrorService/Compare MirrorService/Set
   OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set

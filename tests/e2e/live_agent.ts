@@ -427,6 +427,8 @@ export class LiveAgent implements AsyncDisposable {
       const pidFile = `${this.dataDir}/containerd/containerd.pid`;
       const pid = Number(await Deno.readTextFile(pidFile).catch(() => "0")); // there may be none
       if (pid > 1 && commandLine(pid).some((word) => word.startsWith(this.dataDir))) await killAndWait(pid);
+      // The unmount of a volume would wait for mirrors that are gone.
+      if (existsSync(`${this.stateDir}/mirrors`)) await this.host.endStorageDaemons();
       if (this.#ownsHost) await this.host[Symbol.asyncDispose]();
       const socket = `${this.dataDir}/containerd.sock`;
       // Also unmounts file systems that a test mounted on the data directory.
