@@ -1,6 +1,7 @@
 /** What operators do with mirrored volumes, on three real agents: `deno task mirrors`. */
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
+import { vmFlags } from "../support/guest_kernel.ts";
 import { busyboxImage } from "../support/images.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { aliveNames, listOn, LiveCluster, step } from "./live_cluster.ts";
@@ -30,9 +31,9 @@ class Scene {
     [this.via] = cluster.agents;
   }
 
-  static async start(): Promise<LiveCluster> {
+  static async start(more: readonly string[] = []): Promise<LiveCluster> {
     await using stack = new AsyncDisposableStack();
-    const flags = ["--profile", "lan", "--respawn-on-node-failure"];
+    const flags = ["--profile", "lan", "--respawn-on-node-failure", ...more];
     const cluster = stack.use(await LiveCluster.start(3, { flags, isUrgent: true }));
     const image = await busyboxImage({
       layers: [{ "data/lines": { content: "from the image\n" } }],
@@ -218,5 +219,21 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
     await cluster.until("two are listed", async () => {
       return (await volumesOn(holder)).every(({ copies = [] }) => copies.length < 3);
     });
+  });
+});
+
+Deno.test("a microVM fails over with its mirrored volume", async (t) => {
+  await using cluster = await Scene.start(await vmFlags());
+  const scene = new Scene(cluster, { workload: "vm", volume: "vm" });
+  const flags = ["--runtime", "vm", "--mem", "32", "--name", "vm", "--volume", "vm:/data:copies=2,size=32m"];
+  await scene.step(t, "it starts", () => scene.via.ok("spawn", "--image-ref", IMAGE, ...flags));
+  await scene.step(t, "its node dies", async () => {
+    const [holder, mirror] = await scene.inSync(2);
+    scene.via = mirror;
+    await cluster.until(
+      "it can fail over",
+      async () => (await mirror.cli(["check", "vm"])).out.includes("automatically"),
+    );
+    await holder.killMachine();
   });
 });
