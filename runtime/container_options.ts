@@ -1,11 +1,43 @@
-/** A volume, host directory or tmpfs that is mounted into a container at the path `target`. */
-export type ContainerMount =
-  /** A volume, which must exist; see `VolumeStore`. `sizeBytes` is its least size, if it is mirrored. */
-  | { type: "volume"; name: string; sizeBytes?: number; target: string; isReadOnly: boolean }
-  /** Bind mount of a host directory. The path `source` must not contain symbolic links. */
-  | { type: "bind"; source: string; target: string; isReadOnly: boolean }
-  /** tmpfs mount. `sizeBytes` is half of the container's memory limit by default. */
-  | { type: "tmpfs"; sizeBytes?: number; target: string; isReadOnly: boolean };
+/** A volume, path of the host or tmpfs that is mounted into a container at the path `target`. */
+export type ContainerMount = VolumeMount | BindMount | TmpfsMount;
+
+interface MountPoint {
+  target: string;
+  isReadOnly: boolean;
+}
+
+/** Mount of a volume, which must exist; see `VolumeStore`. */
+export interface VolumeMount extends MountPoint {
+  type: "volume";
+  name: string;
+  /**
+   * Relative path of the part that is mounted; a missing one becomes a folder. If the container has a {@linkcode RamFile} with the
+   * same target, the part is a file that begins with that content.
+   */
+  subpath?: string;
+  /** Whether it stays empty instead of being filled with the image's files. */
+  isNoCopy?: boolean;
+  /** Its least size, if it is mirrored. */
+  sizeBytes?: number;
+}
+
+/** Mount of a directory, file or socket of the host. The path `source` must not contain symbolic links. */
+export interface BindMount extends MountPoint {
+  type: "bind";
+  source: string;
+  /** Whether a missing source is created as a folder. Never at a restart: its disk may just not be mounted yet. */
+  createsSource?: boolean;
+  /** See mount_namespaces(7); none by default. */
+  propagation?: "rslave" | "rshared";
+}
+
+/** Mount of a tmpfs. Its files count as the container's memory. */
+export interface TmpfsMount extends MountPoint {
+  type: "tmpfs";
+  sizeBytes?: number;
+  /** Options as for mount(8). */
+  options?: readonly string[];
+}
 
 /**
  * Read-only file for a container, held in memory and never written to a disk. If `isDirectory` is set, `data` is a tar archive with
@@ -50,7 +82,18 @@ export interface SecurityOptions {
   seccomp?: string;
   /** `unconfined`, or the name of an AppArmor profile that is loaded. */
   appArmor?: string;
+  /** Whether no paths in /proc and /sys are hidden, and none in /proc are read-only. */
+  hasUnconfinedPaths?: boolean;
+  /** Whether it has all devices of the host, and can write to /sys. Its capabilities are then for root only. */
+  isPrivileged?: boolean;
 }
+
+/** Namespaces that a container can share with the host, besides those of the network and the users. */
+export const HOST_NAMESPACES = ["pid", "ipc", "uts", "cgroup"] as const;
+export type HostNamespace = typeof HOST_NAMESPACES[number];
+
+/** What a container has instead of a network of its own: the host's, only a loopback interface, or that of the container `id`. */
+export type NetworkMode = { type: "host" } | { type: "none" } | { type: "container"; id: string };
 
 /** Resource limit of each process of a container, as in setrlimit(2); Infinity means unlimited. */
 export interface Ulimit {

@@ -97,6 +97,8 @@ export interface ContainerEngine extends AsyncDisposable {
   /** Returns the free and total space of the file system with the containers' writable layers; zeros if it is not accessible. */
   diskSpace(): Promise<{ freeBytes: number; totalBytes: number }>;
   setLabels(id: string, labels: Record<string, string>): Promise<void>;
+  /** Reports whether two containers run in different network namespaces. False if one has ended. */
+  haveDifferentNetworks(a: ContainerInfo, b: ContainerInfo): Promise<boolean>;
   /** Replaces a container's network rules. The new rules apply immediately and after restarts. `undefined` removes all rules. */
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void>;
   /**
@@ -194,6 +196,8 @@ export interface ContainerSpec extends OciOptions {
   /** Mounts in addition to the volumes that the image declares. */
   mounts?: readonly ContainerMount[];
   files?: readonly RamFile[];
+  /** Containers of one group have the same host ids in their user namespaces, so that they see each other's users on a Unix socket. */
+  idGroup?: string;
   /**
    * Whether to run without a user namespace, so that root in the container is root on the host. By default, the container has a
    * user namespace if the node and the runtime support it.
@@ -255,6 +259,8 @@ export interface ContainerInfo {
   address?: string;
   /** Restrictions of the container's connections; absent if there are none. */
   networkRules?: NetworkRules;
+  /** Memory limit with which it was created, bytes. */
+  memoryLimitBytes?: number;
   /** Health check of the image; absent if there is none. */
   healthcheck?: ImageHealthcheck;
   createdAtMs: number;
@@ -305,7 +311,7 @@ export interface ContainerUsage {
   clockUs: number;
   /** CPU time of all cores, microseconds. */
   cpuUs: number;
-  /** Working set: memory usage without the inactive page cache, which the kernel can reclaim at once. */
+  /** Memory usage without cached files, which the kernel can reclaim. Shared memory and tmpfs count. */
   memoryBytes: number;
   diskReadBytes: number;
   diskWrittenBytes: number;

@@ -43,6 +43,7 @@ const AGENT_ORDER: readonly string[] = [
   "dashboard",
   "api",
   "monitoring",
+  "alerts",
   "loss",
   "admin",
   "offsite",

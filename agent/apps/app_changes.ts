@@ -16,15 +16,15 @@ import {
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { numberOf, revisionKey } from "../cluster/core/revision_key.ts";
-import type { ImageRecords } from "../images/image_records.ts";
 import type { FolderUse } from "../placement/folder_choice.ts";
 import type { FolderRecords } from "../placement/folder_records.ts";
 import type { Lock } from "../placement/locks.ts";
 import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
-import type { OnBehalf } from "../rpc/principal.ts";
+import type { OnBehalf, Principal } from "../rpc/principal.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../spec/folders.ts";
+import { checkHostRole } from "../spec/host_privileges.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
@@ -33,14 +33,20 @@ import {
   applicationAddresses,
   checkApplication,
   checkImages,
+  checkPullPolicy,
   checkSecrets,
   notFound,
   refusal,
 } from "./check_application.ts";
+import type { AppsView } from "./core/apps_core.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
-import { releasesOf, replicaCount, survivorsOf } from "./core/releases.ts";
+import { releasesOf, replicaCount, survivorsOf, withDependencies } from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
+import { desiredReplicas } from "./core/situation.ts";
+import { isSuspended, observe } from "./core/troubles.ts";
+import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
+import type { Preflight } from "./preflight.ts";
 
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
@@ -48,6 +54,7 @@ const KEY_BYTES = 32;
 /** Dependencies of {@linkcode AppChanges}. */
 export interface AppChangesOptions {
   store: AppStore;
+  view: Pick<AppsView, "liveNodes">;
   locks: Pick<AppLocks, "take">;
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
@@ -55,7 +62,8 @@ export interface AppChangesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
-  imageRecords: Pick<ImageRecords, "resolve">;
+  imageChoice: Pick<ImageChoice, "choose" | "keep">;
+  preflight: Pick<Preflight, "check" | "checkRebuilds">;
   nodeId: string;
   newId: () => string;
   /** Returns the current time, in milliseconds since the epoch. */
@@ -66,6 +74,17 @@ export interface AppChangesOptions {
 export interface ChangeOptions extends OnBehalf {
   signal?: AbortSignal;
   isDryRun?: boolean;
+  /** Absent if the cluster acts by itself. */
+  client?: Principal;
+}
+
+/** Options of a deployment. */
+interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
+  pullPolicy?: string;
+  /** Names of the services to deploy; the others stay as they are. Empty for the whole application. */
+  only?: readonly string[];
+  /** Names of services whose replicas are replaced even if nothing has changed. */
+  recreated?: readonly string[];
 }
 
 /** Result of a change: the plan, and the key of the revision to roll out. */
@@ -78,7 +97,7 @@ export interface Change {
  * Input for the next revision of an application: its services and file contents, the cause of the change, and which replicas can be
  * reused.
  */
-interface Next {
+interface Next extends Pick<ChoiceRequest, "policyOf"> {
   services: readonly Service[];
   contents?: readonly Content[];
   cause: string;
@@ -87,6 +106,10 @@ interface Next {
   /** Reports whether all replicas of a service must be replaced. */
   isRenewed?: (service: string) => boolean;
   isUsable?: (id: string) => boolean;
+  /** Reports whether a service is to run. If it was stopped on a node that is lost, it then gets new replicas. */
+  isStarted?: (service: string) => boolean;
+  /** See `AppRevision.follows_nodes`. No replica is then replaced for having ended. */
+  followsNodes?: boolean;
 }
 
 /** An application before a change. */
@@ -119,36 +142,60 @@ export class AppChanges {
   /** Deploys an application. Replicas of unchanged services are kept. */
   async deploy(
     application: Application,
-    { backup, ...options }: ChangeOptions & Pick<Next, "backup"> = {},
+    { backup, pullPolicy = "", only = [], recreated = [], ...options }: DeployOptions = {},
   ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
-    const services = checkApplication(application, action).map((service) =>
-      this.#withLoadedImage({ ...service, declaredBackup: service.template!.backup })
-    );
+    const services = checkApplication(application, action).map((service) => ({
+      ...service,
+      declaredBackup: service.template!.backup,
+    }));
     checkImages(application, action);
     parseBackup(backup);
+    checkPullPolicy(pullPolicy);
     const { workloadSecrets } = this.#options;
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
-    return await this.#change(
-      name,
-      { action, ...options },
-      () => ({ services, contents, backup, cause: "deploy" }),
-    );
+    for (const service of only) findService(services, service, action);
+    const isChosen = (service: string) => only.length === 0 || only.includes(service);
+    return await this.#change(name, { action, ...options }, (current) => {
+      const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
+      const all = [...others, ...services.filter(({ name }) => isChosen(name))];
+      if (only.length > 0) checkApplication({ name, services: all, contents: [] }, action);
+      return {
+        services: all,
+        contents,
+        backup,
+        cause: ["deploy", ...only].join(" "),
+        policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
+        isRenewed: (service) => recreated.includes(service),
+        isStarted: isChosen,
+      };
+    });
   }
 
   /**
    * Rolls back to revision `number`, by creating a new revision with the same settings. If `number` is 0, rolls back to the
-   * previous revision that received requests.
+   * previous revision that received requests. Throws `precondition` if that would have no effect.
    */
   async rollback(name: string, number: number, options: ChangeOptions & Restoring = {}): Promise<Change> {
     const action = `roll back "${name}"`;
-    return await this.#change(name, { action, ...options }, (current) => {
-      const earlier = this.#earlier(required(current, name), { name, number, action });
+    let before: Current | undefined;
+    const change = await this.#change(name, { action, ...options }, (current) => {
+      before = required(current, name);
+      const earlier = this.#earlier(before, { name, number, action });
       const services = earlier.services.map(({ service }) => service!);
       options.check?.(services, servicesOf(current!));
       return { services, cause: `rollback to ${earlier.number}` };
     });
+    if (!isNoChange(change.plan.changes)) return change;
+    const { key, rollout } = before!;
+    const reason = `revision ${numberOf(rollout?.serving ?? "")} serves already with these settings`;
+    const advice = `"hypercore apps ${name}" lists the other revisions`;
+    if (change.revision === rollout?.serving) throw refusal(action, "precondition", `${reason}; ${advice}`);
+    if (change.revision !== key) {
+      change.plan.notes.push(`${reason}, so this only drops the failed update; ${advice}`);
+    }
+    return change;
   }
 
   /** Changes the number of replicas of the services in `replicas`. */
@@ -182,10 +229,24 @@ export class AppChanges {
       const services = servicesOf(required(current, name));
       if (service !== "") findService(services, service, action);
       const isRenewed = (each: string) => service === "" || each === service;
-      const fresh = services.map((each) =>
-        isRenewed(each.name) ? this.#withLoadedImage(unpinned(each)) : each
-      );
-      return { services: fresh, cause: `restart ${service}`.trim(), isRenewed };
+      const fresh = services.map((each) => isRenewed(each.name) ? unpinned(each) : each);
+      const policyOf = (each: Service) => isRenewed(each.name) ? updatePolicy(each) : undefined;
+      return { services: fresh, policyOf, cause: `restart ${service}`.trim(), isRenewed };
+    });
+  }
+
+  /** Replaces the replicas that cannot start again: failed ones, and stopped ones of lost nodes. `only` is empty for all services. */
+  async revive(name: string, only: readonly string[], options: ChangeOptions = {}): Promise<Change> {
+    const action = `start "${name}"`;
+    return await this.#change(name, { action, ...options }, (current) => {
+      const services = servicesOf(required(current, name));
+      for (const service of only) findService(services, service, action);
+      const needed = withDependencies(services, only);
+      return {
+        services,
+        cause: "start",
+        isStarted: (service) => only.length === 0 || needed.includes(service),
+      };
     });
   }
 
@@ -198,11 +259,12 @@ export class AppChanges {
     return await this.#change(name, { action, ...options }, (current) => {
       const services = servicesOf(required(current, name)).map((each) =>
         each.name === service
-          ? this.#withLoadedImage({ ...each, template: { ...each.template!, imageRef, imageDigest: "" } })
+          ? ({ ...each, template: { ...each.template!, imageRef, imageDigest: "" } })
           : each
       );
       checkApplication({ name, services, contents: [] }, action);
-      return { services, cause: `update ${service}` };
+      const policyOf = (each: Service) => each.name === service ? updatePolicy(each) : undefined;
+      return { services, policyOf, cause: `update ${service}` };
     });
   }
 
@@ -211,11 +273,28 @@ export class AppChanges {
    * workload never starts again.
    */
   async replace(name: string, ids: readonly string[]): Promise<Change> {
-    return await this.#change(name, { action: `repair "${name}"` }, (current) => ({
+    return await this.#change(name, { action: `repair "${name}"`, isRepair: true }, (current) => ({
       services: servicesOf(required(current, name)),
       cause: "replacement of stopped replicas",
       isUsable: (id) => !ids.includes(id),
     }));
+  }
+
+  /**
+   * Adapts the global services to the nodes, and gives up the replicas with these ids. Throws `precondition` during a rollout, and if
+   * nothing changes.
+   */
+  async followNodes(name: string, ids: readonly string[]): Promise<void> {
+    const action = `adapt "${name}" to its nodes`;
+    const { plan } = await this.#change(name, { action, isRepair: true }, (current) => {
+      const { key, rollout } = required(current, name);
+      if (rollout?.revision !== key || rollout.phase === "rolling") {
+        throw refusal(action, "precondition", "it is rolling out");
+      }
+      const isUsable = (id: string) => !ids.includes(id);
+      return { services: servicesOf(current!), cause: "change of nodes", followsNodes: true, isUsable };
+    });
+    if (isNoChange(plan.changes)) throw refusal(action, "precondition", "they have changed back");
   }
 
   /**
@@ -241,6 +320,12 @@ export class AppChanges {
           `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
         throw refusal(action, "unavailable", reason);
       }
+      // During a rollout, a database may have the newer version already.
+      const rollout = store.rollout(name)?.value;
+      if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
+        const serving = store.revision(name, rollout.serving)?.services ?? [];
+        await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
+      }
       await store.putRecord(name, {
         ...record,
         isRemoving: true,
@@ -261,7 +346,7 @@ export class AppChanges {
 
   async #change(
     name: string,
-    options: ChangeOptions & { action: string },
+    options: ChangeOptions & { action: string; isRepair?: boolean },
     next: (current: Current | undefined) => Next,
   ): Promise<Change> {
     const { store, core, folders, nodeId } = this.#options;
@@ -272,7 +357,13 @@ export class AppChanges {
       if (current === undefined && store.names.size >= MAX_APPLICATIONS) {
         throw refusal(options.action, "exhausted", `there are ${MAX_APPLICATIONS} applications, the limit`);
       }
-      const { revision, key, contents, isNew } = this.#revise(name, { current, ...next(current) }, options);
+      const wanted = next(current), before = current === undefined ? [] : servicesOf(current);
+      const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
+      const { revision, key, contents, isNew } = this.#revise(name, {
+        current,
+        ...wanted,
+        services: images.services,
+      }, options);
       const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
       const notes = dataNotes(revision.services.map(({ service }) => service!), {
         changes,
@@ -280,15 +371,34 @@ export class AppChanges {
         isReachable: (id) => core.unreachable([id]).length === 0,
       });
       const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
-      if (!isNew) return { plan, revision: key };
+      plan.warnings.push(...images.warnings);
+      if (options.isDryRun) {
+        plan.warnings.push(
+          ...await this.#options.preflight.checkRebuilds(name, { key, value: revision, changes, ...options }),
+        );
+      }
+      if (!isNew) {
+        isChanged = !options.isDryRun && await images.commit();
+        return { plan, revision: key };
+      }
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
         application: name,
-        before: current === undefined ? [] : servicesOf(current),
+        before,
         nodesOf: (volume) => this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
         declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
+      if (!options.isRepair) {
+        const { plannedNodes, volumeNodes, warnings } = await this.#options.preflight.check(name, {
+          key,
+          value: revision,
+          ...options,
+        });
+        revision.plannedNodes = plannedNodes;
+        plan.volumeNodes = volumeNodes;
+        plan.warnings.push(...warnings);
+      }
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
       await store.addRevision(name, { key, value: revision }, contents);
@@ -301,6 +411,7 @@ export class AppChanges {
         byMinority,
         addresses,
       });
+      await images.commit();
       return { plan, revision: key };
     } finally {
       await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
@@ -336,9 +447,9 @@ export class AppChanges {
   }
 
   /** Returns the next revision. If the change has no effect, returns the current desired revision. */
-  #revise(name: string, next: Next & { current: Current | undefined }, { by }: ChangeOptions) {
+  #revise(name: string, next: Next & { current: Current | undefined }, { by, client }: ChangeOptions) {
     const { core, newId, nowMs } = this.#options;
-    const { current, cause, isRenewed } = next;
+    const { current, cause, isRenewed, followsNodes } = next;
     const contentKey = contentKeyAfter(current?.revision);
     const { services: named, contents } = withKeyedNames(
       { services: next.services, contents: next.contents ?? [] },
@@ -352,12 +463,23 @@ export class AppChanges {
         .map(({ workload }) => workload.id),
     );
     const bases = current?.bases ?? [];
+    const observed = observe(core.replicas(name), current?.rollout);
+    for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
+      const isLost = isSuspended(id, observed) && !observed.copies.get(id)?.isLive;
+      if (isLost && next.isStarted?.(release.service!.name)) ended.add(id);
+    }
     const releases = releasesOf(services, {
       bases: [...bases, { services: current?.survivors ?? [] }],
       isRenewed,
-      isUsable: (id) => !core.isStopped(id) && !ended.has(id) && next.isUsable?.(id) !== false,
+      isUsable: (id) =>
+        (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
+      liveNodes: this.#options.view.liveNodes(),
       newId,
     });
+    const known = new Set(bases.flatMap((base) => base.services).flatMap(({ replicaIds }) => replicaIds));
+    for (const { service, replicaIds } of releases) {
+      if (replicaIds.some((id) => !known.has(id))) checkHostRole(service!.template!, client);
+    }
     const isCurrent = current !== undefined && bases[0] === current.revision &&
       isSameBackups(current.revision, { services, backup });
     if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
@@ -372,6 +494,7 @@ export class AppChanges {
       cause,
       backup,
       contentKey,
+      followsNodes,
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };
@@ -414,17 +537,11 @@ export class AppChanges {
     if (before !== undefined) return before;
     throw refusal(action, "precondition", "no earlier revision with other settings has received requests");
   }
+}
 
-  /**
-   * Pins a service's image to its digest if the image was loaded on a node. For images from a registry, returns the service
-   * unchanged.
-   */
-  #withLoadedImage(service: Service): Service {
-    const template = service.template!;
-    if (template.imageDigest !== "" || template.imageRef.includes("@")) return service;
-    const imageDigest = this.#options.imageRecords.resolve(template.imageRef);
-    return imageDigest === undefined ? service : { ...service, template: { ...template, imageDigest } };
-  }
+/** Returns the pull policy for a command that asks for the newest image. */
+function updatePolicy({ pullPolicy }: Service): string {
+  return pullPolicy === "never" ? pullPolicy : "always";
 }
 
 function unpinned(service: Service): Service {
@@ -439,7 +556,8 @@ function servicesOf({ bases, revision }: Current): Service[] {
   return (bases[0] ?? revision).services.map(({ service }) => service!);
 }
 
-function findService(services: readonly Service[], name: string, action: string): void {
+/** Throws `not-found` unless one of the services has this name. */
+export function findService(services: readonly Service[], name: string, action: string): void {
   if (services.some((service) => service.name === name)) return;
   const known = services.map((service) => service.name).join(", ");
   throw refusal(action, "not-found", `it has no service "${name.slice(0, 64)}", only ${known}`);
@@ -457,7 +575,7 @@ interface Files {
 }
 
 /** Returns the key for the names of an application's contents: that of the previous revision, or a new one. */
-function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
+export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
   return previous?.contentKey.length ? previous.contentKey : new Uint8Array(randomBytes(KEY_BYTES));
 }
 
@@ -465,7 +583,7 @@ function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint
  * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
  * workloads, where a digest would let anyone test guesses of a password. See docs/decisions/content-names.md.
  */
-function withKeyedNames(
+export function withKeyedNames(
   { services, contents }: Files,
   { application, key }: { application: string; key: Uint8Array },
 ): Files {
@@ -500,7 +618,8 @@ function dataNotes(
 ): Pick<Plan, "notes" | "warnings"> {
   const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
   const changed = services.filter((service) =>
-    replicaCount(service) > 0 && !["keep", "configure"].includes(actions.get(service.name)!)
+    replicaCount(service) > 0 && !service.isGlobal &&
+    !["keep", "configure"].includes(actions.get(service.name)!)
   );
   return {
     notes: [

@@ -27,7 +27,8 @@ import { applicationAddresses } from "./check_application.ts";
 import type { Origin } from "./core/apps_core.ts";
 import { allDependencies } from "./core/releases.ts";
 import { serviceGroups } from "./core/service_groups.ts";
-import { slotId } from "./core/situation.ts";
+import { desiredReplicas, slotId } from "./core/situation.ts";
+import { VERSIONS_PREFIX } from "./image_version_records.ts";
 
 const APP = "app/";
 const REVISION = "app-revision/";
@@ -189,8 +190,8 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
   /** Returns the template of a replica in the desired or the serving revision; undefined if it is in neither. */
   templateOf(name: string, id: string): VmSpawnRequest | undefined {
     return [this.record(name)?.revision, this.rollout(name)?.value.serving]
-      .flatMap((key) => this.revision(name, key ?? "")?.services ?? [])
-      .find(({ replicaIds }) => replicaIds.includes(id))?.service?.template;
+      .flatMap((key) => desiredReplicas(this.revision(name, key ?? "")))
+      .find((replica) => replica.id === id)?.release.service?.template;
   }
 
   /** Returns the revisions of an application, newest first. */
@@ -208,6 +209,14 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
     { key, value }: StoredRevision,
     contents: readonly Content[],
   ): Promise<void> {
+    await this.addContents(name, contents);
+    // Environment variables can be secrets.
+    const options = { isSecret: true, replaces: NO_VERSION };
+    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
+  }
+
+  /** Stores file contents. They are deleted after the next rollout unless a revision refers to them. */
+  async addContents(name: string, contents: readonly Content[]): Promise<void> {
     // If the application was just removed, the removal of its contents may arrive here later. They are then stored again.
     const isNew = !this.#names.has(name);
     for (const { digest, data } of contents) {
@@ -216,9 +225,6 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
         await this.#records.put(content, data, { isSecret: true });
       }
     }
-    // Environment variables can be secrets.
-    const options = { isSecret: true, replaces: NO_VERSION };
-    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
   }
 
   /**
@@ -302,7 +308,7 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
 
   /** Returns the keys of an application's mutable records. */
   keysOf(name: string): string[] {
-    return [`${APP}${name}`, `${ROLLOUT}${name}`];
+    return [`${APP}${name}`, `${ROLLOUT}${name}`, `${VERSIONS_PREFIX}${name}`];
   }
 
   /** Returns the record keys of the desired and the serving revision, without those that this node has already received. */

@@ -15,8 +15,11 @@ import {
   RemoveAppRequestSchema,
   RestartAppRequestSchema,
   RollbackRequestSchema,
+  RunServiceRequestSchema,
   ScaleRequestSchema,
   ServiceSchema,
+  StartAppRequestSchema,
+  StopAppRequestSchema,
   UpdateImageRequestSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
@@ -60,7 +63,13 @@ import { AppStates } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import { AppVolumes } from "./app_volumes.ts";
 import { AppWatcher } from "./app_watcher.ts";
+import { ImageChoice } from "./image_choice.ts";
+import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
+import { ImageVersionRecords } from "./image_version_records.ts";
+import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
+import { ServiceJobs } from "./service_jobs.ts";
+import { Suspensions } from "./suspensions.ts";
 
 const CHANGE = {
   role: "operate",
@@ -99,6 +108,8 @@ export interface Apps extends Feature {
   replicaBackups: ReplicaBackups;
   volumes: AppVolumes;
   urls: AppUrls;
+  states: AppStates;
+  imageUpdates: ImageUpdates;
 }
 
 /** Starts this node's application controller, and opens the service for applications. */
@@ -122,8 +133,35 @@ export function openApps(options: AppsOptions): Apps {
   const { nodeId } = identity, { nodeName } = config, volumeRecords = registers.records, nowMs = Date.now;
   const appVolumes = new AppVolumes({ store, volumeRecords, view });
   const appLocks = new AppLocks({ store, locks, recordSync });
-  const urls = new AppUrls({ store, manager });
+  const urls = new AppUrls({ store, manager, baseUrl: config.baseUrl });
+  const workloadCalls = replicaCalls({ nodeId, calls, driver, manager, images, network, signal });
+  const versions = new ImageVersionRecords(records);
+  const imageChoice = new ImageChoice({ versions, images, imageRecords, nowMs });
+  const imageUpdates = new ImageUpdates({
+    nodeId,
+    store,
+    versions,
+    choice: imageChoice,
+    images,
+    locks: appLocks,
+    core,
+    calls: workloadCalls,
+    nowMs,
+    log,
+  });
+  cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
+  const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
+  const appsView = new LiveAppsView({
+    nodeId,
+    config: config.cluster,
+    store,
+    core,
+    enrolled,
+    volumeRecords,
+    recordSync,
+  });
   const changes = new AppChanges({
+    view: appsView,
     store,
     locks: appLocks,
     core,
@@ -131,8 +169,9 @@ export function openApps(options: AppsOptions): Apps {
     folders,
     volumeRecords,
     uniqueness,
+    preflight: new Preflight({ nodeId, store, core, placer, manager, network }),
     workloadSecrets,
-    imageRecords,
+    imageChoice,
     nodeId,
     newId,
     nowMs,
@@ -142,22 +181,14 @@ export function openApps(options: AppsOptions): Apps {
       nodeId,
       nodeName,
       store,
-      view: new LiveAppsView({
-        nodeId,
-        config: config.cluster,
-        store,
-        core,
-        enrolled,
-        volumeRecords,
-        recordSync,
-      }),
+      view: appsView,
       changes,
       garbage: new AppGarbage({ store, locks }),
       appVolumes,
       placer: new StandbyPlacer({ nodeId, placer, local, network, identity, records, log }),
       moves,
       states,
-      calls: replicaCalls({ nodeId, calls, driver, manager, images, network, signal }),
+      calls: workloadCalls,
       events,
       signal,
       log,
@@ -178,7 +209,8 @@ export function openApps(options: AppsOptions): Apps {
       newId,
       nowMs,
     }),
-    states: new AppStates({ store, core, volumeRecords, urls }),
+    states: appStates,
+    imageUpdates,
     backups: new AppBackups({
       nodeId,
       recordSync,
@@ -193,6 +225,18 @@ export function openApps(options: AppsOptions): Apps {
       registers,
       volumes,
     }),
+    suspensions: new Suspensions({ store, core, watcher, manager, network, states }),
+    jobs: new ServiceJobs({
+      nodeId,
+      calls: workloadCalls,
+      store,
+      core,
+      states,
+      placer,
+      imageChoice,
+      workloadSecrets,
+      newId,
+    }),
     rollouts: { store, core, watcher, urls },
   });
   const describe: RecordKinds[string] = ({ name }) => ({
@@ -205,6 +249,8 @@ export function openApps(options: AppsOptions): Apps {
     replicaBackups,
     volumes: appVolumes,
     urls,
+    states: appStates,
+    imageUpdates,
     clientApis: [appApi(service)],
     recordKinds: { "app": describe, "app-revision": describe, "content": describe },
   };
@@ -218,10 +264,14 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rollback: CHANGE,
       scale: CHANGE,
       restart: CHANGE,
+      stop: CHANGE,
+      start: CHANGE,
+      run: { ...CHANGE, recorded: { fields: ["application"] } },
       update: { ...CHANGE, recorded: { fields: ["id", "imageRef"], isSession: true } },
       remove: { ...CHANGE, freesSpace: true },
       backup: changes("operate", "application"),
       listBackups: READ,
+      pull: { ...changes("operate", "application", "imageRef"), stores: "pull the image" },
       restore: changes("operate", "application"),
       acknowledge: changes("operate", "application"),
       list: {
@@ -235,20 +285,28 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
     },
     fields: [
       ...SPAWN_FIELDS,
-      rules(DeployRequestSchema, { ...all("nested", "application backup"), dryRun: "free" }),
+      rules(DeployRequestSchema, {
+        ...all("nested", "application backup"),
+        ...all("free", "dryRun services recreated"),
+        pullPolicy: "free",
+      }),
       rules(ApplicationSchema, {
         name: ({ name }, scope) => scope.requireName("use application", name),
         ...all("nested", "services contents"),
       }),
       rules(ServiceSchema, {
+        ...all("free", "pullPolicy pullRefreshSeconds"),
         ...all("nested", "template dependsOn declaredBackup"),
-        ...all("free", "name replicas isDisabled stopFirst sticky externalVolumes"),
+        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
       }),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
       rules(RestartAppRequestSchema, { application: ownApplication, service: "free" }),
+      rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
+      rules(StartAppRequestSchema, { application: ownApplication, services: "free" }),
+      rules(RunServiceRequestSchema, { application: "nested", temporary: "free" }),
       rules(RemoveAppRequestSchema, { application: ownApplication, removeVolumes: "free" }),
       rules(UpdateImageRequestSchema, {
         id: ownWorkload,

@@ -5,14 +5,17 @@ import {
   RolloutStepSchema,
 } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
+import type { ListedCopy } from "../cluster/core/reads.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
 import type { Change } from "./app_changes.ts";
 import type { AppUrls } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolume, Removal } from "./app_volumes.ts";
 import type { AppWatcher } from "./app_watcher.ts";
+import { isNoChange } from "./core/plan.ts";
 import { inOrder } from "./core/releases.ts";
 import { desiredReplicas } from "./core/situation.ts";
+import { observe, troublesOf } from "./core/troubles.ts";
 
 /** Message of the stream that reports the progress of a change to the client. */
 export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
@@ -21,7 +24,11 @@ export type RolloutMessage = MessageInitShape<typeof RolloutEventSchema>;
  * Polling interval for the progress of a rollout, in milliseconds. Polling detects progress that {@linkcode AppWatcher} does not
  * report.
  */
-const POLL_MS = 1_000;
+export const POLL_MS = 1_000;
+/** Time for which a change without effect waits for a service that is down, milliseconds. This node's view may be behind. */
+const RECOVERY_MS = 5_000;
+/** The same while a replica is starting or about to, as after a failed update. */
+const START_MS = 60_000;
 
 /** Dependencies of {@linkcode followRollout}. */
 export interface RolloutSources {
@@ -33,27 +40,31 @@ export interface RolloutSources {
 
 /**
  * Yields the plan of a change, the progress of its rollout, and the outcome. Aborting the signal ends the stream, but not the
- * rollout.
+ * rollout. `starts` starts the stopped replicas that the change needs.
  */
 export async function* followRollout(
   name: string,
   { plan, revision }: Change,
-  { sources, signal }: { sources: RolloutSources; signal: AbortSignal },
+  { sources, starts, signal }: {
+    sources: RolloutSources;
+    starts?: AsyncIterable<RolloutMessage>;
+    signal: AbortSignal;
+  },
 ): AsyncGenerator<RolloutMessage> {
-  const { store, watcher, urls } = sources;
+  const { store, watcher } = sources;
   yield { event: { case: "plan", value: plan } };
+  yield* starts ?? [];
   const known = new Map<string, string>();
   for (;;) {
     const changed = watcher.next(name, { signal, timeoutMs: POLL_MS });
     yield* newSteps(name, { revision, known, sources });
     const end = outcomeOf(name, revision, store);
     if (end !== undefined) {
-      const outcome = {
-        revision: plan.revision,
-        ...end,
-        urls: end.problem === undefined ? urls.of(name) : [],
-      };
-      return yield { event: { case: "outcome", value: create(RolloutOutcomeSchema, outcome) } };
+      const result = end.problem === undefined
+        ? await settle(name, { plan, revision }, { sources, signal })
+        : end;
+      const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, ...result });
+      return yield { event: { case: "outcome", value: outcome } };
     }
     await changed;
     signal.throwIfAborted();
@@ -61,10 +72,46 @@ export async function* followRollout(
 }
 
 /**
+ * Waits until the replicas that a successful rollout has scaled away have stopped, and returns how the application runs then. If there
+ * was nothing to change, a service that is down is a problem.
+ */
+async function settle(
+  name: string,
+  { plan, revision }: Change,
+  { sources: { store, core, watcher, urls }, signal }: { sources: RolloutSources; signal: AbortSignal },
+): Promise<{ problem?: string; warnings?: string[]; urls?: string[] }> {
+  const services = store.revision(name, revision)?.services ?? [];
+  const slots = new Set(
+    desiredReplicas({ services }).map(({ release, slot }) => `${release.service!.name} ${slot}`),
+  );
+  const isSurplus = ({ isLive, workload: { sourceRequest } }: ListedCopy) => {
+    const { service = "", slot = 0 } = sourceRequest?.replica ?? {};
+    return isLive && !slots.has(`${service} ${slot}`) &&
+      services.some((each) => each.service!.name === service);
+  };
+  const beganMs = performance.now();
+  while (store.record(name)?.revision === revision) {
+    const observed = observe(core.replicas(name), store.rollout(name)?.value), { copies } = observed;
+    const troubles = troublesOf(services, observed);
+    const texts = troubles.map(({ text }) => text);
+    const isDown = isNoChange(plan.changes) && troubles.some(({ status }) => status === "down");
+    if (!isDown && !copies.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
+    const isStarting = desiredReplicas({ services }).map(({ id }) => copies.get(id)?.workload)
+      .some((state) => state === undefined || state.status === "starting" || state.health === "starting");
+    if (isDown && performance.now() - beganMs >= (isStarting ? START_MS : RECOVERY_MS)) {
+      return { problem: `there is nothing to change, but ${texts.join("; ")}` };
+    }
+    await watcher.next(name, { signal, timeoutMs: POLL_MS });
+    signal.throwIfAborted();
+  }
+  return { urls: urls.of(name) };
+}
+
+/**
  * Returns the outcome of a rollout: the problem after a failure, or an empty object after a success. Returns undefined while the
  * rollout is in progress.
  */
-function outcomeOf(
+export function outcomeOf(
   name: string,
   revision: string,
   store: AppStore,

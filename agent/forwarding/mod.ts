@@ -19,14 +19,19 @@ import {
   WriteFilesStartSchema,
 } from "../../proto/gen/hypercore/v1/files_pb.ts";
 import { ReadStatsRequestSchema, StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
+import { TerminalInputSchema, TerminalService } from "../../proto/gen/hypercore/v1/terminal_pb.ts";
 import {
   AttachRequestSchema,
   AttachStartSchema,
   ExecRequestSchema,
   ExecStartSchema,
+  ForwardPortRequestSchema,
+  ForwardPortStartSchema,
   InspectRequestSchema,
   RestartRequestSchema,
+  ResumeRequestSchema,
   StreamLogsRequestSchema,
+  SuspendRequestSchema,
   WatchEventsRequestSchema,
   WindowSizeSchema,
   WorkloadService,
@@ -53,16 +58,30 @@ import { LogSearch } from "./log_search.ts";
 import { type QueryAnswerer, QueryAnswers } from "./query_answers.ts";
 import { SPAWN_FIELDS } from "./spawn_scope.ts";
 import { clusterStats, localStats } from "./stats_service.ts";
+import { terminalService } from "./terminal_service.ts";
 import { clusterWorkloads, WorkloadApi } from "./workload_service.ts";
 
 const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
 const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
 const INSPECT: AccessRule = { role: "read", scope: "request" };
-/** Logs and files can contain secrets. */
+/** Logs can contain secrets. */
 const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
+const ENTER = { role: "operate", scope: "request", entersWorkload: true } as const;
 const SESSION: Recorded = { fields: ["id"], isSession: true };
+const CONNECTION: Recorded = { fields: ["id", "port"], isSession: true };
 const FILE_READ: Recorded = { fields: ["id", "path"] };
 const FILE_WRITE: Recorded = { fields: ["id", "path"], isSession: true };
+
+const SESSION_INPUT = { ...all("nested", "start resize"), ...all("free", "stdin stdinClosed signal detach") };
+const EXEC_FIELDS = [
+  rules(ExecRequestSchema, SESSION_INPUT),
+  rules(ExecStartSchema, {
+    id: ownWorkload,
+    window: "nested",
+    ...all("free", "args env workingDirectory user tty stdin"),
+  }),
+  rules(WindowSizeSchema, all("free", "columns rows")),
+];
 
 /** Options of {@linkcode openForwarding}. */
 export interface ForwardingOptions {
@@ -134,6 +153,7 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     () => answers.dropped,
   );
   const workloads = new WorkloadApi({ localCalls, manager, engine }).service();
+  const forwarded = clusterWorkloads(workloads, { view, logs, core, network, placer, scheduleStates });
   const files = localFiles({ engine });
   const stats = localStats({ nodeName, manager, engine });
   return {
@@ -142,7 +162,8 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
     answers,
     clientApis: [
       clusterApi(calls),
-      workloadApi(clusterWorkloads(workloads, { view, logs, core, network, placer, scheduleStates })),
+      workloadApi(forwarded),
+      terminalApi(terminalService(forwarded.exec)),
       fileApi(clusterFiles({ local: files, view, network })),
       statsApi(clusterStats({ local: stats, core, view, network })),
     ],
@@ -158,7 +179,14 @@ export function openForwarding(options: ForwardingOptions): Forwarding {
       }),
       peerApi(WorkloadService, {
         methods: workloads,
-        recorded: { restart: { fields: ["id"] }, exec: SESSION, attach: SESSION },
+        recorded: {
+          restart: { fields: ["id"] },
+          suspend: { fields: ["id"] },
+          resume: { fields: ["id"] },
+          forwardPort: CONNECTION,
+          exec: SESSION,
+          attach: SESSION,
+        },
       }),
       peerApi(FileService, { methods: files, recorded: { read: FILE_READ, write: FILE_WRITE } }),
       peerApi(StatsService, { methods: stats }),
@@ -199,31 +227,43 @@ function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
       spawn: { ...SPAWN, isOverridable: true },
       inspect: INSPECT,
       restart: CHANGE,
+      suspend: CHANGE,
+      resume: CHANGE,
+      forwardPort: { ...ENTER, recorded: CONNECTION },
       streamLogs: READ_CONTENT,
-      exec: { role: "operate", scope: "request", recorded: SESSION },
-      attach: { role: "operate", scope: "request", recorded: SESSION },
+      exec: { ...ENTER, recorded: SESSION },
+      attach: { ...ENTER, recorded: SESSION },
       watchEvents: INSPECT,
     },
     fields: [
       ...SPAWN_FIELDS,
       rules(InspectRequestSchema, { id: ownWorkload }),
       rules(RestartRequestSchema, { id: ownWorkload, graceMs: "free" }),
+      rules(SuspendRequestSchema, { id: ownWorkload, graceMs: "free" }),
+      rules(ResumeRequestSchema, { id: ownWorkload }),
+      rules(ForwardPortRequestSchema, { start: "nested", data: "free" }),
+      rules(ForwardPortStartSchema, { id: ownWorkload, port: "free" }),
       rules(StreamLogsRequestSchema, {
         id: ownWorkload,
         ...all("free", "follow tail after sinceMs untilMs timestamps"),
       }),
       rules(WatchEventsRequestSchema, { id: ownWorkload }),
-      ...[ExecRequestSchema, AttachRequestSchema].map((schema) =>
-        rules(schema, { ...all("nested", "start resize"), ...all("free", "stdin stdinClosed signal detach") })
-      ),
-      rules(ExecStartSchema, {
-        id: ownWorkload,
-        window: "nested",
-        ...all("free", "args env workingDirectory user tty stdin"),
-      }),
+      ...EXEC_FIELDS,
+      rules(AttachRequestSchema, SESSION_INPUT),
       rules(AttachStartSchema, { id: ownWorkload, window: "nested", ...all("free", "stdin tail") }),
-      rules(WindowSizeSchema, all("free", "columns rows")),
     ],
+  });
+}
+
+function terminalApi(methods: ServiceImpl<typeof TerminalService>): ClientApi {
+  return clientApi(TerminalService, {
+    methods,
+    access: {
+      open: { ...ENTER, recorded: SESSION },
+      // The service accepts only the token that has opened the terminal.
+      send: { role: "operate", scope: "any" },
+    },
+    fields: [...EXEC_FIELDS, rules(TerminalInputSchema, { terminal: "free", message: "nested" })],
   });
 }
 
@@ -231,9 +271,9 @@ function fileApi(methods: ServiceImpl<typeof FileService>): ClientApi {
   return clientApi(FileService, {
     methods,
     access: {
-      stat: READ_CONTENT,
-      read: { ...READ_CONTENT, recorded: FILE_READ },
-      write: { role: "operate", scope: "request", recorded: FILE_WRITE },
+      stat: ENTER,
+      read: { ...ENTER, recorded: FILE_READ },
+      write: { ...ENTER, recorded: FILE_WRITE },
     },
     fields: [
       rules(StatFileRequestSchema, { id: ownWorkload, path: "free" }),

@@ -30,6 +30,7 @@ export const SPAWN_FIELDS: FieldRules = [
       if (devices.length > 0) throw denied("use device", devices[0], "no devices can be used");
     },
     ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
+    ...contained("privileged", "networkMode", "hostNamespaces", "unconfinedPaths"),
     ...all("nested", "health mounts publish job backup files"),
     ...all("free", "volumeCopies"),
     // Set by nodes, and after builds.
@@ -58,7 +59,10 @@ export const SPAWN_FIELDS: FieldRules = [
       if (type === "volume") scope.requireResource("volume", source);
       else if (type !== "tmpfs") throw denied("mount", source, "no directories of a node can be used");
     },
-    ...all("free", "type target readOnly sizeBytes pinned"),
+    ...all(
+      "free",
+      "type target readOnly sizeBytes pinned subpath noCopy createSource propagation tmpfsOptions",
+    ),
   }),
   rules(api.PublishedPortSchema, {
     hostPort: ({ hostPort }, scope) => scope.requirePort(hostPort, { isShared: false }),
@@ -72,7 +76,10 @@ export const SPAWN_FIELDS: FieldRules = [
     ...all("free", "target uid gid mode isDirectory"),
   }),
   // A job with the id of a schedule would count as one of its runs.
-  rules(api.JobSchema, { ...all("refused", "scheduleId dueMs"), ...all("free", "attached temporary") }),
+  rules(api.JobSchema, {
+    ...all("refused", "scheduleId dueMs application"),
+    ...all("free", "attached temporary"),
+  }),
   rules(api.BackupPolicySchema, all("free", "everySeconds stores keep restoreAfterSeconds")),
   rules(api.HealthCheckSchema, {
     ...all("free", "test httpPath intervalMs timeoutMs retries startPeriodMs startIntervalMs onFailure"),

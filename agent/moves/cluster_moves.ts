@@ -174,14 +174,19 @@ export class ClusterMoves {
     );
     const replicasOf = (service: string) =>
       here.filter(({ workload }) => workload.sourceRequest!.replica!.service === service);
-    return apps.groupOf(replica).services.flatMap(({ name: service, dependsOn }) => {
+    const group = apps.groupOf(replica);
+    return group.services.flatMap(({ name: service, dependsOn }) => {
       const awaitedIds = dependsOn.filter(({ condition }) => condition === "healthy")
         .flatMap(({ service }) => replicasOf(service)).map(({ workload }) => workload.id);
       return replicasOf(service).map((copy) => {
         const name = replicaName(copy.workload.sourceRequest!.replica!);
         const reason = obstacleOf(copy);
         if (reason !== undefined) {
-          throw refusal(id, "precondition", `${name} shares its volumes, and ${reason}`);
+          throw refusal(
+            id,
+            "precondition",
+            `${name} shares its ${group.volumes.length > 0 ? "volumes" : "network"}, and ${reason}`,
+          );
         }
         return { ...this.#movable(copy), name, awaitedIds };
       });
@@ -340,7 +345,9 @@ export class ClusterMoves {
           pending = name;
           continue;
         }
-        if (workload.health === "unhealthy") return `${name}: ${workload.healthReason}`;
+        if (workload.health === "unhealthy" && !isServing(workload)) {
+          return `${name}: ${workload.healthReason}`;
+        }
         if (!firstRestarts.has(id)) firstRestarts.set(id, workload.restarts);
         const isCrashing = workload.restarts - firstRestarts.get(id)! >= MAX_GROUP_RESTARTS;
         if (workload.status === "failed" || isCrashing) return `${name}: ${endOf(workload)}`;
@@ -373,7 +380,7 @@ export class ClusterMoves {
       if (copy !== undefined) {
         const { workload, isLive } = copy;
         if (!isLive) return "the node is unreachable";
-        if (workload.health === "unhealthy") return workload.healthReason;
+        if (workload.health === "unhealthy" && !isServing(workload)) return workload.healthReason;
         // A job can complete before its first health check.
         if (isServing(workload) || workload.status === "completed") return undefined;
         if (workload.status !== "starting" && workload.status !== "running") return endOf(workload);
@@ -454,8 +461,10 @@ export class ClusterMoves {
 }
 
 /** Returns why a workload cannot leave its node; undefined if it can. */
-function obstacleOf({ nodeName, workload: { sourceRequest } }: ListedCopy): string | undefined {
+function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedCopy): string | undefined {
+  if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
+  if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";
   const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
   return folder &&
     `its data is in the folder "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;

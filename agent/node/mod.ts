@@ -15,6 +15,7 @@ import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import { openAdmin } from "../admin/mod.ts";
+import { openAlerts } from "../alerts/mod.ts";
 import { AuditLog } from "../api/audit/audit_log.ts";
 import { serveAudit } from "../api/audit/mod.ts";
 import { recordPeerCalls } from "../api/audit/record_calls.ts";
@@ -205,6 +206,7 @@ export async function startNode(
       transfers: () => isMember ? transfers.calls : undefined,
       dependenciesOf: (replica) => isMember ? appStore.dependenciesOf(replica) : undefined,
       groupOf: (replica) => isMember ? appStore.groupOf(replica) : undefined,
+      isRemoving: ({ application }) => isMember && appStore.record(application)?.isRemoving === true,
       routes(own) {
         if (!isMember) return { ...own, isInternal: true };
         const all = certificates.complete(cluster.routes.table(own));
@@ -429,7 +431,19 @@ export async function startNode(
     log,
   });
   add(
-    serveVolumes({ nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups }),
+    serveVolumes({
+      nodeId,
+      nodeName,
+      records,
+      manager,
+      volumes,
+      volumeRecords,
+      core,
+      view,
+      network,
+      locks,
+      backups,
+    }),
   );
   const forwarding = add(openForwarding({
     nodeName,
@@ -536,7 +550,7 @@ export async function startNode(
     stop,
     log,
   }));
-  add(openLoss({
+  const { snapshots } = add(openLoss({
     config,
     nodeId,
     cluster,
@@ -559,6 +573,7 @@ export async function startNode(
     tunnel,
     log,
   }));
+  add(openAlerts({ config, nodeId, cluster, records, snapshots, appStates: apps.states, log }));
   add(openMonitoring({
     nodeId,
     cluster,

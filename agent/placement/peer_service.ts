@@ -50,6 +50,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       yield* core.updates();
     },
     offer: (request) => local.offer(request),
+    preview: (request) => manager.preview(request),
     async *place(request, context) {
       const { id, generation, records } = request;
       signedCalls.require({ call: "PeerService/Place", id, generation: Number(generation) }, context);
@@ -99,6 +100,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       }
       return {};
     },
+    findSources: async ({ paths }) => ({ paths: await manager.findSources(paths) }),
     checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
     async cordon({ cordoned }) {
       await local.setCordoned(cordoned);

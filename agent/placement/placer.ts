@@ -28,12 +28,15 @@ import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { pinnedFolders } from "../spec/folders.ts";
 import { invalid } from "../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../spec/mod.ts";
+import { joinedWorkload } from "../spec/namespaces.ts";
 import type { ServiceGroups } from "../volumes/service_groups.ts";
 import type { ClusterPolicies } from "./cluster_policies.ts";
 import { chooseByFolders } from "./folder_choice.ts";
 import type { FolderRecords } from "./folder_records.ts";
+import { creatableSources, nodesWithSources, type SurveyContext } from "./folder_survey.ts";
 import type { LocalNode, LocalStart } from "./local_node.ts";
 import type { Lock } from "./locks.ts";
+import { chooseByNetwork, withNetworkOwner } from "./network_choice.ts";
 import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
 import { OriginalNodes } from "./original_nodes.ts";
 import { GroupRoom, NO_IMAGE, plannedCompanions, Round, type RoundOptions } from "./round.ts";
@@ -54,7 +57,8 @@ const FINAL: readonly RuntimeError["code"][] = [
 export interface PlacerOptions {
   nodeId: string;
   local: Pick<LocalNode, "offer" | "start">;
-  core: Pick<ClusterCore, "nodes" | "list">;
+  manager: SurveyContext["manager"];
+  core: Pick<ClusterCore, "nodes" | "list" | "find">;
   membership: Pick<SerfMember, "ask" | "members">;
   network: Pick<PeerNetwork, "peer">;
   states: Pick<StateFetcher, "catchUp">;
@@ -96,6 +100,18 @@ export interface Placed {
   response: VmSpawnResponse;
 }
 
+/** The nodes on which a workload may start. */
+export interface Eligibility {
+  /** The request as nodes receive it, with its policy. */
+  request: VmSpawnRequest;
+  /** Excludes a node. */
+  refuse(nodeId: string, reason: string): void;
+  /** Returns the nodes that are left. If there is none, throws the error of a failed placement. */
+  nodeIds(): string[];
+  /** Returns how much the policies prefer one of them; more is better. */
+  preferenceOf: (nodeId: string) => number;
+}
+
 /**
  * Places workloads: collects offers from all nodes, ranks them, and tries the nodes in order of preference until one starts the
  * workload.
@@ -115,11 +131,14 @@ export class Placer {
     const { uniqueness, newId } = this.#options;
     const { requestId, dryRun } = given;
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
+    if (given.job?.application) {
+      throw invalid("job", given.job.application, "only AppService.Run sets its application");
+    }
     // Errors of the request itself are reported immediately.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
     checkClientDigest(given);
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
-    const request = this.#withLoadedImage(given);
+    const request = withNetworkOwner(this.#withLoadedImage(given), this.#options.core);
     if (dryRun) {
       await uniqueness.check(spec);
       return (await this.choose(request, options)).response;
@@ -170,13 +189,37 @@ export class Placer {
     };
   }
 
+  /** Returns the nodes that a workload's data, constraints and policies allow. Throws if its data allows none. */
+  async eligibility(
+    request: VmSpawnRequest,
+    options: Pick<RoundOptions, "signal" | "to" | "id">,
+  ): Promise<Eligibility> {
+    const { nodes, reason } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes });
+    return {
+      request: round.request,
+      refuse: (nodeId, refusal) => round.failed(nodeId, new Error(refusal)),
+      preferenceOf: (nodeId) => round.preferenceOf(nodeId),
+      nodeIds() {
+        try {
+          return round.eligible();
+        } catch (error) {
+          throw withReason(error, reason);
+        }
+      },
+    };
+  }
+
   /** Starts the workload on the best node that accepts it. If no node does, throws an error with the reasons of all nodes. */
-  async place(request: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+  async place(given: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+    const request = withNetworkOwner(given, this.#options.core);
     await using folderLock = pinnedFolders(request).length === 0
       ? undefined
       : await this.#options.folders.lock(request, options.signal);
-    // Pinned folders determine the nodes of their replicas.
-    using spread = folderLock === undefined ? this.#options.spreading.begin(request, options.id) : undefined;
+    // Pinned folders, global services and joined networks determine the nodes of their replicas.
+    const isFree = folderLock === undefined && !request.replica?.isGlobal &&
+      joinedWorkload(request) === undefined;
+    using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
     const { nodes, reason } = await this.#candidates(request, options);
     const round = await this.#round(request, { ...options, nodes, spread, isSure: true });
     const { companionRequests, to, signal } = options;
@@ -238,8 +281,11 @@ export class Placer {
     request: VmSpawnRequest,
     options: RoundOptions,
   ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string }> {
-    const { core, volumes, folders } = this.#options;
-    const others = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
+    const { core, apps, volumes, folders } = this.#options;
+    const candidates = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
+    const others = options.isFollowing
+      ? candidates
+      : chooseByNetwork(request, { candidates, core, apps, folders });
     const all = options.isFollowing || options.dataFrom !== undefined
       ? others
       : options.lostNodeId !== undefined
@@ -252,13 +298,27 @@ export class Placer {
         preferred: options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
         reason: undefined,
       };
-    const { allowed, preferred, reason } = choice;
+    const { reason } = choice;
+    const allowed = await this.#withSources(request, { ...options, nodes: choice.allowed });
+    const preferred = choice.preferred.filter((node) => allowed.includes(node));
     if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
       return { nodes: allowed, reason };
     }
     const probe = await this.#round(request, { ...options, nodes: preferred });
     const hasOffer = await probe.next().then(() => true, () => false);
     return { nodes: hasOffer ? preferred : allowed };
+  }
+
+  /** Leaves out the nodes that would create a folder which another eligible one has. */
+  async #withSources(
+    request: VmSpawnRequest,
+    options: RoundOptions & { nodes: readonly PlacementCandidate[] },
+  ): Promise<readonly PlacementCandidate[]> {
+    const { nodes, to, signal } = options, paths = creatableSources(request);
+    if (paths.length === 0 || nodes.length < 2 || to !== undefined || request.onePerNode) return nodes;
+    const nodeIds = (await this.#round(request, options)).eligible();
+    const best = await nodesWithSources(this.#options, { paths, nodeIds, signal });
+    return nodes.filter(({ id }) => best.includes(id) || !nodeIds.includes(id));
   }
 
   async #round(

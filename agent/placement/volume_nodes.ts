@@ -3,6 +3,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isOfSlot } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../volumes/service_groups.ts";
+import { namedNode, nodeSetting } from "../spec/folders.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import { isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -32,7 +33,7 @@ export class VolumeNodes {
     request: VmSpawnRequest,
     candidates: readonly N[],
   ): readonly N[] {
-    const wanted = candidates.filter(({ id, name }) => ["", id, name].includes(request.node));
+    const wanted = candidates.filter(({ id, name }) => [undefined, id, name].includes(namedNode(request)));
     let left = wanted;
     for (const volume of this.#own(request)) {
       const holders = this.#holders(volume);
@@ -40,7 +41,7 @@ export class VolumeNodes {
       left = having(left, holders);
       if (left.length === 0) throw refusal(`Cannot use volume "${volume}" on another node`, holders);
       if (left.length > 1) {
-        throw refusal(`Cannot choose a node for volume "${volume}" without --node`, holders);
+        throw refusal(`Cannot choose a node for volume "${volume}" without ${nodeSetting(request)}`, holders);
       }
     }
     if (left !== wanted) return left;
@@ -93,7 +94,7 @@ export class VolumeNodes {
   #ofGroup({ replica }: VmSpawnRequest): string[] {
     const { apps, volumeRecords } = this.#options;
     const group = replica && apps.groupOf(replica);
-    if (group === undefined || group.volumes.length === 0) return [];
+    if (group === undefined || group.volumes.length + group.services.length === 0) return [];
     const recorded = volumeRecords.holders().map(({ name }) => name).filter((name) => isOfGroup(name, group));
     return [...new Set([...group.volumes.filter((name) => this.#holders(name).length > 0), ...recorded])];
   }

@@ -1,12 +1,13 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { requestedVolumes } from "./mounts.ts";
+import { isSystemPath } from "../../runtime/volumes/names.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 
 /** Reports whether a mount is a folder of the node that counts as data, and thus keeps its workload on that node. */
-export function isPinned({ type, readOnly, pinned = !readOnly }: Mount): boolean {
-  return type === "bind" && pinned;
+export function isPinned({ type, source, readOnly, pinned }: Mount): boolean {
+  return type === "bind" && (pinned ?? (!readOnly && !isSystemPath(posix.resolve("/", source))));
 }
 
 /** Returns the normalized paths of the folders that keep a workload on its node. */
@@ -56,5 +57,11 @@ export function howToLeave({ replica }: Pick<VmSpawnRequest, "replica">): string
 
 /** Reports whether neither the node that a request names nor its folders keep it on one node. Ignores volumes. */
 export function isPortable(request: VmSpawnRequest): boolean {
-  return namedNode(request) === undefined && pinnedFolders(request).length === 0;
+  return !request.replica?.isGlobal && namedNode(request) === undefined &&
+    pinnedFolders(request).length === 0;
+}
+
+/** Returns the setting with which the user names the node of a service or workload. */
+export function nodeSetting({ replica }: Pick<VmSpawnRequest, "replica">): string {
+  return replica ? 'the placement constraint "node.hostname == NODE"' : "--node";
 }

@@ -17,8 +17,9 @@ import { writtenFolders } from "./folders.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
-import { reservedMemoryMib } from "./memory_limit.ts";
+import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
 import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
+import { joinedService } from "./namespaces.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
 import { checkVm, isVm } from "./vm.ts";
@@ -45,7 +46,7 @@ const utf8 = new TextEncoder();
 
 const SERVICE = /^[a-zA-Z0-9][a-zA-Z0-9._-]{0,62}$/;
 const SLOT_ID = /^[0-9a-f]{12,24}$/;
-const ALIAS = /^[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9_])?$/;
+const ALIAS = /^[a-z0-9_]([a-z0-9_.-]{0,251}[a-z0-9_-])?$/;
 
 /** Key of a record with the content of an application's file. */
 const CONTENT = /^content\/[a-z0-9][a-z0-9-]{0,62}\/[0-9a-f]{32}$/;
@@ -97,6 +98,8 @@ export interface WorkloadSpec extends ContainerOptions {
   secrets: SecretSources;
   /** Periodic backups of the workload's volumes; absent for none. */
   backup?: BackupPlan;
+  /** Number of copies that it asks its volumes to have; absent for none. */
+  volumeCopies?: number;
   /** Set if the workload belongs to a service of an application. */
   replica?: ReplicaSpec;
   /**
@@ -128,6 +131,8 @@ export interface JobSpec {
   isAttached: boolean;
   /** Whether the agent removes the job automatically a minute after its end. */
   isTemporary: boolean;
+  /** Application with whose replicas it may share volumes. */
+  application?: string;
 }
 
 /** Properties of the node that requests are validated against. */
@@ -151,6 +156,9 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     throw invalid("node", request.node, `this node is "${context.nodeName}"`);
   }
   checkPolicy(request);
+  if (joinedService(request) !== undefined && !context.isService && request.replica === undefined) {
+    throw invalid("network_mode", request.networkMode, "only a service can name another; use container:NAME");
+  }
   const ports = parsePorts(request, context.reservedPorts);
   const published = parsePublished(
     request,
@@ -169,7 +177,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
       max: limits.MAX_MEMORY_MIB,
       unit: "MiB",
     }),
-    usesFreeMemory: request.exceedsDefaults && request.memory === 0 && !isVm(request),
+    usesFreeMemory: usesFreeMemory(request),
     ...parseContainerOptions(request),
     ports,
     published,
@@ -196,6 +204,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     ...(folders.length > 0 && { writtenFolders: folders }),
     secrets: parseSecrets(request),
     backup: parseBackup(request.backup, context.isService || request.replica ? undefined : mounts),
+    ...(request.volumeCopies > 0 && { volumeCopies: request.volumeCopies }),
     ...parseReplica(request),
   };
   if (isVm(spec)) checkVm(spec);
@@ -207,9 +216,12 @@ export function parseStored(request: VmSpawnRequest): WorkloadSpec {
   return parseSpawn(request, { reservedPorts: new Set(), nodeName: request.node, isService: true });
 }
 
-function parseJob({ attached, temporary }: Job, restart: string): JobSpec {
+function parseJob({ attached, temporary, application }: Job, restart: string): JobSpec {
   if (attached && restart !== "no") throw invalid("restart", restart, 'it must be "no" for an attached job');
-  return { isAttached: attached, isTemporary: temporary };
+  if (application !== "" && !NAME.test(application)) {
+    throw invalid("job", application, "it is no name of an application");
+  }
+  return { isAttached: attached, isTemporary: temporary, ...(application !== "" && { application }) };
 }
 
 /** Validates the labels of a workload. */
@@ -406,7 +418,15 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
   if (files.length > limits.MAX_FILES) {
     throw invalid("files", String(files.length), `at most ${limits.MAX_FILES} files`);
   }
-  const targets = new Set(mounts.map(({ target }) => target));
+  // A file of an application can be the first content of a file in a volume. A secret cannot, because it must not reach a disk.
+  const seeded = files.filter(({ record, isDirectory }) => CONTENT.test(record) && !isDirectory).map((
+    { target },
+  ) => target);
+  const targets = new Set(
+    mounts.filter(({ subpath, target }) => !(/^[^/]+$/.test(subpath) && seeded.includes(target))).map((
+      { target },
+    ) => target),
+  );
   const variables = Object.keys(secretEnv);
   parseEnv([...env, ...variables.map((variable) => `${variable}=`)]);
   for (const name of Object.values(secretEnv)) {

@@ -2,7 +2,12 @@ import { statfs } from "node:fs/promises";
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { makeDirectory } from "../../runtime/lib/files.ts";
-import { checkSource } from "../../runtime/volumes/folder_mounts.ts";
+import {
+  checkContainment,
+  type Containment,
+  findSources,
+  resolveSources,
+} from "../../runtime/volumes/node_paths.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../runtime/volumes/file_tools.ts";
@@ -16,11 +21,11 @@ import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
 import type { VolumeHolder } from "./volume_records.ts";
+import type { Allowlist } from "../../runtime/allowlist.ts";
 
 /** Options of {@linkcode NodeVolumes}. */
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
-  /** Directories of this node that workloads can bind-mount, including their subdirectories. */
-  allowedDirs: readonly string[];
+  allowlist: Pick<Allowlist, "paths">;
   /** Fraction of the disk that must stay free when volumes are copied to this node. */
   diskReserve: number;
 }
@@ -90,13 +95,25 @@ export class NodeVolumes implements AsyncDisposable {
     await this.copies[Symbol.asyncDispose]();
   }
 
-  /** Checks that this node can provide these mounts, without creating anything. Otherwise throws `precondition` with the reason. */
-  async check(mounts: readonly ContainerMount[], copies = 0): Promise<void> {
+  /**
+   * Checks that this node can provide these mounts to a workload with this containment, without creating anything. Otherwise throws
+   * `precondition` with the reason.
+   */
+  async check(
+    mounts: readonly ContainerMount[],
+    { volumeCopies = 0, ...containment }: Containment & { volumeCopies?: number } = {},
+  ): Promise<void> {
     for (const name of namesIn(mounts)) await this.#find(name);
-    await this.copies.mirrors?.check({ mounts, copies });
-    for (const mount of mounts) {
-      if (mount.type === "bind") await checkSource(mount.source, this.#options.allowedDirs);
+    await this.copies.mirrors?.check({ mounts, copies: volumeCopies });
+    const binds = (await this.resolve(mounts)).filter((mount) => mount.type === "bind");
+    if (binds.length > 0) {
+      await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths() });
     }
+  }
+
+  /** See {@linkcode findSources}. */
+  findSources(paths: readonly string[]): Promise<string[]> {
+    return findSources(paths, this.#options.allowlist.paths());
   }
 
   /**
@@ -186,15 +203,14 @@ export class NodeVolumes implements AsyncDisposable {
     await this.copies.require(name, { signal });
   }
 
-  /** Returns the mounts with the sources of bind mounts normalized. Throws `precondition` for a forbidden source. */
-  resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
-    return Promise.all(
-      mounts.map(async (mount) =>
-        mount.type === "bind"
-          ? { ...mount, source: await checkSource(mount.source, this.#options.allowedDirs) }
-          : mount
-      ),
-    );
+  /** Returns the mounts with the sources of bind mounts resolved. Throws like {@linkcode resolveSources}. */
+  async resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
+    const binds = mounts.filter((mount) => mount.type === "bind");
+    if (binds.length === 0) return [...mounts];
+    return [
+      ...mounts.filter(({ type }) => type !== "bind"),
+      ...await resolveSources(binds, this.#options.allowlist.paths()),
+    ];
   }
 
   /**

@@ -10,6 +10,7 @@ import { allocatedBytes, askedMemoryText } from "../spec/memory_limit.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts";
+import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
 
 const NONE: ReadonlySet<string> = new Set();
 
@@ -38,6 +39,7 @@ export type Allocation =
     | "mounts"
     | "writtenFolders"
     | "replica"
+    | "job"
   >
   & Partial<Pick<WorkloadSpec, "runtime">>;
 
@@ -53,6 +55,16 @@ export class AdmissionLedger {
   /** Sum of all allocations. */
   get usage(): Usage {
     return usageOf(this.#allocations.values());
+  }
+
+  /** Returns what is left once the workloads with these ids have ended. */
+  room(without: ReadonlySet<string>): Usage {
+    const used = usageOf([...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other));
+    return {
+      milliCpus: Math.max(0, this.capacity.milliCpus - used.milliCpus),
+      memoryBytes: Math.max(0, this.capacity.memoryBytes - used.memoryBytes),
+      workloads: Math.max(0, MAX_WORKLOADS - used.workloads),
+    };
   }
 
   /**
@@ -103,7 +115,10 @@ export class AdmissionLedger {
         return refuse("already-exists", `the host port "${port}" belongs to ${id}`);
       }
       const volume = volumeNames(allocation.mounts).find((name) => volumeNames(other.mounts).includes(name));
-      if (volume !== undefined && !canShareData(allocation.replica, other.replica)) {
+      if (
+        volume !== undefined && !canShareData(allocation.replica, other.replica) &&
+        !isJobBeside(allocation, other)
+      ) {
         return refuse("already-exists", `the volume "${volume}" belongs to ${id}`);
       }
       // Other workloads may share a folder, as with Docker, but a replica and its successor never do.
@@ -211,35 +226,27 @@ export interface AdmissionPolicies<Policy = unknown> {
   networkRules(own: Policy | undefined): NetworkRules | undefined;
 }
 
-/** Allowlist of the devices that workloads can use on this node. */
+/** The devices that workloads can use on this node. */
 export class NodeDevices {
-  readonly #allowed: readonly string[];
+  readonly #allowlist: Allowlist;
   readonly #cdiDirs: readonly string[] | undefined;
 
-  /**
-   * `allowed` lists paths of devices, directories of devices, and device names or kinds of the Container Device Interface (CDI).
-   * `cdiDirs` are the directories with CDI specifications.
-   */
-  constructor({ allowed, cdiDirs }: { allowed: readonly string[]; cdiDirs?: readonly string[] }) {
-    this.#allowed = allowed;
+  /** `cdiDirs` are the directories with specifications of the Container Device Interface (CDI). */
+  constructor({ allowlist, cdiDirs }: { allowlist: Allowlist; cdiDirs?: readonly string[] }) {
+    this.#allowlist = allowlist;
     this.#cdiDirs = cdiDirs;
   }
 
   /** Checks that this node has the requested devices and allows their use. Otherwise throws `precondition` with the reason. */
   async check({ devices, hasHostUsers }: Pick<WorkloadSpec, "devices" | "hasHostUsers">): Promise<void> {
-    for (const { source } of devices) {
-      if (
-        this.#allowed.some((each) =>
-          source === each || source.startsWith(`${each}${isCdiName(source) ? "=" : "/"}`)
-        )
-      ) {
-        continue;
-      }
-      const allowed = this.#allowed.length === 0 ? "none" : `only ${this.#allowed.join(", ")}`;
-      throw new RuntimeError(
-        "precondition",
-        `Cannot use device "${source}": this node allows ${allowed} (agent --allow-device)`,
-      );
+    const refused = devices.map(({ source }) => source).filter((source) =>
+      !this.#allowlist.devices().some((each) =>
+        source === each || source.startsWith(`${each}${isCdiName(source) ? "=" : "/"}`)
+      )
+    );
+    if (refused.length > 0) {
+      const reason = notAllowed(...refused.map(deviceEntry));
+      throw new RuntimeError("precondition", `Cannot use device "${refused[0]}": ${reason}`);
     }
     await cdiChanges(devices.map(({ source }) => source).filter(isCdiName), this.#cdiDirs);
     await deviceMounts(devices.filter(({ source }) => !isCdiName(source)), {
@@ -257,6 +264,13 @@ function isSameApplication(
   b: Pick<ReplicaSpec, "application"> | undefined,
 ): boolean {
   return a !== undefined && a.application === b?.application;
+}
+
+/** Reports whether both belong to one application, and at least one is a job of `run SERVICE`. */
+function isJobBeside(a: Allocation, b: Allocation): boolean {
+  const application = a.job?.application ?? b.job?.application;
+  return application !== undefined &&
+    [a, b].every(({ job, replica }) => (replica ?? job)?.application === application);
 }
 
 type Sharer = Pick<ReplicaSpec, "application" | "service" | "slotId" | "sharers">;

@@ -1,7 +1,9 @@
 import type { BackupPolicy, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { PreviewRequest, PreviewResponse } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
+import type { PortFailure } from "../proxy/mod.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
 import { parseIdOrName, type WorkloadSpec } from "../spec/mod.ts";
@@ -18,9 +20,11 @@ import {
   restartWorkload,
   resumeUsers,
   suspendUsers,
+  suspendWorkload,
 } from "./interruptions.ts";
 import { backupLabels, UNNAMED_LABELS } from "./labels.ts";
 import { type PauseWork, whilePaused } from "./pause.ts";
+import { preview } from "./preview.ts";
 import { domainUrl, workloadUrl } from "./routes.ts";
 import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
@@ -31,6 +35,7 @@ import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { Supervisor } from "./supervisor.ts";
 import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } from "./transfer/hold.ts";
 import type { Successor, Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
+import { replicaName } from "../spec/replica_name.ts";
 import { decideNow, type IncomingMove, undecidedMoves } from "./transfer/takeover.ts";
 import { usersOfAny, volumesOf } from "./workload_volumes.ts";
 
@@ -80,6 +85,16 @@ export class WorkloadManager implements AsyncDisposable {
   /** Checks whether this node would admit a spawn request, without creating anything. Rejects if it would not. */
   dryRun(request: VmSpawnRequest): Promise<void> {
     return dryRun(this.#context, request);
+  }
+
+  /** Returns those of these paths at which this node has files that workloads may mount. */
+  findSources(paths: readonly string[]): Promise<string[]> {
+    return this.#context.options.volumes.findSources(paths);
+  }
+
+  /** Checks several spawn requests at once; see {@linkcode preview}. */
+  preview(request: PreviewRequest): Promise<PreviewResponse> {
+    return preview(this.#context, request);
   }
 
   /**
@@ -227,7 +242,12 @@ export class WorkloadManager implements AsyncDisposable {
   /** Returns this node's volumes, each with the workload that uses it. */
   async volumes(): Promise<NodeVolume[]> {
     const volumes = await this.#context.options.volumes.list();
-    return volumes.map((volume) => ({ ...volume, usedBy: this.#volumeOwner(volume.name) }));
+    return volumes.map((volume) => {
+      const usedBy = this.#volumeOwner(volume.name);
+      // The volume records the last workload that mounted it, which can be a job of its service that is gone.
+      const replica = this.#context.workloads.get(usedBy ?? "")?.spec.replica;
+      return { ...volume, usedBy, ...(replica && { workload: replicaName(replica) }) };
+    });
   }
 
   /** Returns the workloads that mount a volume and have not ended permanently, or that move with it. */
@@ -285,6 +305,18 @@ export class WorkloadManager implements AsyncDisposable {
   /** Restarts a workload in place by id or name; see {@linkcode restartWorkload}. */
   restart(idOrName: string, options: { graceMs?: number } = {}): Promise<void> {
     return restartWorkload(this.#context, this.get(idOrName), options);
+  }
+
+  /** Stops the process of a workload until {@linkcode resume}; see {@linkcode suspendWorkload}. */
+  suspend(idOrName: string, { graceMs }: { graceMs?: number } = {}): Promise<void> {
+    return suspendWorkload(this.#context, this.get(idOrName), {
+      graceMs: graceMs && Math.min(graceMs, MAX_GRACE_MS),
+    });
+  }
+
+  /** Starts a workload unless it runs. Throws like {@linkcode restart}. */
+  async resume(idOrName: string): Promise<void> {
+    if (!["starting", "running", "sleeping"].includes(this.get(idOrName).phase)) await this.restart(idOrName);
   }
 
   /** Returns the names of a workload's volumes, including those that its image declares. */
@@ -379,6 +411,11 @@ export class WorkloadManager implements AsyncDisposable {
   /** Updates the proxy's routes. Must be called after changes to the routes of other nodes. */
   syncRoutes(): Promise<void> {
     return this.#context.syncRoutes();
+  }
+
+  /** Host ports of the cluster's workloads that this node cannot open. */
+  get portFailures(): readonly PortFailure[] {
+    return this.#context.routes.failures;
   }
 
   /** Yields workload events that occur after the call. */

@@ -17,6 +17,7 @@ import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { decodeLabels } from "./labels.ts";
 import { WorkloadManager } from "./manager.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
 
 /**
  * Delay between removing a workload's routes in private networks and stopping its container, in milliseconds. Until the firewall is
@@ -27,7 +28,16 @@ const MEBIBYTE = 1_048_576;
 /** Default vCPU limit of a node that has fewer CPUs than this. The original Go implementation has the same default. */
 const DEFAULT_VCPU_LIMIT = 225;
 const SPAWN_BUCKETS = [0.05, 0.1, 0.15, 0.2, 0.3, 0.5, 1, 2, 5, 10, 30, 60, 300];
-const PHASES = ["starting", "running", "sleeping", "backing-off", "stopping", "completed", "failed"];
+const PHASES = [
+  "starting",
+  "running",
+  "sleeping",
+  "backing-off",
+  "stopped",
+  "stopping",
+  "completed",
+  "failed",
+];
 
 /** Options of {@linkcode openWorkloads}. */
 export interface WorkloadsOptions extends
@@ -47,6 +57,7 @@ export interface WorkloadsOptions extends
       | "transfers"
       | "dependenciesOf"
       | "groupOf"
+      | "isRemoving"
       | "routes"
       | "onChange"
       | "log"
@@ -60,6 +71,8 @@ export interface WorkloadsOptions extends
 export async function openWorkloads(options: WorkloadsOptions): Promise<WorkloadManager> {
   const { config, engine, proxy, policies, volumes, secrets, backupProgram, runtimeCheck, ballast } = options;
   const { ports, transfers, dependenciesOf, groupOf, routes, onChange, registry, log } = options;
+  const allowlist = new Allowlist(config);
+  await allowlist.recordFlags();
   const manager = new WorkloadManager({
     engine,
     proxy,
@@ -74,9 +87,11 @@ export async function openWorkloads(options: WorkloadsOptions): Promise<Workload
     transfers,
     dependenciesOf,
     groupOf,
+    isRemoving: options.isRemoving,
     routes,
     onChange,
-    devices: new NodeDevices({ allowed: config.allowedDevices ?? [], cdiDirs: config.cdiDirs }),
+    allowlist,
+    devices: new NodeDevices({ allowlist, cdiDirs: config.cdiDirs }),
     node: {
       ...parseContext(config),
       baseUrl: config.baseUrl,

@@ -15,13 +15,14 @@ import type { OpenedSecrets } from "../secrets/workload_secrets.ts";
 import { memoryLimit } from "../spec/memory_limit.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";
-import { volumeNames } from "../spec/mounts.ts";
+import { canShareSockets, containmentOf, volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
 import { type Admission, canShareData, type Capacity } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { encodeLabels, encodeState, pinImage, type WorkloadRecord } from "./labels.ts";
 import { isExposed } from "./routes.ts";
+import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
 import { requireStaying, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
 import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
@@ -79,20 +80,30 @@ export async function spawnWorkload(
  * Validates a spawn request and checks whether this node would admit it. Creates nothing. Throws like {@linkcode spawnWorkload}.
  */
 export async function dryRun(context: WorkloadContext, request: VmSpawnRequest): Promise<void> {
-  const { node, policies, volumes, devices } = context.options;
+  await using _ports = await reservePorts(context, await checkAdmission(context, request));
+}
+
+/** Like {@linkcode dryRun}, but does not try the host ports, and ignores the workloads with the ids in `replacedIds`. Returns the spec. */
+export async function checkAdmission(
+  context: WorkloadContext,
+  request: VmSpawnRequest,
+  replacedIds: readonly string[] = [],
+): Promise<WorkloadSpec> {
+  const { node, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
+  await checkSharing(context, request, spec.mounts);
   const chosen = await policies.choose(request);
-  await Promise.all([volumes.check(spec.mounts, request.volumeCopies), devices.check(spec)]);
+  await Promise.all([checkMounts(context, spec), devices.check(spec)]);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   const { workloadId } = request;
   policies.admit(chosen.own, { ...spec, ...(workloadId !== "" && { id: workloadId }) }, { isDryRun: true });
   // Ignores the resources of workloads that end before this one starts: an older copy of it, and conflicting workloads that are
   // already stopping.
-  const ending = new Set([workloadId, ...endingNamesakes(context, spec).map(({ id }) => id)]);
+  const ending = new Set([workloadId, ...replacedIds, ...endingNamesakes(context, spec).map(({ id }) => id)]);
   const refusal = context.ledger.refusal(spec, ending);
   if (refusal !== undefined) throw refusal;
-  await using _ports = await reservePorts(context, spec);
+  return spec;
 }
 
 /**
@@ -118,7 +129,9 @@ async function admit(
   const { node, nowMs, policies, devices } = context.options;
   const spec = parseSpawn(request, node);
   await checkNode(context, spec.runtime);
+  await checkSharing(context, request, spec.mounts);
   await devices.check(spec);
+  await checkMounts(context, { ...spec, mounts: spec.mounts.filter(({ type }) => type === "bind") });
   const chosen = await policies.choose(request);
   if (spec.backup !== undefined) await context.options.backupProgram.require();
   await Promise.all(endingNamesakes(context, spec).map((each) => stopWorkload(context, each)));
@@ -138,6 +151,19 @@ async function admit(
   context.workloads.set(id, workload);
   context.options.onChange();
   return { workload, admission };
+}
+
+/** Throws `precondition` if this node cannot provide a workload's mounts. */
+async function checkMounts(
+  { options: { engine, volumes } }: WorkloadContext,
+  spec: WorkloadSpec,
+): Promise<void> {
+  const hasFolders = spec.mounts.some(({ type }) => type === "bind");
+  const hasHostUsers = spec.hasHostUsers || (hasFolders && Boolean((await engine.health()).usernsObstacle));
+  await volumes.check(spec.mounts, {
+    ...containmentOf({ ...spec, hasHostUsers }),
+    volumeCopies: spec.volumeCopies,
+  });
 }
 
 /** Throws `unavailable` if the agent or the machine is stopping. */
@@ -250,6 +276,7 @@ async function complete(
   const request = pinImage(workload.record.request, container);
   const record = { ...workload.record, request, isComplete: true, startedAtMs: nowMs() };
   workload.run(container, record);
+  rejoinNetworks(context);
   const [failures] = await Promise.all([
     isExposed(workload.spec) ? context.routes.sync() : [],
     // The request of a replica is stored again, because SlotVolumes can have added mounts to it.
@@ -265,7 +292,10 @@ async function complete(
 }
 
 /** Checks and reserves a workload's host ports, so that port conflicts are detected before the container is created. */
-async function reservePorts(context: WorkloadContext, spec: WorkloadSpec): Promise<AsyncDisposable> {
+export async function reservePorts(
+  context: WorkloadContext,
+  spec: Pick<WorkloadSpec, "ports" | "published">,
+): Promise<AsyncDisposable> {
   const stack = new AsyncDisposableStack();
   try {
     await context.options.ports.check(spec.published);
@@ -302,12 +332,13 @@ export function containerSpec(
     mounts: ContainerSpec["mounts"];
   },
 ): ContainerSpec {
+  const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
     // Not `spec` itself, whose other fields the engine would store, and compare with those of a standby.
     ...parseContainerOptions(request),
     id,
     name: listedName(spec) ?? id,
-    hostname: spec.hostname ?? spec.name ?? id,
+    hostname: spec.hostname ?? (hasNodeName ? Deno.hostname() : spec.name ?? id),
     image: spec.image,
     imageDigest: spec.imageDigest,
     signatures: admission.signatures,
@@ -317,6 +348,7 @@ export function containerSpec(
     memoryBytes: memoryLimit(spec, capacity),
     env: [...spec.env, ...secrets.env],
     files: secrets.files,
+    ...spec.replica && !isVm(spec) && canShareSockets(spec.mounts) && { idGroup: spec.replica.application },
     mounts,
     isPiped: spec.job?.isAttached ?? false,
     hasShortSlices: isExposed(spec),

@@ -4,11 +4,13 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { type Outcome, outcomeOf, planRestart } from "../spec/restart_policy.ts";
 import { pendingDependency } from "./boot_order.ts";
 import type { WorkloadContext } from "./context.ts";
+import { enterStopped } from "./interruptions.ts";
 import { encodeState, type WorkloadRecord } from "./labels.ts";
 import { TEMPORARY_MS } from "../spec/limits.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { parseStored } from "../spec/mod.ts";
 import { type Action, reconcile } from "./reconcile.ts";
+import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
 import { stopWorkload } from "./stopper.ts";
 import { decideLater } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
@@ -266,6 +268,7 @@ export class Supervisor {
     using scope = new AbortScope([workload.abort.signal, closing.signal]);
     const { signal } = scope;
     try {
+      await checkSharing(this.#context, record.request, workload.spec.mounts);
       const secrets = await this.#context.openSecrets(workload, signal);
       using _place = await this.#context.startsOf(workload.spec).acquire(signal);
       const options = { signal, labels: encodeState(next), ...secrets };
@@ -278,6 +281,7 @@ export class Supervisor {
       }
       const started = this.#context.afterBoot(workload, next);
       workload.run(container, started);
+      rejoinNetworks(this.#context);
       if (container.isDiskNew || started !== next) await engine.setLabels(workload.id, encodeState(started));
     } catch (error) {
       return this.#restartFailed(workload, error);
@@ -366,6 +370,7 @@ export class Supervisor {
       await queue.run(id, () => isCurrent() ? this.#act(action, { isFirst }) : Promise.resolve())
         .catch((error) => this.#actionFailed(id, action, error));
     }));
+    rejoinNetworks(this.#context);
     await this.#context.syncRoutes();
   }
 
@@ -415,6 +420,7 @@ export class Supervisor {
         const { exitCode, exitedAtMs } = action.container;
         const workload = this.#know(action.container, action.record);
         if (workload.record.outcome !== undefined) return await this.#settle(workload);
+        if (workload.record.isSuspended) return enterStopped(context, workload);
         if (workload.record.isHeld) {
           workload.enter("backing-off", "its move was interrupted");
           return await this.#resume(workload);

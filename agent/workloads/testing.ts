@@ -202,9 +202,10 @@ const NO_POLICIES: WorkloadManagerOptions["policies"] = {
 };
 
 /** Volumes that always exist and are current. They cannot move. */
-const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
+export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
   areMirrored: () => false,
   check: done,
+  findSources: () => Promise.resolve([]),
   acquire: (mounts) => Promise.resolve({ mounts: [...mounts], undo: done }),
   resolve: (mounts) => Promise.resolve([...mounts]),
   list: () => Promise.resolve([]),
@@ -264,9 +265,11 @@ export async function startManager(
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
     transfers: () => undefined,
     backupProgram: { require: done },
+    allowlist: { refused: () => [], paths: () => [] },
     devices: { check: done },
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: () => undefined,
+    isRemoving: () => false,
     observe: given.observe ?? (() => {}),
     onChange() {},
     routes: (own) => own,

@@ -151,9 +151,26 @@ export class Workload {
     this.#changed(this);
   }
 
+  /** Whether it receives requests whatever its health. That ends with the first check that passes. */
+  get healthIsOptional(): boolean {
+    return this.record.request.replica?.healthIsOptional === true;
+  }
+
+  /** Ends {@linkcode healthIsOptional}. The caller publishes the change. */
+  requireHealth(): void {
+    if (!this.healthIsOptional) return;
+    const { request } = this.record;
+    this.record = {
+      ...this.record,
+      request: { ...request, replica: { ...request.replica!, healthIsOptional: false } },
+    };
+  }
+
   setHealth(health: WorkloadHealth): void {
     this.health = health;
+    this.probationMs = 0;
     this.record = { ...this.record, health: health.status };
+    if (health.status === "healthy") this.requireHealth();
     this.version++;
     this.#changed(this);
   }
@@ -200,11 +217,18 @@ export class Workload {
     this.#cancelTimer = cancel;
   }
 
+  /** Share of the node's memory that its container has got, bytes; undefined if it has a limit of its own, or no container yet. */
+  get memoryShareBytes(): number | undefined {
+    return this.spec.usesFreeMemory ? this.container?.memoryLimitBytes : undefined;
+  }
+
   /** IP address of the workload's container; undefined before its first start since the machine's boot, and once it has ended for good. */
   get address(): string | undefined {
     const { container, record, phase } = this;
     const hasEnded = record.outcome !== undefined || phase === "completed" || phase === "failed";
-    return hasEnded || container?.status === "no-task" ? undefined : container?.address;
+    return hasEnded || phase === "stopped" || container?.status === "no-task"
+      ? undefined
+      : container?.address;
   }
 
   /**
@@ -217,7 +241,9 @@ export class Workload {
     const containerAddress = (phase === "running" || phase === "sleeping") && record.takenFrom === undefined
       ? this.container?.address
       : undefined;
-    const isServing = health === undefined || health.status === "healthy";
+    const isServing = health === undefined || health.status === "healthy" ||
+      // During a move, the old copy serves until the new one has a result.
+      (this.healthIsOptional && this.probationMs === 0);
     return {
       id,
       createdAtMs,

@@ -49,7 +49,7 @@ Deno.test("a Compose file becomes spawn requests of an application", async () =>
   assert.equal(db.health!.intervalMs, 90_000);
   assert.match(
     notes.join("\n"),
-    /^clients of published ports .*: web\nwithout restart, .*: db\nwithout mem_limit or .*: web, db$/,
+    /^clients of published ports .*: web\nwithout restart, .*: db\nwithout mem_limit or .*: web, db\nunlike in Docker, .*$/,
   );
 });
 
@@ -214,13 +214,21 @@ networks:
   assert.deepEqual([web.template!.internal, db.template!.internal], [false, true]);
 });
 
+Deno.test("names that Docker accepts are made fit for host names", async () => {
+  const { application: { name, services: [{ template }] } } = await readFiles({
+    "compose.yaml":
+      "{name: My_Shop, services: {a: {image: a, container_name: a-}}, networks: {default: {name: V1.2}}}",
+  });
+  assert.deepEqual([name, template!.networks, template!.aliases], ["my-shop", ["v1-2"], ["a-"]]);
+});
+
 Deno.test("each key that has no effect is noted, and each that cannot work is refused", async () => {
   const { notes, template } = await serviceOf(
     "cpuset: '0'",
-    "cap_add: [SYS_MODULE, NET_ADMIN]",
+    "cap_add: [SYS_NICE, NET_ADMIN]",
     "group_add: [video]",
   );
-  assert.deepEqual(notes.map((note) => note.slice(0, note.indexOf(": ", 18))), [
+  assert.deepEqual(notes.map((note) => note.slice(0, note.indexOf(": ", 18))).sort(), [
     "compose.yaml:4:5: services.web.cpuset",
     "compose.yaml:5:15: services.web.cap_add[0]",
     "compose.yaml:6:5: services.web.group_add",
@@ -228,12 +236,12 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
   assert.deepEqual(template.capAdd, ["NET_ADMIN"]);
   for (
     const [line, reason] of [
-      ["privileged: true", "it would give the service control of its node"],
-      ["network_mode: host", "a service cannot have the network of its node"],
-      ["pid: host", "a service cannot see the processes of its node"],
+      ["network_mode: container:vpn", '"vpn" is no active service of this application'],
+      ["network_mode: service:web", "the services have each other's network"],
+      ["pid: service:web", "services share only networks with each other"],
       ["depends_on: [web]", "the services wait for each other: web → web"],
       ["depends_on: [other]", 'there is no service "other", or its profile is not active'],
-      ["deploy: {mode: global}", "only services with a number of replicas are supported"],
+      ["deploy: {mode: daily}", "it must be replicated or global"],
       ["hostname: a b", '"a b": it must be 1 to 63 letters'],
       ["environment: {A: [1]}", "it must be text, not a list"],
     ]
@@ -272,6 +280,36 @@ services:
     },
   ]);
   assert.deepEqual(application.services.map(({ template }) => template!.imageRef), [web, job, job, "job:1"]);
+});
+
+Deno.test("a command ends at an operator of a shell, with a note", async () => {
+  const { application, notes } = await readFiles({
+    "compose.yaml": "services: {web: {image: web, command: sleep 999 > /dev/null 2>&1}}",
+  });
+  assert.deepEqual(application.services[0].template!.args, ["sleep", "999"]);
+  assert.match(notes.join(), /services.web.command: it ends before its first ">"/);
+});
+
+Deno.test("an empty text counts as not given where it does in Docker Compose", async () => {
+  const read = async (keys: string[]) => {
+    const empty = keys.map((key) => `${key}: "\${UNSET:-}"`);
+    const { application, notes } = await readFiles({
+      "compose.yaml": `services: {web: {image: web, ${empty}}}`,
+    });
+    return { application, notes };
+  };
+  const keys = [
+    "platform",
+    "restart",
+    "runtime",
+    "userns_mode",
+    "network_mode",
+    "pid",
+    "ipc",
+    "dns",
+    "cpuset",
+  ];
+  assert.deepEqual(await read(keys), await read([]));
 });
 
 Deno.test("a service with the runtime vm takes its provider and kernel from x-hypercore", async () => {

@@ -8,24 +8,41 @@ import { create } from "@bufbuild/protobuf";
 import { MAX_SERVICES } from "../../agent/apps/core/limits.ts";
 import { builtImage } from "../../agent/images/built_images.ts";
 import { parseImageName } from "../../agent/policy/pattern.ts";
-import { DEFAULT_MEMORY_MIB } from "../../agent/spec/limits.ts";
-import { isVm } from "../../agent/spec/vm.ts";
-import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
+import { serviceNameOf } from "../parse/values.ts";
 import { buildOf } from "./build.ts";
 import { Contents } from "./contents.ts";
+import { noteDefaults } from "./defaults.ts";
 import { linkServices, type ReadService } from "./dependencies.ts";
 import { ModelReader } from "./model/mod.ts";
-import { findProjectFiles, nameOfFolder, parseApplicationName } from "./model/project_files.ts";
+import {
+  findProjectFiles,
+  nameOfFolder,
+  normalizedName,
+  parseApplicationName,
+} from "./model/project_files.ts";
 import { readService } from "./service/mod.ts";
+import { linkNetworks } from "./service/namespace_keys.ts";
 import { pinReaders } from "./service/pinned_folders.ts";
 import { settlePorts } from "./service/ports.ts";
+import { readProxyLabels } from "./service/proxy_labels.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
-import type { ComposeApplication, ComposeInput, ImageBuild } from "./types.ts";
-import { entriesOf, entryOf, invalid, type Mapping, Notes, parsedBy, textsOf, type Value } from "./value.ts";
+import type { ComposeApplication, ComposeInput, ImageBuild, ProjectOutline } from "./types.ts";
+import {
+  entriesOf,
+  entryOf,
+  invalid,
+  type Mapping,
+  Notes,
+  parsedBy,
+  plain,
+  textsOf,
+  type Value,
+} from "./value.ts";
+import { shareCopies } from "./volume_copies.ts";
 
 /** Keys at the root of a Compose file. */
 export const ROOT_KEYS = [
@@ -49,9 +66,19 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   const profiles = input.profiles.length > 0
     ? input.profiles
     : (variables.setting("COMPOSE_PROFILES") ?? "").split(",").map((profile) => profile.trim());
-  const active = activeServices(model, profiles);
+  const active = activeServices(model, [...profiles, ...profilesOf(model, input.services ?? [])]);
   const sections = active.map(([, section]) => section);
-  const project: Project = { name, model, sections, variables, reaches, notes, contents, seeds: new Map() };
+  const project: Project = {
+    name,
+    model,
+    sections,
+    variables,
+    reaches,
+    notes,
+    contents,
+    seeds: new Map(),
+    folderVolumes: [],
+  };
   const services: ReadService[] = [];
   const builds: ImageBuild[] = [];
   for (const [key, section] of active) {
@@ -67,8 +94,11 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     }
   }
   useBuiltImages(services, name);
+  linkNetworks(services);
   linkServices(services);
+  shareCopies(services.map(({ service }) => service.template!));
   pinReaders(services.map(({ service }) => service));
+  readProxyLabels(services, notes);
   settlePorts(services, notes);
   noteDefaults(services, notes);
   for (const name of variables.withheld) {
@@ -84,12 +114,36 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
       contents: contents.all,
     }),
     notes: notes.texts,
+    folderVolumes: project.folderVolumes,
     seeds: [...project.seeds.values()],
     builds,
     folder: reaches.folder,
     reaches: reaches.all,
     ownIfNew,
   };
+}
+
+/** Reads only the names in the Compose files, of all profiles. Throws like {@linkcode readApplication}. */
+export function readOutline(input: ComposeInput): ProjectOutline {
+  const { model, name, isNamedByFiles, reaches } = readModel(input);
+  const sections = [...entriesOf(entryOf(model, "services"))];
+  const services = new Map<string, string>();
+  for (const [key, section] of sections) {
+    const container = entryOf(section, "container_name");
+    if (container !== undefined) services.set(String(plain(container)), serviceNameOf(key));
+  }
+  for (const [key] of sections) {
+    for (const each of [key, serviceNameOf(key)]) services.set(each, serviceNameOf(key));
+  }
+  return { name, services, namingFolder: isNamedByFiles ? reaches.folder : undefined };
+}
+
+/** Returns the profiles of the services with these names. */
+function profilesOf(model: Mapping, names: readonly string[]): string[] {
+  return [...entriesOf(entryOf(model, "services"))].filter(([key]) =>
+    names.map(serviceNameOf).includes(serviceNameOf(key))
+  )
+    .flatMap(([, section]) => entryOf(section, "profiles") ?? []).flatMap((value) => textsOf(value));
 }
 
 /** Finds and merges the Compose files. */
@@ -108,7 +162,9 @@ function readModel(input: ComposeInput) {
   const expected = given || nameOfFolder(folder);
   let result = read(expected);
   const own = entryOf(result.model, "name");
-  const name = given || own === undefined ? parsedName(expected) : parsedBy(own, parseApplicationName);
+  const name = given || own === undefined
+    ? parsedName(expected)
+    : parsedBy(own, (text) => parseApplicationName(normalizedName(text) || text));
   // The files may use COMPOSE_PROJECT_NAME, so they are read again if the final name differs from the expected one.
   if (name !== expected) result = read(name);
   for (const [key, value] of result.model.entries) {
@@ -140,30 +196,21 @@ function activeServices(model: Mapping, profiles: readonly string[]): [string, V
     throw invalid(services ?? model, "there is no service, or none whose profile is active");
   }
   if (active.length > MAX_SERVICES) throw invalid(services!, `there are more than ${MAX_SERVICES} services`);
-  return active;
+  return active.map(([key, section]) => [key, withoutEmptyTexts(section)]);
 }
 
-/** Adds notes about defaults that differ from those of Docker Compose. */
-function noteDefaults(services: readonly ReadService[], notes: Notes): void {
-  const add = (text: string, isConcerned: (template: VmSpawnRequest) => boolean) => {
-    const names = services.filter(({ service }) => isConcerned(service.template!)).map(({ service }) =>
-      service.name
-    );
-    if (names.length > 0) notes.addText(`${text}: ${names.join(", ")}`);
-  };
-  add(
-    "without restart, a service is restarted if it fails, and completed if it ends with exit code 0",
-    ({ restart }) => restart === "",
+/** Keys of a service for which Docker Compose takes an empty text, such as that of `${PLATFORM:-}`, as not given. */
+const OPTIONAL_TEXTS = new Set(
+  ("cgroup_parent cpuset dns domainname hostname image ipc isolation mac_address network_mode pid platform restart runtime " +
+    "stop_signal user userns_mode uts working_dir").split(" "),
+);
+
+function withoutEmptyTexts(section: Value): Value {
+  if (section.kind !== "mapping") return section;
+  const entries = [...section.entries].filter(([key, value]) =>
+    !(OPTIONAL_TEXTS.has(key) && [plain(value)].flat().join() === "")
   );
-  add(
-    `without mem_limit or mem_reservation, a node reserves ${DEFAULT_MEMORY_MIB} MiB for a service, which may use up to half ` +
-      "of the node's memory",
-    (template) => template.memory === 0 && template.memoryReservationBytes === 0n && !isVm(template),
-  );
-  add(
-    `without mem_limit, a service in a virtual machine is limited to ${DEFAULT_MEMORY_MIB} MiB, or to a higher mem_reservation`,
-    (template) => template.memory === 0 && isVm(template),
-  );
+  return { ...section, entries: new Map(entries) };
 }
 
 /** Gives the services with `build` the names of their application's own images, and also the services that use one of these images. */

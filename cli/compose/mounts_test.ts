@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { pinnedFolders } from "../../agent/spec/folders.ts";
 import { errorOf, readFiles, type TestFiles } from "./testing.ts";
+import { parseSpawn } from "../../agent/spec/mod.ts";
 
 /** Returns a service with these volumes. */
 const withVolumes = (...volumes: string[]) =>
@@ -11,7 +12,7 @@ async function mountsOf(files: TestFiles) {
   const { mounts, files: contents, devices } = application.services[0].template!;
   return {
     application,
-    notes: notes.filter((note) => /volumes/.test(note)),
+    notes: notes.filter((note) => /\.volumes|: volumes/.test(note)),
     seeds: seeds.map((seed) => ({ ...seed, folder: seed.folder.slice(folder.length) })),
     mounts: mounts.map(({ type, source, target }) => `${type} ${source} ${target}`),
     contents: contents.map(({ target, mode, isDirectory }) => [target, mode.toString(8), isDirectory]),
@@ -21,15 +22,14 @@ async function mountsOf(files: TestFiles) {
 
 Deno.test("files and folders that a service only reads are sent with the application", async () => {
   const files = {
-    "compose.yaml": withVolumes("./nginx.conf:/etc/nginx/nginx.conf", "./html:/html:ro"),
+    "compose.yaml": withVolumes("./nginx.conf:/etc/nginx/nginx.conf:ro", "./html:/html:ro"),
     "nginx.conf": "events {}",
     "html/index.html": "hello",
     "html/css/a.css": "",
   };
   const { application, mounts, contents, notes } = await mountsOf(files);
-  assert.deepEqual(contents, [["/etc/nginx/nginx.conf", "444", false], ["/html", "555", true]]);
-  assert.deepEqual([mounts, notes.length], [[], 1]);
-  assert.match(notes[0], /^compose\.yaml:1:.*volumes\[0\]: .* the service cannot change it/);
+  assert.deepEqual(contents, [["/etc/nginx/nginx.conf", "644", false], ["/html", "755", true]]);
+  assert.deepEqual([mounts, notes.length], [[], 0]);
   const [text, archive] = application.contents;
   assert.equal(new TextDecoder().decode(text.data), "events {}");
   assert.equal(application.services[0].template!.files[0].record, `content/shop/${text.digest}`);
@@ -43,14 +43,22 @@ Deno.test("folders that a service writes become volumes with their files", async
     "compose.yaml": withVolumes("./data/db:/db", "./new:/new", "../up:/up", "/cache", "/cache"),
     "data/db/rows": "1",
   });
-  assert.deepEqual(seeds, [{ volume: "shop.data.db", folder: "/data/db", services: ["web"] }]);
+  assert.deepEqual(seeds, [{
+    volume: "shop.data.db",
+    folder: "/data/db",
+    services: ["web"],
+    isReadOnly: false,
+  }]);
   assert.deepEqual(mounts, [
     "volume shop.data.db /db",
     "volume shop.new /new",
     "volume shop.up-8c722b8a /up",
     "volume shop.web..cache /cache",
   ]);
-  assert.match(notes[0], /it is the volume shop\.data\.db, which is filled from the folder once$/);
+  assert.match(
+    notes[0],
+    /it is the volume shop\.data\.db, which is filled from the folder and gets its edits$/,
+  );
 });
 
 Deno.test("a service that only reads a folder sees what another one writes to it", async () => {
@@ -83,9 +91,22 @@ services:
   assert.deepEqual([application.services[0].template!.files.length, seeds], [1, []]);
 });
 
-Deno.test("a folder within another one is noted as a volume of its own", async () => {
-  const { notes } = await mountsOf({ "compose.yaml": withVolumes("./app:/app", "./app/logs:/logs") });
-  assert.match(notes.join("\n"), /volumes\[1\]: it is a volume of its own, .* to the volume of app$/m);
+Deno.test("what lies in or around a written folder is a part of the same volume", async () => {
+  const { application } = await mountsOf({
+    "compose.yaml": withVolumes(
+      "./app:/a",
+      "./app/logs:/b:ro",
+      "./app/key:/c:ro",
+      "./site:/d:ro",
+      "./site/new:/e",
+      "./apple:/f:ro",
+    ),
+    ...{ "app/logs/a": "", "app/key": "", "site/a": "", "apple/a": "" },
+  });
+  assert.deepEqual(
+    application.services[0].template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`),
+    ["shop.app/", "shop.app/logs", "shop.app/key", "shop.site/", "shop.site/new"],
+  );
 });
 
 Deno.test("external volumes keep their names, and are not the application's own", async () => {
@@ -117,13 +138,87 @@ Deno.test("other absolute paths are those of the node", async () => {
   const { mounts, devices, notes } = await mountsOf({
     "compose.yaml": withVolumes("/srv/media:/media", "/dev/dri:/dev/dri", "/dev/urandom:/dev/random"),
   });
-  assert.deepEqual([mounts, devices], [["bind /srv/media /media"], ["/dev/dri:/dev/dri"]]);
-  assert.match(notes[0], /the folder \/srv\/media of the service's node, whose agent must allow it/);
+  assert.deepEqual([mounts, devices], [["bind /srv/media /media", "bind /dev/urandom /dev/random"], [
+    "/dev/dri:/dev/dri",
+  ]]);
+  assert.match(notes[0], /it is \/srv\/media of the service's node/);
   assert.match(
     await errorOf(withVolumes("/var/run/docker.sock:/var/run/docker.sock:ro")),
     /volumes\[0\]: with the socket \/var\/run\/docker\.sock the service would control its node/,
   );
-  assert.match(await errorOf(withVolumes("./a.conf:/a.conf")), /there is no file "\.\/a\.conf"$/);
+  const missing = await mountsOf({ "compose.yaml": withVolumes("./a.conf:/a.conf") });
+  assert.match(missing.notes.join(), /there is no file "\.\/a\.conf", so the service gets an empty folder/);
+});
+
+Deno.test("the options of mounts reach the request, and the system's paths pin nothing", async () => {
+  const { application: { services: [{ template }] } } = await readFiles({
+    "compose.yaml": `
+services:
+  web:
+    image: x
+    volumes:
+      - /:/host:z,rslave
+      - /lib/modules:/lib/modules
+      - /run/php.sock:/php.sock:ro
+      - {type: bind, source: /sys, target: /sys, bind: {create_host_path: false}}
+      - {type: volume, source: data, target: /part, volume: {subpath: ./a/b/, nocopy: true}}
+      - {type: tmpfs, target: /long, tmpfs: {mode: 0750}}
+      - memory:/memory
+    tmpfs: /run:exec,uid=5,ro
+volumes: {data: , memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m,gid=5"}}}`,
+  });
+  assert.partialDeepStrictEqual(template!.mounts, [
+    { source: "/", propagation: "rslave" },
+    { source: "/lib/modules", createSource: true },
+    { source: "/run/php.sock", createSource: false },
+    { target: "/sys", createSource: false },
+    { source: "shop_data", subpath: "a/b", noCopy: true },
+    { target: "/long", tmpfsOptions: ["mode=750"] },
+    { type: "tmpfs", sizeBytes: 1n << 20n, tmpfsOptions: ["exec", "gid=5"] },
+    { target: "/run", readOnly: true, tmpfsOptions: ["exec", "uid=5"] },
+  ]);
+  assert.deepEqual(pinnedFolders(template!), []);
+  assert.match(
+    await errorOf("services: {a: {image: x, tmpfs: '/a:rbind'}}"),
+    /"rbind" is no option of a tmpfs/,
+  );
+  assert.match(
+    await errorOf("services: {a: {image: x, runtime: vm, volumes: ['/proc:/a']}}"),
+    /a microVM has its own kernel/,
+  );
+});
+
+Deno.test("a file that one replica can write is in a volume, which its readers share", async () => {
+  const { application: { services }, notes } = await readFiles({
+    "compose.yaml": `services:
+      writer: {image: x, volumes: ["./db:/db"]}
+      reader: {image: x, volumes: ["./db:/db:ro"]}
+      many: {image: x, scale: 2, volumes: ["./db:/db"]}`,
+    db: "1",
+  });
+  const parts = services.map(({ template }) =>
+    template!.mounts.map(({ source, subpath }) => `${source}/${subpath}`)
+  );
+  assert.deepEqual(parts, [["shop.db/db"], ["shop.db/db"], []]);
+  assert.match(notes.join("\n"), /many\.volumes\[0\]: .* the service cannot change it/);
+  const template = services[0].template!;
+  template.files[0].record = "secret/key";
+  assert.throws(
+    () => parseSpawn(template, { reservedPorts: new Set(), nodeName: "", isService: true }),
+    /listed twice/,
+  );
+});
+
+Deno.test("volumes_from gives a service the mounts of others, which start before it", async () => {
+  const { application: { services: [last] }, mounts } = await mountsOf({
+    "compose.yaml": `services:
+      last: {image: x, volumes_from: ["middle:ro"], volumes: [/b]}
+      middle: {image: x, volumes_from: [first]}
+      first: {image: x, volumes: [/a, /b]}`,
+  });
+  assert.deepEqual(mounts, ["volume shop.last..b /b", "volume shop.first..a /a"]);
+  assert.deepEqual([last.template!.mounts[1].readOnly, last.dependsOn[0].service], [true, "middle"]);
+  assert.match(await errorOf("services: {a: {image: x, volumes_from: [a]}}"), /wait for each other/);
 });
 
 Deno.test("secrets and configs are files with contents of files, variables or the cluster", async () => {
@@ -155,7 +250,7 @@ configs:
       mode.toString(8),
     ]),
     [
-      ["secret", "/run/secrets/password", 0, "444"],
+      ["secret", "/run/secrets/password", 0, "644"],
       ["t", "/token", 5, "440"],
       ["secret/shop-key", "/run/secrets/stored", 0, "0"],
       ["port=80", "/etc/site", 0, "444"],

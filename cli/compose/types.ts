@@ -11,6 +11,8 @@ export interface ComposeInput {
   projectName?: string;
   /** Profiles given with `--profile`. If empty, those of COMPOSE_PROFILES are active. */
   profiles: readonly string[];
+  /** Services that the command names. They are active whatever their profiles. */
+  services?: readonly string[];
   /** Paths given with `--env-file`. If empty, `.env` beside the first Compose file is read, if it exists. */
   envFiles: readonly string[];
   /** Environment variables of the process. They override variables from files. */
@@ -26,6 +28,7 @@ export interface ComposeApplication {
   notes: readonly string[];
   /** Volumes to create and fill from a local folder, unless they already exist. */
   seeds: readonly VolumeSeed[];
+  folderVolumes: readonly FolderVolume[];
   /** Images to build and push before the deployment. */
   builds: readonly ImageBuild[];
   /** Real path of the project's folder. */
@@ -62,10 +65,22 @@ export interface Reach {
 /** A volume that is initialized with the files of a local folder. */
 export interface VolumeSeed {
   volume: string;
+  /** Whether all services mount it read-only. */
+  isReadOnly: boolean;
   /** Absolute path of the local folder. */
   folder: string;
+  /** Name of the only file of the folder that belongs in the volume; absent for all. */
+  file?: string;
   /** Services that mount the volume. They determine its node, because all volumes of a service must be on one node. */
   services: string[];
+}
+
+/** A local folder to which services can write, and the volume from which it is mounted. */
+export interface FolderVolume {
+  folder: string;
+  volume: string;
+  /** Volumes in which earlier deployments may have left its data: its own, then those of the folders around it. */
+  candidates: readonly string[];
 }
 
 /** An image to build from local files. */
@@ -76,4 +91,14 @@ export interface ImageBuild {
   arguments: readonly string[];
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;
+}
+
+/** The names of a project. */
+export interface ProjectOutline {
+  /** Name of its application. */
+  name: string;
+  /** Names of its services in the cluster, by each name that a user may give: that one, the key, and `container_name`. */
+  services: ReadonlyMap<string, string>;
+  /** Real path of its folder, if its files have chosen the application's name. */
+  namingFolder?: string;
 }

@@ -15,13 +15,15 @@ export function readVolumeCopies(definition: Value, template: VmSpawnRequest): v
   }
 }
 
-/** Gives services that share volumes, and so fail over together, the most copies that one asks for; `fallback` if none does. */
-export function settleCopies({ services }: Application, fallback = 0): void {
-  const templates = services.map(({ template }) => template!);
+/** Gives services that share volumes, and so fail over together, the most copies that one asks for. */
+export function shareCopies(templates: readonly VmSpawnRequest[]): void {
   for (const { members } of groupsOf(templates, requestedVolumes)) {
     const most = Math.max(...members.map(({ volumeCopies }) => volumeCopies));
     for (const template of members) template.volumeCopies = most;
   }
-  // Also those without mounts, whose images may declare volumes.
-  for (const template of templates) template.volumeCopies ||= fallback;
+}
+
+/** Gives `fallback` to the services that ask for no copies; also to those without mounts, whose images may declare volumes. */
+export function settleCopies({ services }: Application, fallback = 0): void {
+  for (const { template } of services) template!.volumeCopies ||= fallback;
 }

@@ -11,10 +11,11 @@ import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
-import type { MountRequest, PreparedMounts } from "../volumes/container_mounts.ts";
+import { filesInMemory, type MountRequest, type PreparedMounts } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
 import { EarlyMounts } from "./early_mounts.ts";
 import { endLostProcesses } from "./lost_processes.ts";
+import { enterNetwork, inheritedNames, ownAddress } from "./network_modes.ts";
 import {
   containerInfo,
   decodeRecord,
@@ -71,6 +72,7 @@ export class Creation {
   #files: MountedFiles | undefined;
   #attaching!: Promise<unknown>;
   #network!: Reachable;
+  #inherited: Partial<ContainerSpec> = {};
   #namespace: TaskNamespace | undefined;
   #taskSpec!: Record<string, unknown>;
   #record!: EngineRecord;
@@ -301,10 +303,14 @@ export class Creation {
    */
   async #attachNetwork(signal: AbortSignal): Promise<void> {
     const reachable = Promise.withResolvers<Reachable>();
-    const complete = this.#context.network.attach(this.#spec.id, {
+    this.#inherited = await inheritedNames(this.#context, this.#spec);
+    const complete = enterNetwork(this.#context, {
+      id: this.#spec.id,
+      networkMode: this.#spec.networkMode,
       tap: this.#runtime.vm !== undefined,
       rules: this.#spec.networkRules,
       connectionsLimit: this.#spec.connectionsLimit,
+      idGroup: this.#spec.idGroup,
       hasUserNamespace: this.#hasUserNamespace && this.#context.userNamespaces.obstacle === undefined,
       signal,
       onAddress: reachable.resolve,
@@ -321,7 +327,7 @@ export class Creation {
     const request = { ...this.#mountRequest, snapshot: mounts };
     const own = this.#early ?? (this.#ownMounts = await this.#context.mounts.prepare(request));
     const files = this.#files = await this.#context.ramFiles.mount(this.#spec.id, {
-      files: this.#spec.files ?? [],
+      files: filesInMemory(this.#spec),
       firstHostId,
     });
     // The default filter protects the node's kernel, so it applies to the VMM instead of its guest.
@@ -329,7 +335,7 @@ export class Creation {
     const inGuest = this.#runtime.vm &&
       { security: { ...security, seccomp: security?.seccomp ?? "unconfined" } };
     this.#built = await this.#context.specs.build({
-      container: { ...this.#spec, ...inGuest },
+      container: { ...this.#spec, ...this.#inherited, ...inGuest },
       image: this.#image,
       netnsPath,
       address,
@@ -361,12 +367,12 @@ export class Creation {
     const { name, digest, chainId, config } = this.#image;
     this.#record = {
       phase: "creating",
-      options: storedOptions(this.#spec),
+      options: storedOptions({ ...this.#spec, ...this.#inherited }),
       imageDigest: digest,
       chainId,
       stopSignal: stopSignalNumber(stopSignal ?? config.StopSignal),
       vm: storedVm(this.#runtime),
-      address: this.#network.address,
+      address: ownAddress(this.#spec, this.#network),
       networkRules: networkRules ?? null,
       healthcheck: config.Healthcheck ?? null,
       hasUserNamespace: this.#hasUserNamespace,

@@ -22,10 +22,14 @@ export interface NetworkRecord {
   complete: boolean;
   /** Network rules that restrict the container's connections. If absent, there are no restrictions. */
   rules?: NetworkRules;
+  /** Whether the namespace has only its loopback interface. */
+  isLoopbackOnly?: boolean;
   /** Maximum number of open connections; absent for no limit. */
   connectionsLimit?: number;
   /** Host uid and gid of the container's root; absent without a user namespace. */
   firstHostId?: number;
+  /** Name of the containers that share these ids. */
+  idGroup?: string;
 }
 
 /**
@@ -115,8 +119,8 @@ export class NetworkRecords {
 
   async #readRanges(): Promise<IdRanges> {
     const ranges = new IdRanges();
-    for (const { id, firstHostId } of await this.#all()) {
-      if (firstHostId !== undefined) ranges.adopt(id, firstHostId);
+    for (const { id, firstHostId, idGroup } of await this.#all()) {
+      if (firstHostId !== undefined) ranges.adopt(id, { firstHostId, group: idGroup });
     }
     return ranges;
   }

@@ -24,6 +24,8 @@ export interface IsolatedContainer extends VethLink, LimitedContainer {
 export interface HostAccess {
   /** TCP ports of this host that are open to containers: the ports of the proxy. */
   openPorts: readonly number[];
+  /** TCP and UDP ports of this host that its root has opened to containers. */
+  allowedPorts?: readonly number[];
   /** TCP and UDP ports that containers cannot reach on any machine: the ports for communication between nodes. */
   closedPorts: readonly number[];
 }
@@ -77,7 +79,7 @@ export interface RulesetOptions {
  * - Other software is not affected: the rules match only packets from or to the containers' interfaces (`veths`), packets from other
  *   networks to the gateway address or with a container's address, and packets that would not be routed without the agent.
  * - A forwarded connection reaches a container or the tunnel only if another table has admitted it (tables.ts).
- * - Of the machine's own programs only those of root, such as the agent, reach containers.
+ * - Of the machine's own programs only those of root, such as the agent, reach containers. Others only answer from the allowed ports.
  * - Packets from containers are filtered before address translation. Otherwise, connections to published ports of other programs
  *   would bypass the rules.
  * - Packets of an established connection bypass the rules only if they are responses, masqueraded or marked. The rules therefore
@@ -141,6 +143,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ${IS_ADMITTED} goto by_policy
     ${toProxy} ct mark set ${OPEN_PORT_MARK} goto by_policy
     ${toDns} ct timeout set "queries" goto by_policy
+    meta l4proto { tcp, udp } th dport @allowed_ports fib daddr type local goto by_policy
     fib daddr type != unicast drop
     ip daddr ${subnet.cidr} goto by_policy
     fib daddr oifname ${tunnel} goto by_policy
@@ -201,6 +204,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ip daddr vmap @ingress
   }
   chain other_users {
+    ct direction reply meta l4proto { tcp, udp } th sport @allowed_ports return
     ${IS_ADMITTED} return
     goto rejected
   }
@@ -232,6 +236,10 @@ function setBlocks(
   set open_ports {
     typeof tcp dport
     ${elements(access.openPorts)}
+  }
+  set allowed_ports {
+    typeof tcp dport
+    ${elements(access.allowedPorts ?? [])}
   }
   set closed_ports {
     typeof tcp dport
@@ -294,7 +302,11 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
     `flush set ${table} ${set}`,
     ...ports.length > 0 ? [`add element ${table} ${set} { ${ports.join(", ")} }`] : [],
   ];
-  return [...replace("open_ports", access.openPorts), ...replace("closed_ports", access.closedPorts)]
+  return [
+    ...replace("open_ports", access.openPorts),
+    ...replace("allowed_ports", access.allowedPorts ?? []),
+    ...replace("closed_ports", access.closedPorts),
+  ]
     .join("\n") + "\n";
 }
 
@@ -323,7 +335,11 @@ export function parseListing(text: string): Listing {
   return {
     rules: withoutChains(text).replace(/^\s*elements = \{[^}]*\}\n|\s+# count \d+$/gm, ""),
     sources: new Set([...pairs].map(([, face, address]) => `${face} ${address}`)),
-    access: { openPorts: ports("open_ports"), closedPorts: ports("closed_ports") },
+    access: {
+      openPorts: ports("open_ports"),
+      allowedPorts: ports("allowed_ports"),
+      closedPorts: ports("closed_ports"),
+    },
     connections: parseConnectionElements(text),
     ...parseChains(text),
   };

@@ -90,6 +90,7 @@ function specOf(options: Partial<ContainerSpec>): RuntimeSpec {
     user: { uid: 7, gid: 7, additionalGids: [] },
     netnsPath: "/netns",
     maxOpenFiles: 4096,
+    pidsShare: 8192,
     hostFiles: hostFilePaths("/files"),
     kernel: "6.1",
   });

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { fromJson, type JsonObject } from "@bufbuild/protobuf";
+import { NodeVolumes } from "../../agent/volumes/node_volumes.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -86,6 +87,26 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     assert.deepEqual(starts.splice(0), tags.map((tag) => `db:${tag} on ${home}`));
   };
 
+  await t.step("a folder that any node could create is used where it has files", async () => {
+    const mounts = [{
+      type: "bind",
+      source: `${dir}/media`,
+      target: "/media",
+      readOnly: true,
+      createSource: true,
+    }];
+    // The nodes share one disk, so the answers of the others are replaced.
+    await Deno.mkdir(`${dir}/media/films`, { recursive: true });
+    const { prototype } = NodeVolumes, { findSources } = prototype;
+    const { dataDir } = nodes.find(({ name }) => name === home)!;
+    using _restore = { [Symbol.dispose]: () => void (prototype.findSources = findSources) };
+    prototype.findSources = function (paths) {
+      return findSources.call(this, this.taken.dataPath("a").startsWith(`${dataDir}/`) ? paths : []);
+    };
+    const request = { imageRef: "player:1", memory: 64, mounts, dryRun: true };
+    for (const each of nodes) assert.equal((await clientOf(each, ClusterService).spawn(request)).node, home);
+  });
+
   await t.step("in an update, a restart and a rollback, as the plan says", async () => {
     const { notes } = await follow(apps.deploy({ ...shop(db("2")), dryRun: true }));
     assert.deepEqual(notes, [
@@ -99,6 +120,14 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     assert.deepEqual(services[0].volumes, { [`${dir}/db`]: home });
   });
 
+  await t.step("a dry run finds a folder that no node allows", async () => {
+    const web = service("web", "web:1", { mounts: [{ type: "bind", source: "/var/lib", target: "/data" }] });
+    await assert.rejects(
+      follow(apps.deploy({ ...shop(db("1"), web), dryRun: true })),
+      /service "web": no node takes it.*\/var\/lib/,
+    );
+  });
+
   await t.step("after a failed update", async () => {
     const broken = db("broken", { restart: "no", health: { test: ["NONE"] } });
     assert.notEqual((await follow(apps.deploy(shop(broken)))).problem, "");
@@ -108,7 +137,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
   await t.step("an update stops nothing on a node that could start no replica again", async () => {
     const before = await containers(nodes);
     runtimeCheck.failure = "runc is out of order";
-    const { problem } = await follow(apps.deploy(shop(db("2"))));
+    const problem = await follow(apps.deploy(shop(db("2")))).then(() => "", String);
     const after = await containers(nodes);
     runtimeCheck.failure = undefined;
     assert.match(problem, /runc is out of order/);
@@ -123,6 +152,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
 
   await t.step("after it was scaled to zero or removed", async () => {
     await succeeds(apps.scale({ application: "shop", replicas: { db: 0 } }));
+    assert.deepEqual(await containers(nodes), [`filler:1 on ${home}`], "it has stopped when the call ends");
     await succeeds(apps.scale({ application: "shop", replicas: { db: 1 } }));
     await succeeds(apps.remove({ application: "shop", removeVolumes: true }));
     await succeeds(apps.deploy(shop(db("5"))));
@@ -145,7 +175,10 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     await assert.rejects(Array.fromAsync(admin.move({ id, to: away })), reason);
     const steps = await Array.fromAsync(admin.drain({ node: home }));
     assert.match(steps.find((step) => step.id === id && step.step === "failed")!.detail, reason);
-    assert.match((await follow(apps.deploy(shop(db("7"))))).problem, /is cordoned; uncordon it or, to use/);
+    await assert.rejects(
+      follow(apps.deploy(shop(db("7")))),
+      /is cordoned.*to use the folder of another node/,
+    );
     const { notes } = await succeeds(apps.deploy(shop(db("8", { constraints: [`node.name=${away}`] }))));
     assert.match(notes[0], new RegExp(`of ${away}; what it wrote on ${home} is not copied`));
     await admin.cordon({ node: home, cordoned: false });

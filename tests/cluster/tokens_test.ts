@@ -21,10 +21,13 @@ const LOCAL = "the-token-in-the-data-dir";
 const PACKAGES = ["hypercore.v1", "cluster.services.api"];
 
 /** Calls that need no token. These lists do not come from the access table, so that the test notices a change of it. */
-const PUBLIC = words("/ /dashboard.css /dashboard.js /dashboard.svg /healthz /logout /readyz");
+const PUBLIC = words(
+  "/ /dashboard.css /dashboard.emulator.js /dashboard.js /dashboard.svg /healthz /logout /readyz",
+);
 /** Calls that the role `read` permits. */
 const READ = words(`
   /list /login /metrics /openapi.json
+  AlertService/GetWebhook
   AppService/List AppService/ListBackups
   BeaconService/Attest BeaconService/List
   CertificateService/List
@@ -47,19 +50,23 @@ const READ = words(`
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */
 const OPERATE = words(`
   /logs /spawn /stop
-  AppService/Acknowledge AppService/Backup AppService/Restore
+  AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
+  AppService/Run AppService/Start AppService/Stop
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew
   ClusterAdminService/Move
   ClusterService/Logs ClusterService/Spawn ClusterService/Stop
   FileService/Read FileService/Stat FileService/Write
+  FolderService/GetSummary FolderService/ListFiles FolderService/Update
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
   MirrorService/Compare MirrorService/Set
   OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set
+  TerminalService/Open TerminalService/Send
   VolumeService/Acknowledge VolumeService/Export VolumeService/Import VolumeService/Remove
+  WorkloadService/ForwardPort WorkloadService/Resume WorkloadService/Suspend
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);
 

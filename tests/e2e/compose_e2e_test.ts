@@ -1,10 +1,14 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../support/images.ts";
+import { startRegistry } from "../support/registry.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
+import { mountSteps } from "./mount_steps.ts";
 import { nameSteps } from "./name_steps.ts";
+import { projectSteps } from "./project_steps.ts";
 
 const IMAGE = "test/web:1";
+const REGISTRY = "127.0.0.1:5000";
 
 const COMPOSE = `
 services:
@@ -12,7 +16,7 @@ services:
     image: ${IMAGE}
     command: httpd -f -p 80 -h /html
     ports: ["8080:80"]
-    volumes: ["./html:/html:ro", "./site.conf:/etc/site.conf", "./data:/data"]
+    volumes: ["./html:/html:ro", "./site.conf:/etc/site.conf", "./data:/data", "./app.jar:/app.jar:ro"]
     secrets: [token]
     cpus: 0.5
     healthcheck: {test: wget -qO- http://127.0.0.1/, interval: 1s}
@@ -23,10 +27,15 @@ services:
     command: nc -ll -p 25 -e echo 220 ready
     ports: ["2525:25"]
     healthcheck: {test: "true", interval: 1s}
+  bare:
+    image: ${IMAGE}
+    command: httpd -f -p 80 -h /www
+    ports: ["8081:80", {published: 8082, target: 80, app_protocol: http}]
+    healthcheck: {test: [CMD, curl, localhost], interval: 1s, retries: 1}
 secrets: {token: {environment: TOKEN}}
 `;
 
-Deno.test("a service has the files, secrets, limits, names and ports of its Compose file", async () => {
+Deno.test("a service has the files, secrets, limits, names and ports of its Compose file", async (t) => {
   await using agent = await LiveAgent.start({ flags: ["--profile", "lan"] });
   await agent.load(busyboxImage(), IMAGE);
   const cwd = `${agent.dir}/shop`;
@@ -34,6 +43,7 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
     "compose.yaml": COMPOSE,
     "html/index.html": "first",
     "site.conf": "site ",
+    "app.jar": "1".repeat(1 << 20),
     "data/row": "row ",
   };
   for (const folder of ["html", "data"]) await Deno.mkdir(`${cwd}/${folder}`, { recursive: true });
@@ -41,13 +51,17 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
   const deploy = async () => {
     const { code, out, err } = await agent.cli(["deploy", "--yes"], { cwd, env: { TOKEN: "token" } });
     assert.equal(code, 0, err);
+    assert.match(err, /^warning: "bare" serves although its health check has never passed: .*curl/m);
     return out;
   };
   const page = () => agent.curl("-H", "Host: shop--web.example.com", "http://127.0.0.1:8080/");
 
   await deploy();
   assert.equal(await page(), "first");
-  const print = "cat /etc/site.conf /data/row /run/secrets/token; echo changed >/data/row";
+  assert.match(await agent.ok("apps"), /--bare\S+:8082 \S+--bare\S+:8081/);
+  for (const port of [8081, 8082]) assert.match(await agent.curl(`http://127.0.0.1:${port}/`), /^Hello/);
+  const print =
+    "cat /etc/site.conf /data/row /run/secrets/token; echo changed | tee /data/row >/etc/site.conf";
   assert.equal(await agent.ok("exec", "shop/web", "sh", "-c", print), "site row token");
   const cgroup = "cat /sys/fs/cgroup/cpu.max /sys/fs/cgroup/cpu/cpu.cfs_quota_us 2>/dev/null; true";
   assert.match(await agent.ok("exec", "shop/web", "sh", "-c", cgroup), /^50000\b/);
@@ -59,9 +73,18 @@ Deno.test("a service has the files, secrets, limits, names and ports of its Comp
 
   assert.match(await deploy(), /^= web +keep$/m);
   await Deno.writeTextFile(`${cwd}/html/index.html`, "second");
+  await Deno.writeTextFile(`${cwd}/app.jar`, "2", { append: true });
   assert.match(await deploy(), /^~ web +update/m);
   assert.equal(await page(), "second");
-  assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row"), "changed\n");
+  assert.equal(await agent.ok("exec", "shop/web", "tail", "-c2", "/app.jar"), "12");
+  assert.equal(
+    await agent.ok("exec", "shop/web", "cat", "/data/row", "/etc/site.conf"),
+    "changed\nchanged\n",
+  );
+  await Deno.writeTextFile(`${cwd}/data/new`, "new");
+  assert.match(await deploy(), /^= web +keep$/m);
+  assert.equal(await agent.ok("exec", "shop/web", "cat", "/data/row", "/data/new"), "changed\nnew");
+  await mountSteps(t, { agent, image: IMAGE });
 });
 
 Deno.test("a rollback returns to the earlier version of an image that no registry has", async (t) => {
@@ -82,5 +105,27 @@ Deno.test("a rollback returns to the earlier version of an image that no registr
   await serves("two");
   await agent.ok("rollback", "shop");
   await serves("one");
+  await t.step("a moved tag arrives by restart, and by pull and deploy", async () => {
+    await using registry = await startRegistry();
+    const push = (text: string) => registry.push(busyboxImage({ text }), "web:latest");
+    const ok = async (command: string) => {
+      const { code, out, err } = await agent.cli([command], { cwd });
+      assert.equal(code, 0, err);
+      return out;
+    };
+    await push("three");
+    await using _served = await registry.serveOn(agent.host, REGISTRY);
+    await Deno.writeTextFile(`${cwd}/compose.yaml`, compose.replace(IMAGE, `${REGISTRY}/web`));
+    await ok("deploy");
+    await push("four");
+    await agent.ok("restart", "shop");
+    assert.equal(await agent.ok("exec", "shop/web", "cat", "/www/index.html"), "four");
+    await push("five");
+    assert.match(await ok("pull"), /web: pulled/);
+    assert.match(await ok("apps"), /a newer .*web exists/);
+    await ok("deploy");
+    await serves("five");
+  });
+  await projectSteps(t, { agent, image: IMAGE });
   await nameSteps(t, { agent, image: IMAGE });
 });

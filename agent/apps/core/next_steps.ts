@@ -1,25 +1,40 @@
+import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import {
   type AppRollout,
   AppRolloutSchema,
   FailedRevisionSchema,
+  type ReplicaNode,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isServing } from "../../cluster/core/copies.ts";
+import { hasEnded, isServing } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
 import { numberOf } from "../../cluster/core/revision_key.ts";
+import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
+import { nodesFor } from "./global_services.ts";
 import {
+  APART_MS,
   ARRIVAL_MS,
   DRAIN_MS,
+  DRAINED_MS,
   MAX_REVISIONS,
   MAX_STARTS,
   MISSING_MS,
   READY_MS,
+  SWEEP_MS,
   UNKNOWN_MS,
+  UNREACHABLE_MS,
 } from "./limits.ts";
-import { failureOf, hasCompleted, isReady, lossOf, waitOf } from "./readiness.ts";
+import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
 import { survivorsOf } from "./releases.ts";
-import { type AppStep, type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
+import {
+  type AppStep,
+  type DesiredReplica,
+  desiredReplicas,
+  replicaOn,
+  type Situation,
+} from "./situation.ts";
 import { StartPlan } from "./start_plan.ts";
+import { isSuspended } from "./troubles.ts";
 
 /** Returns the next steps for an application, depending on the phase of its rollout. */
 export function nextSteps(situation: Situation): AppStep[] {
@@ -35,7 +50,7 @@ export function nextSteps(situation: Situation): AppStep[] {
 
 /** Returns the initial state of a revision's rollout. `before` is the state of the previous rollout. */
 export function begin(before: AppRollout | undefined, revision: string, nowMs: number): AppRollout {
-  const { serving = "", servingIds = [], servingServices = [] } = before ?? {};
+  const { serving = "", servingIds = [], servingServices = [], neverHealthy = [] } = before ?? {};
   const { halted = [], completedIds = [], failures = [] } = before ?? {};
   const isAbandoned = before !== undefined && before.phase === "rolling" && before.revision !== revision;
   const problem = `revision ${numberOf(revision)} replaced it during its rollout`;
@@ -45,8 +60,10 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     serving,
     servingIds,
     servingServices,
+    neverHealthy,
     halted: halted.filter(({ id }) => servingIds.includes(id)),
     completedIds,
+    suspendedIds: before?.suspendedIds,
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
     changedAtMs: BigInt(nowMs),
   });
@@ -63,6 +80,7 @@ function roll(situation: Situation): AppStep[] {
   const { rollout, copies, target, memory, nowMs } = situation;
   const serving = new Set(rollout.servingIds);
   const desired = desiredReplicas(target);
+  if (target.followsNodes) return [succeeded(situation, desired)];
   const starts = new StartPlan(situation, desired);
   for (const replica of desired) {
     if (serving.has(replica.id)) continue;
@@ -81,7 +99,7 @@ function roll(situation: Situation): AppStep[] {
     const { id, release: { service } } = replica;
     if (hasCompleted(situation, id)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
-    if (copies.has(id)) continue;
+    if (copies.has(id) || rollout.suspendedIds.includes(id)) continue;
     const wait = waitOf(situation, service!);
     if (wait === undefined) starts.start(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
@@ -159,22 +177,74 @@ function keep(
   for (const { id } of rollout.halted) {
     if (!isDesired.has(id) && !copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
-  const stopped: string[] = [];
+  const stopped = partedOwners(situation, desired);
   for (const replica of desired) {
     const { id } = replica;
-    if (copies.has(id) || hasCompleted(situation, id)) continue;
+    if (copies.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
-    if (!isHalted && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) continue;
+    if (replica.node !== undefined && !isDue(situation, replica)) continue;
+    // No other node can be about to report a global replica.
+    if (!isHalted && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) {
+      continue;
+    }
     if (isStopped(id)) stopped.push(id);
     else starts.resume(replica);
   }
   steps.push(...starts.finish());
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
+  else steps.push(...followNodes(situation));
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
+  const observed = { copies, suspendedIds: rollout.suspendedIds };
+  const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
   if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
+  } else if (suspendedIds.join() !== rollout.suspendedIds.join()) {
+    steps.push({ kind: "write", rollout: { ...rollout, suspendedIds } });
+  } else if (rollout.phase === "done" && rollout.neverHealthy.length > 0) {
+    const left = neverHealthy(situation);
+    if (left.length < rollout.neverHealthy.length) {
+      steps.push({ kind: "write", rollout: { ...rollout, neverHealthy: left } });
+    }
   }
   return steps;
+}
+
+/** Returns a step if the global services of the serving revision should have other nodes. */
+function followNodes(situation: Situation): AppStep[] {
+  const { serving, copies, memory, nowMs } = situation;
+  const services = serving?.services.filter(({ service }) => service!.isGlobal) ?? [];
+  if (services.length === 0) return [];
+  // A change of a node is no change of the application.
+  memory.wakeAt(nowMs + SWEEP_MS);
+  const live = situation.liveNodes(), ids: string[] = [];
+  const changed = services.filter((release) => {
+    if (release.replicaIds.some((id) => situation.rollout.suspendedIds.includes(id))) return false;
+    const keeps = (node: ReplicaNode) => {
+      const id = replicaOn(release, node)!, copy = copies.get(id);
+      const isLost = !copy?.isLive && memory.hasHeld(`left ${id}`, copy ? UNREACHABLE_MS : DRAINED_MS, nowMs);
+      if (isLost) ids.push(id);
+      return !isLost;
+    };
+    const nodes = nodesFor(release.service!, { live, before: release.nodes, keeps });
+    const owner = services.find(({ service }) => service!.name === joinedService(release.service!.template!));
+    return !isDeepStrictEqual(nodes.filter((node) => !owner || replicaOn(owner, node)), release.nodes);
+  });
+  return changed.length > 0 ? [{ kind: "follow", ids }] : [];
+}
+
+/** Reports whether a missing global replica should start: its node takes workloads, and the others of its service are not all stopped. */
+function isDue({ isLive, isCordoned, copies }: Situation, { node, release }: DesiredReplica): boolean {
+  const statuses = new Set(release.replicaIds.flatMap((id) => copies.get(id)?.workload.status ?? []));
+  return isLive(node!.id) && !isCordoned(node!.id) && !(statuses.size === 1 && statuses.has("stopped"));
+}
+
+/** Returns the ids of replicas that have failed over without one that joins their network. Their successors start beside its data. */
+function partedOwners({ copies, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
+  return desired.flatMap(({ id, release }) => {
+    const own = copies.get(id), owner = copies.get(joinedWorkload(release.service!.template!) ?? "");
+    if (!own?.isLive || !owner?.isLive || hasEnded(own.workload) || own.nodeId === owner.nodeId) return [];
+    return memory.hasHeld(`apart ${id}`, APART_MS, nowMs) ? owner.workload.id : [];
+  });
 }
 
 /**
@@ -201,6 +271,7 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
       serving: revision,
       servingIds,
       servingServices: [...new Set(desired.map(({ release }) => release.service!.name))],
+      neverHealthy: neverHealthy(situation),
       completedIds: servingIds.filter((id) => hasCompleted(situation, id)),
       changedAtMs: BigInt(nowMs),
     }),

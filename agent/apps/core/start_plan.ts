@@ -7,7 +7,7 @@ import {
 import {
   type HaltedReplica,
   HaltedReplicaSchema,
-  type Service,
+  type ServiceRelease,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded } from "../../cluster/core/copies.ts";
 import type { ListedCopy } from "../../cluster/core/reads.ts";
@@ -20,10 +20,12 @@ import {
   writtenFolders,
 } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { joinedWorkload } from "../../spec/namespaces.ts";
 import { groupWith } from "../../volumes/service_groups.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
+import { isHealthOptional } from "./readiness.ts";
 import { SetTurns } from "./set_turns.ts";
-import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotId } from "./situation.ts";
+import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 
 /**
  * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
@@ -88,7 +90,7 @@ export class StartPlan {
   resume(replica: DesiredReplica): void {
     const { application, nowMs, memory, copies, absentHolder, declaredBy } = this.#situation;
     const template = replica.release.service!.template!;
-    const ownSlot = slotId({ application, service: replica.release.service!.name, slot: replica.slot });
+    const ownSlot = slotIdOf(application, replica);
     const declared = declaredBy(ownSlot);
     const holder = absentHolder([...requestedVolumes(template), ...declared]);
     if (holder === undefined) return this.start(replica);
@@ -132,7 +134,7 @@ export class StartPlan {
       id,
       request: this.#request(replica),
       generation: Number(halted?.generation ?? 0) + 1,
-      to: this.#nodeWithData(replica),
+      to: replica.node?.id ?? this.#nodeWithData(replica) ?? this.#plannedNode(replica),
       lostNodeId,
     });
   }
@@ -169,12 +171,9 @@ export class StartPlan {
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
     // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
     if (requestedVolumes(template).length > 0) return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
-    const earlier = this.#templates.get(before)!;
-    const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
-      namedNode(template) === undefined;
-    // Further replicas follow the first one, or get a node of their own.
-    const leads = replica.slot === 1 || (template.onePerNode && earlier.onePerNode);
-    return stays && leads ? haltedOn ?? copies.get(before)?.nodeId : undefined;
+    return followsFolders(replica, this.#templates.get(before)!)
+      ? haltedOn ?? copies.get(before)?.nodeId
+      : undefined;
   }
 
   /**
@@ -183,9 +182,9 @@ export class StartPlan {
    */
   #hasImage(replica: DesiredReplica, others: readonly ListedCopy[]): boolean {
     const { application, memory, nowMs, rollout } = this.#situation;
-    const { id, slot, release: { service } } = replica;
+    const { id } = replica;
     const all = others.filter(({ workload }) => rollout.servingIds.includes(workload.id));
-    const ownSlot = slotId({ application, service: service!.name, slot });
+    const ownSlot = slotIdOf(application, replica);
     const predecessor = all.find(({ workload }) => workload.sourceRequest?.replica?.slotId === ownSlot);
     const serving = predecessor ?? all.at(0);
     const step = `pull ${id}`;
@@ -200,23 +199,10 @@ export class StartPlan {
     return false;
   }
 
-  /**
-   * Returns the old replicas that must stop before a replica starts: those that use its data and, if its service has
-   * `stopFirst`, all old replicas of the service.
-   */
-  #inTheWay({ id, slot, release: { service } }: DesiredReplica): ListedCopy[] {
+  #inTheWay(replica: DesiredReplica): ListedCopy[] {
     const { application, copies } = this.#situation;
-    const ownSlot = slotId({ application, service: service!.name, slot });
-    return [...copies.values()].filter(({ isLive, workload }) => {
-      if (!isLive || workload.id === id || this.#desired.has(workload.id)) return false;
-      const { sourceRequest } = workload;
-      const theirs = this.#templates.get(workload.id) ?? sourceRequest;
-      const isReplaced = service!.stopFirst && sourceRequest?.replica?.service === service!.name;
-      // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
-      const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
-        [sourceRequest, theirs!].some(hasData);
-      return isReplaced || isPredecessor || (theirs !== undefined && shareData(service!.template!, theirs));
-    });
+    const others = [...copies.values()].filter(({ workload }) => !this.#desired.has(workload.id));
+    return inTheWay(replica, { application, others, templates: this.#templates });
   }
 
   /**
@@ -248,7 +234,8 @@ export class StartPlan {
    */
   #mustWaitFor(replica: DesiredReplica, other: DesiredReplica): boolean {
     const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
-    const needsVersion = replica.release === other.release && this.#digest(replica) === "" &&
+    const needsVersion = replica.release.service!.name === other.release.service!.name &&
+      this.#digest(replica) === "" &&
       !own.imageRef.includes("@");
     const needsNode = [own, theirs].every((each) => pinnedFolders(each).length > 0) &&
       this.#nodeWithData(replica) === undefined;
@@ -283,24 +270,91 @@ export class StartPlan {
   #request(replica: DesiredReplica): VmSpawnRequest {
     const { application, rollout, revision, target, serving } = this.#situation;
     const hasFailed = rollout.phase === "failed";
-    const service: Service = replica.release.service!;
-    const { slot } = replica;
-    const sharers = (hasFailed ? serving! : target).services.map((release) => release.service!)
-      .filter(({ name, template }) => name !== service.name && shareData(service.template!, template!));
-    return create(VmSpawnRequestSchema, {
-      ...service.template!,
+    return replicaRequest(replica, {
+      application,
+      revision: hasFailed ? rollout.serving : revision,
+      services: (hasFailed ? serving! : target).services,
       imageDigest: this.#digest(replica),
-      replica: create(ReplicaSchema, {
-        application,
-        service: service.name,
-        slot,
-        slotId: slotId({ application, service: service.name, slot }),
-        sticky: service.sticky,
-        revision: hasFailed ? rollout.serving : revision,
-        sharers: sharers.map(({ name }) => name),
-      }),
+      healthIsOptional: isHealthOptional(this.#situation, replica.release.service!),
     });
   }
+
+  /** Returns the node that was planned for a new replica. After a failed start, the placement chooses. */
+  #plannedNode({ id }: DesiredReplica): string | undefined {
+    const { target, rollout, memory } = this.#situation;
+    const isFirstTry = rollout.phase === "rolling" && memory.failureOf(`start ${id}`) === undefined;
+    return isFirstTry ? target.plannedNodes[id] : undefined;
+  }
+}
+
+/** Reports whether pinned folders keep a replica on the node of its predecessor, which has the template `earlier`. */
+export function followsFolders({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
+  const template = release.service!.template!;
+  const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
+    namedNode(template) === undefined;
+  // Further replicas follow the first one, or get a node of their own.
+  return stays && (slot === 1 || (template.onePerNode && earlier.onePerNode));
+}
+
+/** Returns the spawn request of a replica. `revision` is the key of the revision with these `services`. */
+export function replicaRequest(
+  replica: DesiredReplica,
+  { application, revision, services, imageDigest, healthIsOptional }: {
+    application: string;
+    revision: string;
+    services: readonly ServiceRelease[];
+    imageDigest?: string;
+    healthIsOptional?: boolean;
+  },
+): VmSpawnRequest {
+  const { slot, release } = replica, service = release.service!;
+  const declared = services.find((each) => each.service!.name === service.name)?.service ?? service;
+  const sharers = services.map((release) => release.service!)
+    .filter(({ name, template }) => name !== service.name && shareData(declared.template!, template!));
+  return create(VmSpawnRequestSchema, {
+    ...service.template!,
+    imageDigest: imageDigest ?? service.template!.imageDigest,
+    replica: create(ReplicaSchema, {
+      application,
+      service: service.name,
+      slot,
+      slotId: slotIdOf(application, replica),
+      isGlobal: service.isGlobal,
+      sticky: service.sticky,
+      revision,
+      sharers: sharers.map(({ name }) => name),
+      healthIsOptional,
+    }),
+  });
+}
+
+/**
+ * Returns those of the `others` that must stop before a replica starts: those that use its data and, if its service has `stopFirst`,
+ * or would listen in the same network, all of the service. For a global replica, only its node counts.
+ * `templates` has their templates by workload id, because a published request may lack mounts.
+ */
+export function inTheWay(
+  replica: DesiredReplica,
+  { application, others, templates }: {
+    application: string;
+    others: readonly ListedCopy[];
+    templates: ReadonlyMap<string, VmSpawnRequest>;
+  },
+): ListedCopy[] {
+  const ownSlot = slotIdOf(application, replica);
+  const { node, release: { service } } = replica, { networkMode } = service!.template!;
+  const sharesPorts = networkMode === "host" || joinedWorkload({ networkMode }) !== undefined;
+  return others.filter(({ isLive, nodeId, workload }) => {
+    if (!isLive || (node !== undefined && node.id !== nodeId)) return false;
+    const { sourceRequest } = workload;
+    const theirs = templates.get(workload.id) ?? sourceRequest;
+    const isReplaced = (service!.stopFirst || (sharesPorts && theirs?.networkMode === networkMode)) &&
+      sourceRequest?.replica?.service === service!.name;
+    // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
+    const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
+      [sourceRequest, theirs!].some(hasData);
+    return isReplaced || isPredecessor || (theirs !== undefined && shareData(service!.template!, theirs));
+  });
 }
 
 /** Reports whether two workloads have a volume in common, or can write to the same files of pinned folders. */

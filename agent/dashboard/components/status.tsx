@@ -9,12 +9,17 @@ const TONES: Readonly<Record<string, Tone>> = {
   healthy: "good",
   completed: "idle",
   sleeping: "idle",
+  stopped: "idle",
+  "partly stopped": "idle",
   starting: "busy",
   stopping: "busy",
   "backing-off": "warn",
   unhealthy: "bad",
   failed: "bad",
   unreachable: "bad",
+  // Results of the check
+  warning: "warn",
+  critical: "bad",
   // Nodes
   live: "good",
   cordoned: "warn",
@@ -23,6 +28,7 @@ const TONES: Readonly<Record<string, Tone>> = {
   // Applications and their revisions
   "rolling out": "busy",
   degraded: "warn",
+  down: "bad",
   removing: "busy",
   serving: "good",
   replaced: "idle",

@@ -13,6 +13,7 @@ import {
   formatRate,
 } from "../format.ts";
 import { LogView } from "./log_view.tsx";
+import { TerminalSection } from "./terminal.tsx";
 import { linkTo } from "../route.ts";
 import { Status, statusOf } from "../components/status.tsx";
 
@@ -60,6 +61,7 @@ export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) 
       </div>
       <Attributes cluster={cluster} workload={workload} />
       <Requests cluster={cluster} id={id} />
+      <TerminalSection id={id} />
       <LogView id={id} />
     </>
   );
@@ -94,7 +96,10 @@ function Attributes({ cluster, workload }: { cluster: Cluster; workload: Workloa
         </>
       )}
       <dt>Limits</dt>
-      <dd>{formatCount(milliCpus / 1000, "vCPU")}, {formatBytes(memoryBytes)}</dd>
+      <dd>
+        {milliCpus === 0 ? "all idle CPUs" : formatCount(milliCpus / 1000, "vCPU")},{" "}
+        {memoryBytes === 0n ? "a share of the node's memory" : formatBytes(memoryBytes)}
+      </dd>
       <dt>Running</dt>
       <dd>
         {runMs === undefined ? "no" : `for ${formatDuration(runMs)}`}, {formatCount(restarts, "restart")}

@@ -231,6 +231,16 @@ function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[
     const remedy = `see "hypercore info" on ${subject}`;
     found.push({ status: "critical", topic: "runtime", subject, text: probe.refusal, remedy });
   }
+  for (const failure of new Set(probe.portFailures)) {
+    const remedy = `the agent opens it within a minute once it is free on ${subject}`;
+    found.push({
+      status: "warning",
+      topic: "port",
+      subject,
+      text: `it cannot open host port ${failure}`,
+      remedy,
+    });
+  }
   const free = Number(probe.diskFreeBytes) / Number(probe.diskTotalBytes);
   if (free < Math.max(LOW_DISK, 2 * probe.diskReserve)) {
     found.push({
@@ -328,7 +338,8 @@ function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[
   });
 }
 
-function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
+/** Reports the workloads of live nodes whose backups are late or fail. */
+export function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
   return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
     const { backup } = state.sourceRequest!;
     if (backup === undefined || volumes.length === 0 || nodes.get(nodeId)?.life !== "live") return [];
@@ -350,7 +361,8 @@ function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
   });
 }
 
-function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
+/** Reports offsite backups that are late or fail. */
+export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
   if (offsite === undefined || (!offsite.isLate && offsite.problem === "")) return [];
   const { completeAtMs, everyMs, problem } = offsite;
   const age = completeAtMs === undefined

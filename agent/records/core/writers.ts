@@ -26,10 +26,13 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
   ...["member", "denied", "volume", "backup", "backup-key", "folder", "app-rollout", "schedule-run"]
     .map((kind) => [kind, "kept"] as const),
   ...[
+    "alert",
+    "webhook/problem",
     "certificate-order",
     "certificate-request",
     "offsite/progress",
     "offsite/recovery",
+    "sent-folder",
     "subnet",
     "tunnel",
   ]

@@ -35,24 +35,28 @@ export async function apps(
 function overview(applications: readonly AppState[]): string {
   const table = formatTable(
     ["NAME", "REVISION", "STATUS", "READY", "URL"],
-    applications.map(({ name, revision, status, services, urls }) => {
+    applications.map(({ name, revision, status, problem, services, urls }) => {
       const [ready, replicas] = [sum(services, "ready"), sum(services, "replicas")];
       return [
         name,
         revisionText(revision),
-        statusText({ status, services }),
+        statusText({ status, problem, services }),
         `${ready}/${replicas}`,
         urls.join(" "),
       ];
     }),
   );
-  return table + formatLines(applications.flatMap(volumeLines));
+  return table + formatLines([...applications.flatMap(volumeLines), ...applications.flatMap(imageLines)]);
 }
 
-function statusText({ status, services }: Pick<AppState, "status" | "services">): string {
-  return services.some(({ restoredAtMs }) => Object.keys(restoredAtMs).length > 0)
-    ? `${status}, restored`
-    : status;
+function statusText(
+  { status, problem, services }: Pick<AppState, "status" | "problem" | "services">,
+): string {
+  const isRestored = services.some(({ restoredAtMs }) => Object.keys(restoredAtMs).length > 0);
+  const hasFailedUpdate = problem !== "" && status !== "failed";
+  return [status, hasFailedUpdate && "last update failed", isRestored && "restored"].filter(Boolean).join(
+    ", ",
+  );
 }
 
 /** Returns a line for each volume of an application that is mirrored, or went back to a backup. */
@@ -67,6 +71,13 @@ function volumeLines({ name, services }: AppState): string[] {
   ).concat(Array.from(copies, ([volume, states]) => `copies of volume ${volume}: ${states}`));
 }
 
+/** Returns a line for each service whose tag has moved in its registry. */
+function imageLines({ name, services }: AppState): string[] {
+  return services.filter(({ newerImage }) => newerImage !== "").map((service) =>
+    `a newer ${service.image} exists; update with: hypercore restart ${name}/${service.name}`
+  );
+}
+
 function sum(services: readonly ServiceState[], field: "ready" | "replicas"): number {
   return services.reduce((total, service) => total + service[field], 0);
 }
@@ -76,14 +87,13 @@ function revisionText(revision: bigint): string {
 }
 
 function details(application: AppState, nowMs: number): string {
-  const { name, revision, status, problem, services, revisions, urls } = application;
-  const isServing = status === "failed" && revision !== 0n;
+  const { name, problem, troubles, services, revisions, urls } = application;
   const head = [
-    isServing
-      ? `${name}: the last rollout failed, revision ${revision} still serves`
-      : `${name}: ${statusText(application)}`,
-    ...(problem === "" ? [] : [problem]),
+    `${name}: ${statusText(application)}`,
+    ...troubles,
+    ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
     ...volumeLines(application),
+    ...imageLines(application),
     ...urls,
   ];
   return [
@@ -96,9 +106,15 @@ function details(application: AppState, nowMs: number): string {
   ].join("\n");
 }
 
-function serviceRow({ name, image, replicas, ready, workloadIds, volumes }: ServiceState): string[] {
+function serviceRow({ name, image, replicas, ready, stopped, workloadIds, volumes }: ServiceState): string[] {
   const data = Object.entries(volumes).map(([volume, node]) => `${volume} on ${node}`);
-  return [name, image, `${ready}/${replicas}`, workloadIds.join(" "), data.join(", ")];
+  return [
+    name,
+    image,
+    `${ready}/${replicas}${stopped > 0 ? ` (${stopped} stopped)` : ""}`,
+    workloadIds.join(" "),
+    data.join(", "),
+  ];
 }
 
 function revisionRow(revision: RevisionState, nowMs: number): string[] {
@@ -116,20 +132,23 @@ function revisionRow(revision: RevisionState, nowMs: number): string[] {
   ];
 }
 
-function appJson({ name, revision, status, problem, services, revisions, urls }: AppState) {
+function appJson({ name, revision, status, problem, troubles, services, revisions, urls }: AppState) {
   return {
     name,
     revision: Number(revision),
     status,
     problem: problem || undefined,
+    troubles: troubles.length > 0 ? troubles : undefined,
     urls,
     services: services.map((
-      { name, image, replicas, ready, workloadIds, volumes, copies, restoredAtMs },
+      { name, image, newerImage, replicas, ready, stopped, workloadIds, volumes, copies, restoredAtMs },
     ) => ({
       name,
       image,
+      newerImage: newerImage || undefined,
       replicas,
       ready,
+      stopped: stopped || undefined,
       workloadIds,
       volumes,
       ...(Object.keys(copies).length > 0 && { copies }),

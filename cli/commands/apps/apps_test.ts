@@ -46,11 +46,11 @@ Deno.test("apps lists applications, and the services, data and revisions of one"
   assert.match(out, /^shop: running\nhttp:/);
   assert.match(out, /^db +postgres:16 +1\/1 +d1 +shop_pg on n1$/m);
   assert.match(out, /^4 +5d +ann +deploy +serving +update web$/m);
-  const applications = [{ ...SHOP, status: "failed", problem: "it is unhealthy" }];
+  const applications = [{ ...SHOP, status: "down", troubles: ["db is down"], problem: "it is unhealthy" }];
   await using broken = await serveFakeApi({ apps: { list: () => ({ applications }) } });
   assert.match(
     (await runCli(["apps", "shop", "--api", broken.address])).out,
-    /^shop: the last rollout failed, revision 4 still serves\nit is unhealthy\n/,
+    /^shop: down, last update failed\ndb is down\nthe last rollout failed: it is unhealthy\n/,
   );
   const [service] = JSON.parse((await runCli(["apps", "shop", "--json", ...at])).out).services;
   assert.deepEqual(service.volumes, { shop_pg: "n1" });
@@ -123,6 +123,7 @@ Deno.test("a rollout shows its plan, its progress and its result", async () => {
 Deno.test("an interrupt ends the command, but not the rollout", async () => {
   await using api = await serveFakeApi({
     apps: {
+      list,
       async *remove(_request, { signal }) {
         yield {
           event: { case: "plan" as const, value: { changes: [{ service: "web", action: "remove" }] } },
@@ -147,6 +148,7 @@ Deno.test("remove prints each deleted volume, and each kept one with its command
   ];
   await using api = await serveFakeApi({
     apps: {
+      list,
       async *remove() {
         yield { event: { case: "plan" as const, value: { changes: [] } } };
         yield { event: { case: "outcome" as const, value: { volumes } } };

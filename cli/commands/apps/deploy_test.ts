@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
-import { reservedMemoryMib } from "../../../agent/spec/memory_limit.ts";
 
 const COMPOSE = `
 services:
@@ -60,10 +59,8 @@ Deno.test("deploy creates volumes with the files of folders, and then rolls the 
   const deployed = await deploy("--json");
   assert.equal(JSON.parse(deployed.out).revision, 1, deployed.err);
   assert.deepEqual(calls.splice(0), ["check shop nginx:1", "import shop.pages n2", "deploy shop nginx:1"]);
-  assert.doesNotMatch((await deploy()).err, /newer/);
+  assert.doesNotMatch((await deploy()).err, /creating/);
   assert.deepEqual(calls, ["check shop nginx:1", "deploy shop nginx:1"]);
-  await Deno.utime(`${dir}/pages/index.html`, 0, Date.now() / 1000 + 60);
-  assert.match((await deploy()).err, /pages has files that are newer than the volume shop\.pages/);
 
   await Deno.writeTextFile(`${dir}/compose.yaml`, "services: {web: {image: nginx, prots: []}}");
   const refused = await deploy();
@@ -84,17 +81,8 @@ Deno.test("deploy creates the volume of a folder on a node that can run its serv
   await using api = await serveFakeApi({
     apps: {
       async *deploy() {
+        yield { event: { case: "plan" as const, value: { volumeNodes: { "shop.rows": "n3" } } } };
         yield await Promise.resolve({ event: { case: "outcome" as const, value: {} } });
-      },
-    },
-    workloads: {
-      async *spawn({ constraints, ports, mounts, dryRun, ...request }) {
-        // Otherwise the node refuses a reservation of more than its default limit.
-        assert.equal(reservedMemoryMib(request), 1_024);
-        calls.push(
-          `${constraints} ${Object.keys(ports).length} ${mounts.map(({ source }) => source)} ${dryRun}`,
-        );
-        yield await Promise.resolve({ event: { case: "result" as const, value: { node: "n3" } } });
       },
     },
     volumes: {
@@ -118,6 +106,6 @@ Deno.test("deploy creates the volume of a folder on a node that can run its serv
     api.address,
   ]);
   assert.equal(code, 0, err);
-  assert.deepEqual(calls, ["disk=ssd 0 /srv/a true", "import shop.rows n3"]);
+  assert.deepEqual(calls, ["import shop.rows n3"]);
   await Deno.remove(dir, { recursive: true });
 });

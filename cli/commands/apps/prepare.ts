@@ -1,44 +1,56 @@
-import { join } from "node:path";
-import { requestedVolumes } from "../../../agent/spec/mounts.ts";
-import { groupWith } from "../../../agent/volumes/service_groups.ts";
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Application, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { type Api, apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
-import type { ComposeApplication, ImageBuild, VolumeSeed } from "../../compose/types.ts";
+import { apiError, CALL_TIMEOUT_MS } from "../../client/mod.ts";
+import type { ComposeApplication, ImageBuild } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
-import type { Interrupt } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import { pack } from "../../local_tar.ts";
 import { isOwnVariable } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
-import { importVolume } from "../volumes/volume.ts";
+import { sendFolders } from "./folders/mod.ts";
+import type { FolderOptions } from "./folders/send_edits.ts";
 
 /** Parameters for preparing an application's rollout. */
-export interface Preparation {
-  api: Api;
+export interface Preparation extends FolderOptions {
   action: string;
   application: Application;
-  interrupt: Interrupt;
+  /** Names of the services that are deployed; none for all. */
+  services?: string[];
+  pullPolicy?: string;
   io: Io;
 }
 
-/** Validates the application with a dry run on the agent, then builds images and creates volumes. */
+/** Validates the application with a dry run on the agent, then builds images and sends folders. */
 export async function prepare(
-  { seeds, builds }: Pick<ComposeApplication, "seeds" | "builds">,
+  { seeds, folderVolumes, builds }: Pick<ComposeApplication, "seeds" | "folderVolumes" | "builds">,
   preparation: Preparation,
 ): Promise<void> {
-  const { api, action, application, interrupt } = preparation;
+  const volumeNodes = preparation.isDryRun || seeds.length + builds.length === 0
+    ? {}
+    : await validate(preparation);
+  if (builds.length > 0 && !preparation.isDryRun) await build(builds, preparation);
+  if (seeds.length + folderVolumes.length > 0) {
+    await sendFolders({ seeds, folderVolumes }, { ...preparation, volumeNodes });
+  }
+}
+
+/** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. */
+async function validate(preparation: Preparation): Promise<Record<string, string>> {
+  const { api, action, application, services, pullPolicy, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
+  let volumeNodes = {};
   try {
-    for await (const _event of api.client(AppService).deploy({ application, dryRun: true }, call));
+    for await (
+      const { event } of api.client(AppService).deploy(
+        { application, services, pullPolicy, dryRun: true },
+        call,
+      )
+    ) {
+      if (event.case === "plan") volumeNodes = event.value.volumeNodes;
+    }
   } catch (error) {
     throw interrupt.error(action, () => apiError(action, api, error));
   }
-  if (builds.length > 0) await build(builds, preparation);
-  if (seeds.length > 0) await fillVolumes(seeds, preparation);
+  return volumeNodes;
 }
 
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
@@ -120,111 +132,4 @@ export async function buildImage(
   ]);
   const { code } = await child.status;
   if (code !== 0) throw new CommandError(`Cannot build "${image}": ${builder} ended with ${code}`);
-}
-
-/** Maximum number of local files whose time of change is compared with that of their volume. */
-const MAX_CHECKED = 10_000;
-/**
- * Fields of a spawn request that determine which nodes can run it. Without the others, such as ports, it is valid while an earlier
- * revision of the application runs.
- */
-const PLACEMENT_FIELDS = [
-  "imageRef",
-  "memory",
-  "memoryReservationBytes",
-  "cores",
-  "milliCpus",
-  "exceedsDefaults",
-  "devices",
-  "runtime",
-  "constraints",
-  "labels",
-] as const;
-
-/**
- * Creates the volumes that are initialized from local folders, unless they exist. Each volume is created on the node with another
- * volume of its group. If there is none, it is created on a node that suits the group or, failing that, the first service that mounts it.
- */
-async function fillVolumes(
-  seeds: readonly VolumeSeed[],
-  { api, application, interrupt, io }: Preparation,
-): Promise<void> {
-  const { signal } = interrupt;
-  const listed = await api.client(VolumeService).list({}, { signal })
-    .catch(api.failure("Cannot list the volumes"));
-  // A deleted volume whose backups remain is listed without a node.
-  const volumes = listed.volumes.filter(({ node }) => node !== "");
-  const nodes = new Map(volumes.map(({ name, node }) => [name, node]));
-  for (const { volume, folder, services } of seeds) {
-    const existing = volumes.find(({ name }) => name === volume);
-    if (existing !== undefined) {
-      if (hasNewerFile(folder, Number(existing.createdAtMs))) {
-        await io.err(
-          `note: ${
-            printable(folder)
-          } has files that are newer than the volume ${volume}, which keeps its own; ` +
-            "`hypercore cp` copies files into a service\n",
-        );
-      }
-      continue;
-    }
-    await io.err(`creating volume ${volume} from ${printable(folder)}\n`);
-    const first = application.services.find(({ name }) => services.includes(name))!.template!;
-    const group = groupWith(
-      [volume],
-      application.services.map(({ template }) => template!),
-      requestedVolumes,
-    );
-    const wanted = group.volumes.map((name) => nodes.get(name)).find((node) => node !== undefined) ??
-      (group.members.length > 1
-        ? await nodeFor(withNeedsOf(first, group.members), { api, signal })
-        : undefined) ??
-      await nodeFor(first, { api, signal });
-    const archive = pack(folder, { name: ".", isDirectory: true, keepsOwners: true, signal });
-    nodes.set(volume, await importVolume({ name: volume, node: wanted, archive }, { api, interrupt }));
-  }
-}
-
-/** Reports whether a folder has a file that was changed after `sinceMs`. Checks up to {@linkcode MAX_CHECKED} files. */
-function hasNewerFile(folder: string, sinceMs: number): boolean {
-  let left = MAX_CHECKED;
-  const visit = (path: string): boolean =>
-    Deno.readDirSync(path).some(({ name, isDirectory }) => {
-      if (left-- <= 0) return false;
-      const entry = join(path, name);
-      return isDirectory ? visit(entry) : (Deno.lstatSync(entry).mtime?.getTime() ?? 0) > sinceMs;
-    });
-  try {
-    return visit(folder);
-  } catch {
-    return false; // another user's folder, or one in which a program deletes files
-  }
-}
-
-/** Returns a request that has the constraints and the folders of all services of a group. */
-function withNeedsOf(template: VmSpawnRequest, members: readonly VmSpawnRequest[]): VmSpawnRequest {
-  return {
-    ...template,
-    constraints: [...new Set(members.flatMap(({ constraints }) => constraints))],
-    mounts: members.flatMap(({ mounts }) => mounts).map((mount, i) => ({ ...mount, target: `/mnt/${i}` })),
-  };
-}
-
-/** Returns the name of a node that meets a service's constraints. Returns undefined if none has offered to run the service. */
-async function nodeFor(
-  template: VmSpawnRequest,
-  { api, signal }: { api: Api; signal: AbortSignal },
-): Promise<string | undefined> {
-  const needs = Object.fromEntries(PLACEMENT_FIELDS.map((field) => [field, template[field]]));
-  // A node can lack or forbid a bind-mounted folder. The volumes do not exist yet.
-  const mounts = template.mounts.filter(({ type }) => type === "bind");
-  try {
-    const events = api.client(WorkloadService).spawn({ ...needs, mounts, dryRun: true }, {
-      signal,
-      timeoutMs: CALL_TIMEOUT_MS,
-    });
-    for await (const { event } of events) if (event.case === "result") return event.value.node;
-  } catch {
-    signal.throwIfAborted(); // the rollout reports why no node accepts the service
-  }
 }

@@ -22,6 +22,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import { versionInfo } from "../../version.ts";
+import { firstAllowlist } from "../../../agent/node/allowances.ts";
 
 const NO_CHANGE = "nothing to change\n";
 
@@ -62,6 +63,10 @@ export async function install(
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: await readAgentSettings(read) });
   const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
+  // An upgrade must not allow more than before.
+  if (!existsSync(machine.root + executablePath(options)) || settings === undefined) {
+    files.push({ ...firstAllowlist((await readAgentSettings(read)).dataDir), isSettings: true });
+  }
   const steps = planInstall(files, options, {
     read,
     executable: isCurrent ? undefined : binary,

@@ -7,6 +7,7 @@ import { type WorkloadJson, workloadJson } from "../../output/json.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { formatAge, formatAttributes, printable } from "../../output/mod.ts";
 import { portsText, restartsText, statusText } from "./list.ts";
+import { resolveName } from "../project.ts";
 
 /** Maximum length of a value in the output without `--json`. */
 const MAX_VALUE_LENGTH = 2_000;
@@ -17,7 +18,7 @@ export async function inspect(
   options: ClientOptions & { json?: true },
   io: Io,
 ): Promise<number> {
-  const id = requireId(given);
+  const id = requireId(await resolveName(given, { options, io, isReadOnly: true }));
   const api = connectApi(options, io);
   const answer = await api.client(WorkloadService).inspect({ id })
     .catch(api.failure(`Cannot inspect "${id}"`));
@@ -60,7 +61,7 @@ function attributesOf(
     ["created", age(createdAt)],
     ["started", age(startedAt)],
     ["restarts", restartsText(workload)],
-    ["limits", `${workload.cpus} vCPU, ${workload.memoryMib} MiB`],
+    ["limits", limitsText(workload)],
     ["VM", vm && `${vm.provider}, ${vm.accelerator}, kernel ${vm.kernel}`],
     ["address", address],
     ["networks", workload.networks.join(", ")],
@@ -70,10 +71,15 @@ function attributesOf(
   return attributes.map(([name, value = ""]) => [name, printable(value, MAX_VALUE_LENGTH)]);
 }
 
+function limitsText({ cpus, memoryMib }: { cpus: number; memoryMib: number }): string {
+  const memory = memoryMib === 0 ? "a share of the node's memory" : `${memoryMib} MiB`;
+  return `${cpus === 0 ? "all idle CPUs" : `${cpus} vCPU`}, ${memory}`;
+}
+
 /** Returns the limits that `inspect --json` prints in addition to the fields of `list --json`. Unset limits are null. */
 function limitsOf(request: VmSpawnRequest | undefined) {
   return {
-    processes: request?.pidsLimit ?? null,
+    processes: request?.pidsLimit || null,
     connections: request?.connectionsLimit || null,
     openFilesPerProcess: request?.openFilesLimit || null,
     diskBytes: Number(request?.diskBytes) || null,

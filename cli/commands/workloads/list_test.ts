@@ -3,6 +3,7 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { type FakeApi, serveFakeApi } from "../../testing/fake_api.ts";
 import { against } from "../../testing/against.ts";
 import { runCli } from "../../testing/run_cli.ts";
+import { portsText } from "./list.ts";
 
 Deno.test("list prints a table, ids, or a JSON array", async () => {
   const cluster: FakeApi["cluster"] = {
@@ -52,10 +53,12 @@ Deno.test("list shows why a workload has ended beside its status", async () => {
     { id: "w2", status: "running", exitReason: "unhealthy", restarts: 2 },
     { id: "w3", status: "backing-off", exitCode: 1, reason: "ended: exit code 1" },
     { id: "w4", status: "backing-off", exitCode: 1, reason: "Cannot restart it: the disk is full" },
+    { id: "w5", status: "unreachable", health: "healthy" },
   ];
   const cluster: FakeApi["cluster"] = { list: () => ({ states: [{ workloads }] }) };
   const { out } = await against({ cluster }, ["list"]);
   assert.match(out, /^w1 .* failed \(out of memory\) +- +0 .*\nw2 .* running +- +2 \(unhealthy\) /m);
+  assert.match(out, /^w5 .* unreachable +- /m);
   assert.match(out, /^w3 .* backing-off \(1\) +- +0 .*\nw4 .* backing-off +- +0 /m);
 });
 
@@ -84,7 +87,7 @@ Deno.test("stop takes the id as argument or by --id, and cluster stop is the sam
       return { id: "n1", ip: "" };
     },
   };
-  assert.equal((await against({ cluster }, ["stop", "w1", "--grace", "9"])).out, "w1\n");
+  assert.equal((await against({ cluster }, ["stop", "w1", "--grace", "9ms"])).out, "w1\n");
   assert.equal(
     (await against({ cluster }, ["stop", "--id", "w2", "--json"])).out,
     '{"id":"w2","node":"n1"}\n',
@@ -131,4 +134,12 @@ Deno.test("info reports when workloads of failed nodes are rescheduled", async (
     const node: FakeApi["node"] = { info: () => ({ respawn, respawnsAll, quorumMembers, quorumAlive }) };
     assert.match((await against({ node }, ["info"])).out, text);
   }
+});
+
+Deno.test("consecutive ports are listed as a range", () => {
+  const ports = { 80: 3000, 8000: 9000, 8001: 9001, 8002: 9002 };
+  assert.equal(
+    portsText({ ports, http2Ports: [8002], published: [] }),
+    "80:3000,8000-8001:9000-9001,8002:9002/h2c",
+  );
 });

@@ -8,10 +8,18 @@ import type {
 import { VM_PROVIDERS, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { accumulated, collected, jsonOption, type OptionsOf, parsed } from "../../options/mod.ts";
+import {
+  accumulated,
+  collected,
+  impliedOption,
+  jsonOption,
+  type OptionsOf,
+  parsed,
+} from "../../options/mod.ts";
+import { onlyFlag } from "../../options/settings.ts";
 import { printable } from "../../output/mod.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
-import { parseMount, parseVolume } from "../../parse/mounts.ts";
+import { parseMount, parseTmpfs, parseVolume } from "../../parse/mounts.ts";
 import { parseSecret, secretFields } from "../../parse/secrets.ts";
 import {
   parseBytes,
@@ -60,7 +68,7 @@ export type RunOptions =
     & OptionsOf<typeof addPlacementOptions>
     & OptionsOf<typeof addResourceOptions>
   >
-  & { rm?: true; detachKeys: string };
+  & { rm?: true; deps: boolean; yes?: true; detachKeys: string };
 
 /** Request to start a workload. */
 export type SpawnMessage = MessageInitShape<typeof VmSpawnRequestSchema> & { imageRef: string };
@@ -92,7 +100,15 @@ export function spawnRequest(
     http2Ports: [...ports].filter(([, { isHttp2 }]) => isHttp2).map(([hostPort]) => hostPort),
     publish: options.publish,
     name: options.name ?? workloadName(hac),
-    networks: options.network,
+    ...networkFields(options.network),
+    privileged: options.privileged,
+    hostNamespaces: Object.entries({
+      pid: options.pid,
+      ipc: options.ipc,
+      uts: options.uts,
+      cgroup: options.cgroupns,
+    })
+      .flatMap(([name, mode]) => mode === "host" ? name : []),
     domains: options.domain,
     responseTimeoutMs: options.responseTimeout,
     idleTimeoutMs: options.idleTimeout,
@@ -116,7 +132,7 @@ export function spawnRequest(
     health: healthRequest(options),
     shmSizeBytes: BigInt(options.shmSize ?? 0),
     dns: options.dns,
-    mounts: [...(options.volume ?? []), ...(options.mount ?? [])],
+    mounts: [...(options.volume ?? []), ...(options.mount ?? []), ...(options.tmpfs ?? [])],
     volumeCopies: Math.max(0, ...(options.volume ?? []).map(({ copies = 0 }) => copies)),
     userns: options.userns,
     backup: options.backup,
@@ -140,6 +156,22 @@ export function spawnRequest(
   };
 }
 
+/** Separates the values of `--network` into private networks and a network mode. Throws {@linkcode UsageError}. */
+function networkFields(names?: string[]): Pick<SpawnMessage, "networks" | "networkMode"> {
+  const networkMode = names?.find(isNetworkMode);
+  if (networkMode === undefined) return { networks: names };
+  if (names!.length > 1) throw new UsageError(`--network ${printable(networkMode)} excludes other networks`);
+  return { networkMode };
+}
+
+function isNetworkMode(text: string): boolean {
+  return /^(host|none|container:.+)$/.test(text);
+}
+
+function namespaceOption<Flags extends string>(flags: Flags, shared: string) {
+  return new Option(flags, `host: share the node's ${shared}`).choices(["host", "private"] as const);
+}
+
 /** Adds the options of `hypercore run`. Returns a function that reads their values after parsing. */
 export function addRunOptions(command: Command): () => RunOptions {
   addProgramOptions(command);
@@ -148,7 +180,11 @@ export function addRunOptions(command: Command): () => RunOptions {
   addKernelOptions(command);
   addPlacementOptions(command);
   addResourceOptions(command);
+  command.option("-T, --no-tty", "allocate no terminal, which a service gets on one");
   const whole = command.option("--rm", "remove the container after its end")
+    .option("--no-deps", "do not start the services that a service depends on")
+    .addOption(onlyFlag(new Option("-y, --yes", "allow what the project reaches outside itself")))
+    .addOption(impliedOption("--build"))
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
   return () => whole.opts();
 }
@@ -165,6 +201,7 @@ export function addSpawnOptions(command: Command): () => SpawnOptions {
   addResourceOptions(command);
   addRequestOptions(command);
   addHealthOptions(command);
+  command.addOption(impliedOption("-d, --detach"));
   return () => command.opts();
 }
 
@@ -182,7 +219,11 @@ function addImageOptions(command: Command) {
 function addProgramOptions(command: Command) {
   return command
     .addOption(
-      collected("--env <K=V|K>", "environment variable; K alone takes its value from here", parseEnvEntry),
+      collected(
+        "-e, --env <K=V|K>",
+        "environment variable; K alone takes its value from here",
+        parseEnvEntry,
+      ),
     )
     .addOption(
       collected("--env-file <file>", "environment variables as in Docker's env files", (path) => path),
@@ -216,8 +257,8 @@ function addProgramOptions(command: Command) {
 function addProcessOptions(command: Command) {
   return command
     .option("--entrypoint <program>", "replaces the image's entrypoint and command; empty for none")
-    .option("--user <user[:group]>", "user of the main process, by name in the image or by number")
-    .option("--workdir <path>", "working directory of the main process")
+    .option("-u, --user <user[:group]>", "user of the main process, by name in the image or by number")
+    .option("-w, --workdir <path>", "working directory of the main process")
     .option("--init", "run an init process that forwards signals and reaps zombies")
     .option("--stop-signal <signal>", "signal that asks the workload to end, e.g. SIGQUIT")
     .addOption(
@@ -230,11 +271,16 @@ function addSecurityOptions(command: Command) {
   return command
     .addOption(collected("--cap-add <capability>", "adds a capability, e.g. NET_ADMIN", (name) => name))
     .addOption(collected("--cap-drop <capability>", "removes a capability, or ALL", (name) => name))
+    .option("--privileged", "give it all capabilities and devices of its node, without confinement")
+    .addOption(namespaceOption("--pid <mode>", "processes"))
+    .addOption(namespaceOption("--ipc <mode>", "shared memory"))
+    .addOption(namespaceOption("--uts <mode>", "host name"))
+    .addOption(namespaceOption("--cgroupns <mode>", "view of the cgroups"))
     .option("--read-only", "make its root file system read-only; volumes stay writable")
     .addOption(
       collected(
         "--security-opt <key=value>",
-        "no-new-privileges=false, seccomp=FILE, apparmor=PROFILE, or unconfined for the last two",
+        "no-new-privileges=false, seccomp=FILE, apparmor=PROFILE, or unconfined for these two and systempaths",
         parseSecurityOpt,
       ),
     );
@@ -253,8 +299,8 @@ function addKernelOptions(command: Command) {
     .addOption(
       collected(
         "--network <name>",
-        "private network, whose members reach each other by name",
-        parseNetworkName,
+        "private network, whose members reach each other by name; or host, none, container:NAME",
+        (text) => isNetworkMode(text) ? text : parseNetworkName(text),
       ),
     )
     .addOption(
@@ -285,7 +331,7 @@ function addKernelOptions(command: Command) {
 function addPlacementOptions(command: Command) {
   return command
     .addOption(parsed("--name <name>", "name, usable wherever an id is", parseName))
-    .addOption(collected("--label <K=V>", "label that policies select by", parsePair))
+    .addOption(collected("-l, --label <K=V>", "label that policies select by", parsePair))
     .addOption(
       new Option(
         "--policy <file|name>",
@@ -327,7 +373,7 @@ function addResourceOptions(command: Command) {
   return command
     .addOption(parsed("--cpu <count>", "vCPUs, e.g. 2 or 0.5 (default: 1)", parseMilliCpus))
     .addOption(
-      parsed("--mem <MiB>", "memory in MiB or with unit, e.g. 512 or 2g (default: 512)", parseMemoryMib),
+      parsed("-m, --mem <MiB>", "memory in MiB or with unit, e.g. 512 or 2g (default: 512)", parseMemoryMib),
     )
     .addOption(
       parsed(
@@ -367,7 +413,7 @@ function addResourceOptions(command: Command) {
     .addOption(parsed("--shm-size <bytes>", "size of /dev/shm, e.g. 256m (default: 64m)", parseBytes))
     .addOption(
       collected(
-        "--volume <name:path[:ro]>",
+        "-v, --volume <name:path[:ro]>",
         "volume, which keeps its data; also :copies=2,size=10g",
         parseVolume,
       ),
@@ -379,6 +425,7 @@ function addResourceOptions(command: Command) {
         parseMount,
       ),
     )
+    .addOption(collected("--tmpfs <path[:options]>", "folder in memory, e.g. /run:exec,size=64m", parseTmpfs))
     .addOption(
       parsed(
         "--backup <every=…,stores=…,keep=…,restore-after=…>",
@@ -394,14 +441,14 @@ function addRequestOptions(command: Command) {
     .addOption(
       accumulated(
         "--ports <host:container[/h2c],…>",
-        "host ports to serve the workload's URL on: HTTP and WebSocket only; /h2c for gRPC",
+        "HTTP ports that workloads share, routed by the host name of their URLs; /h2c for gRPC",
         (text, previous: Map<number, PortTarget> | undefined) => parsePorts(text, previous),
       ),
     )
     .addOption(
       collected(
         "-p, --publish <[ip:]host:port[/udp]>",
-        "TCP or UDP port or range on every node that leads to the workload; /proxy for the PROXY protocol",
+        "as in Docker: a TCP or UDP port or range of its own, on every node; /proxy for the PROXY protocol",
         parsePublished,
       ),
     )
@@ -507,9 +554,10 @@ export function logLimits(
  * {@linkcode UsageError}.
  */
 export function securityRequest(given: readonly SecurityOpt[] = [], io: Pick<Io, "readTextFile">) {
-  const request = { newPrivileges: false, seccomp: "", apparmor: "" };
+  const request = { newPrivileges: false, seccomp: "", apparmor: "", unconfinedPaths: false };
   for (const option of given) {
     if (option.kind === "no-new-privileges") request.newPrivileges = !option.value;
+    else if (option.kind === "systempaths") request.unconfinedPaths = true;
     else if (option.kind === "apparmor") request.apparmor = option.value;
     else request.seccomp = option.value === "unconfined" ? option.value : readProfile(option.value, io);
   }
@@ -560,6 +608,7 @@ function healthRequest(
 /** Parsed value of `--security-opt`. */
 export type SecurityOpt =
   | { kind: "no-new-privileges"; value: boolean }
+  | { kind: "systempaths"; value: "unconfined" }
   /** `unconfined`, or the path of a profile. */
   | { kind: "seccomp"; value: string }
   /** `unconfined`, or the name of a profile. */
@@ -571,11 +620,12 @@ export function parseSecurityOpt(text: string): SecurityOpt {
   if (kind === "no-new-privileges" && ["", "true", "false"].includes(value)) {
     return { kind, value: value !== "false" };
   }
+  if (kind === "systempaths" && value === "unconfined") return { kind, value };
   if ((kind === "seccomp" || kind === "apparmor") && value !== "") return { kind, value };
   throw new Error(
     `"${
       printable(text)
-    }" is none of no-new-privileges=true|false, seccomp=unconfined|FILE, apparmor=unconfined|PROFILE`,
+    }" is none of no-new-privileges=true|false, seccomp=unconfined|FILE, apparmor=unconfined|PROFILE, systempaths=unconfined`,
   );
 }
 

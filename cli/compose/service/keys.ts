@@ -1,13 +1,9 @@
 import { resolve } from "node:path";
 import { create } from "@bufbuild/protobuf";
-import { MAX_PIDS, parseSecurity } from "../../../agent/spec/container_options.ts";
+import { MAX_PIDS } from "../../../agent/spec/container_options.ts";
 import { MAX_GRACE_MS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
 import { parseLabels } from "../../../agent/spec/mod.ts";
-import {
-  RuntimeSelectionSchema,
-  UlimitSchema,
-  VmSpawnRequestSchema,
-} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeSelectionSchema, UlimitSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   logLimits,
   parseSecurityOpt,
@@ -36,6 +32,7 @@ import {
   invalid,
   isNull,
   itemsOf,
+  type Notes,
   parsedBy,
   requiredEntry,
   textOf,
@@ -68,11 +65,11 @@ export const PROCESS_KEYS: KeyReaders = {
   image(value, { template }) {
     template.imageRef = parsedBy(value, parseImageRef);
   },
-  command(value, { template }) {
-    template.args = wordsOf(value);
+  command(value, { project, template }) {
+    template.args = wordsOf(value, project.notes);
   },
-  entrypoint(value, { template }) {
-    const words = wordsOf(value);
+  entrypoint(value, { project, template }) {
+    const words = wordsOf(value, project.notes);
     template.entrypoint = words.length === 0 ? [""] : words;
   },
   environment: readEnvironment,
@@ -119,33 +116,13 @@ export const PROCESS_KEYS: KeyReaders = {
     }
     template.constraints.push(`node.arch=${architecture}`);
   },
-  pull_policy(value, { project }) {
-    const text = textOf(value);
-    if (
-      !/^(always|never|build|if_not_present|missing|refresh|daily|weekly|every_([0-9]+[wdhms])+)$/.test(text)
-    ) {
-      throw invalid(
-        value,
-        `"${printable(text)}" is none of always, never, missing, build, daily, weekly and every_TIME`,
-      );
-    }
-    if (text === "never") project.notes.add(value, "an image that no node has is pulled nevertheless");
-  },
   labels: readLabels,
 };
 
 /** Readers for the Compose keys that configure a service's privileges, kernel limits and devices. */
 export const SECURITY_KEYS: KeyReaders = {
-  cap_add(value, { project, section, template }) {
-    const userns = entryOf(section, "userns_mode") === undefined ? "" : "host";
-    for (const item of itemsOf(value)) {
-      try {
-        parseSecurity(create(VmSpawnRequestSchema, { capAdd: [textOf(item)], userns }));
-        template.capAdd.push(textOf(item));
-      } catch (error) {
-        project.notes.add(item, `the service does not get it: ${(error as Error).message}`);
-      }
-    }
+  cap_add(value, { template }) {
+    template.capAdd = textsOf(value);
   },
   cap_drop(value, { template }) {
     template.capDrop = textsOf(value);
@@ -153,12 +130,8 @@ export const SECURITY_KEYS: KeyReaders = {
   read_only(value, { template }) {
     template.readOnly = booleanOf(value);
   },
-  privileged(value) {
-    if (!booleanOf(value)) return;
-    throw invalid(
-      value,
-      "it would give the service control of its node; give what it needs by cap_add and devices",
-    );
+  privileged(value, { template }) {
+    template.privileged = booleanOf(value);
   },
   userns_mode(value, { template }) {
     if (textOf(value) !== "host") throw invalid(value, 'it can only be "host"');
@@ -273,14 +246,20 @@ export const RESOURCE_KEYS: KeyReaders = {
 /** Readers for the keys of `deploy`. */
 export const DEPLOY_KEYS: KeyReaders = {
   replicas: readReplicas,
-  mode(value) {
-    if (textOf(value) !== "replicated") {
-      throw invalid(value, "only services with a number of replicas are supported, not one per node");
+  mode(value, { project, service }) {
+    const [, mode, job] = /^(replicated|global)(-job)?$/.exec(textOf(value)) ?? [];
+    if (mode === undefined) throw invalid(value, "it must be replicated or global");
+    service.isGlobal = mode === "global";
+    if (job !== undefined) {
+      project.notes.add(
+        value,
+        `it counts as ${mode}; the restart policy decides whether a replica completes`,
+      );
     }
   },
   endpoint_mode() {},
   labels(value, { project }) {
-    project.notes.add(value, "they have no effect; policies select by the service's own labels");
+    project.notes.add(value, "policies select by the service's own labels, not by these");
   },
   resources(value, draft) {
     for (const [key, entry] of entriesOf(entryOf(value, "limits"))) {
@@ -342,7 +321,6 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   annotations: "they have no effect",
   attach: "it has no effect; `hypercore logs -f` follows the output",
   blkio_config: "it has no effect",
-  cgroup: "a service always has its own cgroup",
   cgroup_parent: "it has no effect",
   cpu_count: "it has no effect; cpus limits the CPU time",
   cpu_percent: "it has no effect; cpus limits the CPU time",
@@ -365,7 +343,6 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   memswap_limit: "services do not swap",
   oom_kill_disable: "it has no effect",
   oom_score_adj: "it has no effect; mem_reservation keeps memory for a service",
-  pull_refresh_after: "it has no effect",
   storage_opt: "it has no effect",
 };
 
@@ -374,14 +351,11 @@ const REFUSED: Readonly<Record<string, string>> = {
   credential_spec: "only services for Linux are supported",
   isolation: "only services for Linux are supported",
   models: "language models are not supported",
-  pid: "a service cannot see the processes of its node or of other services",
   post_start: "commands after the start are not supported",
   pre_start: "commands before the start are not supported",
   pre_stop: "commands before the stop are not supported",
   provider: "only services with an image are supported",
   use_api_socket: "a service cannot control its node",
-  uts: "a service always has its own host name",
-  volumes_from: "name the volumes of the other service in volumes",
 };
 
 /** Readers for unsupported keys of Compose: they ignore the key with a note, or reject it. */
@@ -396,15 +370,19 @@ export const OTHER_KEYS: KeyReaders = {
       throw invalid(value, reason);
     }]),
   ),
-  ipc(value) {
-    if (["private", "shareable", "none"].includes(textOf(value))) return;
-    throw invalid(value, "a service cannot share memory with its node or with other services");
-  },
 };
 
-/** Returns the words of a command. A string is split as a shell does; a list is used unchanged. */
-function wordsOf(value: Value): string[] {
-  return value.kind === "list" ? value.items.map(textOf) : parsedBy(value, shellWords);
+/** Returns the words of a command. A string is split as Docker Compose does; a list is used unchanged. */
+function wordsOf(value: Value, notes: Notes): string[] {
+  if (value.kind === "list") return value.items.map(textOf);
+  const { words, operator } = parsedBy(value, shellWords);
+  if (operator !== undefined) {
+    notes.add(
+      value,
+      `it ends before its first "${operator}", as in Docker Compose; quote that, or run a shell: sh -c '…'`,
+    );
+  }
+  return words;
 }
 
 /** Reads `env_file` and `environment`. Variables in `environment` take precedence. */
@@ -423,7 +401,10 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
   for (const [name, value] of own) {
     const text = isNull(value) ? project.variables.get(name, value.path) : textOf(value);
     if (text !== undefined) variables.set(name, text);
-    else variables.delete(name);
+    else {
+      variables.delete(name);
+      project.notes.add(value, "a variable without a value keeps that of the image, if there is one");
+    }
     try {
       parseEnvEntry(`${name}=${text ?? ""}`);
     } catch (error) {
@@ -471,13 +452,6 @@ function readLabels(value: Value, { project, template }: ServiceDraft): void {
       continue;
     }
     Object.assign(template.labels, label);
-  }
-  const proxy = [...entriesOf(value).keys()].find((name) => /^(traefik\.|caddy|VIRTUAL_HOST)/.test(name));
-  if (proxy !== undefined) {
-    project.notes.add(
-      value,
-      "labels of a reverse proxy have no effect; x-hypercore: {domains: […]} gives a service its domains",
-    );
   }
 }
 
@@ -533,9 +507,8 @@ function readCpus(value: Value, draft: ServiceDraft): void {
 
 function readPids(value: Value, draft: ServiceDraft): void {
   const text = textOf(value);
-  const limit = text === "-1" || text === "0"
-    ? MAX_PIDS
-    : parsedBy(value, (count) => parseInteger(count, 1, MAX_PIDS));
+  if (text === "-1" || text === "0") return;
+  const limit = parsedBy(value, (count) => parseInteger(count, 1, MAX_PIDS));
   setLimit(draft, "pidsLimit", { value, limit });
 }
 

@@ -13,12 +13,17 @@ import { CONTENT_KEYS } from "./content_keys.ts";
 import { readDependencies } from "../dependencies.ts";
 import { readExtension } from "./extension.ts";
 import { readHealthCheck } from "./health.ts";
+import { completeNamespaces, NAMESPACE_KEYS } from "./namespace_keys.ts";
 import { completeNetworks, NETWORK_KEYS } from "./network_keys.ts";
 import { OTHER_KEYS, PROCESS_KEYS, RESOURCE_KEYS, SECURITY_KEYS } from "./keys.ts";
 import { completeFolders } from "./pinned_folders.ts";
+import { PULL_KEYS } from "./pull_policy.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 import { entriesOf, entryOf, invalid, isNull, type Value } from "../value.ts";
-import { readTmpfs, readVolumes } from "./volumes.ts";
+import { readTmpfs } from "./volume_entry.ts";
+import { readVolumes } from "./volumes.ts";
+import { inheritVolumes } from "./volumes_from.ts";
+import { serviceNameOf } from "../../parse/values.ts";
 
 /** Readers for the keys of a service in Compose. */
 export const SERVICE_KEYS: KeyReaders = {
@@ -26,10 +31,13 @@ export const SERVICE_KEYS: KeyReaders = {
   ...SECURITY_KEYS,
   ...RESOURCE_KEYS,
   ...NETWORK_KEYS,
+  ...NAMESPACE_KEYS,
   ...CONTENT_KEYS,
+  ...PULL_KEYS,
   ...OTHER_KEYS,
   healthcheck: readHealthCheck,
   volumes: readVolumes,
+  volumes_from() {}, // see inheritVolumes
   tmpfs: readTmpfs,
   depends_on: readDependencies,
   build() {}, // see readApplication
@@ -51,9 +59,11 @@ export async function readService(key: string, { section, project }: { section: 
     if (read === undefined) throw invalid(value, "there is no such key in Compose");
     await read(value, draft);
   }
+  await inheritVolumes(draft, parseServiceName);
   const extension = entryOf(section, "x-hypercore");
   if (extension !== undefined) readExtension(extension, draft);
   completeNetworks(draft, key);
+  completeNamespaces(draft);
   completeFolders(draft);
   if (template.imageRef === "" && entryOf(section, "build") === undefined) {
     throw invalid(section, "it has neither image nor build");
@@ -65,7 +75,7 @@ export async function readService(key: string, { section, project }: { section: 
 
 /** Validates a service's name, and converts it to a DNS label. */
 function parseServiceName(key: string, section: Value): string {
-  const name = key.toLowerCase().replace(/[._]+/g, "-");
+  const name = serviceNameOf(key);
   if (/^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/.test(name)) return name;
   throw invalid(section, `"${printable(key)}" is no name for a service, which has letters, digits, - and _`);
 }

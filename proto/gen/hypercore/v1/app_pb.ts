@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { BackupPolicy, VmSpawnRequest, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
+import type { BackupPolicy, VmSpawnRequest, VmSpawnResponseSchema, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
 import { file_cluster_services_api_cluster } from "../../cluster/services/api/cluster_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/app.proto.
  */
 export const file_hypercore_v1_app: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQinwIKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBIYChBleHRlcm5hbF92b2x1bWVzGAggAygJEjsKD2RlY2xhcmVkX2JhY2t1cBgJIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSJTCgpEZXBlbmRlbmN5Eg8KB3NlcnZpY2UYASABKAkSEQoJY29uZGl0aW9uGAIgASgJEg8KB3Jlc3RhcnQYAyABKAgSEAoIb3B0aW9uYWwYBCABKAgiJwoHQ29udGVudBIOCgZkaWdlc3QYASABKAkSDAoEZGF0YRgCIAEoDCKEAQoNRGVwbG95UmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIPCgdkcnlfcnVuGAIgASgIEjIKBmJhY2t1cBgDIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeSI4Cg9Sb2xsYmFja1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIcmV2aXNpb24YAiABKAQikAEKDFNjYWxlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRI6CghyZXBsaWNhcxgCIAMoCzIoLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEiOQoRUmVzdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCSIzChJVcGRhdGVJbWFnZVJlcXVlc3QSCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJIj8KEFJlbW92ZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSFgoOcmVtb3ZlX3ZvbHVtZXMYAiABKAgiJwoQQmFja3VwQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJNChFCYWNrdXBBcHBSZXNwb25zZRInCgZtb21lbnQYASABKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50Eg8KB2ZvbGRlcnMYAiADKAkiOgoJQXBwTW9tZW50Eg0KBWF0X21zGAEgASgDEg8KB3ZvbHVtZXMYAiADKAkSDQoFbm9kZXMYAyADKAkiLAoVTGlzdEFwcEJhY2t1cHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIlcKFkxpc3RBcHBCYWNrdXBzUmVzcG9uc2USKAoHbW9tZW50cxgBIAMoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQSEwoLdW5yZWFjaGFibGUYAiADKAkiNwoRUmVzdG9yZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDQoFYXRfbXMYAiABKAMidwoSUmVzdG9yZUFwcFJlc3BvbnNlEg0KBWF0X21zGAEgASgDEi0KB3ZvbHVtZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuUmVwbGFjZWRWb2x1bWUSEQoJdW5jaGFuZ2VkGAMgAygJEhAKCHByb2JsZW1zGAQgAygJIj0KDlJlcGxhY2VkVm9sdW1lEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIPCgdrZXB0X2FzGAMgASgJIiwKFUFja25vd2xlZGdlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIpChZBY2tub3dsZWRnZUFwcFJlc3BvbnNlEg8KB3ZvbHVtZXMYASADKAkilwEKDFJvbGxvdXRFdmVudBIiCgRwbGFuGAEgASgLMhIuaHlwZXJjb3JlLnYxLlBsYW5IABIpCgRzdGVwGAIgASgLMhkuaHlwZXJjb3JlLnYxLlJvbGxvdXRTdGVwSAASLwoHb3V0Y29tZRgDIAEoCzIcLmh5cGVyY29yZS52MS5Sb2xsb3V0T3V0Y29tZUgAQgcKBWV2ZW50ImcKBFBsYW4SEAoIcmV2aXNpb24YASABKAQSLAoHY2hhbmdlcxgCIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlEg0KBW5vdGVzGAMgAygJEhAKCHdhcm5pbmdzGAQgAygJIlsKDVNlcnZpY2VDaGFuZ2USDwoHc2VydmljZRgBIAEoCRIOCgZhY3Rpb24YAiABKAkSKQoGZmllbGRzGAMgAygLMhkuaHlwZXJjb3JlLnYxLkZpZWxkQ2hhbmdlIjsKC0ZpZWxkQ2hhbmdlEg0KBWZpZWxkGAEgASgJEg4KBmJlZm9yZRgCIAEoCRINCgVhZnRlchgDIAEoCSI6CgtSb2xsb3V0U3RlcBIPCgdzZXJ2aWNlGAEgASgJEgwKBHNsb3QYAiABKA0SDAoEdGV4dBgDIAEoCSKFAQoOUm9sbG91dE91dGNvbWUSEAoIcmV2aXNpb24YASABKAQSDwoHcHJvYmxlbRgCIAEoCRIMCgRsb2dzGAMgASgJEgwKBHVybHMYBCADKAkSNAoHdm9sdW1lcxgFIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUiJgoPTGlzdEFwcHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIkAKEExpc3RBcHBzUmVzcG9uc2USLAoMYXBwbGljYXRpb25zGAEgAygLMhYuaHlwZXJjb3JlLnYxLkFwcFN0YXRlIrcBCghBcHBTdGF0ZRIMCgRuYW1lGAEgASgJEhAKCHJldmlzaW9uGAIgASgEEg4KBnN0YXR1cxgDIAEoCRIPCgdwcm9ibGVtGAQgASgJEiwKCHNlcnZpY2VzGAUgAygLMhouaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZRIuCglyZXZpc2lvbnMYBiADKAsyGy5oeXBlcmNvcmUudjEuUmV2aXNpb25TdGF0ZRIMCgR1cmxzGAcgAygJIq4DCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIUCgx3b3JrbG9hZF9pZHMYBSADKAkSOAoHdm9sdW1lcxgGIAMoCzInLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuVm9sdW1lc0VudHJ5EkQKDnJlc3RvcmVkX2F0X21zGAcgAygLMiwuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5SZXN0b3JlZEF0TXNFbnRyeRI2CgZjb3BpZXMYHiADKAsyJi5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLkNvcGllc0VudHJ5Gi4KDFZvbHVtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEVJlc3RvcmVkQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEaLQoLQ29waWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKoAQoNUmV2aXNpb25TdGF0ZRIOCgZudW1iZXIYASABKAQSFQoNY3JlYXRlZF9hdF9tcxgCIAEoAxISCgpjcmVhdGVkX2J5GAMgASgJEg0KBWNhdXNlGAQgASgJEg4KBnN0YXR1cxgFIAEoCRIPCgdwcm9ibGVtGAYgASgJEiwKB2NoYW5nZXMYByADKAsyGy5oeXBlcmNvcmUudjEuU2VydmljZUNoYW5nZSKHAQoJQXBwUmVjb3JkEhAKCHJldmlzaW9uGAEgASgJEhMKC2lzX3JlbW92aW5nGAIgASgIEhcKD3JlbW92ZXNfdm9sdW1lcxgDIAEoCBITCgtieV9taW5vcml0eRgEIAEoCBIRCglhZGRyZXNzZXMYBSADKAkSEgoKYWRvcHRlZF9pZBgGIAEoCSLiAQoLQXBwUmV2aXNpb24SDgoGbnVtYmVyGAEgASgEEi4KCHNlcnZpY2VzGAIgAygLMhwuaHlwZXJjb3JlLnYxLlNlcnZpY2VSZWxlYXNlEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAMSEgoKY3JlYXRlZF9ieRgEIAEoCRINCgVjYXVzZRgFIAEoCRIQCghwcmV2aW91cxgGIAEoCRIyCgZiYWNrdXAYByABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kSEwoLY29udGVudF9rZXkYCCABKAwiTQoOU2VydmljZVJlbGVhc2USJgoHc2VydmljZRgBIAEoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEhMKC3JlcGxpY2FfaWRzGAIgAygJIpcCCgpBcHBSb2xsb3V0EhAKCHJldmlzaW9uGAEgASgJEg0KBXBoYXNlGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSDAoEbG9ncxgEIAEoCRIPCgdzZXJ2aW5nGAUgASgJEhMKC3NlcnZpbmdfaWRzGAYgAygJEhUKDWNoYW5nZWRfYXRfbXMYByABKAMSKwoGaGFsdGVkGAggAygLMhsuaHlwZXJjb3JlLnYxLkhhbHRlZFJlcGxpY2ESFQoNY29tcGxldGVkX2lkcxgJIAMoCRIuCghmYWlsdXJlcxgKIAMoCzIcLmh5cGVyY29yZS52MS5GYWlsZWRSZXZpc2lvbhIYChBzZXJ2aW5nX3NlcnZpY2VzGAsgAygJIkAKDUhhbHRlZFJlcGxpY2ESCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIPCgdub2RlX2lkGAMgASgJIjMKDkZhaWxlZFJldmlzaW9uEhAKCHJldmlzaW9uGAEgASgJEg8KB3Byb2JsZW0YAiABKAkyzQYKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRwoIUm9sbGJhY2sSHS5oeXBlcmNvcmUudjEuUm9sbGJhY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkEKBVNjYWxlEhouaHlwZXJjb3JlLnYxLlNjYWxlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgdSZXN0YXJ0Eh8uaHlwZXJjb3JlLnYxLlJlc3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkgKBlVwZGF0ZRIgLmh5cGVyY29yZS52MS5VcGRhdGVJbWFnZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRgoGUmVtb3ZlEh4uaHlwZXJjb3JlLnYxLlJlbW92ZUFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRQoETGlzdBIdLmh5cGVyY29yZS52MS5MaXN0QXBwc1JlcXVlc3QaHi5oeXBlcmNvcmUudjEuTGlzdEFwcHNSZXNwb25zZRJJCgZCYWNrdXASHi5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVxdWVzdBofLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXNwb25zZRJYCgtMaXN0QmFja3VwcxIjLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXNwb25zZRJMCgdSZXN0b3JlEh8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXNwb25zZRJYCgtBY2tub3dsZWRnZRIjLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
+  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQi5QIKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEg4KBnN0aWNreRgHIAEoCBITCgtwdWxsX3BvbGljeRgUIAEoCRIcChRwdWxsX3JlZnJlc2hfc2Vjb25kcxgVIAEoDRIYChBleHRlcm5hbF92b2x1bWVzGAggAygJEjsKD2RlY2xhcmVkX2JhY2t1cBgJIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRIRCglpc19nbG9iYWwYKCABKAgiUwoKRGVwZW5kZW5jeRIPCgdzZXJ2aWNlGAEgASgJEhEKCWNvbmRpdGlvbhgCIAEoCRIPCgdyZXN0YXJ0GAMgASgIEhAKCG9wdGlvbmFsGAQgASgIIicKB0NvbnRlbnQSDgoGZGlnZXN0GAEgASgJEgwKBGRhdGEYAiABKAwivgEKDURlcGxveVJlcXVlc3QSLgoLYXBwbGljYXRpb24YASABKAsyGS5oeXBlcmNvcmUudjEuQXBwbGljYXRpb24SDwoHZHJ5X3J1bhgCIAEoCBIQCghzZXJ2aWNlcxgEIAMoCRIRCglyZWNyZWF0ZWQYBSADKAkSEwoLcHVsbF9wb2xpY3kYCiABKAkSMgoGYmFja3VwGAMgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5IjgKD1JvbGxiYWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghyZXZpc2lvbhgCIAEoBCKQAQoMU2NhbGVSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEjoKCHJlcGxpY2FzGAIgAygLMiguaHlwZXJjb3JlLnYxLlNjYWxlUmVxdWVzdC5SZXBsaWNhc0VudHJ5Gi8KDVJlcGxpY2FzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASI5ChFSZXN0YXJ0QXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIPCgdzZXJ2aWNlGAIgASgJIlsKDlN0b3BBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEhUKCGdyYWNlX21zGAMgASgNSACIAQFCCwoJX2dyYWNlX21zIjgKD1N0YXJ0QXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghzZXJ2aWNlcxgCIAMoCSJWChFSdW5TZXJ2aWNlUmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIRCgl0ZW1wb3JhcnkYAiABKAgiMwoSVXBkYXRlSW1hZ2VSZXF1ZXN0EgoKAmlkGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCSI9ChNQdWxsQXBwSW1hZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCSItCgtQdWxsZWRJbWFnZRIOCgZzdGF0dXMYASABKAkSDgoGZGlnZXN0GAIgASgJIj8KEFJlbW92ZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSFgoOcmVtb3ZlX3ZvbHVtZXMYAiABKAgiJwoQQmFja3VwQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJNChFCYWNrdXBBcHBSZXNwb25zZRInCgZtb21lbnQYASABKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50Eg8KB2ZvbGRlcnMYAiADKAkiOgoJQXBwTW9tZW50Eg0KBWF0X21zGAEgASgDEg8KB3ZvbHVtZXMYAiADKAkSDQoFbm9kZXMYAyADKAkiLAoVTGlzdEFwcEJhY2t1cHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIlcKFkxpc3RBcHBCYWNrdXBzUmVzcG9uc2USKAoHbW9tZW50cxgBIAMoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQSEwoLdW5yZWFjaGFibGUYAiADKAkiNwoRUmVzdG9yZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDQoFYXRfbXMYAiABKAMidwoSUmVzdG9yZUFwcFJlc3BvbnNlEg0KBWF0X21zGAEgASgDEi0KB3ZvbHVtZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuUmVwbGFjZWRWb2x1bWUSEQoJdW5jaGFuZ2VkGAMgAygJEhAKCHByb2JsZW1zGAQgAygJIj0KDlJlcGxhY2VkVm9sdW1lEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIPCgdrZXB0X2FzGAMgASgJIiwKFUFja25vd2xlZGdlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIpChZBY2tub3dsZWRnZUFwcFJlc3BvbnNlEg8KB3ZvbHVtZXMYASADKAkilwEKDFJvbGxvdXRFdmVudBIiCgRwbGFuGAEgASgLMhIuaHlwZXJjb3JlLnYxLlBsYW5IABIpCgRzdGVwGAIgASgLMhkuaHlwZXJjb3JlLnYxLlJvbGxvdXRTdGVwSAASLwoHb3V0Y29tZRgDIAEoCzIcLmh5cGVyY29yZS52MS5Sb2xsb3V0T3V0Y29tZUgAQgcKBWV2ZW50ItYBCgRQbGFuEhAKCHJldmlzaW9uGAEgASgEEiwKB2NoYW5nZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuU2VydmljZUNoYW5nZRINCgVub3RlcxgDIAMoCRIQCgh3YXJuaW5ncxgEIAMoCRI5Cgx2b2x1bWVfbm9kZXMYCCADKAsyIy5oeXBlcmNvcmUudjEuUGxhbi5Wb2x1bWVOb2Rlc0VudHJ5GjIKEFZvbHVtZU5vZGVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJbCg1TZXJ2aWNlQ2hhbmdlEg8KB3NlcnZpY2UYASABKAkSDgoGYWN0aW9uGAIgASgJEikKBmZpZWxkcxgDIAMoCzIZLmh5cGVyY29yZS52MS5GaWVsZENoYW5nZSI7CgtGaWVsZENoYW5nZRINCgVmaWVsZBgBIAEoCRIOCgZiZWZvcmUYAiABKAkSDQoFYWZ0ZXIYAyABKAkiOgoLUm9sbG91dFN0ZXASDwoHc2VydmljZRgBIAEoCRIMCgRzbG90GAIgASgNEgwKBHRleHQYAyABKAkilwEKDlJvbGxvdXRPdXRjb21lEhAKCHJldmlzaW9uGAEgASgEEg8KB3Byb2JsZW0YAiABKAkSDAoEbG9ncxgDIAEoCRIMCgR1cmxzGAQgAygJEjQKB3ZvbHVtZXMYBSADKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Wb2x1bWVPdXRjb21lEhAKCHdhcm5pbmdzGAYgAygJIiYKD0xpc3RBcHBzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJAChBMaXN0QXBwc1Jlc3BvbnNlEiwKDGFwcGxpY2F0aW9ucxgBIAMoCzIWLmh5cGVyY29yZS52MS5BcHBTdGF0ZSLJAQoIQXBwU3RhdGUSDAoEbmFtZRgBIAEoCRIQCghyZXZpc2lvbhgCIAEoBBIOCgZzdGF0dXMYAyABKAkSDwoHcHJvYmxlbRgEIAEoCRIsCghzZXJ2aWNlcxgFIAMoCzIaLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUSLgoJcmV2aXNpb25zGAYgAygLMhsuaHlwZXJjb3JlLnYxLlJldmlzaW9uU3RhdGUSDAoEdXJscxgHIAMoCRIQCgh0cm91YmxlcxgKIAMoCSLUAwoMU2VydmljZVN0YXRlEgwKBG5hbWUYASABKAkSDQoFaW1hZ2UYAiABKAkSEwoLbmV3ZXJfaW1hZ2UYDyABKAkSEAoIcmVwbGljYXMYAyABKA0SDQoFcmVhZHkYBCABKA0SDwoHc3RvcHBlZBgIIAEoDRIUCgx3b3JrbG9hZF9pZHMYBSADKAkSOAoHdm9sdW1lcxgGIAMoCzInLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuVm9sdW1lc0VudHJ5EkQKDnJlc3RvcmVkX2F0X21zGAcgAygLMiwuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5SZXN0b3JlZEF0TXNFbnRyeRI2CgZjb3BpZXMYHiADKAsyJi5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLkNvcGllc0VudHJ5Gi4KDFZvbHVtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEVJlc3RvcmVkQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEaLQoLQ29waWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKoAQoNUmV2aXNpb25TdGF0ZRIOCgZudW1iZXIYASABKAQSFQoNY3JlYXRlZF9hdF9tcxgCIAEoAxISCgpjcmVhdGVkX2J5GAMgASgJEg0KBWNhdXNlGAQgASgJEg4KBnN0YXR1cxgFIAEoCRIPCgdwcm9ibGVtGAYgASgJEiwKB2NoYW5nZXMYByADKAsyGy5oeXBlcmNvcmUudjEuU2VydmljZUNoYW5nZSKHAQoJQXBwUmVjb3JkEhAKCHJldmlzaW9uGAEgASgJEhMKC2lzX3JlbW92aW5nGAIgASgIEhcKD3JlbW92ZXNfdm9sdW1lcxgDIAEoCBITCgtieV9taW5vcml0eRgEIAEoCBIRCglhZGRyZXNzZXMYBSADKAkSEgoKYWRvcHRlZF9pZBgGIAEoCSLyAgoLQXBwUmV2aXNpb24SDgoGbnVtYmVyGAEgASgEEi4KCHNlcnZpY2VzGAIgAygLMhwuaHlwZXJjb3JlLnYxLlNlcnZpY2VSZWxlYXNlEhUKDWNyZWF0ZWRfYXRfbXMYAyABKAMSEgoKY3JlYXRlZF9ieRgEIAEoCRINCgVjYXVzZRgFIAEoCRIQCghwcmV2aW91cxgGIAEoCRIyCgZiYWNrdXAYByABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kSEwoLY29udGVudF9rZXkYCCABKAwSQgoNcGxhbm5lZF9ub2RlcxgMIAMoCzIrLmh5cGVyY29yZS52MS5BcHBSZXZpc2lvbi5QbGFubmVkTm9kZXNFbnRyeRIVCg1mb2xsb3dzX25vZGVzGBQgASgIGjMKEVBsYW5uZWROb2Rlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEidwoOU2VydmljZVJlbGVhc2USJgoHc2VydmljZRgBIAEoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEhMKC3JlcGxpY2FfaWRzGAIgAygJEigKBW5vZGVzGAogAygLMhkuaHlwZXJjb3JlLnYxLlJlcGxpY2FOb2RlIsUCCgpBcHBSb2xsb3V0EhAKCHJldmlzaW9uGAEgASgJEg0KBXBoYXNlGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSDAoEbG9ncxgEIAEoCRIPCgdzZXJ2aW5nGAUgASgJEhMKC3NlcnZpbmdfaWRzGAYgAygJEhUKDWNoYW5nZWRfYXRfbXMYByABKAMSKwoGaGFsdGVkGAggAygLMhsuaHlwZXJjb3JlLnYxLkhhbHRlZFJlcGxpY2ESFQoNY29tcGxldGVkX2lkcxgJIAMoCRIVCg1zdXNwZW5kZWRfaWRzGAwgAygJEi4KCGZhaWx1cmVzGAogAygLMhwuaHlwZXJjb3JlLnYxLkZhaWxlZFJldmlzaW9uEhgKEHNlcnZpbmdfc2VydmljZXMYCyADKAkSFQoNbmV2ZXJfaGVhbHRoeRgPIAMoCSJACg1IYWx0ZWRSZXBsaWNhEgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSDwoHbm9kZV9pZBgDIAEoCSIzCg5GYWlsZWRSZXZpc2lvbhIQCghyZXZpc2lvbhgBIAEoCRIPCgdwcm9ibGVtGAIgASgJIjkKCUFwcEltYWdlcxIsCgh2ZXJzaW9ucxgBIAMoCzIaLmh5cGVyY29yZS52MS5JbWFnZVZlcnNpb24icgoMSW1hZ2VWZXJzaW9uEhEKCWltYWdlX3JlZhgBIAEoCRIOCgZkaWdlc3QYAiABKAkSFAoMcHVsbGVkX2F0X21zGAMgASgDEhIKCmlzX3BlbmRpbmcYBCABKAgSFQoNbGF0ZXN0X2RpZ2VzdBgFIAEoCSI1CgtSZXBsaWNhTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEgwKBHNsb3QYAyABKA0y7AgKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRwoIUm9sbGJhY2sSHS5oeXBlcmNvcmUudjEuUm9sbGJhY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkEKBVNjYWxlEhouaHlwZXJjb3JlLnYxLlNjYWxlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgdSZXN0YXJ0Eh8uaHlwZXJjb3JlLnYxLlJlc3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkgKBlVwZGF0ZRIgLmh5cGVyY29yZS52MS5VcGRhdGVJbWFnZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESQgoEU3RvcBIcLmh5cGVyY29yZS52MS5TdG9wQXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJECgVTdGFydBIdLmh5cGVyY29yZS52MS5TdGFydEFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESTQoDUnVuEh8uaHlwZXJjb3JlLnYxLlJ1blNlcnZpY2VSZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkYKBlJlbW92ZRIeLmh5cGVyY29yZS52MS5SZW1vdmVBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkUKBExpc3QSHS5oeXBlcmNvcmUudjEuTGlzdEFwcHNSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVzcG9uc2USRAoEUHVsbBIhLmh5cGVyY29yZS52MS5QdWxsQXBwSW1hZ2VSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlB1bGxlZEltYWdlEkkKBkJhY2t1cBIeLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkJhY2t1cEFwcFJlc3BvbnNlElgKC0xpc3RCYWNrdXBzEiMuaHlwZXJjb3JlLnYxLkxpc3RBcHBCYWNrdXBzUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1Jlc3BvbnNlEkwKB1Jlc3RvcmUSHy5oeXBlcmNvcmUudjEuUmVzdG9yZUFwcFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuUmVzdG9yZUFwcFJlc3BvbnNlElgKC0Fja25vd2xlZGdlEiMuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlQXBwUmVxdWVzdBokLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
 
 /**
  * What `hypercore deploy` creates from a Compose file.
@@ -95,6 +95,19 @@ export type Service = Message<"hypercore.v1.Service"> & {
   sticky: boolean;
 
   /**
+   * When a deployment asks the registry about the tag: "missing" (also if empty), "always", "never", or "refresh" if the last
+   * pull is at least `pull_refresh_seconds` old.
+   *
+   * @generated from field: string pull_policy = 20;
+   */
+  pullPolicy: string;
+
+  /**
+   * @generated from field: uint32 pull_refresh_seconds = 21;
+   */
+  pullRefreshSeconds: number;
+
+  /**
    * Names of volumes that a removal of the application never deletes, because they are declared as external.
    *
    * @generated from field: repeated string external_volumes = 8;
@@ -107,6 +120,13 @@ export type Service = Message<"hypercore.v1.Service"> & {
    * @generated from field: cluster.services.api.BackupPolicy declared_backup = 9;
    */
   declaredBackup?: BackupPolicy | undefined;
+
+  /**
+   * Runs one replica on each node that meets its constraints, each with volumes of its own.
+   *
+   * @generated from field: bool is_global = 40;
+   */
+  isGlobal: boolean;
 };
 
 /**
@@ -197,6 +217,27 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   dryRun: boolean;
 
   /**
+   * Deploys only these services, and leaves all others as they are. Empty for the whole application.
+   *
+   * @generated from field: repeated string services = 4;
+   */
+  services: string[];
+
+  /**
+   * Services whose replicas are replaced even if nothing has changed.
+   *
+   * @generated from field: repeated string recreated = 5;
+   */
+  recreated: string[];
+
+  /**
+   * Replaces the pull policies of the services for this deployment.
+   *
+   * @generated from field: string pull_policy = 10;
+   */
+  pullPolicy: string;
+
+  /**
    * Backup settings of the services that declare none. They remain for later revisions; a zero interval removes them.
    *
    * @generated from field: cluster.services.api.BackupPolicy backup = 3;
@@ -282,6 +323,87 @@ export const RestartAppRequestSchema: GenMessage<RestartAppRequest> = /*@__PURE_
   messageDesc(file_hypercore_v1_app, 7);
 
 /**
+ * @generated from message hypercore.v1.StopAppRequest
+ */
+export type StopAppRequest = Message<"hypercore.v1.StopAppRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * Empty for all.
+   *
+   * @generated from field: repeated string services = 2;
+   */
+  services: string[];
+
+  /**
+   * Time between stop signal and SIGKILL; that of each service by default.
+   *
+   * @generated from field: optional uint32 grace_ms = 3;
+   */
+  graceMs?: number | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.StopAppRequest.
+ * Use `create(StopAppRequestSchema)` to create a new message.
+ */
+export const StopAppRequestSchema: GenMessage<StopAppRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 8);
+
+/**
+ * @generated from message hypercore.v1.StartAppRequest
+ */
+export type StartAppRequest = Message<"hypercore.v1.StartAppRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * Empty for all.
+   *
+   * @generated from field: repeated string services = 2;
+   */
+  services: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.StartAppRequest.
+ * Use `create(StartAppRequestSchema)` to create a new message.
+ */
+export const StartAppRequestSchema: GenMessage<StartAppRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 9);
+
+/**
+ * @generated from message hypercore.v1.RunServiceRequest
+ */
+export type RunServiceRequest = Message<"hypercore.v1.RunServiceRequest"> & {
+  /**
+   * Has one service, whose template is that of the job. An application of this name must exist.
+   *
+   * @generated from field: hypercore.v1.Application application = 1;
+   */
+  application?: Application | undefined;
+
+  /**
+   * See Job.temporary.
+   *
+   * @generated from field: bool temporary = 2;
+   */
+  temporary: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.RunServiceRequest.
+ * Use `create(RunServiceRequestSchema)` to create a new message.
+ */
+export const RunServiceRequestSchema: GenMessage<RunServiceRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 10);
+
+/**
  * @generated from message hypercore.v1.UpdateImageRequest
  */
 export type UpdateImageRequest = Message<"hypercore.v1.UpdateImageRequest"> & {
@@ -303,7 +425,53 @@ export type UpdateImageRequest = Message<"hypercore.v1.UpdateImageRequest"> & {
  * Use `create(UpdateImageRequestSchema)` to create a new message.
  */
 export const UpdateImageRequestSchema: GenMessage<UpdateImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 8);
+  messageDesc(file_hypercore_v1_app, 11);
+
+/**
+ * @generated from message hypercore.v1.PullAppImageRequest
+ */
+export type PullAppImageRequest = Message<"hypercore.v1.PullAppImageRequest"> & {
+  /**
+   * @generated from field: string application = 1;
+   */
+  application: string;
+
+  /**
+   * @generated from field: string image_ref = 2;
+   */
+  imageRef: string;
+};
+
+/**
+ * Describes the message hypercore.v1.PullAppImageRequest.
+ * Use `create(PullAppImageRequestSchema)` to create a new message.
+ */
+export const PullAppImageRequestSchema: GenMessage<PullAppImageRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 12);
+
+/**
+ * @generated from message hypercore.v1.PulledImage
+ */
+export type PulledImage = Message<"hypercore.v1.PulledImage"> & {
+  /**
+   * "pulled", "current" (all replicas run it already) or "skipped" (built, loaded, or given by its digest).
+   *
+   * @generated from field: string status = 1;
+   */
+  status: string;
+
+  /**
+   * @generated from field: string digest = 2;
+   */
+  digest: string;
+};
+
+/**
+ * Describes the message hypercore.v1.PulledImage.
+ * Use `create(PulledImageSchema)` to create a new message.
+ */
+export const PulledImageSchema: GenMessage<PulledImage> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 13);
 
 /**
  * @generated from message hypercore.v1.RemoveAppRequest
@@ -327,7 +495,7 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
  * Use `create(RemoveAppRequestSchema)` to create a new message.
  */
 export const RemoveAppRequestSchema: GenMessage<RemoveAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 9);
+  messageDesc(file_hypercore_v1_app, 14);
 
 /**
  * @generated from message hypercore.v1.BackupAppRequest
@@ -344,7 +512,7 @@ export type BackupAppRequest = Message<"hypercore.v1.BackupAppRequest"> & {
  * Use `create(BackupAppRequestSchema)` to create a new message.
  */
 export const BackupAppRequestSchema: GenMessage<BackupAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 10);
+  messageDesc(file_hypercore_v1_app, 15);
 
 /**
  * @generated from message hypercore.v1.BackupAppResponse
@@ -368,7 +536,7 @@ export type BackupAppResponse = Message<"hypercore.v1.BackupAppResponse"> & {
  * Use `create(BackupAppResponseSchema)` to create a new message.
  */
 export const BackupAppResponseSchema: GenMessage<BackupAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 11);
+  messageDesc(file_hypercore_v1_app, 16);
 
 /**
  * Backups of an application's volumes as of one time.
@@ -399,7 +567,7 @@ export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
  * Use `create(AppMomentSchema)` to create a new message.
  */
 export const AppMomentSchema: GenMessage<AppMoment> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 12);
+  messageDesc(file_hypercore_v1_app, 17);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsRequest
@@ -416,7 +584,7 @@ export type ListAppBackupsRequest = Message<"hypercore.v1.ListAppBackupsRequest"
  * Use `create(ListAppBackupsRequestSchema)` to create a new message.
  */
 export const ListAppBackupsRequestSchema: GenMessage<ListAppBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 13);
+  messageDesc(file_hypercore_v1_app, 18);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsResponse
@@ -442,7 +610,7 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
  * Use `create(ListAppBackupsResponseSchema)` to create a new message.
  */
 export const ListAppBackupsResponseSchema: GenMessage<ListAppBackupsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 14);
+  messageDesc(file_hypercore_v1_app, 19);
 
 /**
  * @generated from message hypercore.v1.RestoreAppRequest
@@ -466,7 +634,7 @@ export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
  * Use `create(RestoreAppRequestSchema)` to create a new message.
  */
 export const RestoreAppRequestSchema: GenMessage<RestoreAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 15);
+  messageDesc(file_hypercore_v1_app, 20);
 
 /**
  * @generated from message hypercore.v1.RestoreAppResponse
@@ -504,7 +672,7 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
  * Use `create(RestoreAppResponseSchema)` to create a new message.
  */
 export const RestoreAppResponseSchema: GenMessage<RestoreAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 16);
+  messageDesc(file_hypercore_v1_app, 21);
 
 /**
  * @generated from message hypercore.v1.ReplacedVolume
@@ -533,7 +701,7 @@ export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
  * Use `create(ReplacedVolumeSchema)` to create a new message.
  */
 export const ReplacedVolumeSchema: GenMessage<ReplacedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 17);
+  messageDesc(file_hypercore_v1_app, 22);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppRequest
@@ -550,7 +718,7 @@ export type AcknowledgeAppRequest = Message<"hypercore.v1.AcknowledgeAppRequest"
  * Use `create(AcknowledgeAppRequestSchema)` to create a new message.
  */
 export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 18);
+  messageDesc(file_hypercore_v1_app, 23);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppResponse
@@ -569,7 +737,7 @@ export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppRespons
  * Use `create(AcknowledgeAppResponseSchema)` to create a new message.
  */
 export const AcknowledgeAppResponseSchema: GenMessage<AcknowledgeAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 19);
+  messageDesc(file_hypercore_v1_app, 24);
 
 /**
  * @generated from message hypercore.v1.RolloutEvent
@@ -610,7 +778,7 @@ export type RolloutEvent = Message<"hypercore.v1.RolloutEvent"> & {
  * Use `create(RolloutEventSchema)` to create a new message.
  */
 export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 20);
+  messageDesc(file_hypercore_v1_app, 25);
 
 /**
  * Differences between the desired and the current revision.
@@ -643,6 +811,13 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
    * @generated from field: repeated string warnings = 4;
    */
   warnings: string[];
+
+  /**
+   * For each volume of a new replica, the name of a node that can run its services. Clients create missing volumes there.
+   *
+   * @generated from field: map<string, string> volume_nodes = 8;
+   */
+  volumeNodes: { [key: string]: string };
 };
 
 /**
@@ -650,7 +825,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
  * Use `create(PlanSchema)` to create a new message.
  */
 export const PlanSchema: GenMessage<Plan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 21);
+  messageDesc(file_hypercore_v1_app, 26);
 
 /**
  * @generated from message hypercore.v1.ServiceChange
@@ -662,7 +837,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
   service: string;
 
   /**
-   * "create", "update", "scale", "configure" (only its backup settings change), "restart", "remove" or "keep".
+   * "create", "update", "scale", "configure" (only its backup settings or pull policy change), "restart", "remove" or "keep".
    *
    * @generated from field: string action = 2;
    */
@@ -679,7 +854,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
  * Use `create(ServiceChangeSchema)` to create a new message.
  */
 export const ServiceChangeSchema: GenMessage<ServiceChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 22);
+  messageDesc(file_hypercore_v1_app, 27);
 
 /**
  * A changed setting. Values of environment variables are not included.
@@ -708,7 +883,7 @@ export type FieldChange = Message<"hypercore.v1.FieldChange"> & {
  * Use `create(FieldChangeSchema)` to create a new message.
  */
 export const FieldChangeSchema: GenMessage<FieldChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 23);
+  messageDesc(file_hypercore_v1_app, 28);
 
 /**
  * @generated from message hypercore.v1.RolloutStep
@@ -737,7 +912,7 @@ export type RolloutStep = Message<"hypercore.v1.RolloutStep"> & {
  * Use `create(RolloutStepSchema)` to create a new message.
  */
 export const RolloutStepSchema: GenMessage<RolloutStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 24);
+  messageDesc(file_hypercore_v1_app, 29);
 
 /**
  * @generated from message hypercore.v1.RolloutOutcome
@@ -749,7 +924,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
   revision: bigint;
 
   /**
-   * Why the rollout failed; the earlier revision still serves. Empty if it succeeded.
+   * Why the rollout failed, or which services are down if there was nothing to change. Empty after a success.
    *
    * @generated from field: string problem = 2;
    */
@@ -775,6 +950,13 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
    * @generated from field: repeated cluster.services.api.VolumeOutcome volumes = 5;
    */
   volumes: VolumeOutcome[];
+
+  /**
+   * See AppState.troubles.
+   *
+   * @generated from field: repeated string warnings = 6;
+   */
+  warnings: string[];
 };
 
 /**
@@ -782,7 +964,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
  * Use `create(RolloutOutcomeSchema)` to create a new message.
  */
 export const RolloutOutcomeSchema: GenMessage<RolloutOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 25);
+  messageDesc(file_hypercore_v1_app, 30);
 
 /**
  * @generated from message hypercore.v1.ListAppsRequest
@@ -801,7 +983,7 @@ export type ListAppsRequest = Message<"hypercore.v1.ListAppsRequest"> & {
  * Use `create(ListAppsRequestSchema)` to create a new message.
  */
 export const ListAppsRequestSchema: GenMessage<ListAppsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 26);
+  messageDesc(file_hypercore_v1_app, 31);
 
 /**
  * @generated from message hypercore.v1.ListAppsResponse
@@ -818,7 +1000,7 @@ export type ListAppsResponse = Message<"hypercore.v1.ListAppsResponse"> & {
  * Use `create(ListAppsResponseSchema)` to create a new message.
  */
 export const ListAppsResponseSchema: GenMessage<ListAppsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 27);
+  messageDesc(file_hypercore_v1_app, 32);
 
 /**
  * @generated from message hypercore.v1.AppState
@@ -837,14 +1019,15 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   revision: bigint;
 
   /**
-   * "running", "rolling out", "degraded", "failed" or "removing".
+   * "running", "unhealthy" (all replicas serve, some despite their health check), "degraded" (some do not serve), "down" (no replica of
+   * a service does), "failed" (no rollout has succeeded yet), "stopped", "partly stopped", "rolling out" or "removing".
    *
    * @generated from field: string status = 3;
    */
   status: string;
 
   /**
-   * Why the latest rollout failed.
+   * Why the latest rollout failed. The revision before it may run well.
    *
    * @generated from field: string problem = 4;
    */
@@ -863,9 +1046,18 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
   revisions: RevisionState[];
 
   /**
+   * Ports that are not known to speak HTTP are given as HOST:PORT.
+   *
    * @generated from field: repeated string urls = 7;
    */
   urls: string[];
+
+  /**
+   * A sentence for each service that is unhealthy, degraded or down.
+   *
+   * @generated from field: repeated string troubles = 10;
+   */
+  troubles: string[];
 };
 
 /**
@@ -873,7 +1065,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
  * Use `create(AppStateSchema)` to create a new message.
  */
 export const AppStateSchema: GenMessage<AppState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 28);
+  messageDesc(file_hypercore_v1_app, 33);
 
 /**
  * @generated from message hypercore.v1.ServiceState
@@ -890,6 +1082,13 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
   image: string;
 
   /**
+   * Digest that the registry had for the tag when it was last asked; empty if the service has this one.
+   *
+   * @generated from field: string newer_image = 15;
+   */
+  newerImage: string;
+
+  /**
    * @generated from field: uint32 replicas = 3;
    */
   replicas: number;
@@ -898,6 +1097,13 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
    * @generated from field: uint32 ready = 4;
    */
   ready: number;
+
+  /**
+   * Replicas that an operator has stopped.
+   *
+   * @generated from field: uint32 stopped = 8;
+   */
+  stopped: number;
 
   /**
    * Ids of the replicas' workloads.
@@ -933,7 +1139,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
  * Use `create(ServiceStateSchema)` to create a new message.
  */
 export const ServiceStateSchema: GenMessage<ServiceState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 29);
+  messageDesc(file_hypercore_v1_app, 34);
 
 /**
  * @generated from message hypercore.v1.RevisionState
@@ -984,7 +1190,7 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
  * Use `create(RevisionStateSchema)` to create a new message.
  */
 export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 30);
+  messageDesc(file_hypercore_v1_app, 35);
 
 /**
  * Record "app/NAME", written by each change. Removed with the application.
@@ -1038,7 +1244,7 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
  * Use `create(AppRecordSchema)` to create a new message.
  */
 export const AppRecordSchema: GenMessage<AppRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 31);
+  messageDesc(file_hypercore_v1_app, 36);
 
 /**
  * Record "app-revision/NAME/NUMBER-RANDOM"; sealed, because environment variables can be secrets. Never
@@ -1094,6 +1300,20 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
    * @generated from field: bytes content_key = 8;
    */
   contentKey: Uint8Array;
+
+  /**
+   * Node ids by workload id, for new replicas that might not all find room if each chose its own node.
+   *
+   * @generated from field: map<string, string> planned_nodes = 12;
+   */
+  plannedNodes: { [key: string]: string };
+
+  /**
+   * Whether it only adapts the global services of the serving revision to the nodes. Its rollout waits for nothing.
+   *
+   * @generated from field: bool follows_nodes = 20;
+   */
+  followsNodes: boolean;
 };
 
 /**
@@ -1101,7 +1321,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
  * Use `create(AppRevisionSchema)` to create a new message.
  */
 export const AppRevisionSchema: GenMessage<AppRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 32);
+  messageDesc(file_hypercore_v1_app, 37);
 
 /**
  * @generated from message hypercore.v1.ServiceRelease
@@ -1118,6 +1338,13 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
    * @generated from field: repeated string replica_ids = 2;
    */
   replicaIds: string[];
+
+  /**
+   * For a global service: the node of each of these replicas.
+   *
+   * @generated from field: repeated hypercore.v1.ReplicaNode nodes = 10;
+   */
+  nodes: ReplicaNode[];
 };
 
 /**
@@ -1125,7 +1352,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
  * Use `create(ServiceReleaseSchema)` to create a new message.
  */
 export const ServiceReleaseSchema: GenMessage<ServiceRelease> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 33);
+  messageDesc(file_hypercore_v1_app, 38);
 
 /**
  * Record "app-rollout/NAME", written by the application's controller. Not sealed, because every node reads it at each change.
@@ -1191,6 +1418,13 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
   completedIds: string[];
 
   /**
+   * Workload ids of replicas that were stopped when they were last seen. They do not start elsewhere if their node is lost.
+   *
+   * @generated from field: repeated string suspended_ids = 12;
+   */
+  suspendedIds: string[];
+
+  /**
    * Earlier revisions that never received requests, newest first.
    *
    * @generated from field: repeated hypercore.v1.FailedRevision failures = 10;
@@ -1203,6 +1437,13 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
    * @generated from field: repeated string serving_services = 11;
    */
   servingServices: string[];
+
+  /**
+   * Those of them whose health check has never passed.
+   *
+   * @generated from field: repeated string never_healthy = 15;
+   */
+  neverHealthy: string[];
 };
 
 /**
@@ -1210,7 +1451,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
  * Use `create(AppRolloutSchema)` to create a new message.
  */
 export const AppRolloutSchema: GenMessage<AppRollout> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 34);
+  messageDesc(file_hypercore_v1_app, 39);
 
 /**
  * @generated from message hypercore.v1.HaltedReplica
@@ -1239,7 +1480,7 @@ export type HaltedReplica = Message<"hypercore.v1.HaltedReplica"> & {
  * Use `create(HaltedReplicaSchema)` to create a new message.
  */
 export const HaltedReplicaSchema: GenMessage<HaltedReplica> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 35);
+  messageDesc(file_hypercore_v1_app, 40);
 
 /**
  * @generated from message hypercore.v1.FailedRevision
@@ -1261,7 +1502,102 @@ export type FailedRevision = Message<"hypercore.v1.FailedRevision"> & {
  * Use `create(FailedRevisionSchema)` to create a new message.
  */
 export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 36);
+  messageDesc(file_hypercore_v1_app, 41);
+
+/**
+ * Record "app-images/NAME". It outlives the application.
+ *
+ * @generated from message hypercore.v1.AppImages
+ */
+export type AppImages = Message<"hypercore.v1.AppImages"> & {
+  /**
+   * Most recently changed first.
+   *
+   * @generated from field: repeated hypercore.v1.ImageVersion versions = 1;
+   */
+  versions: ImageVersion[];
+};
+
+/**
+ * Describes the message hypercore.v1.AppImages.
+ * Use `create(AppImagesSchema)` to create a new message.
+ */
+export const AppImagesSchema: GenMessage<AppImages> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 42);
+
+/**
+ * @generated from message hypercore.v1.ImageVersion
+ */
+export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
+  /**
+   * @generated from field: string image_ref = 1;
+   */
+  imageRef: string;
+
+  /**
+   * The version that was last pulled, and when.
+   *
+   * @generated from field: string digest = 2;
+   */
+  digest: string;
+
+  /**
+   * @generated from field: int64 pulled_at_ms = 3;
+   */
+  pulledAtMs: bigint;
+
+  /**
+   * Set by Pull, until all services with this tag were deployed with it.
+   *
+   * @generated from field: bool is_pending = 4;
+   */
+  isPending: boolean;
+
+  /**
+   * The registry's latest answer.
+   *
+   * @generated from field: string latest_digest = 5;
+   */
+  latestDigest: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ImageVersion.
+ * Use `create(ImageVersionSchema)` to create a new message.
+ */
+export const ImageVersionSchema: GenMessage<ImageVersion> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 43);
+
+/**
+ * The node of a global service's replica.
+ *
+ * @generated from message hypercore.v1.ReplicaNode
+ */
+export type ReplicaNode = Message<"hypercore.v1.ReplicaNode"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+
+  /**
+   * @generated from field: string name = 2;
+   */
+  name: string;
+
+  /**
+   * Number of the replica within its service, from 1. It stays when other nodes leave.
+   *
+   * @generated from field: uint32 slot = 3;
+   */
+  slot: number;
+};
+
+/**
+ * Describes the message hypercore.v1.ReplicaNode.
+ * Use `create(ReplicaNodeSchema)` to create a new message.
+ */
+export const ReplicaNodeSchema: GenMessage<ReplicaNode> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 44);
 
 /**
  * Applications: services that are deployed, updated and removed together. Implemented in agent/apps/.
@@ -1320,6 +1656,36 @@ export const AppService: GenService<{
     output: typeof RolloutEventSchema;
   },
   /**
+   * Ends the processes of services, each before its dependencies. Their replicas keep their files, and stay stopped until Start or Deploy.
+   *
+   * @generated from rpc hypercore.v1.AppService.Stop
+   */
+  stop: {
+    methodKind: "server_streaming";
+    input: typeof StopAppRequestSchema;
+    output: typeof RolloutEventSchema;
+  },
+  /**
+   * Starts stopped and failed services, with their dependencies.
+   *
+   * @generated from rpc hypercore.v1.AppService.Start
+   */
+  start: {
+    methodKind: "server_streaming";
+    input: typeof StartAppRequestSchema;
+    output: typeof RolloutEventSchema;
+  },
+  /**
+   * Starts a job with the settings of a service, beside the replicas of its application. The client then attaches to it.
+   *
+   * @generated from rpc hypercore.v1.AppService.Run
+   */
+  run: {
+    methodKind: "unary";
+    input: typeof RunServiceRequestSchema;
+    output: typeof VmSpawnResponseSchema;
+  },
+  /**
    * @generated from rpc hypercore.v1.AppService.Remove
    */
   remove: {
@@ -1334,6 +1700,16 @@ export const AppService: GenService<{
     methodKind: "unary";
     input: typeof ListAppsRequestSchema;
     output: typeof ListAppsResponseSchema;
+  },
+  /**
+   * Downloads the current version of an image tag, which the application's next deployment uses. It need not exist yet.
+   *
+   * @generated from rpc hypercore.v1.AppService.Pull
+   */
+  pull: {
+    methodKind: "unary";
+    input: typeof PullAppImageRequestSchema;
+    output: typeof PulledImageSchema;
   },
   /**
    * Backs up all volumes of an application as of one moment. Returns when the backup is complete.

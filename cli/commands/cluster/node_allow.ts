@@ -1,0 +1,36 @@
+import { allow, disallow, parseAllowance } from "../../../agent/node/allowances.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import { formatLines, formatTable, printable } from "../../output/mod.ts";
+
+/** Runs `hypercore node allow [WHAT…]` or `node disallow WHAT…`: changes this machine's allowlist, and prints it. */
+export async function changeAllowlist(
+  texts: string[],
+  { dataDir, isAllowed }: { dataDir: string; isAllowed: boolean },
+  io: Io,
+): Promise<number> {
+  const { stored, flags, notes } = await (isAllowed ? allow : disallow)(dataDir, texts.map(parse)).catch(
+    (error) => {
+      const message = error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied
+        ? `Cannot open "${dataDir}": run the command as root on the node itself, with the --data-dir of its agent`
+        : reasonOf(error);
+      throw new CommandError(message, undefined, { cause: error });
+    },
+  );
+  const rows = [
+    ...stored.map((each) => [each, "node allow"]),
+    ...flags.map((each) => [each, "agent setting"]),
+  ];
+  await io.out(formatTable(["ALLOWED", "BY"], rows));
+  await io.err(formatLines(notes));
+  return exitCode.ok;
+}
+
+function parse(text: string): string {
+  try {
+    return parseAllowance(text);
+  } catch (error) {
+    throw new UsageError(`Cannot accept "${printable(text)}": ${reasonOf(error)}`, { cause: error });
+  }
+}
