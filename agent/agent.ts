@@ -6,6 +6,7 @@ import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { HeldSpace } from "../runtime/held_space.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
+import { QemuBlockStore } from "../runtime/mirror/mod.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
 import { openFilesLimit } from "../runtime/oci/spec.ts";
@@ -162,6 +163,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         runtimeCheck,
         images,
         fence,
+        blocks: stack.use(new QemuBlockStore({ stateDir, cgroup, log })),
         proxy,
         networks,
         tunnel,
@@ -206,7 +208,12 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
  */
 export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<void> {
   using _lock = await lockAgent(config);
-  await endProcesses(config, { log });
+  using blocks = new QemuBlockStore({ stateDir: config.stateDir, log });
+  try {
+    await endProcesses(config, { log });
+  } finally {
+    await Promise.all((await blocks.active()).map((id) => blocks.end(id)));
+  }
 }
 
 /** If the node has a new subnet, ends the processes of its workloads and removes the former one from the machine. */

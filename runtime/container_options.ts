@@ -17,6 +17,8 @@ export interface VolumeMount extends MountPoint {
   subpath?: string;
   /** Whether it stays empty instead of being filled with the image's files. */
   isNoCopy?: boolean;
+  /** Its least size, if it is mirrored. */
+  sizeBytes?: number;
 }
 
 /** Mount of a directory, file or socket of the host. The path `source` must not contain symbolic links. */

@@ -32,6 +32,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
     ...contained("privileged", "networkMode", "hostNamespaces", "unconfinedPaths"),
     ...all("nested", "health mounts publish job backup files"),
+    ...all("free", "volumeCopies"),
     // Set by nodes, and after builds.
     ...all("refused", "imageDigest workloadId replica"),
     ...all("free", "cores memory milliCpus pidsLimit shmSizeBytes connectionsLimit openFilesLimit"),
@@ -79,7 +80,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ...all("refused", "scheduleId dueMs application"),
     ...all("free", "attached temporary"),
   }),
-  rules(api.BackupPolicySchema, all("free", "everySeconds copies keep restoreAfterSeconds")),
+  rules(api.BackupPolicySchema, all("free", "everySeconds stores keep restoreAfterSeconds")),
   rules(api.HealthCheckSchema, {
     ...all("free", "test httpPath intervalMs timeoutMs retries startPeriodMs startIntervalMs onFailure"),
   }),

@@ -18,7 +18,7 @@ import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
-import { checkFileTarget, parseMounts } from "./mounts.ts";
+import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
 import { joinedService } from "./namespaces.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
@@ -98,6 +98,8 @@ export interface WorkloadSpec extends ContainerOptions {
   secrets: SecretSources;
   /** Periodic backups of the workload's volumes; absent for none. */
   backup?: BackupPlan;
+  /** Number of copies that it asks its volumes to have; absent for none. */
+  volumeCopies?: number;
   /** Set if the workload belongs to a service of an application. */
   replica?: ReplicaSpec;
   /**
@@ -164,6 +166,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   );
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
+  checkCopies(request.volumeCopies);
   const spec: WorkloadSpec = {
     image: parseImage(request.imageRef),
     imageDigest: parseImageDigest(request),
@@ -201,6 +204,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     ...(folders.length > 0 && { writtenFolders: folders }),
     secrets: parseSecrets(request),
     backup: parseBackup(request.backup, context.isService || request.replica ? undefined : mounts),
+    ...(request.volumeCopies > 0 && { volumeCopies: request.volumeCopies }),
     ...parseReplica(request),
   };
   if (isVm(spec)) checkVm(spec);

@@ -1,5 +1,6 @@
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerMount, ContainerSpec } from "../../runtime/engine.ts";
+import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
 import {
   isOfSlot,
   isPublicPath,
@@ -14,6 +15,15 @@ import type { Containment } from "../../runtime/volumes/node_paths.ts";
 import { isVm } from "./vm.ts";
 
 export { isPublicPath };
+
+/** Maximum number of copies that a volume can be set to have. */
+export const MAX_COPIES = 3;
+/** Maximum size of a mirrored volume. A file on ext4 must be smaller than twice that. */
+export const MAX_VOLUME_BYTES = 8 * 2 ** 40;
+/** Description of valid sizes, for error messages. */
+export const VOLUME_SIZE_RULE = `a volume has a size of ${MIN_COPY_BYTES / 2 ** 20} MiB to ${
+  MAX_VOLUME_BYTES / 2 ** 40
+} TiB`;
 
 /** Fields of a mount in a spawn request. */
 export type MountFields =
@@ -34,9 +44,8 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
     if (problem !== undefined) throw new Error(`nothing can be mounted at "${target}": ${problem}`);
     if (targets.has(target)) throw new Error(`"${target}" is listed twice`);
     targets.add(target);
-    if (type !== "tmpfs" && (mount.sizeBytes !== 0n || mount.tmpfsOptions?.length)) {
-      throw new Error("only a tmpfs has a size or mode");
-    }
+    if (type !== "tmpfs" && mount.tmpfsOptions?.length) throw new Error("only a tmpfs has a mode");
+    if (type === "bind" && mount.sizeBytes !== 0n) throw new Error("only a tmpfs or a volume has a size");
     if (type !== "bind" && mount.pinned !== undefined) {
       throw new Error("only a bind mount has the option pinned");
     }
@@ -59,8 +68,11 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
   });
 }
 
-function volumeMount({ source: name, target, readOnly, subpath, noCopy }: MountFields): ContainerMount {
+function volumeMount(
+  { source: name, target, readOnly, subpath, noCopy, sizeBytes }: MountFields,
+): ContainerMount {
   if (!isVolumeName(name)) throw new Error(`"${name}" is no name of a volume: ${VOLUME_NAME_RULE}`);
+  if (!isVolumeSize(sizeBytes)) throw new Error(VOLUME_SIZE_RULE);
   if (subpath && targetProblem(`/volume/${subpath}`) !== undefined) {
     throw new Error(`the subpath "${subpath}" is no relative path within the volume, in its shortest form`);
   }
@@ -69,6 +81,7 @@ function volumeMount({ source: name, target, readOnly, subpath, noCopy }: MountF
     name,
     target,
     isReadOnly: readOnly,
+    ...sizeBytes !== 0n && { sizeBytes: Number(sizeBytes) },
     ...subpath && { subpath },
     ...noCopy && { isNoCopy: true },
   };
@@ -145,4 +158,19 @@ export function requestedVolumes({ mounts }: Pick<VmSpawnRequest, "mounts">): st
 export function checkFileTarget(target: string): void {
   const problem = targetProblem(target);
   if (problem !== undefined) throw invalid("files", target, problem);
+}
+
+/** Throws `invalid` for a number of copies that no volume can have. Zero stands for none given. */
+export function checkCopies(copies: number): void {
+  if (copies > MAX_COPIES) throw invalid("copies", String(copies), `a volume has 1 to ${MAX_COPIES}`);
+}
+
+/** Throws `invalid` for a size that no volume can have. Zero stands for none given. */
+export function checkVolumeSize(bytes: bigint): void {
+  if (!isVolumeSize(bytes)) throw invalid("size", String(bytes), VOLUME_SIZE_RULE);
+}
+
+/** Reports whether a volume can have this size. Zero stands for none given. */
+export function isVolumeSize(bytes: bigint): boolean {
+  return bytes === 0n || (bytes >= MIN_COPY_BYTES && bytes <= MAX_VOLUME_BYTES);
 }

@@ -69,6 +69,7 @@ export interface WorkloadManagerOptions {
     | "remove"
     | "of"
     | "requireCurrent"
+    | "areMirrored"
     | "restoreNotices"
     | "handover"
   >;

@@ -160,7 +160,10 @@ async function checkMounts(
 ): Promise<void> {
   const hasFolders = spec.mounts.some(({ type }) => type === "bind");
   const hasHostUsers = spec.hasHostUsers || (hasFolders && Boolean((await engine.health()).usernsObstacle));
-  await volumes.check(spec.mounts, containmentOf({ ...spec, hasHostUsers }));
+  await volumes.check(spec.mounts, {
+    ...containmentOf({ ...spec, hasHostUsers }),
+    volumeCopies: spec.volumeCopies,
+  });
 }
 
 /** Throws `unavailable` if the agent or the machine is stopping. */
@@ -234,6 +237,7 @@ async function createContainer(
   const { ledger, options: { engine, volumes } } = context;
   const { id, spec, record } = workload;
   const acquired = await volumes.acquire(spec.mounts, {
+    volumeCopies: record.request.volumeCopies,
     takenFrom: record.takenFrom,
     isShared: (name) => ledger.volumeOwner(name, id) !== undefined,
     signal: options.signal,

@@ -42,6 +42,7 @@ import {
   textsOf,
   type Value,
 } from "./value.ts";
+import { shareCopies } from "./volume_copies.ts";
 
 /** Keys at the root of a Compose file. */
 export const ROOT_KEYS = [
@@ -95,6 +96,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   useBuiltImages(services, name);
   linkNetworks(services);
   linkServices(services);
+  shareCopies(services.map(({ service }) => service.template!));
   pinReaders(services.map(({ service }) => service));
   readProxyLabels(services, notes);
   settlePorts(services, notes);

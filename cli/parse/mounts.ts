@@ -1,6 +1,12 @@
-import { type MountFields, parseMounts } from "../../agent/spec/mounts.ts";
+import {
+  isVolumeSize,
+  MAX_COPIES,
+  type MountFields,
+  parseMounts,
+  VOLUME_SIZE_RULE,
+} from "../../agent/spec/mounts.ts";
 import { printable } from "../output/mod.ts";
-import { parseBytes } from "./values.ts";
+import { parseBytes, parseInteger, parsePair } from "./values.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };
 
@@ -9,7 +15,7 @@ const IGNORED_OPTIONS = ["", "rw", "z", "Z", "cached", "delegated", "consistent"
 const PROPAGATION = /^r?(private|slave|shared)$/;
 
 /** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. */
-export function parseVolume(text: string): MountFields {
+export function parseVolume(text: string): MountFields & { copies?: number } {
   const [source, target = "", options = "", ...more] = text.split(":");
   if (/^[.~]/.test(source)) {
     throw new Error(`"${printable(source)}" is neither a volume nor an absolute path of the node`);
@@ -18,7 +24,26 @@ export function parseVolume(text: string): MountFields {
     throw new Error(`"${printable(text)}" is not NAME:/path or NAME:/path:ro`);
   }
   const bind = source.startsWith("/") && { type: "bind", createSource: true };
-  return checked({ ...NONE, ...bind, source, target, ...parseVolumeOptions(options.split(",")) });
+  const { own = [], others = [] } = Object.groupBy(
+    options.split(","),
+    (each) => !bind && /^(copies|size)=/.test(each) ? "own" : "others",
+  );
+  const { copies, size } = Object.fromEntries(own.map(parsePair));
+  const sizeBytes = size === undefined ? 0n : parseVolumeSize(size);
+  const mount = checked({ ...NONE, ...bind, source, target, sizeBytes, ...parseVolumeOptions(others) });
+  return copies === undefined ? mount : { ...mount, copies: parseCopies(copies) };
+}
+
+/** Parses a number of copies of a volume. */
+export function parseCopies(text: string): number {
+  return parseInteger(text, 1, MAX_COPIES);
+}
+
+/** Parses the size of a mirrored volume. Returns bytes. */
+export function parseVolumeSize(text: string): bigint {
+  const bytes = BigInt(parseBytes(text));
+  if (!isVolumeSize(bytes)) throw new Error(VOLUME_SIZE_RULE);
+  return bytes;
 }
 
 /** Parses the options after the target in the short syntax of a volume. */

@@ -141,7 +141,7 @@ export class ContainerMounts {
     }
     const path = this.#volumes.dataPath(name);
     const isNew = !await exists(path);
-    if (isNew && volume.workload !== "") {
+    if (isNew && (volume.workload !== "" || volume.isMirrored)) {
       throw new RuntimeError(
         "precondition",
         `Cannot mount volume "${name}": its data is missing at "${path}"`,

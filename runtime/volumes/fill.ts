@@ -12,6 +12,7 @@ import {
   removeAll,
   syncDirectory,
   syncFile,
+  syncFileSystem,
   syncTree,
 } from "../lib/files.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
@@ -99,7 +100,9 @@ export async function fillIfEmpty(
     "+",
   ];
   await copy({ program: "find", args }, options);
-  await syncDirectory(path);
+  await (await isSameFileSystem(draft, path)
+    ? syncDirectory(path)
+    : syncFileSystem(`${path}/`, options.signal));
   await removeAll(draft);
 }
 
@@ -130,10 +133,29 @@ export async function seedFile(
   if (present !== undefined && present.mtime!.getTime() !== Number(lastMs)) {
     await Deno.rename(path, `${dataPath}/${nameWithTime(name, Date.now())}`);
   }
-  await Deno.rename(draft, path);
+  await moveIn(draft, path);
   await Deno.symlink(`${digest}@${seededAt.getTime()}`, draft);
-  await Deno.rename(draft, mark);
+  await moveIn(draft, mark);
   await syncDirectory(dataPath);
+}
+
+/** Moves a file or link into a volume atomically, also into a mirrored one, which is a file system of its own. */
+async function moveIn(draft: string, path: string): Promise<void> {
+  const dir = dirname(path);
+  if (await isSameFileSystem(dirname(draft), dir)) return await Deno.rename(draft, path);
+  const near = `${dir}/.${crypto.randomUUID()}`;
+  const { code, stderr } = await runCommand({
+    program: "mv",
+    args: ["-T", "--", draft, near],
+    timeoutMs: COPY_TIMEOUT_MS,
+  });
+  if (code !== 0) throw new RuntimeError("failed", `Cannot write "${path}": ${stderr.trim()}`);
+  await syncFileSystem(dir);
+  await Deno.rename(near, path);
+}
+
+async function isSameFileSystem(a: string, b: string): Promise<boolean> {
+  return (await Deno.stat(a)).dev === (await Deno.stat(b)).dev;
 }
 
 async function copy(

@@ -37,6 +37,7 @@ const READ = words(`
   IdentityService/Show
   ImageService/ListImages
   LossService/Check
+  MirrorService/GetDefault
   NodeService/Info
   OffsiteService/Status
   PolicyService/Explain PolicyService/Get
@@ -59,6 +60,7 @@ const OPERATE = words(`
   FileService/Read FileService/Stat FileService/Write
   FolderService/GetSummary FolderService/ListFiles FolderService/Update
   ImageService/FindBlobs ImageService/Load ImageService/Pull ImageService/RemoveImage
+  MirrorService/Compare MirrorService/Set
   OffsiteService/BackUp OffsiteService/Restore
   ScheduleService/Create
   SecretService/Login SecretService/Logout SecretService/Remove SecretService/Set

@@ -46,7 +46,7 @@ function overview(applications: readonly AppState[]): string {
       ];
     }),
   );
-  return table + formatLines([...applications.flatMap(restoreLines), ...applications.flatMap(imageLines)]);
+  return table + formatLines([...applications.flatMap(volumeLines), ...applications.flatMap(imageLines)]);
 }
 
 function statusText(
@@ -59,15 +59,16 @@ function statusText(
   );
 }
 
-/** Returns a line for each volume of an application that went back to a backup. */
-function restoreLines({ name, services }: AppState): string[] {
+/** Returns a line for each volume of an application that is mirrored, or went back to a backup. */
+function volumeLines({ name, services }: AppState): string[] {
   const times = new Map(services.flatMap(({ restoredAtMs }) => Object.entries(restoredAtMs)));
+  const copies = new Map(services.flatMap(({ copies }) => Object.entries(copies)));
   return Array.from(
     times,
     ([volume, atMs]) =>
       `volume ${volume} is restored as of ${formatTime(atMs)}; ` +
       `acknowledge with: hypercore acknowledge ${name}`,
-  );
+  ).concat(Array.from(copies, ([volume, states]) => `copies of volume ${volume}: ${states}`));
 }
 
 /** Returns a line for each service whose tag has moved in its registry. */
@@ -91,7 +92,7 @@ function details(application: AppState, nowMs: number): string {
     `${name}: ${statusText(application)}`,
     ...troubles,
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
-    ...restoreLines(application),
+    ...volumeLines(application),
     ...imageLines(application),
     ...urls,
   ];
@@ -140,7 +141,7 @@ function appJson({ name, revision, status, problem, troubles, services, revision
     troubles: troubles.length > 0 ? troubles : undefined,
     urls,
     services: services.map((
-      { name, image, newerImage, replicas, ready, stopped, workloadIds, volumes, restoredAtMs },
+      { name, image, newerImage, replicas, ready, stopped, workloadIds, volumes, copies, restoredAtMs },
     ) => ({
       name,
       image,
@@ -150,6 +151,7 @@ function appJson({ name, revision, status, problem, troubles, services, revision
       stopped: stopped || undefined,
       workloadIds,
       volumes,
+      ...(Object.keys(copies).length > 0 && { copies }),
       ...(Object.keys(restoredAtMs).length > 0 && {
         restoredAt: Object.fromEntries(
           Object.entries(restoredAtMs).map(([name, atMs]) => [name, formatTime(atMs)]),

@@ -5,6 +5,7 @@ import { type Application, AppService, type Service } from "../../../proto/gen/h
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
+import { settleCopies } from "../../compose/volume_copies.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -24,6 +25,7 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   deps?: boolean;
   forceRecreate?: true;
   backup?: BackupFields;
+  copies?: number;
   overwrite?: string[];
   pull?: string;
   dryRun?: true;
@@ -63,6 +65,7 @@ export async function deployProject(
     );
   }
   const { backup, pull: pullPolicy } = options;
+  settleCopies(application, options.copies);
   const declaring = application.services.filter(({ template }) => backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} keeps the backup settings of its x-hypercore`);
   const shown = new ProjectNotes(project, { io, printsAll: options.dryRun === true });

@@ -21,6 +21,7 @@ import {
 import { parseAppBackup, parseTime } from "../../parse/backup.ts";
 import { parseImageRef, parseInteger, parseName } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
+import { parseCopies } from "../../parse/mounts.ts";
 
 /** Adds the commands for applications. */
 export function addAppCommands(program: Command, io: Io, finish: Finish): void {
@@ -36,10 +37,13 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(impliedOption("--remove-orphans"))
     .addOption(
       onlyFlag(parsed(
-        "--backup <every=…,copies=…,keep=…,restore-after=…>",
+        "--backup <every=…,stores=…,keep=…,restore-after=…>",
         "back up its volumes from now on, e.g. every=1h; until --backup off",
         parseAppBackup,
       )),
+    )
+    .addOption(
+      onlyFlag(parsed("--copies <count>", "nodes that have each write to its volumes, 1 to 3", parseCopies)),
     )
     .addOption(
       onlyFlag(

@@ -133,6 +133,7 @@ export function spawnRequest(
     shmSizeBytes: BigInt(options.shmSize ?? 0),
     dns: options.dns,
     mounts: [...(options.volume ?? []), ...(options.mount ?? []), ...(options.tmpfs ?? [])],
+    volumeCopies: Math.max(0, ...(options.volume ?? []).map(({ copies = 0 }) => copies)),
     userns: options.userns,
     backup: options.backup,
     ...secretFields(options.secret),
@@ -410,7 +411,13 @@ function addResourceOptions(command: Command) {
       ),
     )
     .addOption(parsed("--shm-size <bytes>", "size of /dev/shm, e.g. 256m (default: 64m)", parseBytes))
-    .addOption(collected("-v, --volume <name:path[:ro]>", "volume, which keeps its data", parseVolume))
+    .addOption(
+      collected(
+        "-v, --volume <name:path[:ro]>",
+        "volume, which keeps its data; also :copies=2,size=10g",
+        parseVolume,
+      ),
+    )
     .addOption(
       collected(
         "--mount <type=…,source=…,target=…>",
@@ -421,8 +428,8 @@ function addResourceOptions(command: Command) {
     .addOption(collected("--tmpfs <path[:options]>", "folder in memory, e.g. /run:exec,size=64m", parseTmpfs))
     .addOption(
       parsed(
-        "--backup <every=…,copies=…,keep=…,restore-after=…>",
-        "back up its volumes to other nodes, e.g. every=15m (copies=1, keep=24)",
+        "--backup <every=…,stores=…,keep=…,restore-after=…>",
+        "back up its volumes to other nodes, e.g. every=15m (stores=1, keep=24)",
         parseBackupPolicy,
       ),
     );

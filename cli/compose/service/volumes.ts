@@ -18,6 +18,7 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
+import { readVolumeCopies } from "../volume_copies.ts";
 import { externalName } from "./external.ts";
 import type { Project, ServiceDraft } from "./service_draft.ts";
 import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
@@ -81,6 +82,7 @@ async function mountVolume(
   const volume = volumeName(definition, source, draft.project);
   if (externalName(definition, source) !== undefined) draft.service.externalVolumes.push(volume);
   addMount(draft, entry, { type: "volume", source: volume, ...entry.volume });
+  readVolumeCopies(definition, draft.template);
 }
 
 /** Returns the cluster-wide name of a volume that the Compose file defines. */

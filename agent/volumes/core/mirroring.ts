@@ -1,0 +1,51 @@
+/**
+ * What a register says about the mirrors of its volume. The steps that change it are in agent/mirrors/core.
+ *
+ * @module
+ */
+import type { MirrorCopy, Register } from "./register.ts";
+
+/** Returns the copies of a volume; none for a plain directory. */
+export function copiesOf(register: Register | undefined): MirrorCopy[] {
+  return register?.mirroring?.copies ?? [];
+}
+
+/** Reports whether a volume's data is in mirrored copies, of which there may be only one at the moment. */
+export function isMirrored(register: Register | undefined): boolean {
+  return copiesOf(register).length > 0;
+}
+
+/** Returns the copies in sync besides the holder's. */
+export function mirrorsInSync(register: Register): MirrorCopy[] {
+  return copiesOf(register).filter(({ id, isInSync }) => isInSync && id !== register.copyId);
+}
+
+/** Reports whether a node has every confirmed write of a mirrored volume. */
+export function isInSyncOn(register: Register, nodeId: string): boolean {
+  return copiesOf(register).some((copy) => copy.isInSync && copy.nodeId === nodeId);
+}
+
+/** State of a copy for operators. */
+export type MirrorState = "in sync" | "catching up" | "missing";
+
+/** Returns the state of a copy whose node is reachable or not. */
+export function mirrorState({ isInSync }: MirrorCopy, isReachable: boolean): MirrorState {
+  return !isReachable ? "missing" : isInSync ? "in sync" : "catching up";
+}
+
+/** Returns a sentence if a volume has fewer good copies than it should. */
+export function mirrorProblem(
+  { mirroring }: Register,
+  isLive: (nodeId: string) => boolean,
+): string | undefined {
+  if (mirroring === undefined || mirroring.wanted === 1) return undefined;
+  const { wanted, copies, differingBlocks } = mirroring;
+  if (copies.length === 0) return "it is not mirrored yet";
+  if (differingBlocks > 0) return `its copies differ in ${differingBlocks} blocks`;
+  const others = copies.flatMap((copy) => {
+    const state = mirrorState(copy, isLive(copy.nodeId));
+    return state === "in sync" ? [] : `, ${copy.nodeName} is ${state}`;
+  });
+  const good = copies.length - others.length;
+  return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
+}

@@ -1,0 +1,210 @@
+import { setTimeout as delay } from "node:timers/promises";
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { directories, readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
+import type { CopyContext } from "./context.ts";
+import { type HolderState, PeerError } from "./contract.ts";
+import { Daemon, faultReason } from "./daemon.ts";
+import type { Image } from "./image.ts";
+import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { blaming, type CallLimits, type PeerLink } from "./peer_link.ts";
+import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
+
+/** Properties of an NBD client whose requests wait for a lost connection, for as many seconds as QEMU can count. */
+export const PATIENT_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
+/** Name of the link to the current back end's socket, in the copy's directory. */
+export const BACK_END_SOCKET = "socket";
+const PREFIX = "back-";
+/** Timing of the probes of {@linkcode BackEnds.watch}. */
+const WATCH = { intervalMs: 500, stallMs: 3_500 };
+
+/** A back end: the name of its daemon, and the ids of its peers. */
+export interface BackEnd {
+  name: string;
+  peers: string[];
+}
+
+/** Options of {@linkcode BackEnds.check}. */
+interface ProbeOptions {
+  stallMs: number;
+  /** Whether requests are pending. The probes then also write and flush, which finds a disk that hangs. */
+  isBusy: boolean;
+}
+
+/** The holder's successive back ends: daemons that confirm a write once the local file and a fixed set of peers have it. */
+export class BackEnds {
+  readonly #context: CopyContext;
+  readonly #image: Image;
+  readonly #record: string;
+  /** Probes without an answer, by daemon and export. Further ones would pile up in the daemon. */
+  readonly #probes = new Map<string, Promise<void>>();
+
+  constructor(context: CopyContext, image: Image) {
+    this.#context = context;
+    this.#image = image;
+    this.#record = `${context.dir}/current.json`;
+  }
+
+  /** Returns the last back end that could confirm writes, whether or not it runs. */
+  async current(): Promise<BackEnd | undefined> {
+    const text = await readIfExists(this.#record);
+    return text === undefined ? undefined : JSON.parse(text);
+  }
+
+  /** Replaces the back end. `whilePaused` runs when neither can write; if it throws, no back end is left. `limits` apply to each peer. */
+  async replace(
+    links: readonly PeerLink[],
+    { whilePaused, ...limits }: CallLimits & { whilePaused?: () => Promise<unknown> },
+  ): Promise<void> {
+    const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
+    // The sync below reports the failures from here on. After an earlier one, the file may lack writes without any further error.
+    using file = await Deno.open(this.#image.path);
+    const former = await this.current(), fault = former && new Daemon(this.#context, former.name).fault();
+    if (fault !== undefined && fault !== "ENOSPC") {
+      throw this.#failure(faultReason(fault));
+    }
+    try {
+      await this.#start(next, links, limits);
+      // The front end reconnects at once and waits in the socket's backlog. After a refusal it would sleep for seconds.
+      await next.pause();
+      await Deno.symlink(`${next.name}/nbd`, `${next.dir}/link`);
+      await Deno.rename(`${next.dir}/link`, `${this.#context.dir}/${BACK_END_SOCKET}`);
+      await this.#removeDaemons(next.name);
+      await whilePaused?.();
+      // QEMU ignores a flush until it has written something itself.
+      await untilAborted(file.sync(), limits.signal);
+      const record: BackEnd = { name: next.name, peers: links.map(({ peer }) => peer.id) };
+      await writeAtomically(this.#record, JSON.stringify(record), { isVolatile: true });
+      await next.signal("SIGCONT");
+    } catch (error) {
+      await next.remove();
+      throw error;
+    }
+  }
+
+  /** Returns the state of a back end, after probing its peers. */
+  async check({ name, peers }: BackEnd, options: ProbeOptions): Promise<HolderState> {
+    const daemon = new Daemon(this.#context, name);
+    const isRunning = async () => (await daemon.process())?.isStopped === false;
+    if (await isRunning()) {
+      const stalled = await this.#stalled(daemon, peers, options);
+      if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled };
+    }
+    const fault = daemon.fault();
+    if (fault === undefined) return { kind: "no-back-end", peers };
+    return { kind: "disk-failed", reason: faultReason(fault), isFull: fault === "ENOSPC" };
+  }
+
+  /** Probes the current back end until the disposal. The signal aborts when writes wait: with a {@linkcode PeerError} if for a peer. */
+  watch(): Disposable & { signal: AbortSignal } {
+    const stalled = new AbortController(), done = new AbortController();
+    const probe = async () => {
+      for (;;) {
+        await delay(WATCH.intervalMs, undefined, { signal: done.signal });
+        const state = await this.check((await this.current())!, { stallMs: WATCH.stallMs, isBusy: true });
+        if (state.kind !== "serving") {
+          throw this.#failure("reason" in state ? state.reason : "its daemon has ended");
+        }
+        if (state.stalled.length > 0) throw new PeerError(state.stalled[0], "it does not answer");
+      }
+    };
+    probe().catch((error) => done.signal.aborted || stalled.abort(error));
+    return { signal: stalled.signal, [Symbol.dispose]: () => done.abort() };
+  }
+
+  /** Ends all back ends. */
+  async remove(): Promise<void> {
+    await this.#removeDaemons();
+    for (const path of [this.#record, `${this.#context.dir}/${BACK_END_SOCKET}`]) await removeAll(path);
+  }
+
+  async #start(daemon: Daemon, links: readonly PeerLink[], limits: CallLimits): Promise<void> {
+    const { signal } = limits;
+    await daemon.start([...MONITOR_OPTIONS, LOCAL_SERVER, ["blockdev", this.#image.blockdev]], {
+      stopsOnError: true,
+      signal,
+    });
+    using monitor = await Monitor.open(daemon, signal);
+    const add = async (node: string, properties: object) => {
+      await monitor.execute("blockdev-add", { "node-name": node, ...properties });
+      await monitor.execute("block-export-add", {
+        type: "nbd",
+        id: node,
+        "node-name": node,
+        writable: node === "all",
+      });
+    };
+    for (const [index, { peer, key, host, port }] of links.entries()) {
+      const tls = `tls${index}`, server = { type: "inet", host, port: String(port) };
+      await monitor.execute("object-add", await daemon.credentials(tls, { key, endpoint: "client" }));
+      await blaming(
+        peer,
+        () => add(peerNode(index), { ...PATIENT_CLIENT, server, export: "disk", "tls-creds": tls }),
+        limits,
+      );
+    }
+    // Before each read, the quorum would ask all peers for holes. It gives up at the first child that refuses.
+    const local = {
+      driver: "blkdebug",
+      image: "disk",
+      "inject-error": [{ event: "none", iotype: "block-status" }],
+    };
+    const children = [local, ...links.map((_, index) => peerNode(index))];
+    await add("all", {
+      driver: "quorum",
+      children,
+      "vote-threshold": children.length,
+      "read-pattern": "fifo",
+    });
+  }
+
+  /** Returns the peers that do not answer over the back end's own connections. */
+  async #stalled(daemon: Daemon, peers: string[], { stallMs, isBusy }: ProbeOptions): Promise<string[]> {
+    if (peers.length === 0) return [];
+    using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
+    const answers = (node: string, probe: () => Promise<void>) => {
+      const key = `${daemon.name}/${node}`;
+      if (!this.#probes.has(key)) this.#probes.set(key, probe().finally(() => this.#probes.delete(key)));
+      return untilAborted(this.#probes.get(key)!, scope.signal).then(() => true, (error) => {
+        this.#context.log.debug("a probe of a volume has failed", { node, reason: reasonOf(error) });
+        return false;
+      });
+    };
+    const [writesLocally, writesToAll, ...answered] = await Promise.all([
+      !isBusy || answers("disk", () => this.#image.probe()),
+      !isBusy || answers("all", async () => {
+        using client = await NbdClient.open(daemon, { name: "all" });
+        await client.probeWrite();
+      }),
+      ...peers.map((_, index) =>
+        answers(peerNode(index), async () => {
+          using client = await NbdClient.open(daemon, { name: peerNode(index) });
+          await client.probeRead();
+          if (isBusy) await client.flush();
+        })
+      ),
+    ]);
+    const silent = peers.filter((_, index) => !answered[index]);
+    if (silent.length > 0 || !writesLocally || writesToAll) return silent;
+    // A peer may have failed just after its answer.
+    const late = peers.length === 1
+      ? []
+      : await this.#stalled(daemon, peers, { stallMs: stallMs / 4, isBusy: false });
+    // A quorum lets nobody else write to its children, so a peer at which only writes hang cannot be told from the other.
+    return late.length > 0 ? late : peers;
+  }
+
+  #failure(reason: string): RuntimeError {
+    return new RuntimeError("failed", `Cannot serve "${this.#image.path}": ${reason}`);
+  }
+
+  async #removeDaemons(except?: string): Promise<void> {
+    for (const name of await directories(this.#context.dir)) {
+      if (name.startsWith(PREFIX) && name !== except) await new Daemon(this.#context, name).remove();
+    }
+  }
+}
+
+function peerNode(index: number): string {
+  return `peer${index}`;
+}

@@ -1,0 +1,210 @@
+import { setTimeout as delay } from "node:timers/promises";
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
+import { Semaphore } from "../lib/locks.ts";
+import { BACK_END_SOCKET, PATIENT_CLIENT } from "./back_end.ts";
+import { checkedId, type CopyContext, run } from "./context.ts";
+import { BLOCK_BYTES, MAX_COPY_BYTES } from "./contract.ts";
+import { Daemon } from "./daemon.ts";
+import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
+
+/** QEMU's nodes: the NBD client with the bitmaps, the filter above it that the file shows, and the overlay that exports the bitmaps. */
+const [NODE, FILTER, OVERLAY] = ["volume", "filter", "overlay"];
+/** The error by which FUSE learns that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
+const ENOSYS = 38;
+/** Timeout of a session with the daemon, milliseconds. */
+const TIMEOUT_MS = 60_000;
+const POLL_MS = 5;
+
+/** Returns the dirty blocks of a bitmap at the time of the call. */
+export type ReadBitmap = () => Promise<number[]>;
+
+/**
+ * The daemon that shows the volume as a file, and repeats unanswered requests to the next back end. It lives as long as the mount, so it
+ * also has the dirty bitmaps; a block becomes dirty when its write completes. While a request waits, it accepts no connection or command.
+ */
+export class FrontEnd {
+  readonly daemon: Daemon;
+  /** Path of the FUSE file. */
+  readonly device: string;
+  readonly #turn = new Semaphore(1);
+
+  constructor(context: CopyContext) {
+    this.daemon = new Daemon(context, "front");
+    this.device = `${context.dir}/device`;
+  }
+
+  /** Starts the daemon. A back end must run. */
+  async start(signal: AbortSignal): Promise<void> {
+    await Deno.writeFile(this.device, new Uint8Array(), { mode: 0o600 });
+    const image = {
+      ...PATIENT_CLIENT,
+      "node-name": NODE,
+      export: "all",
+      server: { type: "unix", path: `../${BACK_END_SOCKET}` },
+    };
+    // The loop device zeroes blocks by punching holes, which the quorum would confirm and drop. After a refusal the kernel writes zeros.
+    const refusals = ["discard", "write-zeroes"].map((iotype) => ({
+      event: "none",
+      iotype,
+      errno: ENOSYS,
+    }));
+    await this.daemon.start([
+      ...MONITOR_OPTIONS,
+      LOCAL_SERVER,
+      ["blockdev", {
+        driver: "blkdebug",
+        "node-name": FILTER,
+        discard: "unmap",
+        image,
+        "inject-error": refusals,
+      }],
+      ["export", {
+        type: "fuse",
+        id: "device",
+        "node-name": FILTER,
+        mountpoint: this.device,
+        writable: true,
+        "allow-other": "off",
+      }],
+    ], { signal });
+    await this.#session((monitor) => this.#addOverlay(monitor), signal);
+  }
+
+  /** Resolves when all writes that have begun are on the disks of the back end's copies. */
+  flush(signal: AbortSignal): Promise<void> {
+    return run(["sync", "--", this.device], { signal });
+  }
+
+  /** Adopts the size of a new, larger back end. */
+  async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
+    // Only a request makes the daemon reconnect.
+    await run(["dd", `if=${this.device}`, "of=/dev/null", "count=1"], { signal });
+    await this.#session(
+      (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),
+      signal,
+    );
+    await run(["stat", "--cached=never", "--", this.device], { signal });
+  }
+
+  /** Starts a bitmap, and returns its name. Removes all others of the same `owner` except `keeps`. */
+  async addBitmap(
+    owner: string,
+    { keeps, signal }: { keeps?: string; signal: AbortSignal },
+  ): Promise<string> {
+    const added = `${owner}.${crypto.randomUUID()}`;
+    await this.#session(async (monitor) => {
+      for (const { name } of (await describeNode(monitor))["dirty-bitmaps"] ?? []) {
+        if (name.startsWith(`${owner}.`) && name !== keeps) {
+          await monitor.execute("block-dirty-bitmap-remove", { node: NODE, name });
+        }
+      }
+      await monitor.execute("block-dirty-bitmap-add", { node: NODE, name: added, granularity: BLOCK_BYTES });
+    }, signal);
+    return added;
+  }
+
+  /** Runs `work` with readers of bitmaps, which answer also while a request waits. */
+  withBitmaps<T>(
+    names: readonly string[],
+    work: (readers: ReadBitmap[]) => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T> {
+    return this.#session(async (monitor, signal) => {
+      using clients = new DisposableStack();
+      const readers: ReadBitmap[] = [], sizeBytes = (await describeNode(monitor)).image["virtual-size"];
+      for (const name of names) {
+        // QEMU exports a bitmap that still records only with a writable disk.
+        await monitor.execute("block-export-add", {
+          type: "nbd",
+          id: name,
+          name,
+          "node-name": OVERLAY,
+          writable: true,
+          bitmaps: [name],
+        });
+        const client = clients.use(await NbdClient.open(this.daemon, { name, hasBitmap: true, signal }));
+        readers.push(() => untilAborted(client.dirtyBlocks(sizeBytes), signal));
+      }
+      return await work(readers);
+    }, signal);
+  }
+
+  /** Returns the dirty blocks of a bitmap. */
+  dirtyBlocks(name: string, signal: AbortSignal): Promise<number[]> {
+    return this.withBitmaps([name], ([read]) => read(), signal);
+  }
+
+  /** Returns the name of the bitmap outside of which a peer's disk is equal to this copy; undefined if there is none. */
+  bitmapOf(peerId: string): Promise<string | undefined> {
+    return readIfExists(this.#bitmapRecord(peerId));
+  }
+
+  /** Starts a new bitmap for a peer. It replaces the former one if `settle` reports that the peer's disk has all earlier writes. */
+  async advanceBitmap(
+    peerId: string,
+    settle: (former?: string) => Promise<boolean>,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const former = await this.bitmapOf(peerId);
+    const next = await this.addBitmap(`peer-${peerId}`, { keeps: former, signal });
+    if (!await settle(former)) return;
+    signal.throwIfAborted();
+    await writeAtomically(this.#bitmapRecord(peerId), next, { isVolatile: true });
+  }
+
+  /** Records that a peer may differ anywhere. */
+  forgetBitmap(peerId: string): Promise<void> {
+    return removeAll(this.#bitmapRecord(peerId));
+  }
+
+  /** Adds an overlay that stays empty. QEMU refuses an NBD export beside a writable FUSE export, but not one of an overlay. */
+  async #addOverlay(monitor: Monitor): Promise<void> {
+    const file = { driver: "file", filename: `${this.daemon.dir}/overlay` };
+    await Deno.writeFile(file.filename, new Uint8Array());
+    await monitor.execute("blockdev-create", {
+      "job-id": "format",
+      options: { driver: "qcow2", file, size: MAX_COPY_BYTES },
+    });
+    while ((await monitor.execute<{ status: string }[]>("query-jobs"))[0].status !== "concluded") {
+      await delay(POLL_MS);
+    }
+    await monitor.execute("blockdev-add", { driver: "qcow2", "node-name": OVERLAY, file, backing: NODE });
+  }
+
+  #bitmapRecord(peerId: string): string {
+    return `${this.daemon.dir}/bitmap-${checkedId(peerId)}`;
+  }
+
+  /** Runs `work` alone, and without the exports of earlier sessions: an exported bitmap can be neither removed nor resized. */
+  async #session<T>(
+    work: (monitor: Monitor, signal: AbortSignal) => Promise<T>,
+    signal: AbortSignal,
+  ): Promise<T> {
+    using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
+    return await this.#turn.run(async () => {
+      using monitor = await Monitor.open(this.daemon, scope.signal);
+      for (;;) {
+        const all = await monitor.execute<{ id: string; type: string; "shutting-down": boolean }[]>(
+          "query-block-exports",
+        );
+        const left = all.find(({ type }) => type === "nbd");
+        if (left === undefined) return await work(monitor, scope.signal);
+        if (left["shutting-down"]) await delay(POLL_MS);
+        else await monitor.execute("block-export-del", { id: left.id, mode: "hard" });
+      }
+    }, scope.signal);
+  }
+}
+
+interface NodeInfo {
+  "node-name": string;
+  "dirty-bitmaps"?: { name: string }[];
+  image: { "virtual-size": number };
+}
+
+async function describeNode(monitor: Monitor): Promise<NodeInfo> {
+  const nodes = await monitor.execute<NodeInfo[]>("query-named-block-nodes", { flat: true });
+  return nodes.find((node) => node["node-name"] === NODE)!;
+}
