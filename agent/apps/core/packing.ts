@@ -12,6 +12,8 @@ export interface Bundle {
   services: readonly string[];
   /** Whether spreading is required, and not only preferred. */
   isOnePerNode: boolean;
+  /** Image repositories of those with volumes. Bundles with a common one are a stateful set, which is spread before all preferences. */
+  repositories: readonly string[];
   needs: Usage;
   /** Nodes that would admit each of them. */
   nodeIds: readonly string[];
@@ -49,11 +51,19 @@ function search(
     );
     const siblings = (id: string) => placed.get(id)?.length ?? 0,
       free = (id: string) => left.get(id)!.memoryBytes;
+    const set = Map.groupBy(
+      chosen.keys().filter(({ repositories }) =>
+        repositories.some((each) => bundle.repositories.includes(each))
+      ),
+      (each) => chosen.get(each),
+    );
+    const members = (id: string) => set.get(id)?.length ?? 0;
     const nodeIds = bundle.nodeIds
       .filter((id) => fits(bundle.needs, left.get(id)!) && !(bundle.isOnePerNode && siblings(id) > 0))
       .sort((a, b) =>
         spreads
-          ? bundle.preferenceOf(b) - bundle.preferenceOf(a) || siblings(a) - siblings(b) || free(b) - free(a)
+          ? members(a) - members(b) || bundle.preferenceOf(b) - bundle.preferenceOf(a) ||
+            siblings(a) - siblings(b) || free(b) - free(a)
           : free(a) - free(b)
       );
     for (const id of nodeIds) {

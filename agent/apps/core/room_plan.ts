@@ -1,4 +1,5 @@
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { parseReference } from "../../../runtime/image/reference.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { joinedWorkload } from "../../spec/namespaces.ts";
@@ -85,6 +86,9 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
     services: [...new Set(members.map(({ service }) => service.name))],
     isOnePerNode: members.some(({ service: { template } }) =>
       template!.onePerNode && pinnedFolders(template!).length > 0
+    ),
+    repositories: members.flatMap(({ service: { template } }) =>
+      requestedVolumes(template!).length > 0 ? parseReference(template!.imageRef).repository : []
     ),
     preferenceOf: members[0].preferenceOf,
     needs: total(members.map((member) => lastingNeeds(member, replicas))),

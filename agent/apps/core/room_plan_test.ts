@@ -70,3 +70,8 @@ Deno.test("a job leaves its room to the services that wait for it", () => {
   plan(job, replica("web", 70, { on, dependsOn: [{ service: "job", condition: "completed" }] }));
   assert.throws(() => plan(job, replica("web", 70, { on })), /do not fit/);
 });
+
+Deno.test("the new volumes of a stateful set go to different nodes", () => {
+  const members = ["a", "b"].map((name) => replica(name, 10, { volume: name, image: `redis:${name}` }));
+  assert.deepEqual(plan(replica("large", 50, { on: ["n2"] }), ...members).volumeNodes, { a: "n1", b: "n2" });
+});
