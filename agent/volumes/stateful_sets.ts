@@ -73,7 +73,7 @@ export function areNumbered(a: Service, b: Service): boolean {
 }
 
 /** Returns the image's name without its version, and its digest if that is known: built images are named after their services. */
-function imageKeys({ template }: Service): string[] {
+export function imageKeys({ template }: Service): string[] {
   const { imageRef, imageDigest } = template!;
   return [imageRef.replace(/(:[^:/@]*)?(@.*)?$/, ""), imageDigest].filter((key) => key !== "");
 }

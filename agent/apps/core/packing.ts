@@ -12,8 +12,8 @@ export interface Bundle {
   services: readonly string[];
   /** Whether spreading is required, and not only preferred. */
   isOnePerNode: boolean;
-  /** Image repositories of those with volumes. Bundles with a common one are a stateful set, which is spread before all preferences. */
-  repositories: readonly string[];
+  /** Names and digests of the images of those with volumes. Bundles with a common one are a stateful set, and spread first. */
+  images: readonly string[];
   needs: Usage;
   /** Nodes that would admit each of them. */
   nodeIds: readonly string[];
@@ -52,9 +52,7 @@ function search(
     const siblings = (id: string) => placed.get(id)?.length ?? 0,
       free = (id: string) => left.get(id)!.memoryBytes;
     const set = Map.groupBy(
-      chosen.keys().filter(({ repositories }) =>
-        repositories.some((each) => bundle.repositories.includes(each))
-      ),
+      chosen.keys().filter(({ images }) => images.some((each) => bundle.images.includes(each))),
       (each) => chosen.get(each),
     );
     const members = (id: string) => set.get(id)?.length ?? 0;

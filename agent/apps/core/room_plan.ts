@@ -1,9 +1,9 @@
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { parseReference } from "../../../runtime/image/reference.ts";
 import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { joinedWorkload } from "../../spec/namespaces.ts";
 import { groupsOf } from "../../volumes/service_groups.ts";
+import { imageKeys } from "../../volumes/stateful_sets.ts";
 import type { Usage } from "../../workloads/admission.ts";
 import { type Bundle, fitInAnyOrder, fits, minus, pack, type Rooms, total } from "./packing.ts";
 
@@ -87,8 +87,8 @@ function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
     isOnePerNode: members.some(({ service: { template } }) =>
       template!.onePerNode && pinnedFolders(template!).length > 0
     ),
-    repositories: members.flatMap(({ service: { template } }) =>
-      requestedVolumes(template!).length > 0 ? parseReference(template!.imageRef).repository : []
+    images: members.flatMap(({ service }) =>
+      requestedVolumes(service.template!).length > 0 ? imageKeys(service) : []
     ),
     preferenceOf: members[0].preferenceOf,
     needs: total(members.map((member) => lastingNeeds(member, replicas))),
