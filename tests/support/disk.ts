@@ -22,6 +22,7 @@ export class TestDisk implements AsyncDisposable {
   readonly path: string;
   readonly #dir: string;
   readonly #image: string;
+  #isFrozen = false;
 
   private constructor(dir: string) {
     this.#dir = dir;
@@ -81,6 +82,18 @@ export class TestDisk implements AsyncDisposable {
     await run("cp", "--sparse=always", this.#image, `${this.#image}.copy`);
     await Deno.rename(`${this.#image}.copy`, this.#image);
     await this.#mount();
+  }
+
+  /** Makes all writes hang until {@linkcode thaw}. Their processes cannot be killed meanwhile. */
+  async freeze(): Promise<void> {
+    await run("fsfreeze", "--freeze", this.path);
+    this.#isFrozen = true;
+  }
+
+  /** Ends a {@linkcode freeze}, if there is one. */
+  async thaw(): Promise<void> {
+    if (this.#isFrozen) await run("fsfreeze", "--unfreeze", this.path);
+    this.#isFrozen = false;
   }
 
   /** Takes all free space, as another program would. May be repeated. */

@@ -75,6 +75,7 @@ export class DiskNode implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     try {
+      await this.disk.thaw();
       if (this.#agent !== undefined) await this.#killEverything();
       await Deno.remove(this.#options.dir, { recursive: true }).catch(() => {}); // an agent removes it
     } finally {
@@ -86,7 +87,7 @@ export class DiskNode implements AsyncDisposable {
     // Its disposal kills the containers, which are in other network namespaces.
     await using agent = this.agent;
     this.#agent = undefined;
-    await agent.end("SIGKILL");
+    await Promise.all([agent.end("SIGKILL"), agent.host.endStorageDaemons()]);
     for (;;) {
       const { stdout } = await new Deno.Command("ip", { args: ["netns", "pids", agent.host.name] }).output();
       const pids = new TextDecoder().decode(stdout).match(/\d+/g);

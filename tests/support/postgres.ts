@@ -1,7 +1,8 @@
 import { debianLayer } from "./debian_layer.ts";
 import { busyboxImage, type TestImage } from "./images.ts";
 
-const PROGRAMS = "/usr/lib/postgresql/15/bin";
+/** Directory of PostgreSQL's programs, on this machine and in the image. */
+export const PROGRAMS = "/usr/lib/postgresql/15/bin";
 const LIBRARIES = "/usr/lib/postgresql/15/lib";
 const DATA = "/var/lib/postgresql/data";
 const UID = 999;
@@ -25,7 +26,9 @@ as_postgres postgres -D ${DATA} -c listen_addresses='*' -c unix_socket_directori
  * runs as user postgres, stores the database in a declared volume, and is stopped with SIGINT.
  */
 export async function postgresImage(): Promise<TestImage> {
-  const objects = ["dict_snowball", "plpgsql", "libpqwalreceiver"].map((name) => `${LIBRARIES}/${name}.so`);
+  const objects = ["amcheck", "dict_snowball", "plpgsql", "libpqwalreceiver"].map((name) =>
+    `${LIBRARIES}/${name}.so`
+  );
   const layer = await debianLayer({
     programs: [
       ...["postgres", "initdb", "psql", "pgbench"].map((name) => `${PROGRAMS}/${name}`),
