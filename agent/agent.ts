@@ -180,6 +180,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         version,
         stop,
         restart,
+        crash: () => Deno.kill(Deno.pid, "SIGKILL"),
         log,
         onReload,
       },

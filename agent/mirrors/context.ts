@@ -24,6 +24,8 @@ export interface MirrorContext {
   >;
   /** Moves a workload with its group to another node. */
   moveAway: (id: string) => Promise<void>;
+  /** Ends the agent at once, without using a disk, so that the other nodes take this one for failed. */
+  crash: () => void;
   /** Tells the operator something, as an event. */
   note: (text: string) => void;
   /** Aborts when the agent stops. */

@@ -140,6 +140,10 @@ export class HeldVolume {
     try {
       const state = await mount.mend();
       if (state?.kind === "broken" || state?.kind === "unmounted") await this.#restart("its mount has ended");
+      if (state?.kind === "disk-hangs") {
+        if (this.#canLeave()) this.#crash();
+        throw new Error("the disk of its node hangs");
+      }
       if (state?.kind === "disk-failed") {
         const reason = `the disk of its node fails: ${state.reason}`;
         if (this.#canLeave()) return await this.#restart(reason, () => this.#leave());
@@ -159,6 +163,7 @@ export class HeldVolume {
     const { directories, files } = this.#context;
     const { mount, mount: { name } } = this;
     try {
+      if (await mount.isBroken()) await this.#restart("its mount has ended");
       await this.#makeDirectory();
       await mount.open(() => this.isHeld && !this.isLeaving && !directories.lock.isBusy(name));
     } catch (error) {
@@ -203,6 +208,15 @@ export class HeldVolume {
     this.#nextMoveMs = performance.now() + RETRY_MS;
     const [user] = manager.usersOf(this.mount.name);
     if (user !== undefined) await moveAway(user.id);
+  }
+
+  /** Lets a mirror take over from a hanging disk. A move would have to write to it. */
+  #crash(): void {
+    const { log, crash } = this.#context;
+    log.error("the agent ends, because its disk hangs and a mirror can take over", {
+      volume: this.mount.name,
+    });
+    crash();
   }
 
   /** Creates the directory of a volume that this node has taken over. */

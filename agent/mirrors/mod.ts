@@ -40,7 +40,7 @@ export function openCopyFiles(
 /** Options of {@linkcode openMirrors}. */
 export interface MirrorsOptions
   extends
-    Pick<MirrorContext, "nodeId" | "registers" | "files" | "manager" | "log">,
+    Pick<MirrorContext, "nodeId" | "registers" | "files" | "manager" | "crash" | "log">,
     Pick<CopyNodesOptions, "network" | "enrolled"> {
   config: AgentConfig;
   cluster: Cluster;
@@ -128,6 +128,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
     manager,
     moveAway: async (id) => void await Array.fromAsync(move(id, signal)),
+    crash: options.crash,
     note(text) {
       log.info("mirrors", { note: text });
       events.emit(config.nodeName, { case: "note", value: text });

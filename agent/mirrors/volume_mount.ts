@@ -97,9 +97,9 @@ export class VolumeMount {
     if (this.isOpen) return;
     await this.#turn.run(async () => {
       if (this.isOpen || !isWanted() || !await directory.isMarked()) return;
-      const isAdopted = await files.has(tenure.copyId) &&
-        (await this.copy.holder.check(STALL_MS)).kind !== "unmounted";
-      if (!isAdopted) {
+      const found = await this.#find();
+      if (found === "broken") throw this.#unavailable("its mount has ended");
+      if (found === "unmounted") {
         await directory.dropMountPoint();
         if (!isMirrored(await this.change(amend(tenure, {})))) {
           await directory.unmark();
@@ -113,6 +113,11 @@ export class VolumeMount {
       await this.copy.holder.bind(directory.data);
       this.#mounted = new AbortController();
     });
+  }
+
+  /** Reports whether an earlier agent has left parts of a mount, which cannot be adopted. {@linkcode abort} removes them. */
+  isBroken(): Promise<boolean> {
+    return this.#turn.run(async () => await this.directory.isMarked() && await this.#find() === "broken");
   }
 
   /** Unmounts a volume that no process has, and runs `next` before anything can mount it again. */
@@ -175,6 +180,11 @@ export class VolumeMount {
         mirrorsInSync(value).map((each) => this.peer(each)),
       );
     });
+  }
+
+  async #find(): Promise<HolderState["kind"]> {
+    const hasFile = await this.#context.files.has(this.tenure.copyId);
+    return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
   }
 
   async #run<T>(procedure: Procedure<T>): Promise<T> {

@@ -114,6 +114,8 @@ export interface NodeOptions {
   stop: () => void;
   /** Stops the workloads and the agent, and starts them again, because the node has a new subnet. */
   restart: () => void;
+  /** Ends the agent at once, because its disk hangs. */
+  crash: () => void;
   log: Log;
 }
 
@@ -369,6 +371,7 @@ export async function startNode(
     records,
     registers,
     files: copyFiles,
+    crash: options.crash,
     manager,
     volumes,
     apps: appStore,

@@ -3,17 +3,22 @@ import { existsSync } from "node:fs";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
+import { END_WAITING_VOLUMES } from "../mirror/watchdog.ts";
 import { readIfThere } from "./lost_processes.ts";
 
 /**
- * Script of the watchdog. Its arguments are the file with lines `DEADLINE ID` and the parent of the containers' cgroups. Times are
- * seconds in /proc/uptime, which is CLOCK_BOOTTIME: it cannot be set, and runs on while the machine is suspended.
+ * Script of the watchdog. Its arguments are the file with lines `DEADLINE ID`, the parent of the containers' cgroups, and the state
+ * directory. Times are seconds in /proc/uptime, which is CLOCK_BOOTTIME: it cannot be set, and runs on while the machine is suspended.
+ *
+ * After a deadline it also ends the mirrored volumes that keep waiting, because their processes would not die.
  */
-const WATCHDOG = `
+const WATCHDOG = `${END_WAITING_VOLUMES}
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
   while read -r deadline id; do
-    [ "\${now%.*}" -ge "$deadline" ] && [ -d "$2/$id" ] || continue
+    [ "\${now%.*}" -ge "$deadline" ] || continue
+    end_waiting_volumes "$3" "\${now%.*}"
+    [ -d "$2/$id" ] || continue
     # On a full disk the file changes in place, so the line may be a mix of two.
     grep -qx "$deadline $id" "$1" || continue
     pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
@@ -86,9 +91,16 @@ export class WatchdogFence implements Fence {
   }
 
   async #start(): Promise<void> {
-    const { containerdNamespace, cgroup } = this.#options;
+    const { stateDir, containerdNamespace, cgroup } = this.#options;
     const root = existsSync("/sys/fs/cgroup/cgroup.controllers") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
-    const args = ["-c", WATCHDOG, "hypercore-fence", this.#path, `${root}/${containerdNamespace}`];
+    const args = [
+      "-c",
+      WATCHDOG,
+      "hypercore-fence",
+      this.#path,
+      `${root}/${containerdNamespace}`,
+      await Deno.realPath(stateDir),
+    ];
     const env = { PATH: "/usr/bin:/bin" };
     const child = spawn("/bin/sh", args, { detached: true, cwd: "/", env, stdio: "ignore" });
     await new Promise((resolve, reject) => child.once("spawn", resolve).once("error", reject));

@@ -17,11 +17,15 @@ export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
 /** Timing of the probes of {@linkcode BackEnds.watch}. */
 const WATCH = { intervalMs: 500, stallMs: 3_500 };
+/** Default of {@linkcode CopyContext.hangMs}. */
+const HANG_MS = 20_000;
 
 /** A back end: the name of its daemon, and the ids of its peers. */
 export interface BackEnd {
   name: string;
   peers: string[];
+  /** Whether the sync of its writes has failed after its end. The kernel reports that only once. */
+  hasLostWrites?: boolean;
 }
 
 /** Options of {@linkcode BackEnds.check}. */
@@ -36,8 +40,8 @@ export class BackEnds {
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #record: string;
-  /** Probes without an answer, by daemon and export. Further ones would pile up in the daemon. */
-  readonly #probes = new Map<string, Promise<void>>();
+  /** Probes without an answer, by daemon and export, with the times of their start. Further ones would pile up in the daemon. */
+  readonly #probes = new Map<string, { answer: Promise<void>; sinceMs: number }>();
 
   constructor(context: CopyContext, image: Image) {
     this.#context = context;
@@ -59,7 +63,7 @@ export class BackEnds {
     const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
     // The sync below reports the failures from here on. After an earlier one, the file may lack writes without any further error.
     using file = await Deno.open(this.#image.path);
-    const former = await this.current(), fault = former && new Daemon(this.#context, former.name).fault();
+    const former = await this.current(), fault = former && this.#fault(former);
     if (fault !== undefined && fault !== "ENOSPC") {
       throw this.#failure(faultReason(fault));
     }
@@ -70,11 +74,16 @@ export class BackEnds {
       await Deno.symlink(`${next.name}/nbd`, `${next.dir}/link`);
       await Deno.rename(`${next.dir}/link`, `${this.#context.dir}/${BACK_END_SOCKET}`);
       await this.#removeDaemons(next.name);
-      await whilePaused?.();
       // QEMU ignores a flush until it has written something itself.
-      await untilAborted(file.sync(), limits.signal);
-      const record: BackEnd = { name: next.name, peers: links.map(({ peer }) => peer.id) };
-      await writeAtomically(this.#record, JSON.stringify(record), { isVolatile: true });
+      const synced = file.sync().catch(async (error) => {
+        if (former !== undefined && !limits.signal.aborted) {
+          await this.#store({ ...former, hasLostWrites: true });
+        }
+        throw error;
+      });
+      await untilAborted(synced, limits.signal);
+      await whilePaused?.();
+      await this.#store({ name: next.name, peers: links.map(({ peer }) => peer.id) });
       await next.signal("SIGCONT");
     } catch (error) {
       await next.remove();
@@ -83,14 +92,16 @@ export class BackEnds {
   }
 
   /** Returns the state of a back end, after probing its peers. */
-  async check({ name, peers }: BackEnd, options: ProbeOptions): Promise<HolderState> {
-    const daemon = new Daemon(this.#context, name);
+  async check(back: BackEnd, options: ProbeOptions): Promise<HolderState> {
+    const { name, peers } = back, daemon = new Daemon(this.#context, name);
     const isRunning = async () => (await daemon.process())?.isStopped === false;
     if (await isRunning()) {
       const stalled = await this.#stalled(daemon, peers, options);
+      const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
+      if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled };
     }
-    const fault = daemon.fault();
+    const fault = this.#fault(back);
     if (fault === undefined) return { kind: "no-back-end", peers };
     return { kind: "disk-failed", reason: faultReason(fault), isFull: fault === "ENOSPC" };
   }
@@ -103,7 +114,7 @@ export class BackEnds {
         await delay(WATCH.intervalMs, undefined, { signal: done.signal });
         const state = await this.check((await this.current())!, { stallMs: WATCH.stallMs, isBusy: true });
         if (state.kind !== "serving") {
-          throw this.#failure("reason" in state ? state.reason : "its daemon has ended");
+          throw this.#failure("reason" in state ? state.reason : "its daemon has ended or hangs");
         }
         if (state.stalled.length > 0) throw new PeerError(state.stalled[0], "it does not answer");
       }
@@ -160,12 +171,16 @@ export class BackEnds {
 
   /** Returns the peers that do not answer over the back end's own connections. */
   async #stalled(daemon: Daemon, peers: string[], { stallMs, isBusy }: ProbeOptions): Promise<string[]> {
-    if (peers.length === 0) return [];
     using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
     const answers = (node: string, probe: () => Promise<void>) => {
       const key = `${daemon.name}/${node}`;
-      if (!this.#probes.has(key)) this.#probes.set(key, probe().finally(() => this.#probes.delete(key)));
-      return untilAborted(this.#probes.get(key)!, scope.signal).then(() => true, (error) => {
+      if (!this.#probes.has(key)) {
+        this.#probes.set(key, {
+          answer: probe().finally(() => this.#probes.delete(key)),
+          sinceMs: performance.now(),
+        });
+      }
+      return untilAborted(this.#probes.get(key)!.answer, scope.signal).then(() => true, (error) => {
         this.#context.log.debug("a probe of a volume has failed", { node, reason: reasonOf(error) });
         return false;
       });
@@ -184,14 +199,24 @@ export class BackEnds {
         })
       ),
     ]);
+    // Writes wait anyway while this disk hangs, and a mirror that is dropped could not take over.
+    if (!writesLocally && this.#probes.has(`${daemon.name}/disk`)) return [];
     const silent = peers.filter((_, index) => !answered[index]);
     if (silent.length > 0 || !writesLocally || writesToAll) return silent;
     // A peer may have failed just after its answer.
-    const late = peers.length === 1
+    const late = peers.length <= 1
       ? []
       : await this.#stalled(daemon, peers, { stallMs: stallMs / 4, isBusy: false });
     // A quorum lets nobody else write to its children, so a peer at which only writes hang cannot be told from the other.
     return late.length > 0 ? late : peers;
+  }
+
+  #fault({ name, hasLostWrites }: BackEnd): string | undefined {
+    return hasLostWrites ? "EIO" : new Daemon(this.#context, name).fault();
+  }
+
+  #store(back: BackEnd): Promise<void> {
+    return writeAtomically(this.#record, JSON.stringify(back), { isVolatile: true });
   }
 
   #failure(reason: string): RuntimeError {

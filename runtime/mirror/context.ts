@@ -19,6 +19,8 @@ export interface CopyContext {
   launcher?: readonly string[];
   /** Interval at which the bitmaps of served peers start anew, milliseconds. A peer that leaves gets the writes since then again. */
   checkpointMs?: number;
+  /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */
+  hangMs?: number;
 }
 
 /**

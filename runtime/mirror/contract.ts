@@ -105,6 +105,8 @@ export type HolderState =
   | { kind: "no-back-end"; peers: string[] }
   /** This node's disk is full or fails. Writes wait. Let a mirror take over; if `isFull`, `serve` can also try again. */
   | { kind: "disk-failed"; reason: string; isFull: boolean }
+  /** This node's disk has not completed a write for a long time. Writes wait, and the back end cannot be killed. */
+  | { kind: "disk-hangs" }
   /** The front end has ended, so the workload gets I/O errors. Stop it and unmount, which is an unclean end. */
   | { kind: "broken" };
 

@@ -1,5 +1,6 @@
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
+import { constants } from "node:fs";
 import { open } from "node:fs/promises";
 import { dirname } from "node:path";
 import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
@@ -77,9 +78,9 @@ export class Image {
     return data;
   }
 
-  /** Writes a zero to the first sector, which ext4 leaves empty for a boot loader. */
+  /** Writes a zero to the first sector, which ext4 leaves empty for a boot loader. Waits for the disk, but syncs no other page. */
   async probe(): Promise<void> {
-    using file = await Deno.open(this.path, { write: true });
+    await using file = await open(this.path, constants.O_WRONLY | constants.O_DSYNC);
     await file.write(new Uint8Array(1));
   }
 

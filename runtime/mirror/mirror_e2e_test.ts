@@ -92,14 +92,20 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
   });
 
   await step("a mirror whose disk hangs is noticed", async () => {
-    await run(["fsfreeze", "--freeze", b.site.disk!.path]);
+    await b.site.disk!.freeze();
     try {
       await stalls(b);
       await serve();
     } finally {
-      await run(["fsfreeze", "--unfreeze", b.site.disk!.path]);
+      await b.site.disk!.thaw();
     }
     await join(b);
+  });
+
+  await step("the holder's hanging disk is noticed", async () => {
+    await a.site.disk!.freeze();
+    await reaches(a, ({ kind }) => kind === "disk-hangs").finally(() => a.site.disk!.thaw());
+    await writer.continues();
   });
 
   await step("a mirror whose disk fails and forgets writes catches up", async () => {

@@ -104,6 +104,12 @@ export class CopyNode implements Peer, AsyncDisposable {
 
   #newStore(): QemuBlockStore {
     const launcher = ["nsenter", `--net=${this.host.netnsPath}`];
-    return new QemuBlockStore({ stateDir: this.site.dir, log: silentLog, launcher, checkpointMs: 1_000 });
+    return new QemuBlockStore({
+      stateDir: this.site.dir,
+      log: silentLog,
+      launcher,
+      checkpointMs: 1_000,
+      hangMs: 1_000,
+    });
   }
 }

@@ -280,6 +280,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
     onReload: () => () => {},
     stop() {},
     restart() {},
+    crash() {},
     log: silentLog,
   };
 }
