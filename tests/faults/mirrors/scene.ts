@@ -6,6 +6,7 @@ import { isWhole } from "../../e2e/live_cluster.ts";
 import { type ListedVolume, volumesOn } from "../../e2e/mirrored_volumes.ts";
 import { DATA } from "../../e2e/postgres_table.ts";
 import { commandLine } from "../../e2e/processes.ts";
+import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import { IMAGE, type Machines } from "../machines.ts";
 import { nodeName } from "../model.ts";
@@ -13,6 +14,7 @@ import type { Clients } from "./clients.ts";
 
 /** Name of the database's volume. */
 export const VOLUME = "shop_pg";
+const WEB_IMAGE = "test/web:1";
 /** Time in which the requests of a stopped front end reach all copies, milliseconds. */
 const SETTLE_MS = 10_000;
 
@@ -48,9 +50,9 @@ export class Scene {
     const pg = { "x-hypercore": { copies: this.#copies, size: "384m" } };
     await Deno.writeTextFile(file, JSON.stringify({ services: { db }, volumes: { pg } }));
     await agent.ok("deploy", "--yes", "-p", "shop", "-f", file);
-    const server =
-      "--mem 32 --cpu 0.5 --stop-timeout 0 -p 8080:8080 --entrypoint httpd -- -f -p 8080 -h /www";
-    this.stateless = await agent.spawn("--image-ref", IMAGE, ...server.split(" "));
+    const server = "--mem 32 --cpu 0.5 --stop-timeout 0 -p 8080:8080";
+    for (const each of machines.agents) await each.load(busyboxImage(), WEB_IMAGE);
+    this.stateless = await agent.spawn("--image-ref", WEB_IMAGE, ...server.split(" "));
     await clients.start(machines.indexes);
   }
 
