@@ -16,7 +16,7 @@ chown ${UID}:${UID} ${DATA}
 chmod 700 ${DATA}
 if [ ! -s ${DATA}/PG_VERSION ]; then
   (as_postgres initdb -D ${DATA} --no-locale --encoding=UTF8 --auth=trust --username=postgres)
-  echo 'host all all all trust' >>${DATA}/pg_hba.conf
+  echo 'host all all all trust' | dd conv=fsync status=none >>${DATA}/pg_hba.conf
 fi
 as_postgres postgres -D ${DATA} -c listen_addresses='*' -c unix_socket_directories=/tmp "$@"
 `;
