@@ -81,7 +81,7 @@ export class Image {
   /** Writes a zero to the first sector, which ext4 leaves empty for a boot loader. Waits for the disk, but syncs no other page. */
   async probe(): Promise<void> {
     await using file = await open(this.path, constants.O_WRONLY | constants.O_DSYNC);
-    await file.write(new Uint8Array(1));
+    await this.#calls.write(file.fd, new Uint8Array(1));
   }
 
   /** Writes blocks durably. */

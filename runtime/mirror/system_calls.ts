@@ -12,6 +12,7 @@ const SYMBOLS = {
   prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
   setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
   syscall: { parameters: ["i64", "i32", "i32", "i32"], result: "i32" },
+  write: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
 } as const;
 
 const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
@@ -70,6 +71,14 @@ export class SystemCalls implements Disposable {
   /** Advises the kernel to drop a part of a file from the page cache. */
   async uncache(fd: number, { offset, bytes }: { offset: number; bytes: number }): Promise<void> {
     await this.#library.symbols.posix_fadvise(fd, BigInt(offset), BigInt(bytes), POSIX_FADV_DONTNEED);
+  }
+
+  /** Writes to a file in another thread, which Deno's `node:fs` does not. */
+  async write(fd: number, data: Uint8Array<ArrayBuffer>): Promise<void> {
+    const written = await this.#library.symbols.write(fd, data, BigInt(data.length));
+    if (written < data.length) {
+      throw new RuntimeError("failed", 'Cannot call "write": the disk is full or fails');
+    }
   }
 
   [Symbol.dispose](): void {

@@ -22,8 +22,7 @@ type Round = (scene: Scene, context: RoundContext) => Promise<void>;
 
 /** Longest duration of a fault that ends at a random time, milliseconds. It may end before, during or after a failover. */
 const MAX_FAULT_MS = 14_000;
-/** Time for which a volume without a safe choice is watched, after the failure of its holder is known; milliseconds. */
-const WATCH_MS = 8_000;
+const REFUSAL = /has a copy in sync, so it waits for node/g;
 const OF_ANY_NODE = [
   "power cut",
   "killed agent",
@@ -170,17 +169,18 @@ async function orphanedVolume(scene: Scene, { holder }: RoundContext): Promise<v
   await heal();
 }
 
-async function noSafeChoice(scene: Scene, { holder, mirror, note }: RoundContext): Promise<void> {
+async function noSafeChoice(scene: Scene, { holder, mirror }: RoundContext): Promise<void> {
   await FAULTS["lost answers"](scene, holder);
   await until("only the holder is in sync", async () => (await scene.inSync(holder)).length === 1);
   await scene.clients.nextCommit();
   const heal = await FAULTS["power cut"](scene, holder), diedMs = Date.now();
-  await until("the holder has failed", async () => !(await scene.inSync(mirror)).includes(holder));
-  await setTimeout(WATCH_MS);
+  const refusals = () =>
+    scene.machines.agents.flatMap(({ logFile }) => Deno.readTextFileSync(logFile).match(REFUSAL) ?? [])
+      .length;
+  const before = refusals();
+  await until("events say why it waits", () => refusals() > before + 1);
   assert.deepEqual(scene.clients.commits.filter(({ sentMs }) => sentMs > diedMs), []);
-  const { problem = "" } = await scene.volume(mirror) ?? {};
-  assert.match(problem, /unreachable|in sync/);
-  note(`"${problem}"`);
+  assert.equal((await scene.volume(mirror))?.problem, "its node is unreachable");
   await heal();
 }
 
