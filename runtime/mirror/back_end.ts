@@ -15,8 +15,8 @@ export const PATIENT_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
 /** Name of the link to the current back end's socket, in the copy's directory. */
 export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
-/** Timing of the probes of {@linkcode BackEnds.watch}. */
-const WATCH = { intervalMs: 500, stallMs: 3_500 };
+/** Interval of the probes of {@linkcode BackEnds.watch}, milliseconds. */
+const WATCH_MS = 500;
 /** Default of {@linkcode CopyContext.hangMs}. */
 const HANG_MS = 20_000;
 
@@ -111,8 +111,11 @@ export class BackEnds {
     const stalled = new AbortController(), done = new AbortController();
     const probe = async () => {
       for (;;) {
-        await delay(WATCH.intervalMs, undefined, { signal: done.signal });
-        const state = await this.check((await this.current())!, { stallMs: WATCH.stallMs, isBusy: true });
+        await delay(WATCH_MS, undefined, { signal: done.signal });
+        const state = await this.check((await this.current())!, {
+          stallMs: this.#context.stepMs - WATCH_MS,
+          isBusy: true,
+        });
         if (state.kind !== "serving") {
           throw this.#failure("reason" in state ? state.reason : "its daemon has ended or hangs");
         }

@@ -13,7 +13,7 @@ import type { Image } from "./image.ts";
 import { localReceiver } from "./local_files.ts";
 import { catchUp, compare, sendDifferences } from "./passes.ts";
 import { openLink } from "./peer_link.ts";
-import { STEP_TIMEOUT_MS, switchBackEnd } from "./switch.ts";
+import { switchBackEnd } from "./switch.ts";
 
 /** Default of {@linkcode CopyContext.checkpointMs}. */
 const CHECKPOINT_MS = 30_000;
@@ -63,7 +63,7 @@ export class HolderStack implements Holder {
       await this.#remove();
       try {
         const request = { sizeBytes: await this.#image.sizeBytes(), isContinued: false };
-        const limits = { signal, timeoutMs: STEP_TIMEOUT_MS };
+        const limits = { signal, timeoutMs: this.#context.stepMs };
         await this.#backs.replace(
           await allDone(peers.map((peer) => openLink(peer, request, limits))),
           limits,
@@ -88,7 +88,13 @@ export class HolderStack implements Holder {
   serve(peers: readonly Peer[]): Promise<void> {
     return this.#change(async (signal) => {
       this.#requireMount("serve");
-      await switchBackEnd(peers, { image: this.#image, front: this.#front, backs: this.#backs, signal });
+      await switchBackEnd(peers, {
+        image: this.#image,
+        front: this.#front,
+        backs: this.#backs,
+        signal,
+        timeoutMs: this.#context.stepMs,
+      });
     });
   }
 

@@ -233,6 +233,9 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     const target = await Deno.makeTempDir({ dir: a.site.dir });
     calls.mountMapped({ source: a.data, target, isReadOnly: false }, users);
     assert.equal((await Deno.stat(`${target}/f`)).uid, 100_070);
+    // Only the removal ends the copies of the mount that the namespaces of other tests have got meanwhile.
+    await run(["umount", target]);
+    await Deno.remove(target);
   });
 
   await t.step("it refuses to punch holes, which it would not zero", async () => {

@@ -20,9 +20,14 @@ import { SystemCalls } from "./system_calls.ts";
 
 /** Time after which {@linkcode QemuBlockStore.end} uses force, milliseconds. */
 const END_TIMEOUT_MS = 10_000;
+/** Default of {@linkcode CopyContext.stepMs}. */
+const STEP_MS = 4_000;
 
 /** Options of {@linkcode QemuBlockStore}. */
-export type BlockStoreOptions = Omit<CopyContext, "dir" | "calls"> & { stateDir: string };
+export type BlockStoreOptions = Omit<CopyContext, "dir" | "calls" | "stepMs"> & {
+  stateDir: string;
+  stepMs?: number;
+};
 
 /** The copies of a node, served by qemu-storage-daemon. Disposal leaves the daemons and mounts in place. */
 export class QemuBlockStore implements BlockStore, Disposable {
@@ -72,7 +77,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
       const parent = `${this.#options.stateDir}/mirrors`;
       Deno.mkdirSync(parent, { recursive: true, mode: 0o711 });
       const dir = `${Deno.realPathSync(parent)}/${checkedId(id)}`;
-      this.#copies.set(id, new QemuCopy({ ...this.#options, dir, calls: this.#calls }));
+      this.#copies.set(id, new QemuCopy({ stepMs: STEP_MS, ...this.#options, dir, calls: this.#calls }));
     }
     return this.#copies.get(id)!;
   }

@@ -3,17 +3,13 @@ import type { BackEnds } from "./back_end.ts";
 import { type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd, ReadBitmap } from "./front_end.ts";
 import type { Image } from "./image.ts";
-import { blaming, openLink, type PeerLink, sendBlocks } from "./peer_link.ts";
+import { blaming, type CallLimits, openLink, type PeerLink, sendBlocks } from "./peer_link.ts";
 
-/** Time that a peer has for a step for which writes wait, milliseconds. */
-export const STEP_TIMEOUT_MS = 4_000;
-
-/** The parts of a mounted volume. */
-interface Parts {
+/** The parts of a mounted volume, and the limits of each step of a peer. */
+interface Parts extends Required<CallLimits> {
   image: Image;
   front: FrontEnd;
   backs: BackEnds;
-  signal: AbortSignal;
 }
 
 /**
@@ -21,7 +17,7 @@ interface Parts {
  * that is unanswered then is in no bitmap, but the front end repeats it to all copies. Throws {@linkcode PeerError}.
  */
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<void> {
-  const { image, front, backs, signal } = parts, limits = { signal, timeoutMs: STEP_TIMEOUT_MS };
+  const { image, front, backs, ...limits } = parts, { signal } = limits;
   const sizeBytes = await image.sizeBytes(), served = (await backs.current())?.peers ?? [];
   const open = (isContinued: boolean) =>
     allDone(
@@ -54,7 +50,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
 }
 
 /** Sends the dirty blocks until no more appear: the front end may still be reading the last answers of the former back end. */
-function sendRest(link: PeerLink, read: ReadBitmap, { image, signal }: Parts): Promise<void> {
+function sendRest(link: PeerLink, read: ReadBitmap, { image, signal, timeoutMs }: Parts): Promise<void> {
   return blaming(link.peer, async (signal) => {
     for (let sent = new Set<number>(), isFirst = true;; isFirst = false) {
       const dirty = new Set(await read());
@@ -62,5 +58,5 @@ function sendRest(link: PeerLink, read: ReadBitmap, { image, signal }: Parts): P
       await sendBlocks(link, [...dirty.difference(sent)], { image, signal });
       sent = dirty;
     }
-  }, { signal, timeoutMs: STEP_TIMEOUT_MS });
+  }, { signal, timeoutMs });
 }

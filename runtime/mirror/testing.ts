@@ -1,6 +1,7 @@
 import { TestDisk } from "../../tests/support/disk.ts";
 import { TestHost } from "../../tests/support/host.ts";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
+import { DEADLINE_MS } from "../../tests/support/until.ts";
 import { directories } from "../lib/files.ts";
 import { silentLog } from "../lib/log.ts";
 import type { BlockCopy, PassOptions, Peer } from "./contract.ts";
@@ -110,6 +111,7 @@ export class CopyNode implements Peer, AsyncDisposable {
       launcher,
       checkpointMs: 1_000,
       hangMs: 1_000,
+      stepMs: DEADLINE_MS,
     });
   }
 }
