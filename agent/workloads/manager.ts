@@ -245,8 +245,11 @@ export class WorkloadManager implements AsyncDisposable {
     return volumes.map((volume) => {
       const usedBy = this.#volumeOwner(volume.name);
       // The volume records the last workload that mounted it, which can be a job of its service that is gone.
-      const replica = this.#context.workloads.get(usedBy ?? "")?.spec.replica;
-      return { ...volume, usedBy, ...(replica && { workload: replicaName(replica) }) };
+      const names = this.usersOf(volume.name).flatMap(({ spec }) =>
+        spec.replica ? replicaName(spec.replica) : []
+      );
+      const isOutdated = names.length > 0 && !names.includes(volume.workload);
+      return { ...volume, usedBy, workload: isOutdated ? names[0] : volume.workload };
     });
   }
 

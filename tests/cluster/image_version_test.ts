@@ -59,6 +59,7 @@ Deno.test("a spawn falls back to a node that has the image, also if its offer is
     pull: () => Promise.reject(new RuntimeError("not-found", "Cannot pull image: not found")),
     load: () => Promise.resolve([]),
     ensure: () => Promise.resolve(),
+    resolve: () => Promise.reject(new Error("no registry is asked")),
     remove: () => Promise.resolve(),
     list: () => Promise.reject(new Error("an offer must not read the manifests of images")),
     names: async () =>
