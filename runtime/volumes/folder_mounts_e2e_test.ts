@@ -135,7 +135,7 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
         { ...bind(`${allowed}/a/b`, "/new", false), createsSource: true },
         ...["file", "s"].map((name) => bind(`${allowed}/${name}`, `/${name}`, false)),
         ...["/sys", "/dev", "/proc/diskstats"].map((path) => bind(path, path)),
-        bind("/", "/node"),
+        bind(allowed, `/node${allowed}`),
         bind("/proc", "/node-proc"),
         bind("/dev/null", "/etc/hidden"),
         { type: "tmpfs", target: "/memory", isReadOnly: false, options: ["exec", "uid=7", "mode=0750"] },

@@ -1,9 +1,10 @@
 import assert from "node:assert/strict";
+import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
 import { startRegistry } from "../support/registry.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
-import { mountSteps } from "./mount_steps.ts";
+import { mountRoot, mountSteps } from "./mount_steps.ts";
 import { nameSteps } from "./name_steps.ts";
 import { projectSteps } from "./project_steps.ts";
 
@@ -128,4 +129,13 @@ Deno.test("a rollback returns to the earlier version of an image that no registr
   });
   await projectSteps(t, { agent, image: IMAGE });
   await nameSteps(t, { agent, image: IMAGE });
+});
+
+Deno.test("a workload has the node's root, /sys, /dev and time zone", async () => {
+  await using host = await TestHost.create({ ownMounts: true });
+  await using agent = await LiveAgent.start({ host });
+  // As systemd does.
+  await host.run("mount", "--make-rshared", "/");
+  await agent.load(busyboxImage(), IMAGE);
+  await mountRoot(agent, IMAGE);
 });

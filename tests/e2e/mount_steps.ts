@@ -10,21 +10,8 @@ export async function mountSteps(
   { agent, image }: { agent: LiveAgent; image: string },
 ): Promise<void> {
   const dir = `${agent.dir}/shared`;
-  await new Allowlist(agent).add(["/:ro", `${dir}:suid`, "privileged"]);
-  const run = async (flags: string[], script: string) => {
-    const { code, err } = await agent.cli(["run", "--rm", ...flags, image, "sh", "-ec", script]);
-    assert.equal(code, 0, err);
-  };
-
-  await t.step("a workload has the node's root, /sys, /dev and time zone", async () => {
-    const same = ["/sys", "/dev", "/proc/diskstats", "/etc/localtime"].map((path) => `${path}:${path}:ro`);
-    const flags = [...same, "/:/host:ro,rslave", "/var/run:/node-run:ro"].flatMap((
-      each,
-    ) => ["--volume", each]);
-    for (const more of [[], ["--privileged"]]) {
-      await run([...flags, ...more], `ls /host/proc/${Deno.pid}/stat /sys/class >/dev/null`);
-    }
-  });
+  await new Allowlist(agent).add([`${dir}:suid`, "privileged"]);
+  const run = runner(agent, image);
 
   await t.step("with rshared only a privileged workload passes its mounts on to the node", async () => {
     for (const name of ["early", "late"]) await Deno.mkdir(`${dir}/${name}`, { recursive: true });
@@ -48,4 +35,23 @@ export async function mountSteps(
     }
     assert.ok(existsSync(`${dir}/early/marker`));
   });
+}
+
+/**
+ * Mounts the root of a node. Its agent needs a mount namespace of its own: unless the machine's mounts are shared, their copies
+ * would keep other tests from removing their mount points.
+ */
+export async function mountRoot(agent: LiveAgent, image: string): Promise<void> {
+  await new Allowlist(agent).add(["/:ro", "privileged"]);
+  const same = ["/sys", "/dev", "/proc/diskstats", "/etc/localtime"].map((path) => `${path}:${path}:ro`);
+  const flags = [...same, "/:/host:ro,rslave", "/var/run:/node-run:ro"].flatMap((each) => ["--volume", each]);
+  const script = `ls /host/proc/${Deno.pid}/stat /sys/class; touch /host/etc 2>&1 | grep Read-only`;
+  for (const more of [[], ["--privileged"]]) await runner(agent, image)([...flags, ...more], script);
+}
+
+function runner(agent: LiveAgent, image: string) {
+  return async (flags: string[], script: string) => {
+    const { code, err } = await agent.cli(["run", "--rm", ...flags, image, "sh", "-ec", script]);
+    assert.equal(code, 0, err);
+  };
 }
