@@ -9,6 +9,7 @@ import {
   WorkloadService,
 } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
+import { afterPause } from "../../runtime/io/after_pause.ts";
 import { MAX_EVENT_READERS } from "../../runtime/lib/channel.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { Slots } from "../../runtime/lib/locks.ts";
@@ -139,7 +140,7 @@ export class WorkloadApi {
     if (args.length === 0) throw new RuntimeError("invalid", 'Cannot accept args "": a command is needed');
     const id = active("exec in", manager.get(start.id));
     using _awake = await manager.keepAwake(id);
-    const session = await engine.exec(id, {
+    const options = {
       args,
       env: parseEnv(start.env),
       workingDirectory: textField("working_directory", start.workingDirectory),
@@ -148,7 +149,8 @@ export class WorkloadApi {
       stdin: start.stdin,
       window: start.window && windowSize(start.window),
       signal,
-    });
+    };
+    const session = await afterPause(() => engine.exec(id, options), signal);
     const output = bridge(session, rest, signal);
     try {
       yield { response: { case: "started" as const, value: session.pid } };

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { afterPause } from "../io/after_pause.ts";
 import type { ContainerEvent } from "../engine.ts";
 import { assertClean, EngineBench } from "./testing.ts";
 import { sharedBench } from "../../tests/support/shared_bench.ts";
@@ -144,6 +145,19 @@ Deno.test("a task without a container record is removed by name and by garbage c
     await (await bench.newAgent()).collectGarbage();
     assert.deepEqual(await bench.leftovers(), []);
   }
+});
+
+Deno.test("a command can wait for the end of a pause", async () => {
+  await using bench = await EngineBench.start();
+  const { engine } = bench, id = bench.id();
+  await engine.create(bench.spec(id));
+  await engine.pause(id);
+  await using session = await afterPause(() =>
+    engine.exec(id, { args: ["sh", "-c", "exit 3"] }).finally(() => engine.resume(id))
+  );
+  await Array.fromAsync(session.output);
+  assert.equal(await session.exitCode, 3);
+  await engine.remove(id, { graceMs: 0 });
 });
 
 Deno.test("a paused container, and one that ignores its stop signal, are removed", async () => {

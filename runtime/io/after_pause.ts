@@ -1,0 +1,21 @@
+import { setTimeout } from "node:timers/promises";
+import { reasonOf } from "../lib/errors.ts";
+
+/** Interval between attempts, and the time after which a pause is reported, milliseconds. */
+const [RETRY_MS, PATIENCE_MS] = [250, 60_000];
+
+/**
+ * Starts a process in a container, and waits if that is paused, as it is during a backup. containerd and runc report a pause only
+ * in words, and before the process exists. Throws the last error of `exec`.
+ */
+export async function afterPause<T>(exec: () => Promise<T>, signal?: AbortSignal): Promise<T> {
+  const endMs = performance.now() + PATIENCE_MS;
+  for (;;) {
+    try {
+      return await exec();
+    } catch (error) {
+      if (!reasonOf(error).includes("cannot exec in a paused") || performance.now() > endMs) throw error;
+    }
+    await setTimeout(RETRY_MS, undefined, { signal });
+  }
+}
