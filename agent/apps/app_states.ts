@@ -69,7 +69,8 @@ export class AppStates {
       ...this.#service(release, observed),
       newerImage: this.#options.imageChoice.newerImage(name, release.service!),
     }));
-    const status = statusOf(record, rollout);
+    // Records arrive in any order, so the end of a rollout can be here before its revision.
+    const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
     const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : [];
     return create(AppStateSchema, {
       name,
