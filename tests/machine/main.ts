@@ -10,6 +10,7 @@ import { startRegistry } from "../support/registry.ts";
 import { GuestBook } from "./guest_book.ts";
 import { LAN_ADDRESS, Machine, ROOT } from "./machine.ts";
 import { VM_STEPS, vmPackages } from "./microvms.ts";
+import { MIRROR_PACKAGES, MIRROR_STEPS } from "./mirrors.ts";
 import { TUNNEL_STEPS, tunnelPackages } from "./tunnel.ts";
 
 const SUITE = Deno.env.get("VM_SUITE")!;
@@ -28,7 +29,7 @@ trap "echo SIGUSR1 >>/data/signals; sleep 3; echo last words; exit 0" USR1
 while :; do sleep 3600 & wait $!; done`;
 
 /** A step of the test. Each builds on the state that the steps before it have left. */
-type Step = (machine: Machine, book: GuestBook) => Promise<void>;
+type Step = (machine: Machine, book: GuestBook, t: Deno.TestContext) => Promise<void>;
 
 const STEPS: Record<string, Step> = {
   async "the README's commands lead to nginx's page"(machine) {
@@ -172,6 +173,8 @@ const STEPS: Record<string, Step> = {
       null,
     );
   },
+
+  ...MIRROR_STEPS,
 };
 
 Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
@@ -187,12 +190,13 @@ Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
     "ufw",
     ...vmPackages(SUITE),
     ...tunnelPackages(SUITE),
+    ...MIRROR_PACKAGES,
   ]);
   await registry.serveOn(machine, REGISTRY);
   const book = new GuestBook(machine);
   for (const [name, step] of Object.entries(STEPS)) {
     if (!SELECTED.test(name)) continue;
-    if (await t.step(name, () => step(machine, book))) continue;
+    if (await t.step(name, (t) => step(machine, book, t))) continue;
     console.log(await machine.run("journalctl -u 'hypercore*' | tail -n 40").catch(String));
     break;
   }
