@@ -317,7 +317,7 @@ export class ContainerNetworks implements Network {
       const removed = await this.#change(id, () => this.#detach(id));
       for (const key of Object.keys(total) as (keyof NetworkGarbage)[]) total[key] += removed[key];
     }
-    await removeEmptyLeases(`${this.#ipamDir}/${NETWORK_NAME}`, await this.#records.links());
+    await this.#removeEmptyLeases();
     if (await this.ensureHost()) this.#log.warn("container isolation rules were put back in place");
     return total;
   }
@@ -516,9 +516,15 @@ export class ContainerNetworks implements Network {
       );
       await this.#records.remove(id);
     });
+    // The namespace may have ended with the power, and the plugin finds a lease only by its content.
+    if (link && !isUsable) await this.#removeEmptyLeases();
     if (link) removed.veths = 1;
     if (result) removed.rules = 1;
     return removed;
+  }
+
+  #removeEmptyLeases(): Promise<void> {
+    return removeEmptyLeases(`${this.#ipamDir}/${NETWORK_NAME}`, this.#records);
   }
 
   #leases() {

@@ -1,8 +1,9 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
+import { runCommand } from "../lib/command.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import { assertCutOff, assertReaches, METADATA, NOTHING, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
-import { until } from "../../tests/support/until.ts";
+import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 
 async function rejectsWith(work: Promise<unknown>, code: RuntimeErrorCode, message: RegExp): Promise<void> {
   await assert.rejects(work, (error: unknown) => {
@@ -418,6 +419,19 @@ Deno.test("garbage collection removes partially written records and leases", asy
   await Deno.writeTextFile(`${leases}/192.168.127.9`, "");
   await networks.collectGarbage(() => Promise.resolve(new Set()));
   assert.deepEqual([...Deno.readDirSync(records)], []);
+  assert.deepEqual((await site.traces()).leases, []);
+});
+
+Deno.test("a lease that a power failure has emptied is removed with its network", async () => {
+  await using site = await Site.create();
+  const networks = site.networks(), id = site.id("a");
+  await networks.ensureHost();
+  const { address, netnsPath } = await networks.attach(id);
+  await Deno.truncate(`${site.dir}/network/ipam/hypercore/${address}`);
+  await runCommand({ program: "umount", args: [netnsPath], timeoutMs: DEADLINE_MS });
+  await networks.collectGarbage(() => Promise.resolve(new Set([id])));
+  assert.deepEqual((await site.traces()).leases, [address]);
+  await networks.detach(id);
   assert.deepEqual((await site.traces()).leases, []);
 });
 

@@ -174,19 +174,17 @@ export async function readLeases(dir: string): Promise<Lease[]> {
 }
 
 /**
- * Removes leases whose content was lost in a power failure, which host-local would keep forever. Keeps the addresses in `used`, for
- * which records still exist.
+ * Removes leases whose content was lost in a power failure, which host-local would keep forever. Keeps the addresses for which
+ * records still exist.
  */
-export async function removeEmptyLeases(dir: string, used: readonly { address: string }[]): Promise<void> {
-  const find = async () =>
-    (await readLeases(dir)).filter(({ id, address }) =>
-      /^\0*$/.test(id) && !used.some((each) => each.address === address)
-    );
+export async function removeEmptyLeases(dir: string, records: NetworkRecords): Promise<void> {
+  const find = async () => (await readLeases(dir)).filter(({ id }) => /^\0*$/.test(id));
   if ((await find()).length === 0) return;
   // host-local holds this lock while it creates a lease, which is empty for a moment.
   using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
   await lock.lock(true);
-  for (const { address } of await find()) await Deno.remove(`${dir}/${address}`);
+  const used = new Set((await records.links()).map(({ address }) => address));
+  for (const { address } of await find()) if (!used.has(address)) await Deno.remove(`${dir}/${address}`);
 }
 
 /** Returns the names of the regular files in a directory; none if it is missing. */

@@ -23,7 +23,7 @@ Deno.test("empty leases are removed although host-local holds its lock at that m
   using lock = await Deno.open(`${dir}/lock`, { write: true, create: true });
   await lock.lock(true);
   let hasEnded = false;
-  const removed = removeEmptyLeases(dir, []).finally(() => hasEnded = true);
+  const removed = removeEmptyLeases(dir, new NetworkRecords(dir)).finally(() => hasEnded = true);
   const waiter = new RegExp(`-> FLOCK .*:${lock.statSync().ino} `);
   await until("it waits for the lock", () => hasEnded || waiter.test(Deno.readTextFileSync("/proc/locks")));
   await Deno.writeTextFile(`${dir}/10.0.0.3`, "web");
