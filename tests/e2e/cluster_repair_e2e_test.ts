@@ -81,7 +81,7 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   await cluster.until("n3 knows that it is alone", isAlone);
   assert.match(await n3.page(id), /Hello/);
 
-  await cluster.lan.heal();
+  await cluster.heal();
   await cluster.until("one copy is left, and everybody says so", async () => {
     const views = await Promise.all(cluster.agents.map((agent) => findOn(agent, id)));
     return views.every((view) => view?.node === owner.name && view.status === "running") &&
@@ -113,8 +113,7 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
     return await isAlone() && Date.now() - cutMs >= 15_000;
   });
   assert.equal((await n3.inventory()).containers.length, 0, await cluster.logs());
-  await cluster.lan.heal();
-  await cluster.isWhole();
+  await cluster.heal();
   await cluster.until("all list them as running", async () => {
     const views = await Promise.all(
       cluster.agents.map((agent) => Promise.all(ids.map((each) => findOn(agent, each)))),

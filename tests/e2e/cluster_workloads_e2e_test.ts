@@ -460,12 +460,11 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
         );
       });
       assert.match(await n3.page(web), /Hello/);
-      await cluster.lan.heal();
+      await cluster.heal();
       await cluster.until(
         "its container is gone",
         async () => (await n3.inventory()).containers.length === 0,
       );
-      await cluster.isWhole();
       await gone(web);
       for (const agent of agents) assert.deepEqual(await listOn(agent), []);
     },

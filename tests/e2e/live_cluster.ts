@@ -79,6 +79,20 @@ export class LiveCluster implements AsyncDisposable {
     return isWhole(agents);
   }
 
+  /** Ends all cuts, and waits until each agent can call the others: a connection attempt from before may still time out. */
+  async heal(): Promise<void> {
+    await this.lan.heal();
+    await this.isWhole();
+    for (const agent of this.agents) {
+      await this.until(`all agents answer ${agent.name}`, async () => {
+        const { status, text } = await agent.call("hypercore.v1.VolumeService/List");
+        const { missing = {}, volumes = [] } = JSON.parse(text);
+        return status === 200 && Object.keys(missing).length === 0 &&
+          volumes.every(({ problem = "" }) => !problem.includes("unreachable"));
+      });
+    }
+  }
+
   /** Returns the last part of each agent's log, for error messages. */
   async logs(): Promise<string> {
     const texts = await Promise.all(this.agents.map(async ({ name, logFile }) => {

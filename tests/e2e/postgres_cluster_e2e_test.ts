@@ -109,8 +109,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   const connect = ["psql", "-U", "postgres", "-c", "", "-h"];
   await assert.rejects(n2.host.run("nsenter", `--net=/run/netns/${netns}`, ...connect, address), /refused/);
   await assert.rejects(outside.run("env", ...connect, TestLan.address(2)), /refused/);
-  await cluster.lan.heal();
-  await cluster.isWhole();
+  await cluster.heal();
 
   await cluster.lan.cut([2], [0, 1]);
   for (const name of ["n1", "n2"]) await countsAsDead(name);
@@ -124,8 +123,7 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   );
   await table.insert();
   assert.deepEqual((await listOn(n3)).filter(({ node }) => node === "n3"), []);
-  await cluster.lan.heal();
-  await cluster.isWhole();
+  await cluster.heal();
   await cluster.until("n3 sees it running", async () => (await findOn(n3, id))?.status === "running");
   const { node, generation, restarts } = (await findOn(n3, id))!;
   assert.deepEqual({ node, generation, restarts }, { node: "n1", generation: 1, restarts: 0 });

@@ -77,8 +77,7 @@ Deno.test("a database continues with its backup when its node is lost, which kee
     /^volume "pg" is restored as of 20/,
   );
 
-  await cluster.lan.heal();
-  await cluster.isWhole();
+  await cluster.heal();
   const volumes = async () => {
     const all: { name: string; node: string }[] = JSON.parse(await n2.ok("volume", "list", "--json"));
     return all.map(({ name, node }) => `${name} ${node}`).sort();
