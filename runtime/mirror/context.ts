@@ -21,6 +21,8 @@ export interface CopyContext {
   checkpointMs?: number;
   /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */
   hangMs?: number;
+  /** Time after which a front end that does not answer is killed, milliseconds. */
+  frontHangMs?: number;
   /** Time that a peer has for a step for which writes wait, milliseconds. */
   stepMs: number;
 }

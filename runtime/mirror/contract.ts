@@ -107,7 +107,7 @@ export type HolderState =
   | { kind: "disk-failed"; reason: string; isFull: boolean }
   /** This node's disk has not completed a write for a long time. Writes wait, and the back end cannot be killed. */
   | { kind: "disk-hangs" }
-  /** The front end has ended, so the workload gets I/O errors. Stop it and unmount, which is an unclean end. */
+  /** The front end has ended, or was killed because it hung, so the workload gets I/O errors. Stop it and unmount, which is an unclean end. */
   | { kind: "broken" };
 
 /** Options of a pass over a copy's blocks. */

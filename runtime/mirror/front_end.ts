@@ -1,5 +1,6 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { AbortScope, untilAborted } from "../lib/async.ts";
+import { reasonOf } from "../lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { BACK_END_SOCKET, PATIENT_CLIENT } from "./back_end.ts";
@@ -16,6 +17,10 @@ const ENOSYS = 38;
 /** Timeout of a session with the daemon, milliseconds. */
 const TIMEOUT_MS = 60_000;
 const POLL_MS = 5;
+/** Pause between the probes of {@linkcode FrontEnd.supervise}, milliseconds. */
+const PROBE_MS = 10_000;
+/** Default of {@linkcode CopyContext.frontHangMs}. Long, because a false alarm restarts the workloads. */
+const HANG_MS = 60_000;
 
 /** Returns the dirty blocks of a bitmap at the time of the call. */
 export type ReadBitmap = () => Promise<number[]>;
@@ -28,9 +33,13 @@ export class FrontEnd {
   readonly daemon: Daemon;
   /** Path of the FUSE file. */
   readonly device: string;
+  readonly #context: CopyContext;
   readonly #turn = new Semaphore(1);
+  /** When the next probe is due; infinity while one runs. */
+  #probeAtMs = 0;
 
   constructor(context: CopyContext) {
+    this.#context = context;
     this.daemon = new Daemon(context, "front");
     this.device = `${context.dir}/device`;
   }
@@ -70,6 +79,24 @@ export class FrontEnd {
       }],
     ], { signal });
     await this.#session((monitor) => this.#addOverlay(monitor), signal);
+  }
+
+  /** Probes the daemon if that is due, and kills it if it is stopped or hangs. Never throws. */
+  async supervise(signal: AbortSignal): Promise<void> {
+    if (performance.now() < this.#probeAtMs) return;
+    this.#probeAtMs = Infinity;
+    const { dir, log } = this.#context;
+    try {
+      if (await this.#answers(signal)) return;
+      log.warn("the front end of a volume is killed, because it does not answer", { dir });
+      await this.daemon.signal("SIGKILL");
+    } catch (error) {
+      if (!signal.aborted) {
+        log.warn("cannot probe the front end of a volume", { dir, reason: reasonOf(error) });
+      }
+    } finally {
+      this.#probeAtMs = performance.now() + PROBE_MS;
+    }
   }
 
   /** Resolves when all writes that have begun are on the disks of the back end's copies. */
@@ -157,6 +184,19 @@ export class FrontEnd {
   /** Records that a peer may differ anywhere. */
   forgetBitmap(peerId: string): Promise<void> {
     return removeAll(this.#bitmapRecord(peerId));
+  }
+
+  /** Calls statfs(2), which the kernel never caches, and which the daemon answers also while a request waits for the back end. */
+  async #answers(signal: AbortSignal): Promise<boolean> {
+    const timeoutMs = this.#context.frontHangMs ?? HANG_MS;
+    using scope = new AbortScope([signal], { timeoutMs, ignoresStalls: true });
+    try {
+      await run(["stat", "--file-system", "--", this.device], { signal: scope.signal });
+      return true;
+    } catch (error) {
+      if (signal.aborted || !scope.signal.aborted) throw error;
+      return false;
+    }
   }
 
   /** Adds an overlay that stays empty. QEMU refuses an NBD export beside a writable FUSE export, but not one of an overlay. */

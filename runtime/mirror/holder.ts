@@ -193,6 +193,7 @@ export class HolderStack implements Holder {
     const state = await this.#backs.check(back, { stallMs, isBusy });
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
+    if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy && isDue) void this.#checkpoint(back);
     return state;
   }

@@ -66,6 +66,8 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await c.host.run("ip", "link", "set", c.site.cable!, "down");
     await stalls(c);
     await writer.waits(() => stalls(c));
+    // The probe of the front end must not take this for a hang.
+    await run(["stat", "--file-system", a.device], { signal: AbortSignal.timeout(DEADLINE_MS) });
     await assert.rejects(a.copy.holder.catchUp(c, FULL_SPEED), /is served/);
     await serve(b);
   });
@@ -292,6 +294,18 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await a.store.end(a.id);
     await assertSound(a, b);
     assert.deepEqual(loopDevices(a.site.dir), []);
+  });
+
+  await t.step("a front end that does not answer is killed", async () => {
+    a.restartAgent({ frontHangMs: 500 });
+    await a.mount([b]);
+    const writer = new Writer(`${a.data}/second-log`);
+    await writer.continues();
+    await a.kill("front", "SIGSTOP");
+    await reaches(a, ({ kind }) => kind === "broken");
+    await writer.failure;
+    await b.mount([]);
+    await writer.assertIn(`${b.data}/second-log`);
   });
 });
 

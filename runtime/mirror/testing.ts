@@ -5,7 +5,7 @@ import { DEADLINE_MS } from "../../tests/support/until.ts";
 import { directories } from "../lib/files.ts";
 import { silentLog } from "../lib/log.ts";
 import type { BlockCopy, PassOptions, Peer } from "./contract.ts";
-import { QemuBlockStore } from "./mod.ts";
+import { type BlockStoreOptions, QemuBlockStore } from "./mod.ts";
 
 /** Options of a pass without limits. */
 export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
@@ -71,9 +71,9 @@ export class CopyNode implements Peer, AsyncDisposable {
   }
 
   /** Forgets all that is in the agent's memory. */
-  restartAgent(): void {
+  restartAgent(options?: Partial<BlockStoreOptions>): void {
     this.store[Symbol.dispose]();
-    this.store = this.#newStore();
+    this.store = this.#newStore(options);
   }
 
   /** Sends a signal to a daemon. */
@@ -103,7 +103,7 @@ export class CopyNode implements Peer, AsyncDisposable {
     await store.abort(this.id);
   }
 
-  #newStore(): QemuBlockStore {
+  #newStore(options?: Partial<BlockStoreOptions>): QemuBlockStore {
     const launcher = ["nsenter", `--net=${this.host.netnsPath}`];
     return new QemuBlockStore({
       stateDir: this.site.dir,
@@ -112,6 +112,7 @@ export class CopyNode implements Peer, AsyncDisposable {
       checkpointMs: 1_000,
       hangMs: 1_000,
       stepMs: DEADLINE_MS,
+      ...options,
     });
   }
 }
