@@ -17,6 +17,8 @@ const POLL_MS = 5;
 const CIPHERS = "NORMAL:-CIPHER-ALL:+AES-128-GCM";
 /** Trace events that QEMU's NBD server logs just before it answers with an error. Their names depend on its version. */
 const ERROR_EVENTS = "nbd_co_send_*_error";
+/** Settings of mallopt(3), bytes. QEMU allocates a buffer per request, for which glibc would get new pages from the kernel each time. */
+const KEEP_BUFFERS = { MALLOC_MMAP_THRESHOLD_: String(16 << 20), MALLOC_TRIM_THRESHOLD_: String(32 << 20) };
 
 /** An option of the daemon and its value; an object is passed as JSON. */
 export type DaemonOption = readonly [name: string, value: string | object];
@@ -168,7 +170,7 @@ export class Daemon {
     const errors = openSync(`${this.dir}/errors`, constants.O_RDONLY | constants.O_NONBLOCK);
     let child: ChildProcess | undefined;
     try {
-      const settings = { detached: true, cwd: this.dir, env: helperEnvironment() };
+      const settings = { detached: true, cwd: this.dir, env: { ...helperEnvironment(), ...KEEP_BUFFERS } };
       child = calls.asIoFlusher(() =>
         spawn(program, args, { ...settings, stdio: [errors, "ignore", "pipe"] })
       );
