@@ -1,13 +1,24 @@
+import { silentLog } from "../../runtime/lib/log.ts";
 import { run } from "../../runtime/mirror/context.ts";
+import { Daemon } from "../../runtime/mirror/daemon.ts";
+import { FileSystem } from "../../runtime/mirror/file_system.ts";
+import { Image } from "../../runtime/mirror/image.ts";
+import { SystemCalls } from "../../runtime/mirror/system_calls.ts";
 import { copyNodes, FULL_SPEED } from "../../runtime/mirror/testing.ts";
 import { pgbench, startPostgres } from "./support/postgres_server.ts";
 import { median } from "./support/stats.ts";
 
 const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 7);
-const FILE_MIB = 64;
+const FILE_MIB = 256;
+const SIZE_BYTES = 2 ** 31;
 
-/** `cached` are the files below the directory in whose page cache its data can also be. */
-type Measure = (place: { dir: string; port: number; cached: string[] }) => Promise<number>;
+interface Place {
+  dir: string;
+  /** The files below the directory in whose page cache its data can also be. */
+  cached: string[];
+}
+
+type Measure = (server: Place & { port: number }) => Promise<number>;
 
 const MEASURES: Record<string, Measure> = {
   "`pgbench -N`, 1 client, per s": transactions("-N", 1),
@@ -22,32 +33,67 @@ const MEASURES: Record<string, Measure> = {
   },
 };
 
-/** Measures PostgreSQL on a volume with two copies and in a directory, in turns. Both copies share this machine. Returns Markdown. */
+/**
+ * Measures PostgreSQL in a directory, on a volume with two copies, and on two controls that have only the volume's upper layers, in turns.
+ * Both copies share this machine. Returns Markdown.
+ */
 export async function mirrorBench(): Promise<string> {
-  await using nodes = await copyNodes(2, { hasOwnDisks: false });
-  const [holder, mirror] = nodes;
-  for (const node of nodes) await node.copy.create({ sizeBytes: 2 ** 31, isBlank: node === mirror });
+  await using stack = new AsyncDisposableStack();
+  const nodes = stack.use(await copyNodes(2, { hasOwnDisks: false })), [holder, mirror] = nodes;
+  for (const node of nodes) await node.copy.create({ sizeBytes: SIZE_BYTES, isBlank: node === mirror });
   await holder.copy.holder.catchUp(mirror, FULL_SPEED);
   await holder.mount([mirror]);
-  await using servers = new AsyncDisposableStack();
-  const places = [];
-  for (const dir of [await Deno.makeTempDir({ dir: holder.site.dir }), holder.data]) {
-    const { port } = servers.use(await startPostgres(dir));
+  const newDir = () => Deno.makeTempDir({ dir: holder.site.dir });
+  const places: Record<string, Place> = {
+    "directory": { dir: await newDir(), cached: [] },
+    "loop device": await mountControl(stack, { dir: await newDir(), hasFuse: false }),
+    "loop device and FUSE": await mountControl(stack, { dir: await newDir(), hasFuse: true }),
+    "two copies": { dir: holder.data, cached: [holder.device, holder.image] },
+  };
+  const servers = [];
+  for (const place of Object.values(places)) {
+    const { port } = stack.use(await startPostgres(place.dir));
     await pgbench(port, ["-i", "-s", "5"]);
-    await run(["sync", "--file-system", dir]);
-    places.push({ dir, port, cached: dir === holder.data ? [holder.device, holder.image] : [] });
+    await run(["sync", "--file-system", place.dir]);
+    servers.push({ ...place, port });
   }
-  const rows = ["| | directory | two copies | ratio |", "|---|---|---|---|"];
+  const rows = [`| | ${Object.keys(places).join(" | ")} |`, `|---|${"---|".repeat(servers.length)}`];
   for (const [name, measure] of Object.entries(MEASURES)) {
-    const pairs: number[][] = [];
+    const results = servers.map((): number[] => []);
     for (let round = 0; round < ROUNDS; round++) {
-      pairs.push([await measure(places[0]), await measure(places[1])]);
+      for (const [index, server] of servers.entries()) results[index].push(await measure(server));
     }
-    const medians = [0, 1].map((index) => median(pairs.map((pair) => pair[index])).toFixed(0));
-    const ratio = median(pairs.map(([plain, mirrored]) => mirrored / plain));
-    rows.push(`| ${name} | ${medians.join(" | ")} | ${ratio.toFixed(2)} |`);
+    const [plain, ...others] = results;
+    const cells = others.map((values) => {
+      const ratio = median(values.map((value, round) => value / plain[round]));
+      return `${median(values).toFixed(0)} (${ratio.toFixed(2)})`;
+    });
+    rows.push(`| ${name} | ${median(plain).toFixed(0)} | ${cells.join(" | ")} |`);
   }
   return rows.join("\n");
+}
+
+/** Mounts a local image in `dir` until the stack's disposal; with `hasFuse`, through a daemon that only exports it. */
+async function mountControl(
+  stack: AsyncDisposableStack,
+  { dir, hasFuse }: { dir: string; hasFuse: boolean },
+): Promise<Place> {
+  const calls = stack.use(new SystemCalls()), image = new Image(`${dir}/image`, calls);
+  const device = hasFuse ? `${dir}/device` : image.path, fileSystem = new FileSystem(dir, device);
+  await Deno.chmod(dir, 0o711);
+  await image.create({ sizeBytes: SIZE_BYTES });
+  stack.defer(() => fileSystem.remove());
+  if (hasFuse) {
+    const daemon = new Daemon({ dir, calls, log: silentLog, stepMs: Infinity }, "front");
+    stack.defer(() => daemon.remove());
+    await Deno.writeFile(device, new Uint8Array());
+    await daemon.start([
+      ["blockdev", image.blockdev],
+      ["export", { type: "fuse", id: "device", "node-name": "disk", mountpoint: device, writable: true }],
+    ], {});
+  }
+  await fileSystem.mount(FULL_SPEED.signal);
+  return { dir: fileSystem.files, cached: [device, image.path] };
 }
 
 function transactions(script: string, clients: number): Measure {
