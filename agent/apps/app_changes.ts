@@ -36,6 +36,7 @@ import {
   checkPullPolicy,
   checkSecrets,
   notFound,
+  notReceived,
   refusal,
 } from "./check_application.ts";
 import type { AppsView } from "./core/apps_core.ts";
@@ -506,13 +507,7 @@ export class AppChanges {
     if (record === undefined) return undefined;
     if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
     const revision = store.revision(name, record.revision);
-    if (revision === undefined) {
-      throw refusal(
-        action,
-        "unavailable",
-        `this node has not received revision ${numberOf(record.revision)} yet`,
-      );
-    }
+    if (revision === undefined) throw notReceived(action, record.revision);
     const rollout = store.rollout(name)?.value;
     const hasFailed = rollout?.phase === "failed" && rollout.revision === record.revision;
     const serving = store.revision(name, rollout?.serving ?? "");

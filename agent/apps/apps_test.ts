@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
+import { setImmediate } from "node:timers/promises";
 import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
 import {
   ApplicationSchema,
@@ -27,6 +28,9 @@ import {
 import { begin } from "./core/next_steps.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
+import { followRollout } from "./rollout_stream.ts";
+import { ServiceJobs } from "./service_jobs.ts";
+import { Suspensions } from "./suspensions.ts";
 
 const imageChoice = new ImageChoice(
   {
@@ -297,6 +301,33 @@ Deno.test("a completed job is ready after the removal of its container", async (
   };
   const [{ status, services }] = new AppStates(parts as never).list("shop");
   assert.deepEqual([status, services[0].ready], ["running", 1]);
+});
+
+/** Returns the parts of a node that knows the end of the first rollout of "shop", but not its revision. */
+async function afterRollout() {
+  const store = new AppStore(await memoryStore());
+  await store.putRecord("shop", { revision: "1-a" } as never);
+  const done = create(AppRolloutSchema, { revision: "1-a", serving: "1-a", phase: "done" });
+  await store.putRollout("shop", done, undefined);
+  return { store, core: { replicas: () => [] }, urls: { of: () => [] } };
+}
+
+Deno.test("an application whose revision has not arrived is not taken for one without services", async () => {
+  const parts = await afterRollout() as never, { signal } = new AbortController();
+  assert.equal(new AppStates(parts).list("shop")[0].status, "rolling out");
+  const reason = /has not received revision 1 yet/;
+  await assert.rejects(new Suspensions(parts).stop("shop", { services: ["web"], signal }).next(), reason);
+  const job = application([{ name: "web", template }]);
+  await assert.rejects(new ServiceJobs(parts).run(job, { isTemporary: true }), reason);
+});
+
+Deno.test("the end of a rollout is reported once this node routes to its replicas", async () => {
+  const seen: unknown[] = [], { signal } = new AbortController();
+  const manager = { syncRoutes: async () => seen.push(await setImmediate("routes")) };
+  const sources = { ...await afterRollout(), watcher: { next() {} }, manager } as never;
+  const change = { plan: { changes: [] }, revision: "1-a" } as never;
+  for await (const { event } of followRollout("shop", change, { sources, signal })) seen.push(event?.case);
+  assert.deepEqual(seen, ["plan", "routes", "outcome"]);
 });
 
 Deno.test("rule 8: an application remembers the versions of its latest tags", async () => {

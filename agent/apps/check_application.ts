@@ -2,6 +2,7 @@ import { createHash } from "node:crypto";
 import type { Application, Content, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
+import { numberOf } from "../cluster/core/revision_key.ts";
 import { serviceLabel } from "../cluster/core/service_plan.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { parseConstraints } from "../placement/constraints.ts";
@@ -227,6 +228,11 @@ function checkContents(contents: readonly Content[], refuse: (reason: string) =>
 /** Returns the error for an unknown application. */
 export function notFound(name: string): RuntimeError {
   return new RuntimeError("not-found", `Cannot find application "${name.slice(0, 64)}": none has this name`);
+}
+
+/** Returns the error for a revision that another record names. Records arrive in any order. */
+export function notReceived(action: string, revision: string): RuntimeError {
+  return refusal(action, "unavailable", `this node has not received revision ${numberOf(revision)} yet`);
 }
 
 /** Returns the error "Cannot <action>: <reason>". */

@@ -237,7 +237,7 @@ export function openApps(options: AppsOptions): Apps {
       workloadSecrets,
       newId,
     }),
-    rollouts: { store, core, watcher, urls },
+    rollouts: { store, core, watcher, urls, manager },
   });
   const describe: RecordKinds[string] = ({ name }) => ({
     subject: `app/${name.split("/")[0]}`,

@@ -7,6 +7,7 @@ import {
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { ListedCopy } from "../cluster/core/reads.ts";
 import { numberOf } from "../cluster/core/revision_key.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Change } from "./app_changes.ts";
 import type { AppUrls } from "./app_states.ts";
 import type { AppStore } from "./app_store.ts";
@@ -36,6 +37,7 @@ export interface RolloutSources {
   core: Pick<ClusterCore, "replicas">;
   watcher: Pick<AppWatcher, "next">;
   urls: AppUrls;
+  manager: Pick<WorkloadManager, "syncRoutes">;
 }
 
 /**
@@ -63,6 +65,8 @@ export async function* followRollout(
       const result = end.problem === undefined
         ? await settle(name, { plan, revision }, { sources, signal })
         : end;
+      // The client may connect at once, and the rules of published ports take a moment.
+      await sources.manager.syncRoutes();
       const outcome = create(RolloutOutcomeSchema, { revision: plan.revision, ...result });
       return yield { event: { case: "outcome", value: outcome } };
     }

@@ -19,7 +19,14 @@ import { commonFolder, pinnedFolders } from "../spec/folders.ts";
 import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
 import type { WorkloadCalls } from "./app_controller.ts";
 import type { AppStore } from "./app_store.ts";
-import { checkApplication, checkImages, checkSecrets, notFound, refusal } from "./check_application.ts";
+import {
+  checkApplication,
+  checkImages,
+  checkSecrets,
+  notFound,
+  notReceived,
+  refusal,
+} from "./check_application.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
@@ -54,8 +61,9 @@ export class ServiceJobs {
     if (application.services.length !== 1) throw refusal(action, "invalid", "exactly one must be given");
     const record = store.record(name);
     if (record === undefined || record.isRemoving) throw notFound(name);
-    const revision = store.revision(name, store.rollout(name)?.value.serving || record.revision);
-    const [given] = application.services, releases = revision?.services ?? [];
+    const key = store.rollout(name)?.value.serving || record.revision, revision = store.revision(name, key);
+    if (revision === undefined) throw notReceived(action, key);
+    const [given] = application.services, releases = revision.services;
     const before = releases.map(({ service }) => service!);
     checkApplication({
       ...application,

@@ -9,14 +9,14 @@ import type { PeerNetwork } from "../peer/network.ts";
 import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { findService } from "./app_changes.ts";
-import { notFound, refusal } from "./check_application.ts";
+import { notFound, notReceived, refusal } from "./check_application.ts";
 import { READY_MS } from "./core/limits.ts";
 import { inStages, withDependencies } from "./core/releases.ts";
 import { meets, observe, type Observed, troublesOf } from "./core/troubles.ts";
 import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 
 /** Dependencies of {@linkcode Suspensions}. */
-export interface SuspensionsOptions extends Omit<RolloutSources, "urls"> {
+export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "manager"> {
   manager: Pick<WorkloadManager, "suspend" | "resume">;
   network: Pick<PeerNetwork, "client">;
   states: Pick<Cluster["states"], "catchUp">;
@@ -47,7 +47,8 @@ export class Suspensions {
       throw refusal(action, "precondition", "it is rolling out; wait for the end of that, or remove it");
     }
     const revision = store.rollout(name)?.value.serving || record.revision;
-    const all = (store.revision(name, revision)?.services ?? []).map(({ service }) => service!);
+    const all = store.revision(name, revision)?.services.map(({ service }) => service!);
+    if (all === undefined) throw notReceived(action, revision);
     for (const service of services) findService(all, service, action);
     // Replicas of other revisions can run too, as after a failed rollout.
     const copies = core.replicas(name).filter((copy) =>
