@@ -55,7 +55,10 @@ Deno.test("an application on three nodes finds its services by name, and loses n
   await order();
   await isComplete();
 
-  assert.equal(await n2.ok("exec", "web", "/usr/bin/python3", "-c", ASK), "over UDP\n");
+  // No order needs it, and a datagram is lost before it listens and both nodes have its rules.
+  const ask = ["exec", "web", "/usr/bin/python3", "-c", ASK];
+  await cluster.until("echo is reachable", async () => (await n2.cli(ask)).code === 0);
+  assert.equal(await n2.ok(...ask), "over UDP\n");
 
   for (const [name, node] of [["db", "n2"], ["cache", "n3"], ["web", "n1"]]) {
     let isOver = false;

@@ -37,10 +37,13 @@ export async function checkPublishedPorts(cluster: LiveCluster): Promise<void> {
       timeoutMs: 60_000,
     })).stdout;
   await cluster.until(
-    "all nodes forward",
-    async () => await ask(entry, 53) !== "" && await ask("127.0.0.1", 2525) !== "",
+    "n1 and n2 forward",
+    // A node opens its relays after it has written the kernel's rules.
+    async () => await ask(entry, 2007) !== "" && await ask("127.0.0.1", 2525) !== "",
   );
-  assert.ok(!(await ask(entry, 53)).includes(`${client}:`));
+  const connections = await ask(entry, 53);
+  assert.ok(connections !== "" && !connections.includes(`${client}:`), connections);
+  await cluster.until("n3 forwards", async () => await ask(home, 2007) !== "");
   assert.ok((await ask(home, 53)).includes(`${client}:`));
   assert.equal(await ask(home, 2525), "");
   assert.match(await ask(entry, 2007, "data"), /^\r\n\r\n.\r\nQUIT\n[^]+data$/);
