@@ -56,10 +56,12 @@ Deno.test("a database continues with its backup when its node is lost, which kee
     assert(hasEnded || found?.node === "n1", "two databases run");
     return hasEnded;
   });
+  // A list of volumes fails while it still asks n1.
+  await cluster.isWhole([n2, n3]);
   // A step of its own, because the new holder then waits for the lease.
   await cluster.until("another node has restored its volume", async () => {
     const [volume] = JSON.parse(await n2.ok("volume", "list", "--json"));
-    return volume.restoredAt !== undefined;
+    return volume?.restoredAt !== undefined;
   });
   let node: string | undefined;
   await cluster.until("it runs on another node", async () => {
@@ -102,6 +104,7 @@ Deno.test("a database continues with its backup when its node is lost, which kee
   });
   assert.match((await n2.cli(["node", "lost", "n1", "--yes"])).err, /"n1" lost: it is alive/);
   await cluster.lan.cut([0], [1, 2]);
+  await cluster.isWhole([n2, n3]);
   await cluster.until(
     "n1 has failed",
     async () => (await n2.cli(["node", "lost", "n1", "--dry-run"])).code === 0,
