@@ -15,6 +15,16 @@ const TIMEOUT_MS = 30_000;
 const POLL_MS = 5;
 /** Priority string of GnuTLS, which would choose ChaCha20 for a pre-shared key, although processors accelerate AES. */
 const CIPHERS = "NORMAL:-CIPHER-ALL:+AES-128-GCM";
+/** The group ffdhe2048 of RFC 7919. Without one, a server searches for a prime at each start, while writes wait. */
+const DH_PARAMETERS = `-----BEGIN DH PARAMETERS-----
+MIIBCAKCAQEA//////////+t+FRYortKmq/cViAnPTzx2LnFg84tNpWp4TZBFGQz
++8yTnc4kmz75fS/jY2MMddj2gbICrsRhetPfHtXV/WVhJDP1H18GbtCFY2VVPe0a
+87VXE15/V8k1mE8McODmi3fipona8+/och3xWKE2rec1MKzKT0g6eXq8CrGCsyT7
+YdEIqUuyyOP7uWrat2DX9GgdT0Kj3jlN9K5W7edjcrsZCwenyO4KbXCeAvzhzffi
+7MA0BM0oNC9hkXL+nOmFg/+OTxIy7vKBg8P+OxtMb61zO7X8vC7CIAXFjvGDfRaD
+ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
+-----END DH PARAMETERS-----
+`;
 /** Trace events that QEMU's NBD server logs just before it answers with an error. Their names depend on its version. */
 const ERROR_EVENTS = "nbd_co_send_*_error";
 /** Settings of mallopt(3), bytes. QEMU allocates a buffer per request, for which glibc would get new pages from the kernel each time. */
@@ -146,6 +156,7 @@ export class Daemon {
     const dir = `${this.dir}/${id}`;
     await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
     await Deno.writeTextFile(`${dir}/keys.psk`, `qemu:${key}\n`, { mode: 0o600 });
+    if (endpoint === "server") await Deno.writeTextFile(`${dir}/dh-params.pem`, DH_PARAMETERS);
     return { "qom-type": "tls-creds-psk", id, endpoint, dir, priority: CIPHERS };
   }
 
