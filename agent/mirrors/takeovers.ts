@@ -61,11 +61,17 @@ export class Takeovers {
     for (const name of names) this.#held.require(name).repairs.invite(from);
   }
 
-  /** Gives the volumes back, with all writes, unless a workload has started with them here. Never throws. */
+  /** Reports whether a workload has started with the volumes on this node, so that they stay here. */
+  isInUse({ names }: Switch): boolean {
+    return names.flatMap((name) => this.#context.manager.usersOf(name)).some(({ phase }) =>
+      phase !== "stopping"
+    );
+  }
+
+  /** Gives back volumes that are not {@linkcode isInUse}, with all writes. Never throws. */
   async switchBack({ names, from }: Switch): Promise<void> {
     const { manager, directories, registers, nodeId, log } = this.#context;
     const users = names.flatMap((name) => manager.usersOf(name));
-    if (users.some(({ phase }) => phase !== "stopping")) return;
     try {
       await Promise.all(users.map(({ stopping }) => stopping));
       // The locks keep the volumes from being mounted again.
@@ -83,7 +89,7 @@ export class Takeovers {
 
   /** Takes volumes from the holders in these values, all or none, and mounts them. Throws like {@linkcode failOver}. */
   async take(values: readonly Register[]): Promise<void> {
-    const { nodeId, files, registers, directories, note } = this.#context;
+    const { nodeId, files, registers, directories } = this.#context;
     const lacking = (name: string) =>
       refusal(name, { action: "take over", reason: "this node has no copy in sync" });
     for (const value of values) {
@@ -95,9 +101,8 @@ export class Takeovers {
     await registers.changeAll(
       values.map((known) => ({ known, update: promote({ from: known.holder, to: nodeId }) })),
     );
-    for (const { id, name, holderName } of values) {
+    for (const { id, name } of values) {
       if (registers.records.get(id)?.holder !== nodeId) throw lacking(name);
-      note(`volume "${name}" of node "${holderName}" continues with the copy on this node`);
     }
     await allDone(values.map(({ name }) => this.#held.require(name).open()));
   }

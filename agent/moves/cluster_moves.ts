@@ -410,7 +410,7 @@ export class ClusterMoves {
         const hasExited = workload.status === "backing-off" || workload.status === "failed";
         if (hasExited || workload.restarts > restarts) return endOf(workload);
       }
-      await setTimeout(HEALTH_POLL_MS, undefined, { signal });
+      await setTimeout(Math.min(HEALTH_POLL_MS, minUptimeMs), undefined, { signal });
     }
   }
 

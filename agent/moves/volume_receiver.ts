@@ -61,7 +61,7 @@ export interface VolumeReceiverOptions {
   /** Backup program (restic). A node must have it to run workloads with backups. */
   restic: Pick<Restic, "require">;
   custody: Pick<BackupCustody, "share">;
-  takeovers: Pick<Takeovers, "prepare" | "switchOver" | "switchBack">;
+  takeovers: Pick<Takeovers, "prepare" | "switchOver" | "isInUse" | "switchBack">;
   log: Log;
 }
 
@@ -138,6 +138,7 @@ export class VolumeReceiver implements IncomingVolumes {
     const hold = new SourceHold(options.source, {
       ...options,
       identity: this.#options.identity,
+      isSettled: () => switched !== undefined && takeovers.isInUse(switched),
       beforeEnd,
       onEnd,
     });
@@ -192,7 +193,9 @@ export class VolumeReceiver implements IncomingVolumes {
 interface HoldOptions extends ReceiveOptions {
   volumes: readonly TransferredVolume[];
   identity: VolumeReceiverOptions["identity"];
-  /** Called at disposal, while the lease lasts. */
+  /** Reports whether the workload stays on this node. The source node then keeps its copy stopped until the move removes it. */
+  isSettled(): boolean;
+  /** Called at disposal, while the lease lasts, unless the move is settled. */
   beforeEnd(): Promise<void> | undefined;
   /** Called at disposal, after the lease has ended. */
   onEnd(): Promise<void>;
@@ -240,11 +243,12 @@ class SourceHold implements SourceLease {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.#options.beforeEnd();
+    const isSettled = this.#options.isSettled();
+    if (!isSettled) await this.#options.beforeEnd();
     this.#lost.abort(refusal(this.#options.id, "the move has ended"));
     this.#scope[Symbol.dispose]();
     // Ends the lease immediately. If this call fails, the lease ends when it expires.
-    await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
+    if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
     await this.#options.onEnd();
   }
 
