@@ -1,4 +1,3 @@
-import { statfs } from "node:fs/promises";
 import { setImmediate } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import {
@@ -7,6 +6,7 @@ import {
   NodeProbeSchema,
   type ProbeRequest,
 } from "../../proto/gen/hypercore/v1/loss_pb.ts";
+import { type DiskLevel, diskLevelOf } from "../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
@@ -195,7 +195,7 @@ export interface ProbeOptions {
   dataDir: string;
   /** Fraction of the disk that must stay free. */
   diskReserve: number;
-  engine: Pick<ContainerEngine, "diskSpace">;
+  engine: Pick<ContainerEngine, "diskLevels">;
   images: Pick<Images, "names">;
   manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
   restic: Pick<Restic, "require">;
@@ -223,8 +223,8 @@ export async function probeNode(
   const present = new Set(stored.map(({ digest }) => digest));
   return create(NodeProbeSchema, {
     nowMs,
-    diskFreeBytes: BigInt(disk.freeBytes),
-    diskTotalBytes: BigInt(disk.totalBytes),
+    diskFreeBytes: BigInt(disk.free.bytes),
+    diskTotalBytes: BigInt(disk.total.bytes),
     diskReserve,
     needsNoMajority: config.quorum === "any",
     hasRestic,
@@ -239,14 +239,12 @@ export async function probeNode(
   });
 }
 
-async function fullestDisk(
-  options: ProbeOptions,
-): Promise<{ freeBytes: number; totalBytes: number }> {
-  const { dataDir, engine } = options;
-  const { bavail, blocks, bsize } = await statfs(dataDir);
-  const data = { freeBytes: bavail * bsize, totalBytes: blocks * bsize };
-  const containers = await engine.diskSpace().catch(fallBack(options, "disk of containers", data));
-  return containers.freeBytes / containers.totalBytes < data.freeBytes / data.totalBytes ? containers : data;
+/** Returns the level of the fullest among the file systems of the data directory, the containers and the volumes. */
+async function fullestDisk(options: ProbeOptions): Promise<DiskLevel> {
+  const data = await diskLevelOf(options.dataDir);
+  const levels = await options.engine.diskLevels().catch(fallBack(options, "disks of containers", { data }));
+  const share = ({ free, total }: DiskLevel) => free.bytes / total.bytes;
+  return Object.values(levels).reduce((a, b) => share(b) < share(a) ? b : a, data);
 }
 
 /** Tries a member's port for calls, and the one for requests to its workloads. */
