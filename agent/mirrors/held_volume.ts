@@ -1,5 +1,5 @@
 import { setTimeout } from "node:timers/promises";
-import { formatSize } from "../../runtime/disk_level.ts";
+import type { DiskLevel } from "../../runtime/disk_level.ts";
 import { allDone } from "../../runtime/lib/async.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { CopyUsage } from "../../runtime/mirror/contract.ts";
@@ -9,7 +9,7 @@ import { LEASE_MS } from "../volumes/leases.ts";
 import type { MirrorStatus } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
-import { holds } from "./core/steps.ts";
+import { amend, holds } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
 import { VolumeMount } from "./volume_mount.ts";
 
@@ -61,12 +61,7 @@ export class HeldVolume {
   get status(): MirrorStatus {
     const { mount, repairs } = this;
     const unmounted = isMirrored(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
-    const warnings = [
-      this.#spaceWarning(),
-      repairs.problem,
-      this.#failures.get("upkeep"),
-      this.#failures.get("compare"),
-    ];
+    const warnings = [repairs.problem, this.#failures.get("upkeep"), this.#failures.get("compare")];
     return {
       problem: this.#blocked ?? this.#failures.get("watch") ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
@@ -247,12 +242,13 @@ export class HeldVolume {
   }
 
   async #keepUp(): Promise<void> {
-    const { directories, manager, note } = this.#context;
+    const { directories, manager } = this.#context;
     const { mount, mount: { name }, conversions } = this;
-    const before = this.#spaceWarning();
     this.usage = mount.isOpen ? await mount.copy.usage() : undefined;
-    const warning = this.#spaceWarning();
-    if (before === undefined && warning !== undefined) note(`volume "${name}": ${warning}`);
+    const isNearlyFull = this.usage?.level && isLow(this.usage.level);
+    if (isNearlyFull !== undefined && isNearlyFull !== mount.value.mirroring!.isNearlyFull) {
+      await mount.change(amend(mount.tenure, { isNearlyFull }));
+    }
     const isBusy = this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
       manager.usersOf(name).some(({ phase, record }) =>
         phase === "starting" || record.takenFrom !== undefined
@@ -265,12 +261,8 @@ export class HeldVolume {
     if (!isOpen || mirrorsInSync(value).length === 0) return;
     if (Math.abs(Date.now() - value.mirroring!.comparedAtMs) > COMPARE_MS) await this.repairs.compare();
   }
+}
 
-  #spaceWarning(): string | undefined {
-    if (this.usage?.level === undefined) return undefined;
-    const { free, total } = this.usage.level;
-    if (free.bytes >= LOW_SHARE * total.bytes && free.inodes >= LOW_SHARE * total.inodes) return undefined;
-    return `it is nearly full, with room for ${formatSize(free.bytes)} in ${free.inodes} files; ` +
-      `run "hypercore volume set ${this.mount.name} --size SIZE"`;
-  }
+function isLow({ free, total }: DiskLevel): boolean {
+  return free.bytes < LOW_SHARE * total.bytes || free.inodes < LOW_SHARE * total.inodes;
 }

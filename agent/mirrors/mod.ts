@@ -13,6 +13,8 @@ import type { AgentConfig } from "../config.ts";
 import type { Records } from "../records/records.ts";
 import { changes, clientApi, peerApi, READ } from "../rpc/access.ts";
 import type { Feature } from "../rpc/mod.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
+import { compareValues } from "../volumes/core/register.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
 import type { ServiceGroups } from "../volumes/service_groups.ts";
@@ -20,6 +22,7 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { CopyFiles } from "./copy_files.ts";
 import { CopyNodes, type CopyNodesOptions } from "./copy_nodes.ts";
 import { copyService } from "./copy_service.ts";
+import { newsOf } from "./core/news.ts";
 import { keepFiles } from "./file_upkeep.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 import { registerMetrics } from "./metrics.ts";
@@ -100,6 +103,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       const follow = held.follow.bind(held);
       registers.records.registers().forEach(follow);
       closing.signal.addEventListener("abort", registers.records.listen(follow));
+      reportChanges(context);
       upkeep = keepFiles(context, follow);
     },
     async shutDown() {
@@ -136,6 +140,19 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     signal,
     log,
   };
+}
+
+/** Emits the events of all mirrored volumes of the cluster, until the agent stops. */
+function reportChanges({ registers: { records }, note, signal }: MirrorContext): void {
+  const reported = new Map(records.registers().filter(isMirrored).map((value) => [value.id, value]));
+  const stop = records.listen((value) => {
+    const before = reported.get(value.id) ?? value;
+    if (compareValues(value, before) < 0) return;
+    for (const text of newsOf(before, value)) note(text);
+    if (isMirrored(value)) reported.set(value.id, value);
+    else reported.delete(value.id);
+  });
+  signal.addEventListener("abort", stop);
 }
 
 function mirroredVolumes(

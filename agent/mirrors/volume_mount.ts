@@ -22,6 +22,8 @@ import { VolumeDirectory } from "./volume_directory.ts";
 const STALL_MS = 2_500;
 /** Time for which a mount after an unclean end waits for the comparison with a mirror, which otherwise catches up later; milliseconds. */
 const EQUALIZE_MS = 5_000;
+/** Data above which that comparison would not end in time, so that the mount does not wait for it; bytes. */
+const EQUALIZE_BYTES = 4 * 2 ** 30;
 /** Time after which an unmount uses force, milliseconds. */
 const UNMOUNT_MS = 20_000;
 
@@ -72,18 +74,8 @@ export class VolumeMount {
 
   /** Changes the register. Throws `unavailable` without a majority, or if the tenure has ended. */
   async change(update: Update): Promise<Register> {
-    const { registers, note } = this.#context;
-    const before = this.value;
-    const value = await registers.change(before, update);
+    const value = await this.#context.registers.change(this.value, update);
     if (!holds(this.tenure, value)) throw this.#unavailable("this node no longer holds it");
-    for (const { id, nodeName, isInSync } of copiesOf(value)) {
-      if (!copiesOf(before).some((copy) => copy.id === id && copy.isInSync !== isInSync)) continue;
-      note(
-        `the copy of volume "${this.name}" on node "${nodeName}" is ${
-          isInSync ? "in sync" : "no longer in sync"
-        }`,
-      );
-    }
     return value;
   }
 
@@ -208,6 +200,7 @@ export class VolumeMount {
       case "close-export":
         return await this.#context.files.closeExport(this.tenure.copyId);
       case "equalize": {
+        if ((await this.copy.usage()).allocatedBytes > EQUALIZE_BYTES) return { failedId: effect.mirror.id };
         using scope = new AbortScope([], { timeoutMs: EQUALIZE_MS });
         const { signal } = scope;
         return await this.copy.holder.catchUp(this.peer(effect.mirror), { bytesPerSecond: Infinity, signal })

@@ -11,7 +11,7 @@ export interface MirrorRequest {
 export interface MirrorStatus {
   /** Why it is not mounted, or its writes wait. */
   problem?: string;
-  /** Sentences about a lack of space, and about copies that cannot be made. */
+  /** Sentences about repairs, conversions and comparisons that fail. */
   warnings: string[];
   /** Progress of the copies that catch up, from 0 to 1, by their id. */
   progress: ReadonlyMap<string, number>;

@@ -20,7 +20,7 @@ import type { PeerNetwork } from "../peer/mod.ts";
 import { askNodes, type KnownNode } from "../rpc/ask_nodes.ts";
 import { withFirst } from "../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../rpc/principal.ts";
-import { isMirrored, mirrorState } from "./core/mirroring.ts";
+import { isMirrored, mirrorState, mirrorWarnings } from "./core/mirroring.ts";
 import type { Register } from "./core/register.ts";
 import type { MirrorStatus } from "./mirrored_volumes.ts";
 import type { ListedVolume, NodeVolumes } from "./node_volumes.ts";
@@ -200,7 +200,7 @@ function mirrorFields(
   if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) {
     return {};
   }
-  const { wanted, sizeBytes, copies, differingBlocks } = register.mirroring;
+  const { wanted, sizeBytes, copies } = register.mirroring;
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   return {
     wantedCopies: wanted,
@@ -210,10 +210,7 @@ function mirrorFields(
       state: mirrorState(copy, live.has(copy.nodeId)),
       progress: status?.progress.get(copy.id),
     })),
-    warnings: [
-      ...differingBlocks > 0 ? [`its copies differ in ${differingBlocks} blocks`] : [],
-      ...status?.warnings ?? [],
-    ],
+    warnings: [...mirrorWarnings(register), ...status?.warnings ?? []],
   };
 }
 

@@ -12,7 +12,9 @@ const REFRESH_MS = 30_000;
 /** All volumes, and the age of their backups. */
 export function VolumeList({ cluster }: { cluster: Cluster }) {
   const nowMs = cluster.agentTime(Date.now());
-  const version = `${cluster.workloads.size} ${cluster.nodes.size} ${Math.floor(nowMs / REFRESH_MS)}`;
+  // Failures of nodes and changes of copies are notes.
+  const noteMs = cluster.events.find(({ event }) => event.case === "note")?.atMs;
+  const version = [cluster.workloads.size, cluster.nodes.size, noteMs, Math.floor(nowMs / REFRESH_MS)].join();
   const { value, problem } = useFetched((signal) => api.volumes.list({}, { signal }), version);
   const backupMs = ({ backups }: Volume) => Number(backups.at(-1)?.atMs ?? 0);
   const columns: Column<Volume>[] = [

@@ -1,7 +1,7 @@
 import type { Finding as FindingMessage } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { isMajority } from "../../cluster/core/rank.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
-import { mirrorProblem } from "../../volumes/core/mirroring.ts";
+import { mirrorProblem, mirrorWarnings } from "../../volumes/core/mirroring.ts";
 import { majorityOf } from "../../volumes/core/register.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
 import {
@@ -412,6 +412,9 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         text,
         remedy: `if that lasts, see "hypercore volume list"`,
       });
+    }
+    for (const text of mirrorWarnings(volume.register)) {
+      found.push({ status: "warning", topic: "copies", subject, text, remedy: "" });
     }
     const isSaved = liveMirrors(snapshot, volume.register).length > 0 || volume.offsiteAtMs !== undefined ||
       backupTimes(volume, new Set([holder])).length > 0;

@@ -3,6 +3,7 @@ import { abandon, failOver, firstValue, remove } from "../../volumes/core/epochs
 import { copiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 import { MAX_LISTED_COPIES, nextChange, type Site, type Surroundings, verdictOf } from "./copy_plan.ts";
+import { newsOf } from "./news.ts";
 import {
   addCopy,
   amend,
@@ -120,4 +121,17 @@ Deno.test("a group has one number of copies, which only a new request changes", 
   assert.deepEqual(wanted([set, { isNew: true }]), [3]);
   assert.deepEqual(wanted([set], 1), [1]);
   assert.match(sizeProblem(16 << 20, 20 << 20)!, /at least 24m/);
+});
+
+Deno.test("each change of the copies is one event", () => {
+  const value = volume("B"), full = amend(A, { isNearlyFull: true })(value)!;
+  const copy = (node: string, state: string) => `the copy of volume "v" on node "${node}" is ${state}`;
+  assert.deepEqual(newsOf(volume(""), value), [copy("b", "in sync")]);
+  assert.deepEqual(newsOf(value, volume("")), [copy("b", "given up")]);
+  assert.deepEqual(newsOf(value, promote({ from: "a", to: "b" })(value)!), [
+    'volume "v" of node "a" continues with the copy on node "b"',
+    copy("a", "no longer in sync"),
+  ]);
+  assert.match(newsOf(value, full).join(), /^volume "v": it is nearly full/);
+  assert.deepEqual(newsOf(full, full), []);
 });

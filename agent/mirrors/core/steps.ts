@@ -20,6 +20,7 @@ const PLAIN: Mirroring = {
   sinceEpoch: 0,
   comparedAtMs: 0,
   differingBlocks: 0,
+  isNearlyFull: false,
 };
 
 /** Reports whether a tenure lasts in a value. */
@@ -42,7 +43,10 @@ export function beginMirroring(tenure: Tenure, nowMs: number): Update {
     const next = withCopies(tenure, () => [own])(current);
     // The record must outlast the volume, so that a mirror that is away learns of the removal.
     return next &&
-      amend(tenure, { comparedAtMs: nowMs, differingBlocks: 0 })({ ...next, hasOldCopies: true });
+      amend(tenure, { comparedAtMs: nowMs, differingBlocks: 0, isNearlyFull: false })({
+        ...next,
+        hasOldCopies: true,
+      });
   };
 }
 

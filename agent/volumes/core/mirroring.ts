@@ -39,13 +39,22 @@ export function mirrorProblem(
   isLive: (nodeId: string) => boolean,
 ): string | undefined {
   if (mirroring === undefined || mirroring.wanted === 1) return undefined;
-  const { wanted, copies, differingBlocks } = mirroring;
+  const { wanted, copies } = mirroring;
   if (copies.length === 0) return "it is not mirrored yet";
-  if (differingBlocks > 0) return `its copies differ in ${differingBlocks} blocks`;
   const others = copies.flatMap((copy) => {
     const state = mirrorState(copy, isLive(copy.nodeId));
     return state === "in sync" ? [] : `, ${copy.nodeName} is ${state}`;
   });
   const good = copies.length - others.length;
   return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
+}
+
+/** Returns a sentence for each trouble of a mirrored volume that only an operator can end. */
+export function mirrorWarnings(register: Register): string[] {
+  if (!isMirrored(register)) return [];
+  const { differingBlocks, isNearlyFull } = register.mirroring!;
+  return [
+    ...differingBlocks > 0 ? [`its copies differ in ${differingBlocks} blocks`] : [],
+    ...isNearlyFull ? [`it is nearly full; run "hypercore volume set ${register.name} --size SIZE"`] : [],
+  ];
 }

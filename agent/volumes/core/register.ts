@@ -83,6 +83,8 @@ export interface Mirroring {
   /** Time of the latest comparison, milliseconds since 1970, and the number of differing blocks that it could not repair. */
   comparedAtMs: number;
   differingBlocks: number;
+  /** Whether its file system has little space or few inodes left. */
+  isNearlyFull: boolean;
 }
 
 /** A node's copy of a mirrored volume. */

@@ -1,0 +1,26 @@
+import { copiesOf, isMirrored, mirrorWarnings } from "../../volumes/core/mirroring.ts";
+import type { Register } from "../../volumes/core/register.ts";
+
+/** Returns the events for operators between two values of a volume's register. Each node derives them, so that all show them. */
+export function newsOf(before: Register, after: Register): string[] {
+  if (!isMirrored(before) || !isMirrored(after)) return [];
+  const volume = `volume "${after.name}"`, news: string[] = [];
+  if (before.holder !== after.holder) {
+    news.push(
+      `${volume} of node "${before.holderName}" continues with the copy on node "${after.holderName}"`,
+    );
+  }
+  const [was, is] = [before, after].map((value) =>
+    new Set(copiesOf(value).filter(({ isInSync }) => isInSync).map(({ nodeName }) => nodeName))
+  );
+  for (const node of was.symmetricDifference(is)) {
+    const state = is.has(node)
+      ? "in sync"
+      : copiesOf(after).some(({ nodeName }) => nodeName === node)
+      ? "no longer in sync"
+      : "given up";
+    news.push(`the copy of ${volume} on node "${node}" is ${state}`);
+  }
+  const warnings = mirrorWarnings(after).filter((text) => !mirrorWarnings(before).includes(text));
+  return [...news, ...warnings.map((text) => `${volume}: ${text}`)];
+}
