@@ -22,17 +22,15 @@ const IDLE = [
 /** Measures moves and failovers of PostgreSQL with 1 GiB on three agents, beside a directory and a stateless workload. Returns Markdown. */
 export async function takeoverBench(): Promise<string> {
   const flags = ["--profile", "lan", "--respawn-on-node-failure"];
-  await using cluster = await LiveCluster.start(3, {
-    flags,
-    flagsOf: (i) => i === 0 ? ["--tag", "copies=no"] : [],
-    isUrgent: true,
-  });
+  await using cluster = await LiveCluster.start(3, { flags, isUrgent: true });
   const [via, ...others] = cluster.agents, image = await postgresImage();
   for (const agent of others) await agent.load(image, IMAGE);
+  // So it runs nothing, and gets only the third copy.
   await via.ok("cordon", via.name);
   const { id } = JSON.parse(await via.ok(...SPAWN, "--volume", `pg:${DATA}`));
+  const until: LiveCluster["until"] = (what, holds) => cluster.until(what, holds, { isUrgent: true });
   const commit = () =>
-    cluster.until(
+    until(
       "it commits",
       async () => (await via.cli(["exec", id, "psql", "-c", "create table t (); drop table t"])).code === 0,
     );
@@ -43,7 +41,6 @@ export async function takeoverBench(): Promise<string> {
     times.set(name, [...times.get(name) ?? [], (performance.now() - startMs) / 1_000]);
   };
   const move = () => via.ok("move", id, "--min-uptime", "1ms").then(commit);
-  const inSync = () => untilInSync(cluster, { name: "pg", count: 2 });
   await commit();
   await via.ok(
     "exec",
@@ -56,37 +53,43 @@ export async function takeoverBench(): Promise<string> {
     "conv=fsync",
   );
   await via.ok("exec", id, "chown", "postgres", `${DATA}/filler`);
-  for (let round = 0; round < ROUNDS; round++) await measure("`move` of a directory, until a commit", move());
-  await via.cli(["volume", "set", "pg", "--copies", "2", "--size", "2g"], { deadlineMs: 600_000 });
-  for (let round = 0; round < ROUNDS; round++) {
+  for (let done = 0; done < ROUNDS; done++) await measure("`move` of a directory, until a commit", move());
+  const round = async (count: number) => {
+    const inSync = async () =>
+      (await untilInSync(cluster, { name: "pg", count })).filter((each) => each !== via);
+    const timed = (name: string, work: Promise<unknown>) => measure(`${count} copies: ${name}`, work);
     await inSync();
-    await measure("`move` with two copies, until a commit", move());
+    await timed("`move`, until a commit", move());
     const [holder, mirror] = await inSync();
     await via.ok("cordon", mirror.name);
-    const stateless = JSON.parse(await via.ok("spawn", "--json", "--image-ref", IMAGE, ...IDLE)).id;
+    const stateless = await via.spawn("--image-ref", IMAGE, ...IDLE);
     await via.ok("uncordon", mirror.name);
-    await cluster.until(
+    await until(
       "both can fail over",
       async () => (await via.cli(["check", stateless])).out.includes("automatically"),
     );
     await holder.killMachine();
-    const runs = (id: string) => cluster.until("it runs again", () => mirror.workloadPids(id).length > 0);
+    const runs = (id: string) => until("it runs again", () => mirror.workloadPids(id).length > 0);
     const database = runs(id);
     await Promise.all([
-      measure("death of the node, until a stateless process runs", runs(stateless)),
-      measure("death of the holder, until PostgreSQL's process runs", database),
-      measure("death of the holder, until a commit", database.then(commit)),
+      timed("death of the holder, until a stateless process runs", runs(stateless)),
+      timed("death of the holder, until PostgreSQL's process runs", database),
+      timed("death of the holder, until a commit", database.then(commit)),
     ]);
     await via.ok("stop", stateless);
     await holder.run();
     await inSync();
     await holder.killMachine();
-    await measure("death of the mirror, until a commit", commit());
+    await timed("death of a mirror, until a commit", commit());
     await holder.run();
+  };
+  for (const count of [2, 3]) {
+    await via.ok("volume", "set", "pg", "--copies", String(count), "--size", "2g");
+    for (let done = 0; done < ROUNDS; done++) await round(count);
   }
   const rows = Array.from(
     times,
-    ([name, all]) => `| ${name} | ${median(all).toFixed(1)} | ${Math.max(...all).toFixed(1)} |`,
+    ([name, all]) => `| ${name} | ${median(all).toFixed(2)} | ${Math.max(...all).toFixed(2)} |`,
   );
   return ["| | median, s | longest, s |", "|---|---|---|", ...rows].join("\n");
 }

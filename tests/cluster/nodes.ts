@@ -65,6 +65,7 @@ export interface TestNode extends AsyncDisposable {
 interface Handles {
   calls: ClusterCalls;
   placement: Placement;
+  registers: Registers;
   volumeRecords: VolumeRecords;
   scheduler: Scheduler;
   notifier: Notifier;
@@ -228,10 +229,12 @@ async function startTestNode(
 function handlesOf({ features }: RunningNode): Handles {
   const having = <T>(key: string) => features.find((feature) => key in feature) as T;
   const { offsite, offsiteRecords } = having<Handles>("offsite");
+  const { registers } = having<Handles>("registers");
   return {
     calls: having<Handles>("answers").calls,
     placement: having("placer"),
-    volumeRecords: having<{ registers: Registers }>("registers").registers.records,
+    registers,
+    volumeRecords: registers.records,
     notifier: having<Handles>("notifier").notifier,
     imageUpdates: having<Handles>("imageUpdates").imageUpdates,
     scheduler: having<Handles>("scheduler").scheduler,

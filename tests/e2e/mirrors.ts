@@ -1,8 +1,17 @@
 /** What operators do with mirrored volumes, on three real agents: `deno task mirrors`. */
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
+import { amend } from "../../agent/mirrors/core/steps.ts";
+import { copiesOf } from "../../agent/volumes/core/mirroring.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
+import { QemuBlockStore } from "../../runtime/mirror/mod.ts";
+import { startNodes } from "../cluster/nodes.ts";
+import { Browser } from "../support/browser.ts";
 import { vmFlags } from "../support/guest_kernel.ts";
 import { busyboxImage } from "../support/images.ts";
+import { makeStateDir } from "../support/state_dir.ts";
+import { until } from "../support/until.ts";
+import { fakeSystemd } from "./fake_systemd.ts";
 import type { LiveAgent } from "./live_agent.ts";
 import { aliveNames, listOn, LiveCluster, step } from "./live_cluster.ts";
 import { untilInSync, volumesOn } from "./mirrored_volumes.ts";
@@ -77,9 +86,15 @@ class Scene {
   }
 }
 
-function filesOf({ dataDir }: LiveAgent): string[] {
+function filesOf({ dataDir }: { dataDir: string }): string[] {
   const dir = `${dataDir}/volumes/.mirrors`;
   return existsSync(dir) ? readdirSync(dir).map((name) => `${dir}/${name}`) : [];
+}
+
+async function damage(path: string): Promise<void> {
+  using file = await Deno.open(path, { write: true });
+  await file.seek(-1, Deno.SeekMode.End);
+  await file.write(Uint8Array.of(1));
 }
 
 Deno.test("a volume is converted, grown, moved, repaired and converted back", async (t) => {
@@ -125,9 +140,7 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
   });
   await scene.step(t, "two copies outvote a damaged one", async () => {
     const [, mirror] = await scene.inSync(3);
-    using file = await Deno.open(filesOf(mirror)[0], { write: true });
-    await file.seek(-1, Deno.SeekMode.End);
-    await file.write(Uint8Array.of(1));
+    await damage(filesOf(mirror)[0]);
     assert.match((await n1.cli(["volume", "compare", "notes"])).out, RegExp(`${mirror.name} differs in 1 `));
     await scene.inSync(3);
     await n1.ok("volume", "compare", "notes");
@@ -195,6 +208,7 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
     await n1.ok("drain", holder.name, "--min-uptime", "1s");
     await n1.ok("uncordon", holder.name);
     assert.equal((await allInSync(2))[0].name, mirror.name);
+    assert.doesNotMatch(await Deno.readTextFile(holder.logFile), /waits for its volumes.*is on node/);
   });
   await scene.step(t, "deploy changes the number of copies", async () => {
     await deploy("--copies", "3");
@@ -220,6 +234,107 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
       return (await volumesOn(holder)).every(({ copies = [] }) => copies.length < 3);
     });
   });
+});
+
+Deno.test("operators see what a mirrored volume lacks, and a shutdown is a switch", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  await using cluster = await Scene.start();
+  const scene = new Scene(cluster, { workload: "notes", volume: "notes" }), [n1, n2, n3] = cluster.agents;
+  const setSystemState = await fakeSystemd(n2, stack);
+  await n1.host.run("mount", "--bind", "-o", "nodev", "/dev/fuse", "/dev/fuse");
+  await n2.end("SIGTERM");
+  const disk = `${n2.dataDir}/volumes`;
+  await n2.host.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=500m", "tmpfs", disk);
+  await n2.run();
+  await cluster.isWhole();
+  const prints = (args: string[], text: RegExp) =>
+    cluster.until(`${args.join(" ")} prints ${text}`, async () => text.test((await n1.cli(args)).out));
+  const logOf = (agent: LiveAgent) => Deno.readTextFileSync(agent.logFile);
+  const notes = (agent: LiveAgent, text: RegExp) =>
+    cluster.until(`${agent.name} has the event ${text}`, () => text.test(logOf(agent)));
+  await scene.step(t, "a node without FUSE says so, and gets no copy", async () => {
+    const spawn = (copies: number) =>
+      n1.spawn(
+        "--image-ref",
+        IMAGE,
+        "--mem",
+        "64",
+        "--name",
+        "notes",
+        "--volume",
+        `notes:/data:copies=${copies},size=32m`,
+      );
+    await assert.rejects(spawn(3), /\/dev\/fuse is unusable.*modprobe fuse/);
+    assert.deepEqual(await volumesOn(n1), []);
+    await spawn(2);
+    if ((await scene.inSync(2))[0] !== n2) await n1.ok("move", "notes", "--min-uptime", "1s");
+    assert.deepEqual((await scene.inSync(2)).map(({ name }) => name), ["n2", "n3"]);
+  });
+  await scene.step(t, "a nearly full volume is reported until it has grown", async () => {
+    await scene.sh("dd if=/dev/zero of=/data/big bs=4k count=$(($(stat -f -c %a /data) - 256)) conv=fsync");
+    await prints(["volume", "list"], /notes: it is nearly full/);
+    await prints(["check"], /copies notes +it is nearly full/);
+    await notes(n1, /it is nearly full/);
+    await scene.set("--size", "64m");
+    await prints(["volume", "list"], /^(?![^]*nearly full)NAME/);
+  });
+  await scene.step(t, "a nearly full disk of copies is reported", async () => {
+    await notes(n2, /copies of volumes has only/);
+    await n2.host.run(
+      "sh",
+      "-c",
+      'fallocate -l $(($(stat -f -c "%a * %S" "$0") - (45 << 20))) "$0/.filler"',
+      disk,
+    );
+    await prints(["check"], /disk n2 +\d % of its disk are free/);
+    await n2.host.run("rm", `${disk}/.filler`);
+  });
+  await scene.step(t, "a shutdown is a switch, which the dashboard shows", async () => {
+    await using browser = await Browser.start((...command) => n1.host.spawn(...command));
+    const page = await browser.open((await n1.ok("dashboard")).trim());
+    await page.click("Volumes");
+    await page.sees(/n[23] in sync\s+n[23] in sync/);
+    await setSystemState("stopping");
+    assert.equal(await n2.end("SIGTERM"), 0);
+    assert.match(logOf(n2), /workload handed over.* node=n3/);
+    assert.doesNotMatch(logOf(n3), /rescheduled/);
+    await page.sees(/n2 missing/);
+    await notes(n1, /on node \\"n2\\" is no longer in sync/);
+    await setSystemState("running");
+    await n2.run();
+    await page.sees(/n2 in sync/);
+  });
+});
+
+Deno.test("copies go to different zones, and are compared after a week", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await makeStateDir("hc-copies-"), (dir) => Deno.remove(dir, { recursive: true }));
+  const blocks = stack.use(new QemuBlockStore({ stateDir: dir, log: silentLog }));
+  const { nodes, nodes: [first] } = stack.use(
+    await startNodes(["a1", "a2", "a3", "b1"], (name) => ({
+      cluster: { profile: "lan", tags: { zone: name[0] } },
+      parts: { blocks },
+    })),
+  );
+  stack.defer(async () => void await Promise.all(nodes.map(({ running }) => running.shutDown())));
+  const { registers } = first.running;
+  for (const source of ["one", "two", "three"]) {
+    const mounts = [{ type: "volume", source, target: "/data", sizeBytes: 16 << 20 }];
+    const request = { imageRef: IMAGE, memory: 32, node: "a1", mounts, volumeCopies: 2 };
+    await first.call("cluster.services.api.ClusterService/Spawn", request);
+    assert.deepEqual(copiesOf(registers.records.registers(source)[0]).map(({ nodeName }) => nodeName), [
+      "a1",
+      "b1",
+    ]);
+  }
+  for (const path of filesOf(nodes[3])) await damage(path);
+  const [value] = registers.records.registers("one");
+  await registers.change(value, amend(value, { comparedAtMs: Date.now() - 8 * 86_400_000 }));
+  const differences = () =>
+    nodes[1].running.cluster.events.after(0).events.map(({ event }) => String(event?.value))
+      .filter((text) => text.includes("differ"));
+  await until("a node without a copy reports the difference", () => differences().length > 0);
+  assert.deepEqual(differences(), ['volume "one": its copies differ in 1 blocks']);
 });
 
 Deno.test("a microVM fails over with its mirrored volume", async (t) => {
