@@ -9,7 +9,10 @@ import { exists, ignoreMissing, readIfExists, removeAll } from "../lib/files.ts"
 import { readMounts } from "../lib/mounts.ts";
 import { run } from "./context.ts";
 
-/** With `loop`, the kernel frees the device after the last unmount. Zeroing the inode tables would only fill the sparse files. */
+/**
+ * With `loop`, the kernel frees the device after the last unmount. Zeroing the inode tables would only fill the sparse files.
+ * The device must not use direct I/O: see findings/qemu-fuse-parallel-writes.sh.
+ */
 const MOUNT_OPTIONS = "loop,noinit_itable,errors=remount-ro";
 /** Time for which an unmount waits for the last user of the file system, milliseconds. */
 const RELEASE_MS = 3_000;
