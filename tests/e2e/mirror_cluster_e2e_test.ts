@@ -88,8 +88,7 @@ Deno.test("a database with two copies survives its machine without losing a writ
       whileInSync(async (holder, mirror) => {
         await lan.cut([agents.indexOf(holder)], [0, agents.indexOf(mirror)]);
         const isTaken = await takesOver(mirror);
-        await lan.heal();
-        await cluster.isWhole();
+        await cluster.heal();
         return isTaken;
       }),
   );
