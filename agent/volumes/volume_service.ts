@@ -124,6 +124,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
   const list: Volumes["list"] = async (request, context) => {
     const response = create(ListVolumesResponseSchema);
     const answered = new Set<string>();
+    const holders = () => volumeRecords.holders(request.name || undefined);
+    const formerNodes = new Map(holders().map(({ id, nodeId }) => [id, nodeId]));
     response.missing = await askNodes(core, {
       async ask({ id, isSelf }) {
         const { volumes } = isSelf
@@ -137,13 +139,15 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       },
       signal: context.signal,
     });
-    for (const holder of volumeRecords.holders(request.name || undefined)) {
-      if (answered.has(holder.nodeId)) continue;
+    for (const holder of holders()) {
+      // A node can take over after its answer, while this call waits for the one that has failed.
+      const hasMoved = (formerNodes.get(holder.id) ?? holder.nodeId) !== holder.nodeId;
+      if (answered.has(holder.nodeId) && !hasMoved) continue;
       // During a move, another node can hold the volume already.
       if (response.volumes.some(({ id }) => id === holder.id)) continue;
       const { id, name, nodeId, nodeName: node } = holder;
       const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
-      const problem = "its node is unreachable";
+      const problem = answered.has(nodeId) ? "it has just changed its node" : "its node is unreachable";
       const mirrored = mirrorFields(volumeRecords.get(id), { core });
       response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, ...mirrored, problem }));
     }

@@ -78,3 +78,19 @@ Deno.test("a node exports and imports a limited number of volumes at the same ti
   for (const each of waiting) await assert.rejects(each, /no name was given/);
   await assert.rejects(open(), /no name was given/);
 });
+
+Deno.test("a volume is listed although a node takes it over after its answer", async () => {
+  let nodeId = "dead";
+  const list = () => {
+    nodeId = "mirror";
+    return Promise.resolve({ volumes: [] });
+  };
+  const volumes = clusterVolumes({} as never, {
+    core: { nodes: () => [{ id: "mirror", life: "live", kind: "hypercore" }] },
+    network: { client: () => ({ list }) },
+    volumeRecords: { get() {}, holders: () => [{ id: "v", nodeId, createdAtMs: 0, restoredAtMs: 0 }] },
+    backups: { list: () => new Map() },
+  } as unknown as ClusterVolumesOptions);
+  const listed = await volumes.list(create(ListVolumesRequestSchema), context);
+  assert.deepEqual(listed.volumes?.map(({ problem }) => problem), ["it has just changed its node"]);
+});

@@ -52,7 +52,7 @@ Deno.test("a database with two copies survives its machine without losing a writ
   const takesOver = async (mirror: LiveAgent) => {
     let isBehind = false;
     await cluster.until("the mirror takes over", async () => {
-      const [{ node, copies = [] }] = await volumesOn(mirror);
+      const { node, copies = [] } = (await volumesOn(mirror)).at(0) ?? {};
       isBehind = copies.some(({ node, state }) => node === mirror.name && state !== "in sync");
       return isBehind || node === mirror.name;
     });
