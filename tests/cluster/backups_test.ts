@@ -4,7 +4,7 @@ import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { clientOf, startNodes, type TestNode } from "./nodes.ts";
+import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -34,6 +34,7 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
   const create = async () => {
     const { atMs, nodes } = await n3.call(`${BACKUPS}/Create`, { volume: "pg" });
     assert.deepEqual((nodes as string[]).toSorted(), ["n2", "n3"]);
+    await untilRecordsAgree(cluster.nodes);
     return atMs;
   };
   const restore = (via: TestNode, fields: Record<string, unknown>) => {
@@ -117,7 +118,9 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
   await n3.call(`${BACKUPS}/Create`, { volume: "pg" });
   const moved = await backupsOf(n3, "pg");
   assert.deepEqual([moved.length, moved.at(-1)?.nodes], [3, ["n1", "n2"]]);
+  await untilRecordsAgree(cluster.nodes);
   await n2.call(`${BACKUPS}/RemoveAll`, { volume: "pg" });
+  await untilRecordsAgree(cluster.nodes);
   assert.deepEqual(await backupsOf(n1, "pg"), []);
   await assert.rejects(restore(n3, {}), /it has no backups/);
 });

@@ -16,6 +16,8 @@ Deno.test("every node routes only to healthy workloads, and a move waits for the
     node.engine.healthchecks.set("web:1", { args: ["check"] });
     node.engine.onExec = withoutShell(() => ({ output: "", exitCode: exitCodes.get(node)! }));
   }
+  const mayCheck = Promise.withResolvers<void>(), exec = n2.engine.exec.bind(n2.engine);
+  n2.engine.exec = (...args) => mayCheck.promise.then(() => exec(...args));
   const health = { intervalMs: 1_000, startIntervalMs: 1_000, retries: 1 };
   const request = { imageRef: "web:1", memory: 64, node: "n2", ports: { 80: 8080 }, health };
   const { id } = await n1.running.calls.spawn(create(VmSpawnRequestSchema, request));
@@ -24,6 +26,8 @@ Deno.test("every node routes only to healthy workloads, and a move waits for the
     const { routes, outages = [] } = n1.running.cluster.routes.table(own);
     return routes.length > 0 ? "served" : outages[0]?.reason;
   };
+  // Only takes effect after the next line.
+  mayCheck.resolve();
   assert.equal(seen(), "has not passed its health check yet");
   await until("it is unhealthy", () => seen() === "is unhealthy");
   exitCodes.set(n2, 0);
@@ -65,6 +69,7 @@ Deno.test("a workload without a health check has moved only once it keeps runnin
   await t.step("the old copy serves until then, and stays if the new one crashes", async () => {
     const id = await spawn({});
     const pid = await pidOn(n1, id);
+    await until("n2 knows the old copy", () => n2.running.cluster.core.routes().length === 1);
     using undo = new DisposableStack();
     await assert.rejects(async () => {
       for await (const { step } of admin.move({ id, minUptimeMs })) {

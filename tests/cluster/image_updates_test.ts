@@ -3,7 +3,7 @@ import { AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, fakeMachine, startNodes } from "./nodes.ts";
+import { clientOf, fakeMachine, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("a moved tag reaches a service only when it is asked for", async (t) => {
   let latest: number | undefined = 0, questions = 0;
@@ -45,10 +45,7 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
     assert.equal(questions, 0);
   });
   await t.step("one node looks for a newer image, and restart takes it", async () => {
-    await until(
-      "all know the digest",
-      () => new Set(nodes.map(({ running }) => running.records.table.digest)).size === 1,
-    );
+    await untilRecordsAgree(nodes);
     for (const { running } of nodes) await running.imageUpdates.check(new AbortController().signal);
     await until("it is shown", async () => (await web()).newerImage.endsWith("1"));
     assert.equal(questions, 1);

@@ -125,6 +125,12 @@ export function isolate(node: TestNode, others: readonly TestNode[]): () => void
   };
 }
 
+/** Waits until these nodes have the same records, which arrive in any order. */
+export async function untilRecordsAgree(nodes: readonly TestNode[]): Promise<void> {
+  const digests = () => new Set(nodes.map(({ running }) => running.records.table.digest));
+  await until("the nodes have the same records", () => digests().size === 1);
+}
+
 /** Returns a client for a service of a node's API. */
 export function clientOf<S extends DescService>({ running }: TestNode, service: S): Client<S> {
   const baseUrl = `http://127.0.0.1:${running.apiAddress.port}`;
