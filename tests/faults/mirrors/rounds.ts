@@ -128,8 +128,13 @@ async function plannedSwitch(
   { machines, clients }: Scene,
   { holder, mirror, measure }: RoundContext,
 ): Promise<void> {
-  const beganMs = Date.now();
-  await machines.agent(holder)!.ok("move", "shop/db", "--to", nodeName(mirror), "--min-uptime", "1ms");
+  // The move away from a full disk, in the round before, lasts until the database has its minimum uptime.
+  const beganMs = await until("no other move is under way", async () => {
+    const nowMs = Date.now(), move = ["move", "shop/db", "--to", nodeName(mirror), "--min-uptime", "1ms"];
+    const { code, err } = await machines.cli(holder, move);
+    assert(code === 0 || /is being moved to \w+ already/.test(err), err);
+    return code === 0 ? nowMs : undefined;
+  });
   measure("planned switch to a commit", (await clients.nextCommit()).receivedMs - beganMs);
 }
 
