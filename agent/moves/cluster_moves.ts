@@ -252,6 +252,7 @@ export class ClusterMoves {
   ): Promise<Target> {
     const { placer, view } = this.#options;
     const { id, generation, createdAtMs, restarts, nodeId } = workload;
+    const involved = new Set([nodeId]);
     // The request may be bound to the old node.
     const { nodeId: placedOn, response } = await placer.place({ ...request, node: "" }, {
       id,
@@ -266,9 +267,16 @@ export class ClusterMoves {
       companionRequests: companions?.map(({ request }) => request),
       minUptimeMs,
       onPull,
-      onTry: (tried) => onTry(view.nodeName(tried)),
+      onTry(tried) {
+        involved.add(tried);
+        onTry(view.nodeName(tried));
+      },
       signal,
       by,
+    }).catch(async (error) => {
+      // Gossip may not have told yet that the new copy is gone, or that the workload was stopped.
+      if (!signal.aborted) await Promise.all(involved.values().map((each) => this.#catchUp(each)));
+      throw error;
     });
     await this.#catchUp(placedOn);
     return { id: placedOn, name: response.node, tookVolumes: response.tookVolumes };
