@@ -18,6 +18,7 @@ import type { AgentConfig } from "./config.ts";
 import { NameServer } from "./discovery/name_server.ts";
 import type { Images } from "./images/images.ts";
 import { lockAgent } from "./node/agent_lock.ts";
+import { markDataFormat } from "./node/data_format.ts";
 import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
@@ -111,6 +112,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   // Acquired first and released last, because everything below uses the locked directories.
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, log));
+  await markDataFormat(dataDir);
   const routes = await hostRoutes();
   checkSubnetSettings(config, routes);
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);

@@ -1,4 +1,5 @@
 import { moduleUrl } from "../runtime/deno/modules.ts";
+import { FORMATS } from "../runtime/lib/formats.ts";
 
 /** Version of this program and its runtime. */
 export interface VersionInfo {
@@ -11,6 +12,8 @@ export interface VersionInfo {
   v8: string;
   /** Operating system and architecture, such as `linux/x86_64`. */
   platform: string;
+  /** Versions of the formats that it writes. `upgrade` of other builds reads them. */
+  formats: Record<keyof typeof FORMATS, number>;
 }
 
 /**
@@ -30,7 +33,7 @@ export function versionInfo(): VersionInfo {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
     built = { version: sourceVersion(), commit: "unknown", build: "source" };
   }
-  return { ...built, ...runtime };
+  return { ...built, ...runtime, formats: FORMATS };
 }
 
 /** Returns the output of `hypercore version`. */

@@ -10,6 +10,7 @@ import {
   type SubnetRequestSchema,
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import { FORMATS } from "../../runtime/lib/formats.ts";
 import { parseSubnet } from "../../runtime/network/subnet.ts";
 import type { HostPort } from "../config.ts";
 import {
@@ -111,6 +112,7 @@ export async function requestEnrolment(
     const transcript = transcriptHash(exportedBinding(socket, { role: "client", serverCertificate }));
     const key = token && joinTokenKey(token);
     const request: MessageInitShape<typeof EnrolRequestSchema> = {
+      protocol: FORMATS.protocol,
       nodeId: node.id,
       nodeName: node.name,
       recordsDigest,

@@ -1,9 +1,13 @@
 import assert from "node:assert/strict";
 import tls from "node:tls";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { EnrolRequestSchema, EnrolResponseSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
+import { FORMATS } from "../../runtime/lib/formats.ts";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
 import type { HostPort } from "../config.ts";
 import { PROTOCOL } from "../peer/handshake/dial.ts";
 import { EnrolError, type EnrolOptions, requestEnrolment } from "./enrol_client.ts";
+import { MAX_RESPONSE_BYTES, readFrame, writeFrame } from "./enrol_protocol.ts";
 import type { EnrolServerOptions } from "./enrol_server.ts";
 import { joinTokenKey, newJoinToken } from "./join_token.ts";
 import { listenForEnrolment, TestMember } from "./test_member.ts";
@@ -69,4 +73,27 @@ Deno.test("a node accepts no keys from an impostor", async (t) => {
     // The proofs of both ends are valid only for their own connection, so the member sends no keys.
     await assert.rejects(ask(relay, { token }), new EnrolError("identity", undefined));
   });
+});
+
+Deno.test("a node with a newer protocol is not enrolled, and is told why", async () => {
+  await using server = await (await TestMember.open()).serve();
+  const socket = tls.connect({
+    ...server.address,
+    rejectUnauthorized: false,
+    ALPNProtocols: [PROTOCOL.enrolment],
+  });
+  try {
+    writeFrame(
+      socket,
+      toBinary(EnrolRequestSchema, create(EnrolRequestSchema, { protocol: FORMATS.protocol + 1 })),
+    );
+    const bytes = await readFrame(socket, {
+      maxBytes: MAX_RESPONSE_BYTES,
+      signal: AbortSignal.timeout(DEADLINE_MS),
+    });
+    const { refusal, keys } = fromBinary(EnrolResponseSchema, bytes);
+    assert.deepEqual([refusal, keys], ["version", undefined]);
+  } finally {
+    socket.destroy();
+  }
 });

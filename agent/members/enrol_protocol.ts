@@ -12,6 +12,7 @@ export const ENROL_TIMEOUT_MS = 15_000;
 
 /** Reasons for which a member refuses to enrol a node, with messages for the operator. */
 export const ENROL_REFUSALS = {
+  version: "it speaks another version of the protocol between nodes; install the build that it runs",
   token:
     "the join token is unknown, has expired or is used up; create one on a member: hypercore join-token create",
   identity: "the signature of this node's identity is not good",

@@ -6,6 +6,7 @@ import {
   EnrolRequestSchema,
   EnrolResponseSchema,
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
+import { FORMATS } from "../../runtime/lib/formats.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import {
@@ -88,6 +89,7 @@ export class EnrolServer {
       return { ...own, refusal };
     };
     const own = { nodeId, identity: identity.prove(inRole("server", transcript)) };
+    if (request.protocol !== FORMATS.protocol) return refuse("version");
     const proof = { bytes: inRole("client", transcript), proof: request.identity };
     if (!identity.check(joiner.id, proof)) return refuse("identity");
     if (keys() === undefined) return refuse("no-secret");

@@ -4,6 +4,7 @@ import type { AgentConfig } from "../config.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
 import { isDiskFull } from "../../runtime/lib/errors.ts";
 import { makeDirectory, overwriteFile } from "../../runtime/lib/files.ts";
+import { checkDataFormat } from "./data_format.ts";
 
 /** Name of the lock file in the data and state directories; it contains the agent's pid. */
 export const LOCK_FILE = "agent.lock";
@@ -34,12 +35,13 @@ export type LockedPaths = Pick<
 /**
  * Locks everything that two agents must not share: the data directory, the state directory, and the namespace
  * of a containerd. The kernel releases the locks when the process ends. Throws an Error with the pid of the
- * agent that holds a lock.
+ * agent that holds a lock, or, before any change, if a newer build has used the data directory.
  */
 export async function lockAgent(config: LockedPaths): Promise<Disposable> {
   const { dataDir, stateDir, containerdSocket, containerdNamespace } = config;
   using stack = new DisposableStack();
   await makeDirectory(dataDir);
+  await checkDataFormat(dataDir);
   await lock(stack, `${dataDir}/${LOCK_FILE}`, `use the data directory "${dataDir}"`);
   Deno.mkdirSync(stateDir, { recursive: true, mode: 0o711 });
   await lock(stack, `${stateDir}/${LOCK_FILE}`, `use the state directory "${stateDir}"`);

@@ -8,6 +8,8 @@
  * | `image=DIGEST`, `backup=G.N` | an image |
  * | `cluster`, `backup=G.N`, `at=MS`, `uses=ID`…, `incomplete` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses` |
  *
+ * All but those of volumes also have `format=VERSION`.
+ *
  * @module
  */
 import { isSnapshot } from "../backups/repository.ts";

@@ -5,6 +5,7 @@ import { AbortScope } from "../../runtime/lib/async.ts";
 import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
+import { formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
 import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
@@ -19,6 +20,7 @@ import {
   parseSnapshots,
   type Snapshot,
   SNAPSHOT_HOST,
+  tagOf,
 } from "./snapshots.ts";
 import { checkTarget, parseTargetAddress, type Target, targetError } from "./target.ts";
 
@@ -114,10 +116,16 @@ export class TargetRepository implements AsyncDisposable {
     await this.#run(["init", "--copy-chunker-params"], { env, timeoutMs: QUERY_TIMEOUT_MS });
   }
 
+  /** Lists the snapshots, as each use of a target does first. Throws `precondition` if one has a newer format. */
   async list(): Promise<Snapshot[]> {
-    return parseSnapshots(
+    const snapshots = parseSnapshots(
       await this.#run(["snapshots", "--no-lock", "--json"], { timeoutMs: QUERY_TIMEOUT_MS }),
     );
+    for (const snapshot of snapshots) {
+      const reason = formatRefusal(tagOf(snapshot, "format"), FORMATS.offsite);
+      if (reason !== undefined) throw targetError("precondition", { url: this.target.url, reason });
+    }
+    return snapshots;
   }
 
   async mark(mark: Mark): Promise<void> {
@@ -184,7 +192,8 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   async #backUp(args: readonly string[], tags: readonly string[], run?: Run): Promise<void> {
-    const options = ["--force", "--host", SNAPSHOT_HOST, ...tags.flatMap((tag) => ["--tag", tag])];
+    const all = [...tags, `format=${FORMATS.offsite}`];
+    const options = ["--force", "--host", SNAPSHOT_HOST, ...all.flatMap((tag) => ["--tag", tag])];
     await this.#run(["backup", ...options, ...args], run);
   }
 

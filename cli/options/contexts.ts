@@ -1,3 +1,4 @@
+import { formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
 import { CommandError } from "../exit.ts";
 import type { Io } from "../io.ts";
 
@@ -27,7 +28,9 @@ export function contextsPath(io: Pick<Io, "env">): string {
 export function readContexts(io: Pick<Io, "env" | "readTextFile">): Contexts {
   const path = contextsPath(io);
   try {
-    const { current, contexts } = JSON.parse(io.readTextFile(path)) as Contexts;
+    const { format, current, contexts } = JSON.parse(io.readTextFile(path)) as Contexts & { format?: number };
+    const refusal = formatRefusal(format, FORMATS.contexts);
+    if (refusal !== undefined) throw new Error(refusal);
     return { current, contexts: { ...contexts } };
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return { contexts: {} };

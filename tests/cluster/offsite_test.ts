@@ -7,6 +7,7 @@ import { startTarget, type TestTarget } from "../support/offsite_targets.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import { FIRST_BACKUP_MS } from "../../agent/backups/limits.ts";
 import { CertificateRecords } from "../../agent/certificates/certificate_records.ts";
+import { TargetRepository } from "../../agent/offsite/target_repository.ts";
 import { pem } from "../../agent/peer/certificate.ts";
 import { makeCertificate, makeKey } from "../../agent/peer/make_certificate.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
@@ -240,6 +241,16 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     const hostKey = `${host} ${await Deno.readTextFile(`${lab.target.dir}/key.pub`)}`;
     await offsiteRecords.putSettings({ ...settings, target: { ...settings.target, hostKey } });
     await lab.refuses(drill, "offsite backup", /the key of its server has changed/);
+  });
+
+  await step("a target that a newer build has written to is neither read nor changed", async () => {
+    const { target } = fresh.running.offsiteRecords.settings()!, { signal } = new AbortController();
+    await using newer = await TargetRepository.open(target, { dir: `${drill.dataDir}/newer`, signal });
+    await Deno.writeTextFile(`${newer.workDir}/file`, "unknown");
+    await newer.writeFile("file", ["format=99"]);
+    for (const line of ["offsite backup", "offsite restore shop_db"]) {
+      await lab.refuses(fresh, line, /Cannot use target ".*": it has format 99, .*; use a newer build/);
+    }
   });
 
   await step("an unreachable target pauses nothing, and no output has its credentials", async () => {

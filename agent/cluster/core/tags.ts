@@ -1,3 +1,5 @@
+import { FORMATS } from "../../../runtime/lib/formats.ts";
+
 /** Names of the agents' Serf tags. All members can read the values of the tags. */
 export const TAG = {
   /** Protocol version of the agent; absent for nodes that run the Go original and for stock Serf agents. */
@@ -19,7 +21,7 @@ export const TAG = {
 } as const;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */
-export const PROTOCOL_VERSION = "1";
+export const PROTOCOL_VERSION = String(FORMATS.protocol);
 
 /** Names of Serf user events and queries. */
 export const GOSSIP = {

@@ -19,7 +19,7 @@ import type {
   StoredRequests,
 } from "./contract.ts";
 import type { ServingRevision } from "./service_plan.ts";
-import { TAG } from "./tags.ts";
+import { PROTOCOL_VERSION, TAG } from "./tags.ts";
 
 /** Returns a running workload of generation 1 on host port 80. */
 export function workload(id: string, init: Omit<Partial<WorkloadState>, "$typeName"> = {}): WorkloadState {
@@ -57,7 +57,7 @@ export function member(id: string, init: Partial<ClusterMember> = {}): ClusterMe
     name: `name-${id}`,
     status: "alive",
     address: { host: "10.0.0.1", port: 7946 },
-    tags: { [TAG.protocol]: "1", [TAG.id]: id, [TAG.respawn]: "1" },
+    tags: { [TAG.protocol]: PROTOCOL_VERSION, [TAG.id]: id, [TAG.respawn]: "1" },
     ...init,
   };
 }

@@ -1,5 +1,7 @@
-/** Version of the handshake. */
-export const HANDSHAKE_VERSION = 2;
+import { FORMATS } from "../../../runtime/lib/formats.ts";
+
+/** Version in the handshake, which stands for all that follows on the connection. */
+export const HANDSHAKE_VERSION = FORMATS.protocol;
 /** Length of a message header, bytes: type (1) and length of the body (2, big-endian). */
 export const HEADER_BYTES = 3;
 /** Maximum length of a message body without a proof of identity, bytes. */
@@ -129,7 +131,10 @@ function decodeIntroduction(bytes: Uint8Array): Introduction | undefined {
  * dialed node.
  */
 const REFUSALS = {
-  version: { code: 1, text: "it speaks another version of the handshake" },
+  version: {
+    code: 1,
+    text: "it speaks another version of the protocol between nodes; upgrade the older node",
+  },
   "key-needed": { code: 2, text: "its cluster has a key, and this node runs without one" },
   "no-key": { code: 3, text: "it runs without a cluster key, and this node has one" },
   proof: { code: 4, text: "the two nodes hold different cluster keys" },

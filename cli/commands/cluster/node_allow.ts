@@ -1,4 +1,5 @@
 import { allow, disallow, parseAllowance } from "../../../agent/node/allowances.ts";
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -10,7 +11,9 @@ export async function changeAllowlist(
   { dataDir, isAllowed }: { dataDir: string; isAllowed: boolean },
   io: Io,
 ): Promise<number> {
-  const { stored, flags, notes } = await (isAllowed ? allow : disallow)(dataDir, texts.map(parse)).catch(
+  const allowances = texts.map(parse);
+  const change = () => (isAllowed ? allow : disallow)(dataDir, allowances);
+  const { stored, flags, notes } = await checkDataFormat(dataDir).then(change).catch(
     (error) => {
       const message = error instanceof Deno.errors.NotFound || error instanceof Deno.errors.PermissionDenied
         ? `Cannot open "${dataDir}": run the command as root on the node itself, with the --data-dir of its agent`

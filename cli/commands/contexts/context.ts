@@ -1,4 +1,5 @@
 import { resolve } from "node:path";
+import { FORMATS } from "../../../runtime/lib/formats.ts";
 import { apiUrl } from "../../client/mod.ts";
 import {
   type Context,
@@ -69,7 +70,10 @@ export async function contextList(options: { json?: true }, io: Io): Promise<num
 async function write(contexts: Contexts, io: Io): Promise<void> {
   const path = contextsPath(io);
   try {
-    await io.writePrivateFile(path, `${JSON.stringify(contexts, null, 2)}\n`);
+    await io.writePrivateFile(
+      path,
+      `${JSON.stringify({ format: FORMATS.contexts, ...contexts }, null, 2)}\n`,
+    );
   } catch (error) {
     throw new CommandError(`Cannot write "${path}": ${(error as Error).message}`, 1, { cause: error });
   }

@@ -46,3 +46,16 @@ Deno.test("invalid contexts are refused and change nothing", async () => {
   const both = await runCli(["list", "--context", "home", "--api", "n1:8000"], world);
   assert.match(both.err, /--context and an address exclude each other/);
 });
+
+Deno.test("contexts of a newer format are neither used nor overwritten", async () => {
+  const world: CliWorld = { env: { HOME: "/home/ann" } },
+    add = ["context", "add", "home", "--api", "127.0.0.1:1"];
+  await runCli(add, world);
+  const [[path, text]] = Object.entries(world.files!);
+  const newer = text.replace(/"format": \d+/, '"format": 99');
+  world.files = { [path]: newer };
+  for (const args of [add, ["list", "--context", "home"]]) {
+    assert.match((await runCli(args, world)).err, /Cannot read the contexts ".*": it has format 99, /);
+  }
+  assert.deepEqual(world.files, { [path]: newer });
+});

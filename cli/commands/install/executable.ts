@@ -2,6 +2,8 @@ import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { join } from "node:path";
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { VersionInfo } from "../../version.ts";
@@ -14,6 +16,22 @@ const START_TIMEOUT_MS = 60_000;
  * machine. It runs the executable. `shown` is its path in error messages.
  */
 export async function versionOf(path: string, shown = path): Promise<string> {
+  const { version, commit } = await askVersion(path, shown);
+  return `${version} (${commit})`;
+}
+
+/** Throws {@linkcode CommandError} as {@linkcode versionOf} does, or if the executable cannot read a data directory. */
+export async function checkReadsData(
+  path: string,
+  { dataDir, shown = path }: { dataDir: string; shown?: string },
+): Promise<void> {
+  const { formats } = await askVersion(path, shown);
+  await checkDataFormat(dataDir, formats?.data ?? 0).catch((cause) => {
+    throw new CommandError(`Cannot install "${shown}": ${reasonOf(cause)}`, 1, { cause });
+  });
+}
+
+async function askVersion(path: string, shown: string): Promise<Partial<VersionInfo>> {
   let reason = 'it does not answer to "version --json"';
   try {
     const command = new Deno.Command(path, {
@@ -23,8 +41,8 @@ export async function versionOf(path: string, shown = path): Promise<string> {
     });
     const { success, stdout, stderr } = await command.output();
     if (success) {
-      const { version, commit } = JSON.parse(new TextDecoder().decode(stdout)) as VersionInfo;
-      if (typeof version === "string") return `${version} (${commit})`;
+      const info = JSON.parse(new TextDecoder().decode(stdout)) as Partial<VersionInfo>;
+      if (typeof info.version === "string") return info;
     }
     reason = new TextDecoder().decode(stderr).split("\n")[0] || reason;
   } catch (error) {

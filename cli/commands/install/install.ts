@@ -6,15 +6,17 @@ import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import {
   agentFailure,
+  dataDirOf,
   execute,
   type Machine,
   missingPackages,
   readAgentSettings,
+  reader,
   removeTraces,
   serviceState,
   systemctl,
 } from "./machine.ts";
-import { isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
+import { checkReadsData, isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import { executablePath, installedFiles, type Layout, SERVICE } from "./layout.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
@@ -59,7 +61,8 @@ export async function install(
   const binary = options.binary === undefined
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
-  await (options.dryRun ? readCandidate(binary) : versionOf(binary));
+  if (options.dryRun) await readCandidate(binary);
+  else await checkReadsData(binary, { dataDir: await dataDirOf(machine) });
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: await readAgentSettings(read) });
   const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
@@ -155,6 +158,7 @@ export async function upgrade(
   }
   // Beside the installed file, because the folder for temporary files may forbid running programs.
   await using copy = await stage(candidate, dirname(installed));
+  await checkReadsData(copy.path, { dataDir: await dataDirOf(machine), shown: binary });
   const [next, present] = [await versionOf(copy.path, binary), await versionOf(installed)];
   await run([{ kind: "executable", from: copy.path, to, isRunning }], { options, io, machine });
   await io.out(`upgraded from ${present} to ${next}\n`);
@@ -192,17 +196,6 @@ function checkRoot({ root }: Machine, { dryRun }: InstallOptions): void {
   if (root === "" && !dryRun && Deno.uid() !== 0) {
     throw new CommandError("this changes the system; run it as root (sudo)");
   }
-}
-
-function reader({ root }: Machine): (path: string) => string | undefined {
-  return (path) => {
-    try {
-      return Deno.readTextFileSync(root + path);
-    } catch (error) {
-      if (error instanceof Deno.errors.NotFound) return undefined;
-      throw new CommandError(`Cannot read "${path}": ${(error as Error).message}`);
-    }
-  };
 }
 
 /** Executes the steps and prints each one. With `--dry-run`, only prints them. */

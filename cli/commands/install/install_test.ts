@@ -45,9 +45,9 @@ class FakeMachine implements Machine {
   };
 
   /** Creates an executable that prints a version. */
-  build(version: string): string {
+  build(version: string, formats = { data: 1 }): string {
     const path = `${this.root}/${version}`;
-    Deno.writeTextFileSync(path, `#!/bin/sh\necho '{ "version": "${version}", "commit": "c" }'\n`, {
+    Deno.writeTextFileSync(path, `#!/bin/sh\necho '${JSON.stringify({ version, commit: "c", formats })}'\n`, {
       mode: 0o755,
     });
     return path;
@@ -198,6 +198,28 @@ Deno.test("upgrade restarts the agent, and returns to the previous executable if
   assert.deepEqual([...Deno.readDirSync(`${machine.root}/usr/local/bin`)].map(({ name }) => name), [
     "hypercore",
   ]);
+});
+
+Deno.test("no upgrade, installation or rollback leads to a build that cannot read the data", async () => {
+  using machine = new FakeMachine();
+  const old = { binary: machine.build("1.0.0") }, { systemctl } = machine;
+  await machine.run(install, old);
+  machine.broken.add("2.0.0");
+  machine.systemctl = (args) => {
+    if (args[0] === "restart") Deno.writeTextFileSync(`${machine.root}/var/lib/hypercore/format`, "2\n");
+    return systemctl(args);
+  };
+  await assert.rejects(
+    machine.run(upgrade, { binary: machine.build("2.0.0", { data: 2 }) }),
+    /does not start; the new executable stays, because it has converted/,
+  );
+  machine.calls.length = 0;
+  const refusal = /Cannot install ".*1\.0\.0": .* it has format 2, and this build reads only up to 1;/;
+  await assert.rejects(machine.run(upgrade, old), refusal);
+  await assert.rejects(machine.run(install, old), refusal);
+  assert.match(machine.read(EXECUTABLE), /2\.0\.0/);
+  assert.deepEqual(machine.calls, []);
+  assert.match(await machine.run(upgrade, { binary: machine.build("2.0.1", { data: 2 }) }), /upgraded/);
 });
 
 Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", async () => {

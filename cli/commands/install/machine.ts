@@ -2,6 +2,7 @@ import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { parseEnv } from "node:util";
 import { runningAgent } from "../../../agent/node/agent_lock.ts";
+import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 import { subnetInUse } from "../../../agent/subnets/own_subnet.ts";
@@ -104,12 +105,13 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
 
 /**
  * Replaces the executable. Restarts a running agent, and rolls back to the previous executable if the new agent does not become
- * ready. Containers keep running.
+ * ready, unless it has raised the format of the data. Containers keep running.
  */
 async function replaceExecutable(
   { from, to, isRunning }: { from: string; to: string; isRunning: boolean },
   machine: Machine,
 ): Promise<void> {
+  const dataDir = await dataDirOf(machine), format = await readDataFormat(dataDir);
   const previous = `${to}.previous`;
   const hasPrevious = existsSync(to);
   if (hasPrevious) await writeWhole(previous, (path) => Deno.copyFile(to, path), 0o755);
@@ -120,6 +122,12 @@ async function replaceExecutable(
     } catch (error) {
       const reason = (error as Error).message;
       if (!hasPrevious) throw error;
+      if (Number(await readDataFormat(dataDir)) > Number(format ?? 1)) {
+        await Deno.remove(previous);
+        throw new CommandError(
+          `${reason}; the new executable stays, because it has converted "${dataDir}" to a format that the previous one cannot read`,
+        );
+      }
       await Deno.rename(previous, to);
       await syncDirectory(dirname(to));
       await machine.systemctl(RESTART).catch((again) => {
@@ -215,6 +223,23 @@ export async function readAgentSettings(read: (path: string) => string | undefin
     const reason = reasonOf(error).split("\n")[0];
     throw new CommandError(`Cannot use the settings of "${SETTINGS_PATH}": ${reason}`, 1, { cause: error });
   }
+}
+
+/** Returns the path of the installed agent's data directory. Throws as {@linkcode readAgentSettings}. */
+export async function dataDirOf(machine: Machine): Promise<string> {
+  return machine.root + (await readAgentSettings(reader(machine))).dataDir;
+}
+
+/** Returns a function that reads a file of the machine: undefined if it is missing. It throws {@linkcode CommandError}. */
+export function reader({ root }: Machine): (path: string) => string | undefined {
+  return (path) => {
+    try {
+      return Deno.readTextFileSync(root + path);
+    } catch (error) {
+      if (error instanceof Deno.errors.NotFound) return undefined;
+      throw new CommandError(`Cannot read "${path}": ${(error as Error).message}`);
+    }
+  };
 }
 
 /**

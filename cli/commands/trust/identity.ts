@@ -1,3 +1,4 @@
+import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { type Identity, IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
@@ -27,9 +28,12 @@ export async function identityShow(options: IdentityOptions & { pem?: true }, io
 export async function identityRotate(options: IdentityOptions, io: Io): Promise<number> {
   if (!options.offline) return await print(await ask(options, io, "rotate"), options, io);
   const { rotateIdentity } = await import("../../../agent/beacon/identity_file.ts");
-  await rotateIdentity(await pathOf(options), { nowMs: Date.now() }).catch((error: Error) => {
-    throw new CommandError(error.message, exitCode.failed, { cause: error });
-  });
+  try {
+    if (options.identityKey === undefined) await checkDataFormat(options.dataDir);
+    await rotateIdentity(await pathOf(options), { nowMs: Date.now() });
+  } catch (error) {
+    throw new CommandError((error as Error).message, exitCode.failed, { cause: error });
+  }
   return await print(await readFile(options), options, io);
 }
 
