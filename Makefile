@@ -3,10 +3,13 @@ PREFIX ?= /usr/local
 UNITDIR ?= /etc/systemd/system
 DESTDIR ?=
 
-.PHONY: build demo demo-stop test test-machine bench ok install uninstall clean
+.PHONY: build release demo demo-stop test test-machine bench ok install uninstall clean
 
 build:
 	@tools/setup.sh build && tools/build.sh
+
+release:
+	@tools/setup.sh build && tools/release.sh
 
 demo:
 	@tools/demo.sh

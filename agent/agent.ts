@@ -28,6 +28,8 @@ import { hostRoutes } from "./subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 
+export { BUILD_CHECKS } from "./node/build_checks.ts";
+
 /** Methods of {@linkcode ImageStore} that the agent uses. */
 type NodeImages = Images & Pick<ImageStore, "ensure"> & AsyncDisposable;
 

@@ -1,14 +1,21 @@
 import { runCompiled } from "../runtime/deno/compiled_program.ts";
 
 /**
- * Main module of the bundle that tools/build.sh creates. Runs `agent.js` for the command `agent`, and the smaller `commands.js`,
- * which does not contain the agent, for all other commands. The build creates V8's code cache for `commands.js`. The first start of
- * the agent creates the cache for `agent.js`.
+ * Main module of the bundle that tools/build.sh creates. Runs `agent.script` for the command `agent`, and the smaller `commands.script`,
+ * which does not contain the agent, for all other commands. The first successful run of each command stores its compiled code.
  */
+const [word = ""] = Deno.args;
 // `cluster` is an alias of `agent`.
-const name = ["agent", "cluster"].includes(Deno.args[0]) ? "agent" : "commands";
-const file = (extension: string) => new URL(`./${name}.${extension}`, import.meta.url);
-const { exports, storeCode } = runCompiled<typeof import("./mod.ts")>(file("js"), file("code"));
-const code = await exports.main({ onReady: storeCode });
-if (name === "commands") await storeCode?.();
+const isAgent = ["agent", "cluster"].includes(word);
+const command = isAgent ? "agent" : /^[a-z][a-z-]{0,31}$/.test(word) ? word : "hypercore";
+const program = runCompiled<typeof import("./mod.ts")>(
+  new URL(isAgent ? "agent.script" : "commands.script", import.meta.url),
+  new URL(`${command}.code`, import.meta.url),
+);
+// The files of a compiled executable are read-only, and the help of a command runs none of its code.
+const isStored = !Deno.build.standalone && !Deno.args.includes("--help") && !Deno.args.includes("-h");
+const storeCode = isStored ? program.storeCode : undefined;
+const code = await program.exports.main({ onReady: storeCode });
+// The command has succeeded even if the disk is full, or if it was `uninstall`, which removes this folder.
+if (!isAgent && code === 0) await storeCode?.().catch(() => {});
 Deno.exit(code);

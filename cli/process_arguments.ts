@@ -19,7 +19,7 @@ export function maskSecrets(args: readonly string[]): string[] {
 
 /**
  * Masks keys and tokens in this process's arguments, which all local users can read in the process list.
- * Returns false if that failed. Idempotent. Needs all of Deno's permissions, which tools/launcher.sh grants for such arguments.
+ * Returns false if that failed. Idempotent.
  */
 export function hideSecretArguments(args: readonly string[]): boolean {
   const masked = maskSecrets(args);

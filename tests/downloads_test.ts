@@ -11,7 +11,7 @@ class Checkout implements Disposable {
   readonly marking = `#!/bin/sh\n: >${this.dir}/marker\necho deno ${this.pinned("deno_version")}\n`;
 
   constructor() {
-    for (const name of ["env.sh", "setup.sh", "build.sh"]) {
+    for (const name of ["env.sh", "setup.sh", "build.sh", "deno-flags"]) {
       this.write(`tools/${name}`, Deno.readTextFileSync(`${ROOT}tools/${name}`));
     }
     this.write("deno.json", "{}");

@@ -1,17 +1,25 @@
 #!/usr/bin/env bash
 # Builds ./hypercore, or the given path: bundles the program, and packs it with Deno into a self-extracting executable.
-# If DENORT_BIN names Deno's base runtime, compiles it with that instead. HYPERCORE_BUILD=compile|pack
-# selects one of the two; HYPERCORE_BUILD=bundle only creates the bundle, as a directory to run with Deno.
+# If DENORT_BIN names Deno's base runtime, compiles the same bundle with that instead, unless the result fails its self-test.
+# HYPERCORE_BUILD=compile|pack insists on one of the two; HYPERCORE_BUILD=bundle only creates the bundle, as a directory to run with Deno.
+# HYPERCORE_PLATFORM=linux-amd64|linux-arm64|darwin-arm64 builds for another machine; the last one can only be compiled.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 cd "$root"
 
 readonly COMPILE_TIMEOUT_SECONDS=300
-# A larger young generation saves garbage collections during the start.
-readonly V8_FLAGS=--v8-flags=--min-semi-space-size=8
+readonly SELF_TEST_TIMEOUT_SECONDS=120
+readonly OWN_PLATFORM=linux-${arch/x64/amd64}
 out=${1:-$root/hypercore}
-mode=${HYPERCORE_BUILD:-${DENORT_BIN:+compile}}
-case ${mode:=pack} in compile | pack | bundle) ;; *) die "HYPERCORE_BUILD is '$mode' (compile, pack or bundle)" ;; esac
+mode=${HYPERCORE_BUILD:-}
+platform=${HYPERCORE_PLATFORM:-$OWN_PLATFORM}
+case $mode in "" | compile | pack | bundle) ;; *) die "HYPERCORE_BUILD is '$mode' (compile, pack or bundle)" ;; esac
+case $platform in
+  linux-amd64) target_arch=x64 target=x86_64-unknown-linux-gnu ;;
+  linux-arm64) target_arch=arm64 target=aarch64-unknown-linux-gnu ;;
+  darwin-arm64) target=aarch64-apple-darwin mode=compile ;;
+  *) die "HYPERCORE_PLATFORM is '$platform' (linux-amd64, linux-arm64 or darwin-arm64)" ;;
+esac
 # Otherwise Deno would download the base runtime, without a checksum.
 [ "$mode" != compile ] || [ -f "${DENORT_BIN:-}" ] || die "cannot compile: set DENORT_BIN to the file denort of Deno $deno_version"
 
@@ -19,99 +27,98 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM HUP
 export LC_ALL=C TZ=UTC
+dir=$work/bundle
+mapfile -t flags < <(grep '^--' tools/deno-flags)
 
 version=$(sed -n 's/^ *"version": "\([^"]*\)".*/\1/p' deno.json | head -n 1)
 commit=$(git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 if [ "$commit" != unknown ] && [ -n "$(git status --porcelain --untracked-files=no 2>/dev/null)" ]; then commit+=-modified; fi
 
-# Deno runs the esbuild in its cache. If there is none, it downloads one, which deno.lock does not cover.
-check_esbuild() {
-  local info cache file
-  info=$(deno info --json --no-config)
-  folder() { sed -n "s/^ *\"$1\": \"\(.*\)\",\$/\1/p" <<<"$info"; }
-  file=$(folder denoDir)/$esbuild_folder/esbuild-linux-$arch
-  if [ ! -e "$file" ]; then
-    deno cache --quiet --no-config --no-lock "npm:@esbuild/linux-$arch@$esbuild_version" || die "cannot download esbuild"
-    cache=$(find "$(folder npmCache)" -path "*/@esbuild/linux-$arch/$esbuild_version/bin/esbuild" -print -quit)
-    check_sha256 "the download of esbuild" "$cache" "$esbuild_sha256"
-    install -D -m 755 "$cache" "$file.$$"
-    mv -f "$file.$$" "$file"
-  fi
-  check_sha256 "$file" "$file" "$esbuild_sha256"
+# deno_folder NAME: prints a folder of Deno's cache.
+deno_folder() { deno info --json --no-config | sed -n "s/^ *\"$1\": \"\(.*\)\",\$/\1/p"; }
+
+# npm_file PACKAGE VERSION FILE: downloads a package into Deno's cache, and prints the path of one of its files.
+npm_file() {
+  deno cache --quiet --no-config --no-lock "npm:$1@$2" || die "cannot download $1"
+  find "$(deno_folder npmCache)" -path "*/$1/$2/$3" -print -quit
 }
 
-# The program is not minified: the esbuild 0.25.5 in Deno 2.9.6 then removes the disposal of some `using` variables. 0.28.1 does not.
+# Sets `esbuild` to the one in Deno's cache. If there is none, Deno would download one, which deno.lock does not cover.
+check_esbuild() {
+  local download
+  esbuild=$(deno_folder denoDir)/$esbuild_folder/esbuild-linux-$arch
+  if [ ! -e "$esbuild" ]; then
+    download=$(npm_file "@esbuild/linux-$arch" "$esbuild_version" bin/esbuild)
+    check_sha256 "the download of esbuild" "$download" "${arch}_esbuild"
+    install -D -m 755 "$download" "$esbuild.$$"
+    mv -f "$esbuild.$$" "$esbuild"
+  fi
+  check_sha256 "$esbuild" "$esbuild" "${arch}_esbuild"
+}
+
 bundle() {
-  local kind=$1 dir=$work/$1
-  "$2" "$dir" >"$work/log" 2>&1 &&
-    deno bundle --frozen --quiet --platform deno -o "$dir/proxy_worker.js" agent/proxy/workers/worker.ts >>"$work/log" 2>&1 &&
-    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/mod.tsx >>"$work/log" 2>&1 &&
-    deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/dashboard/emulator.ts >>"$work/log" 2>&1 || {
+  mkdir "$dir"
+  {
+    bundle_code cli/bundle_main.ts >"$dir/main.js" &&
+      bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
+      bundle_script >"$dir/agent.script" &&
+      bundle_script --external ../../../agent/agent.ts >"$dir/commands.script" &&
+      deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/mod.tsx &&
+      deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/dashboard/emulator.ts
+  } >"$work/log" 2>&1 || {
     cat "$work/log" >&2
     die "cannot bundle"
   }
   cp agent/dashboard/dashboard.{html,css,svg} "$dir"
-  printf '{ "version": "%s", "commit": "%s", "build": "%s" }\n' "$version" "$commit" "$kind" >"$dir/build.json"
 }
 
-bundle_modules() {
-  deno bundle --frozen --quiet --platform deno --code-splitting --outdir "$1" main.ts
+# Prints the program as runtime/deno/compiled_program.ts runs it.
+bundle_script() {
+  printf '(function (require, exports, module) {' && bundle_code --format cjs "$@" cli/mod.ts && printf '})\n'
 }
 
-# Bundles the program for runtime/deno/compiled_program.ts.
-bundle_programs() {
-  deno bundle --frozen --quiet --platform deno -o "$1/main.js" cli/bundle_main.ts &&
-    bundle_program "$1/agent.js" &&
-    bundle_program "$1/commands.js" --external ../../../agent/agent.ts
+# Prints a bundle without comments, and without the paths of its modules, which depend on the places of the checkout and of Deno's cache.
+# Its syntax is not minified: the esbuild 0.25.5 in Deno 2.9.6 then removes the disposal of some `using` variables. 0.28.1 does not.
+bundle_code() {
+  deno bundle --frozen --quiet --platform deno -o "$work/code.js" "$@" >&2 &&
+    sed -E '/^var .* = __(esm|commonJS)\(\{$/ { n; s/"[^"]*"/load/ }' "$work/code.js" |
+    "$esbuild" --minify-whitespace --legal-comments=none --log-level=error
 }
 
-bundle_program() {
-  local file=$1
-  shift
-  deno bundle --frozen --quiet --platform deno --format cjs "$@" -o "$file.cjs" cli/mod.ts || return 1
-  # Only comments contain other characters than ASCII. With them, V8 would need two bytes for each character.
-  { printf '(function (require, exports, module) {' && tr -d '\200-\377' <"$file.cjs" && printf '})\n'; } >"$file"
-  rm "$file.cjs"
+# describe KIND: writes what `hypercore version` prints.
+describe() {
+  printf '{ "version": "%s", "commit": "%s", "build": "%s" }\n' "$version" "$commit" "$1" >"$dir/build.json"
 }
 
-# Bundles the program with the compiled code of its commands. `list` uses most of what they have in common; it fails, because the port is
-# closed.
-bundle_compiled() {
-  local kind=$1 dir=$work/$1
-  bundle "$kind" bundle_programs
-  deno run --allow-all --no-config --unstable-net --unstable-no-legacy-abort "$V8_FLAGS" "$dir/main.js" list --api 127.0.0.1:1 \
-    >"$work/log" 2>&1 || true
-  [ -s "$dir/commands.code" ] || {
-    cat "$work/log" >&2
-    die "cannot store compiled code"
-  }
-}
-
+# Fails, with the reason in the log, unless the result passes its self-test. That for another machine must be tested there.
 compile() {
-  bundle compiled bundle_modules
-  local dir=$work/compiled include=() file
+  local include=() file
+  describe compiled
   for file in "$dir"/*; do
     [ "$file" = "$dir/main.js" ] || include+=(--include "$file")
   done
-  # Deno stores compiled code of modules before their functions run. Without --no-lazy, each start would compile them again.
-  timeout "$COMPILE_TIMEOUT_SECONDS" deno compile --quiet --allow-all --no-prompt --no-config --no-lock --no-remote --no-npm \
-    --unstable-net --unstable-no-legacy-abort "$V8_FLAGS,--no-lazy" "${include[@]}" -o "$work/hypercore" "$dir/main.js" >"$work/log" 2>&1 || return 1
-  "$work/hypercore" version >/dev/null 2>>"$work/log"
-}
+  timeout "$COMPILE_TIMEOUT_SECONDS" deno compile --quiet --no-check --target "$target" "${flags[@]}" "${include[@]}" \
+    -o "$work/hypercore" "$dir/main.js" || return 1
+  [ "$platform" != "$OWN_PLATFORM" ] || timeout "$SELF_TEST_TIMEOUT_SECONDS" tools/self-test.sh "$work/hypercore"
+} >"$work/log" 2>&1
 
 pack() {
-  bundle_compiled self-extracting
-  local dir=$work/self-extracting deno_binary offset=0 size id sha256 names files
+  local deno_binary offset=0 size id sha256 names files pinned=${target_arch}_deno_sha256
+  describe self-extracting
   deno_binary=$(deno eval 'console.log(Deno.execPath())')
-  cp -- "$deno_binary" "$dir/hypercore"
-  chmod 500 "$dir/hypercore"
-  chmod 400 "$dir"/*.js "$dir"/*.code "$dir"/dashboard.* "$dir/build.json"
+  # An installed Deno of the same version can be another build.
+  if [ "$(sha256sum <"$deno_binary" | cut -c1-64)" != "${!pinned}" ]; then
+    deno_binary=$(npm_file "@deno/linux-$target_arch-glibc" "$deno_version" deno)
+    check_sha256 "the download of Deno" "$deno_binary" "${target_arch}_deno"
+  fi
+  chmod 400 "$dir"/*
+  install -m 500 "$deno_binary" "$dir/hypercore"
   (cd "$dir" && tar --format=ustar --owner=0 --group=0 --numeric-owner --mtime=@0 --sort=name -cf "$work/tar" -- *)
   gzip -6 -n -c "$work/tar" >"$work/payload"
   id=$(sha256sum <"$work/tar" | cut -c1-32)
   sha256=$(sha256sum <"$work/payload" | cut -c1-64)
   names=$(cd "$dir" && echo *)
-  files=$(cd "$dir" && stat -c '%n $uid %a %s 0' -- *)
+  files=$(cd "$dir" && stat -c '$uid:%A:%s:0' -- * | paste -sd ' ')
   # The launcher contains its own length, so its text is generated until the length no longer changes.
   while :; do
     launcher "$id" "$sha256" $((offset + 1)) "$names" "$files" >"$work/stub"
@@ -130,25 +137,28 @@ launcher() {
   text=${text/@OFFSET@/$3}
   text=${text/@NAMES@/$4}
   text=${text/@FILES@/$5}
-  text=${text/@V8_FLAGS@/$V8_FLAGS}
+  text=${text/@FLAGS@/${flags[*]}}
   printf '%s\n' "$text"
 }
 
 check_esbuild
+bundle
 if [ "$mode" = bundle ]; then
-  bundle_compiled bundled
+  describe bundled
   rm -rf -- "$out"
-  mv -- "$work/bundled" "$out"
+  mv -- "$dir" "$out"
   exit
 fi
-if [ "$mode" = pack ]; then
+made=self-extracting
+if [ "$mode" = pack ] || [ -z "${DENORT_BIN:-}" ]; then
   pack
-  made=self-extracting
 elif compile; then
   made="compiled with Deno's base runtime"
 else
   tail -n 5 "$work/log" >&2
-  die "cannot compile"
+  [ "$mode" != compile ] || die "cannot compile"
+  echo "the compiled executable does not work; packing instead" >&2
+  pack
 fi
 chmod 755 "$work/hypercore"
 # Replaces the old file by a rename, because a running executable cannot be overwritten.

@@ -5,17 +5,13 @@ deno_version=2.9.6
 esbuild_version=0.25.5
 esbuild_folder=dl/esbuild-0.25.5-1
 # SHA-256 of the executables in the npm packages @deno/linux-ARCH-glibc and @esbuild/linux-ARCH.
+x64_deno_sha256=bceb5b6a6239b0b010418406d8c77a508f67cf4337d94288f1c19fe71304aab0
+x64_esbuild_sha256=3331e0b23c99d93d9a39e436a4838de40ca1c95ac3bcbd9874ba169d8545b634
+arm64_deno_sha256=d08d392418df53f4e6e88a08909c0e1bccbf9adcead7232df72b6ad6075ec416
+arm64_esbuild_sha256=d6d656d9326ce1c55c01f73604a3cffda35c63cce60016e9ed795ac91cd1e67d
 case $(uname -m) in
-  x86_64)
-    arch=x64
-    deno_sha256=bceb5b6a6239b0b010418406d8c77a508f67cf4337d94288f1c19fe71304aab0
-    esbuild_sha256=3331e0b23c99d93d9a39e436a4838de40ca1c95ac3bcbd9874ba169d8545b634
-    ;;
-  aarch64)
-    arch=arm64
-    deno_sha256=d08d392418df53f4e6e88a08909c0e1bccbf9adcead7232df72b6ad6075ec416
-    esbuild_sha256=d6d656d9326ce1c55c01f73604a3cffda35c63cce60016e9ed795ac91cd1e67d
-    ;;
+  x86_64) arch=x64 ;;
+  aarch64) arch=arm64 ;;
   *) echo "${0##*/}: Deno does not run on $(uname -m)" >&2 && exit 1 ;;
 esac
 export PATH="$root/.tools/bin:$root/.tools/node_modules/.bin:$PATH"
@@ -26,9 +22,9 @@ die() {
   exit 1
 }
 
-# check_sha256 WHAT FILE SHA256: ends the script unless the file has the checksum.
+# check_sha256 WHAT FILE ARCH_PROGRAM: ends the script unless the file has the checksum above, such as that of x64_deno.
 check_sha256() {
-  local found
+  local found pinned=${3}_sha256
   found=$(sha256sum <"$2" | cut -c1-64)
-  [ "$found" = "$3" ] || die "cannot use $1: its SHA-256 is $found, not $3 as in tools/env.sh"
+  [ "$found" = "${!pinned}" ] || die "cannot use $1: its SHA-256 is $found, not ${!pinned} as in tools/env.sh"
 }

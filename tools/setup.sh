@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs missing Debian packages without starting their services, and missing Deno and proto tools into .tools.
-# Usage: tools/setup.sh build|demo|test|machine|bench|quorums|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
+# Usage: tools/setup.sh build|demo|test|machine|bench|quorums|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 
@@ -14,13 +14,14 @@ test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apa
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
 bench_packages="$run_packages nginx-light haproxy caddy wrk redis-server postgresql-15 $vm_packages"
 quorums_packages="$run_packages redis-server etcd-server etcd-client"
+arm64_packages="qemu-user libc6-arm64-cross libgcc-s1-arm64-cross"
 
 guestbook_packages="busybox-static postgresql-15 python3-minimal python3-psycopg2"
 queue_packages="busybox-static redis-server python3-minimal python3-redis"
 site_packages="busybox-static nginx-light"
 
 packages="" need_deno=no need_proto=no
-[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|test|machine|bench|quorums|guestbook|queue|site …"
+[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|test|machine|bench|quorums|arm64|guestbook|queue|site …"
 for group in "$@"; do
   case $group in
     build) need_deno=yes ;;
@@ -29,6 +30,7 @@ for group in "$@"; do
     machine) packages+=" $machine_packages" need_deno=yes ;;
     bench) packages+=" $bench_packages" need_deno=yes ;;
     quorums) packages+=" $quorums_packages" need_deno=yes ;;
+    arm64) packages+=" $arm64_packages" ;;
     guestbook) packages+=" $guestbook_packages" ;;
     queue) packages+=" $queue_packages" ;;
     site) packages+=" $site_packages" ;;
@@ -116,7 +118,7 @@ download_deno_package() {
 setup_deno() {
   deno_is_current deno && return 0
   if command -v npm >/dev/null || ! download_deno_release; then download_deno_package; fi
-  check_sha256 "the download of Deno" "$work/deno" "$deno_sha256"
+  check_sha256 "the download of Deno" "$work/deno" "${arch}_deno"
   install -D -m 755 "$work/deno" "$root/.tools/bin/deno.new"
   mv -f "$root/.tools/bin/deno.new" "$root/.tools/bin/deno"
   deno_is_current "$root/.tools/bin/deno" || die "Deno is installed, but does not run here (glibc 2.31 or newer is needed)"

@@ -2,8 +2,9 @@ import { POLL_INTERVAL_VARIABLE } from "../../runtime/deno/socket_polling.ts";
 
 const ROOT = new URL("../../", import.meta.url).pathname;
 
-/** Flags with which users run it, as in tools/build.sh. */
-export const V8_FLAGS = "--v8-flags=--min-semi-space-size=8";
+/** Flags with which users run it. */
+const FLAGS = Deno.readTextFileSync(`${ROOT}tools/deno-flags`).match(/^--.*/gm)!;
+export const V8_FLAGS = FLAGS.find((flag) => flag.startsWith("--v8-flags"))!;
 /** Environment with which users run the agent, as in tools/launcher.sh. */
 export const LAUNCHER_ENV = { [POLL_INTERVAL_VARIABLE]: "1" };
 
@@ -17,7 +18,19 @@ export function denoArgs(
   bundle = Deno.env.get("HYPERCORE_BUNDLE"),
 ): string[] {
   const program = bundle === undefined
-    ? ["--config", `${ROOT}deno.json`, `${ROOT}main.ts`]
-    : ["--no-config", "--unstable-net", "--unstable-no-legacy-abort", V8_FLAGS, `${bundle}/main.js`];
-  return ["run", ...flags, "-A", "--no-check", ...program, ...args];
+    ? ["-A", "--no-check", "--config", `${ROOT}deno.json`, `${ROOT}main.ts`]
+    : [...FLAGS, `${bundle}/main.js`];
+  return ["run", ...flags, ...program, ...args];
+}
+
+/** Returns the program and arguments that run `hypercore`: the executable $HYPERCORE_PROGRAM, or else Deno with {@linkcode denoArgs}. */
+export function commandLine(
+  args: readonly string[],
+  flags: readonly string[] = [],
+  bundle?: string,
+): [program: string, args: string[]] {
+  const executable = Deno.env.get("HYPERCORE_PROGRAM");
+  return executable !== undefined && flags.length === 0 && bundle === undefined
+    ? [executable, [...args]]
+    : [Deno.execPath(), denoArgs(args, flags, bundle)];
 }

@@ -25,7 +25,7 @@ const BUNDLES: Readonly<Record<string, string>> = {
 };
 
 /** Paths that {@linkcode Pages} serves. */
-const PAGE_PATHS: readonly string[] = Object.keys(FILES);
+export const PAGE_PATHS: readonly string[] = Object.keys(FILES);
 
 /** Access rules of the paths of {@linkcode dashboardRoutes}. */
 export const DASHBOARD_ACCESS: Readonly<Record<string, AccessRule>> = {

@@ -100,6 +100,22 @@ export async function stopWorkloads(options: AgentOptions, io: Io): Promise<numb
   }
 }
 
+/** Runs `hypercore agent --self-test`. Prints a line for each part of the executable. */
+export async function selfTest(io: Io): Promise<number> {
+  const { BUILD_CHECKS } = await import("../../../agent/agent.ts");
+  let code: number = exitCode.ok;
+  for (const [part, check] of Object.entries(BUILD_CHECKS)) {
+    try {
+      await check();
+      await io.out(`${part}: ok\n`);
+    } catch (error) {
+      await io.out(`${part}: failed: ${reasonOf(error)}\n`);
+      code = exitCode.failed;
+    }
+  }
+  return code;
+}
+
 function stderrLog({ logLevel, logFormat }: AgentConfig) {
   return agentLog({ level: logLevel, format: logFormat, write: (line) => Deno.stderr.writeSync(line) });
 }

@@ -1,0 +1,69 @@
+
+import { once } from "node:events";
+import { returnFreeMemory } from "../../runtime/deno/free_memory.ts";
+import { silentLog } from "../../runtime/lib/log.ts";
+import { PAGE_PATHS, Pages } from "../api/http/dashboard.ts";
+import { listenApi } from "../api/listener.ts";
+import { ApiSession } from "../api/tls/api_session.ts";
+import { pem } from "../peer/certificate.ts";
+import { openProxy } from "../proxy/mod.ts";
+
+const HOST = "127.0.0.1";
+/** Timeout of a request, milliseconds. Long enough for an emulated CPU. */
+const TIMEOUT_MS = 60_000;
+const HOUR_MS = 3_600_000;
+
+/**
+ * Checks of what depends on the way in which the executable was built, by the name of the part. Each throws if its part does not work.
+ * They need no root, use only the loopback interface, and leave no files.
+ */
+export const BUILD_CHECKS: Readonly<Record<string, () => unknown>> = {
+  "C library": returnFreeMemory,
+  "UDP": () => Deno.listenDatagram({ transport: "udp", hostname: HOST, port: 0 }).close(),
+  "lazily loaded code": async () => new (await import("../policy/parse.ts")).PolicyParser(),
+  "dashboard files": () => Promise.all(PAGE_PATHS.map((path) => new Pages().get(path))),
+  "proxy workers": askProxy,
+  "TLS": askApi,
+};
+
+/** Requests an error page from a worker, which loads further code for it. */
+async function askProxy(): Promise<void> {
+  await using proxy = await openProxy({ bindHosts: [HOST], workers: 1, log: silentLog });
+  const port = freePort();
+  await proxy.reserve(port);
+  // Unlike the default client, this one ignores HTTP_PROXY.
+  using client = Deno.createHttpClient({ proxy: { transport: "tcp", hostname: HOST, port } });
+  const response = await fetch("http://unknown/", { client, signal: AbortSignal.timeout(TIMEOUT_MS) });
+  await response.body?.cancel();
+  if (response.status !== 404) throw new Error(`an unknown host has the status ${response.status}`);
+}
+
+/** Calls an API port that has a new certificate, with the client of the commands. */
+async function askApi(): Promise<void> {
+  const { makeCertificate, makeKey } = await import("../peer/make_certificate.ts");
+  const key = makeKey();
+  const [notBefore, notAfter] = [-HOUR_MS, HOUR_MS].map((ms) => new Date(Date.now() + ms));
+  const certificate = pem("CERTIFICATE", makeCertificate({ key, names: [HOST], notBefore, notAfter }));
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const tls = { certFile: `${dir}/cert.pem`, keyFile: `${dir}/key.pem` };
+  await Deno.writeTextFile(tls.certFile, certificate);
+  await Deno.writeTextFile(tls.keyFile, pem("PRIVATE KEY", key));
+  const { address } = stack.use(
+    await listenApi({
+      address: { host: HOST, port: 0 },
+      tls,
+      log: silentLog,
+      handler: (_request, response) => response.end(),
+    }),
+  );
+  const session = new ApiSession(new URL(`https://${HOST}:${address.port}`), { ca: certificate });
+  stack.defer(() => session.close());
+  const stream = await session.request("GET", "/", {}, {});
+  await once(stream.resume(), "end", { signal: AbortSignal.timeout(TIMEOUT_MS) });
+}
+
+function freePort(): number {
+  using listener = Deno.listen({ hostname: HOST, port: 0 });
+  return listener.addr.port;
+}
