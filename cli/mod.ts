@@ -7,10 +7,11 @@
 import { type Command, CommanderError, type CommandUnknownOpts } from "@commander-js/extra-typings";
 import { pollSocketsEveryTurn } from "../runtime/deno/socket_polling.ts";
 import { reasonOf } from "../runtime/lib/errors.ts";
-import { buildProgram } from "./commands/mod.ts";
+import { programOf } from "./commands/program.ts";
 import { meantCommand } from "./commands/spellings.ts";
 import { checkCode, CommandError, exitCode } from "./exit.ts";
 import { denoIo, type Io } from "./io.ts";
+import { applySettings } from "./options/settings.ts";
 import { hideSecretArguments } from "./process_arguments.ts";
 
 /** Runs the command line of this process. Returns the exit code. */
@@ -29,7 +30,10 @@ export function main(hooks: Pick<Io, "onReady"> = {}): Promise<number> {
 export async function run(args: readonly string[], io: Io): Promise<number> {
   let code: number = exitCode.failed;
   const pending: Promise<void>[] = [];
-  const program = buildProgram(io, (finished) => code = finished);
+  const finish = (finished: number) => code = finished;
+  const wholeProgram = async () => (await import("./commands/mod.ts")).buildProgram(io, finish);
+  const program = programOf(args[0], io, finish) ?? await wholeProgram();
+  program.hook("preAction", (_root, command) => applySettings(command, { io, wholeProgram }));
   configure(program, pending, io);
   try {
     await program.parseAsync([...args], { from: "user" });

@@ -1,4 +1,3 @@
-
 import { once } from "node:events";
 import { returnFreeMemory } from "../../runtime/deno/free_memory.ts";
 import { silentLog } from "../../runtime/lib/log.ts";

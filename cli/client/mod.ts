@@ -15,12 +15,12 @@ import {
   type Interceptor,
   type Transport,
 } from "@connectrpc/connect";
-import { createConnectTransport } from "@connectrpc/connect-web";
 import { API_CERT_FILE, pinOf } from "../../agent/api/tls/key_pin.ts";
 import { parseToken } from "../../agent/api/tokens/token_text.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import type { Http2Api } from "./http2_api.ts";
+import { isShortStream, localTransport } from "./local_transport.ts";
 import type { Interrupt } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
@@ -86,11 +86,14 @@ export function connectApi(options: ClientOptions, io: Io): Api {
   let opened: Promise<Http2Api> | undefined;
   const http2 = () =>
     opened ??= import("./http2_api.ts").then(({ openHttp2Api }) => openHttp2Api(url, http2Options));
-  const local = isLocal && url.protocol === "http:" ? localTransport(url, interceptors, io) : undefined;
+  const local = isLocal && url.protocol === "http:"
+    ? localTransport(url, { hostname: bareHost(url), interceptors, onConnect: io.onConnect })
+    : undefined;
   const transport: Transport = {
     unary: async (method, signal, timeoutMs = CALL_TIMEOUT_MS, ...rest) =>
       await (local ?? (await http2()).transport).unary(method, signal, timeoutMs, ...rest),
-    stream: async (...call) => await (await http2()).transport.stream(...call),
+    stream: async (method, ...rest) =>
+      await (local && isShortStream(method) ? local : (await http2()).transport).stream(method, ...rest),
   };
   const api: Api = {
     client: (service) => createClient(service, transport),
@@ -102,25 +105,6 @@ export function connectApi(options: ClientOptions, io: Io): Api {
     address: url.host,
   };
   return api;
-}
-
-/**
- * Returns a client for unary calls to an agent on this machine. It uses `fetch`, because loading `node:http2` takes a third of a
- * short command's CPU time. Ignores the proxies in environment variables such as HTTP_PROXY.
- */
-function localTransport(url: URL, interceptors: Interceptor[], io: Io): Transport {
-  const proxy = { transport: "tcp", hostname: bareHost(url), port: Number(url.port || 80) } as const;
-  const client = Deno.createHttpClient({ proxy, http1: false, http2: true });
-  io.onConnect?.(() => client.close());
-  return createConnectTransport({
-    baseUrl: `http://${url.hostname}`, // without the port, because `fetch` blocks some; the proxy above has it
-    useBinaryFormat: true,
-    interceptors,
-    fetch: (input, init) =>
-      fetch(input, { ...init, client }).catch((error) => {
-        throw error.cause ?? error; // the error itself only says "fetch failed"
-      }),
-  });
 }
 
 /** Returns the URL of the agent's API. Replaces a wildcard address such as `0.0.0.0` by the loopback address. */

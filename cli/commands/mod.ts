@@ -1,10 +1,10 @@
 /**
  * The tree of all commands. Each folder is a group: its mod.ts declares names, arguments and flags, and its other files run them.
- * Every start loads all declarations, so they import little, and each action imports its code when it runs.
+ * Most starts load all declarations (program.ts), so they import little, and each action imports its code when it runs.
  * Shell completion is generated from the tree (completion.ts), and asks `hypercore names` (names.ts).
  */
 
-import { Argument, Command } from "@commander-js/extra-typings";
+import { Argument, type Command } from "@commander-js/extra-typings";
 import { addAccessCommands } from "./access/mod.ts";
 import { addAgentCommand } from "./agent/mod.ts";
 import { addAppCommands } from "./apps/mod.ts";
@@ -13,10 +13,9 @@ import { addContextCommands } from "./contexts/mod.ts";
 import { addImageCommands } from "./images/mod.ts";
 import { addInstallCommands } from "./install/mod.ts";
 import type { Io } from "../io.ts";
-import { addClientOptions, addProjectOptions, jsonOption } from "../options/mod.ts";
+import { addClientOptions, jsonOption } from "../options/mod.ts";
 import { addPolicyCommands } from "./policy/mod.ts";
 import { addRunningWorkloadCommands, addWorkloadCommands } from "./workloads/mod.ts";
-import { applySettings } from "../options/settings.ts";
 import { exitCode, type Finish } from "../exit.ts";
 import { addOffsiteCommands } from "./offsite/mod.ts";
 import { addSecretCommands } from "./secrets/mod.ts";
@@ -24,16 +23,14 @@ import { addTrustCommands } from "./trust/mod.ts";
 import { versionInfo, versionText } from "../version.ts";
 import { addVolumeCommands } from "./volumes/mod.ts";
 import { addWebhookCommands } from "./webhook/mod.ts";
-import { HELP } from "./help.ts";
+import { emptyProgram } from "./program.ts";
 import { addLifecycleCommands, addStopCommand } from "./lifecycle/mod.ts";
 import { addSpellings } from "./spellings.ts";
 
 /** Creates the command tree of `hypercore`. The code of each command is imported lazily. `finish` receives the exit code. */
 export function buildProgram(io: Io, finish: Finish): Command {
-  const program = addProjectOptions(new Command("hypercore"));
-  program.description("Leaderless container orchestrator: every node runs the same agent.")
-    .configureHelp(HELP)
-    .enablePositionalOptions()
+  const program = emptyProgram();
+  program
     .version(versionText(), "-V, --version", "print the version")
     .addHelpText(
       "after",
@@ -88,6 +85,5 @@ export function buildProgram(io: Io, finish: Finish): Command {
     });
 
   addSpellings(program);
-  program.hook("preAction", (_root, command) => applySettings(command, io));
   return program;
 }

@@ -16,15 +16,18 @@ export function envName(flag: string): string {
 
 /**
  * Sets the flags of `command` that are missing on the command line. Their values come from environment variables or the TOML file
- * given by `--config`; environment variables take precedence. The file may contain flags of other commands, but no unknown keys.
+ * given by `--config`; environment variables take precedence. The file may contain flags of all of `wholeProgram`, but no unknown keys.
  * Throws {@linkcode UsageError}.
  */
-export async function applySettings(command: CommandUnknownOpts, io: Io): Promise<void> {
+export async function applySettings(
+  command: CommandUnknownOpts,
+  { io, wholeProgram }: { io: Io; wholeProgram: () => Promise<CommandUnknownOpts> },
+): Promise<void> {
   inheritFlags(command);
   command.setOptionValue("project", rootOf(command).opts());
   const { config } = command.opts();
   const path = typeof config === "string" ? config : io.env(envName("config"));
-  const file = path === undefined ? {} : await readConfigFile(path, command, io);
+  const file = path === undefined ? {} : await readConfigFile(path, await wholeProgram(), io);
   const isClient = command.options.some(({ long }) => long === "--api");
   const installed = isClient ? installedSettings(io) : {};
   for (const option of command.options) {
@@ -153,7 +156,7 @@ function parseBoolean(texts: string[], where: string): boolean {
 
 async function readConfigFile(
   path: string,
-  command: CommandUnknownOpts,
+  program: CommandUnknownOpts,
   io: Io,
 ): Promise<Record<string, unknown>> {
   const { parse } = await import("smol-toml");
@@ -164,7 +167,7 @@ async function readConfigFile(
     const reason = error instanceof Error ? error.message.split("\n")[0] : String(error);
     throw new UsageError(`Cannot read the configuration "${path}": ${reason}`, { cause: error });
   }
-  const known = settingNames(rootOf(command));
+  const known = settingNames(program);
   for (const key of Object.keys(file)) {
     if (!known.has(key)) throw new UsageError(`${path}: unknown key "${key}"`);
   }

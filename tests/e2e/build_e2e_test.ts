@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { dirname, join } from "node:path";
 import { fileURLToPath } from "node:url";
 import { TestDisk } from "../support/disk.ts";
+import { denoArgs } from "./deno_args.ts";
 
 const ROOT = join(dirname(fileURLToPath(import.meta.url)), "../..");
 
@@ -35,8 +36,10 @@ Deno.test("the build is one self-contained executable", async (t) => {
   const run = (args: string[], cache: string, env: Record<string, string> = {}) =>
     command(hypercore, args, { HYPERCORE_CACHE_DIR: cache, ...env });
   try {
-    const built = await command("tools/build.sh", [hypercore], { HYPERCORE_BUILD: "pack" });
+    // Deno compiles with itself as the base runtime, but the result is not our program.
+    const built = await command("tools/build.sh", [hypercore], { DENORT_BIN: Deno.execPath() });
     assert.equal(built.code, 0, built.err);
+    assert.match(built.err, /did not print .*\nthe compiled executable does not work; packing instead$/);
     assert.match(built.out, /self-extracting/);
 
     await t.step("concurrent first runs succeed and leave one unpacked copy", async () => {
@@ -74,6 +77,7 @@ Deno.test("the build is one self-contained executable", async (t) => {
       await command("cp", ["-a", join(dir, "b"), cache]);
       await Deno.remove(join(unpacked(cache), "deno"), { recursive: true });
       await Deno.mkdir(join(unpacked(cache), "deno"));
+      await Deno.remove(join(unpacked(cache), "version.code"));
       await disk.fill();
       const { code, err } = await run(["version"], cache);
       assert.deepEqual([code, err], [0, ""]);
@@ -131,7 +135,7 @@ Deno.test("the build is one self-contained executable", async (t) => {
       assert.match((await run(["stop", "a  'b"], cache)).err, /"a {2}'b" is not a workload's id/);
       assert.equal((await run(["exec", "w"], cache)).code, 125);
     });
-    await t.step("a first run keeps its pid and umask, and is named hypercore", async () => {
+    await t.step("a first run keeps its pid and umask, and has its name and the tested flags", async () => {
       const listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
       const child = new Deno.Command(hypercore, {
         args: ["list", "--api", `127.0.0.1:${listener.addr.port}`],
@@ -140,7 +144,9 @@ Deno.test("the build is one self-contained executable", async (t) => {
       try {
         const connection = await listener.accept();
         assert.equal(Deno.readTextFileSync(`/proc/${child.pid}/comm`), "hypercore\n");
-        assert.doesNotMatch(Deno.readTextFileSync(`/proc/${child.pid}/cmdline`), /--allow-all/);
+        const words = Deno.readTextFileSync(`/proc/${child.pid}/cmdline`).split("\0");
+        const tested = denoArgs([], [], unpacked(join(dir, "first")));
+        assert.deepEqual(words.slice(1, tested.length + 1), tested);
         const umask = (pid: string | number) =>
           Deno.readTextFileSync(`/proc/${pid}/status`).match(/^Umask:.*$/m)?.[0];
         assert.equal(umask(child.pid), umask("self"));
@@ -172,22 +178,54 @@ Deno.test("the build is one self-contained executable", async (t) => {
         assert(line.includes(args.join("\0").replace(key, "*".repeat(key.length))), line);
       }
     });
-    await t.step("commands that write files may do so, also after the flags of a project", async () => {
-      const cache = join(dir, "b");
-      const allowed = await run(["node", "allow", "host-pid", "--data-dir", dir], cache);
-      assert.equal(allowed.code, 0, allowed.err);
-      await Deno.writeTextFile(join(dir, "compose.yaml"), "services: {web: {image: web}}");
-      for (const line of ["up", "pull", "run web", "-f compose.yaml -pshop --profile=a deploy"]) {
-        using listener = Deno.listen({ hostname: "127.0.0.1", port: 0 });
-        await using child = new Deno.Command(hypercore, {
-          args: line.split(" "),
-          cwd: dir,
-          env: { HYPERCORE_CACHE_DIR: cache, HYPERCORE_API: `127.0.0.1:${listener.addr.port}` },
-          stderr: "null",
-        }).spawn();
-        using _connection = await listener.accept();
-        assert.match(Deno.readTextFileSync(`/proc/${child.pid}/cmdline`), /--allow-all/, line);
-      }
+    await t.step("it passes its self-test without root", async () => {
+      const cache = join(dir, "first");
+      await Deno.chmod(dir, 0o755);
+      await command("chown", ["-R", "65534", cache]);
+      const script = await Deno.readTextFile(join(ROOT, "tools/self-test.sh"));
+      const args = ["--reuid=65534", "--regid=65534", "--clear-groups", "sh", "-c", script, "sh", hypercore];
+      const { code, out, err } = await command("setpriv", args, {
+        HYPERCORE_CACHE_DIR: cache,
+        HOME: cache,
+        TMPDIR: cache,
+      }, dir);
+      assert.equal(code, 0, out + err);
+    });
+    await t.step("the self-test names the part whose file is missing", async () => {
+      const bundle = unpacked(join(dir, "first"));
+      for (const file of ["proxy_worker.js", "dashboard.css"]) await Deno.remove(join(bundle, file));
+      const { code, out } = await command(Deno.execPath(), denoArgs(["agent", "--self-test"], [], bundle));
+      assert.deepEqual([code, out.match(/^.*?(?=: failed)/gm)], [1, ["dashboard files", "proxy workers"]]);
+    });
+    await t.step("its Debian package has units, manual pages, completions and licences", async () => {
+      const tool = async (...args: string[]) => {
+        const { code, out, err } = await command(Deno.execPath(), ["run", "-A", ...args], {
+          SOURCE_DATE_EPOCH: "86400",
+        });
+        assert.equal(code, 0, err);
+        return out;
+      };
+      await Deno.link(hypercore, join(dir, "hypercore-linux-amd64"));
+      await Deno.writeTextFile(join(dir, "components.txt"), await tool("tools/release/components.ts"));
+      await tool("tools/release/package.ts", "amd64", dir);
+      const script = `dpkg-deb --raw-extract hypercore_*_amd64.deb package; cd package
+        cmp usr/bin/hypercore ../hypercore; md5sum --quiet --check DEBIAN/md5sums; sh -n DEBIAN/postinst; sh -n DEBIAN/prerm
+        grep '^Depends: .* containerd,' DEBIAN/control
+        grep -x 'ExecStart=/usr/bin/hypercore agent' usr/lib/systemd/system/hypercore.service
+        zgrep json usr/share/man/man1/hypercore-volume-list.1.gz
+        test -s usr/share/bash-completion/completions/hypercore
+        grep -x 'preact [0-9.]* MIT' usr/share/doc/hypercore/copyright
+        test -z "$(find . -type f -newermt @86400)"`;
+      const { code, err } = await command("sh", ["-exc", script], {}, dir);
+      assert.equal(code, 0, err);
+    });
+    await t.step("the bundle has no paths of Deno's cache", async () => {
+      const search = ["-lE", "/(commander|hono)/[0-9]", "agent.script", "commands.script", "proxy_worker.js"];
+      assert.deepEqual(await command("grep", search, {}, unpacked(join(dir, "b"))), {
+        code: 1,
+        out: "",
+        err: "",
+      });
     });
     await t.step("the build is reproducible", async () => {
       // The test of the demo may have left a build of the same sources.

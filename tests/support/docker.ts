@@ -54,12 +54,22 @@ export class TestDocker implements AsyncDisposable {
     return docker;
   }
 
+  /** Path of `docker`. */
+  get program(): string {
+    return `${this.binDir}/docker`;
+  }
+
+  /** Environment variables with which `docker` reaches this engine. */
+  get cliEnv(): Record<string, string> {
+    return { DOCKER_HOST: `unix://${this.#socket}`, DOCKER_CONFIG: this.dir };
+  }
+
   /** Runs `docker` with these arguments, and with additional environment variables. */
   cli(args: readonly string[], options: { env?: Record<string, string> } = {}): Promise<CommandResult> {
     return this.host.runCommand({
-      program: `${this.binDir}/docker`,
+      program: this.program,
       args,
-      env: { DOCKER_HOST: `unix://${this.#socket}`, DOCKER_CONFIG: this.dir, ...options.env },
+      env: { ...this.cliEnv, ...options.env },
       timeoutMs: DEADLINE_MS,
     });
   }

@@ -1,7 +1,10 @@
 import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 
 /** Returns the manual pages of a command and all its subcommands in the format man(7), by names such as `hypercore-volume-list`. */
-export function manPages(command: CommandUnknownOpts, footer: { version: string; date: string }): Map<string, string> {
+export function manPages(
+  command: CommandUnknownOpts,
+  footer: { version: string; date: string },
+): Map<string, string> {
   const help = command.createHelp();
   const name = pageName(command);
   const children = help.visibleCommands(command).filter((child) => child.name() !== "help");
@@ -12,13 +15,24 @@ export function manPages(command: CommandUnknownOpts, footer: { version: string;
     ".ad l",
     ...section("NAME", [escaped(`${name} - ${command.description()}`)]),
     ...section("SYNOPSIS", [escaped(help.commandUsage(command))]),
-    ...section("ARGUMENTS", help.visibleArguments(command).map((each) => item(help.argumentTerm(each), help.argumentDescription(each)))),
-    ...section("OPTIONS", help.visibleOptions(command).map((each) => item(help.optionTerm(each), help.optionDescription(each)))),
+    ...section(
+      "ARGUMENTS",
+      help.visibleArguments(command).map((each) =>
+        item(help.argumentTerm(each), help.argumentDescription(each))
+      ),
+    ),
+    ...section(
+      "OPTIONS",
+      help.visibleOptions(command).map((each) => item(help.optionTerm(each), help.optionDescription(each))),
+    ),
     ...section("COMMANDS", children.map((child) => item(`${pageName(child)}(1)`, child.description()))),
     ...section("EXAMPLES", examples === undefined ? [] : [".nf", escaped(examples), ".fi"]),
     ...section("SEE ALSO", command.parent === null ? [] : [escaped(`${pageName(command.parent)}(1)`)]),
   ];
-  return new Map([[name, `${lines.join("\n")}\n`], ...children.flatMap((child) => [...manPages(child, footer)])]);
+  return new Map([
+    [name, `${lines.join("\n")}\n`],
+    ...children.flatMap((child) => [...manPages(child, footer)]),
+  ]);
 }
 
 function pageName(command: CommandUnknownOpts): string {

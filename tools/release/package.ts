@@ -54,22 +54,31 @@ try {
 
 function writeContent(): void {
   write(EXECUTABLE, Deno.readFileSync(`${directory}/hypercore-linux-${architecture}`), 0o755);
-  for (const { path, text } of installedFiles(LAYOUT).filter(({ isSettings }) => !isSettings)) write(path, text);
+  for (const { path, text } of installedFiles(LAYOUT).filter(({ isSettings }) => !isSettings)) {
+    write(path, text);
+  }
   const date = new Date(epoch * 1000).toISOString().slice(0, 10);
   for (const [name, text] of manPages(buildProgram(denoIo(), () => {}), { version, date })) {
     write(`/usr/share/man/man1/${name}.1`, text);
   }
-  write("/usr/share/doc/hypercore/changelog", Deno.readFileSync(new URL("../../CHANGELOG.md", import.meta.url)));
+  write(
+    "/usr/share/doc/hypercore/changelog",
+    Deno.readFileSync(new URL("../../CHANGELOG.md", import.meta.url)),
+  );
   run("gzip", "-9nr", "usr/share/man", "usr/share/doc");
   write(
     "/usr/share/doc/hypercore/copyright",
-    "Hypercore has the licence in /usr/share/common-licenses/Apache-2.0.\n\n" + Deno.readTextFileSync(`${directory}/components.txt`),
+    "Hypercore has the licence in /usr/share/common-licenses/Apache-2.0.\n\n" +
+      Deno.readTextFileSync(`${directory}/components.txt`),
   );
 }
 
 function writeControl(): void {
   const files = run("find", "usr", "-type", "f").trim().split("\n").sort();
-  const sizeKibibytes = files.reduce((sum, file) => sum + Math.ceil(Deno.statSync(`${root}/${file}`).size / 1024), 0);
+  const sizeKibibytes = files.reduce(
+    (sum, file) => sum + Math.ceil(Deno.statSync(`${root}/${file}`).size / 1024),
+    0,
+  );
   write("/DEBIAN/md5sums", run("md5sum", ...files));
   write("/DEBIAN/postinst", POSTINST, 0o755);
   write("/DEBIAN/prerm", PRERM, 0o755);
@@ -83,7 +92,7 @@ Section: admin
 Priority: optional
 Installed-Size: ${sizeKibibytes}
 Depends: libc6 (>= 2.31), libgcc-s1, ${missingPackages(() => false, { needsWireGuard: true }).join(", ")}
-Recommends: restic
+Recommends: ca-certificates, openssh-client, restic
 Suggests: qemu-system-common, qemu-utils
 Description: leaderless orchestrator of containers and microVMs
  Runs applications from Compose files on one or many Linux machines, without a

@@ -23,6 +23,11 @@ import { addRunOptions, addSpawnOptions } from "./spawn_options.ts";
 /** Maximum value of `--tail`, in lines. */
 const MAX_TAIL = 1_000_000;
 
+/** The functions that each add one command which users and scripts run often, by its names. */
+export const FREQUENT_COMMANDS: ReadonlyMap<string, typeof addList> = new Map(
+  Object.entries({ list: addList, ls: addList, ps: addList, logs: addLogs, run: addRun, exec: addExec }),
+);
+
 /** Adds the commands spawn, list and logs to `parent`: the top level or, as in the Go original, `cluster`. */
 export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): void {
   const spawn = parent.command("spawn").description("start a workload");
@@ -33,6 +38,11 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
       const { spawn } = await import("./spawn.ts");
       finish(await spawn(words, { ...options, ...readSpawnOptions() }, io));
     });
+  addList(parent, io, finish);
+  addLogs(parent, io, finish);
+}
+
+function addList(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "list").alias("ps").description("list workloads; in a project's folder, its own")
     .argument("[ids...]", "only these services, applications or workloads")
     .option("-A, --all-apps", "those of the whole cluster, also in a project's folder")
@@ -43,6 +53,9 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
       const { list } = await import("./list.ts");
       finish(await list(ids, options, io));
     });
+}
+
+function addLogs(parent: Command, io: Io, finish: Finish): void {
   clientCommand(parent, "logs").description("print the logs of services or workloads")
     .argument("[ids...]", "services, applications or workloads; the project by default")
     .addOption(parsed("--id <id>", "id or name, instead of the argument", parseWorkloadId))
@@ -111,7 +124,12 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { attach } = await import("./attach.ts");
       finish(await attach(id ?? options.id, options, io));
     });
-  const run = program.command("run").description("run a command in a new container until its end");
+  addRun(program, io, finish);
+  addExec(program, io, finish);
+}
+
+function addRun(parent: Command, io: Io, finish: Finish): void {
+  const run = parent.command("run").description("run a command in a new container until its end");
   const readRunOptions = addRunOptions(run);
   addClientOptions(run).passThroughOptions()
     .argument("[image...]", "a service of the project or an image, and the command")
@@ -120,7 +138,10 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { run } = await import("./run.ts");
       finish(await run(words, { ...options, ...readRunOptions() }, io));
     });
-  clientCommand(program, "exec").description("run a command inside a service or workload")
+}
+
+function addExec(parent: Command, io: Io, finish: Finish): void {
+  clientCommand(parent, "exec").description("run a command inside a service or workload")
     .addOption(parsed("--id <id>", "the workload, instead of the first argument", parseWorkloadId))
     .option("-i, --interactive", "connect standard input")
     .option("-t, --tty", "allocate a terminal")

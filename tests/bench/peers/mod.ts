@@ -1,10 +1,11 @@
 /**
- * Compares Hypercore's network and rollouts with those of Docker and Swarm, with tunnels made by hand, and with an earlier build.
+ * Compares Hypercore's network, commands and memory with those of Docker and Swarm, with tunnels made by hand, and with an earlier build.
  */
 
 import { machineFacts, startBenchAgent } from "../support/agent.ts";
 import { PORTS } from "./application.ts";
 import { tunnelByHand } from "./by_hand.ts";
+import { commands, idleMemory } from "./commands.ts";
 import { compare, type Comparison, TABLE_HEAD } from "./comparison.ts";
 import { bulk, connections, latency, type Load, type Path, requests, spawns } from "./loads.ts";
 import { rollouts } from "./rollouts.ts";
@@ -27,6 +28,8 @@ const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]
   vxlan: overVxlan,
   wireguard: overWireGuard,
   rollouts,
+  commands,
+  memory: idleMemory,
   spawn: besideEarlierBuild,
 };
 

@@ -1,0 +1,73 @@
+import type { DescMethod } from "@bufbuild/protobuf";
+import type { Interceptor, Transport } from "@connectrpc/connect";
+import { type UniversalClientFn, validateReadWriteMaxBytes } from "@connectrpc/connect/protocol";
+import { createTransport as createGrpcWebTransport } from "@connectrpc/connect/protocol-grpc-web";
+import { createConnectTransport } from "@connectrpc/connect-web";
+
+/** The streams of short commands. Uploads and long operations use `node:http2`, which can ping the agent. */
+const SHORT_STREAMS = ["Spawn", "StreamLogs", "Exec", "Attach"];
+
+/** Reports whether a streaming method is called through {@linkcode localTransport}. */
+export function isShortStream({ name }: DescMethod): boolean {
+  return SHORT_STREAMS.includes(name);
+}
+
+/** Options of {@linkcode localTransport}. */
+export interface LocalTransportOptions {
+  /** Host of the URL, without the brackets of IPv6. */
+  hostname: string;
+  interceptors: Interceptor[];
+  /** Receives a function that closes the connection. */
+  onConnect?: (close: () => void) => void;
+}
+
+/**
+ * Returns a client for an agent on this machine, without TLS. It uses `fetch`, because loading `node:http2` takes a third of a
+ * short command's CPU time. Ignores the proxies in environment variables such as HTTP_PROXY.
+ */
+export function localTransport(
+  url: URL,
+  { hostname, interceptors, onConnect }: LocalTransportOptions,
+): Transport {
+  const proxy = { transport: "tcp", hostname, port: Number(url.port || 80) } as const;
+  const client = Deno.createHttpClient({ proxy, http1: false, http2: true });
+  onConnect?.(() => client.close());
+  const send: typeof fetch = (input, init) =>
+    fetch(input, { ...init, client }).catch((error) => {
+      throw error.cause ?? error; // the error itself only says "fetch failed"
+    });
+  // The URL has no port, because `fetch` blocks some; the proxy above has it.
+  const common = { baseUrl: `http://${url.hostname}`, useBinaryFormat: true, interceptors };
+  return {
+    unary: createConnectTransport({ ...common, fetch: send }).unary,
+    // gRPC needs trailers, which `fetch` hides, and a stream of the Connect protocol would lose the reason of a refusal.
+    stream: createGrpcWebTransport({
+      ...common,
+      ...validateReadWriteMaxBytes(undefined, undefined, undefined),
+      httpClient: duplexClient(send),
+      acceptCompression: [],
+      sendCompression: null,
+    }).stream,
+  };
+}
+
+/** Unlike a browser's `fetch`, for which connect-web is made, Deno's receives a response while it still sends the request. */
+function duplexClient(send: typeof fetch): UniversalClientFn {
+  return async ({ url, method, header, signal, body = [] }) => {
+    const response = await send(url, { method, headers: header, signal, body: ReadableStream.from(body) });
+    return {
+      status: response.status,
+      header: response.headers,
+      body: chunksOf(response),
+      trailer: new Headers(),
+    };
+  };
+}
+
+async function* chunksOf({ body }: Response): AsyncGenerator<Uint8Array> {
+  try {
+    yield* body ?? [];
+  } catch (cause) {
+    throw new Error("it was closed during the response", { cause });
+  }
+}

@@ -1,0 +1,28 @@
+import { Command } from "@commander-js/extra-typings";
+import { addProjectOptions } from "../options/mod.ts";
+import type { Finish } from "../exit.ts";
+import type { Io } from "../io.ts";
+import { HELP } from "./help.ts";
+import { addSpellings } from "./spellings.ts";
+import { FREQUENT_COMMANDS } from "./workloads/mod.ts";
+
+/**
+ * Creates a tree with only the command `name`, if that is a frequent one; otherwise returns undefined. Declaring all others would take
+ * longer than its call to the agent.
+ */
+export function programOf(name: string, io: Io, finish: Finish): Command | undefined {
+  const add = FREQUENT_COMMANDS.get(name);
+  if (add === undefined) return undefined;
+  const program = emptyProgram();
+  add(program, io, finish);
+  addSpellings(program);
+  return program;
+}
+
+/** Creates the root of the command tree, without commands. */
+export function emptyProgram(): Command {
+  return addProjectOptions(new Command("hypercore"))
+    .description("Leaderless container orchestrator: every node runs the same agent.")
+    .configureHelp(HELP)
+    .enablePositionalOptions();
+}
