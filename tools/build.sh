@@ -74,7 +74,7 @@ bundle() {
 
 # Prints the program as runtime/deno/compiled_program.ts runs it.
 bundle_script() {
-  printf '(function (require, exports, module) {' && bundle_code --format cjs "$@" cli/mod.ts && printf '})\n'
+  printf '(function (require, exports, module) {' && bundle_code "$@" --format cjs cli/mod.ts && printf '})\n'
 }
 
 # Prints a bundle without comments, and without the paths of its modules, which depend on the places of the checkout and of Deno's cache.
@@ -82,7 +82,7 @@ bundle_script() {
 bundle_code() {
   deno bundle --frozen --quiet --platform deno -o "$work/code.js" "$@" >&2 &&
     sed -E '/^var .* = __(esm|commonJS)\(\{$/ { n; s/"[^"]*"/load/ }' "$work/code.js" |
-    "$esbuild" --minify-whitespace --legal-comments=none --log-level=error
+    "$esbuild" --minify-whitespace --legal-comments=none --log-level=error && rm "$work/code.js"
 }
 
 # describe KIND: writes what `hypercore version` prints.

@@ -24,7 +24,7 @@ export function denoArgs(
 }
 
 /** Returns the program and arguments that run `hypercore`: the executable $HYPERCORE_PROGRAM, or else Deno with {@linkcode denoArgs}. */
-export function commandLine(
+export function invocation(
   args: readonly string[],
   flags: readonly string[] = [],
   bundle?: string,

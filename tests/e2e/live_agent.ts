@@ -7,7 +7,7 @@ import { ociLayoutTar, type TestImage } from "../support/images.ts";
 import { CliProcess } from "./cli_process.ts";
 import { listedWorkloads } from "./listed.ts";
 import { type Inventory, inventoryOf } from "./inventory.ts";
-import { commandLine, LAUNCHER_ENV } from "./deno_args.ts";
+import { invocation, LAUNCHER_ENV } from "./deno_args.ts";
 import { childrenOf, commandLine, killAndWait } from "./processes.ts";
 import { makeStateDir } from "../support/state_dir.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
@@ -53,7 +53,7 @@ export interface LiveAgentOptions {
   inspector?: boolean;
   /** Directory with containerd and its shims; those on the PATH by default. */
   containerdDir?: string;
-  /** Directory with the bundle of another build; see {@linkcode commandLine}. */
+  /** Directory with the bundle of another build; see {@linkcode invocation}. */
   bundle?: string;
 }
 
@@ -148,7 +148,7 @@ export class LiveAgent implements AsyncDisposable {
       this.logFile,
       ...this.#isUrgent ? ["nice", "-n", "-15"] : [],
       ...this.wrapper,
-      ...commandLine(this.agentArgs, this.#engineFlags, this.#bundle).flat(),
+      ...invocation(this.agentArgs, this.#engineFlags, this.#bundle).flat(),
     ], {
       stdin: "null",
       env: {
@@ -277,7 +277,7 @@ export class LiveAgent implements AsyncDisposable {
       }
       return await this.#cli.run(args, this.cliEnv(env), deadlineMs);
     }
-    const child = this.host.spawn(...commandLine(args), {
+    const child = this.host.spawn(...invocation(args), {
       cwd: options.cwd ?? this.dir,
       env: this.cliEnv(options.env),
       stdin: options.stdin === undefined ? "null" : "piped",
@@ -306,7 +306,7 @@ export class LiveAgent implements AsyncDisposable {
 
   /** Starts the command line; the caller reads its output. Killed on dispose if it still runs. */
   spawnCli(args: readonly string[], options: Deno.CommandOptions = {}): Deno.ChildProcess {
-    return this.host.spawn(...commandLine(args), {
+    return this.host.spawn(...invocation(args), {
       stdin: "null",
       stdout: "piped",
       stderr: "piped",
@@ -321,7 +321,7 @@ export class LiveAgent implements AsyncDisposable {
    * of `keys` once the screen matches its `after`. Returns the complete output.
    */
   async terminal(script: string, keys: readonly { after: RegExp; type: string }[] = []): Promise<Outcome> {
-    const words = commandLine([]).flat().map((word) => `'${word}'`).join(" ");
+    const words = invocation([]).flat().map((word) => `'${word}'`).join(" ");
     const file = `${this.dir}/script-${crypto.randomUUID()}.sh`;
     await Deno.writeTextFile(file, `stty cols 80 rows 24\nhypercore() { ${words} "$@"; }\n${script}\n`);
     const child = this.host.spawn("script", ["-qefc", `/bin/sh ${file}`, "/dev/null"], {

@@ -92,8 +92,7 @@ Section: admin
 Priority: optional
 Installed-Size: ${sizeKibibytes}
 Depends: libc6 (>= 2.31), libgcc-s1, ${missingPackages(() => false, { needsWireGuard: true }).join(", ")}
-Recommends: ca-certificates, openssh-client, restic
-Suggests: qemu-system-common, qemu-utils
+Recommends: ca-certificates, catatonit, openssh-client, qemu-system-common, qemu-utils, restic
 Description: leaderless orchestrator of containers and microVMs
  Runs applications from Compose files on one or many Linux machines, without a
  control plane. Every node runs the same agent, and accepts any command.

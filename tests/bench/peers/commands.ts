@@ -1,5 +1,5 @@
 import { setTimeout as delay } from "node:timers/promises";
-import { commandLine } from "../../e2e/deno_args.ts";
+import { invocation } from "../../e2e/deno_args.ts";
 import { LiveAgent } from "../../e2e/live_agent.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { TestHost } from "../../support/host.ts";
@@ -29,7 +29,7 @@ export async function commands(owned: AsyncDisposableStack): Promise<Comparison[
   ].map(({ args, target }) => ({
     title: `\`${args[0]}\`, ms`,
     isTime: true,
-    own: () => durationMs(agent.host, { words: commandLine(args).flat(), env: agent.cliEnv() }),
+    own: () => durationMs(agent.host, { words: invocation(args).flat(), env: agent.cliEnv() }),
     peers: [{
       name: "Docker",
       load: () => durationMs(docker.host, { words: [docker.program, ...args], env: docker.cliEnv }),
