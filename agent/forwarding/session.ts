@@ -1,5 +1,6 @@
 import { Code, ConnectError } from "@connectrpc/connect";
 import type { ProcessSession, WindowSize } from "../../runtime/engine.ts";
+import { untilAborted } from "../../runtime/lib/async.ts";
 
 /** Message from the client of an exec or attach session. */
 export type SessionRequest =
@@ -26,27 +27,29 @@ export async function* bridge(
   requests: AsyncIterable<SessionRequest>,
   signal: AbortSignal,
 ): AsyncGenerator<{ stream: "stdout" | "stderr"; data: Uint8Array }, number | undefined> {
-  const over = Promise.withResolvers<typeof DETACHED>();
-  over.promise.catch(() => {}); // prevents an unhandled rejection if it is rejected after the last race
+  // Not a promise: each race against it would retain a chunk of output until the session ends.
+  const over = new AbortController();
+  const end = (reason: unknown) => over.abort(reason);
   const leave = () => {
-    over.reject(signal.reason);
+    end(signal.reason);
     // Disposes of the session here too: if the client does not read, this generator stays suspended at `yield` and does not reach
     // the `finally` block.
-    session[Symbol.asyncDispose]().then(undefined, over.reject);
+    session[Symbol.asyncDispose]().then(undefined, end);
   };
   signal.addEventListener("abort", leave, { once: true });
   const output = session.output[Symbol.asyncIterator]();
-  feed(session, requests).then((end) => end === DETACHED && over.resolve(end), over.reject);
+  feed(session, requests).then((result) => result === DETACHED && end(result), end);
   try {
     signal.throwIfAborted();
     for (;;) {
-      const next = await Promise.race([output.next(), over.promise]);
-      if (next === DETACHED) return undefined;
+      const next = await untilAborted(output.next(), over.signal);
       if (next.done) break;
       yield next.value;
     }
-    const end = await Promise.race([session.exitCode, over.promise]);
-    return end === DETACHED ? undefined : end;
+    return await untilAborted(session.exitCode, over.signal);
+  } catch (error) {
+    if (error === DETACHED) return undefined;
+    throw error;
   } finally {
     signal.removeEventListener("abort", leave);
     await session[Symbol.asyncDispose]();
