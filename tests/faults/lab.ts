@@ -8,6 +8,7 @@ import { call, page, streamCall } from "./client.ts";
 import { databaseLayers } from "./database_image.ts";
 import { Databases } from "./databases.ts";
 import { allEnded, BOOT_MS, IMAGE, Machines } from "./machines.ts";
+import type { MixedBuilds } from "./mixed_builds.ts";
 import { type Listed, type Model, nodeName, type NodeView, type Observation, type Page } from "./model.ts";
 import type { Action, Size } from "./schedule.ts";
 
@@ -36,6 +37,7 @@ exec /bin/start
 /** Options of {@linkcode Lab.start}. */
 export interface LabOptions {
   size: Size;
+  builds?: MixedBuilds;
   /** Directory for logs and histories. */
   dir: string;
   log: (text: string) => void;
@@ -45,6 +47,7 @@ export interface LabOptions {
 export class Lab implements AsyncDisposable {
   readonly databases: Databases;
   readonly #machines: Machines;
+  readonly #builds?: MixedBuilds;
   readonly #log: (text: string) => void;
   /** Failed spawns and stops to retry after the round, by workload key. */
   readonly #open = new Map<string, Action & { kind: "spawn" | "stop" }>();
@@ -53,8 +56,9 @@ export class Lab implements AsyncDisposable {
   /** Name of the node that was reinstalled in this round. */
   #destroyed?: string;
 
-  private constructor(machines: Machines, readonly model: Model, { size, dir, log }: LabOptions) {
+  private constructor(machines: Machines, readonly model: Model, { size, builds, dir, log }: LabOptions) {
     this.#machines = machines;
+    this.#builds = builds;
     this.#log = log;
     this.databases = new Databases(machines, { count: size.databases, dir, log });
   }
@@ -65,7 +69,12 @@ export class Lab implements AsyncDisposable {
       config: { Cmd: ["/bin/serve"] },
       compression: "none",
     });
-    const machines = await Machines.start({ count: options.size.nodes, image, logDir: options.dir });
+    const machines = await Machines.start({
+      count: options.size.nodes,
+      image,
+      logDir: options.dir,
+      agentOptions: (node) => ({ bundle: options.builds?.bundleOf(node) }),
+    });
     return new Lab(machines, model, options);
   }
 
@@ -106,6 +115,8 @@ export class Lab implements AsyncDisposable {
       case "stop-agent":
       case "pause-agent":
         return await this.#takeDown(action);
+      case "switch-build":
+        return await this.#switchBuild(action.node);
       case "fill-disk":
         return await this.#fillDisk(action);
       case "power-off":
@@ -277,6 +288,14 @@ export class Lab implements AsyncDisposable {
     await agent.run({ deadlineMs: BOOT_MS });
     this.#down.delete(node);
     return "is back";
+  }
+
+  async #switchBuild(node: number): Promise<string> {
+    const agent = this.#machines.agent(node)!;
+    await agent.end("SIGTERM");
+    const build = await this.#builds!.switch(node);
+    await agent.run({ deadlineMs: BOOT_MS });
+    return `runs the ${build} build`;
   }
 
   async #fillDisk({ node, forMs }: Action & { node: number; forMs: number }): Promise<string> {

@@ -1,4 +1,4 @@
-import type { LiveAgent, Outcome } from "../e2e/live_agent.ts";
+import type { LiveAgent, LiveAgentOptions, Outcome } from "../e2e/live_agent.ts";
 import { isWhole, joinAddress } from "../e2e/live_cluster.ts";
 import { DiskNode } from "../support/disk_node.ts";
 import type { TestImage } from "../support/images.ts";
@@ -22,6 +22,8 @@ export interface MachinesOptions {
   image: TestImage;
   /** Directory for the logs of the agents, which continue across reboots. */
   logDir: string;
+  /** Returns further options of a machine's agent. */
+  agentOptions?: (node: number) => Pick<LiveAgentOptions, "bundle" | "inspector">;
 }
 
 /**
@@ -115,6 +117,7 @@ export class Machines implements AsyncDisposable {
       flags: [...FLAGS, ...address, ...join === undefined ? [] : ["--join", join]],
       logFile: `${logDir}/${nodeName(node)}.log`,
       isUrgent: true,
+      ...this.#options.agentOptions?.(node),
     });
     await this.powerOn(node);
     await this.agent(node)!.load(image, IMAGE);

@@ -1,5 +1,6 @@
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
+import { MixedBuilds } from "./mixed_builds.ts";
 import { runFaults } from "./run.ts";
 
 /** Runs the randomized fault test from the command line; exits with 1 when a rule is violated. */
@@ -11,6 +12,8 @@ async function main(): Promise<number> {
       nodes: { type: "string", default: "5" },
       workloads: { type: "string", default: "10" },
       databases: { type: "string", default: "4" },
+      mixed: { type: "boolean" },
+      from: { type: "string" },
       logs: { type: "string" },
     },
   });
@@ -30,7 +33,10 @@ async function main(): Promise<number> {
     const size = { nodes, workloads, databases };
     const dir = values.logs === undefined ? undefined : resolve(values.logs);
     if (dir !== undefined) await Deno.mkdir(dir);
-    const totals = await runFaults({ seed, size, dir, forMs: minutes * 60_000, print: console.log });
+    const { from, mixed = from !== undefined } = values;
+    await using builds = mixed ? await MixedBuilds.create({ from, nodes }) : undefined;
+    if (builds !== undefined) console.log(`the earlier build is of ${builds.earlierCommit}`);
+    const totals = await runFaults({ seed, size, builds, dir, forMs: minutes * 60_000, print: console.log });
     console.log(
       `ok: ${Object.entries(totals).map(([what, count]) => `${count} ${what}`).join(", ")}; seed ${seed}`,
     );

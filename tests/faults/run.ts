@@ -2,6 +2,7 @@ import { seededRandom } from "../../gossip/random.ts";
 import { time } from "./history.ts";
 import { Lab } from "./lab.ts";
 import { allEnded } from "./machines.ts";
+import type { MixedBuilds } from "./mixed_builds.ts";
 import { Model, nodeName, type Violation } from "./model.ts";
 import { type Action, describe, isFault, type Round, Scheduler, type Size } from "./schedule.ts";
 
@@ -19,6 +20,8 @@ const LOG_CHARACTERS = 3_000;
 export interface FaultOptions {
   seed: number;
   size: Size;
+  /** Builds of a mixed cluster. After each random round, the next node changes to the other one. */
+  builds?: MixedBuilds;
   /** Rounds to run first, each given the node of each database. */
   rounds?: readonly ((holders: readonly number[]) => Round)[];
   /** Time in which random rounds begin, milliseconds; none by default. */
@@ -59,10 +62,11 @@ class FaultRun {
   }
 
   async all(): Promise<Totals> {
-    const { size } = this.#options;
+    const { size, builds } = this.#options;
     this.#log(`the logs are in ${this.#dir}`);
     await using lab = this.#lab = await Lab.start(this.#model, {
       size,
+      builds,
       dir: this.#dir,
       log: (text) => this.#log(text),
     });
@@ -75,14 +79,18 @@ class FaultRun {
   }
 
   async #rounds(): Promise<void> {
-    const { seed, size, rounds = [], forMs = 0 } = this.#options;
+    const { seed, size, builds, rounds = [], forMs = 0 } = this.#options;
     const { databases } = this.#lab;
     const scheduler = new Scheduler(seededRandom(seed), size);
     const clean = await this.#lab.residue();
     await this.#round(scheduler.first());
     for (const round of rounds) await this.#round(round(databases.nodes));
     const endMs = performance.now() + forMs;
-    while (performance.now() < endMs) await this.#round(scheduler.next(databases.nodes));
+    for (let node = 0; performance.now() < endMs; node = (node + 1) % size.nodes) {
+      await this.#round(scheduler.next(databases.nodes));
+      if (builds === undefined) continue;
+      await this.#round({ victims: [node], steps: [{ atMs: 0, action: { kind: "switch-build", node } }] });
+    }
     this.#log("--- stopping every workload");
     await this.#lab.stopAll();
     await databases.removeAll();
@@ -182,7 +190,7 @@ class FaultRun {
   }
 
   async #failure(cause: unknown): Promise<Error> {
-    const { seed, size, rounds, print } = this.#options;
+    const { seed, size, builds, rounds, print } = this.#options;
     const { databases } = this.#lab;
     // A violation of a history may be why the cluster has not converged.
     const what = new Set([
@@ -191,9 +199,10 @@ class FaultRun {
     ]);
     await databases.save();
     const flags = Object.entries({ seed, ...size }).map(([name, value]) => `--${name} ${value}`).join(" ");
+    const task = builds === undefined ? "faults" : `upgrades --from ${builds.earlierCommit}`;
     const summary = [
       ...what,
-      rounds ? `Seed ${seed}.` : `Seed ${seed}. Repeat its schedule: deno task faults ${flags}`,
+      rounds ? `Seed ${seed}.` : `Seed ${seed}. Repeat its schedule: deno task ${task} ${flags}`,
       `The timeline, the histories and the agents' logs are in ${this.#dir}`,
     ];
     const logs = Array.from({ length: size.nodes }, (_, node) => {

@@ -41,6 +41,8 @@ export type Action =
   | { kind: "drain" | "cordon"; node: number; via: number }
   | { kind: "kill-workload" | "kill-shim"; workload: string }
   | { kind: "kill-containerd"; node: number }
+  /** Restarts the agent with the other build of a mixed cluster. */
+  | { kind: "switch-build"; node: number }
   /** Kills, stops or pauses the agent, or fills the disk, for this time. */
   | { kind: "kill-agent" | "stop-agent" | "pause-agent" | "fill-disk"; node: number; forMs: number }
   /** Cuts the power of these nodes at one moment. Each boots after its own time. */

@@ -11,6 +11,7 @@ import { nodeName } from "../model.ts";
 import { Clients } from "./clients.ts";
 import { ROUNDS } from "./rounds.ts";
 import { Scene } from "./scene.ts";
+import { stopSignal } from "./stop_signal.ts";
 
 /** Number of rounds whose data fits into the volume. */
 const MAX_ROUNDS = 200;
@@ -43,15 +44,7 @@ async function main(): Promise<number> {
     );
     return 2;
   }
-  // Without the clean-up, a waiting volume would block each `sync` of this machine.
-  const stop = new AbortController();
-  for (const name of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
-    Deno.addSignalListener(name, () => stop.abort(name));
-  }
-  addEventListener("unhandledrejection", (event) => {
-    event.preventDefault();
-    stop.abort(event.reason);
-  });
+  const signal = stopSignal();
   const logDir = await Deno.makeTempDir({ prefix: "hc-mirror-faults-" });
   console.log(`seed ${seed}, logs in ${logDir}`);
   await using machines = await Machines.start({ count: 3, image: await postgresImage(), logDir });
@@ -59,7 +52,7 @@ async function main(): Promise<number> {
   try {
     await untilAborted(
       run(new Scene(machines, clients, logDir), { seed, rounds, copies, kinds }),
-      stop.signal,
+      signal,
     );
   } catch (error) {
     console.error(`FAILED with seed ${seed}:`, error);

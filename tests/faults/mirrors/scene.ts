@@ -14,7 +14,8 @@ import type { Clients } from "./clients.ts";
 
 /** Name of the database's volume. */
 export const VOLUME = "shop_pg";
-const WEB_IMAGE = "test/web:1";
+/** Name of a web server's image, which each node has. */
+export const WEB_IMAGE = "test/web:1";
 /** Time in which the requests of a stopped front end reach all copies, milliseconds. */
 const SETTLE_MS = 10_000;
 
