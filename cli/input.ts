@@ -34,6 +34,11 @@ export async function readHidden(question: string, io: Io): Promise<string> {
   }
 }
 
+/** Asks a question whose default answer is no. Throws {@linkcode CommandError} for ctrl-c. */
+export async function isConfirmed(question: string, io: Io): Promise<boolean> {
+  return /^y(es)?$/i.test((await readLine(`${question} [y/N] `, io)).trim());
+}
+
 /** Prints a question, and reads a line from the terminal. Throws {@linkcode CommandError} for ctrl-c. */
 export async function readLine(question: string, io: Io): Promise<string> {
   await io.err(question);

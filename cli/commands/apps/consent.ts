@@ -5,7 +5,7 @@ import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import type { ComposeApplication, Reach } from "../../compose/types.ts";
 import { CommandError, UsageError } from "../../exit.ts";
-import { readLine } from "../../input.ts";
+import { isConfirmed } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 
@@ -52,8 +52,9 @@ export class Consent {
           (isTaken ? ", and -p NAME selects the application" : ""),
       );
     }
-    const answer = await readLine("Allow what is marked with !, now and for later deployments? [y/N] ", io);
-    if (!/^y(es)?$/i.test(answer.trim())) throw new CommandError(`${action}: nothing was changed`);
+    if (!await isConfirmed("Allow what is marked with !, now and for later deployments?", io)) {
+      throw new CommandError(`${action}: nothing was changed`);
+    }
   }
 
   /** Stores the consent for later deployments. If that fails, prints a note. */

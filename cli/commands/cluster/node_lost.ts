@@ -1,7 +1,7 @@
 import { type LossPlan, LossService, type LostVolume } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
-import { readLine } from "../../input.ts";
+import { isConfirmed } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -54,8 +54,9 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
 
 async function confirm(action: string, io: Io): Promise<void> {
   if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
-  const answer = await readLine("This cannot be undone. Continue? [y/N] ", io);
-  if (!/^y(es)?$/i.test(answer.trim())) throw new CommandError("nothing was changed");
+  if (!await isConfirmed("This cannot be undone. Continue?", io)) {
+    throw new CommandError("nothing was changed");
+  }
 }
 
 function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, warnings }: LossPlan): string {

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
-import { join } from "node:path";
+import { dirname, join } from "node:path";
 import { checkDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { CommandError } from "../../exit.ts";
@@ -69,6 +69,26 @@ export async function readCandidate(path: string, expected?: string): Promise<Ca
   } catch (cause) {
     throw new CommandError(`Cannot use "${path}": ${(cause as Error).message}`, 1, { cause });
   }
+}
+
+/**
+ * Reads an executable whose SHA-256 is `expected` or, without that, is in the file SHA256SUMS beside it, under any name. Throws
+ * {@linkcode CommandError} for any other.
+ */
+export async function readVerified(path: string, expected?: string): Promise<Candidate> {
+  const candidate = await readCandidate(path, expected);
+  if (expected !== undefined) return candidate;
+  const list = join(dirname(path), "SHA256SUMS");
+  const sums = await Deno.readTextFile(list).catch((cause) => {
+    const reason = cause instanceof Deno.errors.NotFound ? `there is no ${list}` : cause.message;
+    throw new CommandError(
+      `Cannot verify "${path}": ${reason}; get that file of the release, or give --sha256`,
+      1,
+      { cause },
+    );
+  });
+  if (new RegExp(`^${candidate.sha256} `, "mi").test(sums)) return candidate;
+  throw new CommandError(`Cannot use "${path}": its SHA-256 is not in ${list}; get both files again`);
 }
 
 /** Writes an executable to a new private folder in `parent`, which exists until it is disposed of. Throws {@linkcode CommandError}. */

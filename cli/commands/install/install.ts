@@ -1,24 +1,42 @@
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
+import { SECRETS_FILE } from "../../../agent/members/cluster_secrets.ts";
+import { runCommand } from "../../../runtime/lib/command.ts";
 import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
 import { connectApi } from "../../client/mod.ts";
-import { CommandError, exitCode, UsageError } from "../../exit.ts";
+import { CommandError, exitCode } from "../../exit.ts";
 import {
   agentFailure,
   dataDirOf,
   execute,
   type Machine,
-  missingPackages,
   readAgentSettings,
   reader,
   removeTraces,
   serviceState,
   systemctl,
 } from "./machine.ts";
-import { checkReadsData, isSameFile, ownExecutable, readCandidate, stage, versionOf } from "./executable.ts";
+import {
+  checkReadsData,
+  isSameFile,
+  ownExecutable,
+  readCandidate,
+  readVerified,
+  stage,
+  versionOf,
+} from "./executable.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
-import { executablePath, installedFiles, type Layout, SERVICE } from "./layout.ts";
+import {
+  DEFAULT_LAYOUT,
+  executablePath,
+  installedFiles,
+  type Layout,
+  PACKAGE_LAYOUT,
+  SERVICE,
+  withJoin,
+} from "./layout.ts";
+import { installPackages } from "./packages.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -35,49 +53,48 @@ export interface InstallOptions extends Layout {
 }
 
 /**
- * Runs `hypercore install`: copies the executable, creates the systemd service and starts it. Changes only what is missing or
- * outdated.
+ * Runs `hypercore install`: gets missing packages, copies the executable, creates the systemd service and starts it. Changes only what
+ * is missing or outdated.
  */
 export async function install(
-  options: InstallOptions & { binary?: string; join?: string; vm?: true },
+  given: InstallOptions & { binary?: string; join?: string; vm?: true; yes?: true },
   io: Io,
-  machine = thisMachine(options),
+  machine = thisMachine(given),
 ): Promise<number> {
-  checkRoot(machine, options);
+  checkRoot(machine, given);
+  const options = hasPackage(machine, given) ? await forPackage(given, { io, machine }) : given;
   const read = reader(machine);
-  const needsWireGuard = options.join !== undefined && (await readAgentSettings(read)).tunnel !== "vxlan";
-  const missing = machine.root === "" ? missingPackages(existsSync, { needsWireGuard }) : [];
-  if (missing.length > 0) {
-    const names = missing.join(" ");
-    throw new CommandError(
-      `Cannot install: this machine lacks ${missing.join(", ")}; run: ` +
-        `apt-get update && apt-get install --no-install-recommends ${names}`,
-    );
-  }
-  const settings = read(SETTINGS_PATH);
-  if (options.join !== undefined && settings?.includes(`HYPERCORE_JOIN=${options.join}\n`) === false) {
-    throw new UsageError(`--join: ${SETTINGS_PATH} exists already; set HYPERCORE_JOIN there`);
-  }
+  const settings = read(SETTINGS_PATH), agent = await readAgentSettings(read);
+  const newSettings = settingsToJoin(options.join, { machine, dataDir: agent.dataDir });
   const binary = options.binary === undefined
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
   if (options.dryRun) await readCandidate(binary);
   else await checkReadsData(binary, { dataDir: await dataDirOf(machine) });
+  const gotPackages = machine.root === "" && await installPackages({
+    ...options,
+    io,
+    run: runCommand,
+    exists: existsSync,
+    debianVersion: read("/etc/debian_version"),
+    needsWireGuard: options.join !== undefined && agent.tunnel !== "vxlan",
+  });
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
-  const advice = await networkAdvice(machine, { read, settings: await readAgentSettings(read) });
+  const advice = await networkAdvice(machine, { read, settings: agent });
   const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
   // An upgrade must not allow more than before.
   if (!existsSync(machine.root + executablePath(options)) || settings === undefined) {
-    files.push({ ...firstAllowlist((await readAgentSettings(read)).dataDir), isSettings: true });
+    files.push({ ...firstAllowlist(agent.dataDir), isSettings: true });
   }
   const steps = planInstall(files, options, {
     read,
     executable: isCurrent ? undefined : binary,
     service: await serviceState(machine),
+    newSettings,
   });
   await run(steps, { options, io, machine });
   if (options.vm) await addVms({ options, io, machine });
-  else if (steps.length === 0) await io.out(NO_CHANGE);
+  else if (steps.length === 0 && !gotPackages) await io.out(NO_CHANGE);
   if (advice !== "") await io.out(advice);
   if (options.dryRun) return exitCode.ok;
   const lack = machine.root === "" && steps.length > 0 ? await missingForCopies() : undefined;
@@ -98,6 +115,9 @@ export async function uninstall(
   machine = thisMachine(options),
 ): Promise<number> {
   checkRoot(machine, options);
+  if (hasPackage(machine, options)) {
+    throw new CommandError('Cannot uninstall: it is a package here; run "apt-get remove hypercore"');
+  }
   const service = await serviceState(machine);
   if (service?.isActive && !options.force) {
     const api = connectApi(options, io);
@@ -132,7 +152,7 @@ export async function uninstall(
 
 /**
  * Runs `hypercore upgrade --binary FILE`: replaces the executable and restarts the agent, while containers keep running. Rolls back
- * to the previous executable if the new agent does not become ready. A dry run does not run the file.
+ * to the previous executable if the new agent does not become ready. The file runs only after its checksum is verified, and not in a dry run.
  */
 export async function upgrade(
   options: InstallOptions & { binary: string; sha256?: string },
@@ -140,12 +160,15 @@ export async function upgrade(
   machine = thisMachine(options),
 ): Promise<number> {
   checkRoot(machine, options);
+  if (hasPackage(machine, options)) {
+    throw new CommandError('Cannot upgrade: it is a package here; run "apt-get install ./FILE.deb"');
+  }
   const [binary, to] = [resolve(options.binary), executablePath(options)];
   if (!existsSync(machine.root + to)) {
     throw new CommandError(`Cannot upgrade "${to}": there is no such file; see "hypercore install"`);
   }
   const installed = machine.root + to;
-  const candidate = await readCandidate(binary, options.sha256);
+  const candidate = await readVerified(binary, options.sha256);
   if (candidate.sha256 === (await readCandidate(installed)).sha256) {
     await io.out(`hypercore ${await versionOf(installed)} is installed already\n`);
     return exitCode.ok;
@@ -164,6 +187,43 @@ export async function upgrade(
   await io.out(`upgraded from ${present} to ${next}\n`);
   if (isRunning) await checkAgent(machine);
   return exitCode.ok;
+}
+
+/** Reports whether the Debian package is installed, and the command is not one of its scripts, which name its directories. */
+function hasPackage({ root }: Machine, { prefix }: Layout): boolean {
+  return prefix === DEFAULT_LAYOUT.prefix &&
+    ["/var/lib/dpkg/info/hypercore.list", executablePath(PACKAGE_LAYOUT)].every((path) =>
+      existsSync(root + path)
+    );
+}
+
+/** Returns options that complete the installation of the package, instead of hiding it behind a second one. */
+async function forPackage<T extends Layout>(
+  options: T,
+  { io, machine }: { io: Io; machine: Machine },
+): Promise<T> {
+  const path = executablePath(PACKAGE_LAYOUT);
+  await io.out(`the agent is ${path} of the package hypercore\n`);
+  return { ...options, ...PACKAGE_LAYOUT, binary: machine.root + path };
+}
+
+/**
+ * Returns the text that existing settings need to join a cluster; undefined if none need a change. Throws {@linkcode CommandError} if the
+ * machine has the keys of a cluster, with which its agent would ignore the token.
+ */
+function settingsToJoin(
+  join: string | undefined,
+  { machine, dataDir }: { machine: Machine; dataDir: string },
+): string | undefined {
+  if (join === undefined) return undefined;
+  const present = reader(machine)(SETTINGS_PATH);
+  const wanted = present === undefined ? undefined : withJoin(present, join);
+  if (present !== undefined && wanted === present) return undefined;
+  if (!existsSync(`${machine.root}${dataDir}/${SECRETS_FILE}`)) return wanted;
+  throw new CommandError(
+    "Cannot join: this machine is a node already, of a cluster or on its own. To start anew, " +
+      `stop its workloads and its agent, and delete ${dataDir}, which has its keys and volumes`,
+  );
 }
 
 /** Prepares the machine for virtual machines, and makes a running agent announce that. */

@@ -3,12 +3,17 @@ import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { CommandError } from "../../exit.ts";
 import { install, type InstallOptions, uninstall, upgrade } from "./install.ts";
+import { PACKAGE_LAYOUT } from "./layout.ts";
 import { type Machine, missingPackages } from "./machine.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { notifyReady } from "../agent/agent.ts";
 
 const EXECUTABLE = "/usr/local/bin/hypercore";
+
+function sha256Of(path: string): string {
+  return createHash("sha256").update(Deno.readFileSync(path)).digest("hex");
+}
 
 /** A machine in a temporary directory, with systemd but without processes. */
 class FakeMachine implements Machine {
@@ -44,12 +49,12 @@ class FakeMachine implements Machine {
     return Promise.resolve("");
   };
 
-  /** Creates an executable that prints a version. */
-  build(version: string, formats = { data: 1 }): string {
+  /** Creates an executable that prints a version and then runs `more`, and adds it to SHA256SUMS. */
+  build(version: string, { data = 1, more = "" } = {}): string {
     const path = `${this.root}/${version}`;
-    Deno.writeTextFileSync(path, `#!/bin/sh\necho '${JSON.stringify({ version, commit: "c", formats })}'\n`, {
-      mode: 0o755,
-    });
+    const text = `#!/bin/sh\necho '${JSON.stringify({ version, commit: "c", formats: { data } })}'\n${more}`;
+    Deno.writeTextFileSync(path, text, { mode: 0o755 });
+    Deno.writeTextFileSync(`${this.root}/SHA256SUMS`, `${sha256Of(path)}  hypercore\n`, { append: true });
     return path;
   }
 
@@ -93,9 +98,10 @@ Deno.test("install starts the service once, and keeps the user's settings", asyn
   assert.deepEqual(machine.calls, ["daemon-reload", "enable --now hypercore.service"]);
   Deno.writeTextFileSync(`${machine.root}/etc/default/hypercore`, "HYPERCORE_LOG_LEVEL=debug\n");
   assert.match(await machine.run(install, { binary }), /^nothing to change\n/);
+  Deno.writeTextFileSync(`${machine.root}/var/lib/hypercore/cluster.keyring`, "");
   await assert.rejects(
     machine.run(install, { binary, join: "n2" }),
-    /exists already; set HYPERCORE_JOIN there/,
+    /Cannot join: this machine is a node already/,
   );
   assert.equal(machine.read("/etc/default/hypercore"), "HYPERCORE_LOG_LEVEL=debug\n");
   assert.equal(machine.calls.length, 2);
@@ -231,17 +237,19 @@ Deno.test("upgrade refuses a file that is no hypercore, and changes nothing", as
       /Cannot use/,
     ]] as const
   ) {
-    await assert.rejects(machine.run(upgrade, { binary }), reason);
+    const sha256 = existsSync(binary) ? sha256Of(binary) : undefined;
+    await assert.rejects(machine.run(upgrade, { binary, sha256 }), reason);
   }
   assert.match(machine.read(EXECUTABLE), /1\.0\.0/);
 });
 
 /** Creates an executable that leaves a marker when it runs, and then overwrites the file that it was given as. */
 function marking(machine: FakeMachine) {
-  const [binary, marker] = [machine.build("2.0.0"), `${machine.root}/marker`];
-  const text = `${Deno.readTextFileSync(binary)}touch ${marker}; echo other >${binary}; exit\n`;
-  Deno.writeTextFileSync(binary, text);
-  const sha256 = createHash("sha256").update(text).digest("hex");
+  const marker = `${machine.root}/marker`;
+  const binary = machine.build("2.0.0", {
+    more: `touch ${marker}; echo other >${machine.root}/2.0.0; exit\n`,
+  });
+  const [text, sha256] = [Deno.readTextFileSync(binary), sha256Of(binary)];
   return { binary, text, sha256, hasRun: () => existsSync(marker) };
 }
 
@@ -272,6 +280,38 @@ Deno.test("upgrade --sha256 runs and installs only the bytes with that checksum"
   assert.deepEqual([hasRun(), /1\.0\.0/.test(machine.read(EXECUTABLE))], [false, true]);
   await machine.run(upgrade, { binary, sha256 });
   assert.deepEqual([Deno.readTextFileSync(binary), machine.read(EXECUTABLE)], ["other\n", text]);
+});
+
+Deno.test("upgrade runs no file that SHA256SUMS does not list", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const { binary, hasRun } = marking(machine);
+  Deno.writeTextFileSync(binary, "\n", { append: true });
+  await assert.rejects(machine.run(upgrade, { binary }), /its SHA-256 is not in .*SHA256SUMS/);
+  Deno.removeSync(`${machine.root}/SHA256SUMS`);
+  await assert.rejects(machine.run(upgrade, { binary }), /Cannot verify .* or give --sha256/);
+  assert.deepEqual([hasRun(), /1\.0\.0/.test(machine.read(EXECUTABLE))], [false, true]);
+});
+
+Deno.test("install --join replaces the address of a machine that has not joined yet", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  await machine.run(install, { binary, join: "n1" });
+  const before = machine.read("/etc/default/hypercore");
+  await machine.run(install, { binary, join: "n2" });
+  assert.equal(machine.read("/etc/default/hypercore"), before.replace("JOIN=n1", "JOIN=n2"));
+  assert.equal(machine.calls.at(-1), "restart hypercore.service");
+});
+
+Deno.test("beside the Debian package, no command replaces or hides its files", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0"), ...PACKAGE_LAYOUT });
+  Deno.mkdirSync(`${machine.root}/var/lib/dpkg/info`, { recursive: true });
+  Deno.writeTextFileSync(`${machine.root}/var/lib/dpkg/info/hypercore.list`, "");
+  const binary = machine.build("2.0.0");
+  assert.match(await machine.run(install, { binary }), /of the package hypercore\nnothing to change/);
+  await assert.rejects(machine.run(upgrade, { binary }), /apt-get install/);
+  await assert.rejects(machine.run(uninstall, {}), /apt-get remove/);
 });
 
 Deno.test("missing programs are reported by their Debian packages", () => {

@@ -18,6 +18,11 @@ export interface Layout {
   unitDir: string;
 }
 
+/** Directories of `hypercore install` by default. */
+export const DEFAULT_LAYOUT: Layout = { prefix: "/usr/local", unitDir: "/etc/systemd/system" };
+/** Directories of the Debian package. */
+export const PACKAGE_LAYOUT: Layout = { prefix: "/usr", unitDir: "/usr/lib/systemd/system" };
+
 /** A text file of the installation. */
 export interface InstalledFile {
   path: string;
@@ -68,6 +73,12 @@ ${join === undefined ? "#HYPERCORE_JOIN=TOKEN@10.0.0.1:7946" : `HYPERCORE_JOIN=$
 # Start a failed node's workloads of "hypercore spawn" on others, like the replicas of applications. Use the same value on all nodes.
 HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
 `;
+}
+
+/** Returns the text of the settings with another cluster to join. */
+export function withJoin(settings: string, join: string): string {
+  const line = `HYPERCORE_JOIN=${join}`, present = /^HYPERCORE_JOIN=.*/gm;
+  return present.test(settings) ? settings.replace(present, line) : `${settings.trimEnd()}\n${line}\n`;
 }
 
 function unit(executable: string): string {

@@ -172,11 +172,12 @@ const PACKAGES: Readonly<Record<string, readonly string[]>> = {
   mount: program("mount"),
 };
 
-function program(name: string): string[] {
+/** Returns the paths at which a program can be. */
+export function program(name: string): string[] {
   return PROGRAM_DIRS.map((dir) => `${dir}/${name}`);
 }
 
-/** Returns the names of the missing Debian packages. A lone node needs no WireGuard. */
+/** Returns the names of the missing Debian packages without which the agent cannot run. A lone node needs no WireGuard. */
 export function missingPackages(
   exists: (path: string) => boolean,
   { needsWireGuard = false } = {},

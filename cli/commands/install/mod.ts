@@ -1,7 +1,7 @@
 /**
  * `install`, `upgrade` and `uninstall`, which manage the agent as a systemd service on this machine.
  * layout.ts has the installed files, and plan.ts derives the steps from what exists, without side effects.
- * machine.ts inspects the machine and executes the steps. vm.ts is `install --vm`.
+ * machine.ts inspects the machine and executes the steps. packages.ts gets what is missing, and vm.ts is `install --vm`.
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
@@ -10,10 +10,13 @@ import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { addLocalOptions, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
+import { DEFAULT_LAYOUT } from "./layout.ts";
 
-function joinAddress(text: string): string {
+/** Parses an address to join, or `@FILE` with one. */
+function joinAddress(given: string, io: Io): string {
+  const text = given.startsWith("@") ? io.readTextFile(given.slice(1)) : given;
   parseJoin(text);
-  return text;
+  return text.replace(/\s/g, "");
 }
 
 function checksum(text: string): string {
@@ -27,8 +30,15 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     "install this executable as a service, and start it",
   )
     .addOption(
-      onlyFlag(parsed("--join <address>", "cluster to join, as printed by join-token create", joinAddress)),
+      onlyFlag(
+        parsed(
+          "--join <address>",
+          "cluster to join, as printed by join-token create, or @file",
+          (text) => joinAddress(text, io),
+        ),
+      ),
     )
+    .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
     .addOption(onlyFlag(new Option("--vm", "also install or update what virtual machines need")))
     .addOption(onlyFlag(new Option("--binary <file>", "another executable than this one")))
     .action(async (options) => {
@@ -48,7 +58,9 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     "replace the executable; returns to the old one if the agent fails",
   )
     .addOption(onlyFlag(new Option("--binary <file>", "the new executable").makeOptionMandatory()))
-    .addOption(onlyFlag(parsed("--sha256 <hex>", "its checksum, which is checked before it runs", checksum)))
+    .addOption(
+      onlyFlag(parsed("--sha256 <hex>", "its checksum, instead of a file SHA256SUMS beside it", checksum)),
+    )
     .action(async (options) => {
       const { upgrade } = await import("./install.ts");
       finish(await upgrade(options, io));
@@ -58,10 +70,12 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
 function addLayoutOptions(command: Command) {
   return command
     .option("--dry-run", "print the changes, and change nothing")
-    .addOption(onlyFlag(new Option("--prefix <dir>", "directory of bin and share").default("/usr/local")))
+    .addOption(
+      onlyFlag(new Option("--prefix <dir>", "directory of bin and share").default(DEFAULT_LAYOUT.prefix)),
+    )
     .addOption(
       onlyFlag(
-        new Option("--unit-dir <dir>", "directory of the systemd unit").default("/etc/systemd/system"),
+        new Option("--unit-dir <dir>", "directory of the systemd unit").default(DEFAULT_LAYOUT.unitDir),
       ),
     )
     .addOption(onlyFlag(new Option("--root <dir>", "directory that stands for /, to build packages")));

@@ -1,3 +1,4 @@
+import { SETTINGS_PATH } from "../../options/settings.ts";
 import { executablePath, type InstalledFile, type Layout, SERVICE, SHUTDOWN_SERVICE } from "./layout.ts";
 
 /** Directory into which self-extracting executables unpack themselves. */
@@ -24,13 +25,15 @@ export interface Found {
   /** Path of the executable to install; undefined if it is installed already. */
   executable: string | undefined;
   service: ServiceState;
+  /** Text that replaces the existing settings, if they must change. */
+  newSettings?: string;
 }
 
 /** Returns the steps that complete the installation; none if everything is installed. */
 export function planInstall(
   files: readonly InstalledFile[],
   layout: Layout,
-  { read, executable, service }: Found,
+  { read, executable, service, newSettings }: Found,
 ): Step[] {
   const changed = files.filter(({ path, text, isSettings }) => {
     const present = read(path);
@@ -40,6 +43,9 @@ export function planInstall(
     // The settings can contain a join token or a gossip key.
     return { kind: "write", path, text, isPrivate: isSettings };
   });
+  if (newSettings !== undefined) {
+    steps.push({ kind: "write", path: SETTINGS_PATH, text: newSettings, isPrivate: true });
+  }
   steps.push(...reloadsAfter(changed));
   const isUnitNew = changed.some(({ path }) => path.endsWith(".service"));
   if (service !== undefined && isUnitNew) steps.push({ kind: "systemctl", args: ["daemon-reload"] });
@@ -50,7 +56,7 @@ export function planInstall(
   if (service === undefined) return steps;
   if (!service.isActive || !service.isEnabled) {
     steps.push({ kind: "systemctl", args: ["enable", "--now", SERVICE] });
-  } else if (isUnitNew && executable === undefined) {
+  } else if ((isUnitNew || newSettings !== undefined) && executable === undefined) {
     steps.push({ kind: "systemctl", args: ["restart", SERVICE] });
   }
   return steps;

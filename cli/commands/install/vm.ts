@@ -14,10 +14,9 @@ import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
+import { aptInstall, aptOutput, aptUpdate } from "./apt.ts";
 import { type AgentSettings, PROGRAM_DIRS } from "./machine.ts";
 
-/** Timeout of a call of apt or dpkg, milliseconds. */
-const APT_TIMEOUT_MS = 3_600_000;
 /** Debian's package that depends on the current kernel for virtual machines. */
 const CLOUD_KERNEL = `linux-image-cloud-${Deno.build.arch === "aarch64" ? "arm64" : "amd64"}`;
 /** Prefix of the folders with unpacked kernel packages. {@linkcode kernelDir} is a link to the current one. */
@@ -85,17 +84,12 @@ async function installPackages(machine: VmMachine, { io, dryRun }: Options): Pro
       `there is no apt-get; install what Debian calls ${missing.join(", ")}, and repeat the command`,
     );
   }
-  const change = async (...command: string[]) => {
-    await io.out(`${command.join(" ")}\n`);
-    if (!dryRun) await output(machine, command);
-  };
-  // One broken source fails the update, although the lists of the others may suffice.
-  await change("apt-get", "update").catch((error) => io.err(`warning: ${reasonOf(error)}\n`));
-  const install = ["apt-get", "install", "--yes", "--no-install-recommends", "--no-remove"];
-  if (missing.length > 0) await change(...install, ...missing);
+  const apt = { run: machine.run, io, dryRun };
+  await aptUpdate(apt);
+  await aptInstall(missing, apt);
   // Only now is it known whether QEMU includes virtiofsd.
   const more = machine.host.missingPackages().filter((name) => !missing.includes(name));
-  if (more.length > 0) await change(...install, ...more);
+  await aptInstall(more, apt);
 }
 
 /** Stores Debian's current cloud kernel. It is only unpacked, because its installation would change what the node boots. */
@@ -114,9 +108,9 @@ async function updateKernel(machine: VmMachine, { io, dryRun }: Options): Promis
   await removeAll(draft);
   await makeDirectory(draft);
   try {
-    await output(machine, ["apt-get", "download", wanted], { cwd: draft });
+    await aptOutput(machine, ["apt-get", "download", wanted], { cwd: draft });
     const [archive] = await Array.fromAsync(Deno.readDir(draft));
-    await output(machine, ["dpkg-deb", "-x", `${draft}/${archive.name}`, `${draft}/files`]);
+    await aptOutput(machine, ["dpkg-deb", "-x", `${draft}/${archive.name}`, `${draft}/files`]);
     await syncTree(`${draft}/files`);
     await removeAll(`${parent}/${name}`);
     await Deno.rename(`${draft}/files`, `${parent}/${name}`);
@@ -134,22 +128,7 @@ async function updateKernel(machine: VmMachine, { io, dryRun }: Options): Promis
 
 /** Returns `NAME=VERSION` of the package with the current cloud kernel; undefined if apt knows none. */
 async function kernelPackage(machine: VmMachine): Promise<string | undefined> {
-  const shown = await output(machine, ["apt-cache", "show", "--no-all-versions", CLOUD_KERNEL])
+  const shown = await aptOutput(machine, ["apt-cache", "show", "--no-all-versions", CLOUD_KERNEL])
     .catch(() => ""); // fails for an unknown package
   return /^Depends:.*?\b(linux-image-\S+) \(= (\S+)\)/m.exec(shown)?.slice(1).join("=");
-}
-
-/** Runs a command, and returns its output. Throws an Error if it fails. */
-async function output(
-  { run }: VmMachine,
-  command: readonly string[],
-  { cwd }: { cwd?: string } = {},
-): Promise<string> {
-  const [program, ...args] = command;
-  // apt needs the user's variables, such as http_proxy.
-  const env = { ...Deno.env.toObject(), LC_ALL: "C", DEBIAN_FRONTEND: "noninteractive" };
-  const { code, stdout, stderr } = await run({ program, args, cwd, env, timeoutMs: APT_TIMEOUT_MS });
-  if (code === 0) return stdout;
-  const reason = /^E: (.*)/m.exec(stderr)?.[1] ?? stderr.trim().split("\n").at(-1);
-  throw new Error(`"${command.join(" ")}" failed: ${reason || `exit code ${code}`}`);
 }

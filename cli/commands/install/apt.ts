@@ -1,0 +1,48 @@
+import type { RunCommand } from "../../../runtime/lib/command.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Io } from "../../io.ts";
+
+/** Timeout of a call of apt or dpkg, milliseconds. */
+const APT_TIMEOUT_MS = 3_600_000;
+/** Time for which apt waits for another one, such as the automatic upgrade after a machine's first boot, seconds. */
+const LOCK_TIMEOUT_SECONDS = 600;
+
+/** Options of the functions that change packages. They print their command, and with `dryRun` do nothing else. */
+export interface AptOptions {
+  run: RunCommand;
+  io: Io;
+  dryRun?: boolean;
+}
+
+/** Renews the lists of packages. A failure is only a warning: one broken source causes it, although the others may suffice. */
+export async function aptUpdate(options: AptOptions): Promise<void> {
+  await aptGet(["update"], options).catch((error) => options.io.err(`warning: ${reasonOf(error)}\n`));
+}
+
+/** Installs packages, and never removes others for that. Throws an Error with apt's reason. */
+export async function aptInstall(names: readonly string[], options: AptOptions): Promise<void> {
+  if (names.length > 0) {
+    await aptGet(["install", "--yes", "--no-install-recommends", "--no-remove", ...names], options);
+  }
+}
+
+async function aptGet(args: readonly string[], options: AptOptions): Promise<void> {
+  await options.io.out(`apt-get ${args.join(" ")}\n`);
+  if (options.dryRun) return;
+  await aptOutput(options, ["apt-get", ...args, `--option=DPkg::Lock::Timeout=${LOCK_TIMEOUT_SECONDS}`]);
+}
+
+/** Runs a command of apt or dpkg, and returns its output. Throws an Error if it fails. */
+export async function aptOutput(
+  { run }: Pick<AptOptions, "run">,
+  command: readonly string[],
+  { cwd }: { cwd?: string } = {},
+): Promise<string> {
+  const [program, ...args] = command;
+  // apt needs the user's variables, such as http_proxy.
+  const env = { ...Deno.env.toObject(), LC_ALL: "C", DEBIAN_FRONTEND: "noninteractive" };
+  const { code, stdout, stderr } = await run({ program, args, cwd, env, timeoutMs: APT_TIMEOUT_MS });
+  if (code === 0) return stdout;
+  const reason = /^E: (.*)/m.exec(stderr)?.[1] ?? stderr.trim().split("\n").at(-1);
+  throw new Error(`"${command.join(" ")}" failed: ${reason || `exit code ${code}`}`);
+}

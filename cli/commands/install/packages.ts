@@ -1,0 +1,65 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import { isConfirmed } from "../../input.ts";
+import { aptInstall, type AptOptions, aptUpdate } from "./apt.ts";
+import { missingPackages, program } from "./machine.ts";
+
+/** Options of {@linkcode installPackages}. */
+export interface PackageOptions extends AptOptions {
+  exists: (path: string) => boolean;
+  /** Content of `/etc/debian_version`, if any. */
+  debianVersion?: string;
+  needsWireGuard: boolean;
+  /** Whether the user has agreed already. */
+  yes?: boolean;
+}
+
+/**
+ * Installs the missing packages if the user agrees. Otherwise it names the recommended ones, and throws {@linkcode CommandError} if a
+ * required one is missing. Returns whether it has installed any, or would have in a dry run.
+ */
+export async function installPackages(options: PackageOptions): Promise<boolean> {
+  const { exists, io } = options;
+  const required = missingPackages(exists, options);
+  const recommended = missingRecommended(options).filter(({ name }) => !required.includes(name));
+  const names = [...required, ...recommended.map(({ name }) => name)];
+  if (names.length === 0) return false;
+  if (required.length > 0) await io.out(`missing, and required: ${required.join(" ")}\n`);
+  for (const { name, purpose } of recommended) await io.out(`missing for ${purpose}: ${name}\n`);
+  const hasApt = program("apt-get").some(exists);
+  if (!hasApt || !await agrees(options)) {
+    if (required.length === 0) return false;
+    const wayOut = hasApt ? "--yes installs them" : "there is no apt-get, so install what Debian calls that";
+    throw new CommandError(`Cannot install: this machine lacks ${required.join(", ")}; ${wayOut}`);
+  }
+  await aptUpdate(options);
+  await aptInstall(names, options).catch((cause) => {
+    throw new CommandError(`Cannot install the packages: ${reasonOf(cause)}`, exitCode.failed, { cause });
+  });
+  return true;
+}
+
+async function agrees({ yes, dryRun, io }: PackageOptions): Promise<boolean> {
+  return yes || dryRun ||
+    (io.stdinIsTerminal && await isConfirmed("Install these packages with apt-get?", io));
+}
+
+/** Returns the missing packages without which the agent runs, but lacks a feature. */
+function missingRecommended(
+  { exists, debianVersion = "" }: PackageOptions,
+): { name: string; purpose: string }[] {
+  // Debian 13 has moved the daemon. Derivatives have no number there, so they get both packages.
+  const qemu = parseInt(debianVersion) >= 13 ? ["qemu-utils"] : ["qemu-system-common", "qemu-utils"];
+  return [
+    {
+      name: "ca-certificates",
+      purpose: "your own certificate authorities",
+      paths: program("update-ca-certificates"),
+    },
+    { name: "wireguard-tools", purpose: "further nodes", paths: program("wg") },
+    { name: "openssh-client", purpose: '"node add" and SFTP', paths: program("ssh") },
+    { name: "restic", purpose: "backups", paths: program("restic") },
+    { name: "catatonit", purpose: "--init", paths: program("catatonit") },
+    ...qemu.map((name) => ({ name, purpose: "volumes with copies", paths: program("qemu-storage-daemon") })),
+  ].filter(({ paths }) => !paths.some(exists));
+}

@@ -1,0 +1,62 @@
+import assert from "node:assert/strict";
+import { basename } from "node:path";
+import type { Io } from "../../io.ts";
+import { installPackages, type PackageOptions } from "./packages.ts";
+
+/** Returns the calls of apt-get on a machine that lacks some programs, and the error, if any. `typed` is the answer at a terminal. */
+async function outcome(
+  lacks: string,
+  { typed, ...options }: Partial<PackageOptions> & { typed?: string } = {},
+) {
+  const calls: string[] = [];
+  const print = () => Promise.resolve();
+  const stdin = () => new Blob([`${typed}\n`]).stream();
+  await installPackages({
+    io: { out: print, err: print, stdin, stdinIsTerminal: typed !== undefined } as unknown as Io,
+    exists: (path) => !lacks.split(" ").includes(basename(path)),
+    needsWireGuard: false,
+    run({ args }) {
+      calls.push(args.filter((arg) => !arg.startsWith("--")).join(" "));
+      return Promise.resolve({ code: 0, stdout: "", stderr: "" });
+    },
+    ...options,
+  }).catch((error) => calls.push(error.message));
+  return calls.join("; ");
+}
+
+Deno.test("install gets missing packages only after a yes", async () => {
+  for (const consent of [{ typed: "y" }, { yes: true }]) {
+    assert.equal(await outcome("nft restic", consent), "update; install nftables restic");
+    assert.equal(await outcome("", consent), "");
+  }
+  for (const refusal of [{ typed: "n" }, { typed: "" }, {}]) {
+    assert.equal(
+      await outcome("nft restic", refusal),
+      "Cannot install: this machine lacks nftables; --yes installs them",
+    );
+  }
+  assert.equal(await outcome("nft", { dryRun: true, yes: true }), "");
+});
+
+Deno.test("install goes on without recommended packages, but a joining node needs WireGuard", async () => {
+  assert.equal(await outcome("wg restic"), "");
+  assert.match(await outcome("wg restic", { needsWireGuard: true }), /lacks wireguard-tools;/);
+  assert.equal(await outcome("wg", { needsWireGuard: true, yes: true }), "update; install wireguard-tools");
+});
+
+Deno.test("the package of the storage daemon depends on the release", async () => {
+  const on = (debianVersion: string) => outcome("qemu-storage-daemon", { debianVersion, yes: true });
+  assert.equal(await on("13.1\n"), "update; install qemu-utils");
+  for (const version of ["12.9\n", "trixie/sid\n"]) {
+    assert.match(await on(version), /qemu-system-common qemu-utils$/);
+  }
+});
+
+Deno.test("install says why it cannot get packages", async () => {
+  assert.match(await outcome("apt-get runc", { yes: true }), /^Cannot install: .* runc; there is no apt-get/);
+  const run = () => Promise.resolve({ code: 100, stdout: "", stderr: "E: no space\n" });
+  assert.match(
+    await outcome("runc", { yes: true, run }),
+    /^Cannot install the packages: .* failed: no space$/,
+  );
+});
