@@ -14,7 +14,7 @@ Deno.test("invalid input exits with 2 and one line that names flag and value", a
       [["spawn"], /which image\?/],
       [["stop", "../../etc/shadow"], /id: "..\/..\/etc\/shadow" is not a workload's id or name/],
       [["stop"], /which workload\?/],
-      [["list", "--api", "ftp://x"], /--api: "ftp:\/\/x" is not an http or https URL/],
+      [["list", "--api", "ftp://x"], /--api: "ftp:\/\/x" is not an http, https or ssh URL/],
       [["list", "--api", "x"], /--api: "x" is not host:port/],
       [["attach", "w", "--detach-keys", "ctrl-"], /--detach-keys: "ctrl-" is not a key/],
       [["list", "--nope"], /unknown option '--nope'/],

@@ -1,7 +1,7 @@
 /**
  * The client of an agent's API: address, token, TLS, timeouts, and the messages for failed calls.
  * A command calls a method as `api.client(Service).method(request)`; the agent implements the same generated `Service`.
- * names.ts resolves the names of applications and workloads.
+ * names.ts resolves the names of applications and workloads. ssh_api.ts reaches an agent through ssh.
  */
 
 import { X509Certificate } from "node:crypto";
@@ -25,6 +25,7 @@ import type { Interrupt } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
 import { formatHostPort, isLoopback, parseHostPort } from "../parse/host_port.ts";
+import { parseSshDestination, type SshDestination } from "../parse/ssh_destination.ts";
 import { printable } from "../output/mod.ts";
 
 /** Name of the API token file in the agent's data directory. */
@@ -61,6 +62,64 @@ export interface Api {
  * {@linkcode UsageError} for invalid options.
  */
 export function connectApi(options: ClientOptions, io: Io): Api {
+  const destination = sshDestination(options);
+  const { http2, local, authorization, address } = destination === undefined
+    ? directRoute(options, io)
+    : sshRoute(destination, { token: options.token, io });
+  const transport: Transport = {
+    unary: async (method, signal, timeoutMs = CALL_TIMEOUT_MS, ...rest) =>
+      await (local ?? (await http2()).transport).unary(method, signal, timeoutMs, ...rest),
+    stream: async (method, ...rest) =>
+      await (local && isShortStream(method) ? local : (await http2()).transport).stream(method, ...rest),
+  };
+  const api: Api = {
+    client: (service) => createClient(service, transport),
+    forward: async (path, headers) => (await http2()).request(path, { ...headers, ...authorization?.() }),
+    failure: (action, interrupt) => (error) => {
+      const failed = () => apiError(action, api, error);
+      throw interrupt?.error(action, failed) ?? failed();
+    },
+    address,
+  };
+  return api;
+}
+
+/** The way to an agent. */
+interface Route extends Pick<Api, "address"> {
+  /** Returns the connection that supports all calls. */
+  http2(): Promise<Http2Api>;
+  /** Transport that loads faster, for an agent on this machine. */
+  local?: Transport;
+  /** Returns the headers with the API token; absent if the connection adds them. */
+  authorization?(): Record<string, string>;
+}
+
+function directRoute(options: ClientOptions, io: Io): Route {
+  const { url, isLocal, trust, authorization } = apiEndpoint(options, io);
+  const interceptors = [printWarnings(io), addHeaders(authorization)];
+  const http2Options = { ...trust, interceptors, onConnect: io.onConnect };
+  let opened: Promise<Http2Api> | undefined;
+  const http2 = () =>
+    opened ??= import("./http2_api.ts").then(({ openHttp2Api }) => openHttp2Api(url, http2Options));
+  const local = isLocal && url.protocol === "http:"
+    ? localTransport(url, { hostname: bareHost(url), interceptors, onConnect: io.onConnect })
+    : undefined;
+  return { http2, local, authorization, address: url.host };
+}
+
+function sshRoute(destination: SshDestination, { token, io }: { token?: string; io: Io }): Route {
+  const options = { token, io, interceptors: [printWarnings(io)] };
+  return {
+    http2: async () => (await import("./ssh_api.ts")).openSshApi(destination, options),
+    address: `ssh://${destination.login}`,
+  };
+}
+
+/**
+ * Returns the URL of an agent's API, what verifies its certificate (`trust`), and a function for the headers with the token. Throws
+ * {@linkcode UsageError} for invalid options.
+ */
+export function apiEndpoint(options: ClientOptions, io: Io) {
   const url = apiUrl(options);
   const isLocal = isLoopback(bareHost(url));
   const token = options.token ?? (isLocal ? tokenFromFile(options.dataDir, io) : undefined);
@@ -76,35 +135,18 @@ export function connectApi(options: ClientOptions, io: Io): Api {
     token === undefined || (needsLock && !io.isLocked(`${options.dataDir}/${TOKEN_FILE}`))
       ? {}
       : { authorization: `Bearer ${token}` };
-  const interceptors = [printWarnings(io), addHeaders(authorization)];
-  const http2Options = {
-    interceptors,
-    pin: usesPin ? pin : undefined,
-    ca: options.apiCa === undefined ? undefined : readCa(options.apiCa, io),
-    onConnect: io.onConnect,
-  };
-  let opened: Promise<Http2Api> | undefined;
-  const http2 = () =>
-    opened ??= import("./http2_api.ts").then(({ openHttp2Api }) => openHttp2Api(url, http2Options));
-  const local = isLocal && url.protocol === "http:"
-    ? localTransport(url, { hostname: bareHost(url), interceptors, onConnect: io.onConnect })
-    : undefined;
-  const transport: Transport = {
-    unary: async (method, signal, timeoutMs = CALL_TIMEOUT_MS, ...rest) =>
-      await (local ?? (await http2()).transport).unary(method, signal, timeoutMs, ...rest),
-    stream: async (method, ...rest) =>
-      await (local && isShortStream(method) ? local : (await http2()).transport).stream(method, ...rest),
-  };
-  const api: Api = {
-    client: (service) => createClient(service, transport),
-    forward: async (path, headers) => (await http2()).request(path, { ...headers, ...authorization() }),
-    failure: (action, interrupt) => (error) => {
-      const failed = () => apiError(action, api, error);
-      throw interrupt?.error(action, failed) ?? failed();
-    },
-    address: url.host,
-  };
-  return api;
+  const ca = options.apiCa === undefined ? undefined : readCa(options.apiCa, io);
+  return { url, isLocal, trust: { pin: usesPin ? pin : undefined, ca }, authorization };
+}
+
+/** Returns the machine of `--api ssh://…`; undefined for other addresses. Throws {@linkcode UsageError} if it is malformed. */
+export function sshDestination({ api }: Pick<ClientOptions, "api">): SshDestination | undefined {
+  if (!api?.startsWith("ssh://")) return undefined;
+  try {
+    return parseSshDestination(api);
+  } catch (cause) {
+    throw new UsageError(`--api: ${(cause as Error).message}`, { cause });
+  }
 }
 
 /** Returns the URL of the agent's API. Replaces a wildcard address such as `0.0.0.0` by the loopback address. */
@@ -113,7 +155,7 @@ export function apiUrl(options: Pick<ClientOptions, "api" | "grpcBindAddr">): UR
     if (!URL.canParse(options.api)) throw new UsageError(`--api: "${printable(options.api)}" is not a URL`);
     const url = new URL(options.api);
     if (url.protocol !== "http:" && url.protocol !== "https:") {
-      throw new UsageError(`--api: "${printable(options.api)}" is not an http or https URL`);
+      throw new UsageError(`--api: "${printable(options.api)}" is not an http, https or ssh URL`);
     }
     if (url.pathname !== "/" || url.search !== "" || url.username !== "") {
       throw new UsageError(`--api: "${printable(options.api)}" has more than scheme, host and port`);

@@ -146,7 +146,7 @@ function grpcBindAddrOption() {
 
 /** `--api`: address of the agent's API as host:port or URL. */
 export function apiOption() {
-  return new Option("--api <url>", "the agent's API as host:port or URL (https for TLS)");
+  return new Option("--api <url>", "the agent's API as host:port, https://host:port or ssh://user@host");
 }
 
 /** `--api-ca`: certificate authority of the agent's API. */

@@ -2,6 +2,7 @@ import { userInfo } from "node:os";
 import { runCommand } from "../../runtime/lib/command.ts";
 import { freePort } from "./free_port.ts";
 import type { TestHost } from "./host.ts";
+import { startSshd } from "./sshd.ts";
 import { DEADLINE_MS, until } from "./until.ts";
 
 /** A server for offsite backups. Disposal stops it and deletes its files. */
@@ -58,27 +59,14 @@ function folder({ dir }: Setup): Promise<Access> {
 }
 
 async function sftp({ dir, serve, on }: Setup): Promise<Access> {
-  for (const name of ["host_key", "key"]) {
-    await run("ssh-keygen", "-qt", "ed25519", "-N", "", "-f", `${dir}/${name}`);
-  }
-  const { username, uid } = userInfo();
-  // Its service would create this.
-  if (uid === 0) await Deno.mkdir("/run/sshd", { recursive: true, mode: 0o755 });
+  const { username } = userInfo();
   const [address, port] = on === undefined ? ["127.0.0.1", freePort()] : [on.address, 22];
   const settings = [
     `ListenAddress ${address}:${port}`,
-    `HostKey ${dir}/host_key`,
-    `PidFile ${dir}/pid`,
-    `AuthorizedKeysFile ${dir}/key.pub`,
-    "StrictModes no",
-    "PasswordAuthentication no",
-    "KexAlgorithms curve25519-sha256",
     "Subsystem sftp internal-sftp",
     "ForceCommand internal-sftp",
   ];
-  await Deno.writeTextFile(`${dir}/sshd_config`, `${settings.join("\n")}\n`);
-  serve("/usr/sbin/sshd", ["-D", "-f", `${dir}/sshd_config`]);
-  await until("sshd listens", () => Deno.stat(`${dir}/pid`).catch(() => undefined));
+  await startSshd(dir, { settings, serve });
   const url = on === undefined
     ? `sftp://${username}@${address}:${port}/${dir}/backups`
     : `sftp:${username}@${address}:${dir}/backups`;

@@ -1,6 +1,7 @@
 import type http2 from "node:http2";
 import { X509Certificate } from "node:crypto";
 import net, { isIP } from "node:net";
+import type { Duplex } from "node:stream";
 import tls from "node:tls";
 import { pinOf } from "./key_pin.ts";
 import {
@@ -19,6 +20,8 @@ export interface ApiSessionOptions extends Http2LinkOptions {
   pin?: string;
   /** Certificate of the authority that signed the server's certificate; the system's authorities by default. */
   ca?: string;
+  /** Opens a connection; {@linkcode dialApi} by default. */
+  dial?: () => Promise<Duplex>;
 }
 
 /**
@@ -63,21 +66,28 @@ export class ApiSession {
   }
 
   async #connect(): Promise<Http2Link> {
-    const { pin, ca } = this.#options;
-    const over = (socket: net.Socket) => Http2Link.connect(this.authority, () => socket, this.#options);
-    if (this.#url.protocol === "http:") return await over(await openTcp(this.#url));
-    if (pin === undefined) return await over(await openTls(this.#url, { isPinned: false, ca }));
-    const socket = await openTls(this.#url, { isPinned: true });
-    const certificate = new X509Certificate(socket.getPeerCertificate().raw);
-    if (pinOf(certificate.publicKey) === pin) return await over(socket);
-    socket.destroy();
-    try {
-      return await over(await openTls(this.#url, { isPinned: false }));
-    } catch (error) {
-      throw new Error("its certificate has another key than the expected one, and is not trusted either", {
-        cause: error,
-      });
-    }
+    const socket = await (this.#options.dial?.() ?? dialApi(this.#url, this.#options));
+    return await Http2Link.connect(this.authority, () => socket, this.#options);
+  }
+}
+
+/** Opens a connection for HTTP/2 to an API server, and verifies its certificate if it has TLS. Throws an Error with the reason. */
+export async function dialApi(
+  url: URL,
+  { pin, ca }: Pick<ApiSessionOptions, "pin" | "ca">,
+): Promise<net.Socket> {
+  if (url.protocol === "http:") return await openTcp(url);
+  if (pin === undefined) return await openTls(url, { isPinned: false, ca });
+  const socket = await openTls(url, { isPinned: true });
+  const certificate = new X509Certificate(socket.getPeerCertificate().raw);
+  if (pinOf(certificate.publicKey) === pin) return socket;
+  socket.destroy();
+  try {
+    return await openTls(url, { isPinned: false });
+  } catch (error) {
+    throw new Error("its certificate has another key than the expected one, and is not trusted either", {
+      cause: error,
+    });
   }
 }
 

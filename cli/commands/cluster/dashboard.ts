@@ -18,7 +18,7 @@ import { OpenCalls } from "../../../agent/api/open_calls.ts";
 import { LOCAL, type Principal } from "../../../agent/rpc/principal.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { type Api, apiUrl, connectApi } from "../../client/mod.ts";
+import { type Api, apiUrl, connectApi, sshDestination } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -33,7 +33,7 @@ export async function dashboard(options: ClientOptions, io: Io): Promise<number>
   const api = connectApi(options, io);
   const login = await api.client(DashboardService).createLogin({})
     .catch(api.failure("Cannot open the dashboard"));
-  if (isLoopback(apiUrl(options).hostname) && !login.hasTls) {
+  if (sshDestination(options) === undefined && isLoopback(apiUrl(options).hostname) && !login.hasTls) {
     const code = login.code === "" ? "" : `#login=${login.code}`;
     await io.out(`http://127.0.0.1:${login.port}/${code}\n`);
     return exitCode.ok;

@@ -1,5 +1,5 @@
 /**
- * The commands for the cluster and its nodes: members, joins, gossip keys, events and queries,
+ * The commands for the cluster and its nodes: members, joins (over ssh: node_add.ts), gossip keys, events and queries,
  * moving workloads away from a node (drain.ts), the loss of nodes (check.ts, node_lost.ts),
  * and `dashboard`, which serves the dashboard of a remote agent on this machine.
  */
@@ -7,8 +7,17 @@
 import { Argument, type Command, Option } from "@commander-js/extra-typings";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
-import { clientCommand, collected, dataDirOption, jsonOption, parsed } from "../../options/mod.ts";
+import {
+  addLocalOptions,
+  argument,
+  clientCommand,
+  collected,
+  dataDirOption,
+  jsonOption,
+  parsed,
+} from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
+import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
@@ -257,7 +266,8 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
       const { check } = await import("./check.ts");
       finish(await check(app, options, io));
     });
-  const node = program.command("node").description("decide about nodes");
+  const node = program.command("node").description("add nodes, and decide about them");
+  addSshCommands(node, io, finish);
   const allowances =
     "/PATH, /PATH:ro, /PATH:suid, device:NAME, port:NUMBER, host-network, host-pid or privileged";
   node.command("allow").description("let workloads use something of this machine, and list what they may use")
@@ -293,6 +303,25 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
     .action(async (id, options) => {
       const { move } = await import("./drain.ts");
       finish(await move(id, options, io));
+    });
+}
+
+function addSshCommands(node: Command, io: Io, finish: Finish): void {
+  clientCommand(node, "add").description("install the agent on a machine over ssh, and make it a member")
+    .addArgument(
+      argument("<machine>", "[user@]host[:port]; the user is root or may use sudo", parseSshDestination),
+    )
+    .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "private key to log in with")))
+    .addOption(onlyFlag(new Option("--binary <file>", "another executable than this one")))
+    .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
+    .action(async (destination, options) => {
+      const { nodeAdd } = await import("./node_add.ts");
+      finish(await nodeAdd(destination, options, io));
+    });
+  addLocalOptions(node.command("dial-stdio", { hidden: true })).description("the remote end of --api ssh://")
+    .action(async (options) => {
+      const { dialStdio } = await import("./dial_stdio.ts");
+      finish(await dialStdio(options, io));
     });
 }
 

@@ -1,6 +1,6 @@
 import { resolve } from "node:path";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
-import { apiUrl } from "../../client/mod.ts";
+import { apiUrl, sshDestination } from "../../client/mod.ts";
 import {
   type Context,
   type Contexts,
@@ -21,7 +21,7 @@ export async function contextAdd(name: string, given: Partial<Context>, io: Io):
     throw new UsageError("which cluster? Give the address of one of its nodes with --api");
   }
   if (name === LOCAL_CONTEXT) throw new UsageError(`"${name}" is always the agent on this machine`);
-  apiUrl({ api, grpcBindAddr: DEFAULT_API });
+  if (sshDestination(given) === undefined) apiUrl({ api, grpcBindAddr: DEFAULT_API });
   const { current, contexts } = readContexts(io);
   const context = { api, apiCa: apiCa && resolve(apiCa), apiPin, token };
   await write({ current, contexts: { ...contexts, [name]: context } }, io);

@@ -33,7 +33,7 @@ Deno.test("invalid contexts are refused and change nothing", async () => {
     const [args, message] of [
       [["add", "home"], /which cluster\?/],
       [["add", "local", "--api", "n1:8000"], /"local" is always the agent on this machine/],
-      [["add", "home", "--api", "ftp://n1"], /--api: "ftp:\/\/n1" is not an http or https URL/],
+      [["add", "home", "--api", "ftp://n1"], /--api: "ftp:\/\/n1" is not an http, https or ssh URL/],
       [["add", "a b", "--api", "n1:8000"], /"a b" is not a name/],
       [["use", "home"], /Cannot find context "home": there is none/],
     ] as [string[], RegExp][]

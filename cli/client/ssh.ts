@@ -1,0 +1,33 @@
+import { printable } from "../output/mod.ts";
+import type { SshDestination } from "../parse/ssh_destination.ts";
+
+/** Exit code of a shell that does not find a program. */
+export const NOT_FOUND = 127;
+
+/** Settings that override the user's: a dead machine ends the command, and those for interactive logins do not apply. */
+const SETTINGS = [
+  "ConnectTimeout=30",
+  "ServerAliveInterval=30",
+  "ClearAllForwardings=yes",
+  "RemoteCommand=none",
+];
+
+/** Returns the arguments with which OpenSSH's client runs a script of one line with `sh`, whatever the login shell is. */
+export function sshArgs({ login, port }: SshDestination, script: string): string[] {
+  return [
+    ...["-a", "-x", ...SETTINGS.flatMap((setting) => ["-o", setting])],
+    ...port === undefined ? [] : ["-p", String(port)],
+    ...["--", login, `sh -c '${script.replaceAll("'", `'\\''`)}'`],
+  ];
+}
+
+/** Returns a script that runs a command as root. With `mayAsk`, sudo can ask for a password, which needs a terminal. */
+export function asRoot(command: string, { mayAsk = false } = {}): string {
+  return `if [ "$(id -u)" = 0 ]; then ${command}; else sudo ${mayAsk ? "" : "-n "}${command}; fi`;
+}
+
+/** Returns why ssh or its remote command has failed, in one line. */
+export function sshReason(code: number | null, stderr: string): string {
+  const line = stderr.trim().split("\n").at(-1)!.replace(/^hypercore: /, "");
+  return printable(line, 500) || `ssh ended with ${code ?? "a signal"}`;
+}

@@ -1,0 +1,29 @@
+import { pipeline } from "node:stream/promises";
+import { dialApi } from "../../../agent/api/tls/api_session.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { apiEndpoint } from "../../client/mod.ts";
+import { GREETING } from "../../client/ssh_api.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+
+/**
+ * Runs `hypercore node dial-stdio`, the remote end of `--api ssh://`. Prints the credentials that this user has for the agent, and
+ * connects standard input and output to its API until one side ends.
+ */
+export async function dialStdio(options: ClientOptions, io: Io): Promise<number> {
+  const { url, trust, authorization } = apiEndpoint(options, io);
+  const failure = (what: string) => (cause: unknown) => {
+    throw new CommandError(`${what} ${url.host}: ${reasonOf(cause)}`, exitCode.failed, { cause });
+  };
+  const socket = await dialApi(url, trust).catch(failure("no agent answers at"));
+  socket.setNoDelay();
+  await io.out(`${GREETING}${authorization().authorization ?? ""}\n`);
+  const print = async () => {
+    for await (const part of socket) await io.out(part);
+  };
+  await Promise.race([print(), pipeline(io.stdin().values(), socket)]).catch(
+    failure("lost the connection to"),
+  );
+  return exitCode.ok;
+}

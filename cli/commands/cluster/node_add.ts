@@ -1,0 +1,131 @@
+import { type Client, ConnectError } from "@connectrpc/connect";
+import { ClusterAdminService, type Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
+import { asRoot } from "../../client/ssh.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions } from "../../options/mod.ts";
+import { printable } from "../../output/mod.ts";
+import { isLoopback, parseHostPort } from "../../parse/host_port.ts";
+import type { SshDestination } from "../../parse/ssh_destination.ts";
+import { versionInfo } from "../../version.ts";
+import { ownExecutable, readCandidate } from "../install/executable.ts";
+import { SshLogin } from "./ssh_login.ts";
+
+/** Life of the join token, which includes the installation of packages, milliseconds. */
+const TOKEN_TTL_MS = 3_600_000n;
+/** Time in which a node whose agent is ready must become a live member, milliseconds. */
+const JOIN_TIMEOUT_MS = 120_000;
+const POLL_INTERVAL_MS = 250;
+
+/** Options of `hypercore node add`. */
+export interface NodeAddOptions extends ClientOptions {
+  binary?: string;
+  sshKey?: string;
+  yes?: true;
+}
+
+/** What the steps of the command share. */
+interface Addition {
+  cluster: Client<typeof ClusterAdminService>;
+  login: SshLogin;
+  options: NodeAddOptions;
+  io: Io;
+  signal: AbortSignal;
+}
+
+/** Runs `hypercore node add USER@HOST`: copies the executable there, runs `install --join`, and waits until the node is a live member. */
+export async function nodeAdd(destination: SshDestination, options: NodeAddOptions, io: Io): Promise<number> {
+  const action = `Cannot add "${destination.login}"`;
+  const { bytes } = await readCandidate(options.binary ?? ownExecutable(io, versionInfo().build));
+  const api = connectApi(options, io);
+  const cluster = api.client(ClusterAdminService);
+  // Fails without the role that the join token needs.
+  await cluster.listJoinTokens({}).catch(api.failure(action));
+  using interrupt = untilInterrupted(io);
+  await using login = await SshLogin.open(destination, { io, key: options.sshKey });
+  const addition = { cluster, login, options, io, signal: interrupt.signal };
+  try {
+    await checkMachine(addition);
+    await io.out(`copy the executable to ${destination.login}\n`);
+    const { name, address } = await installAndJoin(bytes, addition);
+    await io.out(`${printable(name)} has joined, at ${printable(address)}\n`);
+    return exitCode.ok;
+  } catch (cause) {
+    throw interrupt.error(
+      action,
+      () =>
+        cause instanceof ConnectError
+          ? apiError(action, api, cause)
+          : new CommandError(`${action}: ${reasonOf(cause)}`, exitCode.failed, { cause }),
+    );
+  }
+}
+
+/** Throws an Error if the agent could not run on the machine. */
+async function checkMachine({ login, options, io, signal }: Addition): Promise<void> {
+  const facts = await login.run(
+    'echo "$(uname -s)/$(uname -m) $(test -d /run/systemd/system && echo systemd)"',
+    { signal },
+  )
+    .catch((cause) => {
+      if (!reasonOf(cause).includes("Permission denied") || io.env("SUDO_USER") === undefined) throw cause;
+      throw new Error(`${reasonOf(cause)} With sudo, ssh uses the keys of root; --ssh-key names another`, {
+        cause,
+      });
+    });
+  const [platform, init] = facts.toLowerCase().split(" ");
+  if (init !== "systemd") {
+    throw new Error('systemd does not run there; start "hypercore agent --join" yourself');
+  }
+  const own = versionInfo().platform;
+  if (options.binary === undefined && platform !== own) {
+    throw new Error(
+      `it is ${printable(platform)}, and this executable is for ${own}; name one for it with --binary`,
+    );
+  }
+}
+
+async function installAndJoin(executable: Uint8Array, addition: Addition): Promise<Member> {
+  const { cluster, login, options, io, signal } = addition;
+  const remains = (what: string) => (error: unknown) =>
+    io.err(`warning: ${what} remains: ${reasonOf(error)}\n`);
+  await using cleanup = new AsyncDisposableStack();
+  const { id, token, address } = await cluster.createJoinToken({ ttlMs: TOKEN_TTL_MS, uses: 1 });
+  cleanup.defer(async () =>
+    void await cluster.removeJoinToken({ id }).catch(remains(`the join token ${id}`))
+  );
+  if (isLoopback(parseHostPort(address).host)) {
+    throw new Error(
+      `no other machine reaches the cluster at ${address}; change --cluster-bind-addr of its agent`,
+    );
+  }
+  // In the home directory, because the one for temporary files may forbid running programs.
+  const dir = `./.hypercore-${crypto.randomUUID()}`;
+  await login.run(`mkdir -m 700 ${dir}`, { signal });
+  cleanup.defer(async () => void await login.run(`rm -r ${dir}`).catch(remains(`the folder ${dir}`)));
+  const send = (script: string, bytes: Uint8Array) =>
+    login.run(script, { input: ReadableStream.from([bytes]), signal });
+  await send(`cat >${dir}/hypercore && chmod 700 ${dir}/hypercore`, executable);
+  // As a file, because all users of both machines can read the arguments of ssh and sudo.
+  await send(`cat >${dir}/join`, new TextEncoder().encode(`${token}@${address}`));
+  const install = `${dir}/hypercore install --join @${dir}/join${options.yes ? " --yes" : ""}`;
+  if (!await login.show(asRoot(install, { mayAsk: io.stdinIsTerminal }), signal)) {
+    throw new Error('"hypercore install" has failed there');
+  }
+  return await joinedMember(id, addition);
+}
+
+/** Waits until the node that has used a join token is alive. Throws an Error after {@linkcode JOIN_TIMEOUT_MS}. */
+async function joinedMember(tokenId: string, { cluster, io, signal }: Addition): Promise<Member> {
+  for (let waitedMs = 0; waitedMs < JOIN_TIMEOUT_MS; waitedMs += POLL_INTERVAL_MS) {
+    const [{ tokens }, { members }] = await Promise.all([cluster.listJoinTokens({}), cluster.members({})]);
+    const nodeId = tokens.find(({ id }) => id === tokenId)?.usedBy[0];
+    const member = members.find(({ id, status }) => id === nodeId && status === "alive");
+    if (member !== undefined) return member;
+    await io.sleep(POLL_INTERVAL_MS, signal);
+  }
+  throw new Error('its agent runs, but is no live member; "journalctl -u hypercore" there says why');
+}

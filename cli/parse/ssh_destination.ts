@@ -1,0 +1,18 @@
+/** A machine that ssh reaches. */
+export interface SshDestination {
+  /** `[USER@]HOST`, where the host can be an alias of ssh's configuration. It never looks like a flag. */
+  login: string;
+  port?: number;
+}
+
+const DESTINATION = /^(?:ssh:\/\/)?(\w[\w.@-]*@)?(?:(\w[\w.-]*)|\[([0-9a-f:.]+)\])(?::(\d+))?\/?$/i;
+
+/** Parses `[ssh://][USER@]HOST[:PORT]`. Throws an Error that does not repeat the text, which may contain a password. */
+export function parseSshDestination(text: string): SshDestination {
+  const match = DESTINATION.exec(text);
+  if (match === null) throw new Error("a machine for ssh is [USER@]HOST[:PORT]");
+  const [, user = "", name, address, digits] = match;
+  const port = digits === undefined ? undefined : Number(digits);
+  if (port !== undefined && (port < 1 || port > 65_535)) throw new Error("a port is 1 to 65535");
+  return { login: user + (name ?? address), port };
+}
