@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# make test-machine: installs missing tools, builds two versions of the executable, and tests them on Debian in QEMU.
+# make test-machine: installs missing tools, builds a release and a later version, and tests them on Debian in QEMU.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 cd "$root"
@@ -10,20 +10,27 @@ work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
 trap 'exit 130' INT TERM HUP
 
-tools/build.sh "$work/hypercore"
+export HYPERCORE_ARCHS=amd64 HYPERCORE_BUILDS=$work NO_COLOR=1
+tools/release.sh "$work/release"
+status=0
+if [ "${HYPERCORE_STEPS:-release}" = release ]; then
+  deno test -A --no-check tests/machine/release.ts || status=1
+  [ -z "${HYPERCORE_STEPS-}" ] || exit "$status"
+fi
+
 # The same code with another version number, for the upgrade.
 mkdir "$work/source"
 git ls-files -co --exclude-standard | tar -c -T - | tar -x -C "$work/source"
 sed -i '0,/"version": "[^"]*/s//&-next/' "$work/source/deno.json"
 "$work/source/tools/build.sh" "$work/hypercore-next"
+(cd "$work" && cp release/hypercore-linux-amd64 hypercore && sha256sum hypercore hypercore-next >SHA256SUMS)
 
 # Each machine keeps one CPU busy, so all run at the same time.
 runs=()
 for suite in ${VM_SUITES:-bookworm trixie}; do
-  HYPERCORE_BUILDS=$work VM_SUITE=$suite NO_COLOR=1 deno test -A --no-check tests/machine/main.ts 2>&1 | sed -u "s/^/$suite: /" &
+  VM_SUITE=$suite deno test -A --no-check tests/machine/main.ts 2>&1 | sed -u "s/^/$suite: /" &
   runs+=($!)
 done
-status=0
 for run in "${runs[@]}"; do wait "$run" || status=1; done
 # What `make test` leaves out of the tests with microVMs.
 [ -n "${HYPERCORE_STEPS-}" ] || deno task microvms || status=1

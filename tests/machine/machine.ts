@@ -6,9 +6,9 @@ import { until } from "../support/until.ts";
 export const ROOT = fileURLToPath(new URL("../..", import.meta.url)).replace(/\/$/, "");
 /** Path of the script that controls the machine. */
 export const VM_SCRIPT = `${ROOT}/tests/machine/vm.sh`;
-/** Address of the machine. */
+/** Address of the first machine. */
 export const ADDRESS = "10.77.0.2";
-/** Address of the only other host in the machine's network. */
+/** Address of the host with mirror and registry in the machine's network. */
 export const LAN_ADDRESS = "10.77.0.1";
 
 /** Timeout of a command or a wait, long enough for software emulation on a busy host, milliseconds. */
@@ -21,9 +21,12 @@ export class Machine implements AsyncDisposable {
   readonly #servers: Deno.ChildProcess[] = [];
   /** Environment of vm.sh for this machine. */
   readonly env: Record<string, string>;
+  readonly address: string;
 
-  constructor(readonly suite: string) {
-    this.env = { VM_DIR, VM_SUITE: suite };
+  /** Machines with the same `lan` share an image and a network. The one with `node` 1 creates them; the others only boot. */
+  constructor(readonly suite: string, { lan = suite, node = 1 } = {}) {
+    this.env = { VM_DIR, VM_SUITE: suite, VM_LAN: lan, VM_NODE: String(node) };
+    this.address = `10.77.0.${node + 1}`;
   }
 
   /** Creates and boots the machine. `packages` are those that its mirror offers. */
@@ -31,7 +34,14 @@ export class Machine implements AsyncDisposable {
     await this.control("image", ...packages);
     await this.control("destroy");
     await this.control("boot");
-    this.spawn("busybox", ["httpd", "-f", "-p", `${LAN_ADDRESS}:80`, "-h", `${VM_DIR}/${this.suite}/mirror`]);
+    this.spawn("busybox", [
+      "httpd",
+      "-f",
+      "-p",
+      `${LAN_ADDRESS}:80`,
+      "-h",
+      `${VM_DIR}/${this.env.VM_LAN}/mirror`,
+    ]);
   }
 
   /** Runs a command of vm.sh, and returns its output. Throws if it fails. */
@@ -66,7 +76,7 @@ export class Machine implements AsyncDisposable {
   async curl(port: number, ...args: string[]): Promise<string | undefined> {
     const { code, stdout } = await this.runCommand({
       program: "curl",
-      args: ["-fs", "-m", "60", ...args, `http://${ADDRESS}:${port}/`],
+      args: ["-fs", "-m", "60", ...args, `http://${this.address}:${port}/`],
       timeoutMs: TIMEOUT_MS,
     });
     return code === 0 ? stdout : undefined;
@@ -94,7 +104,7 @@ export class Machine implements AsyncDisposable {
   }
 
   #entering(program: string, args: readonly string[]): string[] {
-    return [`--net=/run/netns/hcvm-${this.suite}`, "--", program, ...args];
+    return [`--net=/run/netns/hcvm-${this.env.VM_LAN}`, "--", program, ...args];
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

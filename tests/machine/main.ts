@@ -4,23 +4,20 @@
  * @module
  */
 import assert from "node:assert/strict";
-import { debianLayer } from "../support/debian_layer.ts";
-import { busyboxImage, type TestImage } from "../support/images.ts";
+import { busyboxImage } from "../support/images.ts";
+import { nginxImage } from "../support/nginx.ts";
 import { startRegistry } from "../support/registry.ts";
 import { GuestBook } from "./guest_book.ts";
-import { LAN_ADDRESS, Machine, ROOT } from "./machine.ts";
+import { Machine } from "./machine.ts";
 import { VM_STEPS, vmPackages } from "./microvms.ts";
+import { INSTALLED_PACKAGES, installFile, reachNginx, REGISTRY } from "./readme.ts";
 import { TUNNEL_STEPS, tunnelPackages } from "./tunnel.ts";
 
 const SUITE = Deno.env.get("VM_SUITE")!;
 const BUILDS = Deno.env.get("HYPERCORE_BUILDS")!;
 /** Names of the steps to run. All others build on the first. */
 const SELECTED = new RegExp(`README|${Deno.env.get("HYPERCORE_STEPS") ?? ""}`);
-const REGISTRY = `${LAN_ADDRESS}:5000`;
 const SMALL = "--cpu 0.1 --mem 32";
-
-/** The first block of commands in the README, which leads from an empty machine to nginx's page. */
-const README_COMMANDS = /```sh\n([^`]*)```/.exec(Deno.readTextFileSync(`${ROOT}/README.md`))![1];
 
 /** Prints and stores the signals that it gets, and needs a moment to end after its stop signal. */
 const POLITE = `trap "echo SIGTERM >>/data/signals" TERM
@@ -32,17 +29,13 @@ type Step = (machine: Machine, book: GuestBook) => Promise<void>;
 
 const STEPS: Record<string, Step> = {
   async "the README's commands lead to nginx's page"(machine) {
-    await machine.put(["Makefile"], { from: ROOT, to: "/opt/hypercore" });
-    await machine.put(["hypercore", "hypercore-next"], { from: BUILDS, to: "/opt/hypercore" });
-    await machine.run(`mkdir -p /etc/systemd/system/hypercore.service.d
-      printf '[Service]\\nEnvironment=%s\\n' HYPERCORE_REGISTRY_MIRROR=docker.io=http://${REGISTRY} \\
-        HYPERCORE_VM_BOOT_TIMEOUT=10m HYPERCORE_INSECURE_REGISTRY=${REGISTRY} >/etc/systemd/system/hypercore.service.d/mirror.conf
-      echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
+    await installFile(machine);
+    await reachNginx(machine);
+    // For the later steps.
+    await machine.put(["hypercore", "hypercore-next", "SHA256SUMS"], { from: BUILDS, to: "/opt/hypercore" });
+    await machine.run(`echo 'APT::Get::Assume-Yes "true";' >/etc/apt/apt.conf.d/yes
       echo 'debconf debconf/frontend select Noninteractive' | debconf-set-selections
-      cd /opt/hypercore
-      ${README_COMMANDS.replace("make install", "make --assume-old=build install")}`);
-    assert.match(await machine.page(8080), /Welcome to nginx/);
-    assert.match(await machine.run("hypercore ps"), /web .* running/);
+      apt-get install --no-install-recommends curl`);
   },
 
   ...VM_STEPS,
@@ -180,9 +173,9 @@ Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
   await registry.push(busyboxImage(), "library/busybox:1");
   await registry.push(busyboxImage({ text: "fresh\n" }), "library/fresh:1");
   await using machine = new Machine(SUITE);
-  const packages = /apt-get install --no-install-recommends (.*)/.exec(README_COMMANDS)![1].split(" ");
   await machine.create([
-    ...packages,
+    ...INSTALLED_PACKAGES,
+    "curl",
     "network-manager",
     "ufw",
     ...vmPackages(SUITE),
@@ -197,22 +190,6 @@ Deno.test(`Hypercore works on Debian ${SUITE}`, async (t) => {
     break;
   }
 });
-
-/** Returns an image with Debian's nginx, which serves its default page on port 80. */
-async function nginxImage(): Promise<TestImage> {
-  const config = "user app; pid /tmp/pid; error_log stderr; events {}\n" +
-    "http { access_log off; server { listen 80; root /usr/share/nginx/html; } }\n";
-  return busyboxImage({
-    layers: [await debianLayer({ programs: ["/usr/sbin/nginx"], files: ["/usr/share/nginx/html"] }), {
-      "etc/nginx": { dir: true },
-      "etc/nginx/nginx.conf": { content: config },
-      "var": { dir: true },
-      "var/lib": { dir: true },
-      "var/lib/nginx": { dir: true },
-    }],
-    config: { Cmd: ["/usr/sbin/nginx", "-g", "daemon off;"], StopSignal: "SIGQUIT" },
-  });
-}
 
 async function shutDown(machine: Machine): Promise<void> {
   const beganMs = performance.now();

@@ -11,8 +11,10 @@
 #   vm.sh destroy           removes the machine and its network, but not the result of `image`
 #
 # VM_SUITE  bookworm (Debian 12) or trixie (Debian 13)
-# VM_DIR    directory of all files. VM_DIR/VM_SUITE/mirror has the mirror, which the machine expects at http://10.77.0.1/.
-#           The serial console is written to VM_DIR/VM_SUITE/console.
+# VM_LAN    name of the image and the network; VM_SUITE by default
+# VM_NODE   2 selects a second machine there, vm2 at 10.77.0.3, which is destroyed with the first one at the latest
+# VM_DIR    directory of all files. VM_DIR/VM_LAN/mirror has the mirror, which the machine expects at http://10.77.0.1/.
+#           The serial console is written to VM_DIR/VM_LAN/console, and that of the second machine to node2/console there.
 # VM_ACCEL  QEMU's accelerator; tcg (software emulation) by default
 set -euo pipefail
 source "$(dirname "$0")/../../tools/env.sh"
@@ -21,27 +23,31 @@ source "$root/tools/later_package.sh"
 readonly TIMEOUT_SECONDS=900
 readonly BASE_PACKAGES="linux-image-cloud-amd64 systemd-sysv udev dbus apparmor openssh-server sudo iproute2 procps ca-certificates"
 suite=${VM_SUITE:?}
-dir=${VM_DIR:-$root/.tools/machine}/$suite
-netns=hcvm-$suite
+lan=${VM_LAN:-$suite}
+node=${VM_NODE:-1}
+dir=${VM_DIR:-$root/.tools/machine}/$lan
+own=$dir
+[ "$node" = 1 ] || own=$dir/node$node
+netns=hcvm-$lan
 
 outside() { ip netns exec "$netns" "$@"; }
 
-is_running() { [ -f "$dir/pid" ] && grep -qsF "$dir/disk" "/proc/$(<"$dir/pid")/cmdline"; }
+is_running() { [ -f "$own/pid" ] && grep -qsF "$own/disk" "/proc/$(<"$own/pid")/cmdline"; }
 
 # One connection serves all commands, because a key exchange takes seconds under emulation.
 run() {
-  outside ssh -F none -i "$dir/key" -S "/run/$netns.ssh" -o ControlMaster=auto -o ControlPersist=600 -o BatchMode=yes \
+  outside ssh -F none -i "$dir/key" -S "/run/$netns-$node.ssh" -o ControlMaster=auto -o ControlPersist=600 -o BatchMode=yes \
     -o LogLevel=error -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null -o KexAlgorithms=curve25519-sha256 \
-    -o ConnectTimeout=30 -o ServerAliveInterval=10 -o ServerAliveCountMax=12 root@10.77.0.2 "$@"
+    -o ConnectTimeout=30 -o ServerAliveInterval=10 -o ServerAliveCountMax=12 "root@10.77.0.$((node + 1))" "$@"
 }
 
 wait_for_end() {
   local end=$((SECONDS + TIMEOUT_SECONDS))
   while is_running; do
-    ((SECONDS < end)) || die "the machine does not stop; see $dir/console"
+    ((SECONDS < end)) || die "the machine does not stop; see $own/console"
     sleep 0.2
   done
-  ssh -F none -S "/run/$netns.ssh" -O exit vm 2>/dev/null || true
+  ssh -F none -S "/run/$netns-$node.ssh" -O exit vm 2>/dev/null || true
 }
 
 # Writes the configuration of the machine below the given directory.
@@ -50,7 +56,10 @@ configure() {
   cp "$dir/key.pub" "$1/root/.ssh/authorized_keys"
   echo '/dev/vda / ext4 errors=remount-ro 0 1' >"$1/etc/fstab"
   printf 'MODULES=list\nRESUME=none\n' >"$1/etc/initramfs-tools/conf.d/vm"
-  printf '[Match]\nName=eth0\n[Network]\nAddress=10.77.0.2/24\nGateway=10.77.0.1\n' >"$1/etc/systemd/network/eth0.network"
+  for n in 1 2; do
+    printf '[Match]\nMACAddress=52:54:00:00:00:0%s\n[Network]\nAddress=10.77.0.%s/24\nGateway=10.77.0.1\n' "$n" $((n + 1)) \
+      >"$1/etc/systemd/network/node$n.network"
+  done
 }
 
 image() {
@@ -72,9 +81,9 @@ image() {
     "$suite" "$dir/root" "$mirror"
   (cd "$dir/mirror" && apt-ftparchive packages . >Packages)
   echo 'deb [trusted=yes] http://10.77.0.1/ ./' >"$dir/root/etc/apt/sources.list"
-  echo vm >"$dir/root/etc/hostname"
+  rm -f "$dir/root/etc/hostname"
   echo 'nameserver 10.77.0.1' >"$dir/root/etc/resolv.conf"
-  printf '127.0.0.1 localhost\n127.0.1.1 vm\n::1 localhost\n' >"$dir/root/etc/hosts"
+  printf '127.0.0.1 localhost\n127.0.1.1 vm vm2\n::1 localhost\n' >"$dir/root/etc/hosts"
   cp "$dir"/root/boot/vmlinuz-* "$dir/kernel"
   cp "$dir"/root/boot/initrd.img-* "$dir/initrd"
   mke2fs -q -t ext4 -E lazy_itable_init=0 "$dir/new-disk" -d "$dir/root" 6G >/dev/null
@@ -84,35 +93,40 @@ image() {
 
 boot() {
   if is_running; then die "the machine is running"; fi
-  [ -f "$dir/disk" ] || cp --sparse=always "$dir/new-disk" "$dir/disk"
+  mkdir -p "$own"
+  [ -f "$own/disk" ] || cp --sparse=always "$dir/new-disk" "$own/disk"
   if [ ! -e "/run/netns/$netns" ]; then
     ip netns add "$netns"
-    printf '%s\n' 'link set lo up' 'tuntap add tap0 mode tap' 'address add 10.77.0.1/24 dev tap0' 'link set tap0 up' |
+    printf '%s\n' 'link set lo up' 'link add lan type bridge' 'address add 10.77.0.1/24 dev lan' 'link set lan up' \
+      'tuntap add tap'{1,2}' mode tap' 'link set tap'{1,2}' master lan up' |
       ip -n "$netns" -batch -
   fi
   # The CPU has AMD's virtualization, so the machine has KVM of its own. The features that are off are slow when emulated.
   # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
   outside qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu max,la57=off,erms=off,fsrm=off -m 3072 -nodefaults -display none \
-    -kernel "$dir/kernel" -initrd "$dir/initrd" -append 'root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off loglevel=4' \
-    -drive "file=$dir/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
-    -netdev tap,id=lan,ifname=tap0,script=no,downscript=no -device virtio-net-pci,netdev=lan,romfile= \
-    -chardev "file,id=console,path=$dir/console,append=on" -serial chardev:console -daemonize -pidfile "$dir/pid"
+    -kernel "$dir/kernel" -initrd "$dir/initrd" \
+    -append "root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off loglevel=4 systemd.hostname=vm${node#1}" \
+    -drive "file=$own/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
+    -netdev "tap,id=lan,ifname=tap$node,script=no,downscript=no" -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0$node" \
+    -chardev "file,id=console,path=$own/console,append=on" -serial chardev:console -daemonize -pidfile "$own/pid"
   local end=$((SECONDS + TIMEOUT_SECONDS))
   # The shared connection must not inherit the caller's pipes, or the caller would wait for its end.
   until run true </dev/null >/dev/null 2>&1; do
-    is_running && ((SECONDS < end)) || die "the machine does not answer; see $dir/console"
+    is_running && ((SECONDS < end)) || die "the machine does not answer; see $own/console"
     sleep 2
   done
 }
 
 cut_power() {
-  if is_running; then kill -9 "$(<"$dir/pid")"; fi
+  if is_running; then kill -9 "$(<"$own/pid")"; fi
   wait_for_end
 }
 
 destroy() {
   cut_power
-  rm -f "$dir"/{disk,pid,console}
+  rm -f "$own"/{disk,pid,console}
+  [ "$node" = 1 ] || return 0
+  VM_NODE=2 "$0" destroy
   [ ! -e "/run/netns/$netns" ] || ip netns delete "$netns"
 }
 
