@@ -1,5 +1,12 @@
 import assert from "node:assert/strict";
+import { dirname, join } from "node:path";
+import type { CommandUnknownOpts } from "@commander-js/extra-typings";
 import { buildProgram } from "../cli/commands/mod.ts";
+import { shellWords } from "../cli/compose/service/shell_words.ts";
+import { denoIo } from "../cli/io.ts";
+import { commandsOf, documentsIn, readDocument } from "./support/documents.ts";
+
+const PAGES = ["", "docs/", "docs/decisions/", "docs/development/"].flatMap(documentsIn);
 
 interface CommandTree {
   name(): string;
@@ -13,6 +20,67 @@ Deno.test("docs/commands.md lists each command and flag", () => {
   const program = buildProgram({} as Parameters<typeof buildProgram>[0], () => {});
   assert.deepEqual([...namesIn(program as unknown as CommandTree)].filter((name) => !words.has(name)), []);
 });
+
+Deno.test("the command lines in the documentation have valid flags and arguments", async () => {
+  const lines = PAGES.flatMap(commandsOf).flatMap((command) =>
+    /(?:^|sudo |\| |=\S+ )(?:\.\/)?hypercore (.*)/.exec(command)?.[1] ?? []
+  );
+  assert(lines.length > 100, `${lines.length}`);
+  assert.deepEqual((await Promise.all(lines.map(usageErrors))).flat(), []);
+  for (const line of ["sprawn", "spawn --nmae web", "spawn -p eighty", "node add"]) {
+    assert.equal((await usageErrors(line)).length, 1, line);
+  }
+});
+
+Deno.test("links lead to existing headings, and pictures exist", () => {
+  const wrong = PAGES.flatMap((page) => {
+    const text = readDocument(page),
+      beside = (file: string) => file === "" ? page : join(dirname(page), file);
+    for (const [, file] of text.matchAll(/<img src="([^"]+)"/g)) readDocument(beside(file));
+    return [...text.matchAll(/\]\(([\w./-]*)#([^)]+)\)/g)]
+      .filter(([, file, anchor]) => !anchorsOf(beside(file)).includes(anchor)).map(([link]) =>
+        `${page}: ${link}`
+      );
+  });
+  assert.deepEqual(wrong, []);
+});
+
+Deno.test("docs/development/claims.md quotes the README, and names existing tests", () => {
+  const readme = readDocument("README.md").replaceAll("\n", " ");
+  const [table] = /^(\|.*\n)+/m.exec(readDocument("docs/development/claims.md"))!;
+  for (const row of table.trim().split("\n").slice(2)) {
+    const [words, name, file] = row.slice(2, -2).split(" | ");
+    assert(readme.includes(words) && readDocument(file).includes(name), row);
+  }
+  const measured = readDocument("docs/development/benchmarks.md");
+  for (const [figure] of readme.matchAll(/\| \d+\.\d+ /g)) assert(measured.includes(figure), figure);
+});
+
+/** Parses a command line without running it, and returns its error, if any. */
+async function usageErrors(line: string): Promise<string[]> {
+  const contexts = JSON.stringify({ contexts: { shop: {} } });
+  const program = buildProgram({ ...denoIo(), env: () => undefined, readTextFile: () => contexts }, () => {});
+  const silence = (command: CommandUnknownOpts) => {
+    command.exitOverride().configureOutput({ writeErr() {} });
+    if (command !== program) command.action(() => {});
+    command.commands.forEach(silence);
+  };
+  silence(program);
+  try {
+    await program.parseAsync(shellWords(line.replace("TOKEN@", "").replace(/ …$/, "")).words, {
+      from: "user",
+    });
+    return [];
+  } catch (error) {
+    return [`${line}: ${(error as Error).message}`];
+  }
+}
+
+/** Returns the anchors that GitHub gives to the headings of a page. */
+function anchorsOf(page: string): string[] {
+  const headings = readDocument(page).match(/(?<=^#+ ).*/gm) ?? [];
+  return headings.map((heading) => heading.toLowerCase().replace(/[^\p{L}\d _-]/gu, "").replaceAll(" ", "-"));
+}
 
 function* namesIn(command: CommandTree): Generator<string> {
   for (const { long, hidden } of command.options) {

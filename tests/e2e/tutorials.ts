@@ -1,0 +1,143 @@
+/**
+ * `deno task tutorials`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
+ * stand-ins. tests/machine has the commands that install, and recovery.ts those of docs/offsite.md.
+ *
+ * @module
+ */
+import assert from "node:assert/strict";
+import { codeBlocks, commandsOf } from "../support/documents.ts";
+import { busyboxImage } from "../support/images.ts";
+import { TestLan } from "../support/lan.ts";
+import { nginxImage } from "../support/nginx.ts";
+import { postgresImage } from "../support/postgres.ts";
+import { DEADLINE_MS, until } from "../support/until.ts";
+import type { LiveAgent } from "./live_agent.ts";
+import { listOn, LiveCluster, step } from "./live_cluster.ts";
+import { sshMachine } from "./ssh_machine.ts";
+
+const EXAMPLES = new URL("../../examples", import.meta.url).pathname;
+
+/** How to follow a page. */
+interface Tutorial {
+  /** Commands that cannot run here; all others must succeed. */
+  omitted?: RegExp;
+  /** What the prose tells the reader to do, by a part of the command that needs it. */
+  before?: Record<string, string>;
+  /** What the output must contain, by a part of the command. */
+  prints?: Record<string, RegExp>;
+  /** Removes what would be in the way of the next page. */
+  after?: string;
+}
+
+const DATABASE_IS_UP = "until hypercore exec db psql -c 'select 1'; do sleep 1; done";
+const SPAWN_DATABASE = commandsOf("docs/postgresql.md").find((command) => command.includes("spawn"));
+
+const TUTORIALS: Record<string, Tutorial> = {
+  "README.md": {
+    omitted: /install|node add|agent --join|chmod|make /,
+    prints: { "curl ": /"web"/, " ps": /db\.1 .* running/, "ssh://": /^n3 .* alive/m },
+    after: "curl -f http://10.77.0.2/ http://10.77.0.3:8080/; hypercore down -v; rm compose.yaml",
+  },
+  "docs/api.md": { omitted: /n1:800|hypercore agent/, prints: { "/Spawn": /"id"/, "token list": /^ci /m } },
+  "docs/workloads.md": {
+    // These need a terminal, a registry, devices, folders, or an image of the reader's.
+    omitted:
+      /-it |logs -f|ANY-NODE|login|docker |device|nvidia|\/mnt\/media|(greeter|web|tools|shop|backup|wiki|vpn):\d/,
+    before: {
+      "secret set": "echo secret >password.txt",
+      "gzip": "date >access.log",
+      "cp web:": "hypercore spawn nginx:1 --name web; hypercore exec web mkdir /srv; mkdir html",
+      "--volume pgdata": "! hypercore inspect db || hypercore stop db",
+    },
+    prints: { "curl ": /Welcome to nginx/ },
+    after: "hypercore stop db; hypercore volume remove pgdata",
+  },
+  "docs/cluster.md": {
+    // The last one shows an error.
+    omitted: /install|node add|…|--name big/,
+    before: { "move web": "hypercore cordon n3; hypercore spawn nginx:1 --name web; hypercore uncordon n3" },
+  },
+  "docs/applications.md": {
+    omitted: /--at 2027/,
+    before: {
+      "hypercore deploy": "export COMPOSE_FILE=examples/guestbook/compose.yaml",
+      "acknowledge": "hypercore restore guestbook",
+    },
+    prints: { "apps guestbook": /guestbook: running/ },
+    after: "hypercore remove guestbook --volumes",
+  },
+  "docs/networks.md": { omitted: /example\/shop/, before: { "psql -h db": DATABASE_IS_UP } },
+  "docs/postgresql.md": {
+    before: {
+      "spawn": "hypercore cordon n3",
+      "create table": `hypercore uncordon n3; ${DATABASE_IS_UP}`,
+      "count(*)": `${SPAWN_DATABASE}; ${DATABASE_IS_UP}`,
+    },
+    prints: { "count(*)": /1000/ },
+  },
+  "docs/operations.md": { omitted: /upgrade|^ctr / },
+};
+
+Deno.test("the commands of the README and the tutorials succeed", async (t) => {
+  await using cluster = await LiveCluster.start(3);
+  const [n1] = cluster.agents;
+  const postgres = await postgresImage();
+  const images = {
+    "nginx:1": await nginxImage(),
+    "busybox:1": busyboxImage(),
+    "postgres:15": postgres,
+    "postgres:17": postgres,
+  };
+  for (const [name, image] of Object.entries(images)) await n1.load(image, name);
+  const shell = await readerShell(n1);
+  for (const [page, { omitted, before = {}, prints = {}, after = "" }] of Object.entries(TUTORIALS)) {
+    await step(t, page, async () => {
+      const commands = commandsOf(page).filter((command) => !omitted?.test(command));
+      for (const part of Object.keys({ ...before, ...prints })) {
+        assert(commands.some((each) => each.includes(part)), part);
+      }
+      const assignments: string[] = [];
+      for (const command of commands) {
+        const entry = <T>(table: Record<string, T>) =>
+          Object.entries(table).find(([part]) => command.includes(part))?.[1];
+        const script = [...assignments, `{ ${entry(before) ?? ":"}; } >&2`, command].join("\n");
+        assert.match(await shell(script), entry(prints) ?? /^/, command);
+        if (/^(export )?\w+=/.test(command)) assignments.push(command);
+      }
+      await shell(after);
+      for (const { id } of await listOn(n1)) await n1.ok("stop", id);
+      await until("no workload is left", async () => (await n1.list()).length === 0);
+    });
+  }
+});
+
+/** Returns a function that runs a script on a node, in a folder with the README's Compose file. That returns the output, or throws. */
+async function readerShell(agent: LiveAgent): Promise<(script: string) => Promise<string>> {
+  const { env } = await sshMachine(agent);
+  const dir = `${agent.dir}/shop`;
+  await Deno.mkdir(dir);
+  await Deno.writeTextFile(
+    `${dir}/compose.yaml`,
+    codeBlocks("README.md").find(({ language }) => language === "yaml")!.text,
+  );
+  return async (script) => {
+    const here = script.replaceAll("/var/lib/hypercore", agent.dataDir).replaceAll(
+      "10.0.0.1",
+      TestLan.address(0),
+    )
+      .replaceAll("examples/", `${EXAMPLES}/`);
+    const { code, stdout, stderr } = await agent.host.runCommand({
+      program: "bash",
+      args: [
+        "-eo",
+        "pipefail",
+        "-c",
+        `cd ${dir}; sudo() { "$@"; }; curl() { command curl -fsS "$@"; }\n${here}`,
+      ],
+      env: agent.cliEnv({ ...env, POSTGRES_PASSWORD: "example" }),
+      timeoutMs: 5 * DEADLINE_MS,
+    });
+    assert.equal(code, 0, `${script}\n${stdout}${stderr}`);
+    return stdout;
+  };
+}
