@@ -91,7 +91,7 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
   signal.addEventListener("abort", stop, { once: true });
   await Promise.race([checked.promise, end.promise]);
   await options.onReady?.();
-  returnFreeMemory();
+  using _trimming = returnFreeMemory();
   if (await end.promise === "restart") {
     signal.removeEventListener("abort", stop);
     await agent.endWorkloads();

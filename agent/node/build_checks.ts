@@ -17,7 +17,7 @@ const HOUR_MS = 3_600_000;
  * They need no root, use only the loopback interface, and leave no files.
  */
 export const BUILD_CHECKS: Readonly<Record<string, () => unknown>> = {
-  "C library": returnFreeMemory,
+  "C library": () => returnFreeMemory()[Symbol.dispose](),
   "UDP": () => Deno.listenDatagram({ transport: "udp", hostname: HOST, port: 0 }).close(),
   "lazily loaded code": async () => new (await import("../policy/parse.ts")).PolicyParser(),
   "dashboard files": () => Promise.all(PAGE_PATHS.map((path) => new Pages().get(path))),

@@ -7,18 +7,26 @@ const SYMBOLS = {
   malloc_trim: { parameters: ["usize"], result: "i32", optional: true },
 } as const;
 
+/** Interval at which unused memory is returned, milliseconds. */
+const TRIM_INTERVAL_MS = 30_000;
+
 /**
  * Collects the garbage of this thread, and returns unused heap memory to the operating system (`malloc_trim`). After startup, this
- * frees what Deno used to load the program. Throws RuntimeError like {@linkcode openCLibrary}.
+ * frees what Deno used to load the program. Until disposal it returns memory periodically, because glibc keeps what a burst of work has
+ * used. Throws RuntimeError like {@linkcode openCLibrary}.
  */
-export function returnFreeMemory(): void {
+export function returnFreeMemory(): Disposable {
   collectGarbage();
   const library = openCLibrary(SYMBOLS);
-  try {
-    library.symbols.malloc_trim?.(0n);
-  } finally {
-    library.close();
-  }
+  const trim = () => library.symbols.malloc_trim?.(0n);
+  trim();
+  const timer = setInterval(trim, TRIM_INTERVAL_MS);
+  return {
+    [Symbol.dispose]() {
+      clearInterval(timer);
+      library.close();
+    },
+  };
 }
 
 /** Runs a full garbage collection. V8 only has a function for it in contexts that are created with `--expose-gc`. */
