@@ -113,13 +113,15 @@ export async function retireContainer(
   if (task !== undefined && isAlive(task)) {
     throw new RuntimeError("precondition", `Cannot retire container "${id}": it is running`);
   }
-  await endTask(context, id, {
-    stopSignal: record.stopSignal,
-    graceMs: 0,
-    beforeDelete: ({ pid }) => context.metrics.keepLast(id, pid),
-    signal,
-  });
-  await context.network.detach(id);
+  await allDone([
+    endTask(context, id, {
+      stopSignal: record.stopSignal,
+      graceMs: 0,
+      beforeDelete: ({ pid }) => context.metrics.keepLast(id, pid),
+      signal,
+    }),
+    context.network.detach(id),
+  ]);
   await context.ownDisks.release(id);
   await updateLabels(context, id, { labels: recordLabels({ address: "" }), signal });
 }
