@@ -6,16 +6,20 @@
 import { execFileSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import { dirname } from "node:path";
-import { executablePath, installedFiles, SERVICE } from "../../cli/commands/install/layout.ts";
+import {
+  executablePath,
+  installedFiles,
+  PACKAGE_LAYOUT,
+  SERVICE,
+} from "../../cli/commands/install/layout.ts";
 import { missingPackages } from "../../cli/commands/install/machine.ts";
 import { buildProgram } from "../../cli/commands/mod.ts";
 import { denoIo } from "../../cli/io.ts";
 import { versionInfo } from "../../cli/version.ts";
 import { manPages } from "./man_pages.ts";
 
-const LAYOUT = { prefix: "/usr", unitDir: "/usr/lib/systemd/system" };
-const EXECUTABLE = executablePath(LAYOUT);
-const LAYOUT_FLAGS = `--prefix ${LAYOUT.prefix} --unit-dir ${LAYOUT.unitDir}`;
+const EXECUTABLE = executablePath(PACKAGE_LAYOUT);
+const LAYOUT_FLAGS = `--prefix ${PACKAGE_LAYOUT.prefix} --unit-dir ${PACKAGE_LAYOUT.unitDir}`;
 
 /** As with Debian's own packages, a service that does not start leaves the package installed. */
 const POSTINST = `#!/bin/sh
@@ -24,7 +28,7 @@ set -e
 if [ -z "$2" ]; then
   { [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d ${SERVICE} start; } &&
     ${EXECUTABLE} install ${LAYOUT_FLAGS} \${HYPERCORE_JOIN:+--join "$HYPERCORE_JOIN"} </dev/null ||
-    echo "hypercore: the agent is not ready; to try again, run: hypercore install ${LAYOUT_FLAGS}" >&2
+    echo "hypercore: the agent is not ready; to try again, run: hypercore install" >&2
 elif [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   deb-systemd-invoke try-restart ${SERVICE} || echo "hypercore: the agent is not ready; see: journalctl -u hypercore" >&2
@@ -54,7 +58,7 @@ try {
 
 function writeContent(): void {
   write(EXECUTABLE, Deno.readFileSync(`${directory}/hypercore-linux-${architecture}`), 0o755);
-  for (const { path, text } of installedFiles(LAYOUT).filter(({ isSettings }) => !isSettings)) {
+  for (const { path, text } of installedFiles(PACKAGE_LAYOUT).filter(({ isSettings }) => !isSettings)) {
     write(path, text);
   }
   const date = new Date(epoch * 1000).toISOString().slice(0, 10);

@@ -43,13 +43,15 @@ export function executablePath({ prefix }: Layout): string {
  */
 export function installedFiles(layout: Layout, { join }: { join?: string } = {}): InstalledFile[] {
   const share = `${layout.prefix}/share`;
+  // Debian's zsh has the usual folder only below /usr/local.
+  const zshFolder = layout.prefix === PACKAGE_LAYOUT.prefix ? "vendor-completions" : "site-functions";
   return [
     { path: SETTINGS_PATH, text: settings(join), isSettings: true },
     { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
     { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
-      path: `${share}/zsh/site-functions/_hypercore`,
+      path: `${share}/zsh/${zshFolder}/_hypercore`,
       text: "#compdef hypercore\nsource <(hypercore completion zsh)\n",
     },
     {
