@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import { Code, ConnectError } from "@connectrpc/connect";
-import { type FakeApi } from "../testing/fake_api.ts";
+import { type FakeApi, serveFakeApi } from "../testing/fake_api.ts";
 import { against } from "../testing/against.ts";
 import { runCli } from "../testing/run_cli.ts";
 
@@ -112,4 +112,21 @@ Deno.test("an agent that closes a new connection gives one error line", async ()
     assert.equal(code, 1);
     assert.match(err, /^hypercore: Cannot move "web": [^\n]*\n$/);
   }
+});
+
+Deno.test("an agent that ends during a session gives one error line", async () => {
+  const api = await serveFakeApi({
+    workloads: {
+      async *exec(_requests, { signal }) {
+        yield { response: { case: "stdout", value: new Uint8Array([10]) } };
+        await once(signal, "abort");
+      },
+    },
+  });
+  let ending: PromiseLike<void> | undefined;
+  const end = () => ending ??= api[Symbol.asyncDispose]();
+  const { code, err } = await runCli(["exec", "--api", api.address, "web", "sh"], { onOut: end });
+  await end();
+  assert.equal(code, 125);
+  assert.match(err, /^hypercore: Cannot run "sh" in "web": the connection to \S+ broke: [^\n]*\n$/);
 });

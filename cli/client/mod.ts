@@ -205,7 +205,7 @@ function callReason(error: ConnectError, api: Api): string {
   }
   if (/ENOTFOUND|EAI_AGAIN|failed to lookup/i.test(text)) return `the host of ${api.address} is not known`;
   if (
-    /ECONNRESET|EPIPE|socket hang up|ended by the other|closed|GOAWAY/i.test(text) &&
+    /ECONNRESET|EPIPE|socket hang up|ended by the other|closed|GOAWAY|missing trailer/i.test(text) &&
     error.code !== Code.InvalidArgument
   ) {
     return `the connection to ${api.address} broke: ${text}`;

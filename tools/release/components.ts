@@ -30,7 +30,7 @@ console.log([
 /** Returns the folders of the packages that a module depends on, except those with types. */
 function libraryFolders(entryPoint: string): string[] {
   const { modules, npmPackages }: ModuleGraph = JSON.parse(
-    execFileSync(Deno.execPath(), ["info", "--json", "--frozen", entryPoint], {
+    execFileSync(Deno.execPath(), ["info", "--quiet", "--json", "--frozen", entryPoint], {
       encoding: "utf8",
       maxBuffer: Infinity,
     }),
