@@ -1,6 +1,7 @@
 /**
  * `deno task tutorials`: runs the commands of the README and the tutorials as they are written, in a shell on the first of three nodes. The images are
  * stand-ins. tests/machine has the commands that install, and recovery.ts those of docs/offsite.md.
+ * `HYPERCORE_STEPS=networks` selects a page.
  *
  * @module
  */
@@ -91,6 +92,7 @@ Deno.test("the commands of the README and the tutorials succeed", async (t) => {
   for (const [name, image] of Object.entries(images)) await n1.load(image, name);
   const shell = await readerShell(n1);
   for (const [page, { omitted, before = {}, prints = {}, after = "" }] of Object.entries(TUTORIALS)) {
+    if (!page.includes(Deno.env.get("HYPERCORE_STEPS") ?? "")) continue;
     await step(t, page, async () => {
       const commands = commandsOf(page).filter((command) => !omitted?.test(command));
       for (const part of Object.keys({ ...before, ...prints })) {

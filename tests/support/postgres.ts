@@ -7,9 +7,10 @@ const LIBRARIES = "/usr/lib/postgresql/15/lib";
 const DATA = "/var/lib/postgresql/data";
 const UID = 999;
 
-/** Entrypoint: starts as root, initializes an empty data directory, and continues as user postgres. */
+/** Entrypoint: starts as root, initializes an empty data directory, and continues as user postgres. Or runs `psql`. */
 const START = `#!/bin/sh
 set -e
+[ "$1" != psql ] || exec "$@"
 as_postgres() { exec /usr/bin/setpriv --reuid=${UID} --regid=${UID} --init-groups "$@"; }
 mkdir -p ${DATA}
 chown ${UID}:${UID} ${DATA}
