@@ -33,6 +33,7 @@ Deno.test("the released file is all that two empty machines need", async (t) => 
   });
   await step(t, "node add joins a second machine, through a user with sudo", async () => {
     await second.control("boot");
+    await second.run("echo vm2 | tee /etc/hostname >/proc/sys/kernel/hostname");
     await useRegistry(second);
     const key = await first.run(`ssh-keygen -qt ed25519 -N '' -f .ssh/id_ed25519; cat .ssh/id_ed25519.pub
       echo 'StrictHostKeyChecking accept-new' >.ssh/config`);

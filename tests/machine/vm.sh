@@ -12,7 +12,7 @@
 #
 # VM_SUITE  bookworm (Debian 12) or trixie (Debian 13)
 # VM_LAN    name of the image and the network; VM_SUITE by default
-# VM_NODE   2 selects a second machine there, vm2 at 10.77.0.3, which is destroyed with the first one at the latest
+# VM_NODE   2 selects a second machine there, at 10.77.0.3, which is destroyed with the first one at the latest
 # VM_DIR    directory of all files. VM_DIR/VM_LAN/mirror has the mirror, which the machine expects at http://10.77.0.1/.
 #           The serial console is written to VM_DIR/VM_LAN/console, and that of the second machine to node2/console there.
 # VM_ACCEL  QEMU's accelerator; tcg (software emulation) by default
@@ -81,7 +81,7 @@ image() {
     "$suite" "$dir/root" "$mirror"
   (cd "$dir/mirror" && apt-ftparchive packages . >Packages)
   echo 'deb [trusted=yes] http://10.77.0.1/ ./' >"$dir/root/etc/apt/sources.list"
-  rm -f "$dir/root/etc/hostname"
+  echo vm >"$dir/root/etc/hostname"
   echo 'nameserver 10.77.0.1' >"$dir/root/etc/resolv.conf"
   printf '127.0.0.1 localhost\n127.0.1.1 vm vm2\n::1 localhost\n' >"$dir/root/etc/hosts"
   cp "$dir"/root/boot/vmlinuz-* "$dir/kernel"
@@ -104,8 +104,7 @@ boot() {
   # The CPU has AMD's virtualization, so the machine has KVM of its own. The features that are off are slow when emulated.
   # cache=unsafe loses nothing when QEMU is killed: the host's cache is the machine's disk.
   outside qemu-system-x86_64 -accel "${VM_ACCEL:-tcg}" -cpu max,la57=off,erms=off,fsrm=off -m 3072 -nodefaults -display none \
-    -kernel "$dir/kernel" -initrd "$dir/initrd" \
-    -append "root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off loglevel=4 systemd.hostname=vm${node#1}" \
+    -kernel "$dir/kernel" -initrd "$dir/initrd" -append 'root=/dev/vda ro console=ttyS0 net.ifnames=0 mitigations=off loglevel=4' \
     -drive "file=$own/disk,format=raw,if=virtio,cache=unsafe" -device virtio-rng-pci \
     -netdev "tap,id=lan,ifname=tap$node,script=no,downscript=no" -device "virtio-net-pci,netdev=lan,romfile=,mac=52:54:00:00:00:0$node" \
     -chardev "file,id=console,path=$own/console,append=on" -serial chardev:console -daemonize -pidfile "$own/pid"
