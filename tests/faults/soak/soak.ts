@@ -60,8 +60,9 @@ export class Soak {
       await (revision % DEPLOYS_PER_FAULT === 0
         ? this.#deployWithFault(revision, roles)
         : this.#deploy(revision));
-      await this.#sample();
       await setTimeout(Math.max(0, revision * intervalMs - elapsedMs()));
+      // Only now, because the former replicas are still being removed when a deploy returns.
+      await this.#sample();
       assert.deepEqual(shop.failuresSince(this.#healthyMs), []);
     }
     await this.#checkData();
