@@ -15,8 +15,8 @@ const MEASURES = {
   /** Logs, proofs and the journal of records. They grow by design, up to limits that a run does not reach. */
   historyMiB: { tolerance: 4, isOfProcess: false },
 };
-/** Fewest samples of a quarter whose median ignores an outlier. */
-export const MIN_SAMPLES = 3;
+/** Fewest samples of a node with which the median of a quarter ignores an outlier. */
+export const MIN_SAMPLES = 12;
 
 type Measure = keyof typeof MEASURES;
 
@@ -41,8 +41,8 @@ export function judgeFlatness(samples: readonly Sample[]): Verdict {
   }
   for (const [node, all] of byNode) {
     const count = Math.floor(all.length / 4);
-    if (count < MIN_SAMPLES) {
-      verdict.problems.push(`${node} has ${all.length} samples, and a verdict needs ${4 * MIN_SAMPLES}`);
+    if (all.length < MIN_SAMPLES) {
+      verdict.problems.push(`${node} has ${all.length} samples, and a verdict needs ${MIN_SAMPLES}`);
       continue;
     }
     const quarters = [all.slice(-2 * count, -count), all.slice(-count)];

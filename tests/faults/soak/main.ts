@@ -6,13 +6,12 @@ import { Machines } from "../machines.ts";
 import { Clients } from "../mirrors/clients.ts";
 import { Scene } from "../mirrors/scene.ts";
 import { stopSignal } from "../mirrors/stop_signal.ts";
-import { judgeFlatness, MIN_SAMPLES } from "./flatness.ts";
+import { judgeFlatness } from "./flatness.ts";
 import { Shop } from "./shop.ts";
 import { Soak } from "./soak.ts";
 
 /** Longest run whose commits fit into the volume. */
 const MAX_MINUTES = 300;
-const MIN_DEPLOYS = 4 * MIN_SAMPLES;
 
 async function main(): Promise<number> {
   const { values } = parseArgs({
@@ -23,12 +22,9 @@ async function main(): Promise<number> {
     },
   });
   const [minutes, seconds, seed] = [values.minutes, values["deploy-seconds"], values.seed].map(Number);
-  if (
-    !(Number.isInteger(seed) && seconds > 0 && minutes <= MAX_MINUTES &&
-      60 * minutes >= MIN_DEPLOYS * seconds)
-  ) {
+  if (!(Number.isInteger(seed) && seconds > 0 && minutes > 0 && minutes <= MAX_MINUTES)) {
     console.error(
-      `Cannot run: --seed is a number, and --minutes at most ${MAX_MINUTES}, with time for ${MIN_DEPLOYS} times --deploy-seconds`,
+      `Cannot run: --seed and --deploy-seconds are numbers, and --minutes is at most ${MAX_MINUTES}`,
     );
     return 2;
   }

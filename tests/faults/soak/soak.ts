@@ -6,7 +6,7 @@ import { time } from "../history.ts";
 import { type FaultName, FAULTS } from "../mirrors/faults.ts";
 import type { Roles, Scene } from "../mirrors/scene.ts";
 import { nodeName } from "../model.ts";
-import type { Sample } from "./flatness.ts";
+import { MIN_SAMPLES, type Sample } from "./flatness.ts";
 import { takeSample } from "./sample.ts";
 import type { Shop } from "./shop.ts";
 
@@ -28,6 +28,7 @@ const OF_ROLE: Record<"holder" | "mirror", readonly FaultName[]> = {
 export interface SoakOptions {
   shop: Shop;
   seed: number;
+  /** A run takes longer if it has too few samples by then. */
   durationMs: number;
   /** Time between the starts of two deploys. After a delay, they follow each other at once until they are on time again. */
   intervalMs: number;
@@ -55,7 +56,7 @@ export class Soak {
     const { shop, durationMs, intervalMs } = this.#options;
     await shop.start();
     const beganMs = performance.now(), elapsedMs = () => performance.now() - beganMs;
-    while (elapsedMs() < durationMs) {
+    while (elapsedMs() < durationMs || this.deploys < MIN_SAMPLES) {
       const roles = await this.#scene.converge(), revision = ++this.deploys;
       await (revision % DEPLOYS_PER_FAULT === 0
         ? this.#deployWithFault(revision, roles)
