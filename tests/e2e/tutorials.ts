@@ -30,12 +30,14 @@ interface Tutorial {
   after?: string;
 }
 
+const COMPOSE_FILE = codeBlocks("README.md").find(({ language }) => language === "yaml")!.text;
 const DATABASE_IS_UP = "until hypercore exec db psql -c 'select 1'; do sleep 1; done";
 const SPAWN_DATABASE = commandsOf("docs/postgresql.md").find((command) => command.includes("spawn"));
 
 const TUTORIALS: Record<string, Tutorial> = {
   "README.md": {
     omitted: /install|node add|agent --join|chmod|make /,
+    before: { "hypercore up": `echo '${COMPOSE_FILE}' >compose.yaml` },
     prints: { "curl ": /"web"/, " ps": /db\.1 .* running/, "ssh://": /^n3 .* alive/m },
     after: "curl -f http://10.77.0.2/ http://10.77.0.3:8080/; hypercore down -v; rm compose.yaml",
   },
@@ -113,15 +115,11 @@ Deno.test("the commands of the README and the tutorials succeed", async (t) => {
   }
 });
 
-/** Returns a function that runs a script on a node, in a folder with the README's Compose file. That returns the output, or throws. */
+/** Returns a function that runs a script on a node, in a new folder. That returns the output, or throws. */
 async function readerShell(agent: LiveAgent): Promise<(script: string) => Promise<string>> {
   const { env } = await sshMachine(agent);
   const dir = `${agent.dir}/shop`;
   await Deno.mkdir(dir);
-  await Deno.writeTextFile(
-    `${dir}/compose.yaml`,
-    codeBlocks("README.md").find(({ language }) => language === "yaml")!.text,
-  );
   return async (script) => {
     const here = script.replaceAll("/var/lib/hypercore", agent.dataDir).replaceAll(
       "10.0.0.1",
