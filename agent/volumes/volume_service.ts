@@ -20,7 +20,7 @@ import type { PeerNetwork } from "../peer/mod.ts";
 import { askNodes, type KnownNode } from "../rpc/ask_nodes.ts";
 import { withFirst } from "../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../rpc/principal.ts";
-import { isMirrored, mirrorState } from "./core/mirroring.ts";
+import { isMirrored, mirrorState, mirrorWarnings } from "./core/mirroring.ts";
 import type { Register } from "./core/register.ts";
 import type { MirrorStatus } from "./mirrored_volumes.ts";
 import type { ListedVolume, NodeVolumes } from "./node_volumes.ts";
@@ -124,6 +124,8 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
   const list: Volumes["list"] = async (request, context) => {
     const response = create(ListVolumesResponseSchema);
     const answered = new Set<string>();
+    const holders = () => volumeRecords.holders(request.name || undefined);
+    const formerNodes = new Map(holders().map(({ id, nodeId }) => [id, nodeId]));
     response.missing = await askNodes(core, {
       async ask({ id, isSelf }) {
         const { volumes } = isSelf
@@ -137,13 +139,15 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       },
       signal: context.signal,
     });
-    for (const holder of volumeRecords.holders(request.name || undefined)) {
-      if (answered.has(holder.nodeId)) continue;
+    for (const holder of holders()) {
+      // A node can take over after its answer, while this call waits for the one that has failed.
+      const hasMoved = (formerNodes.get(holder.id) ?? holder.nodeId) !== holder.nodeId;
+      if (answered.has(holder.nodeId) && !hasMoved) continue;
       // During a move, another node can hold the volume already.
       if (response.volumes.some(({ id }) => id === holder.id)) continue;
       const { id, name, nodeId, nodeName: node } = holder;
       const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
-      const problem = "its node is unreachable";
+      const problem = answered.has(nodeId) ? "it has just changed its node" : "its node is unreachable";
       const mirrored = mirrorFields(volumeRecords.get(id), { core });
       response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, ...mirrored, problem }));
     }
@@ -200,7 +204,7 @@ function mirrorFields(
   if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) {
     return {};
   }
-  const { wanted, sizeBytes, copies, differingBlocks } = register.mirroring;
+  const { wanted, sizeBytes, copies } = register.mirroring;
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   return {
     wantedCopies: wanted,
@@ -210,10 +214,7 @@ function mirrorFields(
       state: mirrorState(copy, live.has(copy.nodeId)),
       progress: status?.progress.get(copy.id),
     })),
-    warnings: [
-      ...differingBlocks > 0 ? [`its copies differ in ${differingBlocks} blocks`] : [],
-      ...status?.warnings ?? [],
-    ],
+    warnings: [...mirrorWarnings(register), ...status?.warnings ?? []],
   };
 }
 

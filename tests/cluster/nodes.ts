@@ -65,6 +65,7 @@ export interface TestNode extends AsyncDisposable {
 interface Handles {
   calls: ClusterCalls;
   placement: Placement;
+  registers: Registers;
   volumeRecords: VolumeRecords;
   scheduler: Scheduler;
   notifier: Notifier;
@@ -122,6 +123,12 @@ export function isolate(node: TestNode, others: readonly TestNode[]): () => void
     restorers.forEach((restore) => restore());
     serf.replaceKeys(keys);
   };
+}
+
+/** Waits until these nodes have the same records, which arrive in any order. */
+export async function untilRecordsAgree(nodes: readonly TestNode[]): Promise<void> {
+  const digests = () => new Set(nodes.map(({ running }) => running.records.table.digest));
+  await until("the nodes have the same records", () => digests().size === 1);
 }
 
 /** Returns a client for a service of a node's API. */
@@ -228,10 +235,12 @@ async function startTestNode(
 function handlesOf({ features }: RunningNode): Handles {
   const having = <T>(key: string) => features.find((feature) => key in feature) as T;
   const { offsite, offsiteRecords } = having<Handles>("offsite");
+  const { registers } = having<Handles>("registers");
   return {
     calls: having<Handles>("answers").calls,
     placement: having("placer"),
-    volumeRecords: having<{ registers: Registers }>("registers").registers.records,
+    registers,
+    volumeRecords: registers.records,
     notifier: having<Handles>("notifier").notifier,
     imageUpdates: having<Handles>("imageUpdates").imageUpdates,
     scheduler: having<Handles>("scheduler").scheduler,
