@@ -18,6 +18,7 @@ import type { AgentConfig } from "./config.ts";
 import { NameServer } from "./discovery/name_server.ts";
 import type { Images } from "./images/images.ts";
 import { lockAgent } from "./node/agent_lock.ts";
+import { markDataFormat } from "./node/data_format.ts";
 import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
@@ -26,6 +27,8 @@ import { AccessLogFile, openProxy } from "./proxy/mod.ts";
 import { hostRoutes } from "./subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
+
+export { BUILD_CHECKS } from "./node/build_checks.ts";
 
 /** Methods of {@linkcode ImageStore} that the agent uses. */
 type NodeImages = Images & Pick<ImageStore, "ensure"> & AsyncDisposable;
@@ -88,7 +91,7 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
   signal.addEventListener("abort", stop, { once: true });
   await Promise.race([checked.promise, end.promise]);
   await options.onReady?.();
-  returnFreeMemory();
+  using _trimming = returnFreeMemory();
   if (await end.promise === "restart") {
     signal.removeEventListener("abort", stop);
     await agent.endWorkloads();
@@ -111,6 +114,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   // Acquired first and released last, because everything below uses the locked directories.
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, log));
+  await markDataFormat(dataDir);
   const routes = await hostRoutes();
   checkSubnetSettings(config, routes);
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);

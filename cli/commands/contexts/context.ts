@@ -1,5 +1,6 @@
 import { resolve } from "node:path";
-import { apiUrl } from "../../client/mod.ts";
+import { FORMATS } from "../../../runtime/lib/formats.ts";
+import { apiUrl, sshDestination } from "../../client/mod.ts";
 import {
   type Context,
   type Contexts,
@@ -20,7 +21,7 @@ export async function contextAdd(name: string, given: Partial<Context>, io: Io):
     throw new UsageError("which cluster? Give the address of one of its nodes with --api");
   }
   if (name === LOCAL_CONTEXT) throw new UsageError(`"${name}" is always the agent on this machine`);
-  apiUrl({ api, grpcBindAddr: DEFAULT_API });
+  if (sshDestination(given) === undefined) apiUrl({ api, grpcBindAddr: DEFAULT_API });
   const { current, contexts } = readContexts(io);
   const context = { api, apiCa: apiCa && resolve(apiCa), apiPin, token };
   await write({ current, contexts: { ...contexts, [name]: context } }, io);
@@ -69,7 +70,10 @@ export async function contextList(options: { json?: true }, io: Io): Promise<num
 async function write(contexts: Contexts, io: Io): Promise<void> {
   const path = contextsPath(io);
   try {
-    await io.writePrivateFile(path, `${JSON.stringify(contexts, null, 2)}\n`);
+    await io.writePrivateFile(
+      path,
+      `${JSON.stringify({ format: FORMATS.contexts, ...contexts }, null, 2)}\n`,
+    );
   } catch (error) {
     throw new CommandError(`Cannot write "${path}": ${(error as Error).message}`, 1, { cause: error });
   }
