@@ -1,5 +1,4 @@
 import { once } from "node:events";
-import tls from "node:tls";
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import {
   type ClusterKeys,
@@ -10,6 +9,7 @@ import {
   type SubnetRequestSchema,
 } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Record } from "../../proto/gen/hypercore/v1/record_pb.ts";
+import { connectTls } from "../../runtime/deno/tls_connect.ts";
 import { FORMATS } from "../../runtime/lib/formats.ts";
 import { parseSubnet } from "../../runtime/network/subnet.ts";
 import type { HostPort } from "../config.ts";
@@ -94,7 +94,7 @@ export async function requestEnrolment(
   { node, identity, token, subnet, recordsDigest, keysId, isMember, signal }: EnrolOptions,
 ): Promise<Enrolment> {
   const bounds = AbortSignal.any([signal, AbortSignal.timeout(ENROL_TIMEOUT_MS)]);
-  const socket = tls.connect({
+  const socket = connectTls({
     ...address,
     rejectUnauthorized: false, // both ends prove the token or their identities for this connection
     minVersion: "TLSv1.3",

@@ -11,6 +11,7 @@ import { type PlaceRequest, PlaceRequestSchema } from "../../proto/gen/hypercore
 import type { CreateOptions } from "../../runtime/engine.ts";
 import type { PullProgress } from "../../runtime/image/mod.ts";
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
+import { AbortScope } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import type { NodeBeacon } from "../beacon/node_beacon.ts";
@@ -362,8 +363,10 @@ export class Placer {
     const { id, generation = 1 } = options;
     const command = { call: "PeerService/Place", id, generation, to: nodeId } as const;
     const given = placeRequest(request, { ...options, records: requiredRecords(request, records) });
+    // Connect leaves its listener on the signal of a stream that is not read to its end.
+    using scope = new AbortScope([options.signal]);
     const stream = network.peer(nodeId).place(given, {
-      signal: options.signal,
+      signal: scope.signal,
       timeoutMs: 0,
       headers: { ...onBehalfOf(options.by), ...signCommand(identity, command, Date.now()) },
     });

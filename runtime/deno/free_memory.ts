@@ -30,7 +30,7 @@ export function returnFreeMemory(): Disposable {
 }
 
 /** Runs a full garbage collection. V8 only has a function for it in contexts that are created with `--expose-gc`. */
-function collectGarbage(): void {
+export function collectGarbage(): void {
   setFlagsFromString("--expose-gc");
   try {
     runInNewContext("gc")();

@@ -1,4 +1,5 @@
-import tls from "node:tls";
+import type tls from "node:tls";
+import { connectTls } from "../../../runtime/deno/tls_connect.ts";
 import { isFingerprint } from "./transcript.ts";
 import { type HandshakeBounds, type HandshakeIdentity, proveAsClient } from "./exchange.ts";
 import { HandshakeError } from "./messages.ts";
@@ -61,7 +62,7 @@ function openTls(
   { protocol, signal }: { protocol: PeerProtocol; signal: AbortSignal },
 ): Promise<tls.TLSSocket> {
   const { promise, resolve, reject } = Promise.withResolvers<tls.TLSSocket>();
-  const socket = tls.connect({
+  const socket = connectTls({
     host,
     port,
     // The certificate is self-signed, so the handshake verifies its fingerprint instead. Channel binding ties the handshake to this

@@ -1,4 +1,5 @@
 import { nodeModule } from "../../../runtime/deno/modules.ts";
+import { connectTls } from "../../../runtime/deno/tls_connect.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
 import type { Closer } from "../io/closer.ts";
 import type { Handshake, PeerUpstream } from "../types.ts";
@@ -61,7 +62,7 @@ export class HopDialer {
     { hostname, port, fingerprint }: { hostname: string; port: number; fingerprint: string },
     signal: AbortSignal,
   ): Promise<string> {
-    const socket = nodeModule("node:tls").connect({
+    const socket = connectTls({
       host: hostname,
       port,
       servername: HOP_SERVER_NAME,
