@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { getEventListeners } from "node:events";
 import { create } from "@bufbuild/protobuf";
+import { createClient, createRouterTransport } from "@connectrpc/connect";
 import {
   ClusterEvent,
   OfferSchema,
@@ -7,9 +9,11 @@ import {
   VmSpawnRequestSchema,
   VmSpawnResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { type AskOptions, seededRandom } from "../../gossip/mod.ts";
 import { member } from "../cluster/core/testing.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
+import { memoryStore } from "../records/testing.ts";
 import { encodeClusterMessage, encodeRefusal } from "../rpc/cluster_messages.ts";
 import { Placer, type PlacerOptions } from "./placer.ts";
 import { ASK_AGAIN_MS, OFFER_WAIT_MS } from "./round.ts";
@@ -65,4 +69,21 @@ Deno.test("nodes that refused are not asked again", async () => {
   const { placer, waits } = scene(1, encodeRefusal("no memory is left", "name-other"));
   await assert.rejects(placer.choose(REQUEST), /name-other, name-self: no memory is left/);
   assert.equal(waits.length, 1);
+});
+
+Deno.test("a placement on another node leaves no listener on its signal", async () => {
+  const transport = createRouterTransport(({ rpc }) =>
+    rpc(PeerService.method.place, async function* () {
+      yield { event: { case: "result" as const, value: {} } };
+    })
+  );
+  const placer = new Placer({
+    membership: { members: () => new Map([["other", member("other")]]) },
+    network: { peer: () => createClient(PeerService, transport) },
+    identity: { nodeId: "self", sign: () => new Uint8Array(64) },
+    records: await memoryStore(),
+  } as unknown as PlacerOptions);
+  const { signal } = new AbortController();
+  await placer.putBack(REQUEST, { id: "0123456789ab", to: "other", signal });
+  assert.deepEqual(getEventListeners(signal, "abort"), []);
 });

@@ -67,6 +67,17 @@ Deno.test("the package is all that an empty machine needs", async (t) => {
     await machine.run(answeringYes(command));
     await reachNginx(machine);
   });
+  await step(t, "apt replaces the package and the agent, while nginx keeps running", async () => {
+    const pids = async () =>
+      (await machine.run("systemctl show --value -p MainPID hypercore; pgrep -o nginx")).split("\n");
+    const [agent, nginx] = await pids();
+    // dpkg calls the package's scripts as for an upgrade.
+    await machine.run("apt-get install --yes --reinstall ./hypercore_*.deb");
+    assert.match(await machine.page(8080), /Welcome to nginx/);
+    const [newAgent, sameNginx] = await pids();
+    assert.notEqual(newAgent, agent);
+    assert.equal(sameNginx, nginx);
+  });
   await step(t, "install leaves the package's files alone, and apt removes them", async () => {
     assert.match(await machine.run("hypercore install"), /nothing to change/);
     await machine.run("hypercore stop --grace 0 web; apt-get remove --yes hypercore");
