@@ -232,7 +232,11 @@ export function notFound(name: string): RuntimeError {
 
 /** Returns the error for a revision that another record names. Records arrive in any order. */
 export function notReceived(action: string, revision: string): RuntimeError {
-  return refusal(action, "unavailable", `this node has not received revision ${numberOf(revision)} yet`);
+  return refusal(
+    action,
+    "unavailable",
+    `this node has not received revision ${numberOf(revision)} yet; try again`,
+  );
 }
 
 /** Returns the error "Cannot <action>: <reason>". */

@@ -44,7 +44,7 @@ export class HeldVolumes implements AsyncDisposable {
     if (volume !== undefined && isMirrored(volume.mount.value)) return volume;
     throw refusal(name, {
       action: "use the copies of",
-      reason: "it is not mirrored, or has just changed its node",
+      reason: 'it is not mirrored, or has just changed its node; see "hypercore volume list"',
     });
   }
 

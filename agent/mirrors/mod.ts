@@ -22,7 +22,7 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { CopyFiles } from "./copy_files.ts";
 import { CopyNodes, type CopyNodesOptions } from "./copy_nodes.ts";
 import { copyService } from "./copy_service.ts";
-import { newsOf } from "./core/news.ts";
+import { eventsBetween } from "./core/events.ts";
 import { keepFiles } from "./file_upkeep.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 import { registerMetrics } from "./metrics.ts";
@@ -148,7 +148,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
   const stop = records.listen((value) => {
     const before = reported.get(value.id) ?? value;
     if (compareValues(value, before) < 0) return;
-    for (const text of newsOf(before, value)) note(text);
+    for (const text of eventsBetween(before, value)) note(text);
     if (isMirrored(value)) reported.set(value.id, value);
     else reported.delete(value.id);
   });

@@ -147,7 +147,9 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       if (response.volumes.some(({ id }) => id === holder.id)) continue;
       const { id, name, nodeId, nodeName: node } = holder;
       const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
-      const problem = answered.has(nodeId) ? "it has just changed its node" : "its node is unreachable";
+      const problem = answered.has(nodeId)
+        ? "it has just changed its node; list it again"
+        : "its node is unreachable";
       const mirrored = mirrorFields(volumeRecords.get(id), { core });
       response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, ...mirrored, problem }));
     }

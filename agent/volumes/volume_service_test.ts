@@ -92,5 +92,7 @@ Deno.test("a volume is listed although a node takes it over after its answer", a
     backups: { list: () => new Map() },
   } as unknown as ClusterVolumesOptions);
   const listed = await volumes.list(create(ListVolumesRequestSchema), context);
-  assert.deepEqual(listed.volumes?.map(({ problem }) => problem), ["it has just changed its node"]);
+  assert.deepEqual(listed.volumes?.map(({ problem }) => problem), [
+    "it has just changed its node; list it again",
+  ]);
 });

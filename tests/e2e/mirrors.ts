@@ -334,7 +334,9 @@ Deno.test("copies go to different zones, and are compared after a week", async (
     nodes[1].running.cluster.events.after(0).events.map(({ event }) => String(event?.value))
       .filter((text) => text.includes("differ"));
   await until("a node without a copy reports the difference", () => differences().length > 0);
-  assert.deepEqual(differences(), ['volume "one": its copies differ in 1 blocks']);
+  assert.deepEqual(differences(), [
+    'volume "one": its copies differ in 1 blocks; docs/mirrors.md has the repair',
+  ]);
 });
 
 Deno.test("a microVM fails over with its mirrored volume", async (t) => {

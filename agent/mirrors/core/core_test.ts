@@ -3,7 +3,7 @@ import { abandon, failOver, firstValue, remove } from "../../volumes/core/epochs
 import { copiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 import { MAX_LISTED_COPIES, nextChange, type Site, type Surroundings, verdictOf } from "./copy_plan.ts";
-import { newsOf } from "./news.ts";
+import { eventsBetween } from "./events.ts";
 import {
   addCopy,
   amend,
@@ -126,12 +126,12 @@ Deno.test("a group has one number of copies, which only a new request changes", 
 Deno.test("each change of the copies is one event", () => {
   const value = volume("B"), full = amend(A, { isNearlyFull: true })(value)!;
   const copy = (node: string, state: string) => `the copy of volume "v" on node "${node}" is ${state}`;
-  assert.deepEqual(newsOf(volume(""), value), [copy("b", "in sync")]);
-  assert.deepEqual(newsOf(value, volume("")), [copy("b", "given up")]);
-  assert.deepEqual(newsOf(value, promote({ from: "a", to: "b" })(value)!), [
+  assert.deepEqual(eventsBetween(volume(""), value), [copy("b", "in sync")]);
+  assert.deepEqual(eventsBetween(value, volume("")), [copy("b", "given up")]);
+  assert.deepEqual(eventsBetween(value, promote({ from: "a", to: "b" })(value)!), [
     'volume "v" of node "a" continues with the copy on node "b"',
     copy("a", "no longer in sync"),
   ]);
-  assert.match(newsOf(value, full).join(), /^volume "v": it is nearly full/);
-  assert.deepEqual(newsOf(full, full), []);
+  assert.match(eventsBetween(value, full).join(), /^volume "v": it is nearly full/);
+  assert.deepEqual(eventsBetween(full, full), []);
 });

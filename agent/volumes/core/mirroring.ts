@@ -54,7 +54,9 @@ export function mirrorWarnings(register: Register): string[] {
   if (!isMirrored(register)) return [];
   const { differingBlocks, isNearlyFull } = register.mirroring!;
   return [
-    ...differingBlocks > 0 ? [`its copies differ in ${differingBlocks} blocks`] : [],
+    ...differingBlocks > 0
+      ? [`its copies differ in ${differingBlocks} blocks; docs/mirrors.md has the repair`]
+      : [],
     ...isNearlyFull ? [`it is nearly full; run "hypercore volume set ${register.name} --size SIZE"`] : [],
   ];
 }

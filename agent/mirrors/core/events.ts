@@ -2,11 +2,11 @@ import { copiesOf, isMirrored, mirrorWarnings } from "../../volumes/core/mirrori
 import type { Register } from "../../volumes/core/register.ts";
 
 /** Returns the events for operators between two values of a volume's register. Each node derives them, so that all show them. */
-export function newsOf(before: Register, after: Register): string[] {
+export function eventsBetween(before: Register, after: Register): string[] {
   if (!isMirrored(before) || !isMirrored(after)) return [];
-  const volume = `volume "${after.name}"`, news: string[] = [];
+  const volume = `volume "${after.name}"`, events: string[] = [];
   if (before.holder !== after.holder) {
-    news.push(
+    events.push(
       `${volume} of node "${before.holderName}" continues with the copy on node "${after.holderName}"`,
     );
   }
@@ -19,8 +19,8 @@ export function newsOf(before: Register, after: Register): string[] {
       : copiesOf(after).some(({ nodeName }) => nodeName === node)
       ? "no longer in sync"
       : "given up";
-    news.push(`the copy of ${volume} on node "${node}" is ${state}`);
+    events.push(`the copy of ${volume} on node "${node}" is ${state}`);
   }
   const warnings = mirrorWarnings(after).filter((text) => !mirrorWarnings(before).includes(text));
-  return [...news, ...warnings.map((text) => `${volume}: ${text}`)];
+  return [...events, ...warnings.map((text) => `${volume}: ${text}`)];
 }
