@@ -74,6 +74,7 @@ function kindOf(argument = ""): string | undefined {
   return Object.entries(NAME_KINDS).find(([, names]) => (names as readonly string[]).includes(argument))?.[0];
 }
 
+/** zsh runs this script too, and reserves the variables `path`, `commands` and `words`. */
 function bash(entries: readonly Entry[]): string {
   const cases = entries.map((entry) => {
     const commands = entry.commands.map(({ name }) => name).join(" ");
@@ -81,32 +82,32 @@ function bash(entries: readonly Entry[]): string {
     const values = entry.flags.filter(({ takesValue }) => takesValue).map(({ name, kind = "" }) =>
       `${name}=${kind}`
     );
-    return `    ${quote(entry.path)}) kind=${entry.kind ?? ""} commands=${quote(commands)} flags=${
+    return `    ${quote(entry.path)}) kind=${entry.kind ?? ""} verbs=${quote(commands)} flags=${
       quote(`${flags} --help`)
     }\n      values=${quote(values.join(" "))} ;;`;
   });
   const paths = entries.filter(({ path }) => path !== "").map(({ path }) => quote(path)).join(" | ");
   return `_hypercore() {
-  local line=\${COMP_LINE:0:COMP_POINT} path= word kind= commands= flags= values= words=
+  local line=\${COMP_LINE:0:$COMP_POINT} called= word kind= verbs= flags= values= choices=
   local current=\${line##*[[:space:]]} previous=\${COMP_WORDS[COMP_CWORD-1]}
-  for word in "\${COMP_WORDS[@]:1:COMP_CWORD-1}"; do
-    case "\${path:+$path }$word" in
-      ${paths}) path="\${path:+$path }$word" ;;
+  for word in "\${COMP_WORDS[@]:1:$((COMP_CWORD-1))}"; do
+    case "\${called:+$called }$word" in
+      ${paths}) called="\${called:+$called }$word" ;;
     esac
   done
-  case $path in
+  case $called in
 ${cases.join("\n")}
   esac
   for word in $(echo "$values"); do
-    if [[ $word == "$previous="* ]]; then kind=\${word#*=} commands=; fi
+    if [[ $word == "$previous="* ]]; then kind=\${word#*=} verbs=; fi
   done
   COMPREPLY=()
   case $current$kind in
-    -*) words=$flags ;;
+    -*) choices=$flags ;;
     *files) compopt -o filenames 2>/dev/null; COMPREPLY=($(compgen -f -- "$current")); return ;;
-    *) words="$commands \${kind:+$("\${COMP_WORDS[0]}" names "$kind" 2>/dev/null)}" ;;
+    *) choices="$verbs \${kind:+$("\${COMP_WORDS[0]}" names "$kind" 2>/dev/null)}" ;;
   esac
-  COMPREPLY=($(compgen -W "$words" -- "$current"))
+  COMPREPLY=($(compgen -W "$choices" -- "$current"))
   # Bash replaces only the part after the last colon.
   if [[ $current == *:* && \${COMP_WORDBREAKS-} == *:* ]]; then
     COMPREPLY=("\${COMPREPLY[@]#"\${current%"\${current##*:}"}"}")

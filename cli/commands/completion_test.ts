@@ -1,6 +1,10 @@
 import assert from "node:assert/strict";
+import { basename } from "node:path";
+import { runCommand } from "../../runtime/lib/command.ts";
+import { DEADLINE_MS } from "../../tests/support/until.ts";
 import { type FakeApi, serveFakeApi } from "../testing/fake_api.ts";
 import { runCli } from "../testing/run_cli.ts";
+import { installedFiles } from "./install/layout.ts";
 
 /** Returns what bash proposes at the end of each line. `names KIND` prints the names in `found`. */
 async function proposals(lines: readonly string[], found: Record<string, string>): Promise<string[]> {
@@ -36,6 +40,38 @@ Deno.test("bash proposes commands, flags and the names that a command takes", as
   const found = { workloads: "db web web-2", nodes: "n1 n2", apps: "shop", images: "app:1 app:2" };
   assert.deepEqual(await proposals(Object.keys(expected), found), Object.values(expected));
 });
+
+/** Scripts that complete and run each of their arguments as a command line, with the installed files in the working directory. */
+const TYPISTS = {
+  zsh: `zmodload zsh/zpty; zpty shell zsh -f
+    zpty -w shell 'fpath=($PWD $fpath); autoload compinit; compinit -u -D'
+    for line in $0 $@; zpty -w shell "$line\t"
+    zpty -w shell exit; zpty -r shell`,
+  fish: `source hypercore.fish
+    for line in $argv; eval (string replace -r '[^ ]*$' '' $line) (complete -C $line | cut -f1); end`,
+};
+
+for (const [shell, typist] of Object.entries(TYPISTS)) {
+  Deno.test(`${shell} completes commands, flags and names, from the first TAB on`, async () => {
+    await using stack = new AsyncDisposableStack();
+    const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+    const file = installedFiles({ prefix: "", unitDir: "" }).find(({ path }) => path.includes(shell))!;
+    const program =
+      '#!/bin/sh\ncase $1 in completion) cat script ;; names) echo web ;; *) echo "$*" >>called ;; esac';
+    await Deno.writeTextFile(`${dir}/${basename(file.path)}`, file.text);
+    await Deno.writeTextFile(`${dir}/script`, (await runCli(["completion", shell])).out);
+    await Deno.writeTextFile(`${dir}/hypercore`, program, { mode: 0o755 });
+    const lines = ["memb", "image loa", "logs --foll", "stop w"].map((text) => `hypercore ${text}`);
+    const env = ["-i", "-C", dir, `HOME=${dir}`, `PATH=${dir}:/usr/bin:/bin`];
+    const { stderr } = await runCommand({
+      program: "env",
+      args: [...env, shell, "-c", typist, ...lines],
+      timeoutMs: DEADLINE_MS,
+    });
+    assert.equal(stderr, "");
+    assert.equal(await Deno.readTextFile(`${dir}/called`), "members\nimage load\nlogs --follow\nstop web\n");
+  });
+}
 
 Deno.test("scripts for zsh and fish contain every command and flag, and hidden commands are missing", async () => {
   for (const shell of ["zsh", "fish"]) {

@@ -52,7 +52,8 @@ export function installedFiles(layout: Layout, { join }: { join?: string } = {})
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
     {
       path: `${share}/zsh/${zshFolder}/_hypercore`,
-      text: "#compdef hypercore\nsource <(hypercore completion zsh)\n",
+      // zsh runs this file at the first TAB, which its last line answers.
+      text: "#compdef hypercore\nsource <(hypercore completion zsh)\n_bash_complete -F _hypercore\n",
     },
     {
       path: `${share}/fish/vendor_completions.d/hypercore.fish`,
