@@ -1,6 +1,7 @@
 import { dirname } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
+import { CommandError, exitCode } from "./exit.ts";
 
 /**
  * Interface between the commands and the operating system: streams, terminal, environment variables, files and signals. Tests
@@ -90,7 +91,11 @@ async function writeAll(stream: typeof Deno.stdout, text: string | Uint8Array): 
   try {
     while (rest.length > 0) rest = rest.subarray(await stream.write(rest));
   } catch (error) {
-    if (!(error instanceof Deno.errors.BrokenPipe)) throw error;
+    if (!(error instanceof Deno.errors.BrokenPipe)) {
+      throw new CommandError(`Cannot write the output: ${(error as Error).message}`, exitCode.failed, {
+        cause: error,
+      });
+    }
     Deno.exit(exitOnBrokenPipe);
   }
 }

@@ -63,6 +63,11 @@ resolve_cache() {
   cache=$physical
 }
 
+check_payload() {
+  sum=$(tail -c "+$payload_offset" -- "$0" | sha256sum) || fail "cannot read $0"
+  [ "${sum%% *}" = "$payload_sha256" ] || fail "$0 is damaged: its payload does not have the hash it was built with"
+}
+
 unpack() {
   old_umask=$(umask)
   umask 077
@@ -70,8 +75,7 @@ unpack() {
   fresh=$(mktemp -d "$cache/.new.XXXXXX" 2>/dev/null) || fail "cannot write to the cache $cache (disk full?); $hint"
   trap 'rm -rf -- "$fresh"' EXIT
   trap 'exit 130' INT TERM HUP
-  sum=$(tail -c "+$payload_offset" -- "$0" | sha256sum) || fail "cannot read $0"
-  [ "${sum%% *}" = "$payload_sha256" ] || fail "$0 is damaged: its payload does not have the hash it was built with"
+  check_payload
   tail -c "+$payload_offset" -- "$0" 2>/dev/null | gzip -dc 2>/dev/null | tar -xpf - --no-same-owner -C "$fresh" 2>/dev/null ||
     fail "cannot unpack to the cache $cache (disk full?); $hint"
   is_unpacked "$fresh" || fail "cannot unpack to the cache $cache: files are missing (disk full?)"
@@ -102,6 +106,8 @@ prune() {
 resolve_cache
 dir=$cache/$id
 is_unpacked "$dir" || unpack
+# This command copies the file, whose damage an unpacked copy would hide.
+[ "${1:-}" != install ] || check_payload
 [ -x "$dir/hypercore" ] || fail "cannot run from the cache $cache: it is mounted noexec; $hint"
 
 export HYPERCORE_EXECUTABLE="$0" DENO_DIR="$dir/deno" DENO_NO_UPDATE_CHECK=1

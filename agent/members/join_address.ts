@@ -41,10 +41,19 @@ export function parseJoin(text: string): JoinAddress[] {
     if (!isPort && !address.endsWith("]")) throw new Error(`"${address}" has a port outside 1 to 65535`);
     if (at < 0) return { address };
     const secret = part.slice(0, at);
-    if (!secret.startsWith(JOIN_TOKEN_PREFIX)) return { address, key: parseGossipKey(secret) };
+    if (!secret.startsWith(JOIN_TOKEN_PREFIX)) return { address, key: keyInsteadOfToken(secret) };
     parseJoinToken(secret);
     return { address, token: secret };
   });
+}
+
+function keyInsteadOfToken(secret: string): Uint8Array {
+  try {
+    return parseGossipKey(secret);
+  } catch (cause) {
+    const hint = `A join token begins with ${JOIN_TOKEN_PREFIX}; "hypercore join-token create" prints one`;
+    throw new Error(`${(cause as Error).message}. ${hint}`, { cause });
+  }
 }
 
 /** Parses a gossip key: 16, 24 or 32 bytes in base64. Throws an Error that does not contain the key. */

@@ -115,6 +115,17 @@ Deno.test("the build is one self-contained executable", async (t) => {
       const { code, err } = await command(bad, ["version"], { HYPERCORE_CACHE_DIR: join(dir, "c") });
       assert.equal(code, 126);
       assert.match(err, /is damaged: its payload does not have the hash/);
+      const unpackedCache = { HYPERCORE_CACHE_DIR: join(dir, "b") };
+      assert.match(
+        (await command(bad, ["install", "--root", join(dir, "bad-root")], unpackedCache)).err,
+        /is damaged/,
+      );
+    });
+    await t.step("output to a full disk is reported in one line", async () => {
+      const env = { HYPERCORE_CACHE_DIR: join(dir, "b") };
+      const { code, err } = await command("sh", ["-c", '"$0" version >/dev/full', hypercore], env);
+      assert.equal(code, 1);
+      assert.match(err, /^hypercore: Cannot write the output: No space left.*$/);
     });
     await t.step("it works from PATH, through a symbolic link and without HOME", async () => {
       await Deno.symlink(hypercore, join(dir, "hc"));

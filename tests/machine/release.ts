@@ -86,6 +86,10 @@ Deno.test("the package is all that an empty machine needs", async (t) => {
     );
     assert.doesNotMatch(left, /hypercore/);
   });
+  await step(t, "the package is refused where an installed file would hide it", async () => {
+    const installing = machine.run("touch /usr/local/bin/hypercore; dpkg --install hypercore_*.deb");
+    await assert.rejects(installing, /would hide the package/);
+  });
 });
 
 Deno.test("two releases of one commit are identical", async () => {

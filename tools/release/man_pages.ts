@@ -49,5 +49,8 @@ function item(term: string, text: string): string {
 
 /** Escapes what roff would take for a command, or print as a hyphen. */
 function escaped(text: string): string {
-  return text.replaceAll("\\", "\\e").replaceAll("-", "\\-").replace(/^[.']/gm, "\\&$&");
+  return text.replaceAll("\\", "\\e").replaceAll("-", "\\-").replaceAll("…", "...").replace(
+    /^[.']/gm,
+    "\\&$&",
+  );
 }

@@ -7,6 +7,7 @@ import { execFileSync } from "node:child_process";
 import { writeFileSync } from "node:fs";
 import { dirname } from "node:path";
 import {
+  DEFAULT_LAYOUT,
   executablePath,
   installedFiles,
   PACKAGE_LAYOUT,
@@ -21,6 +22,17 @@ import { manPages } from "./man_pages.ts";
 const EXECUTABLE = executablePath(PACKAGE_LAYOUT);
 const LAYOUT_FLAGS = `--prefix ${PACKAGE_LAYOUT.prefix} --unit-dir ${PACKAGE_LAYOUT.unitDir}`;
 
+/** The executable and the unit of `hypercore install` would take precedence over those of the package. */
+const PREINST = `#!/bin/sh
+set -e
+if [ "$1" = install ] && [ -e ${executablePath(DEFAULT_LAYOUT)} ]; then
+  echo 'hypercore: ${
+  executablePath(DEFAULT_LAYOUT)
+} would hide the package; first run "hypercore uninstall --force", which keeps settings, data and containers' >&2
+  exit 1
+fi
+`;
+
 /** As with Debian's own packages, a service that does not start leaves the package installed. */
 const POSTINST = `#!/bin/sh
 set -e
@@ -28,7 +40,7 @@ set -e
 if [ -z "$2" ]; then
   { [ ! -x /usr/sbin/policy-rc.d ] || /usr/sbin/policy-rc.d ${SERVICE} start; } &&
     ${EXECUTABLE} install ${LAYOUT_FLAGS} \${HYPERCORE_JOIN:+--join "$HYPERCORE_JOIN"} </dev/null ||
-    echo "hypercore: the agent is not ready; to try again, run: hypercore install" >&2
+    echo "hypercore: the agent is not ready; to try again, run: hypercore install\${HYPERCORE_JOIN:+ --join TOKEN@ADDRESS}" >&2
 elif [ -d /run/systemd/system ]; then
   systemctl daemon-reload
   deb-systemd-invoke try-restart ${SERVICE} || echo "hypercore: the agent is not ready; see: journalctl -u hypercore" >&2
@@ -84,6 +96,7 @@ function writeControl(): void {
     0,
   );
   write("/DEBIAN/md5sums", run("md5sum", ...files));
+  write("/DEBIAN/preinst", PREINST, 0o755);
   write("/DEBIAN/postinst", POSTINST, 0o755);
   write("/DEBIAN/prerm", PRERM, 0o755);
   write(

@@ -1,9 +1,10 @@
+import { existsSync } from "node:fs";
 import { type Client, ConnectError } from "@connectrpc/connect";
 import { ClusterAdminService, type Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { asRoot } from "../../client/ssh.ts";
-import { CommandError, exitCode } from "../../exit.ts";
+import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
@@ -39,6 +40,10 @@ interface Addition {
 /** Runs `hypercore node add USER@HOST`: copies the executable there, runs `install --join`, and waits until the node is a live member. */
 export async function nodeAdd(destination: SshDestination, options: NodeAddOptions, io: Io): Promise<number> {
   const action = `Cannot add "${destination.login}"`;
+  // ssh only warns of it.
+  if (options.sshKey !== undefined && !existsSync(options.sshKey)) {
+    throw new UsageError(`--ssh-key: there is no file "${options.sshKey}"`);
+  }
   const { bytes } = await readCandidate(options.binary ?? ownExecutable(io, versionInfo().build));
   const api = connectApi(options, io);
   const cluster = api.client(ClusterAdminService);

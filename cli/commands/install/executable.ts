@@ -62,6 +62,9 @@ export interface Candidate {
 export async function readCandidate(path: string, expected?: string): Promise<Candidate> {
   try {
     if (!(await Deno.stat(path)).isFile) throw new Error("it is not a file");
+    if (path.endsWith(".deb")) {
+      throw new Error("it is a package; name the release's executable, hypercore-linux-…");
+    }
     const bytes = await Deno.readFile(path);
     const sha256 = createHash("sha256").update(bytes).digest("hex");
     if (expected === undefined || sha256 === expected) return { bytes, sha256 };

@@ -100,7 +100,8 @@ export async function install(
   const lack = machine.root === "" && steps.length > 0 ? await missingForCopies() : undefined;
   if (lack !== undefined) await io.out(`this node can hold no volume with copies: ${lack}\n`);
   if (await serviceState(machine) === undefined) {
-    await io.out("installed; systemd does not run here, so start the agent with: hypercore agent\n");
+    const start = `sh -ac '. ${SETTINGS_PATH}; exec hypercore agent'`;
+    await io.out(`installed; systemd does not run here, so start the agent with: ${start}\n`);
     return exitCode.ok;
   }
   await checkAgent(machine);
@@ -221,8 +222,8 @@ function settingsToJoin(
   if (present !== undefined && wanted === present) return undefined;
   if (!existsSync(`${machine.root}${dataDir}/${SECRETS_FILE}`)) return wanted;
   throw new CommandError(
-    "Cannot join: this machine is a node already, of a cluster or on its own. To start anew, " +
-      `stop its workloads and its agent, and delete ${dataDir}, which has its keys and volumes`,
+    `Cannot join: "${Deno.hostname()}" is a node already; "hypercore members" there shows its cluster. Only if that is the wrong one, ` +
+      `stop its workloads and its agent, and delete its ${dataDir}, which has its keys and volumes`,
   );
 }
 

@@ -101,7 +101,7 @@ Deno.test("install starts the service once, and keeps the user's settings", asyn
   Deno.writeTextFileSync(`${machine.root}/var/lib/hypercore/cluster.keyring`, "");
   await assert.rejects(
     machine.run(install, { binary, join: "n2" }),
-    /Cannot join: this machine is a node already/,
+    /Cannot join: ".+" is a node already/,
   );
   assert.equal(machine.read("/etc/default/hypercore"), "HYPERCORE_LOG_LEVEL=debug\n");
   assert.equal(machine.calls.length, 2);
@@ -126,7 +126,10 @@ Deno.test("an executable that cannot be written is named in the error", async ()
 
 Deno.test("install without systemd only writes files", async () => {
   using machine = new FakeMachine({ hasSystemd: false });
-  assert.match(await machine.run(install, { binary: machine.build("1.0.0") }), /systemd does not run here/);
+  assert.match(
+    await machine.run(install, { binary: machine.build("1.0.0") }),
+    /systemd does not run here.* \/etc\/default\/hypercore; exec hypercore agent/,
+  );
   assert.deepEqual(machine.calls, []);
 });
 
@@ -312,6 +315,14 @@ Deno.test("beside the Debian package, no command replaces or hides its files", a
   assert.match(await machine.run(install, { binary }), /of the package hypercore\nnothing to change/);
   await assert.rejects(machine.run(upgrade, { binary }), /apt-get install/);
   await assert.rejects(machine.run(uninstall, {}), /apt-get remove/);
+});
+
+Deno.test("a package is not taken for an executable", async () => {
+  using machine = new FakeMachine();
+  await machine.run(install, { binary: machine.build("1.0.0") });
+  const binary = `${machine.root}/hypercore.deb`;
+  Deno.writeTextFileSync(binary, "!<arch>\ndebian-binary");
+  await assert.rejects(machine.run(upgrade, { binary }), /it is a package; name the release's executable/);
 });
 
 Deno.test("missing programs are reported by their Debian packages", () => {

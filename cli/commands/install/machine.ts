@@ -222,7 +222,9 @@ export async function readAgentSettings(read: (path: string) => string | undefin
   } catch (error) {
     if (error instanceof CommandError) throw error;
     const reason = reasonOf(error).split("\n")[0];
-    throw new CommandError(`Cannot use the settings of "${SETTINGS_PATH}": ${reason}`, 1, { cause: error });
+    throw new CommandError(`Cannot use the settings of "${SETTINGS_PATH}": ${reason}; correct that file`, 1, {
+      cause: error,
+    });
   }
 }
 

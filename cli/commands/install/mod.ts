@@ -19,6 +19,11 @@ function joinAddress(given: string, io: Io): string {
   return text.replace(/\s/g, "");
 }
 
+function absolutePath(text: string): string {
+  if (!text.startsWith("/")) throw new Error(`"${text}" must be an absolute path`);
+  return text;
+}
+
 function checksum(text: string): string {
   if (!/^[0-9a-f]{64}$/i.test(text)) throw new Error("it must be 64 hexadecimal digits, as sha256sum prints");
   return text.toLowerCase();
@@ -71,11 +76,15 @@ function addLayoutOptions(command: Command) {
   return command
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(
-      onlyFlag(new Option("--prefix <dir>", "directory of bin and share").default(DEFAULT_LAYOUT.prefix)),
+      onlyFlag(
+        parsed("--prefix <dir>", "directory of bin and share", absolutePath).default(DEFAULT_LAYOUT.prefix),
+      ),
     )
     .addOption(
       onlyFlag(
-        new Option("--unit-dir <dir>", "directory of the systemd unit").default(DEFAULT_LAYOUT.unitDir),
+        parsed("--unit-dir <dir>", "directory of the systemd unit", absolutePath).default(
+          DEFAULT_LAYOUT.unitDir,
+        ),
       ),
     )
     .addOption(onlyFlag(new Option("--root <dir>", "directory that stands for /, to build packages")));
