@@ -1,6 +1,6 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { invocation } from "../../e2e/deno_args.ts";
-import { LiveAgent } from "../../e2e/live_agent.ts";
+import { API_PORT, LiveAgent } from "../../e2e/live_agent.ts";
 import { TestDocker } from "../../support/docker.ts";
 import { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";
@@ -15,21 +15,40 @@ const IDLE_MS = 90_000;
 /** Prints the duration of a command in microseconds, without the time to enter its namespace. */
 const TIMED = 'began=${EPOCHREALTIME/[.,]}; "$@" >/dev/null && echo $((${EPOCHREALTIME/[.,]} - began))';
 
+const FETCH = `await (await fetch("http://127.0.0.1:${API_PORT}/")).text();`;
+/** Programs that show Deno's share of `ps`. Commander needs `node:process`, and the stored code `node:vm`. */
+const CONTROLS = {
+  "an empty program": "",
+  "one `fetch`": FETCH,
+  "one `fetch`, and Node's modules": `import "node:process"; import "node:vm"; ${FETCH}`,
+};
+
 /** Compares short commands as whole processes with Docker's, on a node with one container. */
 export async function commands(owned: AsyncDisposableStack): Promise<Comparison[]> {
   if (!hasExecutable()) return [];
   const { agent, docker } = await startSystems(owned);
   await agent.ok("spawn", IMAGE_NAME, "--name", "idle", "--", ...IDLE);
   await docker.ok("run", "--detach", "--name", "idle", IMAGE_NAME, ...IDLE);
-  return [
-    { args: ["ps"], target: 2.5 },
+  const ps = { args: ["ps"], target: 2.5 };
+  const controls = Object.entries(CONTROLS).map(([name, text], i) => {
+    const file = `${agent.dir}/control${i}.js`;
+    Deno.writeTextFileSync(file, `${text} Deno.exit();`);
+    return {
+      ...ps,
+      name: `control of \`ps\`: ${name}`,
+      words: [Deno.execPath(), "run", "-A", "--no-config", file],
+    };
+  });
+  const own = [
+    ps,
     { args: ["logs", "idle"], target: 3 },
     { args: ["exec", "idle", "true"], target: 1.5 },
     { args: ["run", "--rm", IMAGE_NAME, "true"], target: 0.9 },
-  ].map(({ args, target }) => ({
-    title: `\`${args[0]}\`, ms`,
+  ].map((each) => ({ ...each, name: `\`${each.args[0]}\``, words: invocation(each.args).flat() }));
+  return [...own, ...controls].map(({ name, words, args, target }) => ({
+    title: `${name}, ms`,
     isTime: true,
-    own: () => durationMs(agent.host, { words: invocation(args).flat(), env: agent.cliEnv() }),
+    own: () => durationMs(agent.host, { words, env: agent.cliEnv() }),
     peers: [{
       name: "Docker",
       load: () => durationMs(docker.host, { words: [docker.program, ...args], env: docker.cliEnv }),
