@@ -15,6 +15,7 @@ import type { ListedCopy } from "../cluster/core/reads.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
+import { evictLocal } from "../placement/eviction.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
 import type { Lock, LockConflict, Locks } from "../placement/locks.ts";
 import type { Placer } from "../placement/placer.ts";
@@ -432,16 +433,19 @@ export class ClusterMoves {
   }
 
   /**
-   * Stops a node's copy of a workload if the copy's generation is lower than `generation`. Returns whether the workload itself was
+   * Stops a node's copy of a workload, as {@linkcode evictLocal} does there. Returns whether the workload itself was
    * stopped permanently in the meantime.
    */
   async evict(
     { id, nodeId }: Pick<Movable, "id" | "nodeId">,
-    { generation, signal, by }: MoveOptions & { generation: number },
+    { generation, remainingNodeId = "", signal, by }: MoveOptions & {
+      generation: number;
+      remainingNodeId?: string;
+    },
   ): Promise<boolean> {
-    const { nodeId: selfId, manager, core, network, identity } = this.#options;
+    const { nodeId: selfId, core, network, identity } = this.#options;
+    const request = { id, generation: BigInt(generation), remainingNodeId };
     if (nodeId !== selfId) {
-      const request = { id, generation: BigInt(generation) };
       const command = { call: "PeerService/Evict", id, generation, to: nodeId } as const;
       const { stopped } = await network.peer(nodeId).evict(request, {
         signal,
@@ -450,9 +454,7 @@ export class ClusterMoves {
       });
       return stopped || core.isStopped(id);
     }
-    if (manager.list().some((each) => each.id === id && each.record.generation < generation)) {
-      await manager.stop(id);
-    }
+    await evictLocal(this.#options, request);
     return core.isStopped(id);
   }
 

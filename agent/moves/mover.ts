@@ -168,7 +168,12 @@ export class Mover {
       // Without the old copy, the new one is all that is left of the workload.
       if (!isKept && this.#cluster.generation(workload) !== undefined) {
         // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
-        const all = { generation: Number.MAX_SAFE_INTEGER, signal: new AbortController().signal, by };
+        const all = {
+          generation: Number.MAX_SAFE_INTEGER,
+          remainingNodeId: workload.nodeId,
+          signal: new AbortController().signal,
+          by,
+        };
         await this.#cluster.evict({ ...workload, nodeId: node.id }, all).catch((error) => {
           reason += `; the copy there may be left: ${reasonOf(error)}`;
         });

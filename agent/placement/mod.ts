@@ -142,6 +142,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     peerApis: [peerApi(PeerService, {
       methods: peerService({
         core,
+        states,
         local,
         manager,
         images,

@@ -4,7 +4,6 @@ import type { PeerService, PlaceRequest } from "../../proto/gen/hypercore/v1/pee
 import type { SpawnEventSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { SignedCalls } from "../beacon/signed_calls.ts";
-import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import type { Images } from "../images/images.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { callerOf } from "../peer/mod.ts";
@@ -13,7 +12,7 @@ import type { RecordStore } from "../records/records.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import { parseImage } from "../spec/mod.ts";
 import { pullProgress } from "../workloads/convert.ts";
-import type { WorkloadManager } from "../workloads/manager.ts";
+import { type EvictionOptions, evictLocal } from "./eviction.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { Locks } from "./locks.ts";
 
@@ -27,11 +26,9 @@ const MAX_LOCK_TEXT = 512;
 const MAX_LEASE_MS = 60_000;
 
 /** Dependencies of {@linkcode peerService}. */
-export interface PeerServiceOptions {
+export interface PeerServiceOptions extends EvictionOptions {
   signedCalls: Pick<SignedCalls, "require">;
-  core: ClusterCore;
   local: LocalNode;
-  manager: WorkloadManager;
   images: Pick<Images, "ensure">;
   locks: Pick<Locks, "handle">;
   records: Pick<RecordStore, "merge">;
@@ -70,12 +67,10 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       await options.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
       return {};
     },
-    async evict({ id, generation, graceMs }, context) {
+    async evict(request, context) {
+      const { id, generation } = request;
       signedCalls.require({ call: "PeerService/Evict", id, generation: Number(generation) }, context);
-      const workload = manager.list().find((each) => each.id === id);
-      if (workload !== undefined && BigInt(workload.record.generation) < generation) {
-        await manager.stop(id, { graceMs });
-      }
+      await evictLocal(options, request);
       return { stopped: core.isStopped(id) };
     },
     async fetchRequest({ id }) {

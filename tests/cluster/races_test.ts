@@ -59,6 +59,22 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
       () => nodes.every(({ running: { cluster } }) => cluster.view.spawned(id)?.node === node),
     );
 
+  await t.step("a mover with an outdated view does not end the last copy", async () => {
+    const { id } = await spawn(n1, { node: "n1" });
+    await knownOn(id, "n1");
+    const { core } = n3.running.cluster, find = core.find, outdated = core.find(id);
+    const request = { id, to: "n2", minUptimeMs: 0 } as never;
+    for await (const { step } of n3.running.methods(ClusterAdminService).move(request, callContext(signal))) {
+      if (step !== "started") continue;
+      core.find = () => outdated;
+      await until("n1 has ended its duplicate", async () => !(await copies(id)).includes("n1"));
+      break;
+    }
+    core.find = find;
+    assert.deepEqual(await copies(id), ["n2"]);
+    await n2.running.calls.stop(id);
+  });
+
   await t.step("a name spawned concurrently through two nodes is assigned once", async () => {
     for (let i = 0; i < 10; i++) {
       const name = `web-${i}`;
