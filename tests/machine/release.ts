@@ -64,7 +64,7 @@ Deno.test("the package is all that an empty machine needs", async (t) => {
     const command = readmeCommand(".deb");
     await useRegistry(machine);
     await machine.put([/hypercore_\S+\.deb/.exec(command)![0]], { from: RELEASE, to: "/root" });
-    await machine.run(answeringYes(command));
+    assert.match(await machine.run(answeringYes(command)), /the agent is ready/);
     await reachNginx(machine);
   });
   await step(t, "apt replaces the package and the agent, while nginx keeps running", async () => {

@@ -33,11 +33,12 @@ export async function checkReadsData(
 
 async function askVersion(path: string, shown: string): Promise<Partial<VersionInfo>> {
   let reason = 'it does not answer to "version --json"';
+  const signal = AbortSignal.timeout(START_TIMEOUT_MS);
   try {
     const command = new Deno.Command(path, {
       args: ["version", "--json"],
       stdin: "null",
-      signal: AbortSignal.timeout(START_TIMEOUT_MS),
+      signal,
     });
     const { success, stdout, stderr } = await command.output();
     if (success) {
@@ -47,6 +48,9 @@ async function askVersion(path: string, shown: string): Promise<Partial<VersionI
     reason = new TextDecoder().decode(stderr).split("\n")[0] || reason;
   } catch (error) {
     if (!(error instanceof SyntaxError)) reason = (error as Error).message;
+  }
+  if (signal.aborted) {
+    reason = `it has not started in ${START_TIMEOUT_MS / 1_000} s; try again when the machine is less busy`;
   }
   throw new CommandError(`Cannot use "${shown}": ${reason}`);
 }
