@@ -28,7 +28,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "gossip/net/unauthenticated_connections.ts",
   ],
   "agent/dashboard": ["proto"],
-  "agent/peer/handshake": [],
+  "agent/peer/handshake": ["runtime/deno/tls_connect.ts"],
   "agent/records/core": ["gossip/random.ts"],
   "gossip": [],
   "runtime": ["proto"],

@@ -42,7 +42,10 @@ Deno.test("a machine is added and used over ssh", async (t) => {
   await step(t, "a failed node add leaves no valid token and no upload", async () => {
     await Deno.writeTextFile(`${machine.dir}/broken`, "");
     const { code, err } = await add();
-    assert.match(err, /Cannot run "systemctl enable.*\n.*"hypercore install" has failed there\n$/);
+    assert.match(
+      err,
+      /Cannot run "systemctl enable.*": Job failed .*\n.*"hypercore install" has failed there\n$/,
+    );
     assert.equal(code, 1);
     await assertTidy();
     await Deno.remove(`${machine.dir}/broken`);

@@ -40,7 +40,10 @@ export async function sshMachine(agent: LiveAgent): Promise<SshMachine> {
   );
   const deno = invocation([]).flat().map((word) => `'${word}'`);
   await script("hypercore", `${cache.join(" ")} HYPERCORE_EXECUTABLE=$0 exec ${deno.join(" ")} "$@"`);
-  await script("systemctl", `[ "$1" != enable ] || [ ! -e ${dir}/broken ]`);
+  await script(
+    "systemctl",
+    `[ "$1" != enable ] || [ ! -e ${dir}/broken ] || ! printf 'Created symlink a\\nJob failed\\n' >&2`,
+  );
   await script(
     "ssh",
     `exec /usr/bin/ssh -F none -i ${dir}/key -o UserKnownHostsFile=${dir}/known -o StrictHostKeyChecking=accept-new -o BatchMode=yes "$@"`,

@@ -36,9 +36,11 @@ export async function installFile(machine: Machine): Promise<void> {
   await useRegistry(machine);
   await machine.put(["hypercore-linux-amd64"], { from: RELEASE, to: "/root" });
   const screen = await machine.run(
-    `${readmeCommand("chmod")}; ${answeringYes(readmeCommand("hypercore install"))}`,
+    `${readmeCommand("chmod")}; ${
+      answeringYes(readmeCommand("hypercore install"))
+    } || journalctl -u hypercore`,
   );
-  assert.match(screen, /required: containerd[^]*\[y\/N\][^]*the agent is ready/);
+  assert.match(screen, /required: containerd[^]*\[y\/N\][^]*the agent is ready/, screen);
   assert.doesNotMatch(screen, /no volume with copies/);
 }
 

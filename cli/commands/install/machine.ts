@@ -40,7 +40,9 @@ export async function systemctl(args: readonly string[]): Promise<string> {
   const output = await new Deno.Command("systemctl", { args: [...args], stdin: "null" }).output();
   const text = (bytes: Uint8Array) => new TextDecoder().decode(bytes).trim();
   if (output.success) return text(output.stdout);
-  const reason = text(output.stderr).split("\n")[0];
+  // `enable` and `disable` first report their links.
+  const reason = text(output.stderr).split("\n").find((line) => !/^(Created symlink|Removed) /.test(line)) ??
+    "it has failed";
   throw new CommandError(
     `Cannot run "systemctl ${args.join(" ")}": ${reason} ("journalctl -u hypercore" says why)`,
   );
