@@ -21,5 +21,5 @@ export async function checkDataFormat(dataDir: string, supported: number = FORMA
 export async function markDataFormat(dataDir: string): Promise<void> {
   if (await readDataFormat(dataDir) === `${FORMATS.data}`) return;
   await checkDataFormat(dataDir);
-  await writeAtomically(`${dataDir}/${FORMAT_FILE}`, `${FORMATS.data}\n`, { mode: 0o644 });
+  await writeAtomically(`${dataDir}/${FORMAT_FILE}`, `${FORMATS.data}\n`);
 }
