@@ -38,9 +38,9 @@ export async function installFile(machine: Machine): Promise<void> {
   const screen = await machine.run(
     `${readmeCommand("chmod")}; ${
       answeringYes(readmeCommand("hypercore install"))
-    } || journalctl -u hypercore`,
+    } || { journalctl -u hypercore; exit 1; }`,
   );
-  assert.match(screen, /required: containerd[^]*\[y\/N\][^]*the agent is ready/, screen);
+  assert.match(screen, /required: containerd[^]*\[y\/N\][^]*the agent is ready/);
   assert.doesNotMatch(screen, /no volume with copies/);
 }
 
