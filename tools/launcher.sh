@@ -65,7 +65,7 @@ resolve_cache() {
 
 check_payload() {
   sum=$(tail -c "+$payload_offset" -- "$0" | sha256sum) || fail "cannot read $0"
-  [ "${sum%% *}" = "$payload_sha256" ] || fail "$0 is damaged: its payload does not have the hash it was built with"
+  [ "${sum%% *}" = "$payload_sha256" ] || fail "$0 is damaged: its payload does not have the hash it was built with; get the file again"
 }
 
 unpack() {
