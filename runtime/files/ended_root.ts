@@ -2,7 +2,7 @@ import { relative } from "node:path";
 import { helperEnvironment, killChild, runCommand } from "../lib/command.ts";
 import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
 import type { ContainerRoot } from "./file_access.ts";
-import { type FileReferences, PathError } from "./file_references.ts";
+import { type ForeignTrees, PathError } from "./foreign_trees.ts";
 import { hostRoot, requireTar } from "./host_root.ts";
 
 /** Where the files are put together: a directory that each machine has, and that contains none of them. */
@@ -23,19 +23,19 @@ interface Parts {
  */
 export async function openEndedRoot(
   { snapshot, mounts }: Parts,
-  references: FileReferences,
+  trees: ForeignTrees,
 ): Promise<ContainerRoot> {
   await requireTar();
   using stack = new DisposableStack();
   const pid = await holdNamespace(stack);
-  using node = references.openPath(`/proc/${pid}/root`);
+  using node = trees.openRoot(`/proc/${pid}/root`);
   await mountLayers(pid, snapshot);
-  const root = stack.use(references.open(node, STAGE));
+  const root = stack.use(node.openInRoot(STAGE));
   for (const each of mounts) {
-    using base = references.open(node, each.base);
-    using source = references.openWithoutLinks(`./${each.subpath}`, base);
+    using base = node.openInRoot(each.base);
+    using source = base.open(`./${each.subpath}`);
     try {
-      using target = references.open(root, each.destination);
+      using target = root.openInRoot(each.destination);
       await mount(pid, ["--rbind", source.path, target.path]);
     } catch (error) {
       // The mount point was in memory, such as below /dev.
@@ -44,7 +44,7 @@ export async function openEndedRoot(
   }
   // From there, `..` leads nowhere else.
   await mount(pid, ["--move", STAGE, "/"]);
-  return hostRoot((path) => references.open(root, path), { opened: stack.move() });
+  return hostRoot((path) => root.openInRoot(path), { opened: stack.move() });
 }
 
 /** Starts a process in a new mount namespace, and returns its pid. It ends with `stack`, or when its input is closed. */

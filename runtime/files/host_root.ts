@@ -4,7 +4,7 @@ import { helperEnvironment, killChild } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { syncFileSystem } from "../lib/files.ts";
 import { checkTar, type ContainerRoot, MAX_ERROR_BYTES } from "./file_access.ts";
-import { type FileReference, type FileReferences, PathError } from "./file_references.ts";
+import { type ForeignFile, type ForeignTrees, PathError } from "./foreign_trees.ts";
 
 /**
  * Opens the root directory of a container on the node's kernel; `pid` is that of its first process. Prevents path traversal even if the
@@ -13,18 +13,18 @@ import { type FileReference, type FileReferences, PathError } from "./file_refer
  */
 export async function openHostRoot(
   id: string,
-  { pid, references }: { pid: number; references: FileReferences },
+  { pid, trees }: { pid: number; trees: ForeignTrees },
 ): Promise<ContainerRoot> {
   await requireTar();
   try {
     using stack = new DisposableStack();
-    const root = stack.use(references.openPath(`/proc/${pid}/root`));
-    const users = stack.use(references.openPath(`/proc/${pid}/ns/user`));
+    const root = stack.use(trees.openRoot(`/proc/${pid}/root`));
+    const users = stack.use(trees.openRoot(`/proc/${pid}/ns/user`));
     const isOwn = await Deno.readLink(users.path) === await Deno.readLink("/proc/self/ns/user");
     // Checked after opening, because the process may have ended and its pid may have been reused.
     if (await isProcessOf(id, pid)) {
       const userNamespace = isOwn ? undefined : users.path;
-      return hostRoot((path) => references.open(root, path), { userNamespace, opened: stack.move() });
+      return hostRoot((path) => root.openInRoot(path), { userNamespace, opened: stack.move() });
     }
   } catch {
     // There is no such process any more.
@@ -34,7 +34,7 @@ export async function openHostRoot(
 
 /** Returns a root directory in which `open` resolves paths. Its disposal disposes `opened`. */
 export function hostRoot(
-  open: (path: string) => FileReference,
+  open: (path: string) => ForeignFile,
   { userNamespace, opened }: { userNamespace?: string; opened: Disposable },
 ): ContainerRoot {
   return {
@@ -44,7 +44,7 @@ export function hostRoot(
     },
     async *pack(path, { args, name, signal }) {
       using directory = open(`${path}/.`);
-      if (name !== ".") await requireFile(directory, name);
+      if (name !== "." && await directory.stat(name) === undefined) throw new PathError(name, 2);
       await using tar = new ConfinedTar(args, { userNamespace, directory: directory.path, signal });
       yield* tar.output;
       await tar.finish();
@@ -59,13 +59,6 @@ export function hostRoot(
     },
     [Symbol.dispose]: () => opened[Symbol.dispose](),
   };
-}
-
-async function requireFile(directory: FileReference, name: string): Promise<void> {
-  await Deno.lstat(`${directory.path}/${name}`).catch((error) => {
-    if (error instanceof Deno.errors.NotFound) throw new PathError(name, 2);
-    throw error;
-  });
 }
 
 /**

@@ -1,7 +1,7 @@
 /**
  * Files in containers: copies from and to containers ({@linkcode ContainerFiles}),
  * and files that exist only in memory, such as secrets (`ram_files.ts`).
- * `file_references.ts` opens paths safely although a container can change them.
+ * `foreign_trees.ts` opens paths safely although a container can change them.
  */
 
 import { type EngineContext, findContainer, findTask, isAlive } from "../container/context.ts";
@@ -12,7 +12,7 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { isDirectoryMount, mountsOf } from "../volumes/container_mounts.ts";
 import { openEndedRoot } from "./ended_root.ts";
 import type { ContainerRoot, FileAccess } from "./file_access.ts";
-import { FileReferences, PathError } from "./file_references.ts";
+import { ForeignTrees, PathError } from "./foreign_trees.ts";
 import { guestRoot } from "./guest_root.ts";
 import { openHostRoot } from "./host_root.ts";
 
@@ -31,7 +31,7 @@ interface Root extends ContainerRoot {
 /** Copies files from and to containers, with GNU tar on the node (`host_root.ts`, `ended_root.ts`) or in their guests (`guest_root.ts`). */
 export class ContainerFiles implements FileAccess, Disposable {
   readonly #context: Context;
-  readonly #references = new FileReferences();
+  readonly #trees = new ForeignTrees();
 
   constructor(context: Context) {
     this.#context = context;
@@ -90,7 +90,7 @@ export class ContainerFiles implements FileAccess, Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#references[Symbol.dispose]();
+    this.#trees[Symbol.dispose]();
   }
 
   /** Checks a path and the state of the container, and opens the container's root directory. Throws RuntimeError. */
@@ -118,7 +118,7 @@ export class ContainerFiles implements FileAccess, Disposable {
     const writesToNode = folders.some(({ options }) => !options.includes("ro"));
     const root = record.vm
       ? guestRoot(id, this.#context)
-      : await openHostRoot(id, { pid: task.pid, references: this.#references });
+      : await openHostRoot(id, { pid: task.pid, trees: this.#trees });
     return { ...root, writesToNode };
   }
 
@@ -142,7 +142,7 @@ export class ContainerFiles implements FileAccess, Disposable {
           ...folders.split(mount),
         })),
       };
-      return { ...await openEndedRoot(parts, this.#references), writesToNode: false };
+      return { ...await openEndedRoot(parts, this.#trees), writesToNode: false };
     } catch (error) {
       const message = `Cannot copy files of container "${id}": ${reasonOf(error)}`;
       throw new RuntimeError("precondition", message, { cause: error });

@@ -1,3 +1,4 @@
+import type { ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
@@ -12,6 +13,7 @@ export interface CopyContext {
   /** Directory of the copy's daemons and mounts, without symbolic links. Nothing in it matters after a restart of the machine. */
   dir: string;
   calls: SystemCalls;
+  trees: ForeignTrees;
   log: Log;
   /** Top-level cgroup for the daemons; by default they stay in the agent's. */
   cgroup?: string;

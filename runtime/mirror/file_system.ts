@@ -3,40 +3,48 @@ import { basename } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { readIfThere } from "../container/lost_processes.ts";
 import { type DiskLevel, diskLevelOf } from "../disk_level.ts";
+import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
-import { reasonOf } from "../lib/errors.ts";
-import { exists, ignoreMissing, readIfExists, removeAll } from "../lib/files.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing, readIfExists, removeAll } from "../lib/files.ts";
 import { readMounts } from "../lib/mounts.ts";
-import { run } from "./context.ts";
+import { sandboxed } from "../volumes/sandbox.ts";
+import { type CopyContext, run } from "./context.ts";
 
 /**
  * With `loop`, the kernel frees the device after the last unmount. Zeroing the inode tables would only fill the sparse files.
  * The device must not use direct I/O: see findings/qemu-fuse-parallel-writes.sh.
  */
-const MOUNT_OPTIONS = "loop,noinit_itable,errors=remount-ro";
+const MOUNT_OPTIONS = "loop,nosuid,nodev,noinit_itable,errors=remount-ro";
 /** Time for which an unmount waits for the last user of the file system, milliseconds. */
 const RELEASE_MS = 3_000;
 const POLL_MS = 10;
+/** Name of the directory with the volume's files. They are not in the root, whose `lost+found` databases refuse. */
+const FILES = "data";
+/** Name of the file that asks the next mount, on any node, to grow the file system. */
+const GROW_MARK = "grow";
 
-/** The ext4 file system on the front end's file. Whatever could wait for the volume is done by programs, not by the agent's threads. */
+/**
+ * The ext4 file system on the front end's file. Another node may have written any of its bytes, so it is a foreign tree. Nothing here waits
+ * for the volume on the agent's main thread.
+ */
 export class FileSystem {
-  /** Directory with the volume's files. It is not the root, whose `lost+found` databases refuse. */
-  readonly files: string;
+  readonly #trees: ForeignTrees;
   readonly #device: string;
+  /** Mount points of the whole file system, and of the volume's files. */
   readonly #root: string;
-  /** File that asks the next mount, on any node, to grow the file system. */
-  readonly #growMark: string;
+  readonly #files: string;
   /** File with the targets of {@linkcode bind}, each followed by a zero byte. */
   readonly #targets: string;
   /** Name of the loop device, once it was looked up. */
   #loop: string | undefined;
 
-  constructor(dir: string, device: string) {
+  constructor({ dir, trees }: CopyContext, device: string) {
+    this.#trees = trees;
     this.#device = device;
     this.#root = `${dir}/root`;
     this.#targets = `${dir}/targets`;
-    this.#growMark = `${this.#root}/grow`;
-    this.files = `${this.#root}/data`;
+    this.#files = `${dir}/files`;
   }
 
   get isMounted(): boolean {
@@ -50,15 +58,24 @@ export class FileSystem {
       await run(["mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", this.#device, this.#root], { signal });
     };
     await mount();
-    if (await untilAborted(exists(this.#growMark), signal)) {
+    if (await this.#inRoot((root) => root.stat(GROW_MARK), signal)) {
       // First, so that a file system that cannot grow can still be mounted.
-      await run(["rm", "--", this.#growMark], { signal });
+      await this.#inRoot((root) => root.remove(GROW_MARK), signal);
       await this.unmount(signal);
-      await run(["e2fsck", "-f", "-p", this.#device], { signal, maxCode: 1 });
-      await run(["resize2fs", this.#device], { signal });
+      await run(this.#offline("e2fsck", "-f", "-p"), { signal, maxCode: 1 });
+      await run(this.#offline("resize2fs"), { signal });
       await mount();
     }
-    await run(["mkdir", "-p", "-m", "755", "--", this.files], { signal });
+    await this.#inRoot(async (root) => {
+      if (await root.stat(FILES) === undefined) await root.makeDirectory(FILES);
+      await requireFiles(root);
+    }, signal);
+  }
+
+  /** Returns a path of the node at which the volume's files are mounted, for programs in a sandbox. */
+  async files(signal: AbortSignal): Promise<string> {
+    await this.bind(this.#files, signal);
+    return this.#files;
   }
 
   /** Mounts the volume's files at a directory, unless they are there. */
@@ -66,7 +83,11 @@ export class FileSystem {
     await Deno.mkdir(target, { recursive: true });
     if (this.#mountPoints().includes(await Deno.realPath(target))) return;
     await Deno.writeTextFile(this.#targets, `${target}\0`, { append: true });
-    await run(["mount", "--bind", "--", this.files, target], { signal });
+    await this.#inRoot(async (root) => {
+      await requireFiles(root);
+      using files = root.open(FILES);
+      await run(["mount", "--no-canonicalize", "--bind", "--", files.path, target], { signal });
+    }, signal);
   }
 
   /** Grows to the size of the device. Returns false if that must wait for the next mount, for lack of CAP_SYS_RESOURCE. */
@@ -78,7 +99,7 @@ export class FileSystem {
       return true;
     } catch (error) {
       if (!/Permission denied/.test(reasonOf(error))) throw error;
-      await run(["dd", "if=/dev/null", `of=${this.#growMark}`, "conv=fsync"], { signal });
+      await this.#inRoot(async (root) => await root.stat(GROW_MARK) ?? root.makeFile(GROW_MARK), signal);
       return false;
     }
   }
@@ -114,6 +135,24 @@ export class FileSystem {
     await removeAll(this.#device);
   }
 
+  /** Runs `work` on the root directory. Rejects as soon as `signal` aborts, also if the volume stalls. */
+  #inRoot<T>(work: (root: ForeignFile) => Promise<T>, signal: AbortSignal): Promise<T> {
+    const withRoot = async () => {
+      using root = this.#trees.openRoot(this.#root);
+      return await work(root);
+    };
+    return untilAborted(withRoot(), signal);
+  }
+
+  /** Returns the command that runs a program of e2fsprogs on the unmounted device, which is all that it sees of the node. */
+  #offline(...command: string[]): string[] {
+    const { program, args } = sandboxed(
+      { program: "env", args: ["EXT2FS_NO_MTAB_OK=1", ...command, this.#device] },
+      { writable: [this.#device] },
+    );
+    return [program, ...args];
+  }
+
   async #detach(signal?: AbortSignal): Promise<void> {
     for (let paths; (paths = this.#mountPoints()).length > 0;) await detach(paths.at(-1)!, signal);
     const targets = (await readIfExists(this.#targets) ?? "").split("\0");
@@ -135,6 +174,15 @@ export class FileSystem {
     const own = readMounts().find(({ path }) => path === this.#root);
     return this.#loop = own && basename(Deno.readLinkSync(`/sys/dev/block/${own.device}`));
   }
+}
+
+/** Throws `precondition` unless the volume's files are in a directory. Afterwards the kernel has cached the entry, so opening it does not wait. */
+async function requireFiles(root: ForeignFile): Promise<void> {
+  if ((await root.stat(FILES))?.isDirectory) return;
+  throw new RuntimeError(
+    "precondition",
+    `Cannot mount a mirrored volume: "${FILES}" in its file system is not a directory, so the copy is damaged or forged; restore a backup`,
+  );
 }
 
 function detach(path: string, signal?: AbortSignal): Promise<void> {

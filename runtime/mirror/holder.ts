@@ -43,7 +43,7 @@ export class HolderStack implements Holder {
     this.#mirror = mirror;
     this.#front = new FrontEnd(context);
     this.#backs = new BackEnds(context, image);
-    this.#fileSystem = new FileSystem(context.dir, this.#front.device);
+    this.#fileSystem = new FileSystem(context, this.#front.device);
   }
 
   /** Whether the copy is mounted, or that is changing. */
@@ -147,7 +147,7 @@ export class HolderStack implements Holder {
     this.#requireMount("copy the files of");
     using scope = new AbortScope([signal, this.#calls.signal]);
     if (direction === "out") await makeDirectory(dir);
-    const key = `${direction} ${dir}`, { files } = this.#fileSystem;
+    const key = `${direction} ${dir}`, files = await this.#fileSystem.files(scope.signal);
     const receiver = this.#receivers.get(key) ??
       (direction === "in" ? localReceiver(dir, files) : localReceiver(files, dir));
     this.#receivers.delete(key);

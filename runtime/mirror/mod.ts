@@ -9,6 +9,7 @@
  * @module
  */
 
+import { ForeignTrees } from "../files/foreign_trees.ts";
 import { directories, exists } from "../lib/files.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
 import type { BlockCopy, BlockStore, CopyUsage } from "./contract.ts";
@@ -24,7 +25,7 @@ const END_TIMEOUT_MS = 10_000;
 const STEP_MS = 4_000;
 
 /** Options of {@linkcode QemuBlockStore}. */
-export type BlockStoreOptions = Omit<CopyContext, "dir" | "calls" | "stepMs"> & {
+export type BlockStoreOptions = Omit<CopyContext, "dir" | "calls" | "trees" | "stepMs"> & {
   stateDir: string;
   stepMs?: number;
 };
@@ -33,6 +34,7 @@ export type BlockStoreOptions = Omit<CopyContext, "dir" | "calls" | "stepMs"> & 
 export class QemuBlockStore implements BlockStore, Disposable {
   readonly #options: BlockStoreOptions;
   readonly #calls = new SystemCalls();
+  readonly #trees = new ForeignTrees();
   readonly #copies = new Map<string, QemuCopy>();
 
   constructor(options: BlockStoreOptions) {
@@ -70,6 +72,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
 
   [Symbol.dispose](): void {
     this.#calls[Symbol.dispose]();
+    this.#trees[Symbol.dispose]();
   }
 
   #copy(id: string): QemuCopy {
@@ -77,7 +80,10 @@ export class QemuBlockStore implements BlockStore, Disposable {
       const parent = `${this.#options.stateDir}/mirrors`;
       Deno.mkdirSync(parent, { recursive: true, mode: 0o711 });
       const dir = `${Deno.realPathSync(parent)}/${checkedId(id)}`;
-      this.#copies.set(id, new QemuCopy({ stepMs: STEP_MS, ...this.#options, dir, calls: this.#calls }));
+      this.#copies.set(
+        id,
+        new QemuCopy({ stepMs: STEP_MS, ...this.#options, dir, calls: this.#calls, trees: this.#trees }),
+      );
     }
     return this.#copies.get(id)!;
   }

@@ -1,5 +1,6 @@
 import { RuntimeError } from "../lib/errors.ts";
-import type { LayerFile, LayerFiles } from "./layer_files.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
+import type { LayerFiles } from "./layer_files.ts";
 
 /** Maximum number of path components to resolve, including the components of symbolic links' targets. */
 export const MAX_COMPONENTS = 256;
@@ -8,7 +9,7 @@ export const MAX_COMPONENTS = 256;
 export const MAX_FILE_BYTES = 1 << 20;
 
 /** Access to the files in the layers of images and containers. */
-export type LayerAccess = Pick<LayerFiles, "find" | "readLink" | "isOpaque">;
+export type LayerAccess = Pick<LayerFiles, "find" | "isOpaque">;
 
 /**
  * Reads a file of a container's root file system from its layers, topmost first. Returns the same content as overlayfs,
@@ -95,7 +96,7 @@ interface Directory {
 type Entry =
   | { kind: "directory"; dirs: readonly Directory[] }
   | { kind: "symlink"; target: string }
-  | { kind: "file"; file: LayerFile };
+  | { kind: "file"; file: ForeignFile };
 
 /** Looks up `name` in a merged directory. `dirs` lists the directories of which it consists, topmost layer first. */
 async function lookUp(
@@ -113,7 +114,7 @@ async function lookUp(
     const info = await Deno.stat(file.path);
     if (!info.isDirectory) {
       if (merged.length > 0) break;
-      if (info.isSymlink) return { kind: "symlink", target: files.readLink(file) };
+      if (info.isSymlink) return { kind: "symlink", target: file.readLink() };
       // Treats devices, FIFOs and sockets as missing files. This includes overlayfs' whiteouts, which are character devices 0:0.
       if (!info.isFile) return undefined;
       stack.move();
@@ -130,7 +131,7 @@ function split(path: string): string[] {
 }
 
 /** Reads a regular file up to its initial size. Ignores data that is appended during the read. */
-async function readBounded(file: LayerFile, path: string): Promise<string> {
+async function readBounded(file: ForeignFile, path: string): Promise<string> {
   using opened = await Deno.open(file.path);
   const { size } = await opened.stat();
   if (size > MAX_FILE_BYTES) {

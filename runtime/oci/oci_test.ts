@@ -14,7 +14,8 @@ import {
   type SpecContext,
 } from "./spec.ts";
 import { parseImageConfig } from "./image_config.ts";
-import { type LayerFile, LayerFiles } from "./layer_files.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
+import { LayerFiles } from "./layer_files.ts";
 import { MAX_FILE_BYTES, readLayeredFile } from "./layered_fs.ts";
 import { HOST_GATEWAY } from "../engine.ts";
 import { snapshotLayers } from "./rootfs.ts";
@@ -317,11 +318,10 @@ Deno.test("layered files are read as by overlayfs, and links never leave the roo
     await Deno.symlink("loop", `${upper}/etc/loop`);
     await new Deno.Command("mkfifo", { args: [`${upper}/etc/fifo`] }).output();
     using files = new LayerFiles();
-    const isOpaque = (dir: LayerFile) => Deno.readLinkSync(dir.path) === `${upper}/opaque`;
+    const isOpaque = (dir: ForeignFile) => Deno.readLinkSync(dir.path) === `${upper}/opaque`;
     const access = {
       isOpaque,
       find: (layer: string, path: string) => files.find(layer, path),
-      readLink: (file: LayerFile) => files.readLink(file),
     };
     const read = (path: string) => readLayeredFile([upper, lower], path, access);
     assert.equal(await read("/etc/both"), "upper");

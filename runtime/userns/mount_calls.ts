@@ -1,5 +1,6 @@
 import { basename, dirname } from "node:path";
 import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { SecondMount } from "./second_mounts.ts";
 
@@ -174,8 +175,8 @@ export class MountCalls implements Disposable {
    * Creates a mount point, and there a bind mount of a file or of a directory with the mounts below it. Unlike with {@linkcode bind},
    * `isReadOnly` applies to all of them.
    */
-  mountCopy(source: string, mount: Pick<SecondMount, "target" | "isReadOnly" | "propagation">): void {
-    this.#mountTree({ ...mount, source, isRecursive: true });
+  mountCopy(source: ForeignFile, mount: Pick<SecondMount, "target" | "isReadOnly" | "propagation">): void {
+    this.#mountTree({ ...mount, source: source.path, isRecursive: true });
   }
 
   /** Gives a mount and those below it the options `nosuid` and, unless `keepsDevices` is set, `nodev`. */

@@ -12,7 +12,7 @@ import { anonymousName, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart }
 import { TakenVolumes } from "./taken_volumes.ts";
 import { fnv1a } from "../lib/text.ts";
 import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
-import type { FileReference } from "../files/file_references.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
 
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
 const FLAGS = ["nosuid", "nodev"];
@@ -43,7 +43,7 @@ export interface PreparedMounts {
 /** Creates missing folders without following links; see `FolderMounts`. */
 interface FolderMaker {
   create(source: string): void;
-  openPart(root: string, subpath: string): FileReference;
+  openPart(root: string, subpath: string): ForeignFile;
 }
 
 /** Prepares the volumes, host directories and tmpfs that containers mount. */
@@ -170,9 +170,9 @@ export class ContainerMounts {
     if (isNew && subpath === "" && !isNoCopy) return await fillVolume(path, image);
     if (isNew) await makeDirectory(path, { mode: 0o755 });
     const file = container.files?.find((each) => each.target === target);
-    if (file !== undefined) return await seedFile(path, { name: subpath, file });
-    using part = this.#folders.openPart(path, subpath);
-    if (!isNoCopy) await fillIfEmpty(part.path, { ...image, draft: `${path}.fill-${fnv1a(subpath)}` });
+    using part = this.#folders.openPart(path, file === undefined ? subpath : "");
+    if (file !== undefined) await seedFile(part, { name: subpath, file, draft: `${path}.file` });
+    else if (!isNoCopy) await fillIfEmpty(part, { ...image, draft: `${path}.fill-${fnv1a(subpath)}` });
   }
 }
 

@@ -3,11 +3,11 @@
 import { createHash } from "node:crypto";
 import { dirname } from "node:path";
 import type { RamFile } from "../container_options.ts";
+import type { ForeignFile } from "../files/foreign_trees.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {
   exists,
-  ignoreMissing,
   isEmptyDirectory,
   removeAll,
   syncDirectory,
@@ -17,6 +17,7 @@ import {
 } from "../lib/files.ts";
 import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { nameWithTime } from "./names.ts";
+import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
 
 const COPY_TIMEOUT_MS = 10 * 60_000;
 /**
@@ -68,15 +69,15 @@ export async function fillVolume(path: string, options: FillOptions): Promise<vo
 }
 
 /**
- * If the directory `path` in a volume is empty, gives it the files, owner and mode of the image's directory, as Docker does. It is not
+ * If a directory in a volume is empty, gives it the files, owner and mode of the image's directory, as Docker does. It is not
  * replaced, because other containers may have it mounted. The files wait in `draft`, outside the volume, from where the next call
  * continues after a crash.
  */
 export async function fillIfEmpty(
-  path: string,
+  directory: ForeignFile,
   { draft, ...options }: FillOptions & { draft: string },
 ): Promise<void> {
-  const { layers, source, layerFiles } = options;
+  const { layers, source, layerFiles } = options, { path } = directory;
   if (!await exists(draft)) {
     if (!await isEmptyDirectory(path)) return;
     if (await findLayeredDirectory(layers, source, layerFiles) === undefined) return;
@@ -85,42 +86,37 @@ export async function fillIfEmpty(
   const { uid, gid, mode } = await Deno.stat(draft);
   await Deno.chown(path, uid, gid);
   await Deno.chmod(path, mode! & 0o7777);
-  const args = [
-    draft,
-    "-mindepth",
-    "1",
-    "-maxdepth",
-    "1",
-    "-exec",
-    "mv",
-    "--no-clobber",
-    "-t",
-    `${path}/`,
-    "{}",
-    "+",
-  ];
-  await copy({ program: "find", args }, options);
-  await (await isSameFileSystem(draft, path)
-    ? syncDirectory(path)
-    : syncFileSystem(`${path}/`, options.signal));
+  const moveTo = (target: string) => ({
+    program: "find",
+    args: [draft, ..."-mindepth 1 -maxdepth 1 -exec mv --no-clobber -t".split(" "), target, "{}", "+"],
+  });
+  if (await isSameFileSystem(draft, path)) {
+    await copy(moveTo(path), options);
+    await syncDirectory(path);
+  } else {
+    // Into a mirrored volume, mv copies by paths, in which a running container could replace a directory by a link.
+    await copy(sandboxed(moveTo(OPENED_DIRECTORY), { writable: [draft], opened: directory }), options);
+    await syncFileSystem(path, options.signal);
+  }
   await removeAll(draft);
 }
 
 /**
- * Writes a file of the project to the volume with the data directory `dataPath`, unless that has received this content last: then it
- * keeps what containers have written. If new content replaces such changes, they remain as `NAME-DATE-TIME`.
+ * Writes a file of the project to a volume, unless that has received this content last: then it keeps what containers have written. If new
+ * content replaces such changes, they remain as `NAME-DATE-TIME`. The file is prepared at `draft`, outside the volume.
  */
 export async function seedFile(
-  dataPath: string,
-  { name, file }: { name: string; file: RamFile },
+  volume: ForeignFile,
+  { name, file, draft }: { name: string; file: RamFile; draft: string },
 ): Promise<void> {
-  // Nothing in the volume is opened, because a container could have made it a link. The mark is the text of a link for that reason.
-  const [path, mark, draft] = [`${dataPath}/${name}`, `${dataPath}/.${name}.deployed`, `${dataPath}.file`];
+  // The mark is the text of a link, so that no file of a container has to be opened.
+  const mark = `.${name}.deployed`;
   const digest = createHash("sha256").update(file.data).update(`${file.uid}:${file.gid}:${file.mode}`).digest(
     "hex",
   );
-  const [lastDigest, lastMs] = (await Deno.readLink(mark).catch(ignoreMissing))?.split("@") ?? [];
-  const present = await Deno.lstat(path).catch(ignoreMissing);
+  using link = (await volume.stat(mark))?.isSymlink ? volume.openUnresolved(mark) : undefined;
+  const [lastDigest, lastMs] = link?.readLink().split("@") ?? [];
+  const present = await volume.stat(name);
   if (present !== undefined && lastDigest === digest) return;
   // In the past, so that each write changes it.
   const seededAt = new Date((Math.floor(Date.now() / 1000) - 1) * 1000);
@@ -131,27 +127,11 @@ export async function seedFile(
   await Deno.utime(draft, seededAt, seededAt);
   await syncFile(draft);
   if (present !== undefined && present.mtime!.getTime() !== Number(lastMs)) {
-    await Deno.rename(path, `${dataPath}/${nameWithTime(name, Date.now())}`);
+    await volume.rename(name, nameWithTime(name, Date.now()));
   }
-  await moveIn(draft, path);
+  await volume.moveIn(draft, name);
   await Deno.symlink(`${digest}@${seededAt.getTime()}`, draft);
-  await moveIn(draft, mark);
-  await syncDirectory(dataPath);
-}
-
-/** Moves a file or link into a volume atomically, also into a mirrored one, which is a file system of its own. */
-async function moveIn(draft: string, path: string): Promise<void> {
-  const dir = dirname(path);
-  if (await isSameFileSystem(dirname(draft), dir)) return await Deno.rename(draft, path);
-  const near = `${dir}/.${crypto.randomUUID()}`;
-  const { code, stderr } = await runCommand({
-    program: "mv",
-    args: ["-T", "--", draft, near],
-    timeoutMs: COPY_TIMEOUT_MS,
-  });
-  if (code !== 0) throw new RuntimeError("failed", `Cannot write "${path}": ${stderr.trim()}`);
-  await syncFileSystem(dir);
-  await Deno.rename(near, path);
+  await volume.moveIn(draft, mark);
 }
 
 async function isSameFileSystem(a: string, b: string): Promise<boolean> {
@@ -159,7 +139,7 @@ async function isSameFileSystem(a: string, b: string): Promise<boolean> {
 }
 
 async function copy(
-  command: { program: string; args: string[] },
+  command: Command,
   { source, signal }: FillOptions,
 ): Promise<void> {
   const { code, stderr } = await runCommand({ ...command, timeoutMs: COPY_TIMEOUT_MS, signal });

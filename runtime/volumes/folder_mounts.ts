@@ -1,6 +1,6 @@
 import { posix } from "node:path";
 import { type AllowedPath, type Allowlist, notAllowed, pathEntry } from "../allowlist.ts";
-import { type FileReference, FileReferences, PathError } from "../files/file_references.ts";
+import { type ForeignFile, ForeignTrees, PathError } from "../files/foreign_trees.ts";
 import { withoutSetuid } from "../oci/setuid_filter.ts";
 import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
@@ -34,7 +34,7 @@ export interface FolderMountsOptions {
  */
 export class FolderMounts implements Disposable {
   readonly #options: FolderMountsOptions;
-  readonly #references = new FileReferences();
+  readonly #trees = new ForeignTrees();
 
   constructor(options: FolderMountsOptions) {
     this.#options = options;
@@ -68,8 +68,11 @@ export class FolderMounts implements Disposable {
   }
 
   /** Opens a path beneath `root` without following links, and creates missing folders. Throws `precondition`. */
-  openPart(root: string, subpath: string): FileReference {
-    return opening(root === "/" ? `/${subpath}` : subpath, () => this.#references.makeBeneath(root, subpath));
+  openPart(root: string, subpath: string): ForeignFile {
+    return opening(root === "/" ? `/${subpath}` : subpath, () => {
+      using opened = this.#trees.openRoot(root);
+      return opened.openOrCreate(subpath);
+    });
   }
 
   /**
@@ -119,17 +122,15 @@ export class FolderMounts implements Disposable {
   }
 
   [Symbol.dispose](): void {
-    this.#references[Symbol.dispose]();
+    this.#trees[Symbol.dispose]();
   }
 
   /** Mounts one path of the node. `hasSetuid` is whether setuid bits or device files in it can have an effect on the node. */
   #mountPath(mount: SpecMount, target: string) {
     const path = posix.resolve("/", mount.source);
     const folder = this.#requireFolder({ path, access: mount.options.includes("ro") ? "ro" : "rw" });
-    using outer = this.#references.openWithoutLinks(folder);
-    using inner = folder === path
-      ? undefined
-      : this.#references.openWithoutLinks(posix.relative(folder, path), outer);
+    using outer = this.#trees.openWithoutLinks(folder);
+    using inner = folder === path ? undefined : outer.open(posix.relative(folder, path));
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
     // A mount below the allowed folder is not enough: after its parent was renamed, it is missing at the next boot.
     const outerId = mountId(outer.fd);
@@ -137,15 +138,15 @@ export class FolderMounts implements Disposable {
   }
 
   /** Mounts an opened source at `target`. `tree` has the new mounts with the options that the node has given them. */
-  #copy(mount: SpecMount, { opened, target }: { opened: FileReference; target: string }) {
+  #copy(mount: SpecMount, { opened, target }: { opened: ForeignFile; target: string }) {
     const { calls } = this.#options, { options } = mount;
-    calls.mountCopy(opened.path, {
+    calls.mountCopy(opened, {
       target,
       isReadOnly: options.includes("ro"),
       propagation: propagationOf(options),
     });
     // No container can rename anything in between.
-    using mounted = this.#references.openPath(target);
+    using mounted = this.#trees.openRoot(target);
     const table = readMountTable(), tree = mountTree(table, mountId(mounted.fd));
     calls.disableSetuid(target, { keepsDevices: !options.includes("nodev") });
     const locked = LOCKED_OPTIONS.filter((each) => tree[0]?.options.includes(each));

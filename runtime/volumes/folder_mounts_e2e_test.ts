@@ -5,6 +5,7 @@ import { assertClean, EngineBench } from "../container/testing.ts";
 import { Allowlist } from "../allowlist.ts";
 import type { BindMount, VolumeMount } from "../container_options.ts";
 import type { ContainerSpec } from "../engine.ts";
+import { ForeignTrees } from "../files/foreign_trees.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 
 /** Python program that tries each way to give a file a privilege, and prints those that work. */
@@ -223,7 +224,9 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
     const ways = "chmod fchmod fchmodat open tmpfile openat2 mknod device setxattr ";
     {
       using mounted = new DisposableStack();
-      calls.mountCopy(allowed, {
+      using trees = new ForeignTrees();
+      using source = trees.openRoot(allowed);
+      calls.mountCopy(source, {
         target: mounted.adopt(allowed, (path) => calls.unmount(path)),
         isReadOnly: false,
       });

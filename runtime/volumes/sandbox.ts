@@ -1,8 +1,12 @@
 import { resolve } from "node:path";
+import type { ForeignFile } from "../files/foreign_trees.ts";
 import { helperEnvironment } from "../lib/command.ts";
 
 /** Size of the sandbox's own root directory, in which restic keeps its temporary files. It is memory, taken only when it is used. */
 const ROOT_SIZE = "512m";
+
+/** Path at which a program finds {@linkcode Access.opened}. */
+export const OPENED_DIRECTORY = "/opened";
 
 /**
  * Capabilities with which a program can read and create all kinds of files. Not CAP_DAC_READ_SEARCH, with which it could open any
@@ -11,13 +15,15 @@ const ROOT_SIZE = "512m";
 const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid,+setfcap,+mknod";
 
 /**
- * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are pairs of mount options and a path, then
- * `--` and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
+ * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` if it starts in
+ * {@linkcode Access.opened}, pairs of mount options and a path, then `--` and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
  * detached, so that a long backup keeps none of them busy. /proc, which umount needs, stays only in a new pid namespace.
  * A failure has the exit code 125, which none of the programs uses.
  */
 const ENTER = `trap 'exit 125' EXIT; set -e
-mount -nci -t tmpfs -o nosuid,nodev,noexec,mode=755,size=${ROOT_SIZE} sandbox /sys; cd /sys
+mount -nci -t tmpfs -o nosuid,nodev,noexec,mode=755,size=${ROOT_SIZE} sandbox /sys
+if [ "$1" = . ]; then mkdir /sys${OPENED_DIRECTORY}; mount -nci -o bind,nosuid,nodev,noexec . /sys${OPENED_DIRECTORY}; shift; fi
+cd /sys
 mkdir -p dev old proc tmp usr "./$0"; ln -s usr/bin usr/lib usr/lib64 usr/sbin .; : >dev/null
 mount -nci -o bind,ro,nosuid,nodev /usr usr
 mount -nci -o bind,ro /dev/null dev/null
@@ -34,6 +40,8 @@ export interface Access {
   /** Files and directories that it can only read. */
   readable?: readonly string[];
   writable?: readonly string[];
+  /** A directory inside a foreign tree, which it can write at {@linkcode OPENED_DIRECTORY}. */
+  opened?: ForeignFile;
   /** Working directory; `/` by default. It is empty except for the paths above. */
   cwd?: string;
   /**
@@ -59,7 +67,7 @@ export interface Command {
  */
 export function sandboxed(
   command: Command,
-  { readable = [], writable = [], cwd = "/", isOnNetwork }: Access,
+  { readable = [], writable = [], opened, cwd = "/", isOnNetwork }: Access,
 ): Command {
   const path = findProgram(command.program);
   if (path === undefined || Deno.uid() !== 0) return command;
@@ -67,15 +75,16 @@ export function sandboxed(
   // By its name if possible, with which it begins its messages.
   const program = path === `/usr/bin/${command.program}` ? command.program : path;
   const mounts = [
+    ...opened === undefined ? [] : ["."],
     ...isInUsr ? [] : ["ro", path],
     ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
     ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
   ];
   const namespaces = ["--mount", "--ipc", ...isOnNetwork ? [] : ["--net", "--pid", "--kill-child"]];
-  return {
-    program: "unshare",
-    args: [...namespaces, "--", "sh", "-c", ENTER, cwd, ...mounts, "--", program, ...command.args],
-  };
+  const args = [...namespaces, "--", "sh", "-c", ENTER, cwd, ...mounts, "--", program, ...command.args];
+  if (opened === undefined) return { program: "unshare", args };
+  // A descriptor cannot be mounted in a new namespace, but the working directory moves there with the process.
+  return { program: "env", args: [`--chdir=${opened.path}`, "unshare", ...args] };
 }
 
 /** Returns the real path of a program on the PATH; undefined if there is none. */

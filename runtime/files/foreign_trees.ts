@@ -1,0 +1,236 @@
+/**
+ * The agent's one way into directory trees whose content somebody else chooses: the files of a container or an image, a volume, an allowed
+ * folder, or the file system that another node has written to a mirror. A path into such a tree could lead anywhere on the node through
+ * its symbolic links. So code that works there takes a {@linkcode ForeignFile}, which cannot be made from a string. Programs that walk a
+ * whole tree run in `runtime/volumes/sandbox.ts` instead.
+ *
+ * @module
+ */
+
+import { dirname } from "node:path";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { runCommand } from "../lib/command.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { ignoreMissing, syncDirectory, syncFileSystem } from "../lib/files.ts";
+
+const SYMBOLS = {
+  syscall: { parameters: ["i64", "i64", "buffer", "buffer", "i64"], result: "i64" },
+  readlinkat: { parameters: ["i32", "buffer", "buffer", "usize"], result: "isize" },
+  getxattr: { parameters: ["buffer", "buffer", "buffer", "usize"], result: "isize" },
+  close: { parameters: ["i32"], result: "i32" },
+  __errno_location: { parameters: [], result: "pointer" },
+} as const;
+
+type Library = Deno.DynamicLibrary<typeof SYMBOLS>;
+
+/** Number of the system call openat2(2), which is the same on every architecture. */
+const SYS_OPENAT2 = 437n;
+const AT_FDCWD = -100n;
+/** Flag that returns a reference to a file without opening the file. Opening some files, such as devices, has side effects. */
+const O_PATH = 0o10000000n;
+const O_CLOEXEC = 0o2000000n;
+const O_NOFOLLOW = Deno.build.arch === "aarch64" ? 0o100000n : 0o400000n;
+/** Flag that treats the given directory as the root: absolute paths and links start there, and `..` cannot leave it. */
+const RESOLVE_IN_ROOT = 0x10n;
+/** Flag that rejects magic links such as /proc/PID/root, which can lead out of the root. */
+const RESOLVE_NO_MAGICLINKS = 0x02n;
+/** Flags that reject mount points, all symbolic links, and paths that leave the given directory. */
+const [RESOLVE_NO_XDEV, RESOLVE_NO_SYMLINKS, RESOLVE_BENEATH] = [0x01n, 0x04n, 0x08n];
+const [ENOENT, EAGAIN] = [2, 11];
+const MAX_PATH_BYTES = 4_096;
+/** Timeout of {@linkcode ForeignFile.moveIn}, whose files are small; milliseconds. */
+const MOVE_TIMEOUT_MS = 10 * 60_000;
+/**
+ * Maximum number of attempts to resolve a path. openat2(2) fails with EAGAIN if the path contains `..` and another process moves
+ * directories at the same time.
+ */
+const MAX_ATTEMPTS = 64;
+
+const REASONS: Readonly<Record<number, string>> = {
+  2: "it does not exist",
+  13: "permission denied",
+  20: "a part of it is not a directory",
+  36: "it is too long",
+  40: "it has a loop of symbolic links, or a link of /proc",
+};
+
+/** Error for a path that cannot be resolved. */
+export class PathError extends RuntimeError {
+  /** Error number (errno) of the failed system call. */
+  readonly errno: number;
+
+  constructor(path: string, errno: number) {
+    super(
+      errno === 2 || errno === 20 ? "not-found" : "precondition",
+      `Cannot open "${path.slice(0, 256)}": ${REASONS[errno] ?? `error ${errno} of the kernel`}`,
+    );
+    this.errno = errno;
+  }
+}
+
+/** Opens the roots of foreign trees. Use one instance for many trees, because Deno never releases the functions that `dlopen` returns. */
+export class ForeignTrees implements Disposable {
+  #opened: Library | undefined;
+
+  /** Opens the root of a tree. Links in `ownPath` are followed, so only the node's root may be able to change it. Throws {@linkcode PathError}. */
+  openRoot(ownPath: string): ForeignFile {
+    return openAt(this.#library, { directory: AT_FDCWD, path: ownPath, resolve: 0n });
+  }
+
+  /** Opens an absolute path of the node that has no symbolic link. Throws {@linkcode PathError}. */
+  openWithoutLinks(path: string): ForeignFile {
+    return openAt(this.#library, { directory: AT_FDCWD, path, resolve: RESOLVE_NO_SYMLINKS });
+  }
+
+  [Symbol.dispose](): void {
+    this.#opened?.close();
+  }
+
+  get #library(): Library {
+    return this.#opened ??= openCLibrary(SYMBOLS);
+  }
+}
+
+/**
+ * A file or directory in a foreign tree, held by a descriptor that cannot read it (`O_PATH`). Disposal closes that. Each path is resolved by
+ * a single system call, so concurrent changes of the tree cannot redirect it.
+ *
+ * Methods that open a path throw {@linkcode PathError}. Those that take the `name` of an entry of this directory never follow it, and throw
+ * `invalid` if it is a path.
+ */
+class ForeignFile implements Disposable {
+  readonly #library: Library;
+
+  constructor(library: Library, readonly fd: number) {
+    this.#library = library;
+  }
+
+  /** Path under which this process and its children reach exactly this file until the disposal. Append nothing to it. */
+  get path(): string {
+    return `/proc/${Deno.pid}/fd/${this.fd}`;
+  }
+
+  /** Opens a relative path beneath this directory that has no symbolic link. */
+  open(path: string): ForeignFile {
+    return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH);
+  }
+
+  /** Like {@linkcode open}, but within one mount, and the last component may be a symbolic link, which is then the result. */
+  openUnresolved(path: string): ForeignFile {
+    return this.#open(path, RESOLVE_NO_SYMLINKS | RESOLVE_BENEATH | RESOLVE_NO_XDEV, O_NOFOLLOW);
+  }
+
+  /** Opens a path as a process with this root directory would. */
+  openInRoot(path: string): ForeignFile {
+    return this.#open(path, RESOLVE_IN_ROOT | RESOLVE_NO_MAGICLINKS);
+  }
+
+  /** Like {@linkcode open}, but creates what is missing as directories with mode 0755. */
+  openOrCreate(path: string): ForeignFile {
+    let current = this.open(".");
+    for (const name of path.split("/").filter((each) => each !== "")) {
+      using parent = current;
+      try {
+        current = parent.open(name);
+      } catch (error) {
+        if (!(error instanceof PathError && error.errno === ENOENT)) throw error;
+        Deno.mkdirSync(parent.#entry(name), { recursive: true, mode: 0o755 });
+        current = parent.open(name);
+      }
+    }
+    return current;
+  }
+
+  /** Returns the status of an entry; undefined if there is none. */
+  stat(name: string): Promise<Deno.FileInfo | undefined> {
+    return Deno.lstat(this.#entry(name)).catch(ignoreMissing);
+  }
+
+  /** Creates an entry as a directory with mode 0755. */
+  async makeDirectory(name: string): Promise<void> {
+    await Deno.mkdir(this.#entry(name));
+    using created = this.open(name);
+    await Deno.chmod(created.path, 0o755);
+  }
+
+  /** Creates an entry as an empty file, durably. Throws if it exists. */
+  async makeFile(name: string): Promise<void> {
+    using file = await Deno.open(this.#entry(name), { write: true, createNew: true });
+    await file.sync();
+  }
+
+  /** Renames an entry within this directory. */
+  rename(name: string, newName: string): Promise<void> {
+    return Deno.rename(this.#entry(name), this.#entry(newName));
+  }
+
+  /** Deletes an entry, unless it is a directory with files. */
+  remove(name: string): Promise<void> {
+    return Deno.remove(this.#entry(name));
+  }
+
+  /** Moves a file or link of the node to an entry, atomically and durably, also from another file system. */
+  async moveIn(ownPath: string, name: string): Promise<void> {
+    if ((await Deno.stat(dirname(ownPath))).dev === (await Deno.stat(this.path)).dev) {
+      await Deno.rename(ownPath, this.#entry(name));
+    } else {
+      // mv creates the file exclusively, and changes it only by its descriptor.
+      const draft = `.${crypto.randomUUID()}`, args = ["-T", "--", ownPath, this.#entry(draft)];
+      const { code, stderr } = await runCommand({ program: "mv", args, timeoutMs: MOVE_TIMEOUT_MS });
+      if (code !== 0) throw new RuntimeError("failed", `Cannot write "${name}": ${stderr.trim()}`);
+      await syncFileSystem(this.path);
+      await this.rename(draft, name);
+    }
+    await syncDirectory(this.path);
+  }
+
+  /** Returns the target of this symbolic link, which {@linkcode openUnresolved} has opened. Throws `failed` for other files. */
+  readLink(): string {
+    const buffer = new Uint8Array(MAX_PATH_BYTES);
+    const length = this.#library.symbols.readlinkat(this.fd, cString(""), buffer, BigInt(buffer.length));
+    if (length < 0n) throw new RuntimeError("failed", "Cannot read a symbolic link of the container");
+    return new TextDecoder().decode(buffer.subarray(0, Number(length)));
+  }
+
+  /** Reports whether this file has an extended attribute with this ASCII value. */
+  hasAttribute(attribute: string, value: string): boolean {
+    const found = new Uint8Array(value.length), size = BigInt(found.length);
+    return this.#library.symbols.getxattr(cString(this.path), cString(attribute), found, size) === size &&
+      new TextDecoder().decode(found) === value;
+  }
+
+  [Symbol.dispose](): void {
+    this.#library.symbols.close(this.fd);
+  }
+
+  #open(path: string, resolve: bigint, flags = 0n): ForeignFile {
+    return openAt(this.#library, { directory: BigInt(this.fd), path, resolve, flags });
+  }
+
+  #entry(name: string): string {
+    if (!/^\.{0,2}$|\//.test(name)) return `${this.path}/${name}`;
+    throw new RuntimeError("invalid", `Cannot use "${name.slice(0, 256)}": it is a path, not a file name`);
+  }
+}
+
+// Only the type, so that no other module can construct one.
+export type { ForeignFile };
+
+function openAt(
+  library: Library,
+  { directory, path, resolve, flags = 0n }: {
+    directory: bigint;
+    path: string;
+    resolve: bigint;
+    flags?: bigint;
+  },
+): ForeignFile {
+  const name = cString(path);
+  const how = new Uint8Array(BigUint64Array.of(O_PATH | O_CLOEXEC | flags, 0n, resolve).buffer);
+  for (let attempt = 1;; attempt++) {
+    const fd = Number(library.symbols.syscall(SYS_OPENAT2, directory, name, how, BigInt(how.length)));
+    if (fd >= 0) return new ForeignFile(library, fd);
+    const errno = errnoOf(library);
+    if (errno !== EAGAIN || attempt === MAX_ATTEMPTS) throw new PathError(path, errno);
+  }
+}
