@@ -6,6 +6,7 @@ import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { HeldSpace } from "../runtime/held_space.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
+import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
 import { QemuBlockStore } from "../runtime/mirror/mod.ts";
 import { imageStore, type OpenImagesOptions, openRuntime } from "../runtime/mod.ts";
 import { KernelTunnel } from "../runtime/network/tunnel/mod.ts";
@@ -217,7 +218,8 @@ export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<
   try {
     await endProcesses(config, { log });
   } finally {
-    await Promise.all((await blocks.active()).map((id) => blocks.end(id)));
+    const deadline = AbortSignal.timeout(SHUTDOWN_FLUSH_MS);
+    await Promise.all((await blocks.active()).map((id) => blocks.end(id, deadline)));
   }
 }
 

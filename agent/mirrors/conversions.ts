@@ -6,9 +6,6 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { beginMirroring, endMirroring } from "./core/steps.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
-/** Time for the unmount of a new copy, which writes all of its data; milliseconds. */
-const FLUSH_MS = 600_000;
-
 /** Runs `work` while no process has the volume. */
 type Pause = (work: () => Promise<void>) => Promise<void>;
 
@@ -81,9 +78,9 @@ export class Conversions {
     const copyFiles = async (isFinal: boolean) => {
       if (await exists(dir)) {
         const { holder } = mount.copy;
-        if ((await holder.check(FLUSH_MS)).kind === "unmounted") await holder.mount([]);
+        if ((await mount.copy.usage()).level === undefined) await holder.mount([]);
         await holder.copyFiles("in", { dir, isFinal, signal });
-        if (isFinal && !await holder.unmount(FLUSH_MS)) {
+        if (isFinal && !await holder.unmount()) {
           throw refusal(name, { action: "convert", reason: "its copy cannot be written" });
         }
       } else if ((await store.get(name))?.workload !== "") {
@@ -144,13 +141,15 @@ export class Conversions {
 
   async #remount(between?: () => Promise<unknown>): Promise<void> {
     await this.#context.manager.removeStandbys();
-    await this.#mount.close(between);
+    await this.#mount.flush();
+    await this.#mount.close({ next: between });
     await this.#mount.open();
   }
 
   async #withoutUsers(work: () => Promise<void>): Promise<void> {
     const { directories, directories: { reserved }, manager } = this.#context;
     const { name } = this.#mount;
+    await this.#mount.flush();
     if (reserved.has(name)) throw refusal(name, { action: "convert", reason: reserved.get(name)! });
     reserved.set(name, "it is being converted");
     try {

@@ -127,7 +127,7 @@ export class CopyFiles {
 
   /** Ends the mount of a copy at once, if it has one. Writes that wait then fail. */
   async abortMount(id: string): Promise<void> {
-    if (this.#files.has(id)) await this.get(id).holder.unmount(0);
+    if (this.#files.has(id)) await this.get(id).holder.abort();
     else await this.#options.blocks.abort(id);
   }
 

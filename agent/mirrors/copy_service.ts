@@ -1,5 +1,6 @@
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { CopyReference, CopyService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { allDone } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Mirror } from "../../runtime/mirror/contract.ts";
 import { callerOf } from "../peer/mod.ts";
@@ -41,6 +42,16 @@ export function copyService(
       return await work(files.get(copyId).mirror);
     }, { signal: call.signal });
   };
+  /** Throws unless all workloads of the volumes are stopped for a move to the node `to`. */
+  const requireHold = (names: readonly string[], to: string) => {
+    const holds = names.flatMap((name) => manager.usersOf(name)).map(({ hold }) => hold);
+    const isHeld = (name: string) =>
+      holds.length > 0 && holds.every((hold) => hold?.nodeId === to && hold.volumes.includes(name));
+    const used = names.find((name) => !isHeld(name));
+    if (used !== undefined) {
+      throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
+    }
+  };
   return {
     probe: async ({ neededBytes }) => ({ refusal: await files.refusal(neededBytes) }),
     async create(copy, call) {
@@ -63,22 +74,17 @@ export function copyService(
     },
     async prepare({ names }, call) {
       const guest = callerOf(call).nodeId;
-      await Promise.all(
-        names.map((name) => held.require(name).repairs.complete({ guest, signal: call.signal })),
-      );
+      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(guest, call.signal)));
       return {};
     },
     async release({ names }, call) {
-      const holds = names.flatMap((name) => manager.usersOf(name)).map(({ hold }) => hold);
-      const isHeld = (name: string) =>
-        holds.length > 0 &&
-        holds.every((hold) => hold?.nodeId === callerOf(call).nodeId && hold.volumes.includes(name));
-      const used = names.find((name) => !isHeld(name));
-      if (used !== undefined) {
-        throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
-      }
+      const guest = callerOf(call).nodeId;
+      const check = () => requireHold(names, guest);
+      check();
+      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(guest, call.signal)));
       await manager.removeStandbys();
-      await Promise.all(names.map((name) => held.require(name).mount.close()));
+      // The hold can end during the flush, and the workloads then run again.
+      await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};
     },
   };

@@ -2,7 +2,7 @@ import { setTimeout } from "node:timers/promises";
 import type { DiskLevel } from "../../runtime/disk_level.ts";
 import { allDone } from "../../runtime/lib/async.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import type { CopyUsage } from "../../runtime/mirror/contract.ts";
+import { type CopyUsage, FORCED_UNMOUNT } from "../../runtime/mirror/contract.ts";
 import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
@@ -84,6 +84,24 @@ export class HeldVolume {
   /** Ends the supervision. The mount stays as it is. */
   end(): void {
     this.#ended.abort();
+  }
+
+  /** Unmounts the volume for a shutdown of the machine, and ends the supervision. Uses force if the flush stalls, or at the `deadline`. */
+  async shutDown(deadline: AbortSignal): Promise<void> {
+    const { mount } = this;
+    try {
+      // Until then, the supervision drops the mirrors that fail.
+      await mount.flush(deadline).finally(() => this.end());
+    } catch (error) {
+      this.#context.note(
+        `volume "${mount.name}" ${FORCED_UNMOUNT}, because its node shuts down: ${reasonOf(error)}`,
+      );
+      return await mount.abort();
+    }
+    await mount.close().catch(async (error) => {
+      await mount.abort();
+      throw error;
+    });
   }
 
   /** Makes the files appear in the volume's directory. Throws `unavailable` if that is not possible now. */
@@ -174,7 +192,7 @@ export class HeldVolume {
   async #restart(reason: string, meanwhile?: () => Promise<void>): Promise<void> {
     const { manager, note } = this.#context;
     const { name } = this.mount;
-    note(`the workloads of volume "${name}" are interrupted, because ${reason}`);
+    note(`the workloads of volume "${name}" are interrupted, because ${reason}; it ${FORCED_UNMOUNT}`);
     this.#blocked = reason;
     try {
       // Together, because a process that waits for a write ends only with the mount.

@@ -1,4 +1,5 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { FORCED_UNMOUNT, SHUTDOWN_FLUSH_MS } from "../../runtime/mirror/contract.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -63,7 +64,7 @@ export class HeldVolumes implements AsyncDisposable {
 
   /** See `MirroredVolumes.vacate`. */
   async vacate(name: string): Promise<void> {
-    const { store, files, directories } = this.#context;
+    const { store, files, directories, note } = this.#context;
     const known = this.#volumes.get(name);
     if (known?.isLeaving && !known.mount.isOpen) {
       throw refusal(name, { action: "give up", reason: "its move has not ended", code: "unavailable" });
@@ -72,6 +73,9 @@ export class HeldVolumes implements AsyncDisposable {
       const volume = await store.get(name);
       if (volume === undefined || directories.stateOf(volume) === "current") return;
       if (known !== undefined && !known.isHeld) {
+        if (known.mount.isOpen) {
+          note(`volume "${name}" ${FORCED_UNMOUNT}, because another node has taken it over`);
+        }
         await known.mount.abort();
         this.#forget(known);
       } else if (volume.copy !== undefined) await files.abortMount(volume.copy.id);
@@ -84,14 +88,15 @@ export class HeldVolumes implements AsyncDisposable {
 
   /** Unmounts all volumes, after their workloads have stopped, because the machine shuts down. Never throws. */
   async shutDown(): Promise<void> {
-    this.#endAll();
+    this.#isClosed = true;
+    const deadline = AbortSignal.timeout(SHUTDOWN_FLUSH_MS);
     await Promise.all(
       Array.from(
         this.#volumes.values(),
-        ({ mount }) =>
-          mount.close().catch((error) =>
+        (volume) =>
+          volume.shutDown(deadline).catch((error) =>
             this.#context.log.warn("cannot record the clean end of a volume", {
-              volume: mount.name,
+              volume: volume.mount.name,
               reason: reasonOf(error),
             })
           ),
@@ -101,13 +106,9 @@ export class HeldVolumes implements AsyncDisposable {
 
   /** Ends the supervision. The mounts stay for the next agent. */
   async [Symbol.asyncDispose](): Promise<void> {
-    this.#endAll();
-    await Promise.all(this.#running);
-  }
-
-  #endAll(): void {
     this.#isClosed = true;
     for (const volume of this.#volumes.values()) volume.end();
+    await Promise.all(this.#running);
   }
 
   #forget(volume: HeldVolume): void {

@@ -49,6 +49,13 @@ export class Repairs {
     this.#guest = { nodeId, untilMs: performance.now() + GUEST_MS };
   }
 
+  /** Resolves once the node `guest` has a copy in sync with all that was written so far, synced or not. Throws if that stalls. */
+  async prepareMove(guest: string, signal: AbortSignal): Promise<void> {
+    this.#guest = { nodeId: guest, untilMs: Infinity };
+    await this.#mount.flush(signal).finally(() => this.invite(guest));
+    await this.complete({ guest, signal });
+  }
+
   /** Resolves once the node `guest` has a copy in sync or, without one, the wanted number are. Throws if the repairs keep failing. */
   async complete({ guest, signal }: { guest?: string; signal?: AbortSignal }): Promise<void> {
     this.#failure &&= { ...this.#failure, count: 0, retryMs: 0 };
@@ -138,8 +145,15 @@ export class Repairs {
         { id },
       ) => id),
       overdue: behind.filter((id) => nowMs - this.#behindMs.get(id)! > REPLACE_MS),
-      guest: nowMs < (this.#guest?.untilMs ?? 0) ? this.#guest!.nodeId : undefined,
+      guest: nowMs < (this.#guest?.untilMs ?? 0) ? this.#guest!.nodeId : this.#otherNodeOfMove(),
     };
+  }
+
+  /** Returns the id of the node for which the workloads are stopped, or to which they return unless they become healthy. */
+  #otherNodeOfMove(): string | undefined {
+    const { groups, manager } = this.#context;
+    return groups.around([this.#mount.name]).flatMap((name) => manager.usersOf(name))
+      .flatMap(({ hold, record }) => hold?.nodeId ?? record.takenFrom ?? []).at(0);
   }
 
   async #add(sites: readonly Site[]): Promise<void> {

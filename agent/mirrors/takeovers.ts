@@ -46,7 +46,7 @@ export class Takeovers {
     await this.take(lost);
   }
 
-  /** Resolves once this node has copies in sync. */
+  /** Resolves once this node has copies in sync, and the holder has flushed the volumes. */
   async prepare({ names, from }: Switch, signal?: AbortSignal): Promise<void> {
     await this.#context.nodes.client(from).prepare({ names }, { signal, timeoutMs: NO_TIMEOUT });
   }
@@ -77,7 +77,7 @@ export class Takeovers {
       // The locks keep the volumes from being mounted again.
       await directories.lockAll(names, async () => {
         const mounts = names.flatMap((name) => this.#held.find(name)?.mount ?? []);
-        await allDone(mounts.map((mount) => mount.close()));
+        await allDone(mounts.map((mount) => mount.flush().then(() => mount.close())));
         await registers.changeAll(
           mounts.map(({ value }) => ({ known: value, update: promote({ from: nodeId, to: from }) })),
         );

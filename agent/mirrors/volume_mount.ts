@@ -24,8 +24,6 @@ const STALL_MS = 2_500;
 const EQUALIZE_MS = 5_000;
 /** Data above which that comparison would not end in time, so that the mount does not wait for it; bytes. */
 const EQUALIZE_BYTES = 4 * 2 ** 30;
-/** Time after which an unmount uses force, milliseconds. */
-const UNMOUNT_MS = 20_000;
 
 /** The mount of a volume during one tenure of this node: the driver of `core/protocol.ts`. */
 export class VolumeMount {
@@ -112,10 +110,26 @@ export class VolumeMount {
     return this.#turn.run(async () => await this.directory.isMarked() && await this.#find() === "broken");
   }
 
-  /** Unmounts a volume that no process has, and runs `next` before anything can mount it again. */
-  close(next?: () => Promise<unknown>): Promise<void> {
+  /** Writes what the kernel has cached to all copies in sync, for as long as that makes progress. Throws `unavailable` otherwise. */
+  async flush(signal?: AbortSignal): Promise<void> {
+    if (!this.isOpen) return;
+    using scope = this.whileOpen(signal);
+    await this.copy.holder.flush(scope.signal).catch((error) => {
+      throw refusal(this.name, { action: "flush", reason: reasonOf(error), code: "unavailable" });
+    });
+  }
+
+  /**
+   * Unmounts a volume that no process has, and runs `next` before anything can mount it again. Throws rather than lose a write. Call
+   * {@linkcode flush} first, because no mirror that fails can be dropped meanwhile. `check` can throw to refuse when the turn has come.
+   */
+  close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
     return this.#turn.run(async () => {
-      if (this.isOpen) await this.#run(unmount(this.tenure));
+      // An earlier agent, or an unmount that has failed, leaves a mount that is not open.
+      const isMounted = this.isOpen ||
+        (await this.directory.isMarked() && await this.#find() !== "unmounted");
+      check?.();
+      if (isMounted) await this.#run(unmount(this.tenure));
       await next?.();
     });
   }
@@ -214,7 +228,7 @@ export class VolumeMount {
         return await this.copy.holder[effect.kind](effect.mirrors.map((each) => this.peer(each)));
       case "unmount": {
         this.#endMount();
-        const isClean = await this.copy.holder.unmount(UNMOUNT_MS);
+        const isClean = await this.copy.holder.unmount();
         await this.directory.dropMountPoint();
         return { isClean };
       }

@@ -123,11 +123,11 @@ export class VolumeReceiver implements IncomingVolumes {
     }
     // The move continues if no node has room for the backups, because it may be what frees a full disk.
     for (const volume of options.volumes) await this.#options.custody.share(volume.id, signal);
-    if (switched) await takeovers.prepare(switched, signal);
     const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
       const startMs = performance.now();
       for (const copy of copiers) await copy({ isFinal: false, signal });
+      if (switched) await takeovers.prepare(switched, signal);
       if (performance.now() - startMs < SHORT_PASS_MS) break;
     }
     await check();

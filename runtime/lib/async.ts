@@ -5,7 +5,7 @@ const STEP_MS = 100;
 
 /** Options of {@linkcode AbortScope}. */
 export interface AbortScopeOptions {
-  /** Timeout, milliseconds; none if absent. */
+  /** Timeout, milliseconds; none if absent or infinite. */
   timeoutMs?: number;
   /**
    * Whether the timeout pauses while this process is stalled, i.e. stopped, blocked or without CPU time. Set it if the timeout
@@ -35,8 +35,8 @@ export class AbortScope implements Disposable {
   /** Ignores `undefined` sources. */
   constructor(sources: readonly (AbortSignal | undefined)[], options: AbortScopeOptions = {}) {
     this.#sources = sources.filter((source) => source !== undefined);
-    const { timeoutMs, ignoresStalls } = options;
-    if (timeoutMs !== undefined) this.#expireAfter(timeoutMs, ignoresStalls ? STEP_MS : Infinity);
+    const { timeoutMs = Infinity, ignoresStalls } = options;
+    if (timeoutMs !== Infinity) this.#expireAfter(timeoutMs, ignoresStalls ? STEP_MS : Infinity);
     for (const source of this.#sources) source.addEventListener("abort", this.#abort, { once: true });
     if (this.#sources.some((source) => source.aborted)) this.#abort();
   }

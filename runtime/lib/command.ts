@@ -14,7 +14,7 @@ export interface CommandRequest {
   /** Working directory; that of this process by default. */
   cwd?: string;
   stdin?: string;
-  /** Timeout after which the program is killed, milliseconds. */
+  /** Timeout after which the program is killed, milliseconds. `Infinity` for work that grows with data. */
   timeoutMs: number;
   /** Maximum size of each output stream, bytes; {@linkcode MAX_COMMAND_OUTPUT_BYTES} by default. */
   maxOutputBytes?: number;

@@ -5,9 +5,6 @@ import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
-/** Timeout of a program, milliseconds; long, because some visit the whole file system. */
-const PROGRAM_TIMEOUT_MS = 30 * 60_000;
-
 /** What the parts of one copy share. */
 export interface CopyContext {
   /** Directory of the copy's daemons and mounts, without symbolic links. Nothing in it matters after a restart of the machine. */
@@ -25,20 +22,22 @@ export interface CopyContext {
   hangMs?: number;
   /** Time after which a front end that does not answer is killed, milliseconds. */
   frontHangMs?: number;
+  /** Time without a completed request after which a flush fails, milliseconds. */
+  idleMs?: number;
   /** Time that a peer has for a step for which writes wait, milliseconds. */
   stepMs: number;
 }
 
 /**
  * Runs a program; throws `exhausted` or `failed` unless it exits with at most `maxCode`. Rejects as soon as `signal` aborts, because a
- * program that waits for a stalled volume cannot be killed.
+ * program that waits for a stalled volume cannot be killed. There is no timeout, because some programs visit the whole file system.
  */
 export async function run(
   [program, ...args]: readonly string[],
   { signal, maxCode = 0 }: { signal?: AbortSignal; maxCode?: number } = {},
 ): Promise<void> {
   const { code, stderr } = await untilAborted(
-    runCommand({ program, args, timeoutMs: PROGRAM_TIMEOUT_MS, signal }),
+    runCommand({ program, args, timeoutMs: Infinity, signal }),
     signal,
   );
   if (code <= maxCode) return;

@@ -17,6 +17,10 @@ export const MAX_CHECKSUM_BLOCKS = 1_024;
 export const MIN_COPY_BYTES = 16 << 20;
 /** Largest size of a copy, bytes. */
 export const MAX_COPY_BYTES = 2 ** 43;
+/** Time for which a shutdown of the machine waits for a flush that makes progress, milliseconds. */
+export const SHUTDOWN_FLUSH_MS = 600_000;
+/** What the operator is told about a volume after {@linkcode Holder.abort}. */
+export const FORCED_UNMOUNT = "is unmounted by force, and loses what was not synced";
 
 /** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. */
 export interface BlockStore {
@@ -88,10 +92,17 @@ export interface Holder {
     options: { dir: string; isFinal: boolean; signal: AbortSignal },
   ): Promise<void>;
   /**
-   * Unmounts and ends the daemons; by force after `timeoutMs` (0 for a lost lease), or if the volume is still in use. Returns whether the
-   * end was clean, so that all served peers are equal to this copy. Idempotent, but false without a mount.
+   * Writes what the kernel has cached of the volume to all served copies, however long that takes. Throws `timeout` if it makes no
+   * progress. The volume stays in use, and {@linkcode serve} can drop a peer meanwhile. Does nothing without a mount.
    */
-  unmount(timeoutMs: number): Promise<boolean>;
+  flush(signal?: AbortSignal): Promise<void>;
+  /**
+   * Flushes, unmounts and ends the daemons. Throws if the flush fails, and then leaves the volume mounted. Returns whether all served peers
+   * are equal to this copy block by block: not if a process still had the volume, or a peer failed after the flush. False without a mount.
+   */
+  unmount(): Promise<boolean>;
+  /** Ends the mount and the daemons by force. As in a power cut, what was not synced is lost. Idempotent. */
+  abort(): Promise<void>;
 }
 
 /** Result of {@linkcode Holder.check}. Peers are given by their ids. */
@@ -107,7 +118,7 @@ export type HolderState =
   | { kind: "disk-failed"; reason: string; isFull: boolean }
   /** This node's disk has not completed a write for a long time. Writes wait, and the back end cannot be killed. */
   | { kind: "disk-hangs" }
-  /** The front end has ended, or was killed because it hung, so the workload gets I/O errors. Stop it and unmount, which is an unclean end. */
+  /** The front end has ended, or was killed because it hung, so the workload gets I/O errors. Stop it and abort, which is an unclean end. */
   | { kind: "broken" };
 
 /** Options of a pass over a copy's blocks. */

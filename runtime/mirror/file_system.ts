@@ -114,10 +114,22 @@ export class FileSystem {
     return /[1-9]/.test(await readIfThere(`/sys/block/${this.#loopName()}/inflight`));
   }
 
+  /** Returns the number of reads and writes that the loop device has completed; see the kernel's Documentation/block/stat.rst. */
+  async completedRequests(): Promise<number> {
+    const stat = await readIfThere(`/sys/block/${this.#loopName()}/stat`);
+    const [reads, , , , writes = 0] = stat.trim().split(/\s+/).map(Number);
+    return reads + writes;
+  }
+
+  /** Writes everything back. */
+  sync(signal: AbortSignal): Promise<void> {
+    return run(["sync", "--file-system", "--", this.#root], { signal });
+  }
+
   /** Writes everything back and unmounts. Throws if the file system is still in use; it is then detached. */
   async unmount(signal: AbortSignal): Promise<void> {
     const backingFile = `/sys/block/${this.#loopName()}/loop/backing_file`;
-    await run(["sync", "--file-system", "--", this.#root], { signal });
+    await this.sync(signal);
     await this.#detach(signal);
     for (
       const endMs = performance.now() + RELEASE_MS;

@@ -3,6 +3,7 @@ import { AbortScope, allDone, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory, syncFileSystem } from "../lib/files.ts";
 import { KeyedLock, Semaphore } from "../lib/locks.ts";
+import { whileProgressing } from "../lib/progress.ts";
 import type { FileReceiver } from "../volumes/rsync.ts";
 import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
@@ -17,6 +18,8 @@ import { switchBackEnd } from "./switch.ts";
 
 /** Default of {@linkcode CopyContext.checkpointMs}. */
 const CHECKPOINT_MS = 30_000;
+/** Default of {@linkcode CopyContext.idleMs}. Much longer than it takes to drop a mirror. */
+const IDLE_MS = 30_000;
 
 /** The holder's stack: file system, front end and back end. It orders their changes; their state is in the kernel and in files. */
 export class HolderStack implements Holder {
@@ -158,20 +161,25 @@ export class HolderStack implements Holder {
     this.#receivers.set(key, receiver);
   }
 
-  unmount(timeoutMs: number): Promise<boolean> {
-    this.#calls.abort(
-      new RuntimeError("canceled", `Cannot use "${this.#image.path}": it is being unmounted`),
-    );
-    this.#calls = new AbortController();
-    return this.#change(async (signal) => {
-      using scope = new AbortScope([signal], { timeoutMs });
+  async flush(signal?: AbortSignal): Promise<void> {
+    if (!this.#fileSystem.isMounted) return;
+    using scope = new AbortScope([signal, this.#calls.signal]);
+    await this.#whileProgressing((signal) => this.#fileSystem.sync(signal), scope.signal);
+  }
+
+  async unmount(): Promise<boolean> {
+    await this.flush();
+    this.#cancelCalls();
+    return await this.#change(async (signal) => {
       try {
-        if (timeoutMs === 0 || !this.#fileSystem.isMounted) return false;
-        await this.#fileSystem.unmount(scope.signal);
-        await this.#front.flush(scope.signal);
+        if (!this.#fileSystem.isMounted) return false;
+        await this.#whileProgressing(async (signal) => {
+          await this.#fileSystem.unmount(signal);
+          await this.#front.flush(signal);
+        }, signal);
         return true;
       } catch (error) {
-        this.#context.log.warn("a volume is unmounted by force", {
+        this.#context.log.warn("a volume was flushed, but is not unmounted cleanly", {
           dir: this.#context.dir,
           reason: reasonOf(error),
         });
@@ -180,6 +188,23 @@ export class HolderStack implements Holder {
         await this.#remove();
       }
     });
+  }
+
+  abort(): Promise<void> {
+    this.#cancelCalls();
+    return this.#change(() => this.#remove());
+  }
+
+  #cancelCalls(): void {
+    this.#calls.abort(
+      new RuntimeError("canceled", `Cannot use "${this.#image.path}": it is being unmounted`),
+    );
+    this.#calls = new AbortController();
+  }
+
+  #whileProgressing(work: (signal: AbortSignal) => Promise<void>, signal: AbortSignal): Promise<void> {
+    const { idleMs = IDLE_MS } = this.#context;
+    return whileProgressing(work, { counter: () => this.#fileSystem.completedRequests(), idleMs, signal });
   }
 
   async #observe(stallMs: number): Promise<HolderState> {

@@ -160,7 +160,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await b.copy.mirror.close();
     await stalls(b);
     await writer.waits(() => b.mount([]));
-    assert.equal(await a.copy.holder.unmount(100), false);
+    await a.copy.holder.abort();
     await writer.failure;
     await writer.assertIn(`${b.data}/log`);
     assert.deepEqual([await a.store.active(), existsSync(a.data)], [[], false]);
@@ -169,7 +169,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
   await step("the former holder returns, and a clean end leaves equal copies", async () => {
     await b.copy.holder.catchUp(a, FULL_SPEED);
     await b.copy.holder.serve([a]);
-    assert.equal(await b.copy.holder.unmount(DEADLINE_MS), true);
+    assert.equal(await b.copy.holder.unmount(), true);
     await assertSound(a, b);
   });
 });
@@ -274,7 +274,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
 
   await t.step("it grows, at the latest with the next mount", async () => {
     if (!await holder.grow(2 * sizeBytes, [b])) {
-      assert.ok(await holder.unmount(DEADLINE_MS));
+      assert.ok(await holder.unmount());
       await a.mount([b]);
     }
     assert.ok((await a.copy.usage()).level!.total.bytes > 1.5 * sizeBytes);
@@ -287,13 +287,28 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await a.kill("front");
     await writer.failure;
     await reaches(a, ({ kind }) => kind === "broken");
-    assert.equal(await holder.unmount(DEADLINE_MS), false);
+    await holder.abort();
     await holder.catchUp(b, FULL_SPEED);
     await a.mount([b]);
     await writer.assertIn(`${a.data}/log`);
     await a.store.end(a.id);
     await assertSound(a, b);
     assert.deepEqual(loopDevices(a.site.dir), []);
+  });
+
+  await t.step("an unmount that stalls fails, and loses no unsynced file", async () => {
+    await a.mount([b]);
+    a.restartAgent({ idleMs: 300 });
+    const content = "unsynced".repeat(1 << 17);
+    await Deno.writeTextFile(`${a.data}/closed`, content);
+    await b.kill("export", "SIGSTOP");
+    await assert.rejects(a.copy.holder.unmount(), { code: "timeout" });
+    await b.kill("export", "SIGCONT");
+    a.restartAgent();
+    assert.ok(await a.copy.holder.unmount());
+    await b.mount([a]);
+    assert.ok(await Deno.readTextFile(`${b.data}/closed`) === content);
+    assert.ok(await b.copy.holder.unmount());
   });
 
   await t.step("a front end that does not answer is killed", async () => {

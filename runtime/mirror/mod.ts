@@ -10,17 +10,17 @@
  */
 
 import { ForeignTrees } from "../files/foreign_trees.ts";
+import { untilAborted } from "../lib/async.ts";
+import { reasonOf } from "../lib/errors.ts";
 import { directories, exists } from "../lib/files.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
-import type { BlockCopy, BlockStore, CopyUsage } from "./contract.ts";
+import { type BlockCopy, type BlockStore, type CopyUsage, FORCED_UNMOUNT } from "./contract.ts";
 import { MirrorExport } from "./export.ts";
 import { HolderStack } from "./holder.ts";
 import { Image } from "./image.ts";
 import { missingForCopies } from "./requirements.ts";
 import { SystemCalls } from "./system_calls.ts";
 
-/** Time after which {@linkcode QemuBlockStore.end} uses force, milliseconds. */
-const END_TIMEOUT_MS = 10_000;
 /** Default of {@linkcode CopyContext.stepMs}. */
 const STEP_MS = 4_000;
 
@@ -59,14 +59,16 @@ export class QemuBlockStore implements BlockStore, Disposable {
 
   async abort(id: string): Promise<void> {
     const { holder, mirror, dir } = this.#copy(id);
-    await holder.unmount(0);
+    await holder.abort();
     await mirror.abort();
     if (await exists(dir)) await run(["rmdir", "--ignore-fail-on-non-empty", "--", dir]);
   }
 
-  /** Like {@linkcode abort}, but first gives a mounted volume some time to write everything back. */
-  async end(id: string): Promise<void> {
-    await this.#copy(id).holder.unmount(END_TIMEOUT_MS);
+  /** Like {@linkcode abort}, but first flushes a mounted volume, while that makes progress and until `deadline` aborts. */
+  async end(id: string, deadline?: AbortSignal): Promise<void> {
+    await untilAborted(this.#copy(id).holder.unmount(), deadline).catch((error) =>
+      this.#options.log.error(`a volume ${FORCED_UNMOUNT}`, { copy: id, reason: reasonOf(error) })
+    );
     await this.abort(id);
   }
 

@@ -1,0 +1,43 @@
+import { setTimeout as delay } from "node:timers/promises";
+import { AbortScope, untilAborted } from "./async.ts";
+import { RuntimeError } from "./errors.ts";
+
+/** Number of readings of the counter within one timeout. Counting them, and not the time, ignores stalls of this process. */
+const READINGS = 30;
+
+/** Options of {@linkcode whileProgressing}. */
+export interface ProgressOptions {
+  /** Returns a value that changes whenever the work advances. */
+  counter: () => Promise<string | number>;
+  /** Time without a change after which the work is given up, milliseconds. */
+  idleMs: number;
+  signal?: AbortSignal;
+}
+
+/**
+ * Runs work whose duration grows with data, for as long as it advances. Otherwise aborts the signal of `work` and throws `timeout`,
+ * without waiting for its end.
+ */
+export async function whileProgressing<T>(
+  work: (signal: AbortSignal) => Promise<T>,
+  { counter, idleMs, signal }: ProgressOptions,
+): Promise<T> {
+  const stalled = new AbortController(), done = new AbortController();
+  using scope = new AbortScope([signal, stalled.signal]);
+  const watch = async () => {
+    for (let last, unchanged = 0; unchanged < READINGS;) {
+      await delay(idleMs / READINGS, undefined, { signal: done.signal });
+      const current = await counter();
+      unchanged = current === last ? unchanged + 1 : 0;
+      last = current;
+    }
+    throw new RuntimeError("timeout", `it has made no progress for ${idleMs / 1_000} s`);
+  };
+  const watching = watch().catch((error) => stalled.abort(error));
+  try {
+    return await untilAborted(work(scope.signal), scope.signal);
+  } finally {
+    done.abort();
+    await watching;
+  }
+}
