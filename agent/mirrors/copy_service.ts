@@ -63,7 +63,11 @@ export function copyService(
       return {};
     },
     open: async ({ copy, ...request }, call) => ({
-      port: await withMirror(copy, call, (mirror) => mirror.open(request, host)),
+      port: await withMirror(
+        copy,
+        call,
+        (mirror) => mirror.open(request, { host, holderHost: callerOf(call).host }),
+      ),
     }),
     checksums: async ({ copy, ...range }, call) => ({
       checksums: await withMirror(copy, call, (mirror) => mirror.checksums(range)) as Uint8Array<ArrayBuffer>,

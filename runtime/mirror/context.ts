@@ -3,6 +3,7 @@ import { untilAborted } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
+import type { ExportSockets } from "./export_socket.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
 /** What the parts of one copy share. */
@@ -10,12 +11,13 @@ export interface CopyContext {
   /** Directory of the copy's daemons and mounts, without symbolic links. Nothing in it matters after a restart of the machine. */
   dir: string;
   calls: SystemCalls;
+  sockets: ExportSockets;
   trees: ForeignTrees;
   log: Log;
   /** Top-level cgroup for the daemons; by default they stay in the agent's. */
   cgroup?: string;
-  /** Command that is put before that of each daemon, such as `nsenter`. */
-  launcher?: readonly string[];
+  /** Calls a function that creates a daemon or a socket, in the network namespace that it is for. */
+  inNetwork<T>(create: () => T): T;
   /** Interval at which the bitmaps of served peers start anew, milliseconds. A peer that leaves gets the writes since then again. */
   checkpointMs?: number;
   /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */

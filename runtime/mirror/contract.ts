@@ -132,10 +132,10 @@ export interface PassOptions {
 /** What a mirror does with its copy. The caller admits only the holder of the newest epoch; the arguments are validated here. */
 export interface Mirror {
   /**
-   * Replaces the export by one for `request.key` on the IP address `host`, and returns its TCP port. Nothing else starts an export.
+   * Replaces the export by one for `request.key`, and returns its TCP port. Nothing else starts an export.
    * Throws `precondition` if the copy is mounted, or if `isContinued` and the former export has ended.
    */
-  open(request: ExportRequest, host: string): Promise<number>;
+  open(request: ExportRequest, addresses: ExportAddresses): Promise<number>;
   /** Returns the SHA-256 of each block, concatenated; nothing if the whole range is a hole. */
   checksums(range: BlockRange): Promise<Uint8Array>;
   /** Writes blocks durably. Throws `precondition` unless the export with that key is open. */
@@ -163,6 +163,14 @@ export interface ExportRequest {
   sizeBytes: number;
   /** Whether the holder counts on writes that the former export has not flushed. */
   isContinued: boolean;
+}
+
+/** IP addresses of an export. */
+export interface ExportAddresses {
+  /** Address on which it listens. */
+  host: string;
+  /** Address from which the holder connects. Packets from others are dropped. */
+  holderHost: string;
 }
 
 /** Consecutive blocks, by their numbers. */

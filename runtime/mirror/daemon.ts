@@ -1,5 +1,6 @@
 import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, constants, existsSync, openSync, readSync, writeSync } from "node:fs";
+import { readdir } from "node:fs/promises";
 import { setTimeout as delay } from "node:timers/promises";
 import { readIfThere } from "../container/lost_processes.ts";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
@@ -10,6 +11,8 @@ import type { CopyContext } from "./context.ts";
 
 /** The program of all daemons. */
 export const DAEMON_PROGRAM = "qemu-storage-daemon";
+/** Number that the first of {@linkcode StartOptions.inherited} has in the daemon. */
+export const FIRST_INHERITED_FD = 3;
 /** Time that a daemon has to start or to end, milliseconds. */
 const TIMEOUT_MS = 30_000;
 const POLL_MS = 5;
@@ -29,9 +32,26 @@ ssbzSibBsu/6iGtCOGEoXJf//////////wIBAg==
 const ERROR_EVENTS = "nbd_co_send_*_error";
 /** Settings of mallopt(3), bytes. QEMU allocates a buffer per request, for which glibc would get new pages from the kernel each time. */
 const KEEP_BUFFERS = { MALLOC_MMAP_THRESHOLD_: String(16 << 20), MALLOC_TRIM_THRESHOLD_: String(32 << 20) };
+/** Options of setpriv(1). */
+const NO_PRIVILEGES = ["--clear-groups", "--no-new-privs", "--inh-caps=-all", "--bounding-set=-all"];
+/**
+ * Last options of a daemon without privileges: a monitor without input writes its greeting to the file `ready`. QEMU refuses a pid file unless
+ * it can enter all directories above it.
+ */
+const GREET_WHEN_READY = ["--chardev", "file,id=ready,path=ready", "--monitor", "chardev=ready"];
 
 /** An option of the daemon and its value; an object is passed as JSON. */
 export type DaemonOption = readonly [name: string, value: string | object];
+
+/** How a daemon runs. */
+interface StartOptions {
+  stopsOnError?: boolean;
+  /** User and group id, with which it has no capabilities and can create no file in its directory. By default it is root. */
+  user?: number;
+  /** Descriptors that it gets, from {@linkcode FIRST_INHERITED_FD} on. */
+  inherited?: readonly number[];
+  signal?: AbortSignal;
+}
 
 /**
  * A qemu-storage-daemon that outlives the agent. All its state is in its working directory, so any later agent finds it.
@@ -58,15 +78,18 @@ export class Daemon {
   /** Starts the daemon, and resolves when its options have taken effect. Removes it after a failure. */
   async start(
     options: readonly DaemonOption[],
-    { stopsOnError = false, signal }: { stopsOnError?: boolean; signal?: AbortSignal },
+    { signal, ...how }: StartOptions,
   ): Promise<void> {
     await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });
     let child: ChildProcess | undefined, message = "", hasEnded = false;
     try {
-      child = this.#spawn(options, stopsOnError);
+      this.#context.calls.makeFifo(`${this.dir}/errors`);
+      await Deno.writeTextFile(`${this.dir}/ready`, "", { mode: 0o600 });
+      if (how.user !== undefined) await this.#shareFiles(how.user);
+      child = this.#spawn(options, how);
       child.stderr!.on("data", (text) => message += text);
       child.once("close", () => hasEnded = true);
-      for (const endMs = performance.now() + TIMEOUT_MS; !existsSync(`${this.dir}/ready`);) {
+      for (const endMs = performance.now() + TIMEOUT_MS; Deno.statSync(`${this.dir}/ready`).size === 0;) {
         if (hasEnded) throw new Error(message.trim().split("\n")[0].replace(/^.*}: /, "") || "it has ended");
         if (performance.now() > endMs) throw new Error("it does not get ready");
         await delay(POLL_MS, undefined, { signal });
@@ -117,14 +140,6 @@ export class Daemon {
     return await Deno.connect({ transport: "unix", path: `/proc/${running.pid}/cwd/${socket}` });
   }
 
-  /** Makes a TCP server send at once. QEMU 7.2 leaves Nagle's algorithm on, which delays the second of two answers by 40 ms. */
-  async disableNagle(): Promise<void> {
-    const { calls, log } = this.#context, running = await this.process();
-    if (running !== undefined && !calls.disableNagle(running.pid)) {
-      log.warn("cannot set TCP_NODELAY for a mirror, which may slow it down");
-    }
-  }
-
   /** Sends a signal, if the daemon runs. */
   async signal(signal: Deno.Signal): Promise<void> {
     const running = await this.process();
@@ -157,7 +172,7 @@ export class Daemon {
     await Deno.mkdir(dir, { recursive: true, mode: 0o700 });
     await Deno.writeTextFile(`${dir}/keys.psk`, `qemu:${key}\n`, { mode: 0o600 });
     if (endpoint === "server") await Deno.writeTextFile(`${dir}/dh-params.pem`, DH_PARAMETERS);
-    return { "qom-type": "tls-creds-psk", id, endpoint, dir, priority: CIPHERS };
+    return { "qom-type": "tls-creds-psk", id, endpoint, dir: id, priority: CIPHERS };
   }
 
   /** Reports whether the object `id` of {@linkcode credentials} has this key. */
@@ -165,25 +180,38 @@ export class Daemon {
     return await readIfThere(`${this.dir}/${id}/keys.psk`) === `qemu:${key}\n`;
   }
 
-  #spawn(options: readonly DaemonOption[], stopsOnError: boolean): ChildProcess {
-    const { calls, launcher = [] } = this.#context;
+  /** Lets a group read the daemon's files, and write `errors` and `ready`. All stay root's, so the agent can go on trusting their names. */
+  async #shareFiles(group: number): Promise<void> {
+    for (const name of [".", ...await readdir(this.dir, { recursive: true })]) {
+      const path = `${this.dir}/${name}`, { isDirectory } = await Deno.stat(path);
+      await Deno.chown(path, null, group);
+      await Deno.chmod(path, isDirectory ? 0o710 : ["errors", "ready"].includes(name) ? 0o620 : 0o640);
+    }
+  }
+
+  #spawn(
+    options: readonly DaemonOption[],
+    { stopsOnError, user, inherited = [] }: StartOptions,
+  ): ChildProcess {
+    const { calls, inNetwork } = this.#context;
     const [program, ...args] = [
-      ...launcher,
+      ...user === undefined ? [] : ["setpriv", `--reuid=${user}`, `--regid=${user}`, ...NO_PRIVILEGES],
       DAEMON_PROGRAM,
       ...stopsOnError ? ["--trace", `enable=${ERROR_EVENTS},file=errors`] : [],
       ...options.flatMap((
         [name, value],
       ) => [`--${name}`, typeof value === "string" ? value : JSON.stringify(value)]),
-      `--pidfile=${this.dir}/ready`,
+      ...user === undefined ? [`--pidfile=${this.dir}/ready`] : GREET_WHEN_READY,
     ];
-    calls.makeFifo(`${this.dir}/errors`);
     // As its standard input, the pipe stays open for as long as the daemon runs.
     const errors = openSync(`${this.dir}/errors`, constants.O_RDONLY | constants.O_NONBLOCK);
     let child: ChildProcess | undefined;
     try {
       const settings = { detached: true, cwd: this.dir, env: { ...helperEnvironment(), ...KEEP_BUFFERS } };
       child = calls.asIoFlusher(() =>
-        spawn(program, args, { ...settings, stdio: [errors, "ignore", "pipe"] })
+        inNetwork(() =>
+          spawn(program, args, { ...settings, stdio: [errors, "ignore", "pipe", ...inherited] })
+        )
       );
       child.once("error", () => {}); // the missing pid reports it
       if (child.pid === undefined) throw new Error("the program cannot be run");

@@ -1,27 +1,31 @@
-import { randomInt } from "node:crypto";
+import { open } from "node:fs/promises";
 import { isIP } from "node:net";
-import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, syncFile } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
+import { LAST_HOST_ID } from "../userns/id_ranges.ts";
 import type { CopyContext } from "./context.ts";
 import {
   BLOCK_BYTES,
   type BlockRange,
   type BlockWrite,
+  type ExportAddresses,
   type ExportRequest,
   MAX_CHECKSUM_BLOCKS,
   MAX_WRITE_BLOCKS,
   type Mirror,
 } from "./contract.ts";
-import { Daemon, faultReason } from "./daemon.ts";
+import { Daemon, faultReason, FIRST_INHERITED_FD } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
 import { MIRROR_PORTS } from "./requirements.ts";
 
 /**
  * A mirror's NBD export. Each back end of the holder gets a daemon and a key of its own, so that neither a delayed write of a former
- * one arrives, nor a holder reconnects to a mirror that has forgotten writes.
+ * one arrives, nor a holder reconnects to a mirror that has forgotten writes. The daemon faces the network, so it runs as a user of its own, and
+ * inherits its socket and its image from the agent.
  */
 export class MirrorExport implements Mirror {
+  readonly #context: CopyContext;
   readonly #image: Image;
   readonly #daemon: Daemon;
   readonly #isHeld: () => boolean;
@@ -31,15 +35,16 @@ export class MirrorExport implements Mirror {
 
   /** `isHeld` reports whether this node has the copy mounted, or is about to. */
   constructor(context: CopyContext, { image, isHeld }: { image: Image; isHeld: () => boolean }) {
+    this.#context = context;
     this.#image = image;
     this.#isHeld = isHeld;
     this.#daemon = new Daemon(context, "export");
   }
 
-  open({ key, sizeBytes, isContinued }: ExportRequest, host: string): Promise<number> {
+  open({ key, sizeBytes, isContinued }: ExportRequest, addresses: ExportAddresses): Promise<number> {
     return this.#turn.run(async () => {
       checkSize(sizeBytes);
-      if (!/^[0-9a-f]{64}$/.test(key) || isIP(host) === 0) {
+      if (!/^[0-9a-f]{64}$/.test(key) || isIP(addresses.host) === 0 || isIP(addresses.holderHost) === 0) {
         throw refusal("invalid", "the key or address is invalid");
       }
       if (this.#isHeld()) throw refusal("precondition", "it is mounted");
@@ -52,7 +57,7 @@ export class MirrorExport implements Mirror {
         // QEMU ignores a flush until it has written something itself.
         await file.sync();
         if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes);
-        return await this.#listen(key, host);
+        return await this.#listen(key, addresses);
       } finally {
         this.#isOpening = false;
       }
@@ -98,29 +103,36 @@ export class MirrorExport implements Mirror {
     return isRunning ? { kind: "open" } : { kind: "failed", reason: "its daemon has ended" };
   }
 
-  async #listen(key: string, host: string): Promise<number> {
-    const { first, last } = MIRROR_PORTS, count = last - first + 1, start = randomInt(count);
-    for (let tried = 0; tried < count; tried++) {
-      const port = first + (start + tried) % count;
-      try {
-        await this.#daemon.start([
-          ["object", await this.#daemon.credentials("tls", { key, endpoint: "server" })],
-          ["blockdev", this.#image.blockdev],
-          // One connection at a time, so that the writes of a broken one cannot follow those of its successor.
-          ["nbd-server", {
-            addr: { type: "inet", host, port: String(port) },
-            "tls-creds": "tls",
-            "max-connections": 1,
-          }],
-          ["export", { type: "nbd", id: "disk", "node-name": "disk", writable: true }],
-        ], { stopsOnError: true });
-        await this.#daemon.disableNagle();
-        return port;
-      } catch (error) {
-        if (!/Address already in use/.test(reasonOf(error))) throw error;
-      }
+  async #listen(key: string, addresses: ExportAddresses): Promise<number> {
+    const { inNetwork, sockets } = this.#context;
+    using socket = inNetwork(() => sockets.listen(addresses, MIRROR_PORTS));
+    if (socket === undefined) {
+      throw refusal("exhausted", `the ports ${MIRROR_PORTS.first} to ${MIRROR_PORTS.last} are in use`);
     }
-    throw refusal("exhausted", `the ports ${first} to ${last} are in use`);
+    // No container has this id, no other export has the port, and systemd leaves the range unused.
+    const user = LAST_HOST_ID + socket.port;
+    const [socketFd, imageFd] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
+    await using image = await open(this.#image.path);
+    try {
+      // The daemon cannot use a descriptor of a file, only open it again. It has the permission for just that moment.
+      await Deno.chown(this.#image.path, null, user);
+      await Deno.chmod(this.#image.path, 0o660);
+      await this.#daemon.start([
+        ["object", await this.#daemon.credentials("tls", { key, endpoint: "server" })],
+        ["blockdev", { ...this.#image.blockdev, filename: `/proc/self/fd/${imageFd}` }],
+        // One connection at a time, so that the writes of a broken one cannot follow those of its successor.
+        ["nbd-server", {
+          addr: { type: "fd", str: String(socketFd) },
+          "tls-creds": "tls",
+          "max-connections": 1,
+        }],
+        ["export", { type: "nbd", id: "disk", "node-name": "disk", writable: true }],
+      ], { stopsOnError: true, user, inherited: [socket.fd, image.fd] });
+      return socket.port;
+    } finally {
+      await Deno.chmod(this.#image.path, 0o600);
+      await Deno.chown(this.#image.path, null, Deno.gid());
+    }
   }
 
   async #requireOpen(): Promise<void> {

@@ -16,6 +16,7 @@ import { directories, exists } from "../lib/files.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
 import { type BlockCopy, type BlockStore, type CopyUsage, FORCED_UNMOUNT } from "./contract.ts";
 import { MirrorExport } from "./export.ts";
+import { ExportSockets } from "./export_socket.ts";
 import { HolderStack } from "./holder.ts";
 import { Image } from "./image.ts";
 import { missingForCopies } from "./requirements.ts";
@@ -25,15 +26,16 @@ import { SystemCalls } from "./system_calls.ts";
 const STEP_MS = 4_000;
 
 /** Options of {@linkcode QemuBlockStore}. */
-export type BlockStoreOptions = Omit<CopyContext, "dir" | "calls" | "trees" | "stepMs"> & {
-  stateDir: string;
-  stepMs?: number;
-};
+export type BlockStoreOptions =
+  & Partial<Omit<CopyContext, "dir" | "calls" | "sockets" | "trees">>
+  & Pick<CopyContext, "log">
+  & { stateDir: string };
 
 /** The copies of a node, served by qemu-storage-daemon. Disposal leaves the daemons and mounts in place. */
 export class QemuBlockStore implements BlockStore, Disposable {
   readonly #options: BlockStoreOptions;
   readonly #calls = new SystemCalls();
+  readonly #sockets = new ExportSockets();
   readonly #trees = new ForeignTrees();
   readonly #copies = new Map<string, QemuCopy>();
 
@@ -74,6 +76,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
 
   [Symbol.dispose](): void {
     this.#calls[Symbol.dispose]();
+    this.#sockets[Symbol.dispose]();
     this.#trees[Symbol.dispose]();
   }
 
@@ -84,7 +87,15 @@ export class QemuBlockStore implements BlockStore, Disposable {
       const dir = `${Deno.realPathSync(parent)}/${checkedId(id)}`;
       this.#copies.set(
         id,
-        new QemuCopy({ stepMs: STEP_MS, ...this.#options, dir, calls: this.#calls, trees: this.#trees }),
+        new QemuCopy({
+          stepMs: STEP_MS,
+          inNetwork: (create) => create(),
+          ...this.#options,
+          dir,
+          calls: this.#calls,
+          sockets: this.#sockets,
+          trees: this.#trees,
+        }),
       );
     }
     return this.#copies.get(id)!;

@@ -4,20 +4,16 @@ import { RuntimeError } from "../lib/errors.ts";
 
 const SYMBOLS = {
   __errno_location: { parameters: [], result: "pointer" },
-  close: { parameters: ["i32"], result: "i32" },
   fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
   lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
   mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
   posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32", nonblocking: true },
   prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
-  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
-  syscall: { parameters: ["i64", "i32", "i32", "i32"], result: "i32" },
   write: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
 } as const;
 
 const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
 const [SEEK_DATA, ENXIO, POSIX_FADV_DONTNEED, PR_SET_IO_FLUSHER] = [3, 6, 4, 57];
-const [SYS_PIDFD_OPEN, SYS_PIDFD_GETFD, IPPROTO_TCP, TCP_NODELAY] = [434n, 438n, 6, 1];
 
 /** The system calls of the data path for which Deno has no API. Opens the C library at the first call. */
 export class SystemCalls implements Disposable {
@@ -48,18 +44,6 @@ export class SystemCalls implements Disposable {
     } finally {
       prctl(PR_SET_IO_FLUSHER, 0n, 0n, 0n, 0n);
     }
-  }
-
-  /** Sets TCP_NODELAY on the TCP sockets of another process, and so on the connections that they accept. Returns whether one took it. */
-  disableNagle(pid: number): boolean {
-    const { close, setsockopt, syscall } = this.#library.symbols;
-    using opened = new DisposableStack();
-    const process = opened.adopt(syscall(SYS_PIDFD_OPEN, pid, 0, 0), (fd) => void close(fd));
-    const results = Array.from(Deno.readDirSync(`/proc/${pid}/fd`), ({ name }) => {
-      const fd = opened.adopt(syscall(SYS_PIDFD_GETFD, process, Number(name), 0), (fd) => void close(fd));
-      return setsockopt(fd, IPPROTO_TCP, TCP_NODELAY, Int32Array.of(1), Int32Array.BYTES_PER_ELEMENT);
-    });
-    return results.includes(0);
   }
 
   /** Returns the first offset from `offset` on that is not in a hole of the file; infinity if there is none. */

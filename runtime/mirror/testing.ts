@@ -1,5 +1,7 @@
+import { readdirSync } from "node:fs";
 import { TestDisk } from "../../tests/support/disk.ts";
 import { TestHost } from "../../tests/support/host.ts";
+import { inNetwork } from "../../tests/support/local_request.ts";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
 import { DEADLINE_MS } from "../../tests/support/until.ts";
 import { directories } from "../lib/files.ts";
@@ -47,10 +49,13 @@ export class CopyNode implements Peer, AsyncDisposable {
   readonly data: string;
   /** What it has been asked for as a peer. */
   asked = { writtenBytes: 0, checksums: 0 };
+  /** Address from which its exports accept connections; by default the other end of its first cable. */
+  holderHost: string;
   store: QemuBlockStore;
 
   constructor(readonly id: string, readonly site: Site) {
     this.host = site.host;
+    this.holderHost = site.address.replace(/\d$/, (last) => last === "1" ? "2" : "1");
     this.image = `${site.disk?.path ?? site.dir}/image`;
     this.data = `${site.dir}/data`;
     this.store = this.#newStore();
@@ -78,14 +83,19 @@ export class CopyNode implements Peer, AsyncDisposable {
 
   /** Sends a signal to a daemon. */
   async kill(daemon: "front" | "back" | "export", signal: Deno.Signal = "SIGKILL"): Promise<void> {
-    const dir = `${this.site.dir}/mirrors/${this.id}`;
-    const name = (await directories(dir)).find((name) => name.startsWith(daemon));
-    Deno.kill(Number(await Deno.readTextFile(`${dir}/${name}/ready`)), signal);
+    Deno.kill(await this.pid(daemon), signal);
+  }
+
+  async pid(daemon: "front" | "back" | "export"): Promise<number> {
+    const parent = `${this.site.dir}/mirrors/${this.id}`;
+    const dir = `${parent}/${(await directories(parent)).find((name) => name.startsWith(daemon))}`;
+    const file = readdirSync(dir).find((name) => name.startsWith("pid-"));
+    return parseInt(await Deno.readTextFile(`${dir}/${file}`));
   }
 
   open: Peer["open"] = async (request) => {
     const host = this.site.address;
-    return { host, port: await this.copy.mirror.open(request, host) };
+    return { host, port: await this.copy.mirror.open(request, { host, holderHost: this.holderHost }) };
   };
 
   checksums: Peer["checksums"] = (range) => {
@@ -104,11 +114,10 @@ export class CopyNode implements Peer, AsyncDisposable {
   }
 
   #newStore(options?: Partial<BlockStoreOptions>): QemuBlockStore {
-    const launcher = ["nsenter", `--net=${this.host.netnsPath}`];
     return new QemuBlockStore({
       stateDir: this.site.dir,
       log: silentLog,
-      launcher,
+      inNetwork: (create) => inNetwork(this.host, create),
       checkpointMs: 1_000,
       hangMs: 1_000,
       stepMs: DEADLINE_MS,

@@ -8,7 +8,7 @@ export const IDS_PER_CONTAINER = 65_536;
  * First and last id of the range that systemd reserves for containers on the host. No login user should have an id in this range.
  */
 export const FIRST_HOST_ID = 524_288;
-const LAST_HOST_ID = 1_879_048_191;
+export const LAST_HOST_ID = 1_879_048_191;
 
 /** Number of id ranges on a node, and thus the maximum number of its containers with user namespaces. */
 export const MAX_ID_RANGES = (LAST_HOST_ID + 1 - FIRST_HOST_ID) / IDS_PER_CONTAINER;

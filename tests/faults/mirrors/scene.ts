@@ -139,18 +139,19 @@ export class Scene {
 
   /** Sends a signal to a node's daemons of one kind. Returns their number. */
   signal(node: number, daemon: DaemonName, signal: Deno.Signal): number {
-    const own = new RegExp(`^--pidfile=${this.machines.agent(node)?.stateDir}/mirrors/\\w+/${daemon}`);
-    const pids = readdirSync("/proc").map(Number).filter((pid) =>
-      pid > 1 && own.test(commandLine(pid).at(-1) ?? "")
-    );
-    for (const pid of pids) {
+    const own = new RegExp(`^${this.machines.agent(node)?.stateDir}/mirrors/\\w+/${daemon}`);
+    let count = 0;
+    for (const pid of readdirSync("/proc").map(Number).filter((pid) => pid > 1)) {
       try {
+        if (!commandLine(pid)[0]?.endsWith("qemu-storage-daemon")) continue;
+        if (!own.test(Deno.readLinkSync(`/proc/${pid}/cwd`))) continue;
         Deno.kill(pid, signal);
+        count++;
       } catch (error) {
         ignoreMissing(error);
       }
     }
-    return pids.length;
+    return count;
   }
 
   #indexOf(name: string): number {

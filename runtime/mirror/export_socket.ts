@@ -1,0 +1,141 @@
+import { randomInt } from "node:crypto";
+import { isIPv4 } from "node:net";
+import { cString, errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import type { ExportAddresses } from "./contract.ts";
+
+const SYMBOLS = {
+  __errno_location: { parameters: [], result: "pointer" },
+  bind: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  close: { parameters: ["i32"], result: "i32" },
+  inet_pton: { parameters: ["i32", "buffer", "buffer"], result: "i32" },
+  listen: { parameters: ["i32", "i32"], result: "i32" },
+  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+} as const;
+
+const [AF_INET, AF_INET6, SOCK_STREAM, SOCK_CLOEXEC, EADDRINUSE] = [2, 10, 1, 0o2000000, 98];
+/** Levels and names of socket options. */
+const OPTIONS = {
+  SO_REUSEADDR: [1, 2],
+  SO_ATTACH_FILTER: [1, 26],
+  SO_LOCK_FILTER: [1, 44],
+  TCP_NODELAY: [6, 1],
+} as const;
+/** Operations of classic BPF; see Documentation/networking/filter.rst of Linux. */
+const [LOAD_WORD, LOAD_BYTE, SHIFT_RIGHT, JUMP_IF_EQUAL, RETURN] = [0x20, 0x30, 0x74, 0x15, 0x06];
+/** Offset at which a filter finds the IP header (SKF_NET_OFF), and those of the source address in it. */
+const [IP_HEADER, IPV4_SOURCE, IPV6_SOURCE] = [-0x100000, 12, 8];
+
+/** A listening TCP socket. Disposal closes this process's descriptor. */
+export interface ExportSocket extends Disposable {
+  fd: number;
+  port: number;
+}
+
+/**
+ * Creates the sockets of exports. The kernel drops all packets to them except the holder's, so that nobody else reaches QEMU's parser, or
+ * occupies the export's only connection. Unlike a firewall's rule, the filter lasts exactly as long as the socket.
+ */
+export class ExportSockets implements Disposable {
+  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
+
+  /** Listens on a random free port of a range; undefined if none is free. Throws `failed`. */
+  listen(
+    addresses: ExportAddresses,
+    { first, last }: { first: number; last: number },
+  ): ExportSocket | undefined {
+    const count = last - first + 1, start = randomInt(count);
+    for (let tried = 0; tried < count; tried++) {
+      const socket = this.#listen(addresses, first + (start + tried) % count);
+      if (socket !== undefined) return socket;
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#opened?.close();
+    this.#opened = undefined;
+  }
+
+  #listen({ host, holderHost }: ExportAddresses, port: number): ExportSocket | undefined {
+    const { bind, close, listen, setsockopt, socket } = this.#library.symbols;
+    const fd = socket(familyOf(host), SOCK_STREAM | SOCK_CLOEXEC, 0);
+    if (fd < 0) throw this.#failure("socket");
+    using stack = new DisposableStack();
+    stack.defer(() => void close(fd));
+    const set = (option: keyof typeof OPTIONS, value: BufferSource = Int32Array.of(1)) => {
+      const [level, name] = OPTIONS[option];
+      if (setsockopt(fd, level, name, value, value.byteLength) < 0) throw this.#failure(option);
+    };
+    set("SO_REUSEADDR");
+    // QEMU 7.2 leaves Nagle's algorithm on, which delays the second of two answers by 40 ms.
+    set("TCP_NODELAY");
+    set("SO_ATTACH_FILTER", filterProgram(sourceFilter(this.#bytesOf(holderHost))));
+    set("SO_LOCK_FILTER");
+    const address = new Uint8Array(isIPv4(host) ? 16 : 28);
+    address.set([familyOf(host), 0, port >> 8, port & 0xff]);
+    address.set(this.#bytesOf(host), isIPv4(host) ? 4 : 8);
+    if (bind(fd, address, address.length) < 0 || listen(fd, 1) < 0) {
+      if (errnoOf(this.#library) === EADDRINUSE) return undefined;
+      throw this.#failure(`bind to ${host}`);
+    }
+    const kept = stack.move();
+    return { fd, port, [Symbol.dispose]: () => kept.dispose() };
+  }
+
+  #bytesOf(host: string): Uint8Array {
+    const bytes = new Uint8Array(isIPv4(host) ? 4 : 16);
+    if (this.#library.symbols.inet_pton(familyOf(host), cString(host), bytes) === 1) return bytes;
+    throw new RuntimeError("invalid", `Cannot open a mirror's port: "${host}" is not an IP address`);
+  }
+
+  #failure(call: string): RuntimeError {
+    return new RuntimeError(
+      "failed",
+      `Cannot open a mirror's port: ${call} fails with error ${errnoOf(this.#library)}`,
+    );
+  }
+
+  get #library() {
+    return this.#opened ??= openCLibrary(SYMBOLS);
+  }
+}
+
+/** An instruction of classic BPF. If the condition of a jump holds, it skips the next instruction. */
+type Instruction = [operation: number, operand: number];
+
+/**
+ * Returns a filter that passes only packets from an IPv4 address, or from the /64 of an IPv6 address: a machine with temporary addresses
+ * (RFC 8981) may use another one for each connection.
+ */
+function sourceFilter(source: Uint8Array): Instruction[] {
+  const dropUnless = (value: number): Instruction[] => [[JUMP_IF_EQUAL, value], [RETURN, 0]];
+  const [version, start, words] = source.length === 4 ? [4, IPV4_SOURCE, [0]] : [6, IPV6_SOURCE, [0, 4]];
+  return [
+    [LOAD_BYTE, IP_HEADER],
+    [SHIFT_RIGHT, 4],
+    ...dropUnless(version),
+    ...words.flatMap((at): Instruction[] => [
+      [LOAD_WORD, IP_HEADER + start + at],
+      ...dropUnless(new DataView(source.buffer).getUint32(at)),
+    ]),
+    [RETURN, 0xffff_ffff],
+  ];
+}
+
+/** Encodes a `struct sock_fprog`. The instructions follow it in the same buffer, so that they live as long as the pointer to them. */
+function filterProgram(instructions: Instruction[]): BigUint64Array<ArrayBuffer> {
+  const buffer = new ArrayBuffer(16 + 8 * instructions.length), code = new Uint32Array(buffer, 16);
+  code.set(
+    instructions.flatMap((
+      [operation, operand],
+    ) => [operation | (operation === JUMP_IF_EQUAL ? 1 << 16 : 0), operand]),
+  );
+  const program = new BigUint64Array(buffer, 0, 2);
+  program.set([BigInt(instructions.length), Deno.UnsafePointer.value(Deno.UnsafePointer.of(code))]);
+  return program;
+}
+
+function familyOf(host: string): number {
+  return isIPv4(host) ? AF_INET : AF_INET6;
+}
