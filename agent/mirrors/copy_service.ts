@@ -22,7 +22,7 @@ export function copyService(
   const learn = async (copy: CopyReference | undefined): Promise<Register> => {
     const base = copy?.register && plain(copy.register);
     if (!isRegister(base)) throw new RuntimeError("invalid", "Cannot use a copy: its register is malformed");
-    await registers.votes.vote({ base });
+    await registers.vote({ base });
     return registers.records.get(base.id)!;
   };
   const outdated = ({ name }: Register) =>

@@ -47,7 +47,7 @@ import { openMonitoring } from "../monitoring/mod.ts";
 import { openMoves, openTransfers } from "../moves/mod.ts";
 import { openOffsite } from "../offsite/mod.ts";
 import { openPlacement, ownCandidate } from "../placement/mod.ts";
-import { VolumeMembers } from "../placement/volume_members.ts";
+import { isAliveVoter, VolumeMembers } from "../placement/volume_members.ts";
 import type { Candidate } from "../policy/candidates.ts";
 import { openPolicies } from "../policy/mod.ts";
 import { openPorts } from "../ports/mod.ts";
@@ -266,7 +266,16 @@ export async function startNode(
   const backupRecords = new BackupRecords(records);
   const hasBackups = (id: string) => backupRecords.hasKey(id);
   const { registers } = add(
-    await openRegisters({ nodeId, dir, records, network, hasBackups, makeRoom, log }),
+    await openRegisters({
+      nodeId,
+      dir,
+      records,
+      network,
+      isAlive: (voter): boolean => isAliveVoter(membership, voter),
+      hasBackups,
+      makeRoom,
+      log,
+    }),
   );
   const volumeRecords = registers.records;
   const requestRecords = new RequestRecords({

@@ -4,6 +4,7 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { minorityReason } from "../cluster/core/rank.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import { TAG } from "../cluster/core/tags.ts";
+import type { SerfMember } from "../cluster/serf_member.ts";
 import type { ClusterConfig } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
@@ -110,4 +111,10 @@ export class VolumeMembers implements VolumeCluster {
     if (config.quorum === "any" || answered * 2 > asked.length) return undefined;
     return `it may exist on another node: only ${answered} of ${asked.length} members answer`;
   }
+}
+
+/** Reports whether gossip lists a voter's node as alive, and with this store of votes. */
+export function isAliveVoter(membership: Pick<SerfMember, "members">, { id, nodeId }: Voter): boolean {
+  const member = membership.members().get(nodeId);
+  return member?.status === "alive" && member.tags[TAG.voter] === id;
 }

@@ -101,7 +101,7 @@ Deno.test("the voters end a joint step whose node is gone", async () => {
   await at.stop("n1");
   const isLocked = (node: VolumeNode) => registersOn(node).some(({ joint }) => joint !== undefined);
   assert(isLocked(at.n3));
-  await at.open("n1");
+  (await at.open("n1")).registers.recovery.join();
   const n3 = await at.start("n3", { nowMs: () => Date.now() + 60_000 });
   await until("no register is locked", () => !isLocked(n3));
 });

@@ -18,7 +18,7 @@ import type { Feature } from "../rpc/mod.ts";
 import { LEASE_MS } from "./leases.ts";
 import { clusterFolders, type FoldersOptions, localFolders } from "./folder_service.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
-import { Registers } from "./registers.ts";
+import { Registers, type RegistersOptions } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
 import {
   clusterVolumes,
@@ -58,7 +58,7 @@ export function openVolumes(
 }
 
 /** Options of {@linkcode openRegisters}. */
-export interface VolumeRegistersOptions {
+export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"> {
   nodeId: string;
   /** Directory of the cluster's persistent state. */
   dir: string;
@@ -74,14 +74,22 @@ export interface VolumeRegistersOptions {
 export async function openRegisters(
   options: VolumeRegistersOptions,
 ): Promise<Feature & { registers: Registers }> {
-  const { nodeId, dir, records, network, hasBackups, makeRoom, log } = options;
+  const { nodeId, dir, records, network, isAlive, hasBackups, makeRoom, log } = options;
   const votes = await VoteStore.open({
     disk: new RecordFile(`${dir}/${VOTES_FILE}`, makeRoom),
     nowMs: Date.now,
     log,
   });
   const volumeRecords = new VolumeRecords({ nodeId, records, votes });
-  const registers = new Registers({ nodeId, votes, records: volumeRecords, network, hasBackups, log });
+  const registers = new Registers({
+    nodeId,
+    votes,
+    records: volumeRecords,
+    network,
+    isAlive,
+    hasBackups,
+    log,
+  });
   return {
     registers,
     peerApis: [peerApi(RegisterService, { methods: registers.service() })],

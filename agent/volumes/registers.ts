@@ -22,10 +22,13 @@ import {
   type VoteRequest,
 } from "./core/register.ts";
 import { isRegister, plain, type VolumeRecords } from "./volume_records.ts";
+import { VoteRecovery } from "./vote_recovery.ts";
 import { randomId, type VoteStore } from "./vote_store.ts";
 
 /** Timeout of a voter's answer, milliseconds. */
 const ANSWER_MS = 4_000;
+/** Timeout of the answer to a voter that recovers its votes, milliseconds. Shorter, because a proposer may be waiting for that voter. */
+const RECOVERY_MS = ANSWER_MS / 2;
 /** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
 const CONFLICT_MS = 50;
 /** Maximum number of attempts of a joint step that other nodes undo. */
@@ -38,6 +41,8 @@ export interface RegistersOptions {
   votes: VoteStore;
   records: VolumeRecords;
   network: Pick<PeerNetwork, "client">;
+  /** Reports whether gossip lists a voter as alive. */
+  isAlive: (voter: Voter) => boolean;
   /** Reports whether a volume has backups. Its record then remains after its removal, because it has their name. */
   hasBackups: (id: string) => boolean;
   log: Log;
@@ -47,6 +52,7 @@ export interface RegistersOptions {
 export class Registers {
   readonly records: VolumeRecords;
   readonly votes: VoteStore;
+  readonly recovery: VoteRecovery;
   /** This node as a voter. */
   readonly voter: Voter;
   readonly #options: RegistersOptions;
@@ -58,6 +64,14 @@ export class Registers {
     this.records = options.records;
     this.votes = options.votes;
     this.voter = { id: options.votes.id, nodeId: options.nodeId };
+    const ask = (voter: Voter, base: Register) => this.#ask(voter, { base, isRecovery: true });
+    this.recovery = new VoteRecovery({ votes: options.votes, isAlive: options.isAlive, ask });
+  }
+
+  /** Handles a request as a voter, after the recovery of its votes. Throws like {@linkcode VoteRecovery.recover}. */
+  async vote(request: VoteRequest): Promise<Vote> {
+    await this.recovery.recover(request.base);
+    return await this.votes.vote(request);
   }
 
   /** Returns the service through which other nodes ask for this node's votes. */
@@ -68,19 +82,21 @@ export class Registers {
       }
     };
     return {
-      renew: ({ voterId, digest: known }, context) => {
+      renew: async ({ voterId, digest: known }, context) => {
         requireSelf(voterId);
-        const stamps = confirmedStamps(this.votes.list(), callerOf(context).nodeId);
+        const stamps = await this.#stampsFor(callerOf(context).nodeId);
         const digest = createHash("sha256").update(stamps.join()).digest().subarray(0, DIGEST_BYTES);
         return digest.equals(known) ? {} : { digest, stamps };
       },
       vote: async (request) => {
-        const { voterId, base, ballot, value } = plain(request);
+        const { voterId, base, ballot, value, isRecovery } = plain(request);
         requireSelf(voterId);
         if (!isRegister(base) || (value !== undefined && !(isRegister(value) && value.id === base.id))) {
           throw new RuntimeError("invalid", "Cannot vote: the value is malformed");
         }
-        const { chosen, promised, accepted } = await this.votes.vote({ base, ballot, value });
+        const { chosen, promised, accepted } = isRecovery
+          ? this.votes.peek(base)
+          : await this.vote({ base, ballot, value });
         return { chosen, promised, accepted };
       },
     };
@@ -89,9 +105,9 @@ export class Registers {
   /** Returns the stamps of this node's leased volumes that a voter confirms now; undefined if it does not answer. */
   async confirmed({ id: voterId, nodeId }: Voter): Promise<ReadonlySet<string> | undefined> {
     const { network, log } = this.#options;
-    if (voterId === this.voter.id) return new Set(confirmedStamps(this.votes.list(), this.voter.nodeId));
     const known = this.#stamps.get(nodeId);
     try {
+      if (voterId === this.voter.id) return new Set(await this.#stampsFor(this.voter.nodeId));
       const { digest, stamps } = await network.client(RegisterService, nodeId)
         .renew({ voterId, digest: known?.digest }, { timeoutMs: ANSWER_MS });
       if (digest.length === 0) return known?.stamps;
@@ -181,6 +197,15 @@ export class Registers {
     );
   }
 
+  /** Returns this voter's answer to a holder's renewal. */
+  async #stampsFor(holder: string): Promise<string[]> {
+    const leased = this.votes.list().map(({ chosen }) => chosen).filter((value) =>
+      value.holder === holder && value.leaseMs > 0
+    );
+    await Promise.all(leased.map((value) => this.recovery.recover(value)));
+    return confirmedStamps(leased.map((value) => this.votes.peek(value)), holder);
+  }
+
   /** Returns the value with which a locked register begins a new generation; undefined if only others of its step lack a majority. */
   async #withoutVoters(locked: Register): Promise<Register | undefined> {
     const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);
@@ -253,13 +278,16 @@ export class Registers {
   }
 
   /** Returns a voter's answer; undefined if it gives none, or a malformed one. */
-  async #ask({ id, nodeId }: Voter, request: VoteRequest): Promise<Vote | undefined> {
+  async #ask(
+    { id, nodeId }: Voter,
+    request: VoteRequest & { isRecovery?: boolean },
+  ): Promise<Vote | undefined> {
     const { network, log } = this.#options;
     try {
-      if (id === this.voter.id) return await this.votes.vote(request);
+      if (id === this.voter.id) return await this.vote(request);
       const { chosen, promised, accepted } = plain(
         await network.client(RegisterService, nodeId)
-          .vote({ voterId: id, ...request }, { timeoutMs: ANSWER_MS }),
+          .vote({ voterId: id, ...request }, { timeoutMs: request.isRecovery ? RECOVERY_MS : ANSWER_MS }),
       );
       const isValid = (value?: Register): value is Register =>
         isRegister(value) && value.id === request.base.id;

@@ -72,7 +72,7 @@ export async function volumeScene() {
             lostCalls.push(method);
             throw new RuntimeError("unavailable", `Cannot reach ${to}`);
           }
-          calls.push(`${from} ${method} ${to}`);
+          calls.push(`${from} ${"isRecovery" in request ? "recover" : method} ${to}`);
           const context = { values: { get: () => ({ nodeId: from }) } };
           const { input, output } = RegisterService.method[method];
           const handle = nodes.get(to)!.registers.service()[method];
@@ -107,6 +107,7 @@ export async function volumeScene() {
       votes,
       records,
       network: network(nodeId),
+      isAlive: (voter) => reaches(nodeId, voter.nodeId),
       hasBackups: () => true,
     });
     const store = new VolumeStore(`${dir}/${disk}`);

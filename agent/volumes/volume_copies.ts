@@ -132,6 +132,7 @@ export class VolumeCopies implements AsyncDisposable {
     });
     this.#closing.signal.addEventListener("abort", stop);
     for (const { name } of volumes) this.settleSoon(name);
+    cluster.registers.recovery.join();
     this.#joined.resolve();
     this.#running = this.#keepUp(upkeep);
   }
@@ -296,7 +297,7 @@ export class VolumeCopies implements AsyncDisposable {
   async #keepUp(upkeep: RegisterUpkeep): Promise<void> {
     const { signal } = this.#closing;
     while (!signal.aborted) {
-      await upkeep.run(signal);
+      await Promise.all([upkeep.run(signal), upkeep.recoverVotes(signal)]);
       for (const name of [...this.#unsettled]) this.settleSoon(name);
       await setTimeout(UPKEEP_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
     }
@@ -472,8 +473,28 @@ class RegisterUpkeep {
           log.debug("cannot replace a voter yet", { volume: value.name, reason: reasonOf(error) })
         );
       } else if (value.joint === undefined && published === undefined && nowMs() - atMs > FORGET_MS) {
-        if (value.holder === "" || !value.voters.some((voter) => voter.id === votes.id)) votes.forget(id);
+        if (value.holder === "" || !value.voters.some((voter) => voter.id === votes.id)) {
+          votes.forget(id);
+          registers.recovery.forget(id);
+        }
       }
+    }
+  }
+
+  /** Recovers this node's votes before they are needed: by then, the only other voter that has them may be gone. Never throws. */
+  async recoverVotes(signal: AbortSignal): Promise<void> {
+    const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;
+    // A snapshot may be older than a volume, of which this node then has only the record.
+    const values = [...votes.list().map(({ chosen }) => chosen), ...records.registers()]
+      .filter(({ voters }) => voters.some(({ id }) => id === votes.id));
+    for (let at = 0; at < values.length && !signal.aborted; at += MAX_FIRST_READS) {
+      await Promise.all(
+        values.slice(at, at + MAX_FIRST_READS).map((value) =>
+          recovery.recover(value).catch((error) =>
+            log.warn("cannot recover votes", { volume: value.name, reason: reasonOf(error) })
+          )
+        ),
+      );
     }
   }
 

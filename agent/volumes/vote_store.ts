@@ -2,7 +2,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { journalBytes, readJournal } from "../records/core/journal.ts";
 import type { RecordDisk } from "../records/record_file.ts";
-import { nextVote, type Register, type Vote, type VoteRequest } from "./core/register.ts";
+import { nextVote, recoveredVote, type Register, type Vote, type VoteRequest } from "./core/register.ts";
 
 /** Minimum number of entries that are appended to the file before it is compacted. */
 const REWRITE_ENTRIES = 1_024;
@@ -78,10 +78,23 @@ export class VoteStore implements AsyncDisposable {
   }
 
   /** Handles a request, and returns the vote once it is on disk. Throws `failed` if it cannot be stored. */
-  async vote(request: VoteRequest): Promise<Vote> {
-    const { id } = request.base;
+  vote(request: VoteRequest): Promise<Vote> {
+    return this.#put(nextVote(this.get(request.base.id), request));
+  }
+
+  /** Returns the vote on a register of which `base` is a chosen value, and stores nothing. It may not be on disk yet. */
+  peek(base: Register): Vote {
+    return nextVote(this.get(base.id), { base });
+  }
+
+  /** Learns the votes of other voters on a register. Returns and throws like {@linkcode vote}. */
+  recover(base: Register, others: readonly Vote[]): Promise<Vote> {
+    return this.#put(recoveredVote(this.peek(base), others));
+  }
+
+  async #put(vote: Vote): Promise<Vote> {
+    const { id } = vote.chosen;
     const before = this.#votes.get(id);
-    const vote = nextVote(before, request);
     if (vote !== before) {
       this.#votes.set(id, { ...vote, atMs: this.#options.nowMs() });
       this.#unsaved.add(id);

@@ -10,6 +10,7 @@ function main(args: readonly string[]): number {
     options: {
       seed: { type: "string", default: String(Math.floor(Math.random() * 0x7fff_ffff)) },
       runs: { type: "string", default: "1" },
+      snapshots: { type: "boolean" },
       canary: { type: "string" },
     },
   });
@@ -19,7 +20,13 @@ function main(args: readonly string[]): number {
   for (let seed = first; seed < first + runs; seed++) {
     try {
       const group = runGroupScenario({ seed, canary: groupCanary });
-      console.log(JSON.stringify({ seed, ...runRegisterScenario({ seed, canary }), group }));
+      console.log(
+        JSON.stringify({
+          seed,
+          ...runRegisterScenario({ seed, canary, hasSnapshots: values.snapshots }),
+          group,
+        }),
+      );
     } catch (error) {
       console.error(error);
       console.error(`Seed ${seed} fails. See it again with --seed ${seed}`);

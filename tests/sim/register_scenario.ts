@@ -45,6 +45,8 @@ import {
 } from "./register_world.ts";
 
 const [LEASE_MS, RESTART_LEASE_MS] = [25_000, 120_000];
+/** Duration of a boot, milliseconds. No call lasts as long. */
+const BOOT_MS = 5_000;
 const FENCE_MS = 1_000;
 /** Duration of the faults, and maximum time until the workload runs again afterwards, milliseconds. */
 const [FAULTS_MS, HEALING_MS] = [1_800_000, 600_000];
@@ -53,6 +55,8 @@ const [FAULTS_MS, HEALING_MS] = [1_800_000, 600_000];
 export interface RegisterOptions {
   seed: number;
   canary?: RegisterCanary;
+  /** Whether voters recover their votes after each start, and now and then return to a snapshot. */
+  hasSnapshots?: boolean;
 }
 
 /** What has happened in a run. */
@@ -74,10 +78,12 @@ class Scenario {
   readonly #report = { epochs: 0, handovers: 0, voterChanges: 0, fenced: 0 };
   /** Operations that an agent performs next, one at a time as under the lock of a volume. */
   readonly #orders = new Map<Machine, () => Task>();
+  readonly #hasSnapshots: boolean;
   #mayFailOver = true;
   #served: SimCopy | undefined;
 
   constructor(options: RegisterOptions) {
+    this.#hasSnapshots = options.hasSnapshots ?? false;
     this.#world = new RegisterWorld(seededRandom(options.seed), { ...options, nodes: 3 + options.seed % 4 });
   }
 
@@ -102,6 +108,7 @@ class Scenario {
     while (world.nowMs < FAULTS_MS) {
       world.runFor(random.float() * 12_000);
       this.#disturb(this.#pick(machines));
+      if (this.#hasSnapshots && random.int(16) === 0) this.#rollBack(this.#pick(machines));
     }
     this.#heal();
     const values = [...world.chosen.values()].sort((a, b) => a.version - b.version);
@@ -160,7 +167,33 @@ class Scenario {
       () => order(machine, () => this.#giveUp(machine)),
       ...Array(2).fill(() => order(machine, () => this.#restore(machine))),
       () => machines.forEach((each) => each !== holder && world.start(each, this.#contend(each))),
+      ...this.#hasSnapshots ? [() => machines.forEach((each) => this.#boot(each))] : [],
     ])();
+  }
+
+  /** Lets a machine forget its votes on changes that some others have missed. All are reachable when it returns, and those propose. */
+  #rollBack(machine: Machine): void {
+    const world = this.#world;
+    const { machines, random, loss } = world;
+    const snapshot = machine.vote!;
+    world.loss = 0;
+    while (machines.some((each) => each.agent === undefined || each.stalledUntilMs > world.nowMs)) {
+      world.runFor(1_000);
+    }
+    for (const each of machines) each.side = Number(each !== machine && random.int(3) === 0);
+    const behind = machines.filter(({ side }) => side === 1);
+    for (const each of machines) if (each.side === 0) world.start(each, this.#contend(each));
+    world.runFor(random.float() ** 3 * 10_000);
+    machine.agent = machine.workload = undefined;
+    world.runFor(BOOT_MS);
+    // The only voter of a value has nobody to learn from.
+    const forgotten = [...world.chosen.values()].filter(({ version }) => version >= snapshot.chosen.version);
+    if (forgotten.every(({ voters }) => voters.length > 1)) machine.vote = snapshot;
+    for (const each of machines) each.side = 0;
+    this.#boot(machine);
+    for (const each of behind) world.start(each, this.#contend(each));
+    world.runFor(BOOT_MS);
+    world.loss = loss;
   }
 
   /** Cuts the holder off with a fault, in the middle of a call or a proposal. Another node then tries a failover. */
@@ -250,6 +283,7 @@ class Scenario {
 
   #boot(machine: Machine): void {
     machine.agent = {};
+    if (this.#hasSnapshots) machine.heard = new Set();
     this.#orders.delete(machine);
     this.#world.start(machine, this.#agent(machine));
   }
@@ -263,6 +297,7 @@ class Scenario {
         const other = this.#pick(world.machines);
         if (other.side === machine.side) world.learn(machine, other.vote!.chosen);
       }
+      yield* world.recover(machine);
       const order = this.#orders.get(machine);
       this.#orders.delete(machine);
       if (order !== undefined) yield* order();
@@ -325,6 +360,7 @@ class Scenario {
     let askedMs = world.clockMs(machine);
     const answers = (yield {
       voters: value.voters,
+      base: value,
       handle: ({ voterId, vote }) => [voterId, new Set(confirmedStamps([vote!], machine.nodeId))],
       isEnough: () => false,
     }) as [string, Set<string>][];

@@ -16,6 +16,8 @@ const DETECTED: Record<RegisterCanary, [number, RegExp]> = {
   "agent-fences": [3, /n\d and n\d serve/],
   "wall-clock": [3, /n\d and n\d serve/],
   "monotonic-clock": [3, /n\d and n\d serve/],
+  "no-recovery": [17, /has two values/],
+  "recovery-from-majority": [20, /has two values/],
 };
 
 Deno.test("a simulated volume never has two users, and never goes back to an older epoch", () => {
@@ -25,9 +27,14 @@ Deno.test("a simulated volume never has two users, and never goes back to an old
   }
 });
 
+Deno.test("a simulated volume keeps one history when a voter returns from a snapshot", () => {
+  for (let seed = 1; seed <= 40; seed++) runRegisterScenario({ seed, hasSnapshots: true });
+});
+
 Deno.test("the simulation of a volume detects deliberate bugs", () => {
   for (const [canary, [seed, violation]] of Object.entries(DETECTED)) {
-    assert.throws(() => runRegisterScenario({ seed, canary: canary as RegisterCanary }), violation, canary);
+    const options = { seed, canary: canary as RegisterCanary, hasSnapshots: canary.includes("recovery") };
+    assert.throws(() => runRegisterScenario(options), violation, canary);
   }
 });
 

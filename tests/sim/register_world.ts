@@ -4,6 +4,7 @@ import {
   type Operation,
   type Outcome,
   type Poll,
+  recoveredVote,
   type Register,
   type Vote,
   type Voter,
@@ -25,6 +26,8 @@ export const REGISTER_CANARIES = [
   "agent-fences",
   "wall-clock",
   "monotonic-clock",
+  "no-recovery",
+  "recovery-from-majority",
 ] as const;
 
 export type RegisterCanary = typeof REGISTER_CANARIES[number];
@@ -47,6 +50,8 @@ export interface Machine {
   setAside: SimCopy[];
   /** Identity of the agent's process; undefined while none runs. */
   agent: object | undefined;
+  /** Ids of the voters from which this agent has recovered its votes; absent if it does not, as in version 0.1.0. */
+  heard?: Set<string>;
   /** Number of its calls that wait for answers. */
   calls: number;
   stalledUntilMs: number;
@@ -64,6 +69,9 @@ export interface Machine {
 /** A call to several voters. `handle` runs on each of their machines. */
 interface Call {
   voters: readonly Voter[];
+  /** Value on which the voters vote. Those that recover their votes do so first. */
+  base?: Register;
+  timeoutMs?: number;
   handle(machine: Machine): unknown;
   isEnough(answers: readonly unknown[]): boolean;
 }
@@ -157,10 +165,33 @@ export class RegisterWorld {
       const { request, conflicts, isEnough }: Poll = step.value;
       if (conflicts > 0) yield this.random.float() * conflicts * 50;
       const handle = (voter: Machine) => this.#vote(voter, request);
-      step = operation.next((yield { voters: request.base.voters, handle, isEnough }) as Vote[]);
+      step = operation.next(
+        (yield { voters: request.base.voters, base: request.base, handle, isEnough }) as Vote[],
+      );
     }
     this.learn(machine, step.value.value);
     return step.value;
+  }
+
+  /** Learns from the voters that have not answered since the agent's start, as `VoteRecovery` does, and then calls `done`. */
+  *recover(machine: Machine, done = () => {}): Task {
+    const tried = new Set([machine.voterId]);
+    while (machine.heard !== undefined && !this.has("no-recovery")) {
+      const { heard } = machine, base = machine.vote!.chosen;
+      const voters = base.voters.filter(({ id }) => !heard.has(id) && !tried.has(id));
+      if (voters.length === 0) break;
+      const isHasty = this.has("recovery-from-majority");
+      const answers = (yield {
+        voters,
+        timeoutMs: ANSWER_MS / 2,
+        handle: ({ voterId, vote }) => [voterId, nextVote(vote, { base })],
+        isEnough: ({ length }) => isHasty && length >= voters.length / 2,
+      }) as [string, Vote][];
+      machine.vote = recoveredVote(machine.vote!, answers.map(([, vote]) => vote));
+      for (const { id } of voters) (isHasty ? heard : tried).add(id);
+      for (const [id] of answers) heard.add(id);
+    }
+    done();
   }
 
   #vote(machine: Machine, request: VoteRequest): Vote {
@@ -177,7 +208,11 @@ export class RegisterWorld {
     return hides ? { ...vote, accepted: undefined } : vote;
   }
 
-  #call(from: Machine, { voters, handle, isEnough }: Call, resume: (answers: unknown[]) => void): void {
+  #call(
+    from: Machine,
+    { voters, base, timeoutMs = ANSWER_MS, handle, isEnough }: Call,
+    resume: (answers: unknown[]) => void,
+  ): void {
     const answers: unknown[] = [];
     let isDone = false;
     const finish = () => {
@@ -189,16 +224,21 @@ export class RegisterWorld {
     from.calls++;
     for (const { id, nodeId } of voters) {
       const to = this.machines.find((machine) => machine.nodeId === nodeId)!;
-      this.#send(from, to, () => {
-        if (to.voterId !== id) return;
+      const respond = () => {
         const answer = handle(to);
         this.#send(to, from, () => {
           answers.push(answer);
           if (answers.length === voters.length || isEnough(answers)) this.after(0, finish);
         });
+      };
+      this.#send(from, to, () => {
+        if (to.voterId !== id) return;
+        if (base === undefined || to.heard === undefined) return respond();
+        this.learn(to, base);
+        this.start(to, this.recover(to, respond));
       });
     }
-    this.after(ANSWER_MS, finish);
+    this.after(timeoutMs, finish);
   }
 
   #send(from: Machine, to: Machine, deliver: () => void): void {

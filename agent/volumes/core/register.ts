@@ -146,6 +146,19 @@ export function nextVote(stored: Vote | undefined, { base, ballot, value }: Vote
   return { ...vote, promised: ballot, ...(value !== undefined && { accepted: { ballot, value } }) };
 }
 
+/**
+ * Returns a voter's vote after it has learned the votes of others. It handles the requests that they have handled, as if those arrived
+ * late, which Paxos allows at any time. So it regains what it has forgotten, as far as one of them has it, and breaks no promise.
+ */
+export function recoveredVote(own: Vote, others: readonly Vote[]): Vote {
+  // Promises come last, because they would refuse values that were accepted before them.
+  const requests: VoteRequest[] = [
+    ...others.map(({ chosen, accepted }) => ({ base: chosen, ...accepted })),
+    ...others.map(({ chosen, promised }) => ({ base: chosen, ballot: promised })),
+  ];
+  return requests.reduce(nextVote, own);
+}
+
 /** Orders chosen values of one register, the oldest first. */
 export function compareValues(a: Register, b: Register): number {
   return a.generation - b.generation || compareTexts(a.founder, b.founder) || a.version - b.version;
