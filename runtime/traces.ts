@@ -24,6 +24,8 @@ import { ROUTE_PROTOCOL } from "./network/tunnel/routes.ts";
 import { AppArmor } from "./oci/apparmor.ts";
 
 const TIMEOUT_MS = 30_000;
+/** Matches the state directories that belong to Hypercore by their name. */
+const OWN_STATE_DIR = /^\/run\/hypercore($|[-/])/;
 
 /** Something that an agent has left on the machine. */
 export interface Trace {
@@ -68,11 +70,11 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
   for (const name of [containerdNamespace, shimCgroup(containerdNamespace)]) {
     for (const parent of await parentCgroups(name)) add(`cgroup ${parent}`, () => removeCgroup(parent));
   }
-  // A state directory elsewhere may contain files that are meant to last.
+  // A state directory elsewhere may contain files of other programs, or files that are meant to last.
   if (existsSync(stateDir)) {
     const dir = Deno.realPathSync(stateDir);
     const hasData = `${existsSync(dataDir) ? Deno.realPathSync(dataDir) : dataDir}/`.startsWith(`${dir}/`);
-    if (dir.startsWith("/run/") && !hasData) add(dir, () => removeWithMounts(dir, must));
+    if (OWN_STATE_DIR.test(dir) && !hasData) add(dir, () => removeWithMounts(dir, must));
   }
   return traces;
 }

@@ -17,7 +17,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   const site = stack.use(await Site.create());
   const { host, dir } = site;
   const namespace = site.id("hc-traces");
-  const stateDir = `/run/${namespace}`;
+  const stateDir = `/run/hypercore-${namespace}`;
   const hierarchy = existsSync("/sys/fs/cgroup/cgroup.procs") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
   const cgroup = `${hierarchy}/${namespace}`;
   stack.defer(() =>
@@ -67,4 +67,5 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   assert.deepEqual([stateDir, cgroup, guest.netnsPath].filter((path) => existsSync(path)), []);
   assert.equal(await Deno.readTextFile(`${dir}/volume/file`), "kept\n");
   assert.deepEqual(await findTraces(options), []);
+  assert.deepEqual(await findTraces({ ...options, stateDir: "/run/netns" }), [], "others use this directory");
 });

@@ -22,6 +22,10 @@ case $platform in
 esac
 # Otherwise Deno would download the base runtime, without a checksum.
 [ "$mode" != compile ] || [ -f "${DENORT_BIN:-}" ] || die "cannot compile: set DENORT_BIN to the file denort of Deno $deno_version"
+[ "$mode" = bundle ] || [ ! -d "$out" ] || die "cannot build $out: it is a directory; give the path of the executable"
+if [ "$mode" = bundle ] && [ -n "$(ls -A -- "$out" 2>/dev/null)" ] && ! grep -qs '"build": "bundled"' "$out/build.json"; then
+  die "cannot bundle to $out: it is neither an empty directory nor a bundle; give another path"
+fi
 
 work=$(mktemp -d)
 trap 'rm -rf "$work"' EXIT
@@ -145,8 +149,9 @@ check_esbuild
 bundle
 if [ "$mode" = bundle ]; then
   describe bundled
-  rm -rf -- "$out"
-  mv -- "$dir" "$out"
+  mkdir -p -- "$out"
+  rm -f -- "$out"/*.code # compiled from the previous bundle
+  mv -f -- "$dir"/* "$out"
   exit
 fi
 made=self-extracting

@@ -10,7 +10,7 @@
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 
-data=${HYPERCORE_DEMO_DIR:-/var/lib/hypercore-demo}
+data=$(realpath -m -- "${HYPERCORE_DEMO_DIR:-/var/lib/hypercore-demo}")
 id=${HYPERCORE_DEMO_ID:-demo}
 net=${HYPERCORE_DEMO_NET:-10.88.77}
 hypercore=$root/hypercore
@@ -18,6 +18,8 @@ hypercore=$root/hypercore
 export HYPERCORE_CACHE_DIR=$data/cache
 port=8080 name=demo
 readonly NODES="1 2 3" READY_SECONDS=60 STOP_SECONDS=30 EVENT_SECONDS=90
+# All that the demo creates in its directory, which can have other files too.
+own=("$data"/{n1,n2,n3,cache,hc})
 
 [ "$(id -u)" = 0 ] || die "the demo must run as root (containers, network namespaces): sudo make demo"
 
@@ -77,6 +79,18 @@ END
 
 hc() { "$data/hc" "$@"; }
 
+# Reports whether a demo has used the directory. Its first file is that of write_cli, which is also removed last.
+has_demo() { grep -qs 'runs hypercore on node N of the demo' "$data/hc"; }
+
+# Fails if the demo would take over, and later remove, files that it has not made.
+check_directory() {
+  local path
+  if has_demo; then return; fi
+  for path in "${own[@]}"; do
+    [ ! -e "$path" ] || die "$path exists and belongs to no demo: set HYPERCORE_DEMO_DIR to an empty directory"
+  done
+}
+
 # Creates a node's network namespace on the bridge, and a process that keeps its mount namespace alive.
 make_node() {
   local node=$1 ns
@@ -128,7 +142,7 @@ start_agent() {
 
 wait_ready() {
   local node=$1 deadline=$((SECONDS + READY_SECONDS))
-  until on_node "$node" curl -fsS -o /dev/null --max-time 2 http://127.0.0.1:8001/readyz 2>/dev/null; do
+  until on_node "$node" curl --noproxy '*' -fsS -o /dev/null --max-time 2 http://127.0.0.1:8001/readyz 2>/dev/null; do
     if [ "$SECONDS" -ge "$deadline" ]; then
       tail -n 20 "$data/n$node/agent.log" >&2
       die "node n$node did not start; its log is $data/n$node/agent.log"
@@ -139,7 +153,7 @@ wait_ready() {
 
 sees() { [ "$(hc "$1" members --json --status alive | grep -c '"name"')" = "$2" ]; }
 is_gone() { local listed; listed=$(hc "$1" list --json) && ! grep -q "\"name\": \"$name\"" <<<"$listed"; }
-page() { curl -fsS --max-time 5 -H "Host: $workload.localhost" "http://$net.$1:$port/"; }
+page() { curl --noproxy '*' -fsS --max-time 5 -H "Host: $workload.localhost" "http://$net.$1:$port/"; }
 is_page() { page "$1" | grep -q "Hello from a container"; }
 
 # Creates an image of Debian's static busybox that serves one page, as the tar of an OCI layout.
@@ -182,6 +196,7 @@ is_built() {
 }
 
 start() {
+  check_directory
   "$root/tools/setup.sh" demo guestbook
   check_network
   is_built || "$root/tools/build.sh"
@@ -191,8 +206,8 @@ start() {
   mkdir -p -m 711 "$data"
 
   say "three nodes (files and logs in $data)"
-  make_lan
   write_cli
+  make_lan
   for node in $NODES; do
     make_node "$node"
     live_pid "$data/n$node/agent.pid" >/dev/null || start_agent "$node"
@@ -263,7 +278,7 @@ END
 }
 
 stop() {
-  [ -d "$data" ] || { echo "no demo is there"; return 0; }
+  has_demo || { echo "no demo is there"; return 0; }
   local node dir ns each
   for node in $NODES; do
     live_pid "$data/n$node/mounts.pid" >/dev/null || continue
@@ -281,20 +296,22 @@ stop() {
     ip -n "$(netns "$node")" link delete hc-tunnel 2>/dev/null || true # ends wireguard-go
     end_process "$data/n$node/mounts.pid"
   done
-  { grep -F -e " $data/" /proc/self/mountinfo || true; } | cut -d' ' -f5 | sort -r | while IFS= read -r dir; do
-    umount -l "$dir"
+  cut -d' ' -f5 /proc/self/mountinfo | sort -r | while IFS= read -r dir; do
+    printf -v dir %b "${dir//\\/\\0}" # the kernel writes a space as \040
+    case $dir/ in "$data"/n[123]/*) umount -l "$dir" ;; esac
   done
   for ns in $NODES lan; do
     if [ -e "/run/netns/$(netns "$ns")" ]; then ip netns delete "$(netns "$ns")"; fi
   done
   ip link delete "hc$id" 2>/dev/null || true # usually removed with the bridge's namespace
-  rm -rf -- "$data"
+  rm -rf --one-file-system -- "${own[@]}"
+  rmdir -- "$data" 2>/dev/null || echo "left $data, which has other files" >&2
   for node in $NODES; do
     for dir in /sys/fs/cgroup/*/"hc$id-n$node" /sys/fs/cgroup/"hc$id-n$node"; do
       if [ -d "$dir" ]; then rmdir "$dir" 2>/dev/null || echo "left $dir, which is not empty" >&2; fi
     done
   done
-  echo "the demo is gone: agents, containers, networks and $data. Installed packages and ./hypercore stay."
+  echo "the demo is gone: agents, containers, networks and its files in $data. Installed packages and ./hypercore stay."
 }
 
 # Kills what a crashed node left: shims, and the processes in its containers' cgroups.

@@ -72,7 +72,7 @@ unpack() {
   old_umask=$(umask)
   umask 077
   prune
-  fresh=$(mktemp -d "$cache/.new.XXXXXX" 2>/dev/null) || fail "cannot write to the cache $cache (disk full?); $hint"
+  fresh=$(mktemp -d "$cache/.hypercore-new.XXXXXX" 2>/dev/null) || fail "cannot write to the cache $cache (disk full?); $hint"
   trap 'rm -rf -- "$fresh"' EXIT
   trap 'exit 130' INT TERM HUP
   check_payload
@@ -94,10 +94,21 @@ unpack() {
   umask "$old_umask"
 }
 
+# is_ours DIRECTORY: whether a launcher has made it. The cache can be a directory with other files of the user.
+is_ours() {
+  name=${1##*/}
+  case $name in
+    .hypercore-new.?????? | .hypercore-new.??????.old) ;;
+    *[!0-9a-f]*) return 1 ;;
+    *) [ ${#name} = ${#id} ] && [ -f "$1/hypercore" ] && [ -f "$1/main.js" ] && [ -f "$1/build.json" ] ;;
+  esac
+}
+
 # Removes other versions and incomplete copies that are more than a day old, unless a process runs them.
 prune() {
   running=$(readlink /proc/[0-9]*/exe 2>/dev/null)
-  find "$cache" -mindepth 1 -maxdepth 1 -type d ! -name "$id" -mmin +1440 2>/dev/null | while IFS= read -r old; do
+  for old in "$cache"/* "$cache"/.hypercore-new.*; do
+    is_ours "$old" && [ -n "$(find "$old" -maxdepth 0 -type d ! -name "$id" -mmin +1440 2>/dev/null)" ] || continue
     case $running in *"$old/"*) ;; *) rm -rf -- "$old" ;; esac
   done
 }

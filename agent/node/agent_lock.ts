@@ -3,11 +3,17 @@ import { setTimeout as delay } from "node:timers/promises";
 import type { AgentConfig } from "../config.ts";
 import { openCLibrary } from "../../runtime/deno/c_library.ts";
 import { isDiskFull } from "../../runtime/lib/errors.ts";
-import { makeDirectory, overwriteFile } from "../../runtime/lib/files.ts";
-import { checkDataFormat } from "./data_format.ts";
+import { isDirectory, isUnusedDirectory, makeDirectory, overwriteFile } from "../../runtime/lib/files.ts";
+import { checkDataFormat, readDataFormat } from "./data_format.ts";
 
 /** Name of the lock file in the data and state directories; it contains the agent's pid. */
 export const LOCK_FILE = "agent.lock";
+
+/** Folders of the data and state directories in which the agent deletes whatever it does not know as its own. */
+const SWEPT_FOLDERS = {
+  data: ["backup-cache", "backups", "containers", "ended-logs", "logs", "offsite", "proofs", "vm-disks"],
+  state: ["disks", "files", "io", "layers", "mirrors", "probe", "runtimes", "vms"],
+} as const;
 
 const SYMBOLS = {
   open: { parameters: ["buffer", "i32"], result: "i32" },
@@ -35,13 +41,16 @@ export type LockedPaths = Pick<
 /**
  * Locks everything that two agents must not share: the data directory, the state directory, and the namespace
  * of a containerd. The kernel releases the locks when the process ends. Throws an Error with the pid of the
- * agent that holds a lock, or, before any change, if a newer build has used the data directory.
+ * agent that holds a lock, or, before any change, if a newer build has used the data directory or a directory has files of
+ * others that the agent would delete.
  */
 export async function lockAgent(config: LockedPaths): Promise<Disposable> {
   const { dataDir, stateDir, containerdSocket, containerdNamespace } = config;
   using stack = new DisposableStack();
   await makeDirectory(dataDir);
   await checkDataFormat(dataDir);
+  if (await readDataFormat(dataDir) === undefined) await refuseForeignFiles(dataDir, "data");
+  await refuseForeignFiles(stateDir, "state");
   await lock(stack, `${dataDir}/${LOCK_FILE}`, `use the data directory "${dataDir}"`);
   Deno.mkdirSync(stateDir, { recursive: true, mode: 0o711 });
   await lock(stack, `${stateDir}/${LOCK_FILE}`, `use the state directory "${stateDir}"`);
@@ -60,6 +69,18 @@ export function runningAgent(stateDir: string): number | undefined {
   // The file keeps the pid of an agent that has ended, which another process may have by now.
   using file = Deno.openSync(path);
   return file.tryLockSync(false) ? undefined : Number(Deno.readTextFileSync(path));
+}
+
+/** Throws if no agent has used a directory yet, and one of its {@linkcode SWEPT_FOLDERS} has content. */
+async function refuseForeignFiles(dir: string, kind: keyof typeof SWEPT_FOLDERS): Promise<void> {
+  if (exists(`${dir}/${LOCK_FILE}`)) return;
+  for (const folder of SWEPT_FOLDERS[kind]) {
+    if (!await isDirectory(`${dir}/${folder}`) || await isUnusedDirectory(`${dir}/${folder}`)) continue;
+    throw new Error(
+      `Cannot use the ${kind} directory "${dir}": its folder "${folder}" has files that no agent has made, ` +
+        `and the agent would delete them; set --${kind}-dir to an empty directory`,
+    );
+  }
 }
 
 /**

@@ -70,3 +70,25 @@ async function hold(paths: LockedPaths): Promise<Deno.ChildProcess> {
   await reader.cancel();
   return child;
 }
+
+Deno.test("an agent refuses a directory in which it would delete the files of others", async () => {
+  for (const folder of ["data/containers", "data/logs", "state/vms"]) {
+    await using stack = new AsyncDisposableStack();
+    const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+    const paths = {
+      dataDir: `${dir}/data`,
+      stateDir: `${dir}/state`,
+      containerdSocket: `${dir}/socket`,
+      containerdNamespace: "a",
+    };
+    const start = async () => (await lockAgent(paths))[Symbol.dispose]();
+    await Deno.mkdir(`${dir}/${folder}/photos`, { recursive: true });
+    for (const attempt of ["first", "second"]) {
+      await assert.rejects(start, /has files that no agent has made/, attempt);
+    }
+    await Deno.rename(`${dir}/${folder}/photos`, `${dir}/${folder}/lost+found`);
+    await start();
+    await Deno.mkdir(`${dir}/${folder}/workload`);
+    await start();
+  }
+});

@@ -174,6 +174,12 @@ export async function isEmptyDirectory(path: string): Promise<boolean> {
   return true;
 }
 
+/** Reports whether a directory is empty, except for the `lost+found` of a new file system. Throws if it cannot be read. */
+export async function isUnusedDirectory(path: string): Promise<boolean> {
+  for await (const { name } of Deno.readDir(path)) if (name !== "lost+found") return false;
+  return true;
+}
+
 /** Reports whether a path leads to a directory. */
 export async function isDirectory(path: string): Promise<boolean> {
   return (await Deno.stat(path).catch(ignoreMissing))?.isDirectory ?? false;

@@ -71,6 +71,32 @@ Deno.test("the build is one self-contained executable", async (t) => {
         assert.equal(Deno.statSync(main).mode! & 0o777, 0o400);
       }
     });
+    await t.step("old unpacked copies are removed from the cache, and nothing else", async () => {
+      const cache = join(dir, "shared"), program = ["hypercore", "main.js", "build.json"];
+      const ours = { ["a".repeat(32)]: program, ".hypercore-new.abcdef": ["main.js"] };
+      const others = { photos: ["a"], ".new.photos": ["a"], ["b".repeat(32)]: ["a"], saved: program };
+      for (const [name, files] of Object.entries({ ...ours, ...others })) {
+        await Deno.mkdir(join(cache, name), { recursive: true, mode: 0o700 });
+        for (const file of files) await Deno.writeTextFile(join(cache, name, file), "");
+        await Deno.utime(join(cache, name), 1, 1);
+      }
+      assert.equal((await run(["version"], cache)).code, 0);
+      const left = new Set(Deno.readDirSync(cache).map(({ name }) => name));
+      assert.deepEqual(
+        Object.keys({ ...ours, ...others }).filter((name) => left.has(name)),
+        Object.keys(others),
+      );
+    });
+    await t.step("a build does not replace a directory with other files", async () => {
+      for (const HYPERCORE_BUILD of ["bundle", "pack"]) {
+        const { code, err } = await command("tools/build.sh", [join(dir, "shared/photos")], {
+          HYPERCORE_BUILD,
+        });
+        assert.equal(code, 1);
+        assert.match(err, /cannot (bundle to|build) .*photos: it is /);
+        await Deno.stat(join(dir, "shared/photos/a"));
+      }
+    });
     await t.step("an unpacked copy runs on a full disk", async () => {
       await using disk = await TestDisk.create({ sizeBytes: 160 << 20 });
       const cache = join(disk.path, "cache");

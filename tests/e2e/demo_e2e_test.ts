@@ -89,6 +89,12 @@ Deno.test("make demo, the command line on it, and demo-stop", async (t) => {
   await using demo = await Demo.create();
   const before = await demo.traces();
 
+  await t.step("the demo neither takes over nor removes the files of others", async () => {
+    await Deno.mkdir(`${demo.dir}/cache/photos`, { recursive: true });
+    assert.match((await demo.make("demo")).err, /cache exists and belongs to no demo/);
+    assert.equal((await demo.make("demo-stop")).code, 0);
+    for (const path of ["cache/photos", "cache", ""]) await Deno.remove(`${demo.dir}/${path}`);
+  });
   await t.step("make demo refuses a network that another interface uses", async () => {
     await demo.command("ip", ["link", "add", "taken", "type", "bridge"]);
     await demo.command("ip", ["link", "set", "taken", "up"]);
@@ -142,7 +148,7 @@ Deno.test("make demo, the command line on it, and demo-stop", async (t) => {
     assert.equal((await demo.hc(1, "exec", "nobody", "true")).code, 125);
   });
   await t.step("cp writes a file of the workload to this machine", async () => {
-    const file = `${demo.dir}/copied`;
+    const file = `${demo.dir}/n1/copied`;
     const { code, err } = await demo.hc(2, "cp", "demo:/www/index.html", file);
     assert.equal(code, 0, err);
     assert.match(await Deno.readTextFile(file), /^Hello from a container/);

@@ -65,6 +65,8 @@ configure() {
 image() {
   local made="$* $(sha256sum <"$0")"
   [ "$(cat "$dir/made" 2>/dev/null)" != "$made" ] || return 0
+  [ -z "$(ls -A "$dir" 2>/dev/null)" ] || { [ -d "$dir/mirror" ] && grep -qs ' vm$' "$dir/key.pub"; } ||
+    die "cannot make an image in $dir: it has other files; set VM_DIR to an empty directory"
   destroy
   rm -rf --one-file-system "$dir"
   mkdir -p "$dir/mirror"

@@ -19,7 +19,7 @@ import {
   DEFAULT_SUBNET,
 } from "../agent/options.ts";
 import { SERVICE } from "./layout.ts";
-import type { ServiceState, Step } from "./plan.ts";
+import { CACHE_DIR, type ServiceState, type Step } from "./plan.ts";
 
 /** The machine on which the agent is installed. */
 export interface Machine {
@@ -81,7 +81,7 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
         return await writeWhole(at(step.path), (path) => Deno.writeTextFile(path, step.text, { mode }), mode);
       }
       case "remove":
-        await Deno.remove(at(step.path), { recursive: true });
+        await Deno.remove(at(step.path), { recursive: step.path === CACHE_DIR });
         return await syncDirectory(dirname(at(step.path)));
       case "executable":
         return await replaceExecutable(

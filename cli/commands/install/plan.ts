@@ -2,7 +2,7 @@ import { SETTINGS_PATH } from "../../options/settings.ts";
 import { executablePath, type InstalledFile, type Layout, SERVICE, SHUTDOWN_SERVICE } from "./layout.ts";
 
 /** Directory into which self-extracting executables unpack themselves. */
-const CACHE_DIR = "/var/cache/hypercore";
+export const CACHE_DIR = "/var/cache/hypercore";
 
 /** A change that an installation, upgrade or removal makes to the machine. */
 export type Step =
