@@ -1,5 +1,6 @@
 import { once } from "node:events";
 import { returnFreeMemory } from "../../runtime/deno/free_memory.ts";
+import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { PAGE_PATHS, Pages } from "../api/http/dashboard.ts";
 import { listenApi } from "../api/listener.ts";
@@ -30,8 +31,7 @@ async function askProxy(): Promise<void> {
   await using proxy = await openProxy({ bindHosts: [HOST], workers: 1, log: silentLog });
   const port = freePort();
   await proxy.reserve(port);
-  // Unlike the default client, this one ignores HTTP_PROXY.
-  using client = Deno.createHttpClient({ proxy: { transport: "tcp", hostname: HOST, port } });
+  using client = directHttpClient({ hostname: HOST, port });
   const response = await fetch("http://unknown/", { client, signal: AbortSignal.timeout(TIMEOUT_MS) });
   await response.body?.cancel();
   if (response.status !== 404) throw new Error(`an unknown host has the status ${response.status}`);

@@ -3,6 +3,7 @@ import type { Interceptor, Transport } from "@connectrpc/connect";
 import { type UniversalClientFn, validateReadWriteMaxBytes } from "@connectrpc/connect/protocol";
 import { createTransport as createGrpcWebTransport } from "@connectrpc/connect/protocol-grpc-web";
 import { createConnectTransport } from "@connectrpc/connect-web";
+import { directHttpClient } from "../../runtime/deno/proxy_variables.ts";
 
 /** The streams of short commands. Uploads and long operations use `node:http2`, which can ping the agent. */
 const SHORT_STREAMS = ["Spawn", "StreamLogs", "Exec", "Attach"];
@@ -23,20 +24,19 @@ export interface LocalTransportOptions {
 
 /**
  * Returns a client for an agent on this machine, without TLS. It uses `fetch`, because loading `node:http2` takes a third of a
- * short command's CPU time. Ignores the proxies in environment variables such as HTTP_PROXY.
+ * short command's CPU time. Ignores HTTP_PROXY, NO_PROXY and similar variables.
  */
 export function localTransport(
   url: URL,
   { hostname, interceptors, onConnect }: LocalTransportOptions,
 ): Transport {
-  const proxy = { transport: "tcp", hostname, port: Number(url.port || 80) } as const;
-  const client = Deno.createHttpClient({ proxy, http1: false, http2: true });
+  const client = directHttpClient({ hostname, port: Number(url.port || 80) }, { http1: false, http2: true });
   onConnect?.(() => client.close());
   const send: typeof fetch = (input, init) =>
     fetch(input, { ...init, client }).catch((error) => {
       throw error.cause ?? error; // the error itself only says "fetch failed"
     });
-  // The URL has no port, because `fetch` blocks some; the proxy above has it.
+  // The URL has no port, because `fetch` blocks some; the client above has it.
   const common = { baseUrl: `http://${url.hostname}`, useBinaryFormat: true, interceptors };
   return {
     unary: createConnectTransport({ ...common, fetch: send }).unary,

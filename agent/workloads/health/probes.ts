@@ -1,4 +1,4 @@
-import { get } from "node:http";
+import { Agent, get } from "node:http";
 import type { ContainerEngine, ProcessSession } from "../../../runtime/engine.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -224,7 +224,9 @@ export function httpCheck(
 ): Promise<CheckResult> {
   const { promise, resolve } = Promise.withResolvers<CheckResult>();
   const headers = { Host: "localhost", "User-Agent": "hypercore-health-check", Connection: "close" };
-  const request = get({ hostname, port, path, headers, agent: false, signal }, (response) => {
+  // With NODE_USE_ENV_PROXY, any other agent would send the check to HTTP_PROXY.
+  const agent = new Agent({ proxyEnv: {} });
+  const request = get({ hostname, port, path, headers, agent, signal }, (response) => {
     const { statusCode = 0 } = response;
     response.destroy();
     const isPassed = statusCode >= 200 && statusCode < 400;

@@ -1,6 +1,7 @@
 import type { AgentConfig } from "../../../agent/config.ts";
 import { openCLibrary } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
+import { bypassProxyForLoopback } from "../../../runtime/deno/proxy_variables.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { exitCode } from "../../exit.ts";
@@ -32,6 +33,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   // Child processes such as containerd must not inherit the variable, because they would notify systemd too.
   Deno.env.delete("NOTIFY_SOCKET");
   trustMachineAuthorities();
+  bypassProxyForLoopback();
   // Imported after the configuration has been validated.
   const { runAgent } = await import("../../../agent/agent.ts");
   const stopping = new AbortController();
