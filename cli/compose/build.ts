@@ -59,7 +59,7 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
   no_cache_filter: withoutEffect,
   provenance: withoutEffect,
   sbom: withoutEffect,
-  extra_hosts: (value) => textsOf(value).flatMap((text) => ["--add-host", text]),
+  extra_hosts: (value) => textsOf(value).flatMap((text) => ["--add-host", hostEntryOf(text)]),
   no_cache: (value) => booleanOf(value) ? ["--no-cache"] : [],
   pull: (value) => booleanOf(value) ? ["--pull"] : [],
   platforms(value) {
@@ -156,6 +156,11 @@ function fieldOf(value: Value, text: string): string {
     value,
     `"${printable(text)}" cannot be passed to the builder: it is empty, or has a comma, = or quote`,
   );
+}
+
+/** Converts an entry of `extra_hosts` to `NAME:ADDRESS` without brackets, the only form that all builders read. */
+function hostEntryOf(text: string): string {
+  return text.replace(/^([^:=]+)[:=]\[?(.*?)\]?$/, "$1:$2");
 }
 
 function limitOf(limit: Value): string {

@@ -326,3 +326,20 @@ Deno.test("a service with the runtime vm takes its provider and kernel from x-hy
   assert.match(await errorOf(file("x-hypercore: {provider: qemu}")), /it needs "runtime: vm"/);
   assert.match(await errorOf(file("runtime: vm, x-hypercore: {provider: xen}")), /"xen" is not one of/);
 });
+
+Deno.test("extra_hosts of a build reach the builder as NAME:ADDRESS", async () => {
+  for (const hosts of ['["a=10.0.0.1", "b=[::1]"]', '["a:10.0.0.1", "b:::1"]', '{a: 10.0.0.1, b: "::1"}']) {
+    const { builds } = await readFiles({
+      "compose.yaml": `services: {web: {build: {extra_hosts: ${hosts}}}}`,
+    });
+    assert.deepEqual(builds[0].arguments.slice(0, 4), ["--add-host", "a:10.0.0.1", "--add-host", "b:::1"]);
+  }
+});
+
+Deno.test("the protocol of a port may be written in capitals", async () => {
+  const read = async (ports: string) =>
+    (await readFiles({ "compose.yaml": `services: {web: {image: web, ports: [${ports}]}}` })).application;
+  const ports =
+    '"53:53/UDP", {target: 54, published: 54, protocol: UDP}, {target: 55, published: 55, protocol: Tcp, app_protocol: HTTP}';
+  assert.deepEqual(await read(ports), await read(ports.toLowerCase()));
+});

@@ -87,7 +87,7 @@ export interface FolderVolume {
 export interface ImageBuild {
   /** Name in the builder and in the cluster. After the build, the caller sets `image_digest` in the templates that have it. */
   image: string;
-  /** Arguments of `docker build`, `podman build` or `buildah build`. */
+  /** Arguments of `docker build`. The last one is the context: an absolute path or a URL. */
   arguments: readonly string[];
   /** Inline Dockerfile (`dockerfile_inline`), passed to the builder on standard input. */
   dockerfile?: string;

@@ -62,13 +62,15 @@ export function parsePorts(
 
 /** Parses a value of `--publish`: `[[ADDRESS:]HOST:]PORT[/tcp|/udp|/proxy]`, where both ports may be ranges. */
 export function parsePublished(text: string): Omit<PublishedPort, "$typeName"> {
-  const match = /^(?:(?:(?:\[([^\]]+)\]|(\d+\.[\d.]+)):)?([^:/]*):)?([^:/]*)(?:\/(tcp|udp|proxy))?$/.exec(
+  const match = /^(?:(?:(?:\[([^\]]+)\]|(\d+\.[\d.]+)):)?([^:/]*):)?([^:/]*)(?:\/(tcp|udp|proxy))?$/i.exec(
     text,
   );
   if (match === null) {
     throw new Error(`"${text}" is not [ADDRESS:]HOST:PORT, optionally with /tcp, /udp or /proxy`);
   }
-  const [, ipv6, ipv4, host, container, kind] = match, hostAddress = ipv4 ?? ipv6 ?? "";
+  const [, ipv6, ipv4, host, container, suffix] = match,
+    kind = suffix?.toLowerCase(),
+    hostAddress = ipv4 ?? ipv6 ?? "";
   const [from, to] = [host ?? container, container].map(parsePortRange);
   if (from.count !== to.count) throw new Error("the two ranges have different lengths");
   return {

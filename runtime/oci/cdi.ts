@@ -14,9 +14,17 @@ const NAME = /^([A-Za-z0-9][\w.-]*\/[A-Za-z0-9][\w.-]*)=([A-Za-z0-9][\w.:-]*)$/;
 interface ContainerEdits {
   env?: string[];
   deviceNodes?: { path: string; hostPath?: string; permissions?: string }[];
-  mounts?: { hostPath: string; containerPath: string; options?: string[] }[];
+  mounts?: CdiMount[];
   hooks?: (SpecHook & { hookName: string })[];
   additionalGids?: number[];
+}
+
+interface CdiMount {
+  hostPath: string;
+  containerPath: string;
+  /** Type of the file system, such as `tmpfs`; a bind mount by default. */
+  type?: string;
+  options?: string[];
 }
 
 interface CdiSpec {
@@ -82,18 +90,19 @@ function combine(edits: readonly ContainerEdits[]): CdiChanges {
         access: permissions,
       }))
     ),
-    mounts: edits.flatMap(({ mounts = [] }) =>
-      mounts.map(({ hostPath, containerPath, options = ["ro"] }) => ({
-        destination: containerPath,
-        type: "bind",
-        source: hostPath,
-        // Removes `rbind`, because this option marks volumes and host directories, which get ID-mapped mounts in a user namespace.
-        options: [...new Set(["bind", "nosuid", "nodev", ...options.filter((each) => each !== "rbind")])],
-      }))
-    ),
+    mounts: edits.flatMap(({ mounts = [] }) => mounts.map(mountOf)),
     hooks,
     additionalGids: edits.flatMap(({ additionalGids = [] }) => additionalGids),
   };
+}
+
+function mountOf({ hostPath: source, containerPath: destination, type, options }: CdiMount): SpecMount {
+  if (type && ![type, ...options ?? []].some((each) => each === "bind" || each === "rbind")) {
+    return { destination, type, source, options: ["nosuid", "nodev", ...options ?? []] };
+  }
+  // Removes `rbind`, because this option marks volumes and host directories, which get ID-mapped mounts in a user namespace.
+  const given = options?.filter((each) => each !== "rbind") ?? ["ro"];
+  return { destination, type: "bind", source, options: [...new Set(["bind", "nosuid", "nodev", ...given])] };
 }
 
 async function readSpecs(dirs: readonly string[]): Promise<CdiSpec[]> {
@@ -116,10 +125,17 @@ async function readSpec(path: string): Promise<CdiSpec> {
       throw new Error(`it has more than ${MAX_CDI_BYTES} bytes`);
     }
     const { parseYaml } = await import("./yaml.ts");
-    return parseYaml(await Deno.readTextFile(path)) ?? {};
+    return parseYaml(await Deno.readTextFile(path), coerce, { merge: true }) ?? {};
   } catch (error) {
     throw new RuntimeError("failed", `Cannot read CDI specification "${path}": ${reasonOf(error)}`, {
       cause: error,
     });
   }
+}
+
+/** Reads values as CDI's own library does: an empty one counts as absent, and names and arguments are text even without quotes. */
+function coerce(key: unknown, value: unknown): unknown {
+  if (value === null) return undefined;
+  if (key === "name") return String(value);
+  return key === "args" && Array.isArray(value) ? value.map(String) : value;
 }

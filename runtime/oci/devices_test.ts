@@ -64,3 +64,28 @@ Deno.test("the changes of a CDI specification apply once, and later directories 
     await Deno.remove(dir, { recursive: true });
   }
 });
+
+Deno.test("a CDI specification may have a tmpfs, numbers as text, and empty keys", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  await Deno.writeTextFile(
+    `${dir}/card.yaml`,
+    `
+kind: example.com/card
+devices:
+  - name: 0
+    containerEdits:
+      deviceNodes:
+      hooks: [{hookName: createContainer, path: /bin/card, args: [card, 0], timeout: 5}]
+      mounts:
+        - {hostPath: tmpfs, containerPath: /a, type: tmpfs, options: [size=1m]}
+        - {hostPath: /b, containerPath: /b, type: none, options: [rbind]}
+`,
+  );
+  const { mounts, hooks } = await cdiChanges(["example.com/card=0"], [dir]);
+  assert.deepEqual(hooks.createContainer, [{ path: "/bin/card", args: ["card", "0"], timeout: 5 }]);
+  assert.deepEqual(mounts, [
+    { destination: "/a", type: "tmpfs", source: "tmpfs", options: ["nosuid", "nodev", "size=1m"] },
+    { destination: "/b", type: "bind", source: "/b", options: ["bind", "nosuid", "nodev"] },
+  ]);
+});

@@ -107,7 +107,7 @@ Deno.test("the builder gets the environment without the variables of Hypercore",
     environment: () => ({ KEY: "marker", HYPERCORE_TOKEN: "marker" }),
   };
   await buildImage({ image: "x", arguments: [] }, {
-    builder,
+    builder: { program: builder, isBuildah: false },
     io,
     signal: new AbortController().signal,
   });

@@ -4,8 +4,9 @@ import type { ComposeApplication, ImageBuild } from "../../compose/types.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { isOwnVariable } from "../../options/settings.ts";
-import { printable } from "../../output/mod.ts";
+import { formatLines, printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
+import { buildahArguments } from "./buildah_arguments.ts";
 import { sendFolders } from "./folders/mod.ts";
 import type { FolderOptions } from "./folders/send_edits.ts";
 
@@ -77,17 +78,25 @@ async function build(
 /** Programs that build images from a Dockerfile, in order of preference. */
 const BUILDERS = ["docker", "podman", "buildah"];
 
+/** A program that builds images. */
+interface Builder {
+  program: string;
+  /** Whether buildah does the work: also for podman, and for a `docker` that stands for podman. */
+  isBuildah: boolean;
+}
+
 /**
  * Returns the first builder that is usable on this machine. If there is none, throws CommandError with a reason for each builder.
  */
-async function findBuilder(signal: AbortSignal): Promise<string> {
+async function findBuilder(signal: AbortSignal): Promise<Builder> {
   const reasons: string[] = [];
   for (const program of BUILDERS) {
     try {
       // `docker version` fails if the daemon does not run.
       const command = new Deno.Command(program, { args: ["version"], stdin: "null", signal });
-      const { success, stderr } = await command.output();
-      if (success) return program;
+      const { success, stdout, stderr } = await command.output();
+      const isBuildah = program !== "docker" || /Podman Engine/.test(new TextDecoder().decode(stdout));
+      if (success) return { program, isBuildah };
       const last = new TextDecoder().decode(stderr).trim().split("\n").at(-1)!;
       reasons.push(`${program}: ${printable(last)}`);
     } catch (error) {
@@ -102,11 +111,16 @@ async function findBuilder(signal: AbortSignal): Promise<string> {
 
 /** Builds an image. Prints the builder's output to standard error. Throws CommandError if the build fails. */
 export async function buildImage(
-  { image, arguments: args, dockerfile }: ImageBuild,
-  { builder, io, signal }: { builder: string; io: Pick<Io, "err" | "environment">; signal: AbortSignal },
+  build: ImageBuild,
+  { builder, io, signal }: { builder: Builder; io: Pick<Io, "err" | "environment">; signal: AbortSignal },
 ): Promise<void> {
+  const { image, dockerfile } = build;
+  const { args, notes } = builder.isBuildah
+    ? await buildahArguments(build)
+    : { args: build.arguments, notes: [] };
+  for (const note of notes) await io.err(formatLines([`note: ${image}: ${note}`]));
   const inherited = Object.entries(io.environment()).filter(([name]) => !isOwnVariable(name));
-  const child = new Deno.Command(builder, {
+  const child = new Deno.Command(builder.program, {
     args: ["build", ...args],
     clearEnv: true,
     // For podman and buildah. Without the layer cache, each build would produce a new digest, so that each deployment would replace
@@ -131,5 +145,5 @@ export async function buildImage(
     dockerfile === undefined ? undefined : write(dockerfile),
   ]);
   const { code } = await child.status;
-  if (code !== 0) throw new CommandError(`Cannot build "${image}": ${builder} ended with ${code}`);
+  if (code !== 0) throw new CommandError(`Cannot build "${image}": ${builder.program} ended with ${code}`);
 }

@@ -155,7 +155,13 @@ interface Shape {
 
 const SERVICE: Shape = {
   annotations: pairs,
-  build: { "": (value) => wrapped(value, "context"), args: pairs, labels: pairs, additional_contexts: pairs },
+  build: {
+    "": (value) => wrapped(value, "context"),
+    args: pairs,
+    labels: pairs,
+    additional_contexts: pairs,
+    extra_hosts: hostList,
+  },
   configs: list,
   depends_on: names,
   deploy: { labels: pairs },

@@ -226,12 +226,18 @@ export function servePortAtDomains(value: Value, { template }: ServiceDraft): vo
 
 function shortForm(item: Value): PortEntry {
   const text = textOf(item);
-  const match = /^(?:(?:(\[[^\]]+\]|[^:[\]]*):)?([0-9-]*):)?([0-9-]+)(?:\/([a-z]+))?$/.exec(text);
+  const match = /^(?:(?:(\[[^\]]+\]|[^:[\]]*):)?([0-9-]*):)?([0-9-]+)(?:\/([a-z]+))?$/i.exec(text);
   if (match === null) {
     throw invalid(item, `"${printable(text)}" is not HOST:CONTAINER, CONTAINER or ADDRESS:HOST:CONTAINER`);
   }
   const [, address = "", published = "", target, protocol = "tcp"] = match;
-  return { address: address.replace(/^\[|\]$/g, ""), published, target, protocol, application: "" };
+  return {
+    address: address.replace(/^\[|\]$/g, ""),
+    published,
+    target,
+    protocol: protocol.toLowerCase(),
+    application: "",
+  };
 }
 
 function longForm(item: Value): PortEntry {
@@ -243,8 +249,8 @@ function longForm(item: Value): PortEntry {
     address: text("host_ip"),
     published: text("published"),
     target: textOf(requiredEntry(item, "target")),
-    protocol: text("protocol") || "tcp",
-    application: text("app_protocol"),
+    protocol: text("protocol").toLowerCase() || "tcp",
+    application: text("app_protocol").toLowerCase(),
     proxyProtocol: wantsProxyProtocol(entryOf(item, "x-hypercore")),
   };
 }

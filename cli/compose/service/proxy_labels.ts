@@ -82,7 +82,7 @@ function labelsOf(section: Value): Labels {
 function declaredPort({ section, service }: ReadService): number | undefined {
   const { ports, publish } = service.template!;
   const declared = [
-    ...itemsOf(entryOf(section, "expose")).flatMap((item) => portOf(text(item).replace("/tcp", "")) ?? []),
+    ...itemsOf(entryOf(section, "expose")).flatMap((item) => portOf(text(item).replace(/\/tcp$/i, "")) ?? []),
     ...Object.values(ports),
     ...publish.filter(({ protocol }) => protocol === "tcp").map(({ port }) => port),
   ];

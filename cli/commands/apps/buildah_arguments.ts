@@ -1,0 +1,63 @@
+import { join } from "node:path";
+import type { ImageBuild } from "../../compose/types.ts";
+
+/** Names under which buildah looks for the Dockerfile of a context. */
+const DEFAULT_FILES = ["Containerfile", "Dockerfile"];
+/** Matches a repository without tag or digest, which is the only kind of external cache that buildah has. */
+const REPOSITORY = /^(?:type=registry,ref=)?((?:[\w.-]+:\d+\/)?[\w./-]+)$/;
+
+/**
+ * Adapts the arguments of `docker build` to buildah, with which podman builds too. Returns them with a note for the user about each
+ * difference.
+ */
+export async function buildahArguments(build: ImageBuild): Promise<{ args: string[]; notes: string[] }> {
+  const args: string[] = [], notes: string[] = [];
+  for (const rest = [...build.arguments]; rest.length > 0;) {
+    const flag = rest.shift()!;
+    if (flag !== "--cache-from" && flag !== "--cache-to") {
+      args.push(flag);
+      continue;
+    }
+    // The Compose specification requires that a builder ignores the caches that it does not support.
+    const cache = rest.shift()!, repository = REPOSITORY.exec(cache)?.[1];
+    if (repository !== undefined) args.push(flag, repository);
+    else {notes.push(
+        `${flag} ${cache} is ignored: the cache of buildah and podman is a repository without a tag`,
+      );}
+  }
+  const reason = args.includes("--no-cache") ? undefined : await whyUncached(build);
+  if (reason !== undefined) {
+    args.unshift("--no-cache");
+    notes.push(
+      `it is built without the layer cache, because ${reason} RUN --mount=type=bind, whose changes buildah and podman can miss`,
+    );
+  }
+  return { args, notes };
+}
+
+async function whyUncached(build: ImageBuild): Promise<string | undefined> {
+  const texts = await readDockerfiles(build);
+  if (texts.length === 0) return "its Dockerfile cannot be read in advance and may have";
+  return texts.some(hasBindMount) ? "its Dockerfile has" : undefined;
+}
+
+/** Returns the texts of the Dockerfiles that the builder may use; none if they are remote, preprocessed or unreadable. */
+async function readDockerfiles({ arguments: args, dockerfile }: ImageBuild): Promise<string[]> {
+  if (dockerfile !== undefined) return [dockerfile];
+  const context = args.at(-1)!, at = args.lastIndexOf("--file");
+  const paths = at === -1 ? DEFAULT_FILES.map((name) => join(context, name)) : [args[at + 1]];
+  if (!context.startsWith("/") || paths[0].endsWith(".in")) return [];
+  // The builder reports a file that it needs and cannot read.
+  return (await Promise.all(paths.map((path) => Deno.readTextFile(path).catch(() => [])))).flat();
+}
+
+/** Reports whether a Dockerfile may have a bind mount. That is the default type, and a variable can stand for it. */
+function hasBindMount(dockerfile: string): boolean {
+  const text = dockerfile.replace(/^[ \t]*#.*\r?\n/gm, "").replace(/[\\`][ \t]*\r?\n/g, "").replace(
+    /["']/g,
+    "",
+  );
+  return text.matchAll(/--mount=(\S*)/gi).some(([, fields]) =>
+    !fields.split(",").some((field) => /^type=(cache|secret|ssh|tmpfs)$/.test(field))
+  );
+}
