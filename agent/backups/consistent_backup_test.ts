@@ -50,7 +50,7 @@ Deno.test("a backup has the content of the moment in which its workload is pause
     });
     const names = await Array.fromAsync(files.list("snapshots"), ({ name }) => name);
     assert.deepEqual(names, [snapshot]);
-    await restic.run(["restore", "--no-lock", "--target", `${dir}/restored`, snapshot], common);
+    await restic.restore(snapshot, { ...common, target: `${dir}/restored` });
     assert.equal(await Deno.readTextFile(`${dir}/restored/data/counter`), String(count).padStart(4, "0"));
     assert.equal(await Deno.readLink(`${dir}/restored/data/link`), "/etc/hostname");
 

@@ -57,6 +57,12 @@ export function isSnapshot(text: string): boolean {
   return HASH.test(text);
 }
 
+/** Returns the id of a snapshot as an argument of restic. Throws `invalid` for other text, which restic could take for an option. */
+export function snapshotArgument(snapshot: string): string {
+  if (isSnapshot(snapshot)) return snapshot;
+  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": it is no id`);
+}
+
 /** Extracts the volume's id from a repository name of the form `VOLUME@KEY`. Throws `invalid` for other names. */
 export function volumeOf(repository: string): string {
   const [volume, keyId, ...more] = repository.split("@");

@@ -35,7 +35,7 @@ export class RepositoryNodes {
     nodeId: string,
     { volume, signal }: CallOptions & { volume?: string },
   ): Promise<BackupCatalog[]> {
-    if (this.#isSelf(nodeId)) return await this.#options.repositoryStore.catalogs(volume);
+    if (this.#isSelf(nodeId)) return (await this.#options.repositoryStore.catalogs(volume)).map(checked);
     return (await this.#client(nodeId).listCatalogs({ volume }, { signal })).catalogs.map(checked);
   }
 
@@ -128,8 +128,7 @@ export async function listBackups(
 }
 
 /**
- * Validates a catalog that another node has sent: omits backups with an invalid snapshot id or time. This prevents argument
- * injection, because snapshot ids are passed to restic as arguments.
+ * Omits the backups with an invalid snapshot id or time. Other nodes write all catalogs, also those that this node stores.
  */
 function checked(catalog: BackupCatalog): BackupCatalog {
   const isTime = (ms: bigint) => ms > 0n && ms <= MAX_DATE_MS;

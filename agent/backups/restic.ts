@@ -5,7 +5,7 @@ import { ignoreMissing, removeAll } from "../../runtime/lib/files.ts";
 import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import { type Access, type Command, sandboxed } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "./limits.ts";
-import { FILE_TYPES, type FileName, parseFileName, type RepositoryFiles } from "./repository.ts";
+import { FILE_TYPES, type FileName, parseFileName, type RepositoryFiles, snapshotArgument, volumeOf } from "./repository.ts";
 
 /** Timeout of `restic version`, milliseconds. */
 const VERSION_TIMEOUT_MS = 10_000;
@@ -29,7 +29,7 @@ export interface ResticRun extends ResticGatewayOptions {
   password: string;
   /** Working directory of the process. */
   cwd?: string;
-  /** The only files that restic can reach, besides its cache. Required for commands that work on a volume. */
+  /** The only files that restic can reach, besides its cache. */
   access?: Access;
   signal?: AbortSignal;
 }
@@ -72,7 +72,7 @@ export class Restic {
 
   /** Returns the size of a snapshot's files, bytes. */
   async sizeOf(snapshot: string, options: ResticRun): Promise<number> {
-    const { output } = await this.run(["stats", "--no-lock", "--json", snapshot], options);
+    const { output } = await this.run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)], options);
     return JSON.parse(output).total_size;
   }
 
@@ -80,20 +80,20 @@ export class Restic {
   async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
     const access = { writable: [await makeDataDirectory(target)] };
     // Without a lock, because a stale lock of a failed node would block the restore.
-    await this.run(["restore", "--no-lock", "--target", target, snapshot], { ...options, access });
+    await this.run(["restore", "--no-lock", "--target", target, snapshotArgument(snapshot)], { ...options, access });
     await digHoles(target, options.signal);
   }
 
   /** Runs a restic command on a repository. Throws `failed` with the error message of restic. */
   async run(args: readonly string[], options: ResticRun): Promise<ResticResult> {
     const { access, cwd } = options;
-    const cache = `${this.#cacheDir}/${options.repository}`;
+    const cache = this.#cacheOf(options.repository);
     const command = { program: "restic", args: ["--quiet", ...args] };
-    const confined = access && await confinedRestic(command, { ...access, cwd, cache });
+    const confined = await confinedRestic(command, { ...access, cwd, cache });
     await using gateway = new ResticGateway(options);
     using scope = new AbortScope([options.signal, gateway.broken]);
     const { code, stdout: output, stderr } = await this.#run({
-      ...confined ?? command,
+      ...confined,
       env: {
         RESTIC_REPOSITORY: gateway.url,
         RESTIC_PASSWORD: options.password,
@@ -116,7 +116,7 @@ export class Restic {
 
   /** Removes the cached snapshots of a repository, so that restic reads them from the repository again. */
   async forgetSnapshots(repository: string): Promise<void> {
-    const cache = `${this.#cacheDir}/${repository}`;
+    const cache = this.#cacheOf(repository);
     // There are several directories if the repository was created again, after the loss of its node.
     for (const { name, isDirectory } of await entriesOf(cache)) {
       if (isDirectory) await removeAll(`${cache}/${name}/snapshots`);
@@ -128,6 +128,12 @@ export class Restic {
     for (const { name } of await entriesOf(this.#cacheDir)) {
       if (!needed.has(name)) await removeAll(`${this.#cacheDir}/${name}`);
     }
+  }
+
+  /** Returns the directory of a repository's cache. Throws `invalid` for a malformed name, which may come from another node's record. */
+  #cacheOf(repository: string): string {
+    volumeOf(repository);
+    return `${this.#cacheDir}/${repository}`;
   }
 }
 

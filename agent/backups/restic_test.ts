@@ -1,20 +1,38 @@
 import assert from "node:assert/strict";
+import { RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
+
+const REPOSITORY = "pg@0123456789abcdef";
 
 Deno.test("cached snapshots are forgotten, also beside the cache of an earlier repository", async () => {
   const dir = await Deno.makeTempDir({ prefix: "hc-restic-" });
   try {
     const restic = new Restic(dir);
-    await restic.forgetSnapshots("pg");
+    await restic.forgetSnapshots(REPOSITORY);
     const ids = ["a", "b"];
-    for (const id of ids) await Deno.mkdir(`${dir}/pg/${id}`, { recursive: true });
-    await Deno.writeTextFile(`${dir}/pg/CACHEDIR.TAG`, "");
+    for (const id of ids) await Deno.mkdir(`${dir}/${REPOSITORY}/${id}`, { recursive: true });
+    await Deno.writeTextFile(`${dir}/${REPOSITORY}/CACHEDIR.TAG`, "");
     // The order of a directory's entries is arbitrary, so each one is the current repository once.
     for (const id of ids) {
-      await Deno.mkdir(`${dir}/pg/${id}/snapshots/00`, { recursive: true });
-      await restic.forgetSnapshots("pg");
-      assert.deepEqual(await Array.fromAsync(Deno.readDir(`${dir}/pg/${id}`)), []);
+      await Deno.mkdir(`${dir}/${REPOSITORY}/${id}/snapshots/00`, { recursive: true });
+      await restic.forgetSnapshots(REPOSITORY);
+      assert.deepEqual(await Array.fromAsync(Deno.readDir(`${dir}/${REPOSITORY}/${id}`)), []);
     }
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
+Deno.test("names from other nodes become neither options of restic nor paths", async () => {
+  const dir = await Deno.makeTempDir({ prefix: "hc-restic-" });
+  try {
+    const restic = new Restic(`${dir}/cache`, () => assert.fail("restic has run"));
+    const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
+    const run = { repository: REPOSITORY, files, password: "secret" }, invalid = { code: "invalid" };
+    await assert.rejects(restic.sizeOf("--help", run), invalid);
+    await assert.rejects(restic.restore("--help", { ...run, target: `${dir}/target` }), invalid);
+    await assert.rejects(restic.run(["init"], { ...run, repository: `../${REPOSITORY}` }), invalid);
+    await assert.rejects(restic.forgetSnapshots(`../${REPOSITORY}`), invalid);
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

@@ -1,5 +1,6 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { SavedImage } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { ForeignTrees } from "../../runtime/files/foreign_trees.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 import type { AppStore } from "../apps/app_store.ts";
@@ -98,7 +99,7 @@ export async function downloadImage({ snapshot }: SavedImage, repository: Target
   await repository.restoreFile(snapshot);
 }
 
-/** Loads an image after {@linkcode downloadImage}. Returns the reason if it is for another platform. */
+/** Loads an image after {@linkcode downloadImage}. Returns the reason if it is for another platform, or its backup is malformed. */
 export async function loadImage(
   { snapshot, digest, names }: SavedImage,
   { nodeId, nodeName, images, imageRecords, repository, signal }:
@@ -107,8 +108,12 @@ export async function loadImage(
 ): Promise<string | undefined> {
   const dir = `${repository.workDir}/${snapshot}`;
   try {
+    using trees = new ForeignTrees();
+    using restored = trees.openRoot(dir);
+    if (!(await restored.stat(IMAGE_FILE))?.isFile) return `its backup has no regular file ${IMAGE_FILE}`;
+    using archive = restored.open(IMAGE_FILE);
     for (const name of names) {
-      const file = await Deno.open(`${dir}/${IMAGE_FILE}`);
+      const file = await Deno.open(archive.path);
       await images.load(file.readable, { name, signal });
       if (!name.includes("@")) await imageRecords.put({ name, digest, nodeId, nodeName });
     }

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { SavedImageSchema } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { ImageRecords } from "../images/image_records.ts";
 import { memoryStore } from "../records/testing.ts";
-import { loadedVersions, type SavedImagesOptions } from "./saved_images.ts";
+import { loadedVersions, loadImage, type SavedImagesOptions } from "./saved_images.ts";
 
 Deno.test("an earlier version of an image is saved with each repository that uses it", async () => {
   await using records = await memoryStore();
@@ -19,4 +21,18 @@ Deno.test("an earlier version of an image is saved with each repository that use
     ["new", names],
     ["old", ["r.example/web@old", "r.example/worker@old"]],
   ]);
+});
+
+Deno.test("a link in the backup of an image does not load a file of the node", async () => {
+  const workDir = await Deno.makeTempDir({ prefix: "hc-saved-" });
+  try {
+    const image = create(SavedImageSchema, { snapshot: "0".repeat(64), names: ["test/web:1"] });
+    await Deno.writeTextFile(`${workDir}/marker`, "");
+    await Deno.mkdir(`${workDir}/${image.snapshot}`);
+    await Deno.symlink("../marker", `${workDir}/${image.snapshot}/image.tar`);
+    const options = { repository: { workDir } } as Parameters<typeof loadImage>[1];
+    assert.equal(await loadImage(image, options), "its backup has no regular file image.tar");
+  } finally {
+    await Deno.remove(workDir, { recursive: true });
+  }
 });

@@ -9,7 +9,7 @@ import { formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
 import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
-import { isSnapshot } from "../backups/repository.ts";
+import { snapshotArgument } from "../backups/repository.ts";
 import { confinedRestic, makeDataDirectory } from "../backups/restic.ts";
 import { MAX_FORMER_OWNERS, MAX_QUERY_BYTES, MAX_TARGET_RETRIES, QUERY_TIMEOUT_MS } from "./limits.ts";
 import type { Settings } from "./offsite_records.ts";
@@ -59,7 +59,7 @@ export interface TargetRepositoryOptions {
 }
 
 type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">> & {
-  /** Confines restic: the only directory that it can change, besides its cache and its working directory. */
+  /** Confines restic: the only directory that it can change, besides its cache. */
   writable?: string;
 };
 
@@ -139,7 +139,7 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   async readCluster(snapshot: string): Promise<SavedCluster> {
-    const json = await this.#run(["dump", "--no-lock", checked(snapshot), CLUSTER_FILE]);
+    const json = await this.#run(["dump", "--no-lock", snapshotArgument(snapshot), CLUSTER_FILE]);
     return fromJsonString(SavedClusterSchema, json, { ignoreUnknownFields: true });
   }
 
@@ -155,7 +155,7 @@ export class TargetRepository implements AsyncDisposable {
 
   /** Returns the size of a snapshot's files, bytes. */
   async sizeOf(snapshot: string): Promise<number> {
-    return JSON.parse(await this.#run(["stats", "--no-lock", "--json", checked(snapshot)])).total_size;
+    return JSON.parse(await this.#run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)])).total_size;
   }
 
   /** Restores the directory `data` of a volume's snapshot into an empty directory. */
@@ -165,13 +165,13 @@ export class TargetRepository implements AsyncDisposable {
 
   /** Restores a snapshot of {@linkcode writeFile} into the directory of the working directory that is named after it. */
   async restoreFile(snapshot: string): Promise<void> {
-    const dir = `${this.workDir}/${checked(snapshot)}`;
+    const dir = `${this.workDir}/${snapshotArgument(snapshot)}`;
     await Deno.mkdir(dir, { recursive: true });
     await this.#restore(snapshot, { dir, writable: dir });
   }
 
   async #restore(snapshot: string, { dir, writable }: { dir: string; writable: string }): Promise<void> {
-    await this.#run(["restore", "--no-lock", "--target", dir, checked(snapshot)], { writable }).catch(
+    await this.#run(["restore", "--no-lock", "--target", dir, snapshotArgument(snapshot)], { writable }).catch(
       (error) => {
         if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
         throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
@@ -257,10 +257,13 @@ export class TargetRepository implements AsyncDisposable {
     for (const path of parseTargetAddress(url).kind === "folder" ? [url] : NETWORK_FILES) {
       if (await Deno.stat(path).catch(() => undefined)) readable.push(path); // it may not exist
     }
+    const sshFiles = [SSH_LOG, "known_hosts"].map((name) => `${this.workDir}/${name}`);
+    for (const path of sshFiles) await Deno.writeTextFile(path, "", { append: true, mode: 0o600 });
     return await confinedRestic(command, {
       cache: this.#cacheDir,
-      readable,
-      writable: [this.workDir, writable],
+      // Not writable, because later runs outside the sandbox obey the ssh_config in it.
+      readable: [...readable, this.workDir],
+      writable: [writable, ...sshFiles],
       cwd: this.workDir,
     });
   }
@@ -404,14 +407,8 @@ function withoutCredentials(text: string, { credentials, recoveryKey }: Target):
     .reduce((rest, value) => rest.replaceAll(value, "***"), text.replace(/:\/\/[^/@\s]*:[^/@\s]*@/g, "://"));
 }
 
-/** Returns the id of a snapshot. Throws `invalid` for other text, which restic could take for an option. */
-function checked(snapshot: string): string {
-  if (isSnapshot(snapshot)) return snapshot;
-  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": it is no id`);
-}
-
 function* batches(snapshots: readonly string[]): Generator<string[]> {
   for (let at = 0; at < snapshots.length; at += IDS_AT_ONCE) {
-    yield snapshots.slice(at, at + IDS_AT_ONCE).map(checked);
+    yield snapshots.slice(at, at + IDS_AT_ONCE).map(snapshotArgument);
   }
 }

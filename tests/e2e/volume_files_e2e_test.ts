@@ -179,6 +179,7 @@ Deno.test("a restore creates nothing beside the files of its volume", async () =
   const common = { repository, files, password: "secret", signal };
   await restic.run(["init"], common);
   const { snapshots: [snapshot] } = await restic.run(["backup", "data", "marker"], {
+    access: { readable: [source] },
     ...common,
     cwd: source,
   });
