@@ -1,7 +1,7 @@
 import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { isOfSlot } from "../../runtime/volumes/names.ts";
+import { ownerByName } from "../../runtime/volumes/names.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import { repositoryPattern } from "../policy/pattern.ts";
@@ -63,9 +63,8 @@ class TokenScope implements Scope {
   }
 
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
-    const [owner] = name.split(/[_.]/);
-    // The volumes of all slots, and their copies, have a name that the scope "slot" would include.
-    if (this.covers(owner) && !isOfSlot(owner)) return;
+    const owner = ownerByName(name);
+    if (owner !== undefined && this.covers(owner)) return;
     throw denied(RESOURCE_ACTIONS[kind], name, `a ${kind} ${this.#rule}`);
   }
 

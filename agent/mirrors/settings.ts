@@ -3,6 +3,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { exists } from "../../runtime/lib/files.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { volumeSize } from "../../runtime/volumes/file_tools.ts";
+import { ownerByName } from "../../runtime/volumes/names.ts";
 import type { Records } from "../records/records.ts";
 import { MAX_COPIES, volumeNames } from "../spec/mounts.ts";
 import { copiesOf, isMirrored } from "../volumes/core/mirroring.ts";
@@ -153,11 +154,13 @@ export class Settings {
     const sizes = new Map(
       mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
     );
+    const owners = [undefined, ...sizes.keys().map(ownerByName)];
     const group = await Promise.all(
       groups.around([...sizes.keys()]).map(async (name) => ({
         name,
         settings: groups.own(name)?.mirroring,
         isNew: await this.#isNew(name),
+        isForeign: !owners.includes(ownerByName(name)),
         sizeBytes: sizes.get(name) ?? 0,
       })),
     );

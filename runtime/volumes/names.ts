@@ -31,6 +31,15 @@ export function isOfSlot(name: string): boolean {
   return SLOT.test(name);
 }
 
+/**
+ * Returns the application or scope to which a volume, network or secret belongs by its name: the part before the first `_` or `.`. Returns
+ * undefined for the volumes of slots and for what was set aside of them, whose names all begin alike.
+ */
+export function ownerByName(name: string): string | undefined {
+  const [owner] = name.split(/[_.]/);
+  return isOfSlot(owner.split("-", 3).join("-")) ? undefined : owner;
+}
+
 /** Returns the name of a workload's anonymous volume for a path that its image declares as a volume. */
 export function anonymousName(workloadId: string, target: string): string {
   return `${workloadId}-${hashOf(target)}`;

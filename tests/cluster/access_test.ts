@@ -230,7 +230,8 @@ Deno.test("a scope limits the fields of a spawn and of a service in the same way
 
 Deno.test("no scope includes the volumes of all slots", () => {
   spawn(volume("slot-data"), "slot");
-  for (const name of ["slot-0123456789ab-01234567", "slot-0123456789ab-01234567.copy"]) {
+  for (const suffix of ["", ".copy", "-20260101-120000"]) {
+    const name = `slot-0123456789ab-01234567${suffix}`;
     assert.throws(() => spawn(volume(name), "slot"), { code: "denied" });
   }
 });

@@ -120,6 +120,7 @@ Deno.test("a group has one number of copies, which only a new request changes", 
   assert.deepEqual(wanted([{ isNew: true }], 0, 2), [2]);
   assert.deepEqual(wanted([set, { isNew: true }]), [3]);
   assert.deepEqual(wanted([set], 1), [1]);
+  assert.deepEqual(wanted([set, { ...set, isForeign: true }], 1), []);
   assert.match(sizeProblem(16 << 20, 20 << 20)!, /at least 24m/);
 });
 

@@ -22,18 +22,23 @@ export interface GroupVolume {
   settings?: Wish;
   /** Whether no workload has mounted it yet. */
   isNew: boolean;
+  /** Whether it belongs to another application, and is in the group only because some workload mounts volumes of both. */
+  isForeign?: boolean;
   /** Size that the workload asks for; zero for none. */
   sizeBytes: number;
 }
 
 /**
  * Returns the settings that change when a workload starts with a group of volumes, by name. They fail over together, so all get the same
- * number of copies: `requested` if that is a new request, else what the group has, else the cluster's default for a new group.
+ * number of copies: `requested` if that is a new request, else what the group has, else the cluster's default for a new group. A request
+ * is ignored if it would take copies from a foreign volume, which a token with a scope must not do.
  */
 export function changedWishes(
   group: readonly GroupVolume[],
-  { requested, byDefault }: { requested: number; byDefault: number },
+  { requested: asked, byDefault }: { requested: number; byDefault: number },
 ): Map<string, Wish> {
+  const harmsOthers = group.some(({ isForeign, settings }) => isForeign && (settings?.wanted ?? 1) > asked);
+  const requested = harmsOthers ? 0 : asked;
   const known = group.flatMap(({ settings }) => settings ?? []);
   const isNewRequest = requested > 0 && !known.some((each) => each.requested === requested);
   const otherwise = known.length === 0 && group.every(({ isNew }) => isNew) ? byDefault : 1;
