@@ -3,6 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { WebhookSchema } from "../../proto/gen/hypercore/v1/alert_pb.ts";
 import { AppStateSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { divergedName, nameWithTime } from "../../runtime/volumes/names.ts";
 import { memoryStore } from "../records/testing.ts";
 import { AlertRecords } from "./alert_records.ts";
 import { Notifier } from "./notifier.ts";
@@ -13,12 +14,13 @@ import { MAX_ALERT_LINES, payloadOf } from "./webhook.ts";
 const origin = { cluster: "example.com", node: "n1", headcount: { alive: 3, known: 3 } };
 
 /** Assesses a node with the application shop, and with a database that is backed up every minute. */
-function assessmentOf({ status = "running", problem = "", life = "live", backupAgeMs = 0 }) {
+function assessmentOf({ status = "running", problem = "", life = "live", backupAgeMs = 0, volume = "data" }) {
   const request = { backup: { everySeconds: 60 } };
   const state = { sourceRequest: request, backupAtMs: 1n, backupProblem: "" };
   return assess({
     nowMs: 1 + backupAgeMs,
     nodes: new Map([["a", { name: "n2", life }]]),
+    volumes: [{ register: { name: volume } }],
     workloads: [{ name: "db", nodeId: "a", request, state, volumes: [{ register: { name: "data" } }] }],
   } as never, [create(AppStateSchema, { name: "shop", status, problem })]);
 }
@@ -31,6 +33,12 @@ Deno.test("applications, rollouts, nodes and late backups are troubles", () => {
   assert.deepEqual(keys({ life: "revoked" }), []);
   assert.deepEqual(keys({ backupAgeMs: 121_000 }), ["backup db"]);
   assert.deepEqual([...assessmentOf({ life: "unreachable" }).undecided], ["backup db"]);
+});
+
+Deno.test("a diverged copy is a trouble that names the way out", () => {
+  const [{ text }] = assessmentOf({ volume: divergedName("data", 0) }).troubles;
+  assert.match(text, /copy of volume "data".*"hypercore volume remove data-diverged-19700101-000000"/);
+  assert.deepEqual(assessmentOf({ volume: nameWithTime("data", 0) }).troubles, []);
 });
 
 Deno.test("only lasting changes are reported, until the receiver accepts them", async () => {

@@ -2,7 +2,8 @@ import type { Trouble as TroubleMessage } from "../../proto/gen/hypercore/v1/ale
 import type { AppState } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { TROUBLES } from "../apps/core/troubles.ts";
 import { lateBackups, lateOffsite } from "../loss/core/findings.ts";
-import type { NodeInfo, Snapshot } from "../loss/core/snapshot.ts";
+import type { NodeInfo, Snapshot, VolumeInfo } from "../loss/core/snapshot.ts";
+import { divergence } from "../volumes/core/mirroring.ts";
 
 /** Something that is wrong now. Its kind and subject identify it. */
 export type Trouble = Omit<TroubleMessage, "$typeName">;
@@ -14,14 +15,19 @@ export interface Assessment {
   undecided: ReadonlySet<string>;
 }
 
-/** Returns what is in trouble now: applications, then nodes, then backups. */
+/** Returns what is in trouble now: applications, then nodes, volumes and backups. */
 export function assess(snapshot: Snapshot, applications: readonly AppState[]): Assessment {
   const late = [...lateBackups(snapshot), ...lateOffsite(snapshot)]
     .map(({ topic: kind, subject, text }) => ({ kind, subject, status: "late", text }));
   const rolling = applications.filter(({ status }) => status === "rolling out");
   const away = snapshot.workloads.filter(({ nodeId = "" }) => snapshot.nodes.get(nodeId)?.life !== "live");
   return {
-    troubles: [...applications.flatMap(ofApplication), ...snapshot.nodes.values().flatMap(ofNode), ...late],
+    troubles: [
+      ...applications.flatMap(ofApplication),
+      ...snapshot.nodes.values().flatMap(ofNode),
+      ...snapshot.volumes.flatMap(ofVolume),
+      ...late,
+    ],
     undecided: new Set([
       ...rolling.flatMap(({ name: subject }) =>
         ["application", "rollout"].map((kind) => keyOf({ kind, subject }))
@@ -43,6 +49,13 @@ function ofApplication({ name: subject, status, problem, troubles }: AppState): 
       : [],
     ...problem === "" ? [] : [{ kind: "rollout", subject, status: "failed", text: problem }],
   ];
+}
+
+function ofVolume({ register: { name: subject } }: VolumeInfo): Trouble[] {
+  const alarm = divergence(subject);
+  return alarm
+    ? [{ kind: "volume", subject, status: "set aside", text: `${alarm.text}; ${alarm.remedy}` }]
+    : [];
 }
 
 function ofNode({ name: subject, life }: NodeInfo): Trouble[] {

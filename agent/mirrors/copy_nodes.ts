@@ -1,7 +1,8 @@
-import type { Client } from "@connectrpc/connect";
+import { type Client, Code, ConnectError } from "@connectrpc/connect";
 import { CopyService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Peer } from "../../runtime/mirror/contract.ts";
+import { decodeStamp } from "../../runtime/mirror/stamp.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { Rendezvous } from "../cluster/core/rendezvous.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
@@ -94,6 +95,17 @@ export class CopyNodes {
       },
       checksums: async (range, signal) =>
         (await client().checksums({ copy, ...range }, { signal })).checksums,
+      inspect: async (signal) => {
+        try {
+          const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });
+          return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes };
+        } catch (error) {
+          // A node of version 0.1.0 cannot tell its stamp.
+          if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) throw error;
+          return { isUninterrupted: false, sizeBytes: 0 };
+        }
+      },
+      read: async (request, signal) => (await client().read({ copy, ...request }, { signal })).data,
       write: async ({ data, ...request }, signal) => {
         await client().write({ copy, ...request, data: data as Uint8Array<ArrayBuffer> }, { signal });
       },

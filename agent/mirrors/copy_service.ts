@@ -3,6 +3,7 @@ import type { CopyReference, CopyService } from "../../proto/gen/hypercore/v1/mi
 import { allDone } from "../../runtime/lib/async.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Mirror } from "../../runtime/mirror/contract.ts";
+import { encodeStamp } from "../../runtime/mirror/stamp.ts";
 import { callerOf } from "../peer/mod.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
@@ -10,6 +11,7 @@ import type { Register } from "../volumes/core/register.ts";
 import { isRegister, plain } from "../volumes/volume_records.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { missingFile } from "./copy_files.ts";
+import { hasDiverged } from "./core/lineage.ts";
 import { admits } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
@@ -30,7 +32,7 @@ export function copyService(
   const withMirror = <T>(
     copy: CopyReference | undefined,
     call: HandlerContext,
-    work: (mirror: Mirror) => Promise<T>,
+    work: (mirror: Mirror, value: Register) => Promise<T>,
   ) => {
     const copyId = copy?.id ?? "";
     return files.lock.run(copyId, async () => {
@@ -39,7 +41,7 @@ export function copyService(
       if (files.isShutDown) throw refusal(value.name, { action: "mirror", reason: "this node shuts down" });
       const isOfVolume = files.list().some(({ id, volumeId }) => id === copyId && volumeId === value.id);
       if (!isOfVolume || !await files.has(copyId)) throw missingFile(copyId);
-      return await work(files.get(copyId).mirror);
+      return await work(files.get(copyId).mirror, value);
     }, { signal: call.signal });
   };
   /** Throws unless all workloads of the volumes are stopped for a move to the node `to`. */
@@ -63,14 +65,20 @@ export function copyService(
       return {};
     },
     open: async ({ copy, ...request }, call) => ({
-      port: await withMirror(
-        copy,
-        call,
-        (mirror) => mirror.open(request, { host, holderHost: callerOf(call).host }),
-      ),
+      port: await withMirror(copy, call, async (mirror, value) => {
+        if (!request.isContinued) await refuseDiverged(mirror, value);
+        return await mirror.open(request, { host, holderHost: callerOf(call).host });
+      }),
     }),
     checksums: async ({ copy, ...range }, call) => ({
       checksums: await withMirror(copy, call, (mirror) => mirror.checksums(range)) as Uint8Array<ArrayBuffer>,
+    }),
+    async inspect(copy, call) {
+      const { stamp, ...report } = await withMirror(copy, call, (mirror) => mirror.inspect());
+      return { ...report, stamp: stamp && encodeStamp(stamp) };
+    },
+    read: async ({ copy, ...request }, call) => ({
+      data: await withMirror(copy, call, (mirror) => mirror.read(request)) as Uint8Array<ArrayBuffer>,
     }),
     async write({ copy, ...request }, call) {
       await withMirror(copy, call, (mirror) => mirror.write(request));
@@ -92,4 +100,13 @@ export function copyService(
       return {};
     },
   };
+}
+
+/** Throws `precondition` for a copy that must not be overwritten. `file_upkeep.ts` sets it aside, and the holder then asks for a new one. */
+async function refuseDiverged(mirror: Mirror, value: Register): Promise<void> {
+  if (!hasDiverged((await mirror.inspect()).stamp, value)) return;
+  throw refusal(value.name, {
+    action: "mirror",
+    reason: "this copy may have writes that the volume lacks, and is being set aside",
+  });
 }

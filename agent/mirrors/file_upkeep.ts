@@ -2,16 +2,16 @@ import { setTimeout } from "node:timers/promises";
 import { formatSize } from "../../runtime/disk_level.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { VolumeCopy } from "../../runtime/volumes/mod.ts";
-import { nameWithTime } from "../../runtime/volumes/names.ts";
+import { divergedName, nameWithTime } from "../../runtime/volumes/names.ts";
+import { copiesOf, divergence, KEPT_FILE } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
+import { hasDiverged } from "./core/lineage.ts";
 import { fateOfFile } from "./core/steps.ts";
 
 const UPKEEP_MS = 2_000;
 /** Free space of the disk, beyond its reserve, below which a node with copies warns. */
 const LOW_DISK_BYTES = 2 ** 30;
-/** Name of the file in the volume as which a copy is set aside. */
-const KEPT_FILE = "ext4.img";
 
 /** Keeps the files of this node's copies in line with their registers, and warns before they fill the disk. Ends with the agent. */
 export async function keepFiles(context: MirrorContext, follow: (value: Register) => void): Promise<void> {
@@ -46,11 +46,12 @@ async function settle(
   // The holder's own file may be that of a conversion in progress.
   if (value.copyId === file.id) return;
   if (nodes.isRevoked(value.holder)) await files.closeExport(file.id);
-  const fate = fateOfFile(file, value);
+  const fate = await fateOf(context, { file, value });
   if (fate === "keep") return;
-  if (fate === "set-aside" && await files.has(file.id)) {
+  if (fate !== "delete" && await files.has(file.id)) {
     const createdAtMs = Date.now();
-    const volume = { name: nameWithTime(value.name, createdAtMs), createdAtMs, workload: "", target: "" };
+    const name = (fate === "diverged" ? divergedName : nameWithTime)(value.name, createdAtMs);
+    const volume = { name, createdAtMs, workload: "", target: "" };
     const fill = async (dir: string) => {
       await Deno.mkdir(`${dir}/data`);
       await files.link(file, `${dir}/data/${KEPT_FILE}`);
@@ -59,9 +60,30 @@ async function settle(
       volume.name,
       () => directories.register(volume, (copy) => store.create({ ...volume, copy }, fill)),
     );
+    const alarm = divergence(name);
     note(
-      `volume "${value.name}" does not continue this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
+      alarm
+        ? `volume "${name}": ${alarm.text}; ${alarm.remedy}`
+        : `volume "${value.name}" does not continue this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
     );
   }
   await files.remove(file.id);
+}
+
+/** Like {@linkcode fateOfFile}, but also asks the copy's stamp. */
+async function fateOf(
+  { files, registers }: MirrorContext,
+  { file, value }: { file: VolumeCopy; value: Register },
+): Promise<ReturnType<typeof fateOfFile> | "diverged"> {
+  const fate = fateOfFile(file, value);
+  const isInSync = (value: Register) =>
+    copiesOf(value).some(({ id, isInSync }) => id === file.id && isInSync);
+  if (fate === "set-aside" || value.holder === "" || isInSync(value) || !await files.has(file.id)) {
+    return fate;
+  }
+  const { stamp } = await files.get(file.id).mirror.inspect();
+  if (!hasDiverged(stamp, value)) return fate;
+  // The stamp may be newer than the value.
+  const { value: latest, isCurrent } = await registers.read(value);
+  return isCurrent && !isInSync(latest) && hasDiverged(stamp, latest) ? "diverged" : "keep";
 }

@@ -7,6 +7,7 @@ import { copiesOf, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { noMajority } from "../volumes/registers.ts";
 import { type MirrorContext, refusal } from "./context.ts";
+import { isOutdated } from "./core/lineage.ts";
 import { promote } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
@@ -95,6 +96,9 @@ export class Takeovers {
     for (const value of values) {
       const own = copiesOf(value).find((copy) => copy.nodeId === nodeId);
       if (!isInSyncOn(value, nodeId) || !await files.has(own!.id)) throw lacking(value.name);
+      if (isOutdated((await files.get(own!.id).mirror.inspect()).stamp, value)) {
+        throw refusal(value.name, { action: "take over", reason: "this node's copy has gone back in time" });
+      }
       // This node may still have the directory and the workloads of an earlier tenure.
       await directories.settle(value.name);
     }

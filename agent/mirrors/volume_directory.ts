@@ -26,6 +26,12 @@ export class VolumeDirectory {
     return (await this.#store.get(this.name))?.isMirrored === true;
   }
 
+  /** Reports whether the directory is that of the copy `copyId`, with plain files in use. */
+  async isPlain(copyId: string): Promise<boolean> {
+    const volume = await this.#store.get(this.name);
+    return volume?.copy?.id === copyId && !volume.isMirrored;
+  }
+
   /** Takes the plain files out of use. */
   async mark(): Promise<void> {
     await this.#store.mark(this.name, "mirrored", true);

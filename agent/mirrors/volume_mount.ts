@@ -1,9 +1,11 @@
-import { AbortScope } from "../../runtime/lib/async.ts";
+import { AbortScope, allDone } from "../../runtime/lib/async.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../runtime/mirror/contract.ts";
 import { copiesOf, isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
+import { wentBack } from "../volumes/restores.ts";
+import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import {
   type Effect,
@@ -16,6 +18,7 @@ import {
   unmount,
 } from "./core/protocol.ts";
 import { amend, holds, type Tenure } from "./core/steps.ts";
+import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Time without an answer after which a mirror is dropped, milliseconds. */
@@ -37,6 +40,10 @@ export class VolumeMount {
   #mounted: AbortController | undefined;
   /** Whether a procedure was abandoned, so that the data path may wait for the next one. */
   #isUnfinished = false;
+  /** Whether this process has seen the copy in the data path, so that it cannot be a snapshot. */
+  #isUninterrupted = false;
+  /** Ends the fetch of a mirror's data, for which an unmount would otherwise wait. */
+  #fetching: AbortController | undefined;
 
   constructor(context: MirrorContext, value: Register) {
     this.#context = context;
@@ -82,11 +89,16 @@ export class VolumeMount {
    * leaves a plain directory.
    */
   async open(isWanted = () => true): Promise<void> {
-    const { files, nodes, manager } = this.#context;
+    const { files, manager } = this.#context;
     const { directory, tenure } = this;
     if (this.isOpen) return;
     await this.#turn.run(async () => {
-      if (this.isOpen || !isWanted() || !await directory.isMarked()) return;
+      if (this.isOpen || !isWanted()) return;
+      // A snapshot from before the conversion has brought the plain files back.
+      if (isMirrored(this.value) && holds(tenure, this.value) && await directory.isPlain(tenure.copyId)) {
+        await directory.mark();
+      }
+      if (!await directory.isMarked()) return;
       const found = await this.#find();
       if (found === "broken") throw this.#unavailable("its mount has ended");
       if (found === "unmounted") {
@@ -95,11 +107,12 @@ export class VolumeMount {
           await directory.unmark();
           return await files.remove(tenure.copyId);
         }
-        await directory.dropPlain();
+        if (await files.has(tenure.copyId)) await directory.dropPlain();
         // A standby has mounted what was in the directory before.
         await manager.removeStandbys();
-        await this.#run(mount(tenure, ({ nodeId }) => nodes.isLive(nodeId)));
+        await this.#mount();
       }
+      this.#isUninterrupted = true;
       await this.copy.holder.bind(directory.data);
       this.#mounted = new AbortController();
     });
@@ -124,6 +137,7 @@ export class VolumeMount {
    * {@linkcode flush} first, because no mirror that fails can be dropped meanwhile. `check` can throw to refuse when the turn has come.
    */
   close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
+    this.#fetching?.abort(this.#unavailable("it was unmounted"));
     return this.#turn.run(async () => {
       // An earlier agent, or an unmount that has failed, leaves a mount that is not open.
       const isMounted = this.isOpen ||
@@ -136,6 +150,7 @@ export class VolumeMount {
 
   /** Ends the mount by force. Processes that have it get I/O errors. */
   abort(): Promise<void> {
+    this.#fetching?.abort(this.#unavailable("it was unmounted"));
     return this.#turn.run(async () => {
       this.#endMount();
       await this.#context.files.abortMount(this.tenure.copyId);
@@ -188,6 +203,29 @@ export class VolumeMount {
     });
   }
 
+  async #mount(): Promise<void> {
+    const { nodes, note } = this.#context, { restoredAtMs } = this.value;
+    const reason = await this.#run(
+      mount(this.tenure, { isUsable: ({ nodeId }) => nodes.isLive(nodeId), newId: randomId }),
+    );
+    if (reason !== undefined) throw this.#unavailable(reason);
+    if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(wentBack(this.value));
+  }
+
+  async #fetch({ mirror, isOutdated }: Effect & { kind: "fetch" }): Promise<void> {
+    const { note, signal } = this.#context;
+    if (this.#fetching === undefined) {
+      const why = isOutdated ? "has gone back in time" : "may lack the latest writes";
+      note(
+        `this node's copy of volume "${this.name}" ${why}, and gets the data of node "${mirror.nodeName}"`,
+      );
+    }
+    this.#fetching = new AbortController();
+    using scope = new AbortScope([signal, this.#fetching.signal]);
+    await this.copy.holder.fetch(this.peer(mirror), { isOutdated, signal: scope.signal });
+    this.#isUninterrupted = true;
+  }
+
   async #find(): Promise<HolderState["kind"]> {
     const hasFile = await this.#context.files.has(this.tenure.copyId);
     return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
@@ -211,7 +249,18 @@ export class VolumeMount {
     switch (effect.kind) {
       case "change":
         return { value: await this.change(effect.update) };
+      case "inspect-own":
+        return { own: { ...await this.copy.mirror.inspect(), isUninterrupted: this.#isUninterrupted } };
+      case "inspect-mirrors": {
+        const options = { value: this.value, isPatient: effect.isPatient };
+        return {
+          ages: await allDone(effect.mirrors.map((mirror) => askAge(this.#context, { mirror, ...options }))),
+        };
+      }
+      case "fetch":
+        return await this.#fetch(effect);
       case "close-export":
+        this.#isUninterrupted ||= (await this.copy.mirror.inspect()).isUninterrupted;
         return await this.#context.files.closeExport(this.tenure.copyId);
       case "equalize": {
         if ((await this.copy.usage()).allocatedBytes > EQUALIZE_BYTES) return { failedId: effect.mirror.id };
@@ -223,9 +272,11 @@ export class VolumeMount {
           });
       }
       case "mount":
+        this.#isUnfinished = this.#isUninterrupted = true;
+        return await this.copy.holder.mount(effect.mirrors.map((each) => this.peer(each)), effect.identity);
       case "serve":
         this.#isUnfinished = true;
-        return await this.copy.holder[effect.kind](effect.mirrors.map((each) => this.peer(each)));
+        return await this.copy.holder.serve(effect.mirrors.map((each) => this.peer(each)));
       case "unmount": {
         this.#endMount();
         const isClean = await this.copy.holder.unmount();

@@ -18,7 +18,7 @@ export interface CopyContext {
   cgroup?: string;
   /** Calls a function that creates a daemon or a socket, in the network namespace that it is for. */
   inNetwork<T>(create: () => T): T;
-  /** Interval at which the bitmaps of served peers start anew, milliseconds. A peer that leaves gets the writes since then again. */
+  /** Interval of new stamps and bitmaps, milliseconds. A peer that leaves gets the writes since then again. */
   checkpointMs?: number;
   /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */
   hangMs?: number;
@@ -36,10 +36,10 @@ export interface CopyContext {
  */
 export async function run(
   [program, ...args]: readonly string[],
-  { signal, maxCode = 0 }: { signal?: AbortSignal; maxCode?: number } = {},
+  { signal, stdin, maxCode = 0 }: { signal?: AbortSignal; stdin?: string; maxCode?: number } = {},
 ): Promise<void> {
   const { code, stderr } = await untilAborted(
-    runCommand({ program, args, timeoutMs: Infinity, signal }),
+    runCommand({ program, args, stdin, timeoutMs: Infinity, signal }),
     signal,
   );
   if (code <= maxCode) return;

@@ -6,6 +6,7 @@
  */
 import type { DiskLevel } from "../disk_level.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import type { CopyAge, MountIdentity } from "./stamp.ts";
 
 /** Unit in which copies are compared and caught up, bytes. */
 export const BLOCK_BYTES = 64 << 10;
@@ -13,6 +14,8 @@ export const BLOCK_BYTES = 64 << 10;
 export const MAX_WRITE_BLOCKS = 16;
 /** Maximum number of blocks in a {@linkcode BlockRange}. */
 export const MAX_CHECKSUM_BLOCKS = 1_024;
+/** Size of the part of an image behind its file system, which ends with the stamp; bytes. */
+export const TRAILER_BYTES = 1 << 20;
 /** Smallest size of a copy, bytes. Sizes are multiples of 1 MiB. */
 export const MIN_COPY_BYTES = 16 << 20;
 /** Largest size of a copy, bytes. */
@@ -46,6 +49,7 @@ export interface BlockCopy {
 
 /** Sizes of a copy. */
 export interface CopyUsage {
+  /** Room for the file system, without the trailer. */
   sizeBytes: number;
   /** Space that the file takes on the node's disk. */
   allocatedBytes: number;
@@ -58,8 +62,9 @@ export interface Holder {
   /**
    * Closes the copy's export, and mounts it. Each write is confirmed by all `peers`, which must be equal to this copy: after a clean
    * {@linkcode unmount} on any node, or after {@linkcode catchUp}. Throws {@linkcode PeerError}, and then leaves nothing mounted.
+   * The stamps of this mount have `identity`. Leave that out only to fill a new image, which then stays without a stamp.
    */
-  mount(peers: readonly Peer[]): Promise<void>;
+  mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void>;
   /** Shows the mounted volume's files at the directory `target`, which is created, until the unmount. Idempotent. */
   bind(target: string): Promise<void>;
   /**
@@ -71,11 +76,17 @@ export interface Holder {
   /** Probes the daemons and peers, also of an idle volume; takes at most about `stallMs`. Call it twice a second, also during other calls. */
   check(stallMs: number): Promise<HolderState>;
   /**
-   * Sends a peer that is not served what it lacks, until little is left for {@linkcode serve}: by dirty bitmap if it was served since the
-   * mount, otherwise by checksums. The workload never waits for it. Without a mount it makes the peer equal, and a peer that
-   * differed only in unconfirmed writes stays promotable throughout. Throws {@linkcode PeerError}.
+   * Sends a peer that is not served what it lacks, until little is left for {@linkcode serve}: by dirty bitmap if its stamp is not older than
+   * that, otherwise by checksums. It is marked as incomplete until it is served. The workload never waits for it.
+   * Without a mount it makes the peer equal, and a peer that differed only in unconfirmed writes stays promotable throughout.
+   * Throws {@linkcode PeerError}.
    */
   catchUp(peer: Peer, options: PassOptions & { distrustsBitmap?: boolean }): Promise<void>;
+  /**
+   * Makes the unmounted copy equal to a peer's, which must have a stamp. With `isOutdated` it is marked as incomplete meanwhile; one that
+   * differs only in unconfirmed writes stays usable throughout. Throws {@linkcode PeerError}.
+   */
+  fetch(peer: Peer, options: { isOutdated: boolean; signal: AbortSignal }): Promise<void>;
   /** Returns the numbers of the blocks in which a served peer differs, while the workload runs. Changes nothing. */
   compare(peer: Peer, options: PassOptions): Promise<number[]>;
   /**
@@ -138,6 +149,10 @@ export interface Mirror {
   open(request: ExportRequest, addresses: ExportAddresses): Promise<number>;
   /** Returns the SHA-256 of each block, concatenated; nothing if the whole range is a hole. */
   checksums(range: BlockRange): Promise<Uint8Array>;
+  /** Returns the copy's age and size. It is uninterrupted if it has got a stamp while its export stayed open. */
+  inspect(): Promise<CopyReport>;
+  /** Returns the contents of blocks, concatenated. Throws like {@linkcode write}. */
+  read(request: BlockRead): Promise<Uint8Array>;
   /** Writes blocks durably. Throws `precondition` unless the export with that key is open. */
   write(request: BlockWrite): Promise<void>;
   /** Ends the export and syncs the file. Afterwards no write of the holder is confirmed. Idempotent. */
@@ -148,11 +163,19 @@ export interface Mirror {
 
 /** Another node's {@linkcode Mirror}, reached over an encrypted connection. */
 export interface Peer {
-  /** Id of that copy, `[\w-]{1,64}`. A file that is created anew needs a new id, or `distrustsBitmap`. */
+  /** Id of that copy, `[\w-]{1,64}`. */
   id: string;
   open(request: ExportRequest, signal: AbortSignal): Promise<{ host: string; port: number }>;
   checksums(range: BlockRange, signal: AbortSignal): Promise<Uint8Array>;
+  inspect(signal: AbortSignal): Promise<CopyReport>;
+  read(request: BlockRead, signal: AbortSignal): Promise<Uint8Array>;
   write(request: BlockWrite, signal: AbortSignal): Promise<void>;
+}
+
+/** Result of {@linkcode Mirror.inspect}. */
+export interface CopyReport extends CopyAge {
+  /** Size of the whole image. */
+  sizeBytes: number;
 }
 
 /** Request for an export. */
@@ -161,6 +184,8 @@ export interface ExportRequest {
   key: string;
   /** Size of the holder's copy, which the mirror's takes on. */
   sizeBytes: number;
+  /** Whether that size includes a trailer, to which the mirror moves its stamp. */
+  hasTrailer?: boolean;
   /** Whether the holder counts on writes that the former export has not flushed. */
   isContinued: boolean;
 }
@@ -185,6 +210,9 @@ export interface BlockWrite {
   blocks: number[];
   data: Uint8Array;
 }
+
+/** Request for the contents of blocks. */
+export type BlockRead = Omit<BlockWrite, "data">;
 
 /** Failure of one peer, without which the operation can be tried again. */
 export class PeerError extends RuntimeError {

@@ -1,14 +1,16 @@
 import { open } from "node:fs/promises";
 import { isIP } from "node:net";
 import { RuntimeError } from "../lib/errors.ts";
-import { ignoreMissing, syncFile } from "../lib/files.ts";
+import { exists, ignoreMissing, readIfExists, removeAll, syncFile, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { LAST_HOST_ID } from "../userns/id_ranges.ts";
 import type { CopyContext } from "./context.ts";
 import {
   BLOCK_BYTES,
   type BlockRange,
+  type BlockRead,
   type BlockWrite,
+  type CopyReport,
   type ExportAddresses,
   type ExportRequest,
   MAX_CHECKSUM_BLOCKS,
@@ -18,6 +20,7 @@ import {
 import { Daemon, faultReason, FIRST_INHERITED_FD } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
 import { MIRROR_PORTS } from "./requirements.ts";
+import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
 
 /**
  * A mirror's NBD export. Each back end of the holder gets a daemon and a key of its own, so that neither a delayed write of a former
@@ -29,6 +32,8 @@ export class MirrorExport implements Mirror {
   readonly #image: Image;
   readonly #daemon: Daemon;
   readonly #isHeld: () => boolean;
+  /** File with the stamp that the copy had when its export was last closed, or had failed. */
+  readonly #firstStamp: string;
   readonly #turn = new Semaphore(1);
   /** Whether the daemon is being replaced, so that its end is no failure. */
   #isOpening = false;
@@ -38,10 +43,14 @@ export class MirrorExport implements Mirror {
     this.#context = context;
     this.#image = image;
     this.#isHeld = isHeld;
+    this.#firstStamp = `${context.dir}/first-stamp`;
     this.#daemon = new Daemon(context, "export");
   }
 
-  open({ key, sizeBytes, isContinued }: ExportRequest, addresses: ExportAddresses): Promise<number> {
+  open(
+    { key, sizeBytes, hasTrailer, isContinued }: ExportRequest,
+    addresses: ExportAddresses,
+  ): Promise<number> {
     return this.#turn.run(async () => {
       checkSize(sizeBytes);
       if (!/^[0-9a-f]{64}$/.test(key) || isIP(addresses.host) === 0 || isIP(addresses.holderHost) === 0) {
@@ -51,12 +60,13 @@ export class MirrorExport implements Mirror {
       // Opened before the daemon ends, so that the sync reports also a failure that only the daemon has seen.
       using file = await Deno.open(this.#image.path);
       if (isContinued) await this.#requireOpen();
+      await this.#recordFirstStamp();
       this.#isOpening = true;
       try {
         await this.#daemon.remove();
         // QEMU ignores a flush until it has written something itself.
         await file.sync();
-        if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes);
+        if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes, { hasTrailer });
         return await this.#listen(key, addresses);
       } finally {
         this.#isOpening = false;
@@ -72,14 +82,26 @@ export class MirrorExport implements Mirror {
     return await this.#image.checksums({ first, count });
   }
 
+  async inspect(): Promise<CopyReport> {
+    const isOpen = (await this.state()).kind === "open";
+    const first = await readIfExists(this.#firstStamp), stamp = await this.#image.stamp();
+    const isRenewed = first !== undefined && stamp !== undefined && !isSameStamp(stamp, decodeStamp(first));
+    return { stamp, isUninterrupted: isOpen && isRenewed, sizeBytes: await this.#image.sizeBytes() };
+  }
+
+  read(request: BlockRead): Promise<Uint8Array> {
+    return this.#turn.run(async () => {
+      await this.#requireAccess(request);
+      return await this.#image.read(request.blocks);
+    });
+  }
+
   write({ key, blocks, data }: BlockWrite): Promise<void> {
     return this.#turn.run(async () => {
-      if (blocks.length > MAX_WRITE_BLOCKS || data.length !== blocks.length * BLOCK_BYTES) {
+      if (data.length !== blocks.length * BLOCK_BYTES) {
         throw refusal("invalid", "the number of blocks is invalid");
       }
-      await this.#requireBlocks(blocks);
-      await this.#requireOpen();
-      if (!await this.#daemon.hasKey("tls", key)) throw refusal("precondition", "its export has another key");
+      await this.#requireAccess({ key, blocks });
       await this.#image.write(blocks, data);
     });
   }
@@ -91,7 +113,10 @@ export class MirrorExport implements Mirror {
 
   /** Ends the export without a sync. */
   abort(): Promise<void> {
-    return this.#turn.run(() => this.#daemon.remove());
+    return this.#turn.run(async () => {
+      await this.#daemon.remove();
+      await removeAll(this.#firstStamp);
+    });
   }
 
   async state(): ReturnType<Mirror["state"]> {
@@ -133,6 +158,22 @@ export class MirrorExport implements Mirror {
       await Deno.chmod(this.#image.path, 0o600);
       await Deno.chown(this.#image.path, null, Deno.gid());
     }
+  }
+
+  async #recordFirstStamp(): Promise<void> {
+    if ((await this.state()).kind === "open" && await exists(this.#firstStamp)) return;
+    const stamp = await this.#image.stamp();
+    await Deno.mkdir(this.#context.dir, { recursive: true, mode: 0o700 });
+    await writeAtomically(this.#firstStamp, stamp === undefined ? "" : encodeStamp(stamp), {
+      isVolatile: true,
+    });
+  }
+
+  async #requireAccess({ key, blocks }: BlockRead): Promise<void> {
+    if (blocks.length > MAX_WRITE_BLOCKS) throw refusal("invalid", "the number of blocks is invalid");
+    await this.#requireBlocks(blocks);
+    await this.#requireOpen();
+    if (!await this.#daemon.hasKey("tls", key)) throw refusal("precondition", "its export has another key");
   }
 
   async #requireOpen(): Promise<void> {

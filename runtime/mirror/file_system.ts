@@ -51,8 +51,8 @@ export class FileSystem {
     return this.#loopName() !== undefined;
   }
 
-  /** Mounts the file system, and completes a {@linkcode grow}. */
-  async mount(signal: AbortSignal): Promise<void> {
+  /** Mounts the file system, and completes a {@linkcode grow} to `capacityBytes`. */
+  async mount(capacityBytes: number, signal: AbortSignal): Promise<void> {
     const mount = async () => {
       await Deno.mkdir(this.#root, { recursive: true });
       await run(["mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", this.#device, this.#root], { signal });
@@ -63,7 +63,7 @@ export class FileSystem {
       await this.#inRoot((root) => root.remove(GROW_MARK), signal);
       await this.unmount(signal);
       await run(this.#offline("e2fsck", "-f", "-p"), { signal, maxCode: 1 });
-      await run(this.#offline("resize2fs"), { signal });
+      await run([...this.#offline("resize2fs"), `${capacityBytes / 1_024}K`], { signal });
       await mount();
     }
     await this.#inRoot(async (root) => {
@@ -90,12 +90,12 @@ export class FileSystem {
     }, signal);
   }
 
-  /** Grows to the size of the device. Returns false if that must wait for the next mount, for lack of CAP_SYS_RESOURCE. */
-  async grow(signal: AbortSignal): Promise<boolean> {
+  /** Grows to `capacityBytes`. Returns false if that must wait for the next mount, for lack of CAP_SYS_RESOURCE. */
+  async grow(capacityBytes: number, signal: AbortSignal): Promise<boolean> {
     const loop = `/dev/${this.#loopName()}`;
     await run(["losetup", "--set-capacity", loop], { signal });
     try {
-      await run(["resize2fs", loop], { signal });
+      await run(["resize2fs", loop, `${capacityBytes / 1_024}K`], { signal });
       return true;
     } catch (error) {
       if (!/Permission denied/.test(reasonOf(error))) throw error;

@@ -1,11 +1,12 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { AbortScope, untilAborted } from "../lib/async.ts";
-import { reasonOf } from "../lib/errors.ts";
+import { runCommand } from "../lib/command.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { BACK_END_SOCKET, PATIENT_CLIENT } from "./back_end.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
-import { BLOCK_BYTES, MAX_COPY_BYTES } from "./contract.ts";
+import { BLOCK_BYTES, MAX_COPY_BYTES, TRAILER_BYTES } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
@@ -102,6 +103,31 @@ export class FrontEnd {
   /** Resolves when all writes that have begun are on the disks of the back end's copies. */
   flush(signal: AbortSignal): Promise<void> {
     return run(["sync", "--", this.device], { signal });
+  }
+
+  /** Writes ASCII text to the end of a device of `sizeBytes`, durably. The write is buffered, so it takes turns with the loop device's. */
+  writeEnd(text: string, { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal }): Promise<void> {
+    const position = [`seek=${sizeBytes - text.length}`, "oflag=seek_bytes"];
+    return run(["dd", `of=${this.device}`, ...position, "conv=nocreat,notrunc,fsync", "status=none"], {
+      stdin: text,
+      signal,
+    });
+  }
+
+  /** Throws `unavailable` unless the device has this size. During a growth it is smaller than the image. */
+  async requireSize(sizeBytes: number, signal: AbortSignal): Promise<void> {
+    const request = {
+      program: "stat",
+      args: ["--format=%s", "--", this.device],
+      timeoutMs: TIMEOUT_MS,
+      signal,
+    };
+    const { stdout, stderr } = await untilAborted(runCommand(request), signal);
+    if (Number(stdout) === sizeBytes) return;
+    throw new RuntimeError(
+      "unavailable",
+      `Cannot stamp "${this.device}": ${stderr.trim() || "its growth is not complete"}`,
+    );
   }
 
   /** Adopts the size of a new, larger back end. */
@@ -205,7 +231,7 @@ export class FrontEnd {
     await Deno.writeFile(file.filename, new Uint8Array());
     await monitor.execute("blockdev-create", {
       "job-id": "format",
-      options: { driver: "qcow2", file, size: MAX_COPY_BYTES },
+      options: { driver: "qcow2", file, size: MAX_COPY_BYTES + TRAILER_BYTES },
     });
     while ((await monitor.execute<{ status: string }[]>("query-jobs"))[0].status !== "concluded") {
       await delay(POLL_MS);

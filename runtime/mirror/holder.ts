@@ -12,8 +12,10 @@ import { FileSystem } from "./file_system.ts";
 import { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
 import { localReceiver } from "./local_files.ts";
-import { catchUp, compare, sendDifferences } from "./passes.ts";
+import { catchUp, compare, equalize, fetchDifferences } from "./passes.ts";
 import { openLink } from "./peer_link.ts";
+import type { MountIdentity } from "./stamp.ts";
+import { Stamper } from "./stamper.ts";
 import { switchBackEnd } from "./switch.ts";
 
 /** Default of {@linkcode CopyContext.checkpointMs}. */
@@ -28,6 +30,7 @@ export class HolderStack implements Holder {
   readonly #mirror: Mirror;
   readonly #front: FrontEnd;
   readonly #backs: BackEnds;
+  readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
   readonly #turn = new Semaphore(1);
   /** Keeps two calls from advancing the bitmap of one peer. */
@@ -45,6 +48,7 @@ export class HolderStack implements Holder {
     this.#image = image;
     this.#mirror = mirror;
     this.#front = new FrontEnd(context);
+    this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
   }
@@ -59,23 +63,27 @@ export class HolderStack implements Holder {
     return this.#fileSystem.level();
   }
 
-  mount(peers: readonly Peer[]): Promise<void> {
+  mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
     return this.#change(async (signal) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("mount", "it is mounted already");
       await this.#mirror.close();
       await this.#remove();
       try {
-        const request = { sizeBytes: await this.#image.sizeBytes(), isContinued: false };
+        if (identity !== undefined) await this.#image.addTrailer(identity);
+        const request = { ...await this.#image.layout(), isContinued: false };
         const limits = { signal, timeoutMs: this.#context.stepMs };
-        await this.#backs.replace(
-          await allDone(peers.map((peer) => openLink(peer, request, limits))),
-          limits,
-        );
+        const links = await allDone(peers.map((peer) => openLink(peer, request, limits)));
+        await allDone(links.map((link) => this.#stamper.requireEqual(link, limits)));
+        await this.#backs.replace(links, limits);
         await this.#front.start(signal);
-        for (const { id } of peers) await this.#front.advanceBitmap(id, () => Promise.resolve(true), signal);
         using watch = this.#backs.watch();
         using scope = new AbortScope([signal, watch.signal]);
-        await untilAborted(this.#fileSystem.mount(scope.signal), scope.signal);
+        const peerIds = peers.map(({ id }) => id);
+        await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
+        await untilAborted(
+          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal),
+          scope.signal,
+        );
       } catch (error) {
         await this.#remove();
         throw error;
@@ -95,6 +103,7 @@ export class HolderStack implements Holder {
         image: this.#image,
         front: this.#front,
         backs: this.#backs,
+        stamper: this.#stamper,
         signal,
         timeoutMs: this.#context.stepMs,
       });
@@ -115,11 +124,19 @@ export class HolderStack implements Holder {
       if (await this.#serving(peer) !== undefined) throw this.#refusal("catch up with", "the peer is served");
       if (!isMounted) await this.#mirror.close();
       if (options.distrustsBitmap) await this.#front.forgetBitmap(peer.id);
-      const link = await openLink(peer, { sizeBytes: await this.#image.sizeBytes(), isContinued: false }, {
-        signal,
-      });
-      await (isMounted ? catchUp(link, this.#front, pass) : sendDifferences(link, pass));
+      const link = await openLink(peer, { ...await this.#image.layout(), isContinued: false }, { signal });
+      if (isMounted) await catchUp(link, { ...pass, front: this.#front, stamper: this.#stamper });
+      else await equalize(link, pass);
     }, { signal });
+  }
+
+  fetch(...[peer, { isOutdated, signal }]: Parameters<Holder["fetch"]>): Promise<void> {
+    return this.#change(async (calls) => {
+      if (this.#fileSystem.isMounted) throw this.#refusal("overwrite", "it is mounted");
+      using scope = new AbortScope([signal, calls]);
+      await this.#mirror.close();
+      await fetchDifferences(peer, { isOutdated, image: this.#image, signal: scope.signal });
+    });
   }
 
   async compare(peer: Peer, options: PassOptions): Promise<number[]> {
@@ -133,17 +150,19 @@ export class HolderStack implements Holder {
 
   async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {
     this.#requireMount("grow");
-    const { signal } = this.#calls, formerBytes = await this.#image.sizeBytes();
+    const { signal } = this.#calls, formerBytes = await this.#image.capacityBytes();
     if (sizeBytes < formerBytes) {
       throw new RuntimeError(
         "invalid",
         `Cannot shrink a volume: it has ${formatSize(formerBytes)}, and can only grow`,
       );
     }
-    await this.#change(() => this.#image.resize(sizeBytes));
+    await this.#change(() => this.#image.setCapacity(sizeBytes));
     await this.serve(peers);
-    await this.#front.resize(sizeBytes, signal);
-    return await this.#fileSystem.grow(signal);
+    await this.#front.resize(await this.#image.sizeBytes(), signal);
+    // After this, no stamp is on its way to the former trailer, which the file system is about to use.
+    await this.#stamper.advance(signal);
+    return await this.#fileSystem.grow(sizeBytes, signal);
   }
 
   async copyFiles(...[direction, { dir, isFinal, signal }]: Parameters<Holder["copyFiles"]>): Promise<void> {
@@ -175,7 +194,7 @@ export class HolderStack implements Holder {
         if (!this.#fileSystem.isMounted) return false;
         await this.#whileProgressing(async (signal) => {
           await this.#fileSystem.unmount(signal);
-          await this.#front.flush(signal);
+          await this.#stamper.advance(signal);
         }, signal);
         return true;
       } catch (error) {
@@ -223,17 +242,15 @@ export class HolderStack implements Holder {
     return state;
   }
 
-  /** Restarts the bitmaps of a back end's peers before a flush, so that they hold also if a peer loses power. Never throws. */
+  /** Advances the stamp. Restarts the peers' bitmaps before its flush, so that they hold also if a peer loses power. Never throws. */
   async #checkpoint({ name, peers }: BackEnd): Promise<void> {
     this.#checkpointAtMs = Infinity;
     const { signal } = this.#calls;
-    const settle = async () => {
-      await this.#front.flush(signal);
-      return (await this.#backs.current())?.name === name;
-    };
+    const isStillServed = async () => (await this.#backs.current())?.name === name;
     try {
+      if (peers.length === 0) await this.#stamper.advance(signal);
       for (const id of peers) {
-        await this.#bitmaps.run(id, () => this.#front.advanceBitmap(id, settle, signal));
+        await this.#bitmaps.run(id, () => this.#stamper.checkpoint(id, { isStillServed, signal }));
       }
     } catch (error) {
       if (!signal.aborted) {

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { constants } from "node:fs";
-import { open } from "node:fs/promises";
+import { type FileHandle, open } from "node:fs/promises";
 import { dirname } from "node:path";
 import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -13,13 +13,17 @@ import {
   MAX_COPY_BYTES,
   MAX_WRITE_BLOCKS,
   MIN_COPY_BYTES,
+  TRAILER_BYTES,
 } from "./contract.ts";
+import { decodeStamp, encodeStamp, type MountIdentity, type Stamp, STAMP_BYTES } from "./stamp.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
 /** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
 const FORMAT =
   `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -E lazy_itable_init=1,lazy_journal_init=1`;
 const CHECKSUM_BYTES = 32;
+/** Position of `s_blocks_count_lo` in an image; see the kernel's Documentation/filesystems/ext4/super.rst. */
+const BLOCK_COUNT_OFFSET = 1_028;
 
 /** The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. */
 export class Image {
@@ -58,9 +62,57 @@ export class Image {
     return (await Deno.stat(this.path)).size;
   }
 
-  /** Sets the size, and syncs the file. Throws `invalid`. */
-  async resize(sizeBytes: number): Promise<void> {
+  /** Returns the size, and whether that includes a trailer. */
+  async layout(): Promise<{ sizeBytes: number; hasTrailer: boolean }> {
+    const { sizeBytes, stamp } = await this.#readEnd();
+    return { sizeBytes, hasTrailer: stamp !== undefined };
+  }
+
+  /** Returns the room for the file system, bytes. */
+  async capacityBytes(): Promise<number> {
+    const { sizeBytes, hasTrailer } = await this.layout();
+    return sizeBytes - (hasTrailer ? TRAILER_BYTES : 0);
+  }
+
+  /** Returns the number of blocks that are compared and copied: all but the one with the stamp, which is written last. */
+  async dataBlocks(): Promise<number> {
+    const { sizeBytes, hasTrailer } = await this.layout();
+    return sizeBytes / BLOCK_BYTES - Number(hasTrailer);
+  }
+
+  /** Returns the stamp; undefined if the image has no trailer. */
+  async stamp(): Promise<Stamp | undefined> {
+    return (await this.#readEnd()).stamp;
+  }
+
+  /** Appends a trailer to an unmounted image that has none. */
+  async addTrailer(mount: MountIdentity): Promise<void> {
+    const { sizeBytes, hasTrailer } = await this.layout();
+    if (!hasTrailer) {
+      await this.setStamp({ ...mount, counter: 0, atMs: Date.now() }, sizeBytes + TRAILER_BYTES);
+    }
+  }
+
+  /** Makes the image end with a stamp at `sizeBytes`, durably. The write itself enlarges the file, so no crash leaves it without a stamp. */
+  async setStamp(stamp: Stamp, sizeBytes: number): Promise<void> {
     checkSize(sizeBytes);
+    await using file = await open(this.path, "r+");
+    await file.write(encodeStamp(stamp), sizeBytes - STAMP_BYTES);
+    await file.datasync();
+    await this.resize(sizeBytes);
+  }
+
+  /** Changes the room for the file system. Throws `invalid`. */
+  async setCapacity(capacityBytes: number): Promise<void> {
+    const { hasTrailer } = await this.layout();
+    await this.resize(capacityBytes + (hasTrailer ? TRAILER_BYTES : 0), { hasTrailer });
+  }
+
+  /** Sets the size, and syncs the file. With `hasTrailer`, a stamp moves to the new end. Throws `invalid`. */
+  async resize(sizeBytes: number, { hasTrailer = false } = {}): Promise<void> {
+    checkSize(sizeBytes);
+    const stamp = hasTrailer && sizeBytes !== await this.sizeBytes() ? await this.stamp() : undefined;
+    if (stamp !== undefined) return await this.setStamp(stamp, sizeBytes);
     if (sizeBytes !== await this.sizeBytes()) await Deno.truncate(this.path, sizeBytes);
     await syncFile(this.path);
   }
@@ -114,6 +166,23 @@ export class Image {
     await this.#calls.uncache(file.fd, part);
     return sums;
   }
+
+  async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
+    await using file = await open(this.path);
+    const { size: sizeBytes } = await file.stat();
+    // Version 0.1.0 lets the file system fill the image. Its last sector is then a workload's, whatever it looks like.
+    if (await superblockSize(file) > sizeBytes - TRAILER_BYTES) return { sizeBytes };
+    const sector = Buffer.alloc(STAMP_BYTES);
+    await file.read(sector, 0, STAMP_BYTES, sizeBytes - STAMP_BYTES);
+    return { sizeBytes, stamp: decodeStamp(sector.toString("latin1")) };
+  }
+}
+
+/** Returns the size of the file system by its superblock, bytes; zero in a blank image. A copy has fewer than 2^32 blocks of 4 KiB. */
+async function superblockSize(file: FileHandle): Promise<number> {
+  const count = Buffer.alloc(4);
+  await file.read(count, 0, count.length, BLOCK_COUNT_OFFSET);
+  return 4_096 * count.readUInt32LE();
 }
 
 /** Returns the blocks of a range in which two results of {@linkcode Image.checksums} differ. */
@@ -127,7 +196,9 @@ export function differingBlocks(range: BlockRange, results: readonly [Uint8Array
 
 /** Throws `invalid` unless a copy can have this size. */
 export function checkSize(sizeBytes: number): void {
-  if (sizeBytes >= MIN_COPY_BYTES && sizeBytes <= MAX_COPY_BYTES && sizeBytes % 2 ** 20 === 0) return;
+  if (
+    sizeBytes >= MIN_COPY_BYTES && sizeBytes <= MAX_COPY_BYTES + TRAILER_BYTES && sizeBytes % 2 ** 20 === 0
+  ) return;
   throw new RuntimeError(
     "invalid",
     `Cannot use size "${sizeBytes}": a copy has whole MiB, from ${formatSize(MIN_COPY_BYTES)} to ${

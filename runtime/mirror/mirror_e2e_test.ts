@@ -12,6 +12,7 @@ import {
   MAX_CHECKSUM_BLOCKS,
   MAX_WRITE_BLOCKS,
   type Peer,
+  TRAILER_BYTES,
 } from "./contract.ts";
 import { missingForCopies } from "./requirements.ts";
 import { type CopyNode, copyNodes, FULL_SPEED } from "./testing.ts";
@@ -198,7 +199,8 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     const write = (blocks: number[]) =>
       mirror.write({ key, blocks, data: new Uint8Array(blocks.length * BLOCK_BYTES) });
     await assert.rejects(write([0]), /another key/);
-    await assert.rejects(write([1024]), /outside/);
+    await assert.rejects(mirror.read({ key, blocks: [0] }), /another key/);
+    await assert.rejects(write([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /outside/);
     await assert.rejects(write(Array(MAX_WRITE_BLOCKS + 1).fill(0)), /number of blocks/);
     await assert.rejects(mirror.checksums({ first: 0, count: MAX_CHECKSUM_BLOCKS + 1 }), /number of blocks/);
     await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });

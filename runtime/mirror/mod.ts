@@ -120,7 +120,7 @@ class QemuCopy implements BlockCopy {
   }
 
   async usage(): Promise<CopyUsage> {
-    const { size, blocks } = await Deno.stat(this.image.path);
-    return { sizeBytes: size, allocatedBytes: 512 * blocks!, level: await this.holder.level() };
+    const { blocks } = await Deno.stat(this.image.path), sizeBytes = await this.image.capacityBytes();
+    return { sizeBytes, allocatedBytes: 512 * blocks!, level: await this.holder.level() };
   }
 }

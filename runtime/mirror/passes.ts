@@ -17,7 +17,9 @@ import {
 } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
 import { differingBlocks, type Image } from "./image.ts";
-import { blaming, type PeerLink, sendBlocks } from "./peer_link.ts";
+import { blaming, openLink, type PeerLink, sendBlocks, sendStamp } from "./peer_link.ts";
+import { incompleteStamp } from "./stamp.ts";
+import type { Stamper } from "./stamper.ts";
 
 /** Duration of a pass after which writes may wait for the next one, milliseconds. */
 const SHORT_PASS_MS = 1_000;
@@ -27,8 +29,45 @@ const PASSES = 20;
 /** Options of a pass, with the holder's file. */
 type Options = PassOptions & { image: Image };
 
+/** Makes a peer equal to the unmounted image. */
+export async function equalize(link: PeerLink, options: Options): Promise<void> {
+  await sendDifferences(link, options);
+  const stamp = await options.image.stamp();
+  if (stamp !== undefined) await sendStamp(link, stamp, options);
+}
+
+/** Makes the unmounted image equal to a peer's; see `Holder.fetch`. */
+export async function fetchDifferences(
+  peer: Peer,
+  { isOutdated, image, signal }: { isOutdated: boolean; image: Image; signal: AbortSignal },
+): Promise<void> {
+  const options = { image, signal, bytesPerSecond: Infinity };
+  const inspect = () => blaming(peer, (signal) => peer.inspect(signal), options);
+  const { sizeBytes } = await inspect();
+  // With a new key, no former holder changes that copy any more.
+  const { key } = await openLink(peer, { sizeBytes, hasTrailer: true, isContinued: false }, options);
+  const { stamp } = await inspect();
+  if (stamp === undefined || stamp.isIncomplete) throw new PeerError(peer.id, "it has lost its stamp");
+  const meanwhile = isOutdated ? incompleteStamp(crypto.randomUUID()) : await image.stamp();
+  await image.setStamp(meanwhile ?? { ...stamp, counter: 0 }, sizeBytes);
+  const read = (blocks: number[]) => blaming(peer, (signal) => peer.read({ key, blocks }, signal), options);
+  for await (const range of ranges(options)) {
+    const differing = (await compareRange(peer, range, options)).blocks;
+    for (let at = 0; at < differing.length; at += MAX_WRITE_BLOCKS) {
+      const blocks = differing.slice(at, at + MAX_WRITE_BLOCKS), data = await read(blocks);
+      if (data.length !== blocks.length * BLOCK_BYTES) {
+        throw new PeerError(peer.id, "its answer is incomplete");
+      }
+      await image.write(blocks, data);
+    }
+  }
+  // Fails if the peer has restarted meanwhile, which its checksums would not show.
+  await read([]);
+  await image.setStamp(stamp, sizeBytes);
+}
+
 /** Sends a peer all blocks whose checksums differ. */
-export async function sendDifferences(link: PeerLink, options: Options): Promise<void> {
+async function sendDifferences(link: PeerLink, options: Options): Promise<void> {
   const onSent = pacer(options);
   for await (const range of ranges(options)) {
     await sendBlocks(link, (await compareRange(link.peer, range, options)).blocks, { ...options, onSent });
@@ -39,8 +78,12 @@ export async function sendDifferences(link: PeerLink, options: Options): Promise
  * Sends a peer what it lacks of a mounted volume, then what was written meanwhile, and so on until a pass is short. If a pass does not
  * halve the rest, the rate doubles: a mirror must take the workload's rate anyway.
  */
-export async function catchUp(link: PeerLink, front: FrontEnd, options: Options): Promise<void> {
-  const { signal, onProgress } = options;
+export async function catchUp(
+  link: PeerLink,
+  options: Options & { front: FrontEnd; stamper: Stamper },
+): Promise<void> {
+  const { front, stamper, signal, onProgress } = options;
+  await stamper.beginCatchUp(link, signal);
   let { bytesPerSecond } = options, doneBytes = 0, lastCount = Infinity, isShort = false;
   const pass = async (bitmap?: string) => {
     if (bitmap === undefined) {
@@ -64,6 +107,7 @@ export async function catchUp(link: PeerLink, front: FrontEnd, options: Options)
   for (let count = 0; !isShort; count++) {
     if (count === PASSES) throw new PeerError(link.peer.id, "the workload writes faster than it catches up");
     await front.advanceBitmap(link.peer.id, pass, signal);
+    await stamper.markIncomplete(link, signal);
   }
 }
 
@@ -93,9 +137,9 @@ async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Op
   return { blocks: differingBlocks(range, sums), isHole: sums.every(({ length }) => length === 0) };
 }
 
-/** Yields the whole image in ranges, and reports the progress after each. */
+/** Yields the image without its stamp in ranges, and reports the progress after each. */
 async function* ranges({ image, onProgress }: Options): AsyncGenerator<BlockRange> {
-  const totalBytes = await image.sizeBytes(), end = totalBytes / BLOCK_BYTES;
+  const end = await image.dataBlocks(), totalBytes = end * BLOCK_BYTES;
   for (let first = 0; first < end; first += MAX_CHECKSUM_BLOCKS) {
     const count = Math.min(MAX_CHECKSUM_BLOCKS, end - first);
     yield { first, count };

@@ -1,9 +1,11 @@
+import { Buffer } from "node:buffer";
 import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { checkedId } from "./context.ts";
-import { type ExportRequest, MAX_WRITE_BLOCKS, type Peer, PeerError } from "./contract.ts";
+import { BLOCK_BYTES, type ExportRequest, MAX_WRITE_BLOCKS, type Peer, PeerError } from "./contract.ts";
 import type { Image } from "./image.ts";
+import { encodeStamp, type Stamp } from "./stamp.ts";
 
 /** Timeout of a call to a peer for which no write waits, milliseconds. */
 const CALL_TIMEOUT_MS = 60_000;
@@ -53,12 +55,25 @@ export function openLink(
   }, limits);
 }
 
-/** Copies blocks of the image to a peer. Waits for `onSent` after each batch. */
+/** Writes a stamp to a peer whose copy has the size of `image`. It is an ordinary block, which version 0.1.0 stores too. */
+export async function sendStamp(
+  { peer, key }: PeerLink,
+  stamp: Stamp,
+  { image, signal }: { image: Image; signal: AbortSignal },
+): Promise<void> {
+  const blocks = [await image.dataBlocks()],
+    data = Buffer.from(encodeStamp(stamp).padStart(BLOCK_BYTES, "\0"));
+  await blaming(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
+}
+
+/** Copies blocks of the image to a peer, except the one with the stamp. Waits for `onSent` after each batch. */
 export async function sendBlocks(
   { peer, key }: PeerLink,
-  all: readonly number[],
+  wanted: readonly number[],
   { image, signal, onSent }: { image: Image; signal: AbortSignal; onSent?: (bytes: number) => Promise<void> },
 ): Promise<void> {
+  if (wanted.length === 0) return;
+  const end = await image.dataBlocks(), all = wanted.filter((block) => block < end);
   for (let at = 0; at < all.length; at += MAX_WRITE_BLOCKS) {
     const blocks = all.slice(at, at + MAX_WRITE_BLOCKS), data = await image.read(blocks);
     await blaming(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });

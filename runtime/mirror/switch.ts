@@ -4,12 +4,14 @@ import { type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd, ReadBitmap } from "./front_end.ts";
 import type { Image } from "./image.ts";
 import { blaming, type CallLimits, openLink, type PeerLink, sendBlocks } from "./peer_link.ts";
+import type { Stamper } from "./stamper.ts";
 
 /** The parts of a mounted volume, and the limits of each step of a peer. */
 interface Parts extends Required<CallLimits> {
   image: Image;
   front: FrontEnd;
   backs: BackEnds;
+  stamper: Stamper;
 }
 
 /**
@@ -17,22 +19,23 @@ interface Parts extends Required<CallLimits> {
  * that is unanswered then is in no bitmap, but the front end repeats it to all copies. Throws {@linkcode PeerError}.
  */
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<void> {
-  const { image, front, backs, ...limits } = parts, { signal } = limits;
-  const sizeBytes = await image.sizeBytes(), served = (await backs.current())?.peers ?? [];
-  const open = (isContinued: boolean) =>
-    allDone(
-      peers.filter(({ id }) => served.includes(id) === isContinued).map((peer) =>
-        openLink(peer, { sizeBytes, isContinued }, limits)
-      ),
-    );
-  const joining = await open(false);
-  if (joining.length === 0) return await backs.replace(await open(true), limits);
+  const { image, front, backs, signal, timeoutMs } = parts, limits = { signal, timeoutMs };
+  const layout = await image.layout(), served = (await backs.current())?.peers ?? [];
+  // A joining peer continues the export of its catch-up. After a restart it could be a snapshot from before that.
+  const open = (some: readonly Peer[]) =>
+    allDone(some.map((peer) => openLink(peer, { ...layout, isContinued: true }, limits)));
+  const { staying = [], added = [] } = Object.groupBy(
+    peers,
+    ({ id }) => served.includes(id) ? "staying" : "added",
+  );
+  if (added.length === 0) return await backs.replace(await open(staying), limits);
 
-  const bitmaps = await allDone(joining.map(async ({ peer }) => {
+  const bitmaps = await allDone(added.map(async (peer) => {
     const bitmap = await front.bitmapOf(peer.id);
     if (bitmap === undefined) throw new PeerError(peer.id, "it has not caught up");
     return bitmap;
   }));
+  const joining = await open(added);
   // The front end of a volume that waits opens no bitmap, and only a switch without the joining peers can end that.
   using watch = backs.watch();
   using scope = new AbortScope([signal, watch.signal]);
@@ -40,7 +43,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
     await front.withBitmaps(bitmaps, async (readers) => {
       watch[Symbol.dispose]();
       const whilePaused = () => allDone(joining.map((link, index) => sendRest(link, readers[index], parts)));
-      await backs.replace([...await open(true), ...joining], { ...limits, whilePaused });
+      await backs.replace([...await open(staying), ...joining], { ...limits, whilePaused });
     }, scope.signal);
   } catch (error) {
     throw watch.signal.aborted
@@ -50,11 +53,15 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
 }
 
 /** Sends the dirty blocks until no more appear: the front end may still be reading the last answers of the former back end. */
-function sendRest(link: PeerLink, read: ReadBitmap, { image, signal, timeoutMs }: Parts): Promise<void> {
+function sendRest(
+  link: PeerLink,
+  read: ReadBitmap,
+  { image, stamper, signal, timeoutMs }: Parts,
+): Promise<void> {
   return blaming(link.peer, async (signal) => {
     for (let sent = new Set<number>(), isFirst = true;; isFirst = false) {
       const dirty = new Set(await read());
-      if (!isFirst && dirty.size === sent.size) return;
+      if (!isFirst && dirty.size === sent.size) return await stamper.endCatchUp(link, signal);
       await sendBlocks(link, [...dirty.difference(sent)], { image, signal });
       sent = dirty;
     }

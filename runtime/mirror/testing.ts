@@ -71,7 +71,7 @@ export class CopyNode implements Peer, AsyncDisposable {
   }
 
   async mount(peers: readonly Peer[]): Promise<void> {
-    await this.copy.holder.mount(peers);
+    await this.copy.holder.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 });
     await this.copy.holder.bind(this.data);
   }
 
@@ -102,6 +102,10 @@ export class CopyNode implements Peer, AsyncDisposable {
     this.asked.checksums++;
     return this.copy.mirror.checksums(range);
   };
+
+  inspect: Peer["inspect"] = () => this.copy.mirror.inspect();
+
+  read: Peer["read"] = (request) => this.copy.mirror.read(request);
 
   write: Peer["write"] = (request) => {
     this.asked.writtenBytes += request.data.length;

@@ -70,6 +70,17 @@ export function isNameWithTime(other: string, { name, sinceMs }: { name: string;
     other >= nameWithTime(name, sinceMs);
 }
 
+/** Returns `NAME-diverged-YYYYMMDD-HHMMSS`, the name of a mirror that was set aside because it has writes that its volume lacks. */
+export function divergedName(name: string, atMs: number): string {
+  const suffix = "-diverged";
+  return nameWithTime(name.slice(0, MAX_STEM_LENGTH - suffix.length) + suffix, atMs);
+}
+
+/** Returns the name of which {@linkcode divergedName} has made `name`; undefined for other names. */
+export function divergedFrom(name: string): string | undefined {
+  return name.match(/^(.+)-diverged-\d{8}-\d{6}$/)?.[1];
+}
+
 function hashOf(target: string): string {
   return createHash("sha256").update(target).digest("hex").slice(0, 8);
 }

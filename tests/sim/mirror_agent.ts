@@ -1,7 +1,10 @@
+import assert from "node:assert/strict";
 import { nextChange } from "../../agent/mirrors/core/copy_plan.ts";
+import { hasDiverged, isOutdated, MAX_LINEAGE_MOUNTS } from "../../agent/mirrors/core/lineage.ts";
 import {
   type Effect,
   join,
+  type MirrorAge,
   mirrorsToKeep,
   mount,
   narrow,
@@ -12,6 +15,7 @@ import {
 import {
   addCopy,
   admits,
+  amend,
   fateOfFile,
   holds,
   markInSync,
@@ -28,7 +32,15 @@ import {
   type Register,
   type Update,
 } from "../../agent/volumes/core/register.ts";
-import type { Link, MirrorDisks, SimFile } from "./mirror_disks.ts";
+import { type CopyAge, hasReached, incompleteStamp, isSameStamp } from "../../runtime/mirror/stamp.ts";
+import {
+  type Link,
+  type MirrorDisks,
+  nextStamp,
+  type SimFile,
+  type SimMount,
+  store,
+} from "./mirror_disks.ts";
 import type { Machine, RegisterWorld, Task } from "./register_world.ts";
 
 /** Deliberate bugs, each of which a run must detect. */
@@ -40,7 +52,13 @@ export type MirrorCanary =
   | "any-caller-admitted"
   | "export-reopened"
   | "no-comparison"
-  | "always-clean";
+  | "always-clean"
+  | "bitmap-trusted"
+  | "rebooted-holder-trusted"
+  | "any-open-export-wins"
+  | "no-stamp-at-unmount"
+  | "no-stamp-before-catch-up"
+  | "diverged-overwritten";
 
 /** What the agents of a run share. */
 export interface MirrorRun {
@@ -49,10 +67,17 @@ export interface MirrorRun {
   canary?: MirrorCanary;
   /** Whether agents act on false suspicions. */
   isStormy: boolean;
+  /** Whether the holder keeps the volume unmounted, as during a shutdown. */
+  isStopped?: boolean;
+  /** A machine that takes over if it can. */
+  successor?: Machine;
 }
 
 /** An agent that drives the real procedures and steps. */
 export class MirrorAgent {
+  /** Ids of the copies that this process has seen in a data path. */
+  readonly #uninterrupted = new Set<string>();
+
   constructor(readonly run: MirrorRun, readonly machine: Machine) {}
 
   get #value(): Register {
@@ -67,14 +92,29 @@ export class MirrorAgent {
       if (world.random.float() < 0.2) yield* world.operate(machine, readRegister(this.#value, world.newId()));
       const value = this.#value;
       if (disks.mounts.get(machine)?.own.id !== value.copyId) disks.mounts.delete(machine);
-      for (const file of disks.files.values()) {
-        if (file.machine !== machine || fateOfFile(file, value) === "keep") continue;
-        file.key = undefined;
-        disks.files.delete(file.id);
-      }
+      for (const file of disks.files.values()) if (file.machine === machine) this.#settle(file, value);
       if (value.holder === machine.nodeId) yield* this.#hold(value);
-      else if (this.#chance(0.03)) yield* this.#change(this.#promotion(value));
+      else if (this.#chance(0.03) || this.run.successor === machine) {
+        yield* this.#change(this.#promotion(value));
+      }
     }
+  }
+
+  #settle(file: SimFile, value: Register): void {
+    const { disks } = this.run;
+    const isInSync = copiesOf(value).some(({ id, isInSync }) => id === file.id && isInSync);
+    if (!isInSync && this.#hasDiverged(file, value)) {
+      const { ends } = value.mirroring!.lineage!;
+      const isForgotten = ends.length === MAX_LINEAGE_MOUNTS && file.stamp!.epoch < ends[0].epoch;
+      assert(disks.isBeyondLimit || isForgotten, "a copy is set aside without need");
+      disks.setAside.push(file);
+    } else if (fateOfFile(file, value) === "keep") return;
+    file.key = undefined;
+    disks.files.delete(file.id);
+  }
+
+  #hasDiverged({ stamp }: SimFile, value: Register): boolean {
+    return this.run.canary !== "diverged-overwritten" && hasDiverged(stamp, value);
   }
 
   #promotion({ holder: from }: Register): Update {
@@ -82,14 +122,23 @@ export class MirrorAgent {
     return (current) => {
       const own = copiesOf(current).find(({ nodeId }) => nodeId === to);
       const isCareless = own !== undefined && this.run.canary === "any-copy-promoted";
+      if (!isCareless && isOutdated(this.run.disks.files.get(own?.id ?? "")?.stamp, current)) {
+        return undefined;
+      }
       return promote({ from, to })(isCareless ? markInSync(current, own.id)(current)! : current);
     };
   }
 
   *#hold(value: Register): Task<unknown> {
-    const { disks, canary } = this.run;
+    const { world, disks, canary, isStopped } = this.run;
     const mounted = disks.mounts.get(this.machine);
-    if (mounted === undefined) return yield* this.#drive(value, mount(value, () => !this.#chance(0.1)));
+    // As a voter of version 0.1.0 does.
+    if (this.#chance(0.005)) return yield* this.#change(amend(value, { lineage: undefined }));
+    if (mounted === undefined) {
+      const options = { isUsable: () => !this.#chance(0.1), newId: () => world.newId() };
+      return isStopped || (yield* this.#drive(value, mount(value, options)));
+    }
+    this.#uninterrupted.add(value.copyId);
     if (mounted.links === undefined) {
       return yield* this.#drive(
         value,
@@ -103,10 +152,10 @@ export class MirrorAgent {
       mounted.links = mounted.links.filter((link) => !failed.includes(link));
     }
     if (kept !== undefined) return yield* this.#drive(value, narrow(value, kept));
-    if (this.#chance(0.05)) return yield* this.#drive(value, unmount(value));
+    if (isStopped || this.#chance(0.05)) return yield* this.#drive(value, unmount(value));
     const behind = copiesOf(value).filter(({ isInSync }) => !isInSync);
     yield* this.#changeCopies(value, behind.filter(() => this.#chance(0.2)).map(({ id }) => id));
-    if (behind.length === 0 || !(yield* this.#send(value, behind[0]))) return;
+    if (behind.length === 0 || !(yield* this.#catchUp(mounted, behind[0]))) return;
     if (canary === "in-sync-before-served") yield* this.#change(markInSync(value, behind[0].id));
     yield* this.#drive(value, join(value, behind[0]));
   }
@@ -119,7 +168,8 @@ export class MirrorAgent {
       isEligible: true,
       hasGroup: false,
     }));
-    const change = nextChange(value, { sites, gone: [], overdue });
+    const gone = disks.setAside.map(({ id }) => id);
+    const change = nextChange(value, { sites, gone, overdue });
     if (change?.kind === "remove") yield* this.#change(removeCopy(value, change.id));
     if (change?.kind !== "add" || change.sites.length === 0) return;
     const [{ id: nodeId }] = change.sites, id = world.newId();
@@ -131,17 +181,15 @@ export class MirrorAgent {
   }
 
   *#drive(tenure: Tenure, procedure: Procedure<unknown>): Task {
-    let epoch = 0;
     for (let step = procedure.next(); !step.done;) {
-      const result = yield* this.#perform(step.value, { ...tenure, epoch });
+      const result = yield* this.#perform(step.value, tenure);
       if (result === undefined) return;
-      epoch = result.value?.epoch ?? epoch;
       step = procedure.next(result);
     }
   }
 
   /** Returns undefined to abandon the procedure. */
-  *#perform(effect: Effect, tenure: Tenure & { epoch: number }): Task<Result | undefined> {
+  *#perform(effect: Effect, tenure: Tenure): Task<Result | undefined> {
     const { disks, canary } = this.run;
     const own = disks.files.get(tenure.copyId)!, mounted = disks.mounts.get(this.machine)!;
     switch (effect.kind) {
@@ -150,77 +198,164 @@ export class MirrorAgent {
         return holds(tenure, value) ? { value } : undefined;
       }
       case "close-export":
+        if (this.#ageOf(own).isUninterrupted) this.#uninterrupted.add(own.id);
         if (canary !== "export-left-open") own.key = undefined;
-        own.flushed = own.cached;
+        store(own);
         return {};
+      case "inspect-own": {
+        const isUninterrupted = this.#uninterrupted.has(own.id) || canary === "rebooted-holder-trusted";
+        return { own: { stamp: own.stamp, isUninterrupted } };
+      }
+      case "inspect-mirrors": {
+        const ages: MirrorAge[] = [];
+        for (const mirror of effect.mirrors) {
+          ages.push((yield* this.#withMirror(mirror, (file) => this.#ageOf(file))) ?? "silent");
+        }
+        return { ages };
+      }
+      case "fetch":
+        return (yield* this.#fetch(own, effect)) ? {} : { failedId: effect.mirror.id };
       case "equalize":
-        return canary === "no-comparison" || (yield* this.#send(tenure, effect.mirror))
-          ? {}
-          : { failedId: effect.mirror.id };
+        return (yield* this.#equalize(own, effect.mirror)) ? {} : { failedId: effect.mirror.id };
       case "mount":
+        return yield* this.#mount(own, effect);
       case "serve":
-        return yield* this.#connect(effect, { own, epoch: tenure.epoch });
+        return yield* this.#serve(mounted, effect.mirrors);
       case "unmount": {
         disks.mounts.delete(this.machine);
         const isClean = mounted.links!.every((link) => disks.reaches(mounted, link)) && !this.#chance(0.2);
-        if (isClean) {
-          for (const { file } of mounted.links!) file.flushed = file.cached = own.flushed = own.cached;
-        }
+        const stamp = canary === "no-stamp-at-unmount" ? own.stamp : nextStamp(mounted);
+        const copies = isClean ? [own, ...mounted.links!.map(({ file }) => file)] : [];
+        for (const file of copies) store(file, { cached: own.cached, stamp });
         return { isClean: isClean || canary === "always-clean" };
       }
     }
   }
 
-  *#connect(
-    { kind, mirrors }: Effect & { kind: "mount" | "serve" },
-    { own, epoch }: { own: SimFile; epoch: number },
-  ): Task<Result> {
-    const { disks } = this.run;
-    const mounted = disks.mounts.get(this.machine)!;
-    if (kind === "serve") mounted.links = undefined;
-    const links: Link[] = [];
+  #ageOf({ key, stamp, firstStamp }: SimFile): CopyAge {
+    const isRenewed = stamp !== undefined && !isSameStamp(stamp, firstStamp);
+    return {
+      stamp,
+      isUninterrupted: key !== undefined && (isRenewed || this.run.canary === "any-open-export-wins"),
+    };
+  }
+
+  *#mount(own: SimFile, { mirrors, identity }: Effect & { kind: "mount" }): Task<Result> {
+    const { disks } = this.run, links: Link[] = [];
+    this.#uninterrupted.add(own.id);
+    store(own, { stamp: own.stamp ?? { ...identity, counter: 0, atMs: 1 } });
     for (const mirror of mirrors) {
-      const link = mirror.isInSync
-        ? yield* this.#open(mirror, { isContinued: kind === "serve" })
-        : yield* this.#send({ copyId: own.id }, mirror);
-      if (link === undefined) return { failedId: mirror.id };
+      const link = yield* this.#open(mirror, { isContinued: false });
+      if (link === undefined || !isSameStamp(link.file.stamp, own.stamp)) return { failedId: mirror.id };
       links.push(link);
     }
-    if (kind === "mount") disks.mount({ own, epoch, links });
-    else {
-      // The front end repeats its request.
-      mounted.request?.done.clear();
-      mounted.links = links;
-    }
+    disks.mount({
+      own,
+      ...identity,
+      links,
+      bitmaps: new Map(),
+      dueStamps: 2,
+    });
     return {};
   }
 
-  /** Makes a mirror equal to the holder's copy as it is at the start. */
-  *#send({ copyId }: Pick<Tenure, "copyId">, mirror: MirrorCopy): Task<Link | undefined> {
-    const { cached } = this.run.disks.files.get(copyId)!;
+  *#serve(mounted: SimMount, mirrors: readonly MirrorCopy[]): Task<Result> {
+    const links: Link[] = [];
+    mounted.links = undefined;
+    for (const mirror of mirrors) {
+      const link = yield* this.#open(mirror, { isContinued: true });
+      if (link === undefined || !(mirror.isInSync || (yield* this.#pass(mounted, { link, isLast: true })))) {
+        return { failedId: mirror.id };
+      }
+      links.push(link);
+    }
+    // The front end repeats its request.
+    mounted.request?.done.clear();
+    mounted.links = links;
+    return {};
+  }
+
+  *#equalize({ cached, stamp }: SimFile, mirror: MirrorCopy): Task<boolean> {
     const link = yield* this.#open(mirror, { isContinued: false });
-    return link && (yield* this.#withMirror(mirror, (file) => {
-      if (file.key !== link.key) return undefined;
-      file.flushed = file.cached = cached;
-      return link;
-    }));
+    if (link === undefined) return false;
+    const isSent = this.run.canary === "no-comparison" ||
+      (yield* this.#use(link, (file) => store(file, { cached })));
+    return isSent && (yield* this.#use(link, (file) => store(file, { stamp })));
+  }
+
+  *#fetch(own: SimFile, { mirror, isOutdated }: Effect & { kind: "fetch" }): Task<boolean> {
+    const link = yield* this.#open(mirror, { isContinued: false });
+    if (link === undefined) return false;
+    const { cached, stamp } = link.file;
+    if (isOutdated) store(own, { stamp: incompleteStamp(this.run.world.newId()) });
+    for (const fields of [{ cached }, { stamp }]) {
+      if (!(yield* this.#use(link, () => {}))) return false;
+      store(own, fields);
+    }
+    this.#uninterrupted.add(own.id);
+    return true;
+  }
+
+  *#catchUp(mounted: SimMount, mirror: MirrorCopy): Task<boolean> {
+    const { world, canary } = this.run, { own, bitmaps } = mounted;
+    const link = yield* this.#open(mirror, { isContinued: false });
+    if (link === undefined) return false;
+    const counts = hasReached(link.file.stamp, bitmaps.get(mirror.id)?.baseline) ||
+      canary === "bitmap-trusted";
+    if (!counts) bitmaps.delete(mirror.id);
+    if (canary !== "no-stamp-before-catch-up") {
+      const { counter } = mounted.request?.stamp ?? own.stamp!;
+      mounted.dueStamps ||= 1;
+      yield 500;
+      if (own.stamp!.counter <= counter) return false;
+    }
+    const stamp = incompleteStamp(world.newId());
+    if (!(yield* this.#use(link, (file) => store(file, { stamp })))) return false;
+    if (bitmaps.has(mirror.id)) bitmaps.get(mirror.id)!.baseline = stamp;
+    return yield* this.#pass(mounted, { link, isLast: false });
+  }
+
+  /** Sends a mirror the dirty writes, or all without a bitmap, and then a stamp. */
+  *#pass({ own, bitmaps }: SimMount, { link, isLast }: { link: Link; isLast: boolean }): Task<boolean> {
+    const { cached } = own, { id } = link.file, clean = bitmaps.get(id)?.clean ?? 0n;
+    const stamp = isLast ? own.stamp! : incompleteStamp(this.run.world.newId());
+    const send = (file: SimFile) => store(file, { cached: file.cached & clean | cached & ~clean, stamp });
+    if (!(yield* this.#use(link, send))) return false;
+    bitmaps.set(id, { clean: cached, baseline: stamp });
+    return true;
   }
 
   #open(mirror: MirrorCopy, { isContinued }: { isContinued: boolean }): Task<Link | undefined> {
     return this.#withMirror(mirror, (file) => {
-      if (this.run.disks.mounts.get(file.machine)?.own === file || (isContinued && file.key === undefined)) {
-        return undefined;
-      }
+      const isRefused = isContinued
+        ? file.key === undefined
+        : this.#hasDiverged(file, file.machine.vote!.chosen);
+      if (isRefused || this.run.disks.mounts.get(file.machine)?.own === file) return undefined;
+      if (file.key === undefined) file.firstStamp = file.stamp;
+      store(file);
       file.key = this.run.world.newId();
       return { file, key: file.key };
     });
   }
 
-  #withMirror<T>({ id, nodeId }: MirrorCopy, work: (file: SimFile) => T): Task<T | undefined> {
+  /** Runs `work` on a mirror whose export still has the link's key. Returns whether that is known to have happened. */
+  *#use({ file: { id, machine: { nodeId } }, key }: Link, work: (file: SimFile) => void): Task<boolean> {
+    const isDone = yield* this.#withMirror({ id, nodeId }, (file) => {
+      if (file.key === key) work(file);
+      return file.key === key;
+    });
+    return isDone === true;
+  }
+
+  #withMirror<T>(
+    { id, nodeId }: Pick<MirrorCopy, "id" | "nodeId">,
+    work: (file: SimFile) => T,
+  ): Task<T | undefined> {
     const { disks, canary } = this.run;
-    return this.#call(nodeId, ({ vote }) => {
+    return this.#call(nodeId, ({ vote, agent }) => {
       const isAdmitted = admits(vote!.chosen, { caller: this.machine.nodeId, copyId: id });
-      return disks.files.has(id) && (isAdmitted || canary === "any-caller-admitted")
+      return agent instanceof MirrorAgent && disks.files.has(id) &&
+          (isAdmitted || canary === "any-caller-admitted")
         ? work(disks.files.get(id)!)
         : undefined;
     });

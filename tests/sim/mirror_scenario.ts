@@ -1,49 +1,135 @@
 import assert from "node:assert/strict";
 import { amend, beginMirroring } from "../../agent/mirrors/core/steps.ts";
 import { firstValue, nextCopy } from "../../agent/volumes/core/epochs.ts";
-import { copiesOf } from "../../agent/volumes/core/mirroring.ts";
+import { copiesOf, mirrorsInSync } from "../../agent/volumes/core/mirroring.ts";
+import type { Register } from "../../agent/volumes/core/register.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { MirrorAgent, type MirrorCanary, type MirrorRun } from "./mirror_agent.ts";
 import { MirrorDisks } from "./mirror_disks.ts";
+import { MirrorSnapshots } from "./mirror_snapshots.ts";
 import { type Machine, RegisterWorld } from "./register_world.ts";
 
-/** Durations of the faults, of the calm after them, and of a step of the data path; milliseconds. */
+/** Durations of the faults, of the calm in which a volume must become whole, and of a step of the data path; milliseconds. */
 const [STORM_MS, CALM_MS, STEP_MS] = [240_000, 60_000, 50];
+/** Number of times that a machine of a whole volume returns from a snapshot. */
+const ROLLBACKS = 8;
 
 /**
  * Runs a volume with two or three copies on three to five machines through crashes, stalls, power cuts, partitions and lost messages,
- * while mirrors take over at any time. Throws if a rule is broken, or if the volume is not whole afterwards.
+ * while mirrors take over at any time. Then machines return from snapshots: one at a time, and at last while the other copies are away.
+ * Throws if a rule is broken, or if the volume is not whole after each of these.
  */
 export function runMirrorScenario({ seed, canary }: { seed: number; canary?: MirrorCanary }) {
   const world = new RegisterWorld(seededRandom(seed), { nodes: 3 + seed % 3 });
-  const disks = new MirrorDisks(world), wanted = 2 + seed % 2;
-  const run = { world, disks, canary, isStormy: true };
-  createVolume(run, wanted);
-  let latest = world.chosen.get(1)!, takeovers = 0;
-  const pass = (durationMs: number) => {
+  const disks = new MirrorDisks(world);
+  const scenario = new Scenario({ world, disks, canary, isStormy: true }, 2 + seed % 2);
+  scenario.storm();
+  for (let count = 0; count < ROLLBACKS; count++) scenario.rollBackOne();
+  scenario.rollBackUnseen();
+  return { takeovers: scenario.takeovers, setAside: disks.setAside.length };
+}
+
+class Scenario {
+  takeovers = 0;
+  readonly #snapshots: MirrorSnapshots;
+  #latest: Register;
+
+  constructor(readonly run: MirrorRun, readonly wanted: number) {
+    createVolume(run, wanted);
+    this.#latest = run.world.chosen.get(1)!;
+    this.#snapshots = new MirrorSnapshots(run.disks);
+  }
+
+  storm(): void {
+    this.#pass(STORM_MS);
+    this.run.isStormy = false;
+    this.run.world.loss = 0;
+    this.#pass(CALM_MS);
+    this.#requireWhole(0);
+  }
+
+  /** No write may be lost, also if the volume was unmounted, a mirror takes over, or the holder's agent crashes during the repair. */
+  rollBackOne(): void {
+    const { run, run: { world: { random }, disks } } = this;
+    const [holder, ...mirrors] = this.#machines(), machine = [holder, ...mirrors][random.int(this.wanted)];
+    run.isStopped = random.float() < 0.5;
+    // The front end dies, so that nothing drops a mirror before the next mount.
+    if (run.isStopped && random.float() < 0.5) disks.mounts.delete(holder);
+    if (run.isStopped) this.#pass(2_000);
+    this.#restore(machine);
+    if (machine === holder && random.float() < 0.3) run.successor = mirrors[0];
+    this.#pass(random.int(3_000));
+    run.successor = undefined;
+    run.isStopped = false;
+    startAgent(run, machine);
+    for (let crashes = random.int(4); crashes > 0; crashes--) {
+      this.#pass(random.int(1_200));
+      holder.agent = undefined;
+      startAgent(run, holder);
+    }
+    this.#requireWhole();
+    assert.equal(this.#latest.restoredAtMs, 0, "a loss is announced without need");
+  }
+
+  /** A copy from a snapshot may become the volume. What that lacks must be set aside. */
+  rollBackUnseen(): void {
+    const { run, run: { world: { random }, disks } } = this;
+    const all = this.#machines(), machine = all[random.int(this.wanted)];
+    disks.isBeyondLimit = true;
+    for (const each of all) cutPower(run, each);
+    this.#restore(machine);
+    run.successor = machine;
+    startAgent(run, machine);
+    const others = all.filter((each) => each !== machine);
+    // They only vote.
+    for (const each of others) each.agent = {};
+    this.#pass(5_000);
+    run.successor = undefined;
+    for (const each of others) {
+      each.agent = undefined;
+      startAgent(run, each);
+    }
+    this.#requireWhole();
+    disks.checkLoss(disks.files.get(this.#latest.copyId)!);
+  }
+
+  /** Returns the machines with copies in sync, the holder first. */
+  #machines(): Machine[] {
+    const ids = [this.#latest.copyId, ...mirrorsInSync(this.#latest).map(({ id }) => id)];
+    return ids.map((id) => this.run.disks.files.get(id)!.machine);
+  }
+
+  #restore(machine: Machine): void {
+    cutPower(this.run, machine);
+    this.#snapshots.restore(machine);
+  }
+
+  /** Checks that writes are confirmed on the wanted number of copies, at the latest after `limitMs`. */
+  #requireWhole(limitMs = CALM_MS): void {
+    const { world, disks } = this.run, endMs = world.nowMs + limitMs;
+    for (;;) {
+      const before = disks.confirmations, copies = copiesOf(this.#latest);
+      this.#pass(40 * STEP_MS);
+      const isRepaired = copies.length === this.wanted && copies === copiesOf(this.#latest) &&
+        copies.every(({ isInSync }) => isInSync);
+      if (isRepaired && disks.confirmations > before) return;
+      assert(world.nowMs < endMs, isRepaired ? "writes still wait" : "copies are not repaired");
+    }
+  }
+
+  #pass(durationMs: number): void {
+    const { run, run: { world, disks } } = this;
     for (let ms = 0; ms < durationMs; ms += STEP_MS) {
       world.runFor(STEP_MS);
       disks.step();
-      for (let next; (next = world.chosen.get(latest.version + 1)) !== undefined; latest = next) {
-        if (next.holder !== latest.holder) takeovers++;
+      for (let next; (next = world.chosen.get(this.#latest.version + 1)) !== undefined; this.#latest = next) {
+        if (run.isStormy && next.holder !== this.#latest.holder) this.takeovers++;
       }
-      disks.check(latest);
+      disks.check(this.#latest);
+      if (world.random.float() < 0.1) this.#snapshots.take();
       if (run.isStormy && world.random.float() < 0.02) injectFault(run);
     }
-  };
-  pass(STORM_MS);
-  run.isStormy = false;
-  world.loss = 0;
-  pass(CALM_MS);
-  const before = disks.confirmations;
-  pass(100 * STEP_MS);
-  assert(disks.confirmations > before, "writes still wait");
-  assert.deepEqual(
-    copiesOf(latest).map(({ isInSync }) => isInSync),
-    Array(wanted).fill(true),
-    "copies are not repaired",
-  );
-  return { takeovers, confirmations: disks.confirmations };
+  }
 }
 
 function createVolume(run: MirrorRun, wanted: number): void {
@@ -73,8 +159,19 @@ function startAgent(run: MirrorRun, machine: Machine): void {
   run.world.start(machine, agent.main());
 }
 
+function cutPower({ disks, canary }: MirrorRun, machine: Machine): void {
+  machine.agent = undefined;
+  disks.mounts.delete(machine);
+  for (const file of disks.files.values()) {
+    if (file.machine !== machine) continue;
+    if (canary !== "export-reopened") file.key = undefined;
+    file.cached = file.flushed;
+    file.stamp = file.flushedStamp;
+  }
+}
+
 function injectFault(run: MirrorRun): void {
-  const { world, world: { random, machines }, disks, canary } = run;
+  const { world, world: { random, machines }, disks } = run;
   const pick = <T>(items: readonly T[]) => items[Math.floor(random.float() * items.length)];
   const machine = pick(machines), durationMs = random.float() ** 2 * 15_000;
   const files = [...disks.files.values()].filter((file) => file.machine === machine);
@@ -82,14 +179,9 @@ function injectFault(run: MirrorRun): void {
     machine.agent = undefined;
     world.after(durationMs, () => startAgent(run, machine));
   };
-  const killDaemons = () => {
-    disks.mounts.delete(machine);
-    if (canary !== "export-reopened") { for (const file of files) file.key = undefined; }
-  };
-  const cutPower = () => {
+  const reboot = () => {
     killAgent();
-    killDaemons();
-    for (const file of files) file.cached = file.flushed;
+    cutPower(run, machine);
   };
   const isolate = () => {
     machine.side = 1;
@@ -97,5 +189,5 @@ function injectFault(run: MirrorRun): void {
   };
   const stall = () => machine.stalledUntilMs = world.nowMs + durationMs;
   const killExports = () => files.forEach((file) => file.key = undefined);
-  pick([killAgent, killExports, cutPower, isolate, stall, () => world.loss = pick([0, 0, 0.05, 0.2])])();
+  pick([killAgent, killExports, reboot, isolate, stall, () => world.loss = pick([0, 0, 0.05, 0.2])])();
 }

@@ -10,10 +10,16 @@ const DETECTED: Record<MirrorCanary, [number, RegExp]> = {
   "in-sync-before-served": [1, /a confirmed write is missing/],
   "any-copy-promoted": [1, /a confirmed write is missing/],
   "export-left-open": [1, /two holders confirm/],
-  "any-caller-admitted": [101, /a confirmed write is missing/],
+  "any-caller-admitted": [466, /a copy is set aside without need/],
   "export-reopened": [1, /copies in sync differ/],
   "no-comparison": [1, /copies in sync differ/],
-  "always-clean": [5, /copies in sync differ/],
+  "always-clean": [46, /copies in sync differ/],
+  "bitmap-trusted": [1, /copies in sync differ/],
+  "rebooted-holder-trusted": [2, /a confirmed write is missing/],
+  "any-open-export-wins": [135, /a confirmed write is missing/],
+  "no-stamp-at-unmount": [18, /a confirmed write is missing/],
+  "no-stamp-before-catch-up": [22, /a confirmed write is missing/],
+  "diverged-overwritten": [28, /a newer copy was overwritten/],
 };
 
 Deno.test("a simulated mirrored volume loses no confirmed write, and repairs itself", () => {
@@ -25,6 +31,7 @@ Deno.test("a simulated mirrored volume loses no confirmed write, and repairs its
     }
   });
   assert(reports.reduce((sum, { takeovers }) => sum + takeovers, 0) > SEEDS);
+  assert(reports.some(({ setAside }) => setAside > 0));
 });
 
 Deno.test("the simulation of mirrors detects deliberate bugs", () => {

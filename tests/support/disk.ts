@@ -84,6 +84,19 @@ export class TestDisk implements AsyncDisposable {
     await this.#mount();
   }
 
+  /** Keeps the present state of the disk, as a provider's snapshot of a running machine does. Replaces an earlier one. */
+  async takeSnapshot(): Promise<void> {
+    await this.freeze();
+    await run("cp", "--sparse=always", this.#image, `${this.#image}.snapshot`).finally(() => this.thaw());
+  }
+
+  /** Goes back to the state of {@linkcode takeSnapshot}, once. No program may use the disk. */
+  async restoreSnapshot(): Promise<void> {
+    await run("umount", "--lazy", this.path);
+    await Deno.rename(`${this.#image}.snapshot`, this.#image);
+    await this.#mount();
+  }
+
   /** Makes all writes hang until {@linkcode thaw}. Their processes cannot be killed meanwhile. */
   async freeze(): Promise<void> {
     await run("fsfreeze", "--freeze", this.path);

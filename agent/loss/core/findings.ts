@@ -1,7 +1,7 @@
 import type { Finding as FindingMessage } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { isMajority } from "../../cluster/core/rank.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
-import { mirrorProblem, mirrorWarnings } from "../../volumes/core/mirroring.ts";
+import { divergence, mirrorProblem, mirrorWarnings } from "../../volumes/core/mirroring.ts";
 import { majorityOf } from "../../volumes/core/register.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
 import {
@@ -390,8 +390,10 @@ function suspendedRecords({ suspended = 0 }: Snapshot): Finding[] {
 
 function volumeProblems(snapshot: Snapshot): Finding[] {
   const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
-  return snapshot.volumes.flatMap((volume) => {
+  return snapshot.volumes.flatMap((volume): Finding[] => {
     const { name: subject, holder, restoredAtMs } = volume.register;
+    const alarm = divergence(subject);
+    if (alarm !== undefined) return [{ status: "critical", topic: "copies", subject, ...alarm }];
     const found: Finding[] = [];
     if (restoredAtMs > 0) {
       found.push({

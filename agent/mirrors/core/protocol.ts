@@ -6,18 +6,26 @@
  *
  * @module
  */
+import type { CopyAge, MountIdentity } from "../../../runtime/mirror/stamp.ts";
 import { mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../../volumes/core/register.ts";
-import { amend, keepInSync, markInSync, type Tenure } from "./steps.ts";
+import { hasDiverged, isAsUnmounted, isFarBehind, isOutdated, isProven, newestCopy } from "./lineage.ts";
+import { amend, beginMount, endMount, keepInSync, markInSync, type Tenure } from "./steps.ts";
 
 /** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */
 export type Effect =
   /** A compare-and-set. The driver abandons the procedure without a majority, or if the tenure has ended. */
   | { kind: "change"; update: Update }
   | { kind: "close-export" }
+  | { kind: "inspect-own" }
+  /** With `isPatient`, the mirrors get more time, because the holder's own copy may be a snapshot. */
+  | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; isPatient: boolean }
+  /** Makes the unmounted copy equal to a mirror. */
+  | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
   /** Makes a mirror equal to the unmounted copy. */
   | { kind: "equalize"; mirror: MirrorCopy }
-  | { kind: "mount" | "serve"; mirrors: MirrorCopy[] }
+  | { kind: "mount"; mirrors: MirrorCopy[]; identity: MountIdentity }
+  | { kind: "serve"; mirrors: MirrorCopy[] }
   | { kind: "unmount" };
 
 /** Result of an {@linkcode Effect}. */
@@ -28,28 +36,54 @@ export interface Result {
   failedId?: string;
   /** After `unmount`: whether all mirrors have all writes. */
   isClean?: boolean;
+  /** After `inspect-own`. */
+  own?: CopyAge;
+  /** After `inspect-mirrors`, in their order. */
+  ages?: MirrorAge[];
 }
+
+/** A mirror's answer. One that is `gone` will never give any: its node is revoked, or has lost the file. */
+export type MirrorAge = CopyAge | "silent" | "gone";
 
 /** A procedure of a holder. Only one runs at a time, and it can be abandoned at any point. */
 export type Procedure<T = void> = Generator<Effect, T, Result>;
 
-/** Mounts the volume with the mirrors in sync. Drops those that fail, or that are not `isUsable`. */
-export function* mount(tenure: Tenure, isUsable: (mirror: MirrorCopy) => boolean): Procedure {
+/** Options of {@linkcode mount}. */
+export interface MountOptions {
+  /** Reports whether a mirror's node seems to be up. */
+  isUsable: (mirror: MirrorCopy) => boolean;
+  /** Returns a random id. */
+  newId: () => string;
+}
+
+/**
+ * Mounts the volume with the data of the newest copy in sync. Drops the mirrors that fail, or have gone back in time. Returns the reason
+ * if the volume must wait; undefined once it is mounted.
+ */
+export function* mount(tenure: Tenure, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
   // From here on a former holder confirms nothing, and this copy no longer changes.
   yield { kind: "close-export" };
-  const value = yield* change(amend(tenure, {}));
-  const equal: string[] = [];
-  for (const mirror of mirrorsInSync(value).filter(isUsable)) {
-    if (value.mirroring!.isClean || (yield { kind: "equalize", mirror }).failedId === undefined) {
-      equal.push(mirror.id);
-    }
+  for (let value = yield* change(amend(tenure, {}));;) {
+    const ids = yield* reconcile(value, isUsable);
+    if (typeof ids === "string") return ids;
+    const mountId = newId(), from = (yield* ownAge()).stamp;
+    value = yield* change(beginMount(tenure, { ids, from, mountId }));
+    const mirrors = mirrorsInSync(value);
+    const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
+    if (failedId === undefined) return undefined;
+    // The attempt may have written to only some of the others.
+    value = yield* change(keepInSync(tenure, idsWithout(mirrors, failedId)));
   }
-  yield* connect(tenure, { kind: "mount", ids: equal });
 }
 
 /** Continues with those of the mirrors `ids` that are in sync and answer. */
-export function narrow(tenure: Tenure, ids: readonly string[]): Procedure {
-  return connect(tenure, { kind: "serve", ids });
+export function* narrow(tenure: Tenure, ids: readonly string[]): Procedure {
+  for (;;) {
+    const mirrors = mirrorsInSync(yield* change(keepInSync(tenure, ids)));
+    const { failedId } = yield { kind: "serve", mirrors };
+    if (failedId === undefined) return;
+    ids = idsWithout(mirrors, failedId);
+  }
 }
 
 /** Adds a mirror that has just caught up to those in sync. Returns whether that has succeeded. */
@@ -63,7 +97,7 @@ export function* join(tenure: Tenure, mirror: MirrorCopy): Procedure<boolean> {
 
 /** Unmounts the volume. After a clean end, the next mount on any node needs no comparison. */
 export function* unmount(tenure: Tenure): Procedure {
-  if ((yield { kind: "unmount" }).isClean) yield* change(amend(tenure, { isClean: true }));
+  if ((yield { kind: "unmount" }).isClean) yield* change(endMount(tenure, (yield* ownAge()).stamp));
 }
 
 /** Returns the mirrors to which a holder must {@linkcode narrow} its data path; undefined if that works and agrees with the register. */
@@ -76,16 +110,45 @@ export function mirrorsToKeep(
   return kept.length === served.length && kept.length === inSync.length ? undefined : kept;
 }
 
-function* connect(
-  tenure: Tenure,
-  { kind, ids }: { kind: "mount" | "serve"; ids: readonly string[] },
-): Procedure {
-  for (;;) {
-    const mirrors = mirrorsInSync(yield* change(keepInSync(tenure, ids)));
-    const { failedId } = yield { kind, mirrors };
-    if (failedId === undefined) return;
-    ids = idsWithout(mirrors, failedId);
+/** Makes the copies in sync equal to the newest of them. Returns the ids of the mirrors that are, or the reason why the volume must wait. */
+function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Procedure<string[] | string> {
+  const own = yield* ownAge(), isPatient = !isProven(own, value);
+  const mirrors = mirrorsInSync(value).filter((mirror) => isPatient || isUsable(mirror));
+  const ages = (yield { kind: "inspect-mirrors", mirrors, isPatient }).ages!;
+  const answers = ages.flatMap((age, index) =>
+    typeof age === "string" ? [] : { ...age, mirror: mirrors[index] }
+  );
+  const stamped = answers.filter(({ stamp }) => stamp !== undefined && !hasDiverged(stamp, value));
+  const newest = newestCopy<CopyAge & { mirror?: MirrorCopy }>([own, ...stamped], value);
+  if (newest === undefined || isOutdated(newest.stamp, value)) {
+    const awaited = mirrors.find((_, index) => ages[index] === "silent")?.nodeName;
+    if (awaited !== undefined) {
+      return `its copy on node "${value.holderName}" has gone back in time, and node "${awaited}" does not answer; ` +
+        `start that node, or run "hypercore node lost ${awaited}"`;
+    }
   }
+  if (newest === undefined) {
+    return `its copy on node "${value.holderName}" is incomplete, and no other is in sync; ` +
+      `to continue with a backup, stop that node and run "hypercore node lost ${value.holderName}"`;
+  }
+  const lacksWrites = ({ stamp }: CopyAge) => isOutdated(stamp, value) || isFarBehind(stamp, newest.stamp);
+  if (newest.mirror !== undefined) {
+    const { failedId } = yield { kind: "fetch", mirror: newest.mirror, isOutdated: lacksWrites(own) };
+    if (failedId !== undefined) return `its newest copy, on node "${newest.mirror.nodeName}", cannot be read`;
+  }
+  const equal: string[] = [];
+  for (const answer of answers) {
+    const { mirror, stamp } = answer;
+    const isEqual = answer === newest || [stamp, newest.stamp].every((each) => isAsUnmounted(each, value));
+    // It must leave the set before it is overwritten, because it is unusable meanwhile.
+    if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
+    if (isEqual || (yield { kind: "equalize", mirror }).failedId === undefined) equal.push(mirror.id);
+  }
+  return equal;
+}
+
+function* ownAge(): Procedure<CopyAge> {
+  return (yield { kind: "inspect-own" }).own!;
 }
 
 function* change(update: Update): Procedure<Register> {

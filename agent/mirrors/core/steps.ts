@@ -4,9 +4,11 @@
  *
  * @module
  */
+import type { Stamp } from "../../../runtime/mirror/stamp.ts";
 import type { Epoch } from "../../volumes/core/epochs.ts";
 import { copiesOf, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
+import { continueLineage, isOutdated } from "./lineage.ts";
 
 /** A node as the holder of a volume. */
 export type Tenure = Pick<Register, "holder" | "copyId">;
@@ -43,7 +45,7 @@ export function beginMirroring(tenure: Tenure, nowMs: number): Update {
     const next = withCopies(tenure, () => [own])(current);
     // The record must outlast the volume, so that a mirror that is away learns of the removal.
     return next &&
-      amend(tenure, { comparedAtMs: nowMs, differingBlocks: 0, isNearlyFull: false })({
+      amend(tenure, { comparedAtMs: nowMs, differingBlocks: 0, isNearlyFull: false, lineage: undefined })({
         ...next,
         hasOldCopies: true,
       });
@@ -73,6 +75,28 @@ export function keepInSync(tenure: Tenure, ids: readonly string[]): Update {
     tenure,
     (copies) => copies.map((copy) => ({ ...copy, isInSync: copy.isInSync && kept.includes(copy.id) })),
   );
+}
+
+/**
+ * Step before the mount `mountId`, when the holder's copy and the mirrors `ids` are equal and have the stamp `from`. If that is older than the
+ * volume has been, operators are told as after a restore.
+ */
+export function beginMount(
+  tenure: Tenure,
+  { ids, from, mountId }: { ids: readonly string[]; from: Stamp | undefined; mountId: string },
+): Update {
+  return (current) => {
+    const next = keepInSync(tenure, ids)(current);
+    const restoredAtMs = isOutdated(from, current) ? from?.atMs ?? current.createdAtMs : current.restoredAtMs;
+    return next &&
+      amend(tenure, { lineage: continueLineage(next, { from, mountId }) })({ ...next, restoredAtMs });
+  };
+}
+
+/** Step after a clean unmount, which has left the copies in sync equal, with the stamp `from`. */
+export function endMount(tenure: Tenure, from: Stamp | undefined): Update {
+  return (current) =>
+    amend(tenure, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
 }
 
 /** Step for a mirror that has caught up, and confirms each write already. */

@@ -3,7 +3,11 @@
  *
  * @module
  */
+import { divergedFrom } from "../../../runtime/volumes/names.ts";
 import type { MirrorCopy, Register } from "./register.ts";
+
+/** Name of the file in the volume as which a copy is set aside. */
+export const KEPT_FILE = "ext4.img";
 
 /** Returns the copies of a volume; none for a plain directory. */
 export function copiesOf(register: Register | undefined): MirrorCopy[] {
@@ -59,4 +63,15 @@ export function mirrorWarnings(register: Register): string[] {
       : [],
     ...isNearlyFull ? [`it is nearly full; run "hypercore volume set ${register.name} --size SIZE"`] : [],
   ];
+}
+
+/** Returns the alarm for the volume with this name if it keeps a diverged copy of another. The alarm lasts until that volume is removed. */
+export function divergence(name: string): { text: string; remedy: string } | undefined {
+  const origin = divergedFrom(name);
+  return origin === undefined ? undefined : {
+    text:
+      `it is a copy of volume "${origin}" that may have writes which that lacks, because a machine went back to a snapshot`,
+    remedy:
+      `take what you need from its ${KEPT_FILE} (docs/mirrors.md shows how), then run "hypercore volume remove ${name}"`,
+  };
 }

@@ -7,6 +7,7 @@
  *
  * @module
  */
+import type { Stamp } from "../../../runtime/mirror/stamp.ts";
 
 /** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
 export const MAX_ROUNDS = 16;
@@ -85,6 +86,18 @@ export interface Mirroring {
   differingBlocks: number;
   /** Whether its file system has little space or few inodes left. */
   isNearlyFull: boolean;
+  /** Absent before the first mount. A node of version 0.1.0 drops it; it then begins anew at the next mount. */
+  lineage?: Lineage;
+}
+
+/** The mounts that have led to the present data of a mirrored volume. */
+export interface Lineage {
+  /** Nothing is known about the mounts of earlier epochs. */
+  sinceEpoch: number;
+  /** Id of the latest mount; empty after its clean end. */
+  mountId: string;
+  /** For each mount that has ended, the stamp from which the volume has continued; the oldest first. */
+  ends: Stamp[];
 }
 
 /** A node's copy of a mirrored volume. */

@@ -19,14 +19,14 @@ export const file_hypercore_v1_alert: GenFile = /*@__PURE__*/
  */
 export type Trouble = Message<"hypercore.v1.Trouble"> & {
   /**
-   * "application", "rollout", "node", "backup" or "offsite".
+   * "application", "rollout", "node", "volume", "backup" or "offsite".
    *
    * @generated from field: string kind = 1;
    */
   kind: string;
 
   /**
-   * Name of the application, node or workload; "cluster" for "offsite".
+   * Name of the application, node, volume or workload; "cluster" for "offsite".
    *
    * @generated from field: string subject = 2;
    */

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/mirror.proto.
  */
 export const file_hypercore_v1_mirror: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiRAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEIiIKEVNldFZvbHVtZVJlc3BvbnNlEg0KBW5hbWVzGAEgAygJIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSIoChBQcm9iZUNvcHlSZXF1ZXN0EhQKDG5lZWRlZF9ieXRlcxgBIAEoASIkChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJInMKD09wZW5Db3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAESFAoMaXNfY29udGludWVkGAQgASgIIiAKEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDSJfChRDb3B5Q2hlY2tzdW1zUmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USDQoFZmlyc3QYAiABKA0SDQoFY291bnQYAyABKA0iKgoVQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEhEKCWNoZWNrc3VtcxgBIAEoDCJoChBXcml0ZUNvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNEgwKBGRhdGEYBCABKAwiHgoNU3dpdGNoUmVxdWVzdBINCgVuYW1lcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMy9AMKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEj8KBVdyaXRlEh4uaHlwZXJjb3JlLnYxLldyaXRlQ29weVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUHJlcGFyZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1JlbGVhc2USGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZWIGcHJvdG8z", [file_hypercore_v1_register]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiRAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEIiIKEVNldFZvbHVtZVJlc3BvbnNlEg0KBW5hbWVzGAEgAygJIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSIoChBQcm9iZUNvcHlSZXF1ZXN0EhQKDG5lZWRlZF9ieXRlcxgBIAEoASIkChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJIogBCg9PcGVuQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgBEhQKDGlzX2NvbnRpbnVlZBgEIAEoCBITCgtoYXNfdHJhaWxlchgFIAEoCCIgChBPcGVuQ29weVJlc3BvbnNlEgwKBHBvcnQYASABKA0iXwoUQ29weUNoZWNrc3Vtc1JlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNIioKFUNvcHlDaGVja3N1bXNSZXNwb25zZRIRCgljaGVja3N1bXMYASABKAwiUgoTSW5zcGVjdENvcHlSZXNwb25zZRINCgVzdGFtcBgBIAEoCRIYChBpc191bmludGVycnVwdGVkGAIgASgIEhIKCnNpemVfYnl0ZXMYAyABKAEiWQoPUmVhZENvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNIiAKEFJlYWRDb3B5UmVzcG9uc2USDAoEZGF0YRgBIAEoDCJoChBXcml0ZUNvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNEgwKBGRhdGEYBCABKAwiHgoNU3dpdGNoUmVxdWVzdBINCgVuYW1lcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMyhgUKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEkkKB0luc3BlY3QSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRohLmh5cGVyY29yZS52MS5JbnNwZWN0Q29weVJlc3BvbnNlEkUKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRDb3B5UmVzcG9uc2USPwoFV3JpdGUSHi5oeXBlcmNvcmUudjEuV3JpdGVDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdQcmVwYXJlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUmVsZWFzZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lYgZwcm90bzM", [file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.SetVolumeRequest
@@ -228,6 +228,11 @@ export type OpenCopyRequest = Message<"hypercore.v1.OpenCopyRequest"> & {
    * @generated from field: bool is_continued = 4;
    */
   isContinued: boolean;
+
+  /**
+   * @generated from field: bool has_trailer = 5;
+   */
+  hasTrailer: boolean;
 };
 
 /**
@@ -299,6 +304,79 @@ export const CopyChecksumsResponseSchema: GenMessage<CopyChecksumsResponse> = /*
   messageDesc(file_hypercore_v1_mirror, 13);
 
 /**
+ * @generated from message hypercore.v1.InspectCopyResponse
+ */
+export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & {
+  /**
+   * As in the image; empty if that has none.
+   *
+   * @generated from field: string stamp = 1;
+   */
+  stamp: string;
+
+  /**
+   * @generated from field: bool is_uninterrupted = 2;
+   */
+  isUninterrupted: boolean;
+
+  /**
+   * @generated from field: double size_bytes = 3;
+   */
+  sizeBytes: number;
+};
+
+/**
+ * Describes the message hypercore.v1.InspectCopyResponse.
+ * Use `create(InspectCopyResponseSchema)` to create a new message.
+ */
+export const InspectCopyResponseSchema: GenMessage<InspectCopyResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 14);
+
+/**
+ * @generated from message hypercore.v1.ReadCopyRequest
+ */
+export type ReadCopyRequest = Message<"hypercore.v1.ReadCopyRequest"> & {
+  /**
+   * @generated from field: hypercore.v1.CopyReference copy = 1;
+   */
+  copy?: CopyReference | undefined;
+
+  /**
+   * @generated from field: string key = 2;
+   */
+  key: string;
+
+  /**
+   * @generated from field: repeated uint32 blocks = 3;
+   */
+  blocks: number[];
+};
+
+/**
+ * Describes the message hypercore.v1.ReadCopyRequest.
+ * Use `create(ReadCopyRequestSchema)` to create a new message.
+ */
+export const ReadCopyRequestSchema: GenMessage<ReadCopyRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 15);
+
+/**
+ * @generated from message hypercore.v1.ReadCopyResponse
+ */
+export type ReadCopyResponse = Message<"hypercore.v1.ReadCopyResponse"> & {
+  /**
+   * @generated from field: bytes data = 1;
+   */
+  data: Uint8Array;
+};
+
+/**
+ * Describes the message hypercore.v1.ReadCopyResponse.
+ * Use `create(ReadCopyResponseSchema)` to create a new message.
+ */
+export const ReadCopyResponseSchema: GenMessage<ReadCopyResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 16);
+
+/**
  * @generated from message hypercore.v1.WriteCopyRequest
  */
 export type WriteCopyRequest = Message<"hypercore.v1.WriteCopyRequest"> & {
@@ -328,7 +406,7 @@ export type WriteCopyRequest = Message<"hypercore.v1.WriteCopyRequest"> & {
  * Use `create(WriteCopyRequestSchema)` to create a new message.
  */
 export const WriteCopyRequestSchema: GenMessage<WriteCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 14);
+  messageDesc(file_hypercore_v1_mirror, 17);
 
 /**
  * @generated from message hypercore.v1.SwitchRequest
@@ -345,7 +423,7 @@ export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
  * Use `create(SwitchRequestSchema)` to create a new message.
  */
 export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 15);
+  messageDesc(file_hypercore_v1_mirror, 18);
 
 /**
  * Settings of mirrored volumes. Implemented in agent/mirrors/mirror_service.ts.
@@ -432,6 +510,24 @@ export const CopyService: GenService<{
     methodKind: "unary";
     input: typeof CopyChecksumsRequestSchema;
     output: typeof CopyChecksumsResponseSchema;
+  },
+  /**
+   * Version 0.1.0 has neither Inspect nor Read.
+   *
+   * @generated from rpc hypercore.v1.CopyService.Inspect
+   */
+  inspect: {
+    methodKind: "unary";
+    input: typeof CopyReferenceSchema;
+    output: typeof InspectCopyResponseSchema;
+  },
+  /**
+   * @generated from rpc hypercore.v1.CopyService.Read
+   */
+  read: {
+    methodKind: "unary";
+    input: typeof ReadCopyRequestSchema;
+    output: typeof ReadCopyResponseSchema;
   },
   /**
    * @generated from rpc hypercore.v1.CopyService.Write

@@ -1,0 +1,113 @@
+import assert from "node:assert/strict";
+import { DEADLINE_MS, until } from "../../tests/support/until.ts";
+import { run } from "./context.ts";
+import { type Peer, TRAILER_BYTES } from "./contract.ts";
+import { encodeStamp, STAMP_BYTES } from "./stamp.ts";
+import { type CopyNode, copyNodes, FULL_SPEED } from "./testing.ts";
+
+const sizeBytes = 16 << 20;
+const { signal } = FULL_SPEED;
+
+Deno.test("a copy that returns from a snapshot gets all writes again", async (t) => {
+  await using nodes = await copyNodes(2, { hasOwnDisks: false });
+  const [a, b] = nodes, { holder } = a.copy;
+  const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
+  const write = (name: string) =>
+    run(["dd", "if=/dev/urandom", `of=${a.data}/${name}`, "bs=256K", "count=1", "conv=fsync"]);
+  /** Lets the mirror leave and join. Returns whether everything was compared. */
+  const rejoin = async (peer: Peer = b) => {
+    b.asked.checksums = 0;
+    await holder.serve([]);
+    await holder.catchUp(peer, FULL_SPEED);
+    await holder.serve([peer]);
+    const isCompared = b.asked.checksums > 0;
+    assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
+    return isCompared;
+  };
+  for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
+
+  await step("an image of version 0.1.0 gets a trailer, whatever its last sector is", async () => {
+    await run(["dd", `of=${a.image}`, `seek=${sizeBytes / STAMP_BYTES - 1}`, "conv=notrunc"], {
+      stdin: encodeStamp({ mountId: "of-a-workload", epoch: 1, counter: 9, atMs: 0 }),
+    });
+    assert.equal(await stampOf(a), undefined);
+    await holder.catchUp(b, FULL_SPEED);
+    await a.mount([b]);
+    const stamp = { ...await stampOf(a), counter: 2 };
+    assert.deepEqual(await b.inspect(signal), {
+      stamp,
+      isUninterrupted: true,
+      sizeBytes: sizeBytes + TRAILER_BYTES,
+    });
+  });
+
+  await step("a bitmap does not count for a mirror from before its checkpoint", async () => {
+    const restore = await snapshot(b);
+    await write("one");
+    await until("a checkpoint has ended", async () => {
+      await holder.check(DEADLINE_MS);
+      return (await stampOf(b))!.counter > 3;
+    });
+    await restore();
+    assert.ok(await rejoin());
+  });
+
+  await step("an interrupted catch-up continues, but not with a snapshot of its target", async () => {
+    await holder.serve([]);
+    await holder.catchUp(b, FULL_SPEED);
+    assert.ok((await stampOf(b))!.isIncomplete);
+    const restore = await snapshot(b);
+    await write("two");
+    b.asked.checksums = 0;
+    await holder.catchUp(b, FULL_SPEED);
+    assert.equal(b.asked.checksums, 0);
+    await restore();
+    await assert.rejects(holder.serve([b]), { peerId: b.id, message: /export is closed/ });
+    assert.ok(await rejoin());
+  });
+
+  await step("a mirror that cannot tell its stamp is compared", async () => {
+    assert.ok(
+      await rejoin({ ...b, inspect: () => Promise.resolve({ isUninterrupted: false, sizeBytes: 0 }) }),
+    );
+  });
+
+  await step("a holder from before a growth fetches the mirror's data", async () => {
+    const restore = await snapshot(a);
+    await write("three");
+    if (!await holder.grow(2 * sizeBytes, [b])) {
+      assert.ok(await holder.unmount());
+      await a.mount([b]);
+    }
+    const { counter } = (await stampOf(b))!;
+    assert.ok(await holder.unmount());
+    assert.equal((await stampOf(b))!.counter, counter + 1);
+    await restore();
+    const failing = { ...b, read: () => Promise.reject(new Error("it is cut off")) };
+    await assert.rejects(holder.fetch(failing, { isOutdated: true, signal }), { peerId: b.id });
+    assert.ok((await stampOf(a))!.isIncomplete);
+    await holder.fetch(b, { isOutdated: true, signal });
+    await run(["cmp", a.image, b.image]);
+    await run(["e2fsck", "-f", "-n", a.image]);
+  });
+
+  await step("an export that was opened again proves nothing", async () => {
+    assert.ok((await b.inspect(signal)).isUninterrupted);
+    await b.store.abort(b.id);
+    await holder.catchUp(b, FULL_SPEED);
+    assert.ok(!(await b.inspect(signal)).isUninterrupted);
+  });
+});
+
+async function stampOf(node: CopyNode) {
+  return (await node.inspect(signal)).stamp;
+}
+
+/** Copies a node's image. Returns a function that ends its daemons and brings that copy back. */
+async function snapshot({ id, image, store }: CopyNode): Promise<() => Promise<void>> {
+  await run(["cp", image, `${image}.snapshot`]);
+  return async () => {
+    await store.abort(id);
+    await Deno.rename(`${image}.snapshot`, image);
+  };
+}
