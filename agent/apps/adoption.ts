@@ -16,6 +16,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import { applicationAddresses, checkApplication } from "./check_application.ts";
+import { usesDefaultHostname } from "./core/host_names.ts";
 
 /** Dependencies of {@linkcode Adoption}. */
 export interface AdoptionOptions {
@@ -100,7 +101,11 @@ export class Adoption {
     const key = revisionKey(1, newId());
     const revision = create(AppRevisionSchema, {
       number: 1n,
-      services: [{ service, replicaIds: [id] }],
+      services: [{
+        service,
+        replicaIds: [id],
+        hostnames: usesDefaultHostname(template) ? { [id]: name } : {},
+      }],
       createdAtMs: BigInt(nowMs()),
       createdBy: by,
       cause: "spawn",

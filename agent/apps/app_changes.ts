@@ -40,9 +40,16 @@ import {
   refusal,
 } from "./check_application.ts";
 import type { AppsView } from "./core/apps_core.ts";
+import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
-import { releasesOf, replicaCount, survivorsOf, withDependencies } from "./core/releases.ts";
+import {
+  type ReleaseOptions,
+  releasesOf,
+  replicaCount,
+  survivorsOf,
+  withDependencies,
+} from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
@@ -98,7 +105,7 @@ export interface Change {
  * Input for the next revision of an application: its services and file contents, the cause of the change, and which replicas can be
  * reused.
  */
-interface Next extends Pick<ChoiceRequest, "policyOf"> {
+interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "keepsDependents"> {
   services: readonly Service[];
   contents?: readonly Content[];
   cause: string;
@@ -220,20 +227,14 @@ export class AppChanges {
     });
   }
 
-  /**
-   * Replaces all replicas of a service, or of the whole application if `service` is empty. Image tags are resolved to digests
-   * again.
-   */
-  async restart(name: string, service: string, options: ChangeOptions = {}): Promise<Change> {
-    const action = `restart "${name}"`;
-    return await this.#change(name, { action, ...options }, (current) => {
-      const services = servicesOf(required(current, name));
-      if (service !== "") findService(services, service, action);
-      const isRenewed = (each: string) => service === "" || each === service;
-      const fresh = services.map((each) => isRenewed(each.name) ? unpinned(each) : each);
-      const policyOf = (each: Service) => isRenewed(each.name) ? updatePolicy(each) : undefined;
-      return { services: fresh, policyOf, cause: `restart ${service}`.trim(), isRenewed };
-    });
+  /** Runs the replicas with these ids again, which have completed or failed: in new containers of the same images. */
+  async rerun(name: string, ids: readonly string[], options: ChangeOptions = {}): Promise<Change> {
+    return await this.#change(name, { action: `restart "${name}"`, ...options }, (current) => ({
+      services: servicesOf(required(current, name)),
+      cause: "restart",
+      isUsable: (id) => !ids.includes(id),
+      keepsDependents: true,
+    }));
   }
 
   /** Replaces the replicas that cannot start again: failed ones, and stopped ones of lost nodes. `only` is empty for all services. */
@@ -327,6 +328,7 @@ export class AppChanges {
         const serving = store.revision(name, rollout.serving)?.services ?? [];
         await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
       }
+      await store.putHostnames(name, this.#inheritedNames(name));
       await store.putRecord(name, {
         ...record,
         isRemoving: true,
@@ -360,7 +362,9 @@ export class AppChanges {
       }
       const wanted = next(current), before = current === undefined ? [] : servicesOf(current);
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
+      const inherited = this.#inheritedNames(name);
       const { revision, key, contents, isNew } = this.#revise(name, {
+        inherited,
         current,
         ...wanted,
         services: images.services,
@@ -402,6 +406,7 @@ export class AppChanges {
       }
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
+      await store.putHostnames(name, inherited);
       await store.addRevision(name, { key, value: revision }, contents);
       const byMinority = !core.hasMajority;
       // Wakes the controller, which starts the replicas.
@@ -448,9 +453,13 @@ export class AppChanges {
   }
 
   /** Returns the next revision. If the change has no effect, returns the current desired revision. */
-  #revise(name: string, next: Next & { current: Current | undefined }, { by, client }: ChangeOptions) {
+  #revise(
+    name: string,
+    next: Next & { current: Current | undefined; inherited: InheritedNames },
+    { by, client }: ChangeOptions,
+  ) {
     const { core, newId, nowMs } = this.#options;
-    const { current, cause, isRenewed, followsNodes } = next;
+    const { current, cause, isRenewed, followsNodes, keepsDependents, inherited } = next;
     const contentKey = contentKeyAfter(current?.revision);
     const { services: named, contents } = withKeyedNames(
       { services: next.services, contents: next.contents ?? [] },
@@ -472,6 +481,7 @@ export class AppChanges {
     const releases = releasesOf(services, {
       bases: [...bases, { services: current?.survivors ?? [] }],
       isRenewed,
+      keepsDependents,
       isUsable: (id) =>
         (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
       liveNodes: this.#options.view.liveNodes(),
@@ -489,7 +499,7 @@ export class AppChanges {
     const number = numberOf(current?.key ?? "") + 1;
     const revision = create(AppRevisionSchema, {
       number: BigInt(number),
-      services: releases,
+      services: releases.map((release) => withHostnames(release, { application: name, inherited })),
       createdAtMs: BigInt(nowMs()),
       createdBy: by ?? "",
       cause,
@@ -499,6 +509,14 @@ export class AppChanges {
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };
+  }
+
+  #inheritedNames(name: string): InheritedNames {
+    const { store, core } = this.#options;
+    // The serving revision counts most, because its replicas have written the data.
+    const releases = [store.record(name)?.revision, store.rollout(name)?.value.serving]
+      .flatMap((key) => store.revision(name, key ?? "")?.services ?? []);
+    return inheritedNames(name, { stored: store.hostnames(name), releases, copies: core.replicas(name) });
   }
 
   #current(name: string, action: string): Current | undefined {
@@ -537,10 +555,6 @@ export class AppChanges {
 /** Returns the pull policy for a command that asks for the newest image. */
 function updatePolicy({ pullPolicy }: Service): string {
   return pullPolicy === "never" ? pullPolicy : "always";
-}
-
-function unpinned(service: Service): Service {
-  return { ...service, template: { ...service.template!, imageDigest: "" } };
 }
 
 /**
@@ -651,7 +665,7 @@ function folderNote(
     : nodes.size === 0
     ? `will stay on the node on which it first uses ${folders}`
     : `stays on ${[...nodes].join(" and ")}, where its data in ${folders} is`;
-  const stopsFirst = ["update", "restart"].includes(action) && writtenFolders(template!).length > 0;
+  const stopsFirst = ["update", "recreate"].includes(action) && writtenFolders(template!).length > 0;
   return [`${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`];
 }
 

@@ -15,19 +15,21 @@ import type { AppChanges, Change } from "./app_changes.ts";
 import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
 import type { ImageUpdates } from "./image_updates.ts";
+import type { Restarts } from "./restarts.ts";
 import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 import type { ServiceJobs } from "./service_jobs.ts";
 import type { Suspensions } from "./suspensions.ts";
 
 /** Dependencies of {@linkcode appService}. */
 export interface AppServiceOptions {
-  changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "restart" | "revive" | "setImage" | "remove">;
+  changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "revive" | "setImage" | "remove">;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
   imageUpdates: Pick<ImageUpdates, "pull">;
   rollouts: RolloutSources;
   suspensions: Suspensions;
+  restarts: Restarts;
   jobs: ServiceJobs;
 }
 
@@ -69,8 +71,9 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     async *scale({ application, replicas }, context) {
       yield* follow(application, await changes.scale(application, replicas, optionsOf(context)), context);
     },
-    async *restart({ application, service }, context) {
-      yield* follow(application, await changes.restart(application, service, optionsOf(context)), context);
+    restart({ application, service, furtherServices, graceMs }, context) {
+      const services = [service, ...furtherServices].filter((name) => name !== "");
+      return options.restarts.restart(application, { ...optionsOf(context), services, graceMs });
     },
     stop: ({ application, services, graceMs }, context) =>
       suspensions.stop(application, { ...optionsOf(context), services, graceMs }),

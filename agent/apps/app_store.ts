@@ -1,3 +1,4 @@
+import { isDeepStrictEqual } from "node:util";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import {
   type Replica,
@@ -5,6 +6,7 @@ import {
   type VmSpawnRequest,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
+  AppHostnamesSchema,
   type AppRecord,
   AppRecordSchema,
   type AppRevision,
@@ -25,6 +27,8 @@ import { otherMembers, type SetReplica, statefulSets } from "../volumes/stateful
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { applicationAddresses } from "./check_application.ts";
 import type { Origin } from "./core/apps_core.ts";
+import type { InheritedNames } from "./core/host_names.ts";
+import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { allDependencies } from "./core/releases.ts";
 import { serviceGroups } from "./core/service_groups.ts";
 import { desiredReplicas, slotId } from "./core/situation.ts";
@@ -33,6 +37,7 @@ import { VERSIONS_PREFIX } from "./image_version_records.ts";
 const APP = "app/";
 const REVISION = "app-revision/";
 const ROLLOUT = "app-rollout/";
+const HOSTNAMES = "app-hostnames/";
 const CONTENT = "content/";
 
 /** Maximum number of decoded revisions in the cache. A revision can be large. */
@@ -285,6 +290,28 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
     await this.#records.remove(`${APP}${name}`);
   }
 
+  /** Returns the host names that the slots of an application have inherited, also after its removal. */
+  hostnames(name: string): InheritedNames {
+    const value = this.#records.get(`${HOSTNAMES}${name}`)?.value;
+    return value === undefined ? {} : { ...fromBinary(AppHostnamesSchema, value).names };
+  }
+
+  /** Stores them if they have changed. Keeps those of at most {@linkcode MAX_APPLICATIONS} removed applications. */
+  async putHostnames(name: string, names: InheritedNames): Promise<void> {
+    if (isDeepStrictEqual(names, this.hostnames(name))) return;
+    await this.#records.put(
+      `${HOSTNAMES}${name}`,
+      toBinary(AppHostnamesSchema, create(AppHostnamesSchema, { names })),
+    );
+    const unused = this.#records.list(HOSTNAMES).filter(({ key }) =>
+      !this.#names.has(key.slice(HOSTNAMES.length))
+    );
+    // The newest go, so that no client can displace the names from before an upgrade.
+    for (const { key } of unused.sort((a, b) => a.atMs - b.atMs).slice(MAX_APPLICATIONS)) {
+      await this.#records.remove(key);
+    }
+  }
+
   async removeRevision(name: string, key: string): Promise<void> {
     await this.#records.remove(`${REVISION}${name}/${key}`);
   }
@@ -308,7 +335,7 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
 
   /** Returns the keys of an application's mutable records. */
   keysOf(name: string): string[] {
-    return [`${APP}${name}`, `${ROLLOUT}${name}`, `${VERSIONS_PREFIX}${name}`];
+    return [`${APP}${name}`, `${ROLLOUT}${name}`, `${VERSIONS_PREFIX}${name}`, `${HOSTNAMES}${name}`];
   }
 
   /** Returns the record keys of the desired and the serving revision, without those that this node has already received. */

@@ -138,6 +138,7 @@ function changesOf(store: AppStore): AppChanges {
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
     folders: { uses: () => [] },
     volumeRecords: { declaredBy: () => [] },
+    appVolumes: { of: () => () => [] },
     uniqueness: { lockAll: async function* () {} },
     imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },
@@ -147,6 +148,39 @@ function changesOf(store: AppStore): AppChanges {
     nowMs: () => 0,
   } as unknown as AppChangesOptions);
 }
+
+Deno.test("a replica of 0.1.0 is not replaced, and its successors inherit its host name", async () => {
+  const id = "0123456789ab",
+    shop = (imageRef: string) => application([{ name: "mq", template: { imageRef } }]);
+  const deployed = async (store: AppStore, imageRef: string) =>
+    store.revision("shop", (await changesOf(store).deploy(shop(imageRef))).revision)!.services[0];
+  const interludes: Record<string, (store: AppStore) => Promise<unknown>> = {
+    update: (store) => deployed(store, "mq:2"),
+    scale: (store) => changesOf(store).scale("shop", { mq: 0 }),
+    down: (store) =>
+      changesOf(store).remove("shop", { removesVolumes: false }).then(() => store.forget("shop")),
+  };
+  for (const [name, interlude] of Object.entries(interludes)) {
+    const store = new AppStore(await memoryStore());
+    const { service } = await deployed(new AppStore(await memoryStore()), "mq:1");
+    const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: [id] }] });
+    await store.addRevision("shop", { key: "1-a", value }, []);
+    await store.putRecord("shop", { revision: "1-a", addresses: [] } as never);
+    assert.equal((await changesOf(store).deploy(shop("mq:1"))).revision, "1-a");
+    await interlude(store);
+    const { replicaIds: [successor], hostnames } = await deployed(store, "mq:3");
+    assert.deepEqual([successor === id, hostnames[successor]], [false, id], name);
+  }
+});
+
+Deno.test("rule 8: the host names of removed applications are limited", async () => {
+  const records = await memoryStore(), store = new AppStore(records);
+  await Promise.all(
+    Array.from({ length: MAX_APPLICATIONS }, (_, i) => records.put(`app-hostnames/a${i}`, new Uint8Array())),
+  );
+  await store.putHostnames("shop", { slot: "name" });
+  assert.equal(records.list("app-hostnames/").length, MAX_APPLICATIONS);
+});
 
 Deno.test("names of contents depend on a secret key, and stay the same for equal data", async () => {
   const [records, other] = [await memoryStore(), await memoryStore()];
@@ -225,7 +259,9 @@ Deno.test("a rollback returns to the last settings that have worked", async () =
   assert.equal(await rollback(), "web:2", "after a failure");
   await deploy("web:4", "rolling");
   assert.equal(await rollback(), "web:2", "during a rollout");
-  await changes.restart("shop", "web");
+  await changes.deploy(application([{ name: "web", template: { imageRef: "web:2" } }]), {
+    recreated: ["web"],
+  });
   await end("done");
   assert.equal(await rollback(), "web:1", "past revisions with the same settings");
   const web = { name: "web", template: { imageRef: "web:1" } };

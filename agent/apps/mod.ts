@@ -68,6 +68,7 @@ import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
 import { Preflight } from "./preflight.ts";
 import { ReplicaBackups } from "./replica_backups.ts";
+import { Restarts } from "./restarts.ts";
 import { ServiceJobs } from "./service_jobs.ts";
 import { Suspensions } from "./suspensions.ts";
 
@@ -196,6 +197,8 @@ export function openApps(options: AppsOptions): Apps {
   );
   const replicaBackups = new ReplicaBackups({ nodeId, store, appVolumes, manager, core, signal, log });
   const watcher = new AppWatcher({ store, controller, replicaBackups, core, driver, local });
+  const rollouts = { store, core, watcher, urls, manager };
+  const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
   const service = appService({
     changes,
     adoption: new Adoption({
@@ -225,7 +228,8 @@ export function openApps(options: AppsOptions): Apps {
       registers,
       volumes,
     }),
-    suspensions: new Suspensions({ store, core, watcher, manager, network, states }),
+    suspensions,
+    restarts: new Restarts({ ...rollouts, changes, suspensions, locks, volumeRecords }),
     jobs: new ServiceJobs({
       nodeId,
       calls: workloadCalls,
@@ -237,7 +241,7 @@ export function openApps(options: AppsOptions): Apps {
       workloadSecrets,
       newId,
     }),
-    rollouts: { store, core, watcher, urls, manager },
+    rollouts,
   });
   const describe: RecordKinds[string] = ({ name }) => ({
     subject: `app/${name.split("/")[0]}`,
@@ -303,7 +307,10 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ContentSchema, all("free", "digest data")),
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
-      rules(RestartAppRequestSchema, { application: ownApplication, service: "free" }),
+      rules(RestartAppRequestSchema, {
+        application: ownApplication,
+        ...all("free", "service furtherServices graceMs"),
+      }),
       rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
       rules(StartAppRequestSchema, { application: ownApplication, services: "free" }),
       rules(RunServiceRequestSchema, { application: "nested", temporary: "free" }),

@@ -118,7 +118,7 @@ export class Preflight {
     const built = value.services.filter(({ service }) =>
       ownerOfImage(parseReference(service!.template!.imageRef)) !== undefined &&
       changes.some((change) =>
-        change.service === service!.name && !["create", "update", "restart"].includes(change.action)
+        change.service === service!.name && !["create", "update", "recreate"].includes(change.action)
       )
     );
     if (built.length === 0) return [];

@@ -17,11 +17,12 @@ import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./
 
 /** Dependencies of {@linkcode Suspensions}. */
 export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "manager"> {
-  manager: Pick<WorkloadManager, "suspend" | "resume">;
+  manager: Pick<WorkloadManager, Verb>;
   network: Pick<PeerNetwork, "client">;
   states: Pick<Cluster["states"], "catchUp">;
 }
 
+type Verb = "suspend" | "resume" | "restart";
 type Call = OnBehalf & { signal: AbortSignal };
 
 /** Stops and starts the replicas of services in place, without a revision. See docs/decisions/stopped-services.md. */
@@ -132,12 +133,13 @@ export class Suspensions {
     }
   }
 
-  async #switch(
+  /** Lets the node of a replica stop, start or restart its process, and fetches the resulting state. Throws the errors of that node. */
+  async control(
     copy: ListedCopy,
-    { verb, graceMs, by, signal }: Call & { verb: "suspend" | "resume"; graceMs?: number },
-  ): Promise<RolloutMessage> {
+    { verb, graceMs, by, signal }: Call & { verb: Verb; graceMs?: number },
+  ): Promise<void> {
     const { manager, network, states } = this.#options;
-    const { isSelf, nodeId, nodeName, workload: { id } } = copy;
+    const { isSelf, nodeId, workload: { id } } = copy;
     if (isSelf) await manager[verb](id, { graceMs });
     else {
       const options = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
@@ -145,8 +147,15 @@ export class Suspensions {
       await network.client(WorkloadService, nodeId)[verb](request, options);
       await states.catchUp(nodeId);
     }
+  }
+
+  async #switch(
+    copy: ListedCopy,
+    call: Call & { verb: "suspend" | "resume"; graceMs?: number },
+  ): Promise<RolloutMessage> {
+    await this.control(copy, call);
     const { service, slot } = replicaOf(copy);
-    const text = `${verb === "suspend" ? "stopped" : "started"} on ${nodeName}`;
+    const text = `${call.verb === "suspend" ? "stopped" : "started"} on ${copy.nodeName}`;
     return { event: { case: "step", value: { service, slot, text } } };
   }
 

@@ -166,3 +166,15 @@ Deno.test("names and addresses of another network are unknown, also within an ap
   assert.deepEqual(node.follow(node.ask("db", B)), ["refused"]);
   assert.deepEqual(node.directory.rules().networks, [{ members: [A, B] }, { members: [CLIENT, B] }]);
 });
+
+Deno.test("a default host name leads to the replica that serves, and to no other application", () => {
+  const hostname = "0123456789ab";
+  const old = replica("shop/web", { address: A, id: hostname });
+  const next = replica("shop/web", { address: B, hostname, ...NEXT });
+  const stranger = replica("blog/web", { address: C, hostname, createdAtMs: 0 });
+  const node = new Node().set(old, next, stranger),
+    reverse = `${B.split(".").reverse().join(".")}.in-addr.arpa`;
+  assert.deepEqual([node.ask(hostname), node.ask(hostname, B), node.ask(reverse)?.[0]], [[A], [B], next.id]);
+  node.set(next);
+  assert.deepEqual([node.ask(hostname), node.ask(next.id), node.ask(reverse)?.[0]], [[B], [B], hostname]);
+});

@@ -17,7 +17,8 @@ export interface Client {
 export class Zone {
   readonly book: AddressBook;
   readonly #byOwner: ReadonlyMap<string, NetworkMember[]>;
-  readonly #byId = new Map<string, NetworkMember>();
+  /** Members by their ids and default host names. During an update, a replica and its successor have the same host name. */
+  readonly #byHost = new Map<string, NetworkMember[]>();
   readonly #byName = new Map<string, NetworkMember[]>();
   readonly #byAddress = new Map<string, NetworkMember>();
 
@@ -28,7 +29,9 @@ export class Zone {
     this.book = new AddressBook(oldestFirst.flatMap(slotsOf), earlier);
     this.#byOwner = Map.groupBy(oldestFirst, ({ owner }) => owner);
     for (const member of oldestFirst) {
-      this.#byId.set(member.id, member);
+      for (const host of new Set([member.id, member.hostname ?? member.id])) {
+        this.#byHost.set(host, [...this.#byHost.get(host) ?? [], member]);
+      }
       for (const { address } of member.copies) this.#byAddress.set(address, member);
       for (const name of namesOf(member)) {
         // Nobody else may get the connections to `SERVICE.APPLICATION`.
@@ -48,8 +51,8 @@ export class Zone {
     for (const { name, network } of workloadNames(queried)) {
       const networks = client.member.networks.filter((each) => network === undefined || each === network);
       const isVisible = (member: NetworkMember) => member.networks.some((each) => networks.includes(each));
-      const identified = this.#byId.get(name);
-      if (identified !== undefined && isVisible(identified)) return realAddresses(client, [identified]);
+      const hosts = this.#byHost.get(name)?.filter(isVisible) ?? [];
+      if (hosts.length > 0) return realAddresses(client, [chooseHost(hosts, client.member)]);
       const circles = [
         (member: NetworkMember) => areRelated(member, client.member) && isVisible(member),
         ...networks.map((each) => (member: NetworkMember) => member.networks.includes(each)),
@@ -73,8 +76,9 @@ export class Zone {
     const member = this.#byAddress.get(address);
     if (member === undefined) return undefined;
     const names = namesOf(member).filter((name) => this.#byName.get(name)?.includes(member));
-    // Servers check that the name leads back to the address, which only the id does. glibc takes the first name, musl the last.
-    return [member.id, ...names, `${member.id}.${SEARCH_DOMAIN}`];
+    // Servers check that the name leads back to the address, so no other member may have it. glibc takes the first name, musl the last.
+    const { id, hostname = id } = member, host = this.#byHost.get(hostname)!.length === 1 ? hostname : id;
+    return [host, ...names, `${host}.${SEARCH_DOMAIN}`];
   }
 
   /** Returns where the virtual addresses lead for a caller. Omits those behind which nothing runs. */
@@ -114,6 +118,13 @@ export class Zone {
     });
     return [...isOwn ? [client.address] : [], ...new Set(addresses)];
   }
+}
+
+/** Returns the member to which a host name leads, of those that have it, oldest first. The caller's own application comes first. */
+function chooseHost(hosts: readonly NetworkMember[], caller: NetworkMember): NetworkMember {
+  if (hosts.includes(caller)) return caller;
+  const [first] = prefer(hosts, (member) => areRelated(member, caller));
+  return receivers(hosts.filter(({ owner }) => owner === first.owner), caller).at(0) ?? first;
 }
 
 function realAddresses(client: Client, members: readonly NetworkMember[]): string[] {

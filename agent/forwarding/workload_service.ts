@@ -22,7 +22,6 @@ import { clientName, forwarded, slotHolder } from "../rpc/principal.ts";
 import { streamProgress } from "../rpc/progress.ts";
 import type { ScheduleStates } from "../schedules/schedule_states.ts";
 import { parseArgs, parseEnv } from "../spec/container_options.ts";
-import { MAX_GRACE_MS } from "../spec/limits.ts";
 import { pullProgress, redactSpec, workloadState } from "../workloads/convert.ts";
 import { logOwner, type WorkloadManager } from "../workloads/manager.ts";
 import type { Workload } from "../workloads/workload.ts";
@@ -64,7 +63,7 @@ export class WorkloadApi {
     return {
       inspect: (request) => this.#inspect(request),
       restart: async ({ id, graceMs }) => {
-        await this.#options.manager.restart(id, { graceMs: graceMs && Math.min(graceMs, MAX_GRACE_MS) });
+        await this.#options.manager.restart(id, { graceMs });
         return {};
       },
       suspend: async ({ id, graceMs }) => {

@@ -40,7 +40,7 @@ export class SetMoves {
     const { locks, otherMembers } = this.#options;
     if (replica === undefined || otherMembers(replica).length === 0) return undefined;
     return await patiently(
-      () => locks.take(`sets/${replica.application}`, "a member is being moved"),
+      () => locks.take(setsLockKey(replica.application), "a member is being moved"),
       signal,
     );
   }
@@ -67,4 +67,9 @@ export class SetMoves {
       await setTimeout(POLL_MS, undefined, { signal });
     }
   }
+}
+
+/** Returns the key of the lock by which moves and restarts take turns to stop a replica of an application. */
+export function setsLockKey(application: string): string {
+  return `sets/${application}`;
 }

@@ -14,6 +14,7 @@ const COPIED = [
   "secret/",
   "registry/",
   "sent-folder/",
+  "app-hostnames/",
   "acme-account/",
   "domain-certificate/",
   "api-token/",

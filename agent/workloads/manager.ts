@@ -306,8 +306,10 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /** Restarts a workload in place by id or name; see {@linkcode restartWorkload}. */
-  restart(idOrName: string, options: { graceMs?: number } = {}): Promise<void> {
-    return restartWorkload(this.#context, this.get(idOrName), options);
+  restart(idOrName: string, { graceMs }: { graceMs?: number } = {}): Promise<void> {
+    return restartWorkload(this.#context, this.get(idOrName), {
+      graceMs: graceMs && Math.min(graceMs, MAX_GRACE_MS),
+    });
   }
 
   /** Stops the process of a workload until {@linkcode resume}; see {@linkcode suspendWorkload}. */

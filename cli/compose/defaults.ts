@@ -42,7 +42,6 @@ export function noteDefaults(services: readonly ReadService[], notes: Notes): vo
   }
   notes.addText(
     "unlike in Docker, by default setuid programs such as sudo have no effect, root lacks MKNOD, AUDIT_WRITE and SETFCAP, " +
-      "processes are limited to a share of the node's, restart makes new containers from the newest images, " +
-      "and anonymous volumes are used again after down",
+      "processes are limited to a share of the node's, and anonymous volumes are used again after down",
   );
 }

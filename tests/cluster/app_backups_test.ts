@@ -197,7 +197,7 @@ Deno.test("an application without volumes, or without a second node, is not back
   await Array.fromAsync(apps.deploy({ application }));
   await assert.rejects(apps.backup({ application: "shop" }), /Cannot back up "shop": it has no volumes/);
   n1.engine.declared.set("db:1", ["/data"]);
-  await Array.fromAsync(apps.restart({ application: "shop" }));
+  await Array.fromAsync(apps.deploy({ application, recreated: [application.services[0].name] }));
   await assert.rejects(apps.backup({ application: "shop" }), /no other node can be reached; .*offsite/);
   assert.deepEqual(n1.running.records.list("backup"), []);
 });

@@ -122,11 +122,9 @@ Deno.test("an application is deployed, updated and removed through any node", as
       (await first.list({})).applications[0].services.map(({ workloadIds }) => workloadIds[0]);
     const [web, db] = await ids();
     const restarted = await follow(second.restart({ application: "shop", service: "web" }));
-    assert.deepEqual(restarted.changes, ["web restart", "db keep"]);
-    await until("only web is replaced", async () => {
-      const now = await ids();
-      return now[0] !== web && now[1] === db;
-    });
+    assert.deepEqual([restarted.changes, restarted.problem], [[], ""]);
+    assert.match(restarted.steps.join(), /^web.1 restarting on n.,web.1 restarted on n.(,web[^,]*)*$/);
+    assert.deepEqual(await ids(), [web, db]);
     // The tag has another version now, but a rollback runs the one that ran.
     for (const { engine } of nodes) engine.digests.set("web:1", `sha256:${"1".repeat(64)}`);
     const back = await follow(third.rollback({ application: "shop", revision: 1n }));
@@ -137,7 +135,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
     await settled(["db:1", "web:1", "web:1"]);
     await assert.rejects(
       follow(third.rollback({ application: "shop", revision: 99n })),
-      /no revision 99, only 6, 5/,
+      /no revision 99, only 5, 4/,
     );
     await assert.rejects(
       follow(third.rollback({ application: "shop", revision: 1n })),
@@ -436,4 +434,34 @@ Deno.test("a service that stops first waits for the standbys of all replicas, an
   assert.deepEqual(running, [["web:1", "web:1"], ["web:1", "web:1"]]);
   assert.deepEqual(after.map((ids) => ids.length), before.map((ids) => ids.length));
   assert.deepEqual(nodes.map(({ engine }) => engine.fromStandby.toSorted()), after);
+});
+
+Deno.test("restart runs a completed job again, and ends at a replica that does not return", async () => {
+  await using cluster = await startNodes(["n1"]);
+  const [node] = cluster.nodes, { engine } = node, apps = clientOf(node, AppService);
+  engine.onExec = withoutShell();
+  const health = { test: ["CMD", "true"], retries: 1, intervalMs: 1_000 };
+  const dependsOn = [{ service: "job", condition: "completed", restart: true }];
+  const shop = application("shop", {
+    job: { image: "job:1", template: { restart: "on-failure" } },
+    web: { image: "web:1", replicas: 2, dependsOn, template: { health } },
+  });
+  const running = (service: string) =>
+    node.running.cluster.core.replicas("shop").map(({ workload }) => workload)
+      .filter(({ status, sourceRequest }) =>
+        status === "running" && sourceRequest!.replica!.service === service
+      )
+      .sort((a, b) => a.sourceRequest!.replica!.slot - b.sourceRequest!.replica!.slot);
+  const job = () => until("the job runs", () => running("job").at(0)?.id);
+  const deployed = follow(apps.deploy({ application: shop })), firstJob = await job();
+  await assert.rejects(follow(apps.restart({ application: "shop" })), /it is rolling out/);
+  engine.exit(firstJob, 0);
+  assert.equal((await deployed).problem, "");
+  const [first, second] = running("web").map(({ id }) => id);
+
+  engine.onExec = withoutShell((id) => ({ output: "", exitCode: Number(id === first) }));
+  const restarted = follow(apps.restart({ application: "shop", service: "job" }));
+  engine.exit(await job(), 0);
+  assert.match((await restarted).problem!, /^shop\/web.1: it is unhealthy/);
+  assert.deepEqual(running("web").map(({ id, restarts }) => [id, restarts]), [[first, 1], [second, 0]]);
 });

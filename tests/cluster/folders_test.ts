@@ -113,7 +113,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
       `db stays on ${home}, where its data in ${dir}/db is; it stops before its new version starts`,
     ]);
     await succeeds(apps.deploy(shop(db("2"))));
-    await succeeds(apps.restart({ application: "shop" }));
+    await succeeds(apps.deploy({ ...shop(db("2")), recreated: ["db"] }));
     await succeeds(apps.rollback({ application: "shop" }));
     await started("2", "2", "1");
     const [{ services }] = (await apps.list({})).applications;

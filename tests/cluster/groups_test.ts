@@ -344,6 +344,11 @@ Deno.test("a stateful set is spread over nodes, and is updated and drained one a
   // A member counts from its first health check on a node.
   const checked = new Set<string>();
   for (const [name, engine] of engines) {
+    const restart = engine.restart.bind(engine);
+    engine.restart = (id, options) => {
+      checked.delete(`${name} ${id}`);
+      return restart(id, options);
+    };
     engine.onExec = withoutShell((id) => {
       checked.add(`${name} ${id}`);
       return { output: "", exitCode: 0 };

@@ -44,12 +44,14 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
     assert.equal(await after(deploy({ env: ["A=1"] })), "0");
     assert.equal(questions, 0);
   });
-  await t.step("one node looks for a newer image, and restart takes it", async () => {
+  await t.step("one node looks for a newer image, which only a pull takes", async () => {
     await untilRecordsAgree(nodes);
     for (const { running } of nodes) await running.imageUpdates.check(new AbortController().signal);
     await until("it is shown", async () => (await web()).newerImage.endsWith("1"));
     assert.equal(questions, 1);
-    assert.equal(await after(apps.restart({ application })), "1");
+    assert.equal(await after(apps.restart({ application })), "0");
+    assert.equal(await after(deploy({ env: ["A=1"], request: { recreated: ["web"] } })), "0");
+    assert.equal(await after(deploy({ request: { pullPolicy: "always" } })), "1");
     assert.equal((await web()).newerImage, "");
   });
   await t.step("a pull takes effect with the next deploy, and a rollback lasts", async () => {
@@ -76,14 +78,17 @@ Deno.test("a moved tag reaches a service only when it is asked for", async (t) =
   });
   await t.step("the version outlasts a failed registry and a removal", async () => {
     latest = undefined;
-    assert.equal(await after(apps.restart({ application })), "4 web:latest is not updated: no answer");
+    assert.equal(
+      await after(deploy({ request: { pullPolicy: "always" } })),
+      "4 web:latest is not updated: no answer",
+    );
     await assert.rejects(apps.pull({ application, imageRef }), /no answer/);
     await Array.fromAsync(apps.remove({ application }));
     assert.equal(await after(deploy()), "4");
   });
   await t.step("a rollback outlasts a removal", async () => {
     latest = 5;
-    assert.equal(await after(apps.restart({ application })), "5");
+    assert.equal(await after(deploy({ request: { pullPolicy: "always" } })), "5");
     assert.equal(await after(apps.rollback({ application })), "4");
     await Array.fromAsync(apps.remove({ application }));
     assert.equal(await after(deploy()), "4");

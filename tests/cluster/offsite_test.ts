@@ -6,6 +6,7 @@ import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { startTarget, type TestTarget } from "../support/offsite_targets.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import { FIRST_BACKUP_MS } from "../../agent/backups/limits.ts";
+import { AppStore } from "../../agent/apps/app_store.ts";
 import { CertificateRecords } from "../../agent/certificates/certificate_records.ts";
 import { TargetRepository } from "../../agent/offsite/target_repository.ts";
 import { pem } from "../../agent/peer/certificate.ts";
@@ -108,6 +109,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
   const { id } = await lab.json(n2, "spawn single:1 --name single --node n2 --volume texts:/data");
   await lab.json(n1, "token create ann --role read");
   await lab.json(n1, "spawn job:1 --name yearly --schedule @yearly");
+  await new AppStore(n1.running.records).putHostnames("removed", { slot: "inherited" });
   await addCertificate(n1);
   await write(n1, "shop_db", "row 1");
   await write(n2, "shop_web", "upload");
@@ -204,6 +206,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.equal(new CertificateRecords(records).certificates().length, 1);
     assert.equal(new TextDecoder().decode(records.open(records.get("secret/password")!)), "s3cret");
     assert(records.get("secret/password")!.isSealed);
+    assert.deepEqual(new AppStore(records).hostnames("removed"), { slot: "inherited" });
     const announced: { restoredAt: string }[] = await lab.json(fresh, "volume list");
     assert.deepEqual(announced.map(({ restoredAt }) => restoredAt), [at, moment, first]);
     assert.match((await lab.cli(fresh, "apps shop")).out, new RegExp(`as of ${moment}`));

@@ -64,6 +64,24 @@ Deno.test("commands in a project's folder reach its services on all nodes", asyn
     assert.deepEqual([await running(), await ok("ps -q")], ["db:2 web:2", ids]);
     assert.equal(await ok("-p shop ps -q db", { cwd: "/" }), await ok("ps -q shop/db"));
   });
+  await t.step("restart keeps the containers, and their successors keep the host names", async () => {
+    const hostnames = async () => {
+      const listed: { id: string; node: string }[] = JSON.parse(await ok("ps --json"));
+      const specs = listed.map(({ id, node }) => nodes.find(({ name }) => name === node)!.engine.spec(id));
+      return new Set((await Promise.all(specs)).map(({ hostname }) => hostname));
+    };
+    const [ids, names] = [await ok("ps -q"), await hostnames()];
+    assert.equal(names.size, 2);
+    await ok("stop web");
+    assert.match(await ok("restart -t 1s web db"), /db.1: restarted.*web.1: restarting.*web.1: restarted/s);
+    assert.deepEqual([await running(), await ok("ps -q")], ["db:2 web:2", ids]);
+    assert.match(await ok("up --force-recreate web"), /^(?=.*web +recreate)(?=.*db +keep)/s);
+    assert.deepEqual(await hostnames(), names);
+    await ok("down");
+    await ok("up");
+    await ok("move db");
+    assert.deepEqual(await hostnames(), names);
+  });
   await t.step("a name of two kinds is refused with both spellings", async () => {
     const id = (await ok("spawn other:1 --name db -m 64m")).trim();
     assert.match(
@@ -117,6 +135,7 @@ Deno.test("commands in a project's folder reach its services on all nodes", asyn
       () => nodes[0].running.cluster.core.unreachable([lost.identity.nodeId]).length > 0,
     );
     assert.match(await ok("apps shop"), /^shop: stopped$/m);
+    assert.match((await cli("restart db")).err, /shop\/db.1: its node "n." is unreachable/);
     await ok("start db");
     assert.equal(await running(), "db:2");
     assert.doesNotMatch(await ok("apps shop"), new RegExp(id));

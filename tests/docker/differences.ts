@@ -50,12 +50,6 @@ export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
   note: "a completed service runs again only when it changes",
   covers: ({ fact, hypercore }) => fact === "data /data/runs" && hypercore === "run",
 }, {
-  note: "restart makes new containers from the newest images",
-  covers: ({ service, fact, docker, hypercore }, steps) =>
-    steps.some(({ command }) => command === "restart" || command === `restart ${service}`) &&
-    (fact === "starts of the container" && Number(hypercore) < Number(docker) ||
-      fact === "image" && hypercore > docker),
-}, {
   note: "anonymous volumes are used again after down",
   covers: ({ fact }, steps) =>
     fact.startsWith("data /declared/") &&

@@ -102,11 +102,15 @@ Deno.test("a rollback returns to the earlier version of an image that no registr
   await agent.load(busyboxImage({ text: "one" }), IMAGE);
   assert.equal((await agent.cli(["deploy"], { cwd })).code, 0);
   await agent.load(busyboxImage({ text: "two" }), IMAGE);
+  const hostname = await agent.ok("exec", "shop/web", "sh", "-c", "hostname | tee /kept");
   await agent.ok("restart", "shop/web");
+  assert.equal(await agent.ok("exec", "shop/web", "cat", "/kept", "/www/index.html"), `${hostname}one`);
+  assert.equal((await agent.cli(["deploy"], { cwd })).code, 0);
   await serves("two");
+  assert.equal(await agent.ok("exec", "shop/web", "hostname"), hostname);
   await agent.ok("rollback", "shop");
   await serves("one");
-  await t.step("a moved tag arrives by restart, and by pull and deploy", async () => {
+  await t.step("a moved tag arrives by pull and deploy, and not by restart", async () => {
     await using registry = await startRegistry();
     const push = (text: string) => registry.push(busyboxImage({ text }), "web:latest");
     const ok = async (command: string) => {
@@ -120,7 +124,7 @@ Deno.test("a rollback returns to the earlier version of an image that no registr
     await ok("deploy");
     await push("four");
     await agent.ok("restart", "shop");
-    assert.equal(await agent.ok("exec", "shop/web", "cat", "/www/index.html"), "four");
+    assert.equal(await agent.ok("exec", "shop/web", "cat", "/www/index.html"), "three");
     await push("five");
     assert.match(await ok("pull"), /web: pulled/);
     assert.match(await ok("apps"), /a newer .*web exists/);

@@ -16,7 +16,9 @@ ${MODULES.map((name) => `use ${name};`).join("\n")}
 
 my $RECORD_BYTES = 16;
 sub slurp { open(my $file, "<", $_[0]) or die "$_[0]: $!"; local $/; return scalar <$file> }
-my $process = "$ENV{HOSTNAME}-" . substr(slurp("/proc/sys/kernel/random/uuid"), 0, 6);
+# A replica has the host name of its predecessor. Its id is in the path from which that file is mounted.
+my ($id) = slurp("/proc/self/mountinfo") =~ m{/([0-9a-f]{12})/\S*hostname /etc/hostname } or die "no workload id";
+my $process = "$id-" . substr(slurp("/proc/sys/kernel/random/uuid"), 0, 6);
 my @logs = map {
   open(my $log, ">>", "$_/log") or die "$_/log: $!";
   open(my $dir, "<", $_) or die "$_: $!";

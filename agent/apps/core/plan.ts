@@ -54,7 +54,7 @@ function actionOf(
   if (after.replicaIds.length !== before.replicaIds.length || nodeIds(after) !== nodeIds(before)) {
     return "scale";
   }
-  if (after.replicaIds.some((id) => !before.replicaIds.includes(id))) return "restart";
+  if (after.replicaIds.some((id) => !before.replicaIds.includes(id))) return "recreate";
   return fields.length > 0 ? "configure" : "keep";
 }
 
@@ -158,7 +158,7 @@ export function earlierRevision(
   return revisions.find(({ key, value }) =>
     numberOf(key) < numberOf(serving.key) && !isFailed(key) &&
     changesBetween(declared(serving.value), declared(value)).some(({ action }) =>
-      !["keep", "restart"].includes(action)
+      !["keep", "recreate"].includes(action)
     )
   )?.value;
 }

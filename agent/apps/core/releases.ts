@@ -22,6 +22,8 @@ export interface ReleaseOptions {
   isUsable: (id: string) => boolean;
   /** Reports whether all replicas of a service must be replaced, even if the service is unchanged. */
   isRenewed?: (service: string) => boolean;
+  /** Whether services keep their replicas although a dependency with `restart` gets new ones. */
+  keepsDependents?: boolean;
   /** Returns a new workload id. */
   newId: () => string;
   /** The nodes for global services; none by default. */
@@ -43,7 +45,8 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
   );
   for (const service of inOrder(services)) {
     const isRenewed = options.isRenewed?.(service.name) === true ||
-      service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name));
+      (!options.keepsDependents &&
+        service.dependsOn.some(({ service: name, restart }) => restart && renewed.has(name)));
     const base = isRenewed ? undefined : baseOf(service, options.bases);
     const owner = releases.get(joinedService(service.template!) ?? "");
     const isUsable = (id: string | undefined, node?: ReplicaNode): id is string =>

@@ -45,7 +45,7 @@ function ends(bench: AppBench, phase: string, running: string[]): void {
   assert.deepEqual([bench.phase, bench.running], [phase, running], bench.log.join(", "));
 }
 
-Deno.test("a stateful set starts together, and is restarted and updated one at a time", () => {
+Deno.test("a stateful set starts together, and is recreated and updated one at a time", () => {
   const bench = deployed(members("etcd:voter"));
   bench.deploy(members("etcd:voter"), { isRenewed: () => true });
   ends(bench, "done", all("voter"));

@@ -311,8 +311,10 @@ export function replicaRequest(
   const declared = services.find((each) => each.service!.name === service.name)?.service ?? service;
   const sharers = services.map((release) => release.service!)
     .filter(({ name, template }) => name !== service.name && shareData(declared.template!, template!));
+  const hostname: string | undefined = release.hostnames[replica.id];
   return create(VmSpawnRequestSchema, {
     ...service.template!,
+    hostname: hostname ?? service.template!.hostname,
     imageDigest: imageDigest ?? service.template!.imageDigest,
     replica: create(ReplicaSchema, {
       application,
@@ -320,6 +322,7 @@ export function replicaRequest(
       slot,
       slotId: slotIdOf(application, replica),
       isGlobal: service.isGlobal,
+      hasDefaultHostname: hostname !== undefined,
       sticky: service.sticky,
       revision,
       sharers: sharers.map(({ name }) => name),

@@ -227,12 +227,12 @@ export class Failover implements RescheduleView {
     this.#context.note(lost.from, `Starting workload "${lost.id}" elsewhere, generation ${generation}`);
   }
 
-  /** Returns the complete request of a lost workload, with the digest of the image that it ran; undefined if this node has none. */
+  /** Returns the complete request of a lost workload, with its host name and the digest of its image; undefined if this node has none. */
   #requestOf(id: string): VmSpawnRequest | undefined {
     const best = this.#best(id);
     if (best === undefined) return undefined;
     const { copies, requests } = this.#context;
-    const { replica, imageDigest = "" } = best.state.sourceRequest ?? {};
+    const { replica, hostname, imageDigest = "" } = best.state.sourceRequest ?? {};
     const template = replica && requests.templateOf(replica.application, id);
     // The best copy's node may have failed before it stored the request that an earlier node still has.
     const stored = [best, ...copies.of(id)].values()
@@ -243,7 +243,12 @@ export class Failover implements RescheduleView {
     const preferred = isInRevision(best.state) ? template : undefined;
     const request = preferred ?? stored ?? completeRequest(best.state) ?? template;
     return request &&
-      create(VmSpawnRequestSchema, { ...request, replica, imageDigest: imageDigest || request.imageDigest });
+      create(VmSpawnRequestSchema, {
+        ...request,
+        replica,
+        hostname: hostname || request.hostname,
+        imageDigest: imageDigest || request.imageDigest,
+      });
   }
 
   #replan(): void {

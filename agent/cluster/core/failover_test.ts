@@ -73,13 +73,14 @@ Deno.test("rule 4e: a workload with secrets is rescheduled with its stored reque
 });
 
 Deno.test("rule 4e: a replica without volumes is rescheduled from its revision", () => {
-  const bench = cluster([withSecret({ replica })]);
+  const bench = cluster([withSecret({ replica, hostname: "0123456789ab" })]);
   bench.requests.templates.set(ID, spawnRequest({ env: ["KEY=template"] }));
   assert.deepEqual(stored(bench, "a"), []);
   fail(bench, "a");
   bench.advance(8_000);
   const [{ request }] = started(bench);
   assert.deepEqual([request.env, request.imageDigest, request.replica], [["KEY=template"], DIGEST, replica]);
+  assert.equal(request.hostname, "0123456789ab");
 });
 
 Deno.test("rule 4e: a replica whose request is not stored yet gets that of its revision", () => {

@@ -9,6 +9,8 @@ export interface NetworkMember {
   networks: readonly string[];
   /** Host names that it shares with the other replicas of its service, in lower case. */
   names: readonly string[];
+  /** Default host name of a replica, which its successors have too. It resolves like the id, and has the same form. */
+  hostname?: string;
   /** Application of a replica; empty for other workloads, like `service` and `revision`. */
   application: string;
   service: string;
@@ -134,6 +136,7 @@ export class NetworkPlan {
       id,
       networks,
       names: namesOf(request),
+      ...hasGeneratedHostname(request) && { hostname: request.hostname },
       application,
       service,
       revision,
@@ -152,9 +155,17 @@ function statusOf(state: Copy["state"]): MemberCopy["status"] {
   return state.status === "stopping" ? "stopping" : "down";
 }
 
-/** Returns a workload's name or the names of its service, then its aliases and its host name. */
-function namesOf({ name, aliases, hostname, replica }: VmSpawnRequest): string[] {
+/** Returns a workload's name or the names of its service, then its aliases and a host name that was chosen for it. */
+function namesOf(request: VmSpawnRequest): string[] {
+  const { name, aliases, replica } = request,
+    hostname = hasGeneratedHostname(request) ? "" : request.hostname;
   const own = replica === undefined ? [name] : [replica.service, `${replica.service}.${replica.application}`];
   const names = new Set([...own, ...aliases, hostname].map((each) => each.toLowerCase()));
   return [...names].filter((each) => each !== "" && each !== "localhost");
+}
+
+/** A replica that was a single workload has inherited the name of that, which is also the name of its service. */
+function hasGeneratedHostname({ hostname, replica }: VmSpawnRequest): boolean {
+  return replica?.hasDefaultHostname === true && hostname !== replica.service &&
+    /^[0-9a-f]{12}$/.test(hostname);
 }

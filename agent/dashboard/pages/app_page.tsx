@@ -165,14 +165,17 @@ function AppActions({ name }: { name: string }) {
       <ActionButton
         label="Restart"
         icon="restart"
-        title={`Replace all replicas of ${name}?`}
+        title={`Restart all replicas of ${name}?`}
         confirm="Restart"
         run={async (_form, { report, signal }) => {
           await follow(api.apps.restart({ application: name }, { signal }), report);
-          return `${name} has new replicas`;
+          return `${name} was restarted`;
         }}
       >
-        <p>New replicas start first, except where a volume or a folder of a node prevents it.</p>
+        <p>
+          They restart one at a time, and keep their files and images. A service with one replica is down
+          meanwhile. Keep this page open until the end.
+        </p>
       </ActionButton>
       <ActionButton
         label="Remove"

@@ -72,9 +72,9 @@ function volumeLines({ name, services }: AppState): string[] {
 }
 
 /** Returns a line for each service whose tag has moved in its registry. */
-function imageLines({ name, services }: AppState): string[] {
+function imageLines({ services }: AppState): string[] {
   return services.filter(({ newerImage }) => newerImage !== "").map((service) =>
-    `a newer ${service.image} exists; update with: hypercore restart ${name}/${service.name}`
+    `a newer ${service.image} exists; update in the project's folder with: hypercore up --pull always --no-deps ${service.name}`
   );
 }
 

@@ -166,7 +166,7 @@ Deno.test("remove prints each deleted volume, and each kept one with its command
   assert.deepEqual(json.volumes, [{ ...volumes[0], removeCommand }, volumes[1]]);
 });
 
-Deno.test("restart replaces the replicas of an application, and restarts a workload", async () => {
+Deno.test("restart takes applications, services, replicas and workloads", async () => {
   const calls: string[] = [];
   await using api = await serveFakeApi({
     apps: {

@@ -23,9 +23,7 @@ export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
 export function addLifecycleCommands(program: Command, io: Io, finish: Finish): void {
   targetCommand(program, "start").description("start what is stopped")
     .action(async (ids, options) => finish(await (await import("./restart.ts")).start(ids, options, io)));
-  targetCommand(program, "restart").description(
-    "replace the replicas of services; restart workloads in place",
-  )
+  targetCommand(program, "restart").description("restart in place, one replica at a time")
     .addOption(graceOption())
     .action(async (ids, options) => finish(await (await import("./restart.ts")).restart(ids, options, io)));
   targetCommand(program, "kill").description("stop at once until start, or send a signal")

@@ -1,25 +1,18 @@
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
 import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
-import { UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { stopTimeoutMs } from "./stop.ts";
 import { findTargets, perform, type TargetOptions } from "./targets.ts";
 import { warnOfUnsentEdits } from "./unsent_edits.ts";
 
-/** Runs `hypercore restart`: a rollout for applications and services, and a restart in place for workloads and single replicas. */
+/** Runs `hypercore restart`. Containers keep their files and images; the replicas of an application take turns. */
 export async function restart(given: readonly string[], options: TargetOptions, io: Io): Promise<number> {
   const targets = await findTargets(given, { verb: "restart", options, io });
   const { api } = targets, timeoutMs = stopTimeoutMs(options) + MAX_BOOT_MS;
-  if (options.grace !== undefined && targets.selections.length > 0) {
-    throw new UsageError("--grace is only for single workloads");
-  }
-  const selections = targets.selections.flatMap((each) =>
-    each.services.length === 0 ? each : each.services.map((service) => ({ ...each, services: [service] }))
-  );
-  const code = await perform({ ...targets, selections }, {
-    onServices: ({ application, services: [service] }, call) =>
-      api.client(AppService).restart({ application, service }, call),
+  const code = await perform(targets, {
+    onServices: ({ application, services: [service, ...furtherServices] }, call) =>
+      api.client(AppService).restart({ application, service, furtherServices, graceMs: options.grace }, call),
     async onWorkload(id) {
       await api.client(WorkloadService).restart({ id, graceMs: options.grace }, { timeoutMs });
     },
