@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs missing Debian packages without starting their services, and missing Deno and proto tools into .tools.
-# Usage: tools/setup.sh build|demo|test|machine|bench|quorums|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
+# Usage: tools/setup.sh build|demo|test|machine|bench|quorums|rabbitmq|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 
@@ -14,6 +14,7 @@ test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apa
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
 bench_packages="$run_packages nginx-light haproxy caddy wrk redis-server postgresql-15 $vm_packages"
 quorums_packages="$run_packages redis-server etcd-server etcd-client"
+rabbitmq_packages="$run_packages rabbitmq-server python3-minimal python3-pika"
 arm64_packages="qemu-user libc6-arm64-cross libgcc-s1-arm64-cross"
 
 guestbook_packages="busybox-static postgresql-15 python3-minimal python3-psycopg2"
@@ -21,7 +22,7 @@ queue_packages="busybox-static redis-server python3-minimal python3-redis"
 site_packages="busybox-static nginx-light"
 
 packages="" need_deno=no need_proto=no
-[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|test|machine|bench|quorums|arm64|guestbook|queue|site …"
+[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|test|machine|bench|quorums|rabbitmq|arm64|guestbook|queue|site …"
 for group in "$@"; do
   case $group in
     build) need_deno=yes ;;
@@ -30,6 +31,7 @@ for group in "$@"; do
     machine) packages+=" $machine_packages" need_deno=yes ;;
     bench) packages+=" $bench_packages" need_deno=yes ;;
     quorums) packages+=" $quorums_packages" need_deno=yes ;;
+    rabbitmq) packages+=" $rabbitmq_packages" need_deno=yes ;;
     arm64) packages+=" $arm64_packages" ;;
     guestbook) packages+=" $guestbook_packages" ;;
     queue) packages+=" $queue_packages" ;;
