@@ -139,7 +139,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
     );
     await assert.rejects(
       follow(third.rollback({ application: "shop", revision: 1n })),
-      /revision 6 serves already/,
+      /revision 5 serves already/,
     );
   });
 
