@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { HOST_PRIVILEGES, type HostPrivilege } from "../../runtime/allowlist.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { controlsMachine, needsHostUsers, needsUserNamespace } from "../../runtime/oci/capabilities.ts";
+import { controlsMachine, controlsNetwork, needsHostUsers, needsUserNamespace } from "../../runtime/oci/capabilities.ts";
 import { hasRole, type Principal } from "../rpc/principal.ts";
 
 /**
@@ -24,11 +24,11 @@ export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
   if (hasOwnKernel(runtime?.name ?? "")) return [];
   const sharesUsers = userns === "host" || networkMode === "host" || hostNamespaces.length > 0;
   const reliesOnOwnUsers = capAdd.some(needsUserNamespace) || seccomp !== "" || apparmor !== "";
+  const isPrivileged = privileged || unconfinedPaths || capAdd.some(controlsMachine) || (sharesUsers && reliesOnOwnUsers);
   const needs: Record<HostPrivilege, boolean> = {
-    "host-network": networkMode === "host" || hostNamespaces.includes("uts"),
+    "host-network": networkMode === "host" || hostNamespaces.includes("uts") || (sharesUsers && !isPrivileged && capAdd.some(controlsNetwork)),
     "host-pid": hostNamespaces.some((name) => name !== "uts"),
-    "privileged": privileged || unconfinedPaths || capAdd.some(controlsMachine) ||
-      (sharesUsers && reliesOnOwnUsers),
+    "privileged": isPrivileged,
   };
   return HOST_PRIVILEGES.filter((name) => needs[name]);
 }

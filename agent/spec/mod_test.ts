@@ -515,6 +515,8 @@ Deno.test("whatever controls a node needs its consent, and runs without a user n
     [{ capAdd: ["SYS_ADMIN"], userns: "host" }, "privileged"],
     [{ seccomp: "unconfined", userns: "host" }, "privileged"],
     [{ networkMode: "host", capAdd: ["NET_ADMIN"] }, "host-network"],
+    [{ userns: "host", capAdd: ["NET_ADMIN"] }, "host-network"],
+    [{ capAdd: ["NET_ADMIN"] }, ""],
     [{ networkMode: "host", apparmor: "unconfined" }, "host-network privileged"],
     [{ hostNamespaces: ["uts", "ipc"] }, "host-network host-pid"],
   ];

@@ -4,6 +4,7 @@
  * This file publishes the claim of this node, and moves the node to another subnet if it loses.
  */
 
+import { isIPv4 } from "node:net";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
@@ -98,7 +99,7 @@ export class Subnets {
   /** Reports whether an IPv4 address is in the subnet that {@linkcode of} returns for a node. */
   isAddressOf(nodeId: string, address: string): boolean {
     const subnet = this.of(nodeId);
-    return subnet !== undefined && overlaps(`${address}/32`, subnet);
+    return subnet !== undefined && isIPv4(address) && overlaps(`${address}/32`, subnet);
   }
 
   /** Reports whether an IPv4 address is in the subnet of any node. */

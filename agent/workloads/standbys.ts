@@ -5,6 +5,7 @@ import type { Allocation } from "./admission.ts";
 import type { WorkloadContext } from "./context.ts";
 import { MAX_STANDBYS, STANDBY_MS } from "../spec/limits.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
+import { checkSharing } from "./shared_namespaces.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 import { slotMounts } from "./workload_volumes.ts";
 import { containerSpec } from "./spawner.ts";
@@ -80,6 +81,7 @@ export class Standbys {
     const spec = parseSpawn(request, node);
     ledger.reserve(id, allocationOf(spec));
     onChange();
+    await checkSharing(this.#context, request, spec.mounts);
     await devices.check(spec);
     if (!isIncoming) await volumes.check(spec.mounts);
     const chosen = await policies.choose(request);

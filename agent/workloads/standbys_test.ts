@@ -64,6 +64,13 @@ Deno.test("rule 8: the number of standbys is limited, and they expire", async ()
   assert.deepEqual([engine.standbys.size, manager.usage, clock.pending], [0, NOTHING, []]);
 });
 
+Deno.test("a standby gets no host privilege that the node does not allow", async () => {
+  const { manager, engine } = await startManager();
+  await using _manager = manager;
+  assert.equal(await manager.standBy(request({ privileged: true }), { id }), false);
+  assert.equal(engine.standbys.size, 0);
+});
+
 Deno.test("a standby that fails or is canceled releases its memory", async () => {
   const { manager, engine, clock } = await startManager();
   await using _manager = manager;

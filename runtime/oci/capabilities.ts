@@ -21,7 +21,7 @@ export const CONTAINER_CAPABILITIES: readonly string[] = [
 
 const names = (text: string): readonly string[] => text.trim().split(/\s+/).map((name) => `CAP_${name}`);
 
-/** Non-default capabilities that are permitted with and without a user namespace, because they affect only the container. */
+/** Non-default capabilities that affect only the container; but see {@linkcode controlsNetwork}. */
 const NAMESPACED = names("IPC_OWNER NET_ADMIN NET_BROADCAST NET_RAW SETFCAP SYS_PTRACE");
 
 /** Capabilities that give control of the machine unless the container has a user namespace. */
@@ -91,6 +91,14 @@ export function needsUserNamespace(text: string): boolean {
   return NEEDS_USER_NAMESPACE.includes(fullName(text));
 }
 
+/**
+ * Reports whether a value of `--cap-add` is the capability that controls the node's network unless the container has a user namespace. The
+ * kernel grants it for all network namespaces that the container's user namespace owns.
+ */
+export function controlsNetwork(text: string): boolean {
+  return fullName(text) === "CAP_NET_ADMIN";
+}
+
 /** Reports whether a value of `--cap-add` is a capability that has no effect in a user namespace, and does not control the machine. */
 export function needsHostUsers(text: string): boolean {
   return NEEDS_HOST_USERS.includes(fullName(text));
@@ -128,7 +136,9 @@ function fullName(text: string): string {
 export function userNamespaceNeed(
   { capabilities, seccomp, appArmor }: SecurityOptions = {},
 ): string | undefined {
-  const name = capabilities?.find((each) => controlsMachine(each) || needsUserNamespace(each));
+  const name = capabilities?.find((each) =>
+    controlsMachine(each) || needsUserNamespace(each) || controlsNetwork(each)
+  );
   if (name !== undefined) return `capability ${name.slice("CAP_".length)}`;
   if (seccomp !== undefined) return "a seccomp profile of its own";
   return appArmor === undefined ? undefined : "an AppArmor profile of its own";

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { cdiChanges } from "./cdi.ts";
 import { deviceMounts, deviceRules, MAX_DEVICE_FILES } from "./devices.ts";
+import { DEFAULT_DEVICES } from "./spec.ts";
 
 const NO_NAMESPACE = { hasUserNamespace: false };
 
@@ -88,4 +89,8 @@ devices:
     { destination: "/a", type: "tmpfs", source: "tmpfs", options: ["nosuid", "nodev", "size=1m"] },
     { destination: "/b", type: "bind", source: "/b", options: ["bind", "nosuid", "nodev"] },
   ]);
+});
+
+Deno.test("the default devices of a container do not include the node's console", () => {
+  assert.equal(DEFAULT_DEVICES.some(({ major, minor }) => major === 5 && minor === 1), false);
 });

@@ -451,12 +451,12 @@ const READONLY_PATHS: readonly string[] = [
 ];
 
 /**
- * Permitted devices: null, zero, full, random, urandom, tty, console, ptmx, pts/*. These are the devices that
- * the runtime creates in /dev.
+ * Permitted devices: null, zero, full, random, urandom, tty, ptmx, pts/*. These are the devices that
+ * the runtime creates in /dev. A container's console is one of pts/*; the device 5:1 is the node's.
  */
 export const DEFAULT_DEVICES: SpecResources["devices"] = [
   { allow: false, access: "rwm" },
-  ...[[1, 3], [1, 5], [1, 7], [1, 8], [1, 9], [5, 0], [5, 1], [5, 2]].map(([major, minor]) => ({
+  ...[[1, 3], [1, 5], [1, 7], [1, 8], [1, 9], [5, 0], [5, 2]].map(([major, minor]) => ({
     allow: true,
     type: "c",
     major,
