@@ -28,8 +28,8 @@ export interface Rotation {
 /**
  * Rotates the gossip key in three steps: installs the new key on all members, makes it the primary, and removes all other keys. A
  * step starts only after every alive member has completed the previous one, so that alive members can always decrypt each other's
- * messages. To resume an incomplete rotation, call this function again with the same key. Absent members receive the new key ring
- * when they rejoin. Throws an Error if gossip is not encrypted.
+ * messages. To resume an incomplete rotation, call this function again with the same key. Absent members do not get the new key, and
+ * everyone with the old one can read it. Throws an Error if gossip is not encrypted.
  */
 export async function rotateKey(
   member: KeyHolder,

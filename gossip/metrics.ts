@@ -75,16 +75,6 @@ export function registerMetrics(registry: MetricsRegistry, core: SerfCore, trans
   for (const [key, [name, help]] of Object.entries(SERF_COUNTERS)) {
     registry.counter(`hypercore_gossip_${name}`, help, () => core.counters[key as keyof SerfCounters]);
   }
-  registry.counter(
-    "hypercore_gossip_rings_sealed_total",
-    "Key rings sealed for members that missed a rotation",
-    () => core.keys.sealed,
-  );
-  registry.counter(
-    "hypercore_gossip_rings_taken_total",
-    "Key rings taken over from others",
-    () => core.keys.taken,
-  );
   const gauge = (name: string, help: string, read: () => number) =>
     registry.gauge(`hypercore_gossip_${name}`, help, read);
   gauge("health_score", "Lifeguard's local health; 0 is healthy", () => memberlist.healthScore);

@@ -4,7 +4,6 @@
  * See docs/development/gossip.md for joining, encryption, limits and metrics.
  */
 
-import { reasonOf } from "../runtime/lib/errors.ts";
 import { type Log, silentLog } from "../runtime/lib/log.ts";
 import { Keyring } from "./codec/keyring.ts";
 import { LIMITS } from "./codec/limits.ts";
@@ -19,7 +18,7 @@ import {
   PROFILES,
 } from "./memberlist/config.ts";
 import type { MetricsRegistry } from "./metrics.ts";
-import { type KeyringExtras, readKeyring, readKeyringExtras, writeKeyring } from "./net/keyring_file.ts";
+import { readKeyring, writeKeyring } from "./net/keyring_file.ts";
 import { privateAddress } from "./net/private_address.ts";
 import type { Resolver } from "./net/resolve.ts";
 import { SnapshotFile } from "./net/snapshot_file.ts";
@@ -99,13 +98,11 @@ export async function createSerf(options: SerfOptions): Promise<Serf> {
   const { log = silentLog, clock = systemClock, random = systemRandom() } = options;
   const { keyringFile } = options;
   const keys = (keyringFile && await readKeyring(keyringFile)) || options.keys || [];
-  const extras = keyringFile === undefined ? undefined : await readExtras(keyringFile, log);
   const snapshot = options.snapshotFile === undefined
     ? undefined
     : await SnapshotFile.read(options.snapshotFile, { rejoinAfterLeave: options.rejoinAfterLeave });
   const config = memberlistConfig(options);
   const keyring = keys.length > 0 ? new Keyring(keys) : undefined;
-  if (extras) keyring?.retire(extras.retired);
 
   await using stack = new AsyncDisposableStack();
   const transport = stack.use(options.transport ?? SocketTransport.bind(options.bind));
@@ -118,7 +115,7 @@ export async function createSerf(options: SerfOptions): Promise<Serf> {
     memberlist: config,
     advertise: advertised(options, transport.local),
     tags: new Map(Object.entries(options.tags ?? {})),
-    keyMemory: extras,
+    keyChangeRefusal: options.keyChangeRefusal,
   });
   if (snapshot) core.resume(snapshot.replay.clocks);
   const file = snapshot && options.snapshotFile
@@ -132,16 +129,8 @@ export async function createSerf(options: SerfOptions): Promise<Serf> {
     })
     : undefined;
   const saveKeys = () => {
-    const memory = core.keys.memory;
-    if (keyringFile === undefined || keyring === undefined || memory === undefined) return;
-    writeKeyring(
-      keyringFile,
-      { keys: keyring.keys(), extras: { ...memory, retired: keyring.retired() } },
-      log,
-    );
+    if (keyringFile !== undefined && keyring !== undefined) writeKeyring(keyringFile, keyring.keys(), log);
   };
-  // Saved at the start too: other members store this node's public key, so the private one must survive a
-  // restart.
   saveKeys();
   const { metrics, resolver } = options;
   const serf = new Serf({
@@ -185,20 +174,6 @@ function formerMembers(alive: ReadonlyMap<string, string>, serf: Serf): Address[
     if (endpoint !== undefined) former.push({ name, endpoint });
   }
   return former;
-}
-
-/**
- * Reads the {@linkcode KeyringExtras} that are stored beside the key ring file. Returns undefined if they are missing or
- * unreadable; the caller then generates new ones.
- */
-async function readExtras(keyringFile: string, log: Log): Promise<KeyringExtras | undefined> {
-  try {
-    return await readKeyringExtras(keyringFile);
-  } catch (error) {
-    log.error("cannot read the data stored beside the key ring; creating it again", {
-      reason: reasonOf(error),
-    });
-  }
 }
 
 function memberlistConfig(options: SerfOptions): MemberlistConfig {
@@ -258,6 +233,11 @@ export interface SerfOptions {
    * precedence over `keys`.
    */
   keyringFile?: string;
+  /**
+   * If set, this node refuses the queries that install, use or remove a key, with this text as the error. For applications that
+   * distribute keys themselves; see {@linkcode Serf.replaceKeys}.
+   */
+  keyChangeRefusal?: string;
   /** Label of the cluster, equal on all members. Messages with another label are rejected. */
   label?: string;
   /** Whether to compress messages; true by default. */

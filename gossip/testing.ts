@@ -8,7 +8,6 @@ import type { Effect } from "./memberlist/context.ts";
 import { seededRandom } from "./random.ts";
 import { DEFAULT_SERF_CONFIG, type SerfConfig } from "./serf/config.ts";
 import type { SerfEvent } from "./serf/events.ts";
-import type { KeyMemory } from "./serf/key_queries.ts";
 import { SerfCore } from "./serf/serf_core.ts";
 
 /** In-memory network without latency, for unit tests of {@linkcode SerfCore}. */
@@ -31,7 +30,6 @@ export class Bench {
       serf?: Partial<SerfConfig>;
       keyring?: Keyring;
       label?: string;
-      keyMemory?: KeyMemory;
     } = {},
   ): SerfCore {
     const core = new SerfCore({
@@ -39,7 +37,6 @@ export class Bench {
       keyring: options.keyring,
       label: options.label,
       tags: new Map([["name", name]]),
-      keyMemory: options.keyMemory,
       serf: { ...DEFAULT_SERF_CONFIG, ...options.serf },
       advertise: new Endpoint(new Uint8Array([127, 0, 0, 1]), port),
       memberlist: {

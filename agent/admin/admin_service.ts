@@ -17,6 +17,7 @@ import type { NodeSummary } from "../cluster/core/reads.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import { addressText } from "../config.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { KEY_CHANGE_REFUSAL } from "../members/gossip_keys.ts";
 import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../members/join_address.ts";
 import { joinTokenText } from "../members/join_token.ts";
 import type { Mover } from "../moves/mover.ts";
@@ -249,8 +250,11 @@ async function manageKeys(options: AdminServiceOptions, { operation, key }: Mana
   if (operation !== "list" && operation !== "install" && operation !== "use" && operation !== "remove") {
     throw new RuntimeError(
       "invalid",
-      `Cannot accept operation "${operation.slice(0, 40)}": it is none of keys'`,
+      `Unknown key operation "${operation.slice(0, 40)}"; use show, list or rotate`,
     );
+  }
+  if (operation !== "list" && options.enrolled.isEnforced) {
+    throw new RuntimeError("precondition", `Cannot ${operation} a gossip key: ${KEY_CHANGE_REFUSAL}`);
   }
   const bytes = operation === "list" ? undefined : keyBytes(operation, key);
   if (operation === "remove") await checkHeld(membership, bytes!.toBase64());

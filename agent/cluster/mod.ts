@@ -14,6 +14,7 @@ import { HOST_ARCHITECTURE } from "../../runtime/image/platform.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { AgentConfig } from "../config.ts";
+import { KEY_CHANGE_REFUSAL } from "../members/gossip_keys.ts";
 import type { Members } from "../members/mod.ts";
 import type { PeerNetwork } from "../peer/network.ts";
 import { addSyncMetrics } from "../records/mod.ts";
@@ -177,6 +178,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
     },
     keys: members.gossipKeys,
     keyringFile: members.keyringFile,
+    keyChangeRefusal: enrolled.isEnforced ? KEY_CHANGE_REFUSAL : undefined,
     snapshotFile: `${dir}/${SNAPSHOT_FILE}`,
     knownAddresses: members.knownAddresses,
     // The original proves no id, so that of a member must not admit it.

@@ -43,6 +43,8 @@ export interface SerfMemberOptions {
   /** Gossip keys, the primary first; empty for no encryption. */
   keys: readonly Uint8Array[];
   keyringFile?: string;
+  /** If set, gossip cannot change the keys of this node, for this reason. */
+  keyChangeRefusal?: string;
   snapshotFile: string;
   /** Last known addresses of the other members, through which a restarted node rejoins the cluster. */
   knownAddresses?: readonly HostPort[];
@@ -116,6 +118,7 @@ export class SerfMember implements AsyncDisposable {
       tags: tagsOf(options),
       keys: options.keys,
       keyringFile: options.keyringFile,
+      keyChangeRefusal: options.keyChangeRefusal,
       snapshotFile: options.snapshotFile,
       knownAddresses: options.knownAddresses,
       rejoinAfterLeave: true,

@@ -1,4 +1,4 @@
-import { removeKeyringExtras } from "../../gossip/net/keyring_file.ts";
+import { rm } from "node:fs/promises";
 import { equalBytes } from "../../gossip/codec/text.ts";
 import { parseGossipKey } from "./join_address.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
@@ -8,6 +8,9 @@ import { makeDirectory, writeAtomically } from "../../runtime/lib/files.ts";
 export const KEYRING_FILE = "gossip.keyring";
 /** Length of a generated gossip key, bytes. */
 export const KEY_BYTES = 32;
+/** Why a cluster with enrolment refuses Serf's single steps of a key rotation. */
+export const KEY_CHANGE_REFUSAL =
+  'gossip would show the new key to everyone who has the old one; use "hypercore gossip keys rotate", which sends it only to members';
 
 const MAX_FILE_BYTES = 64 * 1024;
 
@@ -63,12 +66,10 @@ export async function hasGossipKeys(dataDir: string): Promise<boolean> {
   return await readRing(`${dataDir}/${KEYRING_FILE}`) !== undefined;
 }
 
-/**
- * Stores gossip keys that a member has sent, and returns them as a key ring. Forgets removed keys and absent nodes, with which a
- * revoked node could ask for the new keys.
- */
+/** Stores gossip keys that a member has sent, and returns them as a key ring. */
 export async function writeGossipKeys(dataDir: string, keys: Uint8Array[]): Promise<GossipKeys> {
-  await removeKeyringExtras(`${dataDir}/${KEYRING_FILE}`);
+  // Version 0.1.0 kept removed keys in this file. After a downgrade, a revoked node could ask for the new keys with them.
+  await rm(`${dataDir}/${KEYRING_FILE}.rejoin`, { force: true });
   await writeRing(dataDir, keys);
   return { keys, file: `${dataDir}/${KEYRING_FILE}`, isNew: false };
 }

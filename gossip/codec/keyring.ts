@@ -14,8 +14,6 @@ const BLOCK_BYTES = 16;
 export const ENCRYPTION_OVERHEAD = 1 + NONCE_BYTES + TAG_BYTES;
 /** Maximum number of keys in a ring. */
 export const MAX_KEYS = 32;
-/** Maximum number of retired (removed) keys that a ring stores. At the limit, the oldest is dropped. */
-export const MAX_RETIRED = 8;
 
 interface Entry {
   raw: Uint8Array;
@@ -28,8 +26,6 @@ export interface Opened {
   plaintext: Uint8Array;
   /** Key that decrypted the message. */
   key: Uint8Array;
-  /** Whether the key was removed from the ring. If so, the message must not be trusted. */
-  retired?: boolean;
 }
 
 /** Thrown when a key ring rejects a change. Responses to key queries contain the error message. */
@@ -40,13 +36,9 @@ export class KeyringError extends Error {
 /**
  * Key ring for gossip: encrypts with the primary key, decrypts with any. Implements memberlist's AES-GCM, encryption versions 0
  * (padded, decrypt only) and 1.
- *
- * Also stores removed keys, as retired keys, so that nodes that missed a key rotation can rejoin.
  */
 export class Keyring {
   #entries: Entry[] = [];
-  /** Retired keys, most recently removed first. Not used by default. */
-  #retired: Entry[] = [];
 
   /**
    * Creates a ring whose first key is the primary. Throws {@linkcode KeyringError} if there are no keys or more than
@@ -60,30 +52,6 @@ export class Keyring {
   /** Returns copies of the keys, the primary first. */
   keys(): Uint8Array[] {
     return this.#entries.map((entry) => entry.raw.slice());
-  }
-
-  /** Returns copies of the retired keys, most recently removed first. */
-  retired(): Uint8Array[] {
-    return this.#retired.map((entry) => entry.raw.slice());
-  }
-
-  /**
-   * Adds retired keys, for example those restored after a restart or received from another member. Ignores keys that are still in
-   * the ring.
-   */
-  retire(keys: readonly Uint8Array[]): void {
-    const known = (key: Uint8Array) => this.#retired.some((entry) => equalBytes(entry.raw, key));
-    if (keys.every(known)) return;
-    const [own, others] = [this.#retired, keys.filter((key) => !known(key)).map(toEntry)];
-    // The added keys are placed last: they count as older than the retired keys that are already stored.
-    this.#retired = [];
-    this.#retire([...own, ...others]);
-  }
-
-  #retire(entries: readonly Entry[]): void {
-    const gone = [...entries, ...this.#retired].filter((entry) => !this.has(entry.raw));
-    this.#retired = gone.filter((entry, i) => gone.findIndex(({ raw }) => equalBytes(raw, entry.raw)) === i)
-      .slice(0, MAX_RETIRED);
   }
 
   /** Key with which messages are encrypted. */
@@ -103,7 +71,6 @@ export class Keyring {
       throw new KeyringError(`the key ring holds ${MAX_KEYS} keys already`);
     }
     this.#entries.push(entry);
-    this.#retire([]);
   }
 
   /** Makes an installed key the primary. */
@@ -116,36 +83,22 @@ export class Keyring {
   /** Removes a key. Idempotent. Throws {@linkcode KeyringError} for the primary key. */
   remove(key: Uint8Array): void {
     if (equalBytes(key, this.primary)) throw new KeyringError("removing the primary key is not allowed");
-    this.#hold(this.#entries.filter((entry) => !equalBytes(entry.raw, key)));
+    this.#entries = this.#entries.filter((entry) => !equalBytes(entry.raw, key));
   }
 
   /** Replaces the whole ring; the first key becomes the primary. Changes nothing if a key is invalid. */
   replace(keys: readonly Uint8Array[]): void {
-    this.#hold(new Keyring(keys).#entries);
+    this.#entries = new Keyring(keys).#entries;
   }
 
-  /** Deletes the retired keys. Nodes that have no newer key cannot rejoin afterwards. */
-  forgetRetired(): void {
-    this.#retired = [];
-  }
-
-  #hold(entries: Entry[]): void {
-    const before = this.#entries;
-    this.#entries = entries;
-    this.#retire(before);
-  }
-
-  /**
-   * Encrypts a message with `key`, which may be a retired key. If `key` is absent or unknown, uses the primary key. `nonce`: 12
-   * random bytes.
-   */
+  /** Encrypts a message with `key`, or with the primary key if that is absent or unknown. `nonce`: 12 random bytes. */
   seal(
     plaintext: Uint8Array,
     options: { nonce: Uint8Array; aad?: Uint8Array; key?: Uint8Array },
   ): Uint8Array {
     const { key } = options;
     const isWanted = (candidate: Entry) => key !== undefined && equalBytes(candidate.raw, key);
-    const entry = this.#entries.find(isWanted) ?? this.#retired.find(isWanted) ?? this.#entries[0];
+    const entry = this.#entries.find(isWanted) ?? this.#entries[0];
     if (entry.cipher instanceof Gcm192) {
       const { body, tag } = entry.cipher.seal(plaintext, options);
       return concatBytes([VERSION_1, options.nonce, body, tag]);
@@ -157,25 +110,15 @@ export class Keyring {
     return concatBytes([VERSION_1, options.nonce, body, last, cipher.getAuthTag()]);
   }
 
-  /**
-   * Decrypts a message with any key of the ring. Returns undefined if no key matches or the message is malformed. If
-   * `options.retired` is set, also tries the retired keys, and marks the result as `retired` if one of them matches.
-   */
-  open(sealed: Uint8Array, options: { aad?: Uint8Array; retired?: boolean } = {}): Opened | undefined {
+  /** Decrypts a message with any key of the ring. Returns undefined if no key matches or the message is malformed. */
+  open(sealed: Uint8Array, options: { aad?: Uint8Array } = {}): Opened | undefined {
     const version = sealed[0];
     if (version > 1) return undefined;
     if (sealed.length < (version === 1 ? ENCRYPTION_OVERHEAD : ENCRYPTION_OVERHEAD + BLOCK_BYTES)) {
       return undefined;
     }
-    const opened = this.#openAny(this.#entries, sealed, options.aad);
-    if (opened !== undefined || !options.retired) return opened;
-    const late = this.#openAny(this.#retired, sealed, options.aad);
-    return late && { ...late, retired: true };
-  }
-
-  #openAny(entries: readonly Entry[], sealed: Uint8Array, aad: Uint8Array | undefined): Opened | undefined {
-    for (const entry of entries) {
-      const plaintext = this.#openWith(entry, sealed, aad);
+    for (const entry of this.#entries) {
+      const plaintext = this.#openWith(entry, sealed, options.aad);
       if (plaintext === undefined) continue;
       const message = sealed[0] === 1 ? plaintext : unpad(plaintext);
       return message && { plaintext: message, key: entry.raw };

@@ -35,11 +35,7 @@ export const LIMITS = {
   filters: 64,
   /** Maximum number of node names in a query filter. */
   filterNodes: 65_536,
-  /** Maximum size of an encrypted key ring in a push/pull. */
-  sealedRingBytes: 4 * 1024,
-  /** Maximum number of absent members' public keys in a push/pull. */
-  absentKeys: 4 * 1024,
-  /** Maximum number of keys in a key response or a key ring. */
+  /** Maximum number of keys in a key response. */
   keys: 1_024,
   /** Maximum number of tags of a node. In practice, `metaBytes` permits fewer. */
   tags: 512,

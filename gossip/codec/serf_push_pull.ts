@@ -2,10 +2,7 @@ import { DecodeError } from "./error.ts";
 import { LIMITS } from "./limits.ts";
 import type { MsgpackReader } from "./msgpack_reader.ts";
 import { MsgpackWriter } from "./msgpack_writer.ts";
-import { MAX_TIME, SerfType } from "./serf_messages.ts";
-
-/** Length of an X25519 private or public key, bytes. */
-export const X25519_BYTES = 32;
+import { SerfType } from "./serf_messages.ts";
 
 /** User events with the same Lamport time. */
 export interface EventSlot {
@@ -26,19 +23,6 @@ export interface KnownSlots {
   passed(ltime: number): void;
 }
 
-/**
- * Key ring that Hypercore members exchange in push/pulls, so that a member that missed a key rotation receives the new
- * keys. Stock Serf agents ignore it.
- */
-export interface KeyringState {
-  /** Increases with each key operation; the ring with the higher version wins. */
-  version: number;
-  /** Raw keys, the primary first. */
-  keys: Uint8Array[];
-  /** Removed keys, the latest first. A member that missed the rotation may still use one of them. */
-  retired: Uint8Array[];
-}
-
 /** Serf's part of a push/pull, in which two nodes exchange their full states. */
 export interface SerfPushPull {
   ltime: number;
@@ -47,16 +31,6 @@ export interface SerfPushPull {
   eventLTime: number;
   events: EventSlot[];
   queryLTime: number;
-  keyring?: KeyringState;
-  /**
-   * Name of the sender, set by Hypercore members only. If the sender has missed a key rotation, the receiver uses the name to look
-   * up the sender's public key.
-   */
-  from?: string;
-  /** Key ring, encrypted for the receiver of the push/pull. */
-  sealedRing?: Uint8Array;
-  /** Public keys of absent members, so that a key ring can be encrypted for them when they return. */
-  absentKeys: [node: string, publicKey: Uint8Array][];
 }
 
 export function emptySerfPushPull(): SerfPushPull {
@@ -67,7 +41,6 @@ export function emptySerfPushPull(): SerfPushPull {
     eventLTime: 0,
     events: [],
     queryLTime: 0,
-    absentKeys: [],
   };
 }
 
@@ -78,23 +51,13 @@ const TIME_BYTES = 24;
 
 /** Encodes Serf's part of a push/pull, with its type byte. */
 export function encodeSerfPushPull(message: SerfPushPull): Uint8Array {
-  const { keyring, from, sealedRing, absentKeys } = message;
-  const ours = (absentKeys.length > 0 ? 1 : 0) + (keyring ? 1 : 0) + (from === undefined ? 0 : 1) +
-    (sealedRing ? 1 : 0);
-  const out = new MsgpackWriter(expectedBytes(message)).byte(SerfType.pushPull).map(6 + ours);
+  const out = new MsgpackWriter(expectedBytes(message)).byte(SerfType.pushPull).map(6);
   out.string("EventLTime").int(message.eventLTime).string("Events");
   if (message.events.length === 0) out.nil();
   else {
     out.array(message.events.length);
     for (const slot of message.events) writeSlot(out, slot);
   }
-  if (absentKeys.length > 0) {
-    out.string("HypercoreDoors").map(absentKeys.length);
-    for (const [node, publicKey] of absentKeys) out.string(node).bytes(publicKey);
-  }
-  if (from !== undefined) out.string("HypercoreFrom").string(from);
-  if (keyring !== undefined) writeKeyring(out.string("HypercoreKeys"), keyring);
-  if (sealedRing !== undefined) out.string("HypercoreRing").bytes(sealedRing);
   out.string("LTime").int(message.ltime).string("LeftMembers").array(message.leftMembers.length);
   for (const name of message.leftMembers) out.string(name);
   out.string("QueryLTime").int(message.queryLTime).string("StatusLTimes").map(message.statusLTimes.length);
@@ -151,26 +114,6 @@ export function decodeSerfPushPull(reader: MsgpackReader, known?: KnownSlots): S
         }
         break;
       }
-      case "HypercoreDoors": {
-        const count = reader.map();
-        for (let i = 0; i < count; i++) {
-          const node = readName(reader);
-          const publicKey = reader.copy(X25519_BYTES);
-          if (node !== undefined && publicKey !== undefined && i < LIMITS.absentKeys) {
-            message.absentKeys.push([node, publicKey]);
-          }
-        }
-        break;
-      }
-      case "HypercoreFrom":
-        message.from = reader.string();
-        break;
-      case "HypercoreRing":
-        message.sealedRing = reader.copy(LIMITS.sealedRingBytes);
-        break;
-      case "HypercoreKeys":
-        message.keyring = readKeyring(reader);
-        break;
       default:
         reader.skip();
     }
@@ -235,34 +178,4 @@ function readEvent(reader: MsgpackReader): { name: string; payload: Uint8Array |
     else reader.skip();
   }
   return event;
-}
-
-/** Appends an encoded key ring to `out`. */
-export function writeKeyring(out: MsgpackWriter, keyring: KeyringState): void {
-  out.map(3).string("Keys").array(keyring.keys.length);
-  for (const key of keyring.keys) out.bytes(key);
-  out.string("Retired").array(keyring.retired.length);
-  for (const key of keyring.retired) out.bytes(key);
-  out.string("Version").int(keyring.version);
-}
-
-/** Decodes a key ring. Throws {@linkcode DecodeError}. */
-export function readKeyring(reader: MsgpackReader): KeyringState {
-  const keyring: KeyringState = { version: 0, keys: [], retired: [] };
-  for (let entries = reader.map(); entries > 0; entries--) {
-    const field = reader.string();
-    if (field === "Version") keyring.version = reader.uint(MAX_TIME);
-    else if (field === "Keys") readKeys(reader, keyring.keys);
-    else if (field === "Retired") readKeys(reader, keyring.retired);
-    else reader.skip();
-  }
-  return keyring;
-}
-
-function readKeys(reader: MsgpackReader, into: Uint8Array[]): void {
-  const count = reader.array(LIMITS.keys) ?? 0;
-  for (let i = 0; i < count; i++) {
-    const key = reader.copy(32);
-    if (key !== undefined) into.push(key);
-  }
 }

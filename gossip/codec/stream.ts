@@ -23,8 +23,6 @@ export type StreamMessage =
   & {
     /** Key that the message was encrypted with. */
     key?: Uint8Array;
-    /** Whether the key was removed from the ring. If so, the message must not be trusted. */
-    retired?: boolean;
   };
 
 const FRAME_HEAD = 5;
@@ -124,13 +122,12 @@ export class StreamCodec {
     }
     if (bytes.length < FRAME_HEAD + length) return undefined;
     const aad = concatBytes([bytes.subarray(0, FRAME_HEAD), this.#labelHeader.subarray(2)]);
-    const opened = keyring.open(bytes.subarray(FRAME_HEAD, FRAME_HEAD + length), { aad, retired: true });
+    const opened = keyring.open(bytes.subarray(FRAME_HEAD, FRAME_HEAD + length), { aad });
     if (opened === undefined) {
       throw new DecodeError("stream", "no key of the ring opens it", { sealed: true });
     }
     if (opened.plaintext.length === 0) throw new DecodeError("stream", "it holds no message");
-    const { key, retired } = opened;
-    return { ...this.#decode(opened.plaintext), key, ...(retired ? { retired } : {}) };
+    return { ...this.#decode(opened.plaintext), key: opened.key };
   }
 
   #decode(message: Uint8Array): StreamMessage {

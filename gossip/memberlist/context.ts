@@ -39,15 +39,8 @@ export interface Delegate {
    */
   userMessage(bytes: Uint8Array, start: number, end: number): void;
   localState(join: boolean): Uint8Array;
-  /**
-   * Merges a peer's state. `byRetiredKey`: the state was encrypted with a removed key. Returns true if the state contained new
-   * gossip keys. The caller then retries the join with the new keys.
-   */
-  mergeRemoteState(state: Uint8Array, options: { join: boolean; byRetiredKey: boolean }): boolean;
-  /** Returns the Serf state for a join attempt that is encrypted with a removed key. It contains only this node's name. */
-  rejoin(): Uint8Array;
-  /** Returns the response to a join attempt that was encrypted with a removed key; undefined to reject the attempt. */
-  answerRejoin(state: Uint8Array): Uint8Array | undefined;
+  /** Merges a peer's state. `join`: whether the push/pull is part of a join. */
+  mergeRemoteState(state: Uint8Array, options: { join: boolean }): void;
   /** Appends as many queued Serf messages to `into` as fit, each with its type byte. Returns the bytes used. */
   broadcasts(options: PickOptions, into: Uint8Array[]): number;
   /** Returns the number of queued Serf messages, and whether any of them has not been transmitted yet. */

@@ -8,7 +8,7 @@ import { StreamCodec, type StreamMessage } from "../codec/stream.ts";
 import { type Alive, MessageType, NodeState, type PushPullNode } from "../codec/types.ts";
 import type { Endpoint } from "../endpoint.ts";
 import { TimerHeap } from "../timers.ts";
-import { AntiEntropy, Exchanges, type MergeResult } from "./exchanges.ts";
+import { AntiEntropy, Exchanges } from "./exchanges.ts";
 import {
   Awareness,
   type Context,
@@ -240,7 +240,6 @@ export class Memberlist {
   receiveStream(nowMs: number, id: number, message: StreamMessage): void {
     this.#ctx.nowMs = nowMs;
     this.#ctx.counters.streamsServed++;
-    if (message.retired) return this.#answerRejoin(id, message);
     switch (message.kind) {
       case "pushPull": {
         const own = this.#localPushPull(message.message.join);
@@ -257,21 +256,6 @@ export class Memberlist {
       case "err":
         return this.#streams.answer(id);
     }
-  }
-
-  /**
-   * Responds to a message that was encrypted with a removed key. Does not merge the sender's state. The response contains only the
-   * key ring, encrypted for the sender.
-   */
-  #answerRejoin(id: number, message: StreamMessage): void {
-    const { delegate } = this.#ctx;
-    const userState = message.kind === "pushPull"
-      ? delegate.answerRejoin(message.message.userState)
-      : undefined;
-    if (userState === undefined) {
-      return this.#streams.answerBad(id, new DecodeError("stream", "no key of the ring opens it"));
-    }
-    this.#streams.answer(id, encodePushPull({ join: false, nodes: [], userState }), message.key);
   }
 
   /** Responds to an accepted stream that could not be decoded. */
@@ -363,26 +347,22 @@ export class Memberlist {
     return { join, nodes, userState: this.#ctx.delegate.localState(join) };
   }
 
-  #merge(
-    remote: PushPull,
-    options: { byRetiredKey: boolean; answered?: boolean } = { byRetiredKey: false },
-  ): MergeResult {
+  #merge(remote: PushPull, { answered } = { answered: false }): string | undefined {
     const { counters, delegate } = this.#ctx;
     counters.pushPulls++;
     const conflict = versionConflict(remote.nodes, this.nodes());
     if (conflict !== undefined) {
       counters.mergesRefused++;
-      return { error: conflict };
+      return conflict;
     }
-    const { byRetiredKey, answered } = options;
-    this.#membership.merge(remote.nodes, { answered: answered ?? false });
-    if (remote.userState.length === 0) return {};
+    this.#membership.merge(remote.nodes, { answered });
+    if (remote.userState.length === 0) return undefined;
     try {
-      return { renewed: delegate.mergeRemoteState(remote.userState, { join: remote.join, byRetiredKey }) };
+      delegate.mergeRemoteState(remote.userState, { join: remote.join });
     } catch (error) {
       if (!(error instanceof DecodeError)) throw error;
       counters.streamsFailed++;
-      return { error: error.message };
+      return error.message;
     }
   }
 }

@@ -29,10 +29,6 @@ export interface MembersOptions {
   emit(event: MemberEvent): void;
   /** Broadcasts a join intent with a higher Lamport time, to refute a newer intent about this node. */
   contradict(): void;
-  /** Called when a node joins or rejoins. */
-  arrived(name: string): void;
-  /** Called when a forced leave with `prune` removes a member. */
-  pruned(name: string): void;
   /** Calls `run` after a delay that gives a leaving member time to complete its leave. */
   later(run: () => void): void;
 }
@@ -104,7 +100,6 @@ export class Members {
       this.#left.delete(member);
     }
     member.goneMs = 0;
-    this.#options.arrived(node.name);
     this.#emit("member-join", member);
   }
 
@@ -144,7 +139,6 @@ export class Members {
     member.statusLTime = intent.ltime;
     if (member.status === MemberStatus.leaving) {
       member.status = MemberStatus.alive;
-      this.#options.arrived(member.name);
       // Users of events may have seen the member as leaving, and would otherwise never learn of its return.
       this.#emit("member-update", member);
     }
@@ -169,7 +163,7 @@ export class Members {
       this.#left.add(member);
       this.#emit("member-leave", member);
     }
-    if (intent.prune) this.#prune(member);
+    if (intent.prune) this.#eraseOnceGone(member);
     return true;
   }
 
@@ -183,11 +177,6 @@ export class Members {
   /** Reports whether this node must refute an intent: the intent is about this node, and this node is not leaving. */
   #concernsThisNode({ node }: JoinIntent): boolean {
     return node === this.#options.selfName && !this.leaving;
-  }
-
-  #prune(member: Member): void {
-    this.#options.pruned(member.name);
-    this.#eraseOnceGone(member);
   }
 
   /**

@@ -315,7 +315,7 @@ export class Queries {
     const { config, keys } = this.#options;
     // Leaves space for the other fields of the response.
     const limit = config.queryResponseSizeLimit - 64 - this.#options.memberlist.self.name.length;
-    const payload = keys.handle(operation, { payload: query.payload ?? NO_BYTES, ltime: query.ltime, limit });
+    const payload = keys.handle(operation, { payload: query.payload ?? NO_BYTES, limit });
     this.#send(query, { flags: 0, payload });
   }
 

@@ -17,7 +17,7 @@ import { newSerfCounters, type SerfCounters } from "./counters.ts";
 import { CoordinateClient } from "./coordinates.ts";
 import type { SerfEvent } from "./events.ts";
 import { Inbox } from "./inbox.ts";
-import { KeyManager, type KeyMemory } from "./key_queries.ts";
+import { KeyManager } from "./key_queries.ts";
 import { Leaver } from "./leaver.ts";
 import { Member, type MemberInfo, MemberStatus } from "./member.ts";
 import { Members } from "./members.ts";
@@ -32,9 +32,9 @@ export interface SerfCoreOptions extends WrapOptions {
   serf: SerfConfig;
   memberlist: MemberlistConfig;
   advertise: Endpoint;
-  /** This node's tags. If gossip is encrypted, the node's public key is added to them. */
   tags?: Tags;
-  keyMemory?: KeyMemory;
+  /** See `SerfOptions.keyChangeRefusal`. */
+  keyChangeRefusal?: string;
   events?: EventCache;
 }
 
@@ -74,10 +74,7 @@ export class SerfCore {
     const { name } = options.memberlist;
     const keys = this.keys = new KeyManager({
       keyring: options.keyring,
-      memory: options.keyMemory,
-      random,
-      remembered: this.#config.rememberedPeers,
-      failed: () => this.members.failed,
+      changeRefusal: options.keyChangeRefusal,
       changed: (keys) => emit({ kind: "keyring", keys }),
     });
     this.members = new Members({
@@ -85,14 +82,12 @@ export class SerfCore {
       table: () => this.memberlist.table,
       emit,
       contradict: () => this.#announce(),
-      arrived: (name) => keys.arrived(name),
-      pruned: (name) => keys.forget(name),
       later: (run) => {
         const delayMs = this.#config.broadcastTimeoutMs + this.#config.leavePropagateDelayMs;
         this.memberlist.timers.set(this.memberlist.nowMs + delayMs, run);
       },
     });
-    const meta = options.tags ? encodeTags(keys.withPublicKey(options.tags)) : options.memberlist.meta;
+    const meta = options.tags ? encodeTags(options.tags) : options.memberlist.meta;
     this.memberlist = new Memberlist({
       config: { ...options.memberlist, meta },
       advertise: options.advertise,
@@ -152,13 +147,11 @@ export class SerfCore {
   }
 
   #createSync({ strings }: AliveCache): PushPullState {
-    const { events, memberlist, verifyOutgoing } = this.#options;
+    const { events, memberlist } = this.#options;
     return new PushPullState({
       members: this.members,
       userEvents: this.#userEvents,
       queryLog: this.queries.log,
-      keys: this.keys,
-      sendKeys: verifyOutgoing !== false,
       selfName: memberlist.name,
       strings,
       takeUserEvent: (event) => this.#inbox.takeUserEvent({ message: events?.shared(event) ?? event }),
@@ -209,7 +202,6 @@ export class SerfCore {
       unansweredQueries: this.queries.unanswered,
       coordinates: this.coordinates.size,
       rememberedPeers: this.#reconnector.remembered,
-      rememberedKeys: this.keys.remembered,
     };
   }
 
@@ -302,7 +294,7 @@ export class SerfCore {
   /** Replaces this node's tags. Throws RangeError if they are too large. */
   setTags(nowMs: number, tags: Tags): void {
     this.memberlist.tick(nowMs);
-    this.memberlist.updateMeta(encodeTags(this.keys.withPublicKey(tags)));
+    this.memberlist.updateMeta(encodeTags(tags));
   }
 
   /** Sends a user event to all members, this one included. Throws {@linkcode SerfError} if it is too long. */
@@ -385,10 +377,7 @@ export class SerfCore {
       reconnectTimeoutMs: this.#config.reconnectTimeoutMs,
       tombstoneTimeoutMs: this.#config.tombstoneTimeoutMs,
       intentTimeoutMs: this.#config.recentIntentTimeoutMs,
-      forgotten: (member) => {
-        this.#reconnector.remember(member);
-        this.keys.remember(member);
-      },
+      forgotten: (member) => this.#reconnector.remember(member),
     });
   }
 
@@ -416,8 +405,6 @@ export class SerfCore {
       localState: () => this.#sync.local(),
       mergeRemoteState: (state, merging) =>
         this.#sync.merge(state, { ...merging, nowMs: this.memberlist.nowMs }),
-      rejoin: () => this.#sync.rejoin(),
-      answerRejoin: (state) => this.#sync.answerRejoin(state, this.memberlist.nowMs),
       broadcasts: (options: PickOptions, into: Uint8Array[]) => this.#broadcasts.pick(options, into),
       queued: () => this.#broadcasts.queued(),
       ackPayload: () => this.#config.coordinates ? this.coordinates.payload() : undefined,

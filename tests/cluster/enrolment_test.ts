@@ -26,9 +26,7 @@ import { openRecords } from "../../agent/records/mod.ts";
 import type { RecordStore } from "../../agent/records/records.ts";
 import { memoryStore } from "../../agent/records/testing.ts";
 import { toWire } from "../../agent/records/wire.ts";
-import { publicOf } from "../../gossip/codec/sealed_ring.ts";
 import { createSerf } from "../../gossip/mod.ts";
-import { readKeyringExtras, writeKeyring } from "../../gossip/net/keyring_file.ts";
 import type { Resolver } from "../../gossip/net/resolve.ts";
 import { JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";
 import { MemberRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
@@ -380,21 +378,13 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       log: silentLog,
     });
     await stored.put("member/smuggled", new Uint8Array());
-    // And by gossip of a removed key and of an absent node, with which that node could ask for the current keys.
-    const [removed, secret] = [2, 3].map((byte) => new Uint8Array(32).fill(byte));
-    const [ofN4, ofGhost] = ["n4", "n3"].map((name) => `${kept.get(name)!.config!.dataDir}/${KEYRING_FILE}`);
-    const told = { retired: [removed], absentKeys: new Map([["ghost", publicOf(secret)]]) };
-    writeKeyring(ofN4, { keys: [KEY], extras: { ...(await readKeyringExtras(ofN4))!, ...told } }, silentLog);
-    const extras = { version: 0, secret, retired: [], absentKeys: new Map() };
-    writeKeyring(ofGhost, { keys: [removed], extras }, silentLog);
+    const removedKeys = `${kept.get("n4")!.config!.dataDir}/${KEYRING_FILE}.rejoin`;
+    await Deno.writeTextFile(removedKeys, "{}");
     const again = await restart("n4");
-    await using ghost = await createSerf({
-      name: "ghost",
-      bind: TEST_CONFIG.cluster.bind,
-      keyringFile: ofGhost,
-    });
+    await assert.rejects(Deno.stat(removedKeys), Deno.errors.NotFound, "what version 0.1.0 kept is gone");
+    await using ghost = await createSerf({ name: "ghost", bind: TEST_CONFIG.cluster.bind, keys: [KEY] });
     await ghost.join([`127.0.0.1:${locate(again).port}`]).catch(() => {}); // refused
-    assert.deepEqual(ghost.keys(), [removed]);
+    assert.deepEqual(ghost.keys(), [KEY]);
     assert.equal(again.running.records.get("member/smuggled"), undefined);
     await until("they see each other", () => [n1, n2, again].every((node) => alive(node) === "n1,n2,n4"));
     assert(again.running.records.get(`denied/${idOf(n3)}`) !== undefined);

@@ -182,6 +182,24 @@ Deno.test("rule 9c: gossip of nodes that are not enrolled has no effect unless a
   }));
 });
 
+Deno.test("with enrolment, neither the API nor gossip installs, uses or removes a key", async () => {
+  await using cluster = await startNodes(["n1"], () => ({ isEnrolled: true, cluster: { key: KEY } }));
+  const [n1] = cluster.nodes, fresh = new Uint8Array(32).fill(2);
+  await using stranger = await joinWithKey(n1, "stranger");
+  for (const operation of ["install", "use", "remove"]) {
+    await assert.rejects(
+      n1.call("hypercore.v1.ClusterAdminService/ManageKeys", { operation, key: fresh.toBase64() }),
+      /failed_precondition: .* "hypercore gossip keys rotate"/,
+    );
+  }
+  assert.deepEqual(stranger.keys(), [KEY]);
+  for (const step of ["installKey", "removeKey", "useKey"] as const) {
+    const { errors } = await stranger[step](fresh, { timeoutMs: DEADLINE_MS });
+    assert.match(errors.get("n1") ?? "", /gossip keys rotate/);
+    assert.deepEqual(n1.running.cluster.membership.keys, [KEY]);
+  }
+});
+
 Deno.test("the gossip key does not make a node that runs the original out of a member", async () => {
   await using cluster = await startNodes(["n1"], () => ({ isEnrolled: true, cluster: { key: KEY } }));
   const [n1] = cluster.nodes;

@@ -326,50 +326,19 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
 
   await step(
     test,
-    "keys are installed, used and removed in the whole cluster without an interruption",
+    "the key is rotated in the whole cluster without an interruption, but not by steps",
     async () => {
       const old = (await n1.ok("gossip", "keys", "show")).split(" ")[0];
       const { key } = JSON.parse(await n1.ok("gossip", "keygen", "--json"));
       assert.equal(Uint8Array.fromBase64(key).length, 32);
-      const stranger = (await n1.ok("gossip", "keygen")).trim();
-      const everyone = { members: 3, answers: 3, errors: {}, keys: [] };
       const keys = async (agent: LiveAgent, ...args: string[]) =>
         JSON.parse(await agent.ok("gossip", "keys", ...args, "--json"));
-      assert.deepEqual(await keys(n1, "install", key), everyone);
-      const both = [{ key: old, nodes: 3, primaryOn: 3 }, { key, nodes: 3, primaryOn: 0 }];
-      const byKey = (a: { key: string }, b: { key: string }) => a.key < b.key ? -1 : 1;
-      assert.deepEqual((await keys(n3, "list")).keys.toSorted(byKey), both.toSorted(byKey));
-      assert.deepEqual(await keys(n2, "use", key), everyone);
-      const inUse = { key, nodes: 1, primaryOn: 1 };
-      for (const agent of agents) {
-        const { members, answers, errors, keys: own } = await keys(agent, "show");
-        assert.deepEqual([members, answers, errors], [1, 1, {}]);
-        assert.deepEqual(own, [inUse, { key: old, nodes: 1, primaryOn: 0 }]);
-      }
-      /** Returns a check of the output: each of the three nodes reports an error that matches `reason`. */
-      const everywhere = (reason: RegExp) => (out: string) => {
-        const { members, answers, errors } = JSON.parse(out);
-        assert.deepEqual([members, answers, Object.keys(errors).toSorted()], [3, 3, ["n1", "n2", "n3"]]);
-        for (const each of Object.values<string>(errors)) assert.match(each, reason);
-      };
       await refuses(n1, [
-        {
-          args: ["gossip", "keys", "remove", key, "--json"],
-          code: 1,
-          err: /Cannot remove the key everywhere: .*n1: removing the primary key is not allowed/,
-          out: everywhere(/^removing the primary key is not allowed$/),
-        },
-        {
-          args: ["gossip", "keys", "use", stranger, "--json"],
-          code: 1,
-          err: /Cannot use the key everywhere: .*n2: requested key is not in the keyring/,
-          out: everywhere(/^requested key is not in the keyring$/),
-        },
-        {
-          args: ["gossip", "keys", "remove", stranger, "--json"],
-          code: 1,
-          err: /no member that answers has this key$/m,
-        },
+        ...["install", "use", "remove"].map((operation) => ({
+          args: ["gossip", "keys", operation, key, "--json"],
+          code: 1 as const,
+          err: /a gossip key: .* use "hypercore gossip keys rotate"/,
+        })),
         {
           args: ["gossip", "keys", "install", "!", "--json"],
           code: 2,
@@ -388,7 +357,8 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
           err: /'turn' is invalid .*show, list, ls, install, use, remove, rm, rotate/,
         },
       ], facts);
-      assert.deepEqual(await keys(n3, "remove", old), everyone);
+      assert.deepEqual((await keys(n3, "list")).keys, [{ key: old, nodes: 3, primaryOn: 3 }]);
+      assert.equal((await keys(n3, "rotate", key)).answers, 3);
       assert.deepEqual((await keys(n1, "list")).keys, [{ key, nodes: 3, primaryOn: 3 }]);
       assert.match(
         await n2.ok("gossip", "keys", "show"),

@@ -11,13 +11,7 @@ import {
   decodeKeyResponse,
   decodeRelayHeader,
 } from "../../gossip/codec/serf_internal.ts";
-import { publicOf, sealRing } from "../../gossip/codec/sealed_ring.ts";
-import {
-  decodeSerfPushPull,
-  emptySerfPushPull,
-  encodeSerfPushPull,
-  readKeyring,
-} from "../../gossip/codec/serf_push_pull.ts";
+import { decodeSerfPushPull } from "../../gossip/codec/serf_push_pull.ts";
 import { StreamCodec } from "../../gossip/codec/stream.ts";
 import { decodeTags } from "../../gossip/codec/tags.ts";
 import { Endpoint } from "../../gossip/endpoint.ts";
@@ -42,8 +36,6 @@ const BYTES_BESIDES = 64 * 1024;
  */
 const LZW_BYTES_PER_BYTE = 4_096;
 const GROWTH = 4;
-
-const SECRET = Uint8Array.from({ length: 32 }, (_, i) => 40 + i);
 
 /** A decoder; returns the decoded value, if any. */
 type Decode = (bytes: Uint8Array) => unknown;
@@ -71,7 +63,6 @@ export function fuzzGossip(options: { seed: number; cases: number }): FuzzReport
   using meter = new AllocationMeter();
   const random = seededRandom(options.seed);
   const corpus = vectors.map((vector) => vector.hex).filter((hex) => hex).map((hex) => fromHex(hex!));
-  corpus.push(...ownForms(random));
   const targets = makeTargets(random, meter);
   const report: FuzzReport = { cases: options.cases, accepted: 0, refused: 0, mostBytes: 0 };
   for (let i = 0; i < options.cases; i++) {
@@ -102,20 +93,6 @@ export function fuzzGossip(options: { seed: number; cases: number }): FuzzReport
 function allowance({ unpacks }: Target, length: number): number {
   const unpacked = Math.min(unpacks, LZW_BYTES_PER_BYTE * length);
   return BYTES_BESIDES + BYTES_PER_BYTE * length + GROWTH * unpacked;
-}
-
-/**
- * Returns messages that are missing among the captured ones, because only Hypercore sends them: a push/pull
- * with Hypercore's extensions, and a key ring sealed for one node.
- */
-function ownForms(random: Random): Uint8Array[] {
-  const keyring = { version: 3, keys: [KEY], retired: [random.bytes(32)] };
-  const sealedRing = sealRing(keyring, { to: publicOf(SECRET), secret: random.bytes(32), random });
-  const absentKeys: [string, Uint8Array][] = [["away", random.bytes(32)]];
-  return [
-    sealedRing,
-    encodeSerfPushPull({ ...emptySerfPushPull(), keyring, sealedRing, absentKeys, from: "n" }),
-  ];
 }
 
 function makeTargets(random: Random, meter: AllocationMeter): Target[] {
@@ -168,7 +145,6 @@ function makeTargets(random: Random, meter: AllocationMeter): Target[] {
     { decode: (bytes) => lzw.decode(bytes, LZW_LIMIT), unpacks: LZW_LIMIT },
     packed(decodePushPull),
     packed(decodeSerfPushPull),
-    packed(readKeyring),
     packed(decodeConflictResponse),
     packed(decodeKeyResponse),
     packed(decodeRelayHeader),

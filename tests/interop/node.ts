@@ -2,8 +2,6 @@ import { createSerf, type Serf, type SerfOptions } from "../../gossip/mod.ts";
 
 /** Timeout of a query, milliseconds; a query always takes the whole timeout. */
 const ANSWER_MS = 6_000;
-/** Timeout of a key operation, milliseconds; it ends once all members have responded. */
-const KEYS_MS = 30_000;
 
 /**
  * Options of a node, passed on its command line: those of `createSerf`, keys as base64, and members to join.
@@ -15,10 +13,7 @@ export interface NodeOptions extends Omit<SerfOptions, "keys"> {
 
 /** Commands to a node; each is a line of JSON on standard input, answered by one line. */
 export type NodeCommand =
-  | { do: "join"; address: string }
   | { do: "members" }
-  | { do: "keys" }
-  | { do: "key"; operation: "install" | "use" | "remove"; key: string }
   | { do: "event"; name: string }
   | { do: "query"; name: string; relayFactor?: number }
   | { do: "tags"; tags: Record<string, string> }
@@ -32,25 +27,10 @@ export interface MemberView {
 
 async function answer(serf: Serf, command: NodeCommand): Promise<unknown> {
   switch (command.do) {
-    case "join":
-      return await serf.join([command.address]);
     case "members":
       return Object.fromEntries(
         serf.members().map(({ name, status, host, port }) => [name, { status, address: `${host}:${port}` }]),
       );
-    case "keys":
-      return serf.keys()?.map((key) => key.toBase64());
-    case "key": {
-      const operate = {
-        install: serf.installKey.bind(serf),
-        use: serf.useKey.bind(serf),
-        remove: serf.removeKey.bind(serf),
-      }[command.operation];
-      const { ok, missing, errors } = await operate(Uint8Array.fromBase64(command.key), {
-        timeoutMs: KEYS_MS,
-      });
-      return { ok, missing, errors: [...errors] };
-    }
     case "event":
       return serf.userEvent(command.name), null;
     case "query": {

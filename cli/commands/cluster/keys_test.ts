@@ -50,6 +50,30 @@ Deno.test("keys rotate replaces the key on all members", async () => {
   }
 });
 
+Deno.test("without enrolment, keys are installed, used and removed on all members", async () => {
+  const dir = await Deno.makeTempDir();
+  try {
+    await using a = await member(dir, "a");
+    await using b = await member(dir, "b");
+    await b.join([`127.0.0.1:${a.serf.local.port}`]);
+    await using api = await admin(a);
+    const steps: [string, Uint8Array, RegExp, Uint8Array[]][] = [
+      ["use", FRESH, /Cannot use the key everywhere: .*b: requested key is not in the keyring/, [OLD]],
+      ["install", FRESH, /^$/, [OLD, FRESH]],
+      ["use", FRESH, /^$/, [FRESH, OLD]],
+      ["remove", FRESH, /b: removing the primary key is not allowed/, [FRESH, OLD]],
+      ["remove", OLD, /^$/, [FRESH]],
+    ];
+    for (const [operation, key, error, ring] of steps) {
+      const { code, err } = await runCli(["gossip", "keys", operation, key.toBase64(), "--api", api.address]);
+      assert.match(err, error);
+      assert.deepEqual([code, a.keys, b.keys], [err === "" ? 0 : 1, ring, ring]);
+    }
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
 Deno.test("keys rotate reports where it stopped and how to resume", async () => {
   await using api = await serveFakeApi({
     admin: {

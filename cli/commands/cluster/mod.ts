@@ -219,7 +219,7 @@ function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
       finish(await keygen({ json: options.json === true }, io));
     });
   clientCommand(gossip, "keys").description(
-    "show, list, install, use or remove gossip keys, or rotate them",
+    "show, list or rotate gossip keys; without join tokens also install, use or remove one",
   )
     .addArgument(
       new Argument("<operation>", "what to do").choices(
