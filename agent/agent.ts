@@ -24,6 +24,7 @@ import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
+import { agentPorts } from "./ports/agent_ports.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
 import { hostRoutes } from "./subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./subnets/own_subnet.ts";
@@ -155,7 +156,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     }, signal),
   ]);
   runtimeCheck.start(options.onRuntimeResult);
-  const access = own.access = new FirewallPorts({ networks, log });
+  const access = own.access = new FirewallPorts({ networks, agentPorts: agentPorts(config), log });
   stack.use(access.follow(new Allowlist({ dataDir })));
   const cgroup = options.isService ? shimCgroup(containerdNamespace) : undefined;
   const fence = new WatchdogFence({ stateDir, containerdNamespace, cgroup });
@@ -193,7 +194,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     ),
   );
   const { membership } = node.cluster;
-  const membersAre = () => access.membersAre(membership.participants().values());
+  const membersAre = () => access.membersAre([...membership.participants().values()], node.knownHosts());
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
   stack.use(collectPeriodically(engine, log));

@@ -1,8 +1,10 @@
+import { isIPv4 } from "node:net";
 import type { Allowlist } from "../../runtime/allowlist.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Network } from "../../runtime/network/mod.ts";
 import type { ClusterMember } from "../cluster/core/contract.ts";
 import { TAG } from "../cluster/core/tags.ts";
+import { type AgentPorts, tcpPortNumbers } from "../ports/agent_ports.ts";
 
 /** Maximum number of ports that the firewall blocks for containers. Further ports remain reachable. */
 export const MAX_NODE_PORTS = 256;
@@ -16,17 +18,20 @@ const ALLOWLIST_POLL_MS = 2_000;
 /** Options of {@linkcode FirewallPorts}. */
 export interface FirewallPortsOptions {
   networks: Pick<Network, "setHostAccess">;
+  agentPorts: readonly AgentPorts[];
   log: Log;
 }
 
 /**
  * Maintains the firewall rules for containers. Containers can reach the proxy of their own node, which serves workload URLs.
- * The ports for gossip and calls between nodes are blocked on all nodes.
+ * The ports for gossip and calls between nodes are blocked at all addresses. Those of mirrors are blocked only at the addresses of
+ * nodes, because services on the internet use some of them.
  */
 export class FirewallPorts {
   readonly #options: FirewallPortsOptions;
   #proxyPorts: readonly number[] = [];
-  #nodePorts: readonly number[] = [];
+  /** Absent until the members are known. Until then, what an earlier agent has closed stays closed. */
+  #members?: { ports: readonly number[]; addresses: readonly string[] };
   #allowedPorts: readonly number[] = [];
 
   constructor(options: FirewallPortsOptions) {
@@ -39,9 +44,16 @@ export class FirewallPorts {
     this.#update();
   }
 
-  /** Sets the members, including this node. Containers cannot connect to the members' ports for gossip and calls between nodes. */
-  membersAre(members: Iterable<Pick<ClusterMember, "address" | "tags">>): void {
-    this.#nodePorts = nodePorts(members);
+  /**
+   * Sets the members, including this node. Containers cannot connect to their ports for communication between nodes. `knownHosts` are
+   * the last known addresses of members, which gossip lacks for a while after a start.
+   */
+  membersAre(
+    members: readonly Pick<ClusterMember, "address" | "tags">[],
+    knownHosts: readonly string[] = [],
+  ): void {
+    const hosts = new Set([...members.map(({ address }) => address.host), ...knownHosts]);
+    this.#members = { ports: nodePorts(members), addresses: [...hosts].filter((host) => isIPv4(host)) };
     this.#update();
   }
 
@@ -61,11 +73,18 @@ export class FirewallPorts {
   }
 
   #update(): void {
-    const openPorts = this.#proxyPorts;
+    const { networks, agentPorts } = this.#options, openPorts = this.#proxyPorts, members = this.#members;
     // Proxy ports stay open: they are the same on all nodes, and closing one would block workload URLs.
-    const closedPorts = this.#nodePorts.filter((port) => !openPorts.includes(port));
-    const allowedPorts = this.#allowedPorts.filter((port) => !closedPorts.includes(port));
-    this.#options.networks.setHostAccess({ openPorts, allowedPorts, closedPorts }).catch((error) => {
+    const closedPorts = members?.ports.filter((port) => !openPorts.includes(port)) ?? [];
+    networks.setHostAccess({
+      openPorts,
+      nodePorts: tcpPortNumbers(agentPorts.filter(({ isForNodes }) => isForNodes)),
+      ...members && {
+        allowedPorts: this.#allowedPorts.filter((port) => !closedPorts.includes(port)),
+        closedPorts,
+        nodeAddresses: members.addresses,
+      },
+    }).catch((error) => {
       this.#options.log.warn(
         "the ports that containers reach are updated with the next check of the firewall",
         {

@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { agentPorts, portNumbers } from "../ports/agent_ports.ts";
+import { PORT_SETTINGS } from "../ports/testing.ts";
 import { FirewallPorts, MAX_NODE_PORTS, nodePorts } from "./firewall_ports.ts";
 
 const member = (port: number, hopPort?: number) => ({
@@ -10,15 +12,17 @@ const member = (port: number, hopPort?: number) => ({
 Deno.test("the proxy's ports are open to containers, those between nodes are closed", async () => {
   const set: unknown[] = [];
   const networks = { setHostAccess: (access: unknown) => Promise.resolve(void set.push(access)) };
-  const access = new FirewallPorts({ networks, log: silentLog });
+  const access = new FirewallPorts({ networks, agentPorts: agentPorts(PORT_SETTINGS), log: silentLog });
   using _following = access.follow({ ports: () => [7946, 9100] });
   access.proxyListens([443]);
-  access.membersAre([member(7946, 7947), member(7946, 8443)]);
+  access.membersAre([member(7946, 7947), member(7946, 8443)], ["10.0.0.2", "fd00::3"]);
   access.proxyListens([443, 8443]);
+  const nodePorts = [7946, 7947, ...portNumbers({ hostPort: 7700, count: 200 })];
+  const known = { nodePorts, nodeAddresses: ["10.0.0.1", "10.0.0.2"], allowedPorts: [9100] };
   assert.deepEqual(set, [
-    { openPorts: [443], allowedPorts: [7946, 9100], closedPorts: [] },
-    { openPorts: [443], allowedPorts: [9100], closedPorts: [7946, 7947, 8443] },
-    { openPorts: [443, 8443], allowedPorts: [9100], closedPorts: [7946, 7947] },
+    { openPorts: [443], nodePorts },
+    { ...known, openPorts: [443], closedPorts: [7946, 7947, 8443] },
+    { ...known, openPorts: [443, 8443], closedPorts: [7946, 7947] },
   ]);
   await Promise.resolve();
 });

@@ -128,6 +128,8 @@ export interface RunningNode extends AsyncDisposable {
   readonly subnets: Subnets;
   /** All features, in the order of their opening. */
   readonly features: readonly Feature[];
+  /** Returns the last known IP addresses of the other members. */
+  knownHosts(): string[];
   /**
    * Prepares the shutdown of the machine: moves the workloads that can run elsewhere, and stops the processes of the others. The next
    * agent starts these again. Never throws.
@@ -190,6 +192,7 @@ export async function startNode(
   const ports = openPorts(config, {
     proxy,
     kernel: networks.ports,
+    hopPort: (): number | undefined => isMember ? hop.port : undefined,
     isAddressOf: (nodeId, address): boolean => subnets.isAddressOf(nodeId, address),
   });
   const manager: WorkloadManager = stack.use(
@@ -709,6 +712,7 @@ export async function startNode(
     records,
     subnets,
     features,
+    knownHosts: () => members.knownAddresses.map(({ host }) => host),
     endWorkloads,
     async shutDown() {
       await moves.handOver();

@@ -10,16 +10,19 @@ import type {
   ListeningSocket,
   PortForwarding,
 } from "../../runtime/network/published_ports.ts";
-import type { AgentConfig, HostPort } from "../config.ts";
+import type { AgentConfig } from "../config.ts";
 import type { PortFailure, Proxy, RelayTable, RelayTarget } from "../proxy/mod.ts";
 import {
+  type HostPorts,
   hostPortsText,
   isAnyAddress,
   isLoopback,
   overlap,
   type PublishedMapping,
   relayedPorts,
+  tcpPort,
 } from "../spec/ports.ts";
+import { type AgentPorts, agentPorts, portNumbers } from "./agent_ports.ts";
 
 /** Port that the agent's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
 const DNS_PORT = 53;
@@ -48,6 +51,9 @@ export interface PortTable {
   workloads: RelayTable["workloads"];
 }
 
+/** `count` host ports, from `hostPort`, that a workload cannot have. */
+type Conflict = PortFailure & { count: number };
+
 /** Options of {@linkcode PublishedPorts}. */
 export interface PublishedPortsOptions {
   proxy: Pick<Proxy, "applyRelays" | "checkPort">;
@@ -56,28 +62,21 @@ export interface PublishedPortsOptions {
   isAddressOf: (nodeId: string, address: string) => boolean;
   /** Addresses of the ports that name none; `::` for all. */
   bindHosts: readonly string[];
-  /** Where the agent listens, or will once it has started. */
-  agentSockets: readonly (HostPort & Pick<ListeningSocket, "protocol">)[];
+  agentPorts: () => readonly AgentPorts[];
   interfaces: () => readonly { name: string; address: string }[];
 }
 
-/** Returns the published ports of an agent's machine. */
+/** Returns the published ports of an agent's machine. For `hopPort`, see {@linkcode agentPorts}. */
 export function openPorts(
   config: AgentConfig,
-  parts: Pick<PublishedPortsOptions, "proxy" | "kernel" | "isAddressOf">,
+  { hopPort, ...parts }: Pick<PublishedPortsOptions, "proxy" | "kernel" | "isAddressOf"> & {
+    hopPort: () => number | undefined;
+  },
 ): PublishedPorts {
-  const { grpcBindAddr, httpBindAddr, cluster: { bind } } = config;
-  const ofCluster = (...ports: number[]) =>
-    bind.port === 0 ? [] : ports.map((port) => ({ host: "::", port }));
-  const tcp = [grpcBindAddr, httpBindAddr, ...ofCluster(bind.port, bind.port + 1)];
-  const udp = ofCluster(bind.port, bind.port + 1);
   return new PublishedPorts({
     ...parts,
     bindHosts: config.proxyBindHosts,
-    agentSockets: [
-      ...tcp.map((socket) => ({ ...socket, protocol: "tcp" as const })),
-      ...udp.map((socket) => ({ ...socket, protocol: "udp" as const })),
-    ],
+    agentPorts: () => agentPorts(config, hopPort()),
     interfaces: Deno.networkInterfaces,
   });
 }
@@ -105,6 +104,17 @@ export class PublishedPorts implements Disposable {
     }
     const relays = this.#besideHttp(ports.flatMap((port) => this.#relays({ ...port, targets: [] })));
     for (const relay of relays) if (!this.isOpen(relay)) await this.#options.proxy.checkPort(relay);
+  }
+
+  /** Returns the TCP ports among `hostPorts` that belong to the agent, and that the HTTP proxy must therefore leave alone. */
+  reservedAmong(hostPorts: Iterable<number>): PortFailure[] {
+    const reserved = this.#options.agentPorts();
+    return [...hostPorts].flatMap((hostPort) => {
+      const own = reserved.find((each) => overlap(each, tcpPort(hostPort)));
+      return own === undefined
+        ? []
+        : { hostPort, reason: reservedReason({ ...own, hostAddress: undefined }) };
+    });
   }
 
   /** Reports whether the proxy listens on a port for a workload that publishes it. */
@@ -147,7 +157,7 @@ export class PublishedPorts implements Disposable {
         ),
         addresses,
       ),
-      except: conflicts[index].map(({ hostPort }) => hostPort),
+      except: [...new Set(conflicts[index].flatMap(portNumbers))],
     }));
     await this.#options.kernel.set({
       forwarded: ports.flatMap((port) => this.#forwarded(port)),
@@ -164,46 +174,43 @@ export class PublishedPorts implements Disposable {
   }
 
   /** Returns, for each of `ports`, its host ports that the agent or another program has. */
-  async #conflicts(ports: readonly PublishedMapping[]): Promise<PortFailure[][]> {
-    const { kernel, agentSockets } = this.#options;
+  async #conflicts(ports: readonly PublishedMapping[]): Promise<Conflict[][]> {
+    const { kernel } = this.#options;
     const unknown = new Set(ports.filter((port) => !this.#free.has(hostPortsText(port))));
     const foreign = unknown.size === 0
       ? []
       : await kernel.foreignSockets((socket) =>
-        unknown.values().some((port) => this.#collides(port, socket))
+        unknown.values().some((port) => this.#collides(port, portOf(socket)))
       );
-    const sockets = [
-      ...agentSockets.map(({ host, ...socket }) => {
-        return { ...socket, address: isAnyAddress(host) ? undefined : host, owner: "the agent itself" };
-      }),
-      ...foreign.map((socket) => ({
-        ...socket,
-        owner: `another program${socket.program ? ` (${socket.program})` : ""}`,
-      })),
-    ];
-    return ports.map((port) =>
-      sockets.filter((socket) => this.#collides(port, socket)).map(({ port, protocol, address, owner }) => ({
-        hostPort: port,
-        protocol,
-        reason: `the port is taken by ${owner}` +
-          (address === undefined
-            ? "; publish another port"
-            : ` on ${address}; publish another port, or on another address`),
-      }))
-    );
+    const reserved = this.#options.agentPorts();
+    return ports.map((port) => [
+      ...reserved.filter((own) => this.#takesFromAgent(port, own)).map((own) =>
+        conflictOf(port, { ...own, reason: reservedReason(own) })
+      ),
+      ...foreign.filter((socket) => this.#collides(port, portOf(socket))).map((socket) =>
+        conflictOf(port, { ...portOf(socket), reason: takenReason(socket) })
+      ),
+    ]);
   }
 
-  #collides(port: PublishedMapping, { protocol, address, port: hostPort }: ListeningSocket): boolean {
-    if (!overlap(port, { protocol, hostAddress: address, hostPort, count: 1 })) return false;
+  #takesFromAgent(port: HostPorts, own: AgentPorts): boolean {
+    // Clients that say "localhost" try several loopback addresses, and send their token to the first that answers.
+    const isOnLoopback = port.hostAddress !== undefined && isLoopback(port.hostAddress);
+    return this.#collides(port, isOnLoopback ? { ...own, hostAddress: undefined } : own);
+  }
+
+  #collides(port: HostPorts, taken: HostPorts): boolean {
+    const { hostAddress: address } = taken;
+    if (!overlap(port, taken)) return false;
     if (address === undefined || port.hostAddress !== undefined) return true;
-    if (isLoopback(address) && this.#sparesLoopback(hostPort, protocol)) return false;
+    if (isLoopback(address) && this.#sparesLoopback(taken.hostPort, taken.protocol)) return false;
     return this.#options.bindHosts.some((host) => isAnyAddress(host) || host === address);
   }
 
   /** Reports whether a port that is published without an address leaves the loopback addresses to the API or to resolvers. */
-  #sparesLoopback(port: number, protocol: string): boolean {
-    return port === DNS_PORT ||
-      this.#options.agentSockets.some((each) => each.port === port && each.protocol === protocol);
+  #sparesLoopback(hostPort: number, protocol: HostPorts["protocol"]): boolean {
+    return hostPort === DNS_PORT ||
+      this.#options.agentPorts().some((own) => overlap(own, { protocol, hostPort, count: 1 }));
   }
 
   #forwarded(port: ServedPort & Pick<ForwardedPort, "except">): ForwardedPort[] {
@@ -251,6 +258,31 @@ export class PublishedPorts implements Disposable {
   #besideHttp(relays: RelayTable["published"]): RelayTable["published"] {
     return relays.filter(({ hostPort, protocol }) => protocol === "udp" || !this.#httpPorts.has(hostPort));
   }
+}
+
+function portOf({ protocol, address, port }: ListeningSocket): HostPorts {
+  return { protocol, hostAddress: address, hostPort: port, count: 1 };
+}
+
+/** Returns the part of `wanted` that is `taken`. The two must overlap. */
+function conflictOf(wanted: HostPorts, taken: HostPorts & { reason: string }): Conflict {
+  const hostPort = Math.max(wanted.hostPort, taken.hostPort);
+  const end = Math.min(wanted.hostPort + wanted.count, taken.hostPort + taken.count);
+  return { hostPort, count: end - hostPort, protocol: taken.protocol, reason: taken.reason };
+}
+
+function reservedReason({ hostAddress, purpose, ...ports }: AgentPorts): string {
+  const reserved = `the agent itself reserves ${hostPortsText(ports)} for ${purpose}`;
+  if (hostAddress === undefined) return `${reserved}; publish another port`;
+  const also = isLoopback(hostAddress) ? "" : `${hostAddress} and `;
+  return `${reserved} on ${also}all loopback addresses; publish another port, or on another address`;
+}
+
+function takenReason({ address, program }: ListeningSocket): string {
+  const taken = `the port is taken by another program${program ? ` (${program})` : ""}`;
+  return address === undefined
+    ? `${taken}; publish another port`
+    : `${taken} on ${address}; publish another port, or on another address`;
 }
 
 /** Returns the targets on this node, with their current `addresses` by id; if there are none, one copy of each other workload. */

@@ -137,10 +137,8 @@ export interface JobSpec {
 
 /** Properties of the node that requests are validated against. */
 export interface ParseContext {
-  /** Ports of the agent itself, which the HTTP proxy cannot use. */
+  /** TCP ports of the agent itself, which the HTTP proxy cannot use. */
   reservedPorts: ReadonlySet<number>;
-  /** Those of `reservedPorts` that the agent has on one address only, so that they can be published on the others. */
-  publishablePorts?: ReadonlySet<number>;
   /** Name of this node; requests for other nodes are rejected. */
   nodeName: string;
   /** Whether the request can be that of a service, although it names no replica. */
@@ -160,10 +158,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     throw invalid("network_mode", request.networkMode, "only a service can name another; use container:NAME");
   }
   const ports = parsePorts(request, context.reservedPorts);
-  const published = parsePublished(
-    request,
-    context.reservedPorts.difference(context.publishablePorts ?? new Set()),
-  );
+  const published = parsePublished(request);
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
   checkCopies(request.volumeCopies);

@@ -78,7 +78,6 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["HTTP/2 on another port", { ports: { 80: 80 }, http2Ports: [81] }, /http2_ports "81": it is none of/],
   ["container port 0", { ports: { 80: 0 } }, /container port/],
   ["the agent's own port", { ports: { 8000: 80 } }, /ports "8000": the agent itself/],
-  ["a published port of the agent", { publish: [{ hostPort: 8000, port: 1 }] }, /publish "8000": the agent/],
   [
     "a published name",
     { publish: [{ hostAddress: "a; b", hostPort: 1, port: 1 }] },

@@ -38,15 +38,22 @@ export function parsePorts(
     const hostPort = Number(host);
     return { hostPort, containerPort, ...(http2Ports.includes(hostPort) && { isHttp2: true }) };
   });
-  return checkPorts("ports", mappings, reserved).sort((a, b) => a.hostPort - b.hostPort);
+  const taken = checkPorts("ports", mappings).find(({ hostPort }) => reserved.has(hostPort));
+  if (taken !== undefined) {
+    throw invalid(
+      "ports",
+      String(taken.hostPort),
+      "the agent itself reserves this host port; choose another",
+    );
+  }
+  return mappings.sort((a, b) => a.hostPort - b.hostPort);
 }
 
-/** Validates the published TCP and UDP ports of a request. `reserved` are those that the agent has on all addresses. Throws `invalid`. */
+/** Validates the published TCP and UDP ports of a request. `PublishedPorts.check` tells whether they are free. Throws `invalid`. */
 export function parsePublished(
   { publish, ports }: Pick<VmSpawnRequest, "publish" | "ports">,
-  reserved: ReadonlySet<number> = new Set(),
 ): PublishedMapping[] {
-  const mappings = checkPorts("publish", publish.map(parseMapping), reserved);
+  const mappings = checkPorts("publish", publish.map(parseMapping));
   const seen = Object.keys(ports).map(Number).map(tcpPort);
   for (const mapping of mappings) {
     if (seen.some((other) => overlap(mapping, other))) {
@@ -81,13 +88,18 @@ function parseMapping(given: PublishedPort): PublishedMapping {
 
 /** Returns the host ports of a published port, without validating them. */
 export function hostPortsOf({ protocol, hostAddress: given, hostPort, count }: PublishedPort): HostPorts {
-  const hostAddress = isIPv6(given) ? URL.parse(`http://[${given}]`)?.hostname.slice(1, -1) ?? given : given;
+  const hostAddress = canonicalAddress(given);
   return {
     protocol: protocol === "udp" ? "udp" : "tcp",
     ...(!isAnyAddress(hostAddress) && { hostAddress }),
     hostPort,
     count: count || 1,
   };
+}
+
+/** Returns the shortest form of an IPv6 address, and any other text unchanged. */
+export function canonicalAddress(text: string): string {
+  return isIPv6(text) ? URL.parse(`http://[${text}]`)?.hostname.slice(1, -1) ?? text : text;
 }
 
 /** Returns one TCP port on all addresses, as the HTTP proxy uses it. */
@@ -165,16 +177,13 @@ export function compete(a: HostPorts, b: HostPorts): boolean {
   return overlap(a, b) || hasWebPort(a) && hasWebPort(b) && overlap(a, { ...b, hostPort: a.hostPort });
 }
 
-function checkPorts<T extends PortMapping>(field: string, mappings: T[], reserved: ReadonlySet<number>): T[] {
+function checkPorts<T extends PortMapping>(field: string, mappings: T[]): T[] {
   if (mappings.length > MAX_PORTS) {
     throw invalid(field, String(mappings.length), `at most ${MAX_PORTS} ports`);
   }
   for (const { hostPort, containerPort } of mappings) {
     inRange(hostPort, { field, min: 1, max: 65_535, what: "host port" });
     inRange(containerPort, { field, min: 1, max: 65_535, what: "container port" });
-    if (reserved.has(hostPort)) {
-      throw invalid(field, String(hostPort), "the agent itself listens on this host port");
-    }
   }
   return mappings;
 }

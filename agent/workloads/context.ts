@@ -33,7 +33,7 @@ import type { Allowlist } from "../../runtime/allowlist.ts";
 /** Options of `WorkloadManager` (`agent/workloads/manager.ts`). */
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
-  ports: Pick<PublishedPorts, "apply" | "check" | "isOpen">;
+  ports: Pick<PublishedPorts, "apply" | "check" | "isOpen" | "reservedAmong">;
   proxy: Pick<Proxy, "apply" | "drain" | "reserve" | "sleeping">;
   /** Holds the connections to sleeping workloads that bypass the proxy. */
   sleepGates: Pick<SleepGates, "open">;

@@ -8,9 +8,9 @@ import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
+import { agentPorts, tcpPortNumbers } from "../ports/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import { allocatedMib } from "../spec/memory_limit.ts";
-import { isAnyAddress } from "../spec/ports.ts";
 import { NodeDevices } from "./admission.ts";
 import type { Capacity } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
@@ -123,17 +123,8 @@ export function newId(): string {
 }
 
 /** Returns the properties of this node against which spawn requests are validated. */
-export function parseContext({ nodeName, grpcBindAddr, httpBindAddr, cluster: { bind } }: AgentConfig) {
-  // The port after that of gossip is the proxy's, for requests from other nodes.
-  const ofCluster = bind.port === 0 ? [] : [bind.port, bind.port + 1];
-  const publishablePorts = new Set(
-    [grpcBindAddr, httpBindAddr].filter(({ host }) => !isAnyAddress(host)).map(({ port }) => port),
-  );
-  return {
-    nodeName,
-    publishablePorts,
-    reservedPorts: new Set([grpcBindAddr.port, httpBindAddr.port, ...ofCluster]),
-  };
+export function parseContext(config: AgentConfig) {
+  return { nodeName: config.nodeName, reservedPorts: new Set(tcpPortNumbers(agentPorts(config))) };
 }
 
 /**

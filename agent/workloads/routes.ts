@@ -26,7 +26,7 @@ export interface RouteSet extends ApplyOptions, Partial<Omit<PortTable, "httpPor
 /** Options of {@linkcode RouteSync}. */
 export interface RouteSyncOptions {
   proxy: Pick<Proxy, "apply">;
-  ports: Pick<PublishedPorts, "apply" | "isOpen">;
+  ports: Pick<PublishedPorts, "apply" | "isOpen" | "reservedAmong">;
   /** Returns the desired content of the proxy's tables. */
   routes: () => RouteSet;
   /** Starts a timer. Returns a function that cancels it. */
@@ -77,11 +77,17 @@ export class RouteSync implements AsyncDisposable {
     let isWhole = false;
     try {
       const { proxy, ports } = this.#options;
-      const { routes, served, publishers = [], workloads = [], ...options } = this.#options.routes();
-      const httpPorts = new Set([...routes, ...options.outages ?? []].map(({ hostPort }) => hostPort));
+      const { routes: wanted, served, publishers = [], workloads = [], ...options } = this.#options.routes();
+      const httpPorts = new Set([...wanted, ...options.outages ?? []].map(({ hostPort }) => hostPort));
+      // A workload's own node has checked its ports, but the agent of that node can have others than this one.
+      const reserved = ports.reservedAmong(httpPorts);
+      for (const { hostPort } of reserved) httpPorts.delete(hostPort);
+      const routes = wanted.filter(({ hostPort }) => httpPorts.has(hostPort));
+      options.outages &&= options.outages.filter(({ hostPort }) => httpPorts.has(hostPort));
       const closed = await proxy.apply(routes, options);
       const wasPublished = closed.some(({ hostPort }) => ports.isOpen({ hostPort, protocol: "tcp" }));
       const failures = [
+        ...reserved,
         ...await ports.apply({
           served: options.isInternal ? undefined : served,
           publishers,

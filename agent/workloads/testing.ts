@@ -247,7 +247,7 @@ export async function startManager(
       kernel: new FakePortForwarding(),
       isAddressOf: () => false,
       bindHosts: ["::"],
-      agentSockets: [],
+      agentPorts: () => [],
       interfaces: () => [],
     }),
     log: silentLog,

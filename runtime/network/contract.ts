@@ -51,9 +51,10 @@ export interface Network {
   ensureHost(signal?: AbortSignal): Promise<boolean>;
   /**
    * Sets the ports of this host that are open to containers, and the ports that containers cannot reach on any machine. If the nft
-   * table is missing, throws an error, and the next {@linkcode ensureHost} applies the ports.
+   * table is missing, throws an error, and the next {@linkcode ensureHost} applies the ports. Absent fields keep their values,
+   * at first those of an earlier agent.
    */
-  setHostAccess(access: HostAccess): Promise<void>;
+  setHostAccess(access: Partial<HostAccess>): Promise<void>;
   /**
    * Creates the container's network. If it exists already, replaces its rules and returns it. If the creation fails, rolls it back.
    */

@@ -137,9 +137,10 @@ export class Isolation {
 
   /**
    * Sets the ports that are open or closed to all containers. Throws if the nft table is missing; the next {@linkcode apply} then
-   * includes the ports.
+   * includes the ports. Absent fields keep their values.
    */
-  async setAccess(access: HostAccess): Promise<void> {
+  async setAccess(change: Partial<HostAccess>): Promise<void> {
+    const access = { ...this.#access, ...change };
     if (isSameAccess(access, this.#access)) return;
     this.#access = access;
     if (this.#rules !== undefined) await this.#nft.change(accessChange(this.#subnet, access));
@@ -174,9 +175,9 @@ export class Isolation {
 }
 
 function isSameAccess(a: Listing["access"], b: Listing["access"]): boolean {
-  const text = ({ openPorts, allowedPorts = [], closedPorts }: HostAccess) =>
-    [openPorts, allowedPorts, closedPorts].map((ports) => [...new Set(ports)].sort((x, y) => x - y).join())
-      .join(";");
+  const text = ({ openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses }: HostAccess) =>
+    [openPorts, allowedPorts, closedPorts, nodePorts, nodeAddresses]
+      .map((items) => [...new Set<number | string>(items)].sort().join()).join(";");
   return text(a) === text(b);
 }
 

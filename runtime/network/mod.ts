@@ -199,7 +199,7 @@ export class ContainerNetworks implements Network {
     });
   }
 
-  async setHostAccess(access: HostAccess): Promise<void> {
+  async setHostAccess(access: Partial<HostAccess>): Promise<void> {
     await this.#tableLock.run(() => this.#isolation.setAccess(access));
   }
 

@@ -153,8 +153,13 @@ Deno.test("containers reach only the proxied ports of their host, at all its add
     await assertCutOff(a.netnsPath, { host, port: 9090, what: `another port at ${host}` });
     await assertCutOff(limited.netnsPath, { host, what: `its egress rules hold at ${host}` });
   }
+  await networks.setHostAccess({ allowedPorts: [9090], nodePorts: [9090, 9091] });
+  await assertCutOff(a.netnsPath, { host: a.gateway, port: 9090, what: "an allowed port of the agent" });
   await assertReaches(a.netnsPath, { host: OUTSIDE, port: 9090 });
-  await networks.setHostAccess({ openPorts: [], closedPorts: [9090] });
+  await networks.setHostAccess({ nodeAddresses: [OUTSIDE, "192.0.2.9"] });
+  assert.equal(await networks.ensureHost(), false);
+  await assertCutOff(a.netnsPath, { host: OUTSIDE, port: 9090, what: "that port of another node" });
+  await networks.setHostAccess({ openPorts: [], closedPorts: [9090], nodePorts: [] });
   await assertCutOff(a.netnsPath, { host: a.gateway });
   await assertCutOff(a.netnsPath, { host: OUTSIDE, port: 9090, what: "a port of nodes" });
   await assertReaches(a.netnsPath, { host: OUTSIDE });

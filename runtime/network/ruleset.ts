@@ -28,6 +28,10 @@ export interface HostAccess {
   allowedPorts?: readonly number[];
   /** TCP and UDP ports that containers cannot reach on any machine: the ports for communication between nodes. */
   closedPorts: readonly number[];
+  /** TCP ports that containers cannot reach on this host, even if they are allowed, nor at `nodeAddresses`. */
+  nodePorts?: readonly number[];
+  /** IPv4 addresses of the cluster's nodes. */
+  nodeAddresses?: readonly string[];
 }
 
 /** Default port settings: no port of this host is open to containers, and no port of other machines is closed to them. */
@@ -143,12 +147,14 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ${IS_ADMITTED} goto by_policy
     ${toProxy} ct mark set ${OPEN_PORT_MARK} goto by_policy
     ${toDns} ct timeout set "queries" goto by_policy
+    tcp dport @node_ports fib daddr type local drop
     meta l4proto { tcp, udp } th dport @allowed_ports fib daddr type local goto by_policy
     fib daddr type != unicast drop
     ip daddr ${subnet.cidr} goto by_policy
     fib daddr oifname ${tunnel} goto by_policy
     ip daddr { ${METADATA_NETWORKS.join(", ")} } jump metadata
     meta l4proto { tcp, udp } th dport @closed_ports drop
+    tcp dport @node_ports ip daddr @node_addresses drop
     ct state related accept
     goto by_policy
   }
@@ -245,6 +251,14 @@ function setBlocks(
     typeof tcp dport
     ${elements(access.closedPorts)}
   }
+  set node_ports {
+    typeof tcp dport
+    ${elements(access.nodePorts ?? [])}
+  }
+  set node_addresses {
+    typeof ip daddr
+    ${elements(access.nodeAddresses ?? [])}
+  }
   map egress {
     typeof ip saddr : verdict
     ${elements(mapElements("egress", containers))}
@@ -298,14 +312,16 @@ export function elementChange(
 /** Returns nft commands that replace the sets of ports that are open or closed to containers. */
 export function accessChange(subnet: Subnet, access: HostAccess): string {
   const table = `inet ${tableName(subnet)}`;
-  const replace = (set: string, ports: readonly number[]) => [
+  const replace = (set: string, items: readonly (number | string)[]) => [
     `flush set ${table} ${set}`,
-    ...ports.length > 0 ? [`add element ${table} ${set} { ${ports.join(", ")} }`] : [],
+    ...items.length > 0 ? [`add element ${table} ${set} { ${items.join(", ")} }`] : [],
   ];
   return [
     ...replace("open_ports", access.openPorts),
     ...replace("allowed_ports", access.allowedPorts ?? []),
     ...replace("closed_ports", access.closedPorts),
+    ...replace("node_ports", access.nodePorts ?? []),
+    ...replace("node_addresses", access.nodeAddresses ?? []),
   ]
     .join("\n") + "\n";
 }
@@ -328,10 +344,11 @@ export interface Listing {
 /** Parses a listing of the nft table by `nft list table`. */
 export function parseListing(text: string): Listing {
   const pairs = text.matchAll(/"([^"\s]+)" \. (\d+\.\d+\.\d+\.\d+)/g);
-  const ports = (set: string) => {
+  const items = (set: string): string[] => {
     const elements = new RegExp(`\\bset ${set} \\{[^{}]*elements = \\{([^}]*)\\}`).exec(text)?.[1] ?? "";
-    return [...elements.matchAll(/\d+/g)].map(Number);
+    return elements.match(/[\d.]+/g) ?? [];
   };
+  const ports = (set: string) => items(set).map(Number);
   return {
     rules: withoutChains(text).replace(/^\s*elements = \{[^}]*\}\n|\s+# count \d+$/gm, ""),
     sources: new Set([...pairs].map(([, face, address]) => `${face} ${address}`)),
@@ -339,6 +356,8 @@ export function parseListing(text: string): Listing {
       openPorts: ports("open_ports"),
       allowedPorts: ports("allowed_ports"),
       closedPorts: ports("closed_ports"),
+      nodePorts: ports("node_ports"),
+      nodeAddresses: items("node_addresses"),
     },
     connections: parseConnectionElements(text),
     ...parseChains(text),

@@ -8,14 +8,14 @@ import { IMAGE, sharedAgent } from "./shared_agent.ts";
 
 Deno.test("invalid input gets one line and an exit code, and changes nothing", async () => {
   const agent = await sharedAgent();
-  const taken = agent.host.spawn("/bin/busybox", ["httpd", "-f", "-p", "7777"], {
+  const taken = agent.host.spawn("/bin/busybox", ["httpd", "-f", "-p", "6777"], {
     stdin: "null",
     stdout: "null",
     stderr: "null",
   });
   await until(
     "the port is taken",
-    async () => (await agent.host.run("ss", "-Hltn", "sport = 7777")).stdout !== "",
+    async () => (await agent.host.run("ss", "-Hltn", "sport = 6777")).stdout !== "",
   );
   const before = await agent.inventory();
   const spawn = (...flags: string[]) => ["spawn", "--image-ref", IMAGE, "--mem", "64", ...flags];
@@ -29,7 +29,7 @@ Deno.test("invalid input gets one line and an exit code, and changes nothing", a
     [spawn("--ports", "65536:80"), 2, /65536/],
     [spawn("--ports", "80:70000"), 2, /70000/],
     [spawn("--ports", "80:"), 2, /80:/],
-    [spawn("--ports", "7777:80"), 1, /port "?7777/],
+    [spawn("--ports", "6777:80"), 1, /port "?6777/],
     [spawn("--ports", "8000:80"), 1, /8000.*agent itself/],
     [spawn("--ports", "81:80,81:90"), 2, /81.*twice/],
     [spawn("--ports", "81:80", "--ports", "81:90"), 2, /81.*twice/],

@@ -60,10 +60,13 @@ export const steps: Steps = async (test, { agents: [n1, n2, n3], cluster }) => {
     assert.match(await refusal(...spawn, "--domain", "*.example.com"), /belongs to the cluster/);
     assert.match(await refusal(...spawn, "--name", "bakery--bank"), /only host names of services/);
     assert.match(await refusal(...spawn, "--publish", "443:8080"), /belongs to application "bakery"/);
-    assert.match(
-      await refusal(...spawn, "--node", "n2", "--publish", "7947:8080"),
-      /the agent itself listens/,
-    );
+  });
+
+  await test.step("no workload publishes a port of the agent, also not on loopback", async () => {
+    for (const ports of ["7947:8080", "7000-7900:7000-7900", "[::1]:8001:8080"]) {
+      const spawn = ["spawn", "--image", IMAGE, "--node", "n2", "--publish", ports];
+      assert.match(await refusal(...spawn), /the agent itself reserves/);
+    }
   });
 
   await n1.ok("remove", "bakery");

@@ -63,6 +63,18 @@ export const steps: Steps = async (test, { agents: [n1, n2, n3], cluster }) => {
     assert.match(await counted(n3), /8000 .* packets 0 /);
   });
 
+  await test.step("a workload does not reach the mirrors' ports of another node", async () => {
+    await using _ = await withRule(n2, "tcp dport 7700-7899 counter; tcp dport 7900 counter");
+    const counted = async () => (await n2.host.run("nft", "list table ip steps")).stdout;
+    await cluster.until("it reaches another port", async () => {
+      await inClient(
+        `for port in 7700 7899 7900; do timeout 1 wget -q ${TestLan.address(1)}:$port & done; wait`,
+      );
+      return /7900 counter packets [1-9]/.test(await counted());
+    });
+    assert.match(await counted(), /7899 counter packets 0 /);
+  });
+
   await test.step("members and check show a path's MTU and a blocked port", async () => {
     {
       await using _ = await withRule(n2, "udp dport 7947 ip length > 1400 drop");
