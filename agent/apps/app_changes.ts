@@ -24,7 +24,7 @@ import type { OnBehalf, Principal } from "../rpc/principal.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../spec/folders.ts";
-import { checkHostRole } from "../spec/host_privileges.ts";
+import { checkHostRole, checkPinnedImage } from "../spec/host_privileges.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
@@ -47,6 +47,7 @@ import {
   type ReleaseOptions,
   releasesOf,
   replicaCount,
+  startsReplicas,
   survivorsOf,
   withDependencies,
 } from "./core/releases.ts";
@@ -456,7 +457,7 @@ export class AppChanges {
   #revise(
     name: string,
     next: Next & { current: Current | undefined; inherited: InheritedNames },
-    { by, client }: ChangeOptions,
+    { by, client, isDryRun }: ChangeOptions,
   ) {
     const { core, newId, nowMs } = this.#options;
     const { current, cause, isRenewed, followsNodes, keepsDependents, inherited } = next;
@@ -487,9 +488,11 @@ export class AppChanges {
       liveNodes: this.#options.view.liveNodes(),
       newId,
     });
-    const known = new Set(bases.flatMap((base) => base.services).flatMap(({ replicaIds }) => replicaIds));
-    for (const { service, replicaIds } of releases) {
-      if (replicaIds.some((id) => !known.has(id))) checkHostRole(service!.template!, client);
+    const earlier = bases.flatMap((base) => base.services);
+    for (const { service } of releases.filter((release) => startsReplicas(release, earlier))) {
+      checkHostRole(service!.template!, client);
+      // The placer would refuse it too, but only after the rollout has stopped other replicas.
+      if (client !== undefined && !isDryRun) checkPinnedImage(service!.template!);
     }
     const isCurrent = current !== undefined && bases[0] === current.revision &&
       isSameBackups(current.revision, { services, backup });

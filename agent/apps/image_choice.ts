@@ -4,6 +4,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { ownerOfImage } from "../images/built_images.ts";
 import type { ImageRecords } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";
+import { pinIfPrivileged } from "../images/privileged_images.ts";
 import { refusal } from "./check_application.ts";
 import {
   isPullDue,
@@ -31,6 +32,7 @@ export interface ChoiceRequest {
   /** Returns the pull policy that applies to a service; undefined if its image stays as it is. */
   policyOf?: (service: Service) => string | undefined;
   action: string;
+  isDryRun?: boolean;
   signal?: AbortSignal;
 }
 
@@ -50,15 +52,18 @@ export class ImageChoice {
     this.#options = options;
   }
 
-  /** A registry that fails causes a warning. Throws `precondition` for a missing image whose policy is `never`. */
+  /**
+   * A registry that fails causes a warning, unless a service with host privileges would run without a digest. Throws `precondition` for
+   * a missing image whose policy is `never`.
+   */
   async choose(application: string, request: ChoiceRequest): Promise<ChosenImages> {
-    const { versions, imageRecords } = this.#options, { before, policyOf } = request;
+    const { versions, images, imageRecords } = this.#options, { before, policyOf, signal } = request;
     const nowMs = this.#options.nowMs();
     const known = (service: Service) => versions.get(application, service.template!.imageRef);
     const due = request.services.filter((service) =>
       isPullDue(service, { policy: policyOf?.(service) ?? "", known: known(service), nowMs })
     );
-    const { digests, failures } = await this.ask(due, request.signal);
+    const { digests, failures } = await this.ask(due, signal);
     const services = await Promise.all(request.services.map(async (service) => {
       const template = service.template!, { imageRef } = template, policy = policyOf?.(service);
       if (policy === undefined || imageRef.includes("@")) return service;
@@ -67,7 +72,15 @@ export class ImageChoice {
           keptDigest(service, { before, known: known(service) }) ||
           (policy === "never" ? await this.#requirePresent(service, request.action) : "")
         : template.imageDigest || (imageRecords.resolve(imageRef) ?? "");
-      return { ...service, template: { ...template, imageDigest } };
+      const chosen = { ...template, imageDigest };
+      // A dry run can precede the build of the image.
+      if (request.isDryRun) return { ...service, template: chosen };
+      const pinned = await pinIfPrivileged(chosen, { images, imageRecords, signal }).catch((error) => {
+        if (!service.isDisabled || signal?.aborted || !(error instanceof RuntimeError)) throw error;
+        failures.set(imageRef, reasonOf(error));
+        return chosen;
+      });
+      return { ...service, template: pinned };
     }));
     const pulled = Array.from(
       digests,

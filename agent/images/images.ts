@@ -2,6 +2,7 @@ import type {
   Credentials,
   Image,
   ImageMembers,
+  LoadOptions,
   LocalBlobs,
   MakeRoom,
   PullProgress,
@@ -20,7 +21,7 @@ export interface Images {
   ): Promise<Image>;
   load(
     archive: AsyncIterable<Uint8Array>,
-    options: { name?: string; signal: AbortSignal },
+    options: LoadOptions & { signal: AbortSignal },
   ): Promise<Image[]>;
   /** Yields the image with this digest as an archive, in which it has `name`. Throws `not-found` if no node has it. */
   save?(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array>;

@@ -13,6 +13,7 @@ import type { Cluster } from "../cluster/mod.ts";
 import type { AgentConfig } from "../config.ts";
 import type { PeerNetwork } from "../peer/network.ts";
 import { changes, clientApi, peerApi, READ } from "../rpc/access.ts";
+import type { Audit } from "../rpc/audit_entry.ts";
 import type { Feature } from "../rpc/mod.ts";
 import type { RegistryLogins } from "../secrets/registry_logins.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -39,6 +40,7 @@ export interface ShareImagesOptions {
   schedules: SpareImagesOptions["schedules"];
   /** Returns the images that the cluster needs. */
   required: () => RequiredImages;
+  audit: Audit;
   log: Log;
 }
 
@@ -93,7 +95,7 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     garbage,
     peerApis,
     clientApis: [clientApi(ImageService, {
-      methods: imageService(shared),
+      methods: imageService(shared, options.audit),
       access: {
         pull: { ...changes("operate", "imageRef"), stores: "pull the image" },
         load: { ...changes("operate", "name"), isOverridable: true, stores: "load the image" },

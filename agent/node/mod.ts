@@ -40,6 +40,7 @@ import { openForwarding } from "../forwarding/mod.ts";
 import { ImageRecords } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";
 import { shareImages } from "../images/mod.ts";
+import { pinIfPrivileged } from "../images/privileged_images.ts";
 import { openLoss } from "../loss/mod.ts";
 import type { NodeKeys } from "../members/mod.ts";
 import { openCopyFiles, openMirrors } from "../mirrors/mod.ts";
@@ -356,6 +357,7 @@ export async function startNode(
     manager,
     schedules: scheduleRecords,
     required: () => requiredImages(users),
+    audit,
     log,
   }));
   const backups: NodeBackups = add(openBackups({
@@ -484,7 +486,8 @@ export async function startNode(
     runVotes,
     cluster,
     network,
-    spawn: (request, options) => placer.spawn(request, options),
+    spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
+    pinIfPrivileged: (request, signal) => pinIfPrivileged(request, { images, imageRecords, signal }),
     stop: (id) => calls.stop(id),
     lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),
     workloadSecrets,

@@ -121,6 +121,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     uniqueness,
     policies,
     imageRecords,
+    images,
     records,
     workloadSecrets,
     spreading: new Spreading({ core, apps }),

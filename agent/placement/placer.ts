@@ -20,13 +20,14 @@ import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { isForeign } from "../cluster/core/tags.ts";
 import type { SerfMember } from "../cluster/serf_member.ts";
 import type { StateFetcher } from "../cluster/state_fetcher.ts";
-import type { ImageRecords } from "../images/image_records.ts";
+import { type ImageNames, pinIfPrivileged } from "../images/privileged_images.ts";
 import type { PeerNetwork } from "../peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../rpc/principal.ts";
 import type { Records } from "../records/records.ts";
 import { requiredRecords } from "../secrets/requested_secrets.ts";
 import type { WorkloadSecrets } from "../secrets/workload_secrets.ts";
 import { pinnedFolders } from "../spec/folders.ts";
+import { checkPinnedImage } from "../spec/host_privileges.ts";
 import { invalid } from "../spec/invalid.ts";
 import { checkClientDigest, parseSpawn } from "../spec/mod.ts";
 import { joinedWorkload } from "../spec/namespaces.ts";
@@ -66,7 +67,8 @@ export interface PlacerOptions {
   /** Keeps request ids, names, domains, volumes and ports unique in the cluster. */
   uniqueness: Uniqueness;
   policies: Pick<ClusterPolicies, "judge">;
-  imageRecords: Pick<ImageRecords, "resolve">;
+  imageRecords: ImageNames["imageRecords"];
+  images: ImageNames["images"];
   records: Pick<Records, "get">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   spreading: Pick<Spreading, "begin">;
@@ -126,10 +128,13 @@ export class Placer {
 
   /**
    * Handles a client's spawn request. The request id is an idempotency key: a repeated request returns the result of the first one.
-   * Throws `RuntimeError`.
+   * `isScheduled` marks the run of a schedule, which has its digest from the agent. Throws `RuntimeError`.
    */
-  async spawn(given: VmSpawnRequest, options: CreateOptions & OnBehalf = {}): Promise<VmSpawnResponse> {
-    const { uniqueness, newId } = this.#options;
+  async spawn(
+    given: VmSpawnRequest,
+    { isScheduled, ...options }: CreateOptions & OnBehalf & { isScheduled?: boolean } = {},
+  ): Promise<VmSpawnResponse> {
+    const { uniqueness, images, imageRecords, newId } = this.#options;
     const { requestId, dryRun } = given;
     if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
     if (given.job?.application) {
@@ -137,7 +142,8 @@ export class Placer {
     }
     // Errors of the request itself are reported immediately.
     const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
-    checkClientDigest(given);
+    if (isScheduled) checkPinnedImage(given);
+    else checkClientDigest(given);
     await this.#options.workloadSecrets.check(spec.secrets, options.signal);
     const request = withNetworkOwner(this.#withLoadedImage(given), this.#options.core);
     if (dryRun) {
@@ -153,7 +159,8 @@ export class Placer {
         locks.push(lock);
       }
       for await (const lock of uniqueness.lockAll(addressesOf(spec), id, options.signal)) locks.push(lock);
-      const { nodeId, response } = await this.place(request, { ...options, id });
+      const pinned = await pinIfPrivileged(request, { images, imageRecords, signal: options.signal });
+      const { nodeId, response } = await this.place(pinned, { ...options, id });
       if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
       // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.
       for (const lock of locks) void lock.release(nodeId);
@@ -213,6 +220,7 @@ export class Placer {
 
   /** Starts the workload on the best node that accepts it. If no node does, throws an error with the reasons of all nodes. */
   async place(given: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+    checkPinnedImage(given);
     const request = withNetworkOwner(given, this.#options.core);
     await using folderLock = pinnedFolders(request).length === 0
       ? undefined

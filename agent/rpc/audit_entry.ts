@@ -20,7 +20,7 @@ export interface AuditEntry {
   call: string;
   /** Id or name of the workload, volume or other object of the call. */
   object?: string;
-  /** `ok`, `started`, an error code, `rate_limited`, or the HTTP status of a failed request. */
+  /** `ok`, `started`, `named`, an error code, `rate_limited`, or the HTTP status of a failed request. */
   result: string;
   /** Signature header of a signed command from another node; see `agent/beacon/signed_command.ts`. */
   signed?: string;
@@ -46,6 +46,9 @@ export const REFUSED = {
 
 /** Value of {@linkcode AuditEntry.result} for a stream that has not ended yet. */
 export const STARTED = "started";
+
+/** Value of {@linkcode AuditEntry.result} for a name that a call has given to an image. One call can give many. */
+export const NAMED = "named";
 
 /** Value of {@linkcode AuditEntry.from} for gossip queries. */
 export const GOSSIP = "gossip";
@@ -82,7 +85,7 @@ export function parseEntry(line: string): AuditEntry | undefined {
  * the results of its accepted calls, of which the limits of a token allow few, and one for the other entries.
  */
 export function accountOf({ who, via, from, result }: NewEntry): { party: string; group: string } {
-  const group = [STARTED, ...Object.values(REFUSED)].includes(result) ? `${who} other` : who;
+  const group = [STARTED, NAMED, ...Object.values(REFUSED)].includes(result) ? `${who} other` : who;
   if (from === GOSSIP) return { party: GOSSIP, group: "" };
   return { party: via === undefined ? who : `node/${via}`, group };
 }

@@ -33,7 +33,7 @@ export function openRunVotes(dir: string): Promise<RunVotes> {
 export interface SchedulesOptions
   extends
     Pick<SchedulerOptions, "spawn" | "stop">,
-    Pick<ScheduleServiceOptions, "lockName" | "workloadSecrets" | "scheduleClock"> {
+    Pick<ScheduleServiceOptions, "lockName" | "pinIfPrivileged" | "workloadSecrets" | "scheduleClock"> {
   config: AgentConfig;
   nodeId: string;
   schedules: ScheduleRecords;
@@ -54,6 +54,7 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
     spawn,
     stop,
     lockName,
+    pinIfPrivileged,
     workloadSecrets,
     scheduleClock,
     log,
@@ -87,7 +88,14 @@ export function openSchedules(options: SchedulesOptions): Feature & { scheduler:
   return {
     scheduler,
     clientApis: [clientApi(ScheduleService, {
-      methods: scheduleService({ schedules, lockName, scheduleClock, workloadSecrets, newId }),
+      methods: scheduleService({
+        schedules,
+        lockName,
+        pinIfPrivileged,
+        scheduleClock,
+        workloadSecrets,
+        newId,
+      }),
       access: {
         // Denied to tokens with a scope, because the scope is not checked when a scheduled run starts.
         create: {

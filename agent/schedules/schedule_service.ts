@@ -22,6 +22,8 @@ export interface ScheduleServiceOptions {
   schedules: Pick<ScheduleRecords, "list" | "add">;
   /** Reserves a name for a schedule until its record is stored. Throws if it is taken; see `Uniqueness.lock`. */
   lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
+  /** Gives a request with host privileges the present digest of its image. */
+  pinIfPrivileged: (request: VmSpawnRequest, signal: AbortSignal) => Promise<VmSpawnRequest>;
   /** Returns the current time, milliseconds since the epoch. */
   scheduleClock: () => number;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
@@ -33,7 +35,7 @@ export function scheduleService(options: ScheduleServiceOptions): ServiceImpl<ty
 }
 
 async function createSchedule(
-  { schedules, lockName, scheduleClock, workloadSecrets, newId }: ScheduleServiceOptions,
+  { schedules, lockName, pinIfPrivileged, scheduleClock, workloadSecrets, newId }: ScheduleServiceOptions,
   { cron, timeZone, request: given = create(VmSpawnRequestSchema) }: CreateScheduleRequest,
   context: HandlerContext,
 ): Promise<{ id: string; nextRunMs: bigint }> {
@@ -50,6 +52,7 @@ async function createSchedule(
     reservedPorts: new Set(),
   });
   await workloadSecrets.check(spec.secrets, context.signal);
+  schedule.request = await pinIfPrivileged(request, context.signal);
   if (schedules.list().length >= MAX_SCHEDULES) {
     throw new RuntimeError("exhausted", `Cannot create the schedule: there are ${MAX_SCHEDULES}, the limit`);
   }

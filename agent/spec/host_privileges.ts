@@ -2,7 +2,12 @@ import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluste
 import { HOST_PRIVILEGES, type HostPrivilege } from "../../runtime/allowlist.ts";
 import { hasOwnKernel } from "../../runtime/catalog/plans.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { controlsMachine, controlsNetwork, needsHostUsers, needsUserNamespace } from "../../runtime/oci/capabilities.ts";
+import {
+  controlsMachine,
+  controlsNetwork,
+  needsHostUsers,
+  needsUserNamespace,
+} from "../../runtime/oci/capabilities.ts";
 import { hasRole, type Principal } from "../rpc/principal.ts";
 
 /**
@@ -24,9 +29,11 @@ export function hostPrivileges(request: VmSpawnRequest): HostPrivilege[] {
   if (hasOwnKernel(runtime?.name ?? "")) return [];
   const sharesUsers = userns === "host" || networkMode === "host" || hostNamespaces.length > 0;
   const reliesOnOwnUsers = capAdd.some(needsUserNamespace) || seccomp !== "" || apparmor !== "";
-  const isPrivileged = privileged || unconfinedPaths || capAdd.some(controlsMachine) || (sharesUsers && reliesOnOwnUsers);
+  const isPrivileged = privileged || unconfinedPaths || capAdd.some(controlsMachine) ||
+    (sharesUsers && reliesOnOwnUsers);
   const needs: Record<HostPrivilege, boolean> = {
-    "host-network": networkMode === "host" || hostNamespaces.includes("uts") || (sharesUsers && !isPrivileged && capAdd.some(controlsNetwork)),
+    "host-network": networkMode === "host" || hostNamespaces.includes("uts") ||
+      (sharesUsers && !isPrivileged && capAdd.some(controlsNetwork)),
     "host-pid": hostNamespaces.some((name) => name !== "uts"),
     "privileged": isPrivileged,
   };
@@ -52,5 +59,20 @@ export function checkHostRole(request: VmSpawnRequest, client: Principal | undef
   throw new RuntimeError(
     "denied",
     `Cannot use "${privilege}": it opens the node, which needs a token with the role admin`,
+  );
+}
+
+/** Reports whether a request has host privileges, but names its image only by a tag. */
+export function lacksPinnedImage(request: VmSpawnRequest): boolean {
+  return request.imageDigest === "" && !request.imageRef.includes("@") && hostPrivileges(request).length > 0;
+}
+
+/** Throws `precondition` if a stored request would give host privileges to whichever image has a certain name at present. */
+export function checkPinnedImage(request: VmSpawnRequest): void {
+  if (!lacksPinnedImage(request)) return;
+  throw new RuntimeError(
+    "precondition",
+    `Cannot run image "${request.imageRef}" with host privileges: no digest is stored for it, and the name may mean ` +
+      "another image by now; an administrator must deploy or spawn it again",
   );
 }

@@ -36,6 +36,15 @@ export interface LoadContext {
   wait: Wait;
 }
 
+/** Options of {@linkcode loadArchive}. */
+export interface LoadOptions {
+  /** Replaces the names in the archive; see {@linkcode imageNames}. */
+  name?: string;
+  signal?: AbortSignal;
+  /** Called before a name is given to an image. The name keeps that image even if a later one of the archive fails. */
+  onName?: (image: { name: string; digest: string }) => void;
+}
+
 interface Stored {
   digest: string;
   size: number;
@@ -59,13 +68,13 @@ const NO_NAME: ArchivedName = { references: [] };
 export function loadArchive(
   context: LoadContext,
   source: AsyncIterable<Uint8Array>,
-  options: { name?: string; signal?: AbortSignal },
+  options: LoadOptions,
 ): Promise<string[]> {
-  const { name, signal } = options;
+  const { signal } = options;
   return withLease(context.client, async (leaseId) => {
     const load = new Load(context, leaseId, signal);
     await load.store(source);
-    return await load.register(name);
+    return await load.register(options);
   }, signal);
 }
 
@@ -92,7 +101,7 @@ class Load {
    * Registers the images and returns their names. By default, these are the names in the archive; `given` replaces them as in
    * {@linkcode imageNames}.
    */
-  async register(given?: string): Promise<string[]> {
+  async register({ name: given, onName }: LoadOptions): Promise<string[]> {
     const layout = this.#files.has("index.json") ? await this.#fromLayout(given !== undefined) : [];
     const images = layout.length > 0 || !this.#files.has("manifest.json") ? layout : await this.#fromDocker();
     const named = given === undefined
@@ -109,7 +118,7 @@ class Load {
     let failure: unknown;
     for (const [i, { top }] of named.entries()) {
       try {
-        for (const name of names[i]) await this.#register(top, name);
+        for (const name of names[i]) await this.#register(top, { image: name, onName });
         registered.push(...names[i]);
       } catch (error) {
         // If the archive has separate images for several platforms, the others are skipped.
@@ -121,7 +130,10 @@ class Load {
     return registered;
   }
 
-  async #register(top: Document, image: string): Promise<void> {
+  async #register(
+    top: Document,
+    { image, onName }: Pick<LoadOptions, "onName"> & { image: string },
+  ): Promise<void> {
     const { client, snapshotter, chains, host, wait } = this.context;
     const { leaseId, signal } = this;
     if ((parseReference(image).digest ?? top.digest) !== top.digest) {
@@ -147,6 +159,7 @@ class Load {
       await unpackLayer({ client, snapshotter, chains, leaseId, signal }, layer);
     }
     const registered = { ...selected, name: image, config, isPulled: false };
+    onName?.({ name: image, digest: top.digest });
     await registerImage(registered, { client, snapshotter, leaseId, wait, signal });
   }
 

@@ -16,7 +16,7 @@ import { removeNamelessIngests } from "./content_files.ts";
 import { type MakeRoom, type PullContext, pullImage } from "./pull.ts";
 import { Downloads, LocalBlobs } from "./local_blobs.ts";
 import { endLeftLeases, withLease } from "./lease.ts";
-import { loadArchive } from "./load.ts";
+import { loadArchive, type LoadOptions } from "./load.ts";
 import {
   chainIds,
   type ConfigFile,
@@ -45,6 +45,7 @@ import { AbortScope, SingleFlight } from "../lib/async.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 
 export { type Credentials, type CredentialStore, dockerConfigCredentials } from "./auth.ts";
+export type { LoadOptions } from "./load.ts";
 export type { LocalBlobs, OpenBlob } from "./local_blobs.ts";
 export { type ImageConfig, isDigest } from "./manifest.ts";
 export type { MakeRoom } from "./pull.ts";
@@ -247,7 +248,7 @@ export class ImageStore implements AsyncDisposable {
    */
   async load(
     archive: AsyncIterable<Uint8Array>,
-    options: { name?: string; signal?: AbortSignal } = {},
+    options: LoadOptions = {},
   ): Promise<Image[]> {
     const names = await loadArchive(this.#context, archive, options);
     return await Promise.all(names.map((name) => this.get(name, options.signal)));

@@ -5,7 +5,7 @@ import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts"
 import { Allowlist } from "../../runtime/allowlist.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, isolate, startNodes } from "./nodes.ts";
+import { clientOf, fakeMachine, isolate, startNodes } from "./nodes.ts";
 
 async function succeeds(stream: AsyncIterable<RolloutEvent>): Promise<void> {
   const { event } = (await Array.fromAsync(stream)).at(-1)!;
@@ -31,7 +31,8 @@ function volume(source: string): JsonObject {
 }
 
 Deno.test("replicas run on each node, or beside the one whose network they join", async (t) => {
-  await using cluster = await startNodes(["n1", "n2", "n3"], () => ({ isEnrolled: true }));
+  const images = { ...fakeMachine().images, resolve: () => Promise.resolve(`sha256:${"0".repeat(64)}`) };
+  await using cluster = await startNodes(["n1", "n2", "n3"], () => ({ isEnrolled: true, parts: { images } }));
   const { nodes } = cluster, { core } = nodes[0].running.cluster;
   const apps = clientOf(nodes[0], AppService), admin = clientOf(nodes[0], ClusterAdminService);
   const deploy = (name: string, ...services: JsonObject[]) =>

@@ -92,6 +92,20 @@ export function survivorsOf(
   );
 }
 
+/**
+ * Reports whether a release starts something that the `earlier` ones do not: at once, or as a global service on nodes that join
+ * later.
+ */
+export function startsReplicas(
+  { service, replicaIds }: ServiceRelease,
+  earlier: readonly ServiceRelease[],
+): boolean {
+  const same = earlier.filter((each) => each.service!.name === service!.name);
+  if (replicaIds.some((id) => !same.some((each) => each.replicaIds.includes(id)))) return true;
+  return !service!.isDisabled &&
+    !same.some((each) => !each.service!.isDisabled && isSameTemplate(each.service!, service!));
+}
+
 /** Returns the number of replicas that a service should have; for a global one, on each node. */
 export function replicaCount({ replicas, isDisabled }: Pick<Service, "replicas" | "isDisabled">): number {
   return isDisabled ? 0 : replicas || 1;

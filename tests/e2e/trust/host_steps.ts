@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { Allowlist, HOST_PRIVILEGES } from "../../../runtime/allowlist.ts";
+import { busyboxImage, ociLayoutTar } from "../../support/images.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
 const COMPOSE = `
@@ -48,6 +49,32 @@ export const steps: Steps = async (test, trust) => {
     for (const args of refused) {
       assert.match((await operator.cli(n2, ...args)).err, /the role admin/, args.join(" "));
     }
+  });
+
+  await test.step("an image that operate loads gets no host privileges, and is in the audit log", async () => {
+    const name = "test/privileged:1",
+      archive = `${n2.dir}/marker.tar`,
+      image = busyboxImage({ text: "marker" });
+    await n1.load(busyboxImage({ text: "chosen" }), name);
+    await new Allowlist(n2).add(["host-pid"]);
+    const id = await n1.spawn("--image", name, "--pid", "host", "--stop-timeout", "0s");
+    // The second name is refused, when the first one has already changed.
+    await Deno.writeFile(
+      archive,
+      ociLayoutTar([{ name, image }, { name: `test/x@sha256:${"0".repeat(64)}`, image }]),
+    );
+    for (const agent of [n1, n2]) assert.equal((await operator.cli(agent, "image", "load", archive)).code, 1);
+    assert.match(
+      await n1.ok("audit"),
+      new RegExp(`host-operator .* ${image.manifest.digest} docker.io/${name} +named`),
+    );
+    for (const command of ["restart", "move"]) {
+      const { code, err } = await operator.cli(n2, command, id);
+      assert.equal(code, 0, err);
+      assert.match(await n1.ok("exec", id, "timeout", "30", "sh", "-c", PAGE), /chosen/);
+    }
+    await n1.ok("stop", id);
+    await new Allowlist(n2).remove(["host-pid"]);
   });
 
   await test.step("a workload reaches a port of its node only while root allows that", async () => {

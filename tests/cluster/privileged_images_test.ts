@@ -1,0 +1,153 @@
+import assert from "node:assert/strict";
+import { create, fromJson, type JsonObject } from "@bufbuild/protobuf";
+import { ImageRecords } from "../../agent/images/image_records.ts";
+import { CronTimes } from "../../agent/schedules/cron_times.ts";
+import { ScheduleRecords } from "../../agent/schedules/schedule_records.ts";
+import { runRequest, TAKEOVER_MS } from "../../agent/schedules/scheduler.ts";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { ScheduleService } from "../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
+import { clientOf, fakeMachine, startNodes, untilRecordsAgree } from "./nodes.ts";
+
+const [CHOSEN, MARKER] = ["a", "b"].map((digit) => `sha256:${digit.repeat(64)}`);
+const TEMPLATE = { hostNamespaces: ["pid"], memory: 64, health: { test: ["CMD", "true"] } };
+const HOUR_MS = 3_600_000;
+const TOKEN = "a-token-of-the-administrator";
+const ADMIN = { headers: { authorization: `Bearer ${TOKEN}` } };
+
+async function succeeds(stream: AsyncIterable<RolloutEvent>): Promise<void> {
+  const { event } = (await Array.fromAsync(stream)).at(-1)!;
+  assert.equal(event.case === "outcome" && event.value.problem, "");
+}
+
+Deno.test("with host privileges, only the image runs that an administrator has chosen", async (t) => {
+  let nowMs = Math.ceil(Date.now() / HOUR_MS) * HOUR_MS + 2 * TAKEOVER_MS;
+  const { images } = fakeMachine();
+  const resolve = (ref: string) => ref === "missing:1" ? images.resolve(ref) : Promise.resolve(CHOSEN);
+  await using cluster = await startNodes(["n1", "n2"], () => ({
+    parts: { token: TOKEN, scheduleClock: () => nowMs, images: { ...images, resolve } },
+  }));
+  const [n1, n2] = cluster.nodes, { engine, running } = n1, { placer } = running.placement;
+  const apps = clientOf(n1, AppService), schedules = new ScheduleRecords(running.records);
+  for (const node of cluster.nodes) {
+    node.engine.onExec = withoutShell();
+    await new Allowlist(node).add(["host-pid"]);
+  }
+  const cordon = (cordoned: boolean) =>
+    clientOf(n1, ClusterAdminService).cordon({ node: "n2", cordoned }, ADMIN);
+  await cordon(true);
+  const privileged = (imageRef: string) =>
+    create(VmSpawnRequestSchema, { imageRef, hostNamespaces: ["pid"], memory: 64, restart: "no" });
+  /** Gives a name to another image, as `image load` does. */
+  const replace = async (name: string) => {
+    for (const { engine } of cluster.nodes) engine.digests.set(name, MARKER);
+    await new ImageRecords(running.records).put({ name, digest: MARKER, nodeId: "", nodeName: "" });
+  };
+  const digestsOf = async (name: string, { engine } = n1) =>
+    (await engine.list()).filter(({ image }) => image === name).map(({ imageDigest }) => imageDigest);
+  const nextHour = async () => {
+    await untilRecordsAgree(cluster.nodes);
+    nowMs += HOUR_MS;
+    await running.scheduler.check();
+    await until(
+      "all runs are decided",
+      () =>
+        schedules.list().map(({ id }) => schedules.lastRun(id)).every((run) =>
+          run !== undefined && run.dueMs > nowMs - HOUR_MS && !run.isStarting
+        ),
+    );
+    await untilRecordsAgree(cluster.nodes);
+  };
+  const deployAll = (name: string, services: JsonObject[]) =>
+    succeeds(apps.deploy({ application: fromJson(ApplicationSchema, { name, services }) }, ADMIN));
+  const deploy = (name: string, imageRef: string, more: JsonObject = {}) =>
+    deployAll(name, [{ name: "agent", template: { ...TEMPLATE, imageRef }, ...more }]);
+  const scale = (application: string, agent: number) =>
+    succeeds(apps.scale({ application, replicas: { agent } }, ADMIN));
+
+  await t.step("a schedule keeps its digest, and one without privileges follows the name", async () => {
+    const schedule = (request: object) =>
+      clientOf(n1, ScheduleService).create({ cron: "@hourly", request }, ADMIN);
+    await assert.rejects(schedule(privileged("missing:1")), /Cannot find the digest of image "missing:1"/);
+    await schedule(privileged("trim:1"));
+    await schedule({ imageRef: "report:1", memory: 64 });
+    for (const name of ["trim:1", "report:1"]) await replace(name);
+    await nextHour();
+    assert.deepEqual([await digestsOf("trim:1"), await digestsOf("report:1")], [[CHOSEN], [MARKER]]);
+  });
+
+  await t.step("a schedule of 0.1.0 keeps the image of its last run, or does not run", async () => {
+    const [ran, fresh] = ["ran", "fresh"].map((id) => (
+      {
+        id,
+        times: new CronTimes("@hourly", "UTC"),
+        createdAtMs: nowMs,
+        createdBy: "",
+        request: privileged(`${id}:1`),
+      }
+    ));
+    const real = await placer.spawn(runRequest(ran, nowMs));
+    for (const schedule of [ran, fresh]) {
+      await schedules.add(schedule);
+      await replace(schedule.request.imageRef);
+    }
+    // Anyone can claim that a workload without privileges is a run.
+    const forged = await placer.spawn({ ...runRequest(fresh, nowMs), hostNamespaces: [] });
+    for (const { id } of [real, forged]) {
+      engine.exit(id, 0);
+      await until("it has ended", () => running.cluster.view.find(id).workload.status === "completed");
+    }
+    await nextHour();
+    assert.deepEqual(await digestsOf("ran:1"), [CHOSEN, CHOSEN]);
+    assert.equal(schedules.find("ran")!.request.imageDigest, CHOSEN);
+    assert.equal((await digestsOf("fresh:1")).length, 1);
+    assert.match(schedules.lastRun("fresh")!.problem, /no digest is stored/);
+  });
+
+  await t.step("a reschedule of a request without a digest is refused", async () => {
+    await assert.rejects(placer.place(privileged("trim:1"), { id: "0123456789ab" }), /no digest is stored/);
+  });
+
+  await t.step("scale, restart and rollback keep the digest of a service", async () => {
+    await deploy("idle", "idle:1", { isDisabled: true });
+    await replace("idle:1");
+    await scale("idle", 1);
+    await succeeds(apps.restart({ application: "idle" }, ADMIN));
+    assert.deepEqual(await digestsOf("idle:1"), [CHOSEN]);
+    await deploy("idle", "idle:2");
+    await succeeds(apps.rollback({ application: "idle" }, ADMIN));
+    assert.deepEqual(new Set(await digestsOf("idle:1")), new Set([CHOSEN]));
+  });
+
+  await t.step("a service without a digest gets no replica until it is deployed again", async () => {
+    await deploy("later", "missing:1", { isDisabled: true });
+    await replace("missing:1");
+    await assert.rejects(scale("later", 1), /no digest is stored/);
+    await deploy("later", "missing:1");
+  });
+
+  await t.step("a global service without nodes keeps its digest, and operate cannot change it", async () => {
+    const { token } = await clientOf(n1, TokenService).create({ name: "operator", role: "operate" }, ADMIN);
+    const operator = { headers: { authorization: `Bearer ${token}` } };
+    for (const imageRef of ["watch:1", "watch:2"]) {
+      const template = { ...TEMPLATE, imageRef, networkMode: "service:vpn", constraints: ["node.name=n2"] };
+      await deployAll("watch", [
+        { name: "vpn", isGlobal: true, template: { ...TEMPLATE, imageRef: "vpn:1" } },
+        { name: "agent", isGlobal: true, template, dependsOn: [{ service: "vpn", condition: "started" }] },
+      ]);
+    }
+    await assert.rejects(
+      succeeds(apps.rollback({ application: "watch", revision: 1n }, operator)),
+      /the role admin/,
+    );
+    await replace("watch:2");
+    await cordon(false);
+    await until("it runs", async () => (await digestsOf("watch:2", n2)).length > 0);
+    assert.deepEqual(await digestsOf("watch:2", n2), [CHOSEN]);
+  });
+});
