@@ -21,6 +21,7 @@ import { hasEnded } from "../cluster/core/copies.ts";
 import type { RecordSync } from "../records/record_sync.ts";
 import type { Records } from "../records/records.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
+import { type Damage, damageText, duePart, withCheck } from "./integrity.ts";
 import { MAX_PROBLEM_LENGTH } from "./limits.ts";
 import type { OffsiteRecords, Settings } from "./offsite_records.ts";
 import { claimTarget, TargetRepository } from "./target_repository.ts";
@@ -31,6 +32,7 @@ import {
   type ClusterSnapshot,
   clusterTags,
   expiredSnapshots,
+  type Mark,
   newestMark,
   nextLabel,
   type Snapshot,
@@ -53,7 +55,6 @@ export interface CoordinatorOptions extends ClusterSources {
   core: ClusterSources["core"] & Pick<ClusterCore, "arbiters">;
   offsiteRecords: OffsiteRecords;
   recordSync: Pick<RecordSync, "isBehind">;
-  events: Pick<ClusterEvents, "emit">;
   /** Clock by which backups become due, milliseconds since the epoch. */
   scheduleClock: () => number;
   log: Log;
@@ -122,8 +123,10 @@ export class Coordinator implements AsyncDisposable {
     let progress = known;
     try {
       await using repository = await TargetRepository.open(settings.target, { dir, signal });
-      const written = await backUpCluster(this.#options, { repository, settings, knownLabel: known.label });
-      progress = withBackup(known, written);
+      const part = duePart(known, beganMs);
+      const options = { repository, settings, knownLabel: known.label, part, repairs: known.isDamaged };
+      const written = await backUpCluster(this.#options, options);
+      progress = withCheck(withBackup(known, written), { damage: written.damage, part, nowMs: beganMs });
       await offsiteRecords.putProgress(progress);
       let problem = "";
       try {
@@ -138,6 +141,10 @@ export class Coordinator implements AsyncDisposable {
       if (problems.length > 0) {
         throw new RuntimeError("failed", `Cannot complete the offsite backup: ${problems.join("; ")}`);
       }
+      // The damaged backups may just have expired.
+      const damage = written.damage && await repository.check();
+      progress = withCheck(progress, { damage, nowMs: beganMs });
+      if (damage !== undefined) problem = damageText(damage);
       await this.#record(known, { ...progress, attemptAtMs: BigInt(beganMs), failures: 0, problem });
       return written.saved;
     } catch (error) {
@@ -167,7 +174,9 @@ export class Coordinator implements AsyncDisposable {
     // The descriptions first, so that an interruption leaves no backup without its parts.
     await repository.forget([...expired].filter((id) => descriptions.has(id)));
     await repository.forget([...expired].filter((id) => !descriptions.has(id)));
-    const isPruned = progress.prunedAtMs > 0n && Math.abs(nowMs - Number(progress.prunedAtMs)) >= PRUNE_MS;
+    // restic refuses to prune while a snapshot lacks data.
+    const isPruned = !progress.isDamaged && progress.prunedAtMs > 0n &&
+      Math.abs(nowMs - Number(progress.prunedAtMs)) >= PRUNE_MS;
     if (isPruned) await repository.prune();
     return {
       ...progress,
@@ -217,6 +226,7 @@ export interface ClusterSources extends SavedImagesOptions {
   records: Pick<Records, "list" | "open">;
   volumeRecords: Pick<VolumeRecords, "registers" | "get">;
   appVolumes: Pick<AppVolumes, "of">;
+  events: Pick<ClusterEvents, "emit">;
   /** Opens the stream on which a node takes snapshots of an application's volumes. */
   connect: Connect;
   /** Makes a node copy its volumes to the target. */
@@ -230,22 +240,30 @@ export interface ClusterBackupOptions {
   settings: Settings;
   /** Label of the newest backup that this node knows of; empty for none. */
   knownLabel: string;
+  /** Part of the target's data to read back; see {@linkcode duePart}. */
+  part?: number;
+  /** Whether the target is known to be damaged. */
+  repairs: boolean;
 }
 
 /** A backup that was written. */
 export interface WrittenBackup {
   label: string;
   saved: SavedCluster;
+  /** Damage of the target that could not be repaired. */
+  damage?: Damage;
 }
 
 /**
  * Backs up the cluster: the nodes upload their volumes, this one uploads new images, and then writes the description with the records.
  * Only that makes it a backup. A volume that cannot be uploaded keeps the data of the previous one, and is named among the problems.
+ * The target is checked before that. If it is damaged, the backup starts again with a repair.
  */
 export async function backUpCluster(
   sources: ClusterSources,
-  { repository, settings, knownLabel }: ClusterBackupOptions,
+  options: ClusterBackupOptions,
 ): Promise<WrittenBackup> {
+  const { repository, settings, knownLabel, part, repairs } = options;
   const { core, volumeRecords, nowMs } = sources;
   const { target: { url }, everySeconds, keep, keepDaily } = settings;
   const { signal } = repository;
@@ -261,6 +279,7 @@ export async function backUpCluster(
       reason: "members that this node cannot reach have written there",
     });
   }
+  if (repairs) await repair(repository, { mark, snapshots: before });
   const label = nextLabel(before, { ...mark, nowMs: nowMs() });
   const [beganMs, records, versions] = [nowMs(), savedRecords(sources.records), loadedVersions(sources)];
   const registers = volumeRecords.registers().filter(({ holder }) => holder !== "");
@@ -275,12 +294,20 @@ export async function backUpCluster(
   const uploaded = await uploadAll(sources, { nodeIds, label, signal });
   problems.push(...uploaded.problems);
   for (const version of versions) {
-    if (imageSnapshot(before, version.digest) !== undefined) continue;
+    if (!repairs && imageSnapshot(before, version.digest) !== undefined) continue;
     const reason = await uploadImage(version, { images: sources.images, repository, label });
     if (reason !== undefined && version.isNeeded) {
       problems.push(`image "${version.reference}" is missing: ${reason}`);
     }
   }
+
+  const damage = await repository.check(part);
+  if (damage !== undefined && !repairs) {
+    const value = "the offsite target has lost or damaged files; uploading their data again";
+    sources.events.emit(sources.nodeName, { case: "note", value });
+    return await backUpCluster(sources, { ...options, repairs: true });
+  }
+  if (damage?.kind === "files") problems.unshift(damageText(damage));
 
   const snapshots = await repository.list();
   await claimTarget(repository, { ownership: settings, snapshots });
@@ -307,17 +334,36 @@ export async function backUpCluster(
     ...earlier?.workloads.filter(({ id }) => unasked.some(({ workload }) => workload.id === id)) ?? [],
     ...uploaded.workloads,
   ].map((workload) => [workload.id, workload]));
+  const trusted = snapshots.filter((each) => damage === undefined || tagOf(each, "backup") === label);
   const images = versions.flatMap(({ digest, names }) => {
-    const snapshot = imageSnapshot(snapshots, digest)?.id;
+    const snapshot = imageSnapshot(trusted, digest)?.id;
     return snapshot === undefined ? [] : { digest, names, snapshot };
   });
   const atMs = volumes.reduce((newestMs, each) => Math.max(newestMs, Number(each.atMs)), beganMs);
   const content = { records, volumes, images, workloads: [...workloads.values()], problems };
-  return await commit({ ...content, atMs: BigInt(atMs), everySeconds, keep, keepDaily }, {
+  const written = await commit({ ...content, atMs: BigInt(atMs), everySeconds, keep, keepDaily }, {
     repository,
     snapshots,
     label,
   });
+  return { ...written, damage };
+}
+
+/** Prepares a damaged target for a backup that uploads again what was lost. `mark` is the cluster's own, and the newest. */
+async function repair(
+  repository: TargetRepository,
+  { mark, snapshots }: { mark: Mark; snapshots: readonly Snapshot[] },
+): Promise<void> {
+  try {
+    await repository.repairIndex();
+    // Marks never expire, so a damaged one would fail all later checks.
+    await repository.mark(mark);
+    await repository.forget(snapshots.filter(({ tags }) => tags.includes("mark")).map(({ id }) => id));
+  } catch (cause) {
+    throw new RuntimeError("failed", `Cannot repair the damaged offsite target: ${reasonOf(cause)}`, {
+      cause,
+    });
+  }
 }
 
 /** Lets the nodes take the snapshots of each application at one moment. Returns the problems; those volumes get moments of their own. */

@@ -1,5 +1,6 @@
 import type { SetOffsiteRequest } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { exists, isDirectory, isUnusedDirectory } from "../../runtime/lib/files.ts";
 import { KeyedLock } from "../../runtime/lib/locks.ts";
 import { nameWithTime } from "../../runtime/volumes/names.ts";
 import type { BackedUpVolume } from "../backups/backup_records.ts";
@@ -306,13 +307,18 @@ function isSameAccess(a: Target, b: Target): boolean {
     JSON.stringify(a.credentials) === JSON.stringify(b.credentials);
 }
 
-/** Throws `precondition` unless a folder exists outside the data directory. A missing one is often a disk that is not mounted. */
+/**
+ * Throws `precondition` unless a folder exists outside the data directory, and is empty or has a repository. A missing one is often a
+ * disk that is not mounted.
+ */
 async function requireFolder(url: string, dataDir: string): Promise<void> {
   const path = await Deno.realPath(url).catch(() => undefined); // it does not exist
   const reason = path === undefined || !(await Deno.stat(path)).isDirectory
     ? "it is no folder of this node; create or mount it first"
     : `${path}/`.startsWith(`${await Deno.realPath(dataDir)}/`)
     ? "it is in the data directory of this node"
+    : !await isUnusedDirectory(path) && !(await exists(`${path}/config`) && await isDirectory(`${path}/keys`))
+    ? "it is neither empty nor a restic repository; create an empty folder for the backups"
     : undefined;
   if (reason !== undefined) throw targetError("precondition", { url, reason });
 }

@@ -60,9 +60,19 @@ export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<type
     const [settings, state] = [offsiteRecords.settings(), offsite.state()];
     if (settings === undefined || state === undefined) return {};
     const { everySeconds, keep, keepDaily } = settings;
-    const { completeAtMs, backupsAtMs } = offsiteRecords.progress(settings.target);
+    const { completeAtMs, backupsAtMs, readAtMs: verifiedAtMs } = offsiteRecords.progress(settings.target);
     const { target, problem, isLate } = state;
-    return { target, everySeconds, keep, keepDaily, completeAtMs, backupsAtMs, problem, isLate };
+    return {
+      target,
+      everySeconds,
+      keep,
+      keepDaily,
+      completeAtMs,
+      backupsAtMs,
+      verifiedAtMs,
+      problem,
+      isLate,
+    };
   };
   return {
     status,

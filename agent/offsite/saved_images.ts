@@ -9,7 +9,7 @@ import { hasEnded } from "../cluster/core/copies.ts";
 import { type ImageRecords, versionName } from "../images/image_records.ts";
 import type { Images } from "../images/images.ts";
 import type { ScheduleRecords } from "../schedules/schedule_records.ts";
-import { type Snapshot, tagOf } from "./snapshots.ts";
+import { compareLabels, type Snapshot, tagOf } from "./snapshots.ts";
 import type { TargetRepository } from "./target_repository.ts";
 
 const IMAGE_FILE = "image.tar";
@@ -67,9 +67,10 @@ export function loadedVersions({ core, apps, schedules, imageRecords }: SavedIma
   return [...versions.values()];
 }
 
-/** Returns the snapshot of an image; undefined if there is none. */
+/** Returns the newest snapshot of an image, because a repair replaces earlier ones; undefined if there is none. */
 export function imageSnapshot(snapshots: readonly Snapshot[], digest: string): Snapshot | undefined {
-  return snapshots.find((snapshot) => tagOf(snapshot, "image") === digest);
+  return snapshots.filter((snapshot) => tagOf(snapshot, "image") === digest)
+    .sort((a, b) => compareLabels(tagOf(a, "backup") ?? "", tagOf(b, "backup") ?? "")).at(-1);
 }
 
 /** Stores an image in a target. Returns the reason if this node cannot get it, and throws the errors of the target. */

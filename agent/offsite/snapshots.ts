@@ -141,7 +141,8 @@ export function expiredSnapshots(
   }).map(({ id }) => id);
 }
 
-function compareLabels(a: string, b: string): number {
+/** Orders the labels of backups, oldest first. */
+export function compareLabels(a: string, b: string): number {
   const [left, right] = [a, b].map((label) => label.split(".").map(Number));
   return left[0] - right[0] || left[1] - right[1];
 }

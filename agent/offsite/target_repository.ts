@@ -11,7 +11,14 @@ import type { Command } from "../../runtime/volumes/sandbox.ts";
 import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
 import { snapshotArgument } from "../backups/repository.ts";
 import { confinedRestic, makeDataDirectory } from "../backups/restic.ts";
-import { MAX_FORMER_OWNERS, MAX_QUERY_BYTES, MAX_TARGET_RETRIES, QUERY_TIMEOUT_MS } from "./limits.ts";
+import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
+import {
+  MAX_FORMER_OWNERS,
+  MAX_QUERY_BYTES,
+  MAX_TARGET_RETRIES,
+  QUERY_TIMEOUT_MS,
+  READ_PARTS,
+} from "./limits.ts";
 import type { Settings } from "./offsite_records.ts";
 import {
   type Mark,
@@ -189,6 +196,29 @@ export class TargetRepository implements AsyncDisposable {
   /** Deletes the data that no snapshot has. */
   async prune(): Promise<void> {
     await this.#run(["prune", "--cleanup-cache"]);
+  }
+
+  /**
+   * Checks that all data of all snapshots is in files that exist and have the right size. With `part`, from 1 to
+   * {@linkcode READ_PARTS}, also downloads and verifies that part of the files. Returns undefined if nothing is damaged.
+   */
+  async check(part?: number): Promise<Damage | undefined> {
+    // Without --with-cache, restic downloads all metadata into a temporary cache, which it would leave if it is killed.
+    const [flag, env] = part === undefined
+      ? ["--with-cache"]
+      : [`--read-data-subset=${part}/${READ_PARTS}`, { RESTIC_CACHE_DIR: this.workDir }];
+    const { isOk, stderr } = await this.#spawn(["check", "--no-lock", flag], { env });
+    if (isOk) return undefined;
+    const wholeLines = stderr.length < STDERR_LENGTH ? stderr : stderr.slice(stderr.indexOf("\n"));
+    const damage = parseDamage(withoutCredentials(wholeLines, this.target));
+    if (damage === undefined) throw resticFailure(stderr, this.target);
+    return damage;
+  }
+
+  /** Makes the index list the files that exist, so that later backups upload again what was lost. Deletes no data. */
+  async repairIndex(): Promise<void> {
+    // The newer name, `repair index`, needs restic 0.16.
+    await this.#run(["rebuild-index"]);
   }
 
   async #backUp(args: readonly string[], tags: readonly string[], run?: Run): Promise<void> {
@@ -390,6 +420,7 @@ export function resticFailure(stderr: string, target: Target): RuntimeError {
 
 /** Reports whether the error output of a running restic process shows that further retries are in vain. */
 export function isHopeless(stderr: string): boolean {
+  if (LOST_FILE.test(stderr)) return true;
   const retries = new Map<string, number>();
   for (const line of stderr.split("\n")) {
     const request = RETRY.exec(line)?.[1];

@@ -3,7 +3,7 @@ import { fromJson } from "@bufbuild/protobuf";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
-import { startTarget, type TestTarget } from "../support/offsite_targets.ts";
+import { dataFiles, startTarget, type TestTarget } from "../support/offsite_targets.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import { FIRST_BACKUP_MS } from "../../agent/backups/limits.ts";
 import { AppStore } from "../../agent/apps/app_store.ts";
@@ -133,7 +133,8 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     }
     ({ at: first } = await lab.json(n2, "offsite backup"));
     assert.deepEqual([mostPaused, n1.engine.paused.size, n2.engine.paused.size], [2, 0, 0]);
-    const { completeAt, backups } = await lab.json(n2, "offsite status");
+    const { completeAt, backups, verifiedAt } = await lab.json(n2, "offsite status");
+    assert.equal(Date.parse(verifiedAt), lab.clockMs);
     assert.deepEqual([completeAt, backups], [first, [first]]);
     const { offsite } = n2.running;
     const [[id, atMs], [, sameMs], [, laterMs]] = [...offsite.state()!.volumes].sort((a, b) => a[1] - b[1]);
@@ -173,6 +174,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
       /all backups are younger; the oldest is of/,
       key,
     );
+    await lab.refuses(fresh, `offsite set ${lab.target.dir}`, /it is neither empty nor a restic repository/);
     await lab.refuses(fresh, "offsite set TARGET", /it has the backups of another cluster/);
     await lab.refuses(
       n1,
@@ -218,9 +220,10 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     assert.match(await n1.running.offsite.markTarget(signal) ?? "", /it was taken over/);
   });
 
-  await step("one node alone goes on with the backups, and restores a volume from them", async () => {
+  await step("one node alone goes on, replaces what the target has lost, and restores a volume", async () => {
     await write(fresh, "shop_db", "row 3");
     await n1[Symbol.asyncDispose]();
+    for (const path of dataFiles(`${lab.target.dir}/backups`)) await Deno.remove(path);
     lab.clockMs += FIRST_BACKUP_MS;
     const isDone = () => fresh.running.offsiteRecords.progress(lab.target).backupsAtMs.length === 1;
     await until("a new backup has replaced the old ones", isDone, 5 * DEADLINE_MS);
@@ -229,6 +232,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     const { name } = await lab.json(fresh, "offsite restore shop_db");
     assert.match(name, /^shop_db-[0-9]{8}-[0-9]{6}$/);
     assert.equal(await read(fresh, name), "row 3");
+    assert.equal(await read(fresh, (await lab.json(fresh, "offsite restore texts")).name), "text");
   });
 
   await step("another cluster takes the target over only if it is told to", async () => {

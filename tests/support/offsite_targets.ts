@@ -1,3 +1,4 @@
+import { globSync } from "node:fs";
 import { userInfo } from "node:os";
 import { runCommand } from "../../runtime/lib/command.ts";
 import { freePort } from "./free_port.ts";
@@ -52,6 +53,11 @@ export async function startTarget(kind: string, options: TestTargetOptions = {})
     await server.disposeAsync();
   };
   return { ...access, dir, stop, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+}
+
+/** Returns the paths of the files with the data of a restic repository, the largest first. */
+export function dataFiles(repository: string): string[] {
+  return globSync(`${repository}/data/*/*`).sort((a, b) => Deno.statSync(b).size - Deno.statSync(a).size);
 }
 
 function folder({ dir }: Setup): Promise<Access> {

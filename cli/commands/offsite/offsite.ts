@@ -47,7 +47,7 @@ export async function offsiteSet(
   return exitCode.ok;
 }
 
-/** Runs `hypercore offsite status`. Fails without a target, and if the latest backup has a problem or is late. */
+/** Runs `hypercore offsite status`. Fails without a target, and if the latest backup has a problem or is late, or the target is damaged. */
 export async function offsiteStatus(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
@@ -55,11 +55,12 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
     .catch(api.failure("Cannot show the offsite backups", interrupt));
   if (status.target === "") throw new CommandError('no offsite target is set; "offsite set TARGET" sets one');
   const json = statusJson(status);
-  const { target, everySeconds, keep, keepDaily, completeAt, late, problem, backups } = json;
+  const { target, everySeconds, keep, keepDaily, completeAt, verifiedAt, late, problem, backups } = json;
   const lines = {
     target,
     every: intervalText(everySeconds),
     keeps: `the newest ${keep}, and the last one of ${keepDaily} days`,
+    verified: verifiedAt ?? "not yet",
     backups: backups.length === 0 ? "none" : `${backups.length}, the oldest of ${backups[0]}`,
     complete: `${completeAt ?? "none yet"}${late ? " (late)" : ""}`,
     ...problem && { problem },
@@ -129,6 +130,7 @@ function statusJson({ target, everySeconds, keep, keepDaily, ...status }: Offsit
     keep,
     keepDaily,
     completeAt: status.completeAtMs === 0n ? undefined : formatTime(status.completeAtMs),
+    verifiedAt: status.verifiedAtMs === 0n ? undefined : formatTime(status.verifiedAtMs),
     late: status.isLate,
     problem: status.problem || undefined,
     backups: status.backupsAtMs.map(formatTime),
