@@ -338,7 +338,9 @@ Deno.test("extra_hosts of a build reach the builder as NAME:ADDRESS", async () =
 
 Deno.test("the protocol of a port may be written in capitals", async () => {
   const read = async (ports: string) =>
-    (await readFiles({ "compose.yaml": `services: {web: {image: web, ports: [${ports}]}}` })).application;
+    (await readFiles({
+      "compose.yaml": `services: {web: {image: web, expose: [56/UDP], ports: [${ports}]}}`,
+    })).application;
   const ports =
     '"53:53/UDP", {target: 54, published: 54, protocol: UDP}, {target: 55, published: 55, protocol: Tcp, app_protocol: HTTP}';
   assert.deepEqual(await read(ports), await read(ports.toLowerCase()));

@@ -23,7 +23,7 @@ export const NETWORK_KEYS: KeyReaders = {
   // Only validated. The key has no effect, because services in the same network can reach all of each other's ports.
   expose(value) {
     for (const item of itemsOf(value)) {
-      if (!isNull(item) && !/^$|^[0-9]+(-[0-9]+)?(\/(tcp|udp))?$/.test(textOf(item))) {
+      if (!isNull(item) && !/^$|^[0-9]+(-[0-9]+)?(\/(tcp|udp))?$/i.test(textOf(item))) {
         throw invalid(item, "it is not a port");
       }
     }
