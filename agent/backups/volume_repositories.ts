@@ -258,7 +258,11 @@ export class VolumeRepositories {
         for await (const file of files.list("snapshots", signal)) {
           if (!backups.some(({ snapshot }) => snapshot === file.name)) await files.remove(file, signal);
         }
-        await restic.run(["prune"], { ...open, signal });
+        await restic.run(["prune"], { ...open, signal }).catch(async (error) => {
+          // Pruning fails if a file is lost. While the index lists that file, no backup would store its data again.
+          await restic.run(["rebuild-index"], { ...open, signal });
+          throw error;
+        });
       }
       await repositoryNodes.change(nodeId, { repository, prunedAtMs: nowMs() }, { signal });
     } catch (error) {
