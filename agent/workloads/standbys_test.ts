@@ -65,7 +65,7 @@ Deno.test("rule 8: the number of standbys is limited, and they expire", async ()
 });
 
 Deno.test("a standby gets no host privilege that the node does not allow", async () => {
-  const { manager, engine } = await startManager();
+  const { manager, engine } = await startManager({ refusesPrivileges: true });
   await using _manager = manager;
   assert.equal(await manager.standBy(request({ privileged: true }), { id }), false);
   assert.equal(engine.standbys.size, 0);

@@ -222,6 +222,8 @@ export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
 export async function startManager(
   given: {
     engine?: MemoryEngine;
+    /** Whether the node allows no host privilege; by default it allows all. */
+    refusesPrivileges?: boolean;
     proxy?: FakeProxy;
     clock?: FakeClock;
     ids?: string[];
@@ -265,7 +267,7 @@ export async function startManager(
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },
     transfers: () => undefined,
     backupProgram: { require: done },
-    allowlist: { refused: () => [], paths: () => [] },
+    allowlist: { refused: (wanted) => given.refusesPrivileges ? [...wanted] : [], paths: () => [] },
     devices: { check: done },
     dependenciesOf: given.dependenciesOf ?? (() => []),
     groupOf: () => undefined,
