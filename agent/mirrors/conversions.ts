@@ -1,3 +1,4 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import { exists, makeDirectory } from "../../runtime/lib/files.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
@@ -19,6 +20,7 @@ export class Conversions {
   readonly #turn = new Semaphore(1);
   /** Number of calls that may stop the workloads, and so wait for those that are starting. */
   #interrupting = 0;
+  #failedGrowth: Error | undefined;
 
   constructor(context: MirrorContext, mount: VolumeMount) {
     this.#context = context;
@@ -30,7 +32,17 @@ export class Conversions {
     const mount = this.#mount, { value } = mount;
     const { wanted = 1, sizeBytes = 0 } = value.mirroring ?? {};
     if (isMirrored(value) !== wanted > 1) return true;
-    return mount.isOpen && (await mount.copy.usage()).sizeBytes < sizeBytes;
+    if (!mount.isOpen) return false;
+    // The file grows first, so its size does not show that a growth is complete.
+    const state = await mount.copy.holder.fileSystem();
+    return state !== undefined && !state.isDamaged && state.filledBytes < sizeBytes;
+  }
+
+  /** Like {@linkcode convert}, but does not restart the workloads again for a growth that has failed: it throws that error. */
+  async convertIfDue(): Promise<void> {
+    if (!await this.isDue()) return;
+    if (this.#failedGrowth !== undefined) throw this.#failedGrowth;
+    await this.convert();
   }
 
   /** Converts a volume that may be in use. Its workloads restart. */
@@ -63,11 +75,26 @@ export class Conversions {
 
   async #convert(pause: Pause): Promise<void> {
     const mount = this.#mount;
+    this.#failedGrowth = undefined;
     await mount.open();
     if (!await this.isDue()) return;
     if (!isMirrored(mount.value)) await this.#toCopy(pause);
     else if (mount.value.mirroring!.wanted === 1) await this.#toDirectory(pause);
-    else if (!await mount.grow()) await pause(() => this.#remount());
+    else await this.#grow(pause);
+  }
+
+  async #grow(pause: Pause): Promise<void> {
+    const mount = this.#mount, { sizeBytes } = mount.value.mirroring!;
+    const failure = (reason: string) => refusal(mount.name, { action: "resize", reason });
+    const isGrown = await mount.grow().catch((error) => {
+      throw failure(`${reasonOf(error)}; its node keeps trying`);
+    });
+    if (!isGrown) await pause(() => this.#remount());
+    if (((await mount.copy.holder.fileSystem())?.filledBytes ?? 0) >= sizeBytes) return;
+    this.#failedGrowth = failure(
+      `its file system has not grown; the log of node "${mount.value.holderName}" has the reason`,
+    );
+    throw this.#failedGrowth;
   }
 
   async #toCopy(pause: Pause): Promise<void> {
@@ -78,7 +105,7 @@ export class Conversions {
     const copyFiles = async (isFinal: boolean) => {
       if (await exists(dir)) {
         const { holder } = mount.copy;
-        if ((await mount.copy.usage()).level === undefined) await holder.mount([]);
+        if (await holder.fileSystem() === undefined) await holder.mount([]);
         await holder.copyFiles("in", { dir, isFinal, signal });
         if (isFinal && !await holder.unmount()) {
           throw refusal(name, { action: "convert", reason: "its copy cannot be written" });

@@ -153,6 +153,9 @@ export class HeldVolume {
     try {
       const state = await mount.mend();
       if (state?.kind === "broken" || state?.kind === "unmounted") await this.#restart("its mount has ended");
+      if (state?.kind === "read-only") {
+        await this.#restart("its file system has turned read-only after an error, and is checked");
+      }
       if (state?.kind === "disk-hangs") {
         if (this.#canLeave()) this.#crash();
         throw new Error("the disk of its node hangs");
@@ -267,11 +270,15 @@ export class HeldVolume {
     if (isNearlyFull !== undefined && isNearlyFull !== mount.value.mirroring!.isNearlyFull) {
       await mount.change(amend(mount.tenure, { isNearlyFull }));
     }
+    const isDamaged = mount.isOpen ? (await mount.copy.holder.fileSystem())?.isDamaged : undefined;
+    if (isDamaged !== undefined && isDamaged !== mount.value.mirroring!.isDamaged) {
+      await mount.change(amend(mount.tenure, { isDamaged }));
+    }
     const isBusy = this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
       manager.usersOf(name).some(({ phase, record }) =>
         phase === "starting" || record.takenFrom !== undefined
       );
-    if (!isBusy && await conversions.isDue()) await conversions.convert();
+    if (!isBusy) await conversions.convertIfDue();
   }
 
   async #compareIfDue(): Promise<void> {

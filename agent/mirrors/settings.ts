@@ -6,7 +6,7 @@ import { volumeSize } from "../../runtime/volumes/file_tools.ts";
 import { ownerByName } from "../../runtime/volumes/names.ts";
 import type { Records } from "../records/records.ts";
 import { MAX_COPIES, volumeNames } from "../spec/mounts.ts";
-import { copiesOf, isMirrored } from "../volumes/core/mirroring.ts";
+import { copiesOf, DAMAGE_WARNING, isMirrored } from "../volumes/core/mirroring.ts";
 import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { amend } from "./core/steps.ts";
@@ -85,7 +85,7 @@ export class Settings {
     name: string,
     { copies, sizeBytes, signal }: { copies: number; sizeBytes: number; signal: AbortSignal },
   ): Promise<string[]> {
-    const { groups, directories } = this.#context;
+    const { groups, directories, files } = this.#context;
     const { register } = await directories.require(name, { signal });
     const wanted = copies || (register.mirroring?.wanted ?? 1);
     if (sizeBytes > 0 && wanted === 1) {
@@ -96,6 +96,12 @@ export class Settings {
         formatSize(register.mirroring!.sizeBytes)
       } and can only grow; to shrink it, set --copies 1 first`;
       throw refusal(name, { action: "resize", reason });
+    }
+    if (
+      sizeBytes > 0 && isMirrored(register) &&
+      (await files.get(register.copyId).holder.fileSystem())?.isDamaged
+    ) {
+      throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
     }
     const names = groups.around([name]);
     const wishes = await this.#checked(

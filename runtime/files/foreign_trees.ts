@@ -153,20 +153,9 @@ class ForeignFile implements Disposable {
     await Deno.chmod(created.path, 0o755);
   }
 
-  /** Creates an entry as an empty file, durably. Throws if it exists. */
-  async makeFile(name: string): Promise<void> {
-    using file = await Deno.open(this.#entry(name), { write: true, createNew: true });
-    await file.sync();
-  }
-
   /** Renames an entry within this directory. */
   rename(name: string, newName: string): Promise<void> {
     return Deno.rename(this.#entry(name), this.#entry(newName));
-  }
-
-  /** Deletes an entry, unless it is a directory with files. */
-  remove(name: string): Promise<void> {
-    return Deno.remove(this.#entry(name));
   }
 
   /** Moves a file or link of the node to an entry, atomically and durably, also from another file system. */

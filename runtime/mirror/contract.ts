@@ -57,6 +57,14 @@ export interface CopyUsage {
   level?: DiskLevel;
 }
 
+/** State of a mounted file system. */
+export interface FileSystemState {
+  /** Size of the largest copy that it fills, bytes. Less than that of its copy while a growth is incomplete. */
+  filledBytes: number;
+  /** Whether it is mounted read-only, because `e2fsck` does not repair its errors unattended. */
+  isDamaged: boolean;
+}
+
 /** What the holder does with its copy. */
 export interface Holder {
   /**
@@ -65,6 +73,8 @@ export interface Holder {
    * The stamps of this mount have `identity`. Leave that out only to fill a new image, which then stays without a stamp.
    */
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void>;
+  /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */
+  fileSystem(): Promise<FileSystemState | undefined>;
   /** Shows the mounted volume's files at the directory `target`, which is created, until the unmount. Idempotent. */
   bind(target: string): Promise<void>;
   /**
@@ -91,7 +101,7 @@ export interface Holder {
   compare(peer: Peer, options: PassOptions): Promise<number[]>;
   /**
    * Enlarges the mounted copy and those of the served `peers`. Returns false if the kernel refuses to grow a mounted file system; it then
-   * grows at the next mount. Throws `invalid` for a smaller size.
+   * grows at the next mount. Repeat it after a failure. Throws `invalid` for a smaller size.
    */
   grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean>;
   /**
@@ -129,6 +139,8 @@ export type HolderState =
   | { kind: "disk-failed"; reason: string; isFull: boolean }
   /** This node's disk has not completed a write for a long time. Writes wait, and the back end cannot be killed. */
   | { kind: "disk-hangs" }
+  /** The kernel has found an error in the file system, and refuses writes. Stop the workload and abort; the next mount checks it. */
+  | { kind: "read-only" }
   /** The front end has ended, or was killed because it hung, so the workload gets I/O errors. Stop it and abort, which is an unclean end. */
   | { kind: "broken" };
 

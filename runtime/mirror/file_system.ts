@@ -7,9 +7,12 @@ import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, readIfExists, removeAll } from "../lib/files.ts";
+import type { Log } from "../lib/log.ts";
 import { readMounts } from "../lib/mounts.ts";
 import { sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
+import type { FileSystemState } from "./contract.ts";
+import { readSuperblock } from "./superblock.ts";
 
 /**
  * With `loop`, the kernel frees the device after the last unmount. Zeroing the inode tables would only fill the sparse files.
@@ -21,8 +24,8 @@ const RELEASE_MS = 3_000;
 const POLL_MS = 10;
 /** Name of the directory with the volume's files. They are not in the root, whose `lost+found` databases refuse. */
 const FILES = "data";
-/** Name of the file that asks the next mount, on any node, to grow the file system. */
-const GROW_MARK = "grow";
+/** Mount option that tells a file system that could not be repaired from one that the kernel has made read-only. */
+const DAMAGED = "errors=continue";
 
 /**
  * The ext4 file system on the front end's file. Another node may have written any of its bytes, so it is a foreign tree. Nothing here waits
@@ -30,6 +33,7 @@ const GROW_MARK = "grow";
  */
 export class FileSystem {
   readonly #trees: ForeignTrees;
+  readonly #log: Log;
   readonly #device: string;
   /** Mount points of the whole file system, and of the volume's files. */
   readonly #root: string;
@@ -38,8 +42,11 @@ export class FileSystem {
   readonly #targets: string;
   /** Name of the loop device, once it was looked up. */
   #loop: string | undefined;
+  /** Whether the next mount begins with a check, even if the kernel could not record its error. */
+  #needsCheck = false;
 
-  constructor({ dir, trees }: CopyContext, device: string) {
+  constructor({ dir, trees, log }: CopyContext, device: string) {
+    this.#log = log;
     this.#trees = trees;
     this.#device = device;
     this.#root = `${dir}/root`;
@@ -51,20 +58,44 @@ export class FileSystem {
     return this.#loopName() !== undefined;
   }
 
-  /** Mounts the file system, and completes a {@linkcode grow} to `capacityBytes`. */
+  /**
+   * Mounts the file system. Checks it if it has errors, and grows it if it does not fill `capacityBytes`. One that cannot
+   * grow keeps its size, and one that cannot be repaired is mounted read-only.
+   */
   async mount(capacityBytes: number, signal: AbortSignal): Promise<void> {
     const mount = async () => {
       await Deno.mkdir(this.#root, { recursive: true });
       await run(["mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", this.#device, this.#root], { signal });
+      return await untilAborted(readSuperblock(this.#loopDevice), signal);
     };
-    await mount();
-    if (await this.#inRoot((root) => root.stat(GROW_MARK), signal)) {
-      // First, so that a file system that cannot grow can still be mounted.
-      await this.#inRoot((root) => root.remove(GROW_MARK), signal);
-      await this.unmount(signal);
-      await run(this.#offline("e2fsck", "-f", "-p"), { signal, maxCode: 1 });
-      await run([...this.#offline("resize2fs"), `${capacityBytes / 1_024}K`], { signal });
-      await mount();
+    const tolerate = (error: unknown) => {
+      signal.throwIfAborted();
+      this.#log.error("cannot repair or grow a file system", {
+        device: this.#device,
+        reason: reasonOf(error),
+      });
+    };
+    let found = await untilAborted(readSuperblock(this.#device), signal);
+    // The journal can have a later superblock.
+    if (!found.hasErrors) found = await mount();
+    const isSmall = found.filledBytes < capacityBytes;
+    if (
+      this.#needsCheck || found.hasErrors ||
+      (isSmall && await this.grow(capacityBytes, signal).catch(tolerate) === false)
+    ) {
+      if (this.isMounted) await this.unmount(signal);
+      // An interrupted resize2fs leaves more to repair than what e2fsck does unattended.
+      const mode = isSmall && found.hasErrors ? "-y" : "-p";
+      try {
+        await run(this.#offline("e2fsck", "-f", mode), { signal, maxCode: 1 });
+        if (isSmall) await run([...this.#offline("resize2fs"), `${capacityBytes / 1_024}K`], { signal });
+      } catch (error) {
+        tolerate(error);
+      }
+      this.#needsCheck = false;
+      if ((await mount()).hasErrors) {
+        await run(["mount", "-o", `remount,ro,${DAMAGED}`, "--", this.#root], { signal });
+      }
     }
     await this.#inRoot(async (root) => {
       if (await root.stat(FILES) === undefined) await root.makeDirectory(FILES);
@@ -92,14 +123,13 @@ export class FileSystem {
 
   /** Grows to `capacityBytes`. Returns false if that must wait for the next mount, for lack of CAP_SYS_RESOURCE. */
   async grow(capacityBytes: number, signal: AbortSignal): Promise<boolean> {
-    const loop = `/dev/${this.#loopName()}`;
+    const loop = this.#loopDevice;
     await run(["losetup", "--set-capacity", loop], { signal });
     try {
       await run(["resize2fs", loop, `${capacityBytes / 1_024}K`], { signal });
       return true;
     } catch (error) {
       if (!/Permission denied/.test(reasonOf(error))) throw error;
-      await this.#inRoot(async (root) => await root.stat(GROW_MARK) ?? root.makeFile(GROW_MARK), signal);
       return false;
     }
   }
@@ -107,6 +137,24 @@ export class FileSystem {
   /** Returns the level; undefined without a mount. */
   async level(): Promise<DiskLevel | undefined> {
     return this.isMounted ? await diskLevelOf(this.#root) : undefined;
+  }
+
+  /** Returns the state; undefined without a mount. */
+  async state(): Promise<FileSystemState | undefined> {
+    if (!this.isMounted) return undefined;
+    const [{ filledBytes }, isDamaged] = await Promise.all([
+      readSuperblock(this.#loopDevice),
+      this.#isDamaged(),
+    ]);
+    return { filledBytes, isDamaged };
+  }
+
+  /** Reports whether the kernel refuses writes after an error. The mount's flags do not show that on all kernels. */
+  async hasFailed(): Promise<boolean> {
+    const errors = Number(await readIfThere(`/sys/fs/ext4/${this.#loopName()}/errors_count`));
+    const hasFailed = errors > 0 && !await this.#isDamaged();
+    this.#needsCheck ||= hasFailed;
+    return hasFailed;
   }
 
   /** Reports whether the kernel waits for requests to the volume. */
@@ -145,6 +193,14 @@ export class FileSystem {
     await this.#detach();
     if (readMounts().some(({ path }) => path === this.#device)) await detach(this.#device);
     await removeAll(this.#device);
+  }
+
+  get #loopDevice(): string {
+    return `/dev/${this.#loopName()}`;
+  }
+
+  async #isDamaged(): Promise<boolean> {
+    return (await readIfThere(`/proc/fs/ext4/${this.#loopName()}/options`)).includes(DAMAGED);
   }
 
   /** Runs `work` on the root directory. Rejects as soon as `signal` aborts, also if the volume stalls. */

@@ -7,7 +7,14 @@ import { whileProgressing } from "../lib/progress.ts";
 import type { FileReceiver } from "../volumes/rsync.ts";
 import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
-import { type Holder, type HolderState, type Mirror, type PassOptions, type Peer } from "./contract.ts";
+import {
+  type FileSystemState,
+  type Holder,
+  type HolderState,
+  type Mirror,
+  type PassOptions,
+  type Peer,
+} from "./contract.ts";
 import { FileSystem } from "./file_system.ts";
 import { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
@@ -61,6 +68,10 @@ export class HolderStack implements Holder {
   /** Returns the level of the file system; undefined without a mount. */
   level(): Promise<DiskLevel | undefined> {
     return this.#fileSystem.level();
+  }
+
+  fileSystem(): Promise<FileSystemState | undefined> {
+    return this.#fileSystem.state();
   }
 
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
@@ -159,10 +170,12 @@ export class HolderStack implements Holder {
     }
     await this.#change(() => this.#image.setCapacity(sizeBytes));
     await this.serve(peers);
-    await this.#front.resize(await this.#image.sizeBytes(), signal);
+    using watch = this.#backs.watch();
+    using scope = new AbortScope([signal, watch.signal]);
+    await this.#front.resize(await this.#image.sizeBytes(), scope.signal);
     // After this, no stamp is on its way to the former trailer, which the file system is about to use.
-    await this.#stamper.advance(signal);
-    return await this.#fileSystem.grow(sizeBytes, signal);
+    await this.#stamper.advance(scope.signal);
+    return await this.#fileSystem.grow(sizeBytes, scope.signal);
   }
 
   async copyFiles(...[direction, { dir, isFinal, signal }]: Parameters<Holder["copyFiles"]>): Promise<void> {
@@ -237,6 +250,7 @@ export class HolderStack implements Holder {
     const state = await this.#backs.check(back, { stallMs, isBusy });
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
+    if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy && isDue) void this.#checkpoint(back);
     return state;

@@ -15,7 +15,7 @@ import {
   TRAILER_BYTES,
 } from "./contract.ts";
 import { missingForCopies } from "./requirements.ts";
-import { type CopyNode, copyNodes, FULL_SPEED } from "./testing.ts";
+import { type CopyNode, copyNodes, FULL_SPEED, raiseError } from "./testing.ts";
 
 const sizeBytes = 64 << 20;
 const RECORD_BYTES = 4_096;
@@ -274,13 +274,30 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     assert.ok(await packets() - before < reads);
   });
 
-  await t.step("it grows, at the latest with the next mount", async () => {
+  await t.step("it grows, also when full and after an interruption", async () => {
+    await assert.rejects(random(`${a.data}/rest`, 64), { code: "exhausted" });
+    await assert.rejects(run(["sh", "-c", 'i=0; while true >"$0/$((i+=1))"; do :; done; exit 1', a.data]), {
+      code: "exhausted",
+    });
+    const away: Peer = { ...b, open: () => Promise.reject(new Error("its agent restarts")) };
+    await assert.rejects(holder.grow(2 * sizeBytes, [away]), { peerId: b.id });
+    assert.equal((await holder.fileSystem())!.filledBytes, sizeBytes);
     if (!await holder.grow(2 * sizeBytes, [b])) {
       assert.ok(await holder.unmount());
       await a.mount([b]);
     }
     assert.ok((await a.copy.usage()).level!.total.bytes > 1.5 * sizeBytes);
     assert.equal((await b.copy.usage()).sizeBytes, 2 * sizeBytes);
+  });
+
+  await t.step("after an error of the file system, it is checked and writable again", async () => {
+    await raiseError(a.site.dir);
+    await reaches(a, ({ kind }) => kind === "read-only");
+    await holder.abort();
+    await holder.catchUp(b, FULL_SPEED);
+    await a.mount([b]);
+    await random(`${a.data}/checked`, 1);
+    assert.equal((await holder.check(DEADLINE_MS)).kind, "serving");
   });
 
   await t.step("after the front end's death, it is mounted again", async () => {
@@ -324,6 +341,30 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await b.mount([]);
     await writer.assertIn(`${b.data}/second-log`);
   });
+});
+
+Deno.test("a mount completes a growth, and keeps a damaged file system read-only", async () => {
+  await using nodes = await copyNodes(1, { hasOwnDisks: false });
+  const [a] = nodes, { holder } = a.copy;
+  const edit = (request: string) => run(["debugfs", "-w", "-R", request, a.image]);
+  await a.copy.create({ sizeBytes });
+  // As an interrupted resize2fs leaves it. The last MiB is too small for a block group.
+  const grownBytes = 129 << 20;
+  await Deno.truncate(a.image, grownBytes);
+  for (const request of ["clri <7>", "ssv state 3"]) await edit(request);
+  await a.mount([]);
+  assert.ok((await holder.fileSystem())!.filledBytes >= grownBytes);
+  for (const name of ["kept", "unlinked"]) await Deno.writeTextFile(`${a.data}/${name}`, name);
+  await holder.unmount();
+
+  for (const request of ["unlink data/unlinked", "ssv state 3", "ssv error_count 1"]) await edit(request);
+  await a.mount([]);
+  a.restartAgent();
+  assert.equal((await a.copy.holder.fileSystem())!.isDamaged, true);
+  assert.equal((await a.copy.holder.check(DEADLINE_MS)).kind, "serving");
+  assert.equal(await Deno.readTextFile(`${a.data}/kept`), "kept");
+  await assert.rejects(Deno.writeTextFile(`${a.data}/new`, ""), /Read-only/);
+  assert.ok(await a.copy.holder.unmount());
 });
 
 /** A workload that appends records and syncs each, until its first error. */

@@ -1,5 +1,5 @@
 import { readdirSync } from "node:fs";
-import { TestDisk } from "../../tests/support/disk.ts";
+import { loopDevices, TestDisk } from "../../tests/support/disk.ts";
 import { TestHost } from "../../tests/support/host.ts";
 import { inNetwork } from "../../tests/support/local_request.ts";
 import { makeStateDir } from "../../tests/support/state_dir.ts";
@@ -31,6 +31,11 @@ export async function copyNodes(
   }
   const kept = stack.move();
   return Object.assign(nodes, { [Symbol.asyncDispose]: () => kept.disposeAsync() });
+}
+
+/** Has the kernel act as after an error in the file system of the only mounted copy below a directory. */
+export async function raiseError(dir: string): Promise<void> {
+  await Deno.writeTextFile(`/sys/fs/ext4/${loopDevices(dir)[0]}/trigger_fs_error`, "test");
 }
 
 interface Site {

@@ -23,6 +23,7 @@ const PLAIN: Mirroring = {
   comparedAtMs: 0,
   differingBlocks: 0,
   isNearlyFull: false,
+  isDamaged: false,
 };
 
 /** Reports whether a tenure lasts in a value. */
@@ -45,7 +46,13 @@ export function beginMirroring(tenure: Tenure, nowMs: number): Update {
     const next = withCopies(tenure, () => [own])(current);
     // The record must outlast the volume, so that a mirror that is away learns of the removal.
     return next &&
-      amend(tenure, { comparedAtMs: nowMs, differingBlocks: 0, isNearlyFull: false, lineage: undefined })({
+      amend(tenure, {
+        comparedAtMs: nowMs,
+        differingBlocks: 0,
+        isNearlyFull: false,
+        isDamaged: false,
+        lineage: undefined,
+      })({
         ...next,
         hasOldCopies: true,
       });

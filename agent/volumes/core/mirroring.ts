@@ -53,11 +53,16 @@ export function mirrorProblem(
   return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
 }
 
+/** Warning about a volume whose file system cannot be repaired unattended. */
+export const DAMAGE_WARNING =
+  "its file system is damaged, and mounted read-only; docs/mirrors.md has the repair";
+
 /** Returns a sentence for each trouble of a mirrored volume that only an operator can end. */
 export function mirrorWarnings(register: Register): string[] {
   if (!isMirrored(register)) return [];
-  const { differingBlocks, isNearlyFull } = register.mirroring!;
+  const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
   return [
+    ...isDamaged ? [DAMAGE_WARNING] : [],
     ...differingBlocks > 0
       ? [`its copies differ in ${differingBlocks} blocks; docs/mirrors.md has the repair`]
       : [],

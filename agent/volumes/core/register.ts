@@ -86,6 +86,8 @@ export interface Mirroring {
   differingBlocks: number;
   /** Whether its file system has little space or few inodes left. */
   isNearlyFull: boolean;
+  /** Whether the holder has mounted the file system read-only, because it cannot be repaired unattended. */
+  isDamaged: boolean;
   /** Absent before the first mount. A node of version 0.1.0 drops it; it then begins anew at the next mount. */
   lineage?: Lineage;
 }

@@ -1,0 +1,29 @@
+/** What decides whether an ext4 file system is checked or grown; see the kernel's Documentation/filesystems/ext4/super.rst. */
+export interface Superblock {
+  /** Whether the kernel has recorded an error, or `resize2fs` was interrupted, since the last check. */
+  hasErrors: boolean;
+  /** Size of the largest device that the file system fills, bytes. It leaves out a last block group that is too small for its metadata. */
+  filledBytes: number;
+}
+
+const [START, LENGTH] = [1_024, 1_024];
+const STATE_ERRORS = 2;
+/** Blocks that `resize2fs` wants in a last group besides the tables: two bitmaps, a superblock, and 50 for data. */
+const SPARE_BLOCKS = 53;
+
+/** Reads the superblock of a device. That of a mounted file system is current only on its loop device, where the kernel keeps it cached. */
+export async function readSuperblock(device: string): Promise<Superblock> {
+  const bytes = new Uint8Array(START + LENGTH);
+  using file = await Deno.open(device);
+  await file.read(bytes);
+  const view = new DataView(bytes.buffer, START);
+  const u16 = (at: number) => view.getUint16(at, true), u32 = (at: number) => view.getUint32(at, true);
+  const blocks = u32(0x4), blockBytes = 1_024 << u32(0x18), groups = blocks / u32(0x20);
+  const inodeTableBytes = u32(0x28) * u16(0x58), descriptorBytes = (groups + 1) * u16(0xfe);
+  const reservedBlocks = u16(0xce), state = u16(0x3a), errorCount = u32(0x194);
+  const groupBytes = inodeTableBytes + descriptorBytes + (reservedBlocks + 1 + SPARE_BLOCKS) * blockBytes;
+  return {
+    hasErrors: (state & STATE_ERRORS) !== 0 || errorCount > 0,
+    filledBytes: blocks * blockBytes + (Number.isInteger(groups) ? groupBytes : 0),
+  };
+}
