@@ -4,6 +4,7 @@ import type {
   VmSpawnRequest,
   WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
@@ -51,7 +52,7 @@ export interface ClusterMovesOptions {
   core: ClusterCore;
   view: ClusterView;
   placer: Placer;
-  network: Pick<PeerNetwork, "peer">;
+  network: Pick<PeerNetwork, "peer" | "client">;
   locks: Locks;
   apps: ServiceGroups;
   local: Pick<LocalNode, "setCordoned">;
@@ -227,6 +228,14 @@ export class ClusterMoves {
   on(nodeId: string): Movable[] {
     const copies = this.#options.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
     return copies.filter(({ workload }) => !hasEnded(workload)).map((copy) => this.#movable(copy));
+  }
+
+  /** Returns the volumes whose data a node holds, each with the id of a workload that has it, if any. */
+  async volumesOn(nodeId: string, signal: AbortSignal): Promise<{ name: string; usedBy?: string }[]> {
+    const { nodeId: selfId, manager, network } = this.#options;
+    if (nodeId === selfId) return (await manager.volumes()).filter(({ path, mirror }) => path ?? mirror);
+    const { volumes } = await network.client(VolumeService, nodeId).list({}, { signal });
+    return volumes.filter(({ path, copies }) => path !== "" || copies.length > 0);
   }
 
   /** Returns the complete spawn request of a workload, including secrets. */

@@ -1,6 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { MoveEventSchema } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { nodeSuffix } from "../../runtime/volumes/names.ts";
 import { type Lock, patiently } from "../placement/locks.ts";
 import type { OnBehalf } from "../rpc/principal.ts";
 import { streamProgress } from "../rpc/progress.ts";
@@ -190,20 +191,31 @@ export class Mover {
   }
 
   /**
-   * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed". Replicas of global
-   * services stop last, because the others may need them.
+   * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed", and so are
+   * volumes without a workload (docs/decisions/unused-volumes.md). Replicas of global services stop last, because the others may need them.
    */
   async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
     checkUptime(options);
     const nodeId = this.#cluster.node(node).id;
     await this.#cluster.cordon(nodeId, true, options);
     yield* this.moveAll(nodeId, { ...options, needsHealthySet: true });
+    yield* this.#unusedVolumes(nodeId, options);
     for (const workload of this.#cluster.on(nodeId).filter(({ replica }) => replica?.isGlobal)) {
       const { id, nodeName: node } = workload;
       yield await this.#cluster.evict(workload, { ...options, generation: Number.MAX_SAFE_INTEGER }).then(
         () => ({ id, step: "stopped", node }),
         (error) => ({ id, step: "failed", detail: reasonOf(error) }),
       );
+    }
+  }
+
+  /** Yields a failure for each volume that is left on a node without a workload. Those of global services belong to their node. */
+  async *#unusedVolumes(nodeId: string, { signal }: MoveOptions): AsyncGenerator<MoveStep> {
+    const volumes = await this.#cluster.volumesOn(nodeId, signal);
+    const remaining = new Set(this.#cluster.on(nodeId).map(({ id }) => id));
+    for (const { name, usedBy = "" } of volumes) {
+      if (remaining.has(usedBy) || name.endsWith(nodeSuffix(nodeId))) continue;
+      yield { id: name, step: "failed", detail: UNUSED };
     }
   }
 
@@ -280,6 +292,9 @@ interface NextStep {
 }
 
 const STOPPED = "it was stopped meanwhile";
+const UNUSED =
+  "this volume stays, because no workload runs with it; uncordon the node, start its workload and drain again, " +
+  'or use "hypercore volume export" and "volume remove"';
 
 function checkUptime({ minUptimeMs = 0 }: MoveOptions): void {
   if (minUptimeMs <= LONGEST_UPTIME_MS) return;

@@ -44,6 +44,7 @@ function scene(
     node,
     generation: () => WEB.generation,
     on: () => [WEB],
+    volumesOn: () => Promise.resolve([]),
     request: () => Promise.resolve(create(VmSpawnRequestSchema)),
     place(_request, { to }) {
       deeds.push(`place on ${to}`);

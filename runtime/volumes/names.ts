@@ -58,6 +58,11 @@ export function slotPrefix(slotId: string): string {
   return `slot-${slotId}-`;
 }
 
+/** Returns the common suffix of the names of the volumes that global services have on a node. */
+export function nodeSuffix(nodeId: string): string {
+  return `.${nodeId.slice(0, 8)}`;
+}
+
 /** Returns `NAME-YYYYMMDD-HHMMSS` with a time in UTC, as the name of a volume's older data. */
 export function nameWithTime(name: string, atMs: number): string {
   const time = new Date(atMs).toISOString().slice(0, 19).replace(/[-:]/g, "").replace("T", "-");

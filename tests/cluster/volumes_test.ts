@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { ClusterAdminService, type MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { until } from "../support/until.ts";
-import { startNodes, type TestNode } from "./nodes.ts";
+import { callContext, startNodes, type TestNode } from "./nodes.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";
 const STOP = "cluster.services.api.ClusterService/Stop";
@@ -72,6 +73,19 @@ Deno.test("a workload runs only where the data of its volume is, through any nod
     assert.equal((await volumes(n1)).filter((volume) => volume.startsWith("new ")).length, 1);
     await n1.call(REMOVE, { name: "new" });
     assert.deepEqual(await volumes(n2), ["pg n2 free"]);
+
+    // A drain must not report success while that volume stays.
+    for (const { running } of [n1, n2]) {
+      const steps = running.methods(ClusterAdminService).drain(
+        { node: "n2" } as never,
+        callContext(new AbortController().signal),
+      );
+      assert.deepEqual(
+        await Array.fromAsync(steps as AsyncIterable<MoveEvent>, ({ id, step }) => `${id} ${step}`),
+        ["pg failed"],
+      );
+    }
+    await n1.call("hypercore.v1.ClusterAdminService/Cordon", { node: "n2", cordoned: false });
   }
   // n3 gets its data directory from before the volume existed, and n2 has lost the data.
   await Deno.remove(dirs.get("n3")!, { recursive: true });

@@ -78,7 +78,12 @@ const TUTORIALS: Record<string, Tutorial> = {
     },
     prints: { "count(*)": /1000/ },
   },
-  "docs/operations.md": { omitted: /upgrade|^ctr / },
+  "docs/operations.md": {
+    omitted: /upgrade|^ctr /,
+    before: {
+      "drain": `hypercore volume list | awk '$2 == "n1" {print $1}' | xargs -rn1 hypercore volume remove`,
+    },
+  },
 };
 
 Deno.test("the commands of the README and the tutorials succeed", async (t) => {

@@ -2,6 +2,7 @@
 
 import { create } from "@bufbuild/protobuf";
 import { type ReplicaNode, ReplicaNodeSchema, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { nodeSuffix } from "../../../runtime/volumes/names.ts";
 import { brokenConstraint, type NodeAttributes, parseConstraints } from "../../placement/constraints.ts";
 import { writtenFolders } from "../../spec/folders.ts";
 
@@ -46,7 +47,7 @@ export function nodesFor(
 /** Returns a global service as it runs on a node: bound to it, with volumes of its own, and with folders that tie no other service. */
 export function onNode(service: Service, { id }: ReplicaNode): Service {
   const template = service.template!;
-  const own = (volume: string) => `${volume}.${id.slice(0, 8)}`;
+  const own = (volume: string) => volume + nodeSuffix(id);
   const mounts = template.mounts.map((mount) => {
     if (mount.type === "volume") return { ...mount, source: own(mount.source) };
     return mount.type === "bind" ? { ...mount, pinned: false } : mount;

@@ -124,7 +124,7 @@ function NodeActions({ name, cordoned }: { name: string; cordoned: boolean }) {
             report(`${id}: ${step} ${node} ${detail}`.trim());
             if (step === "failed") failed++;
           }
-          if (failed > 0) throw new Error(`${failed} workloads could not move`);
+          if (failed > 0) throw new Error(`${failed} workloads or volumes could not move`);
           return `${name} is drained`;
         }}
       >

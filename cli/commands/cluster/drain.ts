@@ -27,7 +27,7 @@ export async function cordon(
   return exitCode.ok;
 }
 
-/** Runs `hypercore drain NODE`. Moves the node's workloads to other nodes, and exits with 1 if one could not be moved. */
+/** Runs `hypercore drain NODE`. Moves the node's workloads to other nodes, and exits with 1 if a workload or volume stays. */
 export function drain(node: string, options: MoveOptions, io: Io): Promise<number> {
   const api = connectApi(options, io);
   return follow(

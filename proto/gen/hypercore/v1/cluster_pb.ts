@@ -1026,6 +1026,8 @@ export const MoveRequestSchema: GenMessage<MoveRequest> = /*@__PURE__*/
  */
 export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
   /**
+   * Id of the workload, or name of a volume without one that a drain leaves behind.
+   *
    * @generated from field: string id = 1;
    */
   id: string;
