@@ -5,6 +5,7 @@ import { amend } from "../../agent/mirrors/core/steps.ts";
 import { copiesOf } from "../../agent/volumes/core/mirroring.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { QemuBlockStore } from "../../runtime/mirror/mod.ts";
+import { raiseError } from "../../runtime/mirror/testing.ts";
 import { startNodes } from "../cluster/nodes.ts";
 import { Browser } from "../support/browser.ts";
 import { vmFlags } from "../support/guest_kernel.ts";
@@ -175,6 +176,76 @@ Deno.test("a volume is converted, grown, moved, repaired and converted back", as
       await scene.via.ok("node", "lost", "--yes", ...lost.map(({ name }) => name)),
       /continues with its copy/,
     );
+  });
+});
+
+Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", async (t) => {
+  await using stack = new AsyncDisposableStack();
+  await using cluster = await Scene.start();
+  const scene = new Scene(cluster, { workload: "notes", volume: "notes" }), [n1] = cluster.agents;
+  const script = `trap 'cp /data/early /data/late; exit' TERM; sleep 1000000 & wait`;
+  const flags = ["--mem", "512", "--name", "notes", "--volume", "notes:/data:copies=2,size=32m"];
+  await n1.ok("spawn", "--image-ref", IMAGE, ...flags, "--entrypoint", "sh", "--", "-c", script);
+  await scene.step(t, "a full volume grows at the second attempt", async () => {
+    await assert.rejects(scene.sh("dd if=/dev/zero of=/data/big bs=4k"), /No space/);
+    const [holder, mirror] = await scene.inSync(2);
+    scene.via = holder;
+    await mirror.end("SIGTERM");
+    await assert.rejects(scene.set("--size", "256m"), /keeps trying/);
+    await mirror.run();
+    await cluster.isWhole();
+    await scene.set("--size", "256m");
+  });
+  await scene.step(t, "a file system that has turned read-only is mounted again", async () => {
+    assert(Number(await scene.sh("stat -f -c %b /data")) * 4_096 > 200 << 20);
+    const [holder] = await scene.inSync(2);
+    await raiseError(holder.stateDir);
+    await cluster.until(
+      "it is writable",
+      async () => (await n1.cli(["exec", "notes", "touch", "/data/new"])).code === 0,
+    );
+    assert.match(await Deno.readTextFile(holder.logFile), /has turned read-only/);
+  });
+  await scene.step(t, "a move keeps the unsynced files from before and during the stop", async () => {
+    const [holder, mirror] = await scene.inSync(2);
+    // Each file takes longer than a flush may go without progress.
+    await holder.host.run(
+      "tc",
+      ..."qdisc add dev lan0 root tbf rate 10mbit burst 256k latency 20ms".split(" "),
+    );
+    const sum = await scene.sh("head -c 42000000 /dev/urandom | tee /data/early | md5sum");
+    const { code, err } = await n1.cli(["move", "notes", "--to", mirror.name, "--min-uptime", "1s"], {
+      deadlineMs: 600_000,
+    });
+    assert.equal(code, 0, err);
+    for (const name of ["early", "late"]) assert.equal(await scene.sh(`md5sum </data/${name}`), sum);
+    await holder.host.run("tc", "qdisc", "del", "dev", "lan0", "root");
+  });
+  const [holder] = await scene.inSync(2), setSystemState = await fakeSystemd(holder, stack);
+  scene.via = holder;
+  await scene.step(t, "a damaged file system is reported until its files are copied", async () => {
+    await scene.sh("rm /data/early /data/late; sync -f /data");
+    await holder.end("SIGTERM");
+    await holder.host.endStorageDaemons();
+    for (const image of cluster.agents.flatMap(filesOf)) {
+      await holder.host.run("e2fsck", "-p", "-E", "journal_only", image);
+      for (const request of ["unlink data/big", "ssv state 3"]) {
+        await holder.host.run("debugfs", "-w", "-R", request, image);
+      }
+    }
+    await holder.run();
+    await cluster.until("check warns", async () => /mounted read-only/.test((await n1.cli(["check"])).out));
+    await assert.rejects(scene.set("--size", "1g"), /is damaged/);
+    for (const copies of ["1", "2"]) await scene.set("--copies", copies);
+    assert.doesNotMatch(await holder.ok("volume", "list"), /damaged/);
+  });
+  await step(t, "a shutdown that cannot flush ends, and says that it has used force", async () => {
+    const { length } = await Deno.readTextFile(holder.logFile);
+    await scene.sh("echo unsynced >/data/last");
+    await Promise.all(cluster.agents.filter((agent) => agent !== holder).map((agent) => agent.killMachine()));
+    await setSystemState("stopping");
+    assert.equal(await holder.end("SIGTERM"), 0);
+    assert.match((await Deno.readTextFile(holder.logFile)).slice(length), /is unmounted by force/);
   });
 });
 
