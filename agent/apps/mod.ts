@@ -355,7 +355,11 @@ function replicaCalls(
     logs: (id, options) => calls.logs(id, options),
     async removeVolume({ name, nodeId }, { by }) {
       if (nodeId === selfId) await manager.removeVolume(name);
-      else await network.client(VolumeService, nodeId).remove({ name }, { signal, headers: onBehalfOf(by) });
+      else {await network.client(VolumeService, nodeId).remove({ name }, {
+          signal,
+          timeoutMs: NO_TIMEOUT,
+          headers: onBehalfOf(by),
+        });}
     },
   };
 }

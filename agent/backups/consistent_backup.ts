@@ -4,7 +4,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { syncFileSystem } from "../../runtime/lib/files.ts";
 import { runCommand } from "../../runtime/lib/command.ts";
 import { sandboxed } from "../../runtime/volumes/sandbox.ts";
-import { MAX_PAUSED_SILENCE_MS, RESTIC_TIMEOUT_MS } from "./limits.ts";
+import { MAX_PAUSED_SILENCE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
 import type { Restic } from "./restic.ts";
 
@@ -204,7 +204,7 @@ async function markChanged(
     ...sandboxed({ program: "find", args }, { writable: [`${dir}/data`] }),
     env,
     signal,
-    timeoutMs: RESTIC_TIMEOUT_MS,
+    timeoutMs: Infinity,
   });
   if (code === 0 || (isLive && code === 1)) return;
   throw new RuntimeError("failed", `Cannot run "find": ${stderr.trim().split("\n")[0]}`);

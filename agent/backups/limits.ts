@@ -6,8 +6,8 @@ export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
 export const MAX_CONCURRENT_BACKUPS = 2;
 /** Maximum number of a node's volumes in one backup. Each has its own process in the pause. */
 export const MAX_MOMENT_VOLUMES = 32;
-/** Timeout of a restic process, in milliseconds. */
-export const RESTIC_TIMEOUT_MS = 86_400_000;
+/** Time without progress after which a restic process is killed, in milliseconds. */
+export const RESTIC_IDLE_MS = 86_400_000;
 /** Time for which the node with a repository may be silent while a workload is paused for its backup, milliseconds. */
 export const MAX_PAUSED_SILENCE_MS = 3_000;
 /** Time for which copied workloads stay paused until other nodes have paused theirs, milliseconds. */

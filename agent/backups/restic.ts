@@ -4,8 +4,15 @@ import { isDiskFull, reasonOf, RuntimeError } from "../../runtime/lib/errors.ts"
 import { ignoreMissing, removeAll } from "../../runtime/lib/files.ts";
 import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import { type Access, type Command, sandboxed } from "../../runtime/volumes/sandbox.ts";
-import { RESTIC_TIMEOUT_MS } from "./limits.ts";
-import { FILE_TYPES, type FileName, parseFileName, type RepositoryFiles, snapshotArgument, volumeOf } from "./repository.ts";
+import { RESTIC_IDLE_MS } from "./limits.ts";
+import {
+  FILE_TYPES,
+  type FileName,
+  parseFileName,
+  type RepositoryFiles,
+  snapshotArgument,
+  volumeOf,
+} from "./repository.ts";
 
 /** Timeout of `restic version`, milliseconds. */
 const VERSION_TIMEOUT_MS = 10_000;
@@ -80,7 +87,10 @@ export class Restic {
   async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
     const access = { writable: [await makeDataDirectory(target)] };
     // Without a lock, because a stale lock of a failed node would block the restore.
-    await this.run(["restore", "--no-lock", "--target", target, snapshotArgument(snapshot)], { ...options, access });
+    await this.run(["restore", "--no-lock", "--target", target, snapshotArgument(snapshot)], {
+      ...options,
+      access,
+    });
     await digHoles(target, options.signal);
   }
 
@@ -102,7 +112,8 @@ export class Restic {
         GOMAXPROCS: "2",
       },
       cwd,
-      timeoutMs: RESTIC_TIMEOUT_MS,
+      timeoutMs: Infinity,
+      idleMs: RESTIC_IDLE_MS,
       signal: scope.signal,
     }).catch((error) => {
       throw gateway.broken.aborted ? failure(args, reasonOf(gateway.broken.reason)) : error;

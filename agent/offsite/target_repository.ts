@@ -8,7 +8,7 @@ import { removeAll } from "../../runtime/lib/files.ts";
 import { formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
 import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
-import { RESTIC_TIMEOUT_MS } from "../backups/limits.ts";
+import { RESTIC_IDLE_MS } from "../backups/limits.ts";
 import { snapshotArgument } from "../backups/repository.ts";
 import { confinedRestic, makeDataDirectory } from "../backups/restic.ts";
 import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
@@ -162,7 +162,8 @@ export class TargetRepository implements AsyncDisposable {
 
   /** Returns the size of a snapshot's files, bytes. */
   async sizeOf(snapshot: string): Promise<number> {
-    return JSON.parse(await this.#run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)])).total_size;
+    return JSON.parse(await this.#run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)]))
+      .total_size;
   }
 
   /** Restores the directory `data` of a volume's snapshot into an empty directory. */
@@ -178,14 +179,15 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   async #restore(snapshot: string, { dir, writable }: { dir: string; writable: string }): Promise<void> {
-    await this.#run(["restore", "--no-lock", "--target", dir, snapshotArgument(snapshot)], { writable }).catch(
-      (error) => {
-        if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
-        throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
-          cause: error,
-        });
-      },
-    );
+    await this.#run(["restore", "--no-lock", "--target", dir, snapshotArgument(snapshot)], { writable })
+      .catch(
+        (error) => {
+          if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
+          throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
+            cause: error,
+          });
+        },
+      );
     await digHoles(dir, this.signal);
   }
 
@@ -260,7 +262,8 @@ export class TargetRepository implements AsyncDisposable {
           ...env,
         },
         cwd: this.workDir,
-        timeoutMs: RESTIC_TIMEOUT_MS,
+        timeoutMs: Infinity,
+        idleMs: RESTIC_IDLE_MS,
         maxOutputBytes: MAX_QUERY_BYTES,
         signal: scope.signal,
         onStderr(text) {

@@ -1,4 +1,4 @@
-import { DEFAULT_CALL_TIMEOUT_MS } from "../containerd/client.ts";
+import { DEFAULT_CALL_TIMEOUT_MS, NO_TIMEOUT } from "../containerd/client.ts";
 import { ignoreNotFound, isNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
 import { KEPT_DISK_MS } from "../engine.ts";
@@ -17,9 +17,6 @@ const EXPIRY_LABEL = `${ENGINE_PREFIX}kept-until-ms`;
  * view of the layer, because committed snapshots cannot be mounted.
  */
 const LAYER_SUFFIX = "-layer";
-
-/** Timeout for committing a writable layer, milliseconds; long, because containerd measures the size of the layer. */
-const COMMIT_TIMEOUT_MS = 10 * 60_000;
 
 type DiskContext = Pick<EngineContext, "client" | "snapshotter" | "absenceMs" | "log">;
 
@@ -43,7 +40,8 @@ export async function keepDisk(
   await untilDone(async () => {
     const commit = { snapshotter, name: layer, key: snapshotKey(id), labels };
     try {
-      await client.snapshots.commit(commit, { timeoutMs: COMMIT_TIMEOUT_MS });
+      // containerd visits each file, to measure the layer.
+      await client.snapshots.commit(commit, { timeoutMs: NO_TIMEOUT });
     } catch (error) {
       // An earlier attempt has completed this step if the container's snapshot no longer exists.
       const isTaken = error instanceof RuntimeError && error.code === "already-exists";

@@ -169,7 +169,6 @@ async function withFiles(
   }
 }
 
-const TIMEOUT_MS = 30 * 60_000;
 /** Shell script that hashes the names of everything in the directory $1, and the sizes and times of regular files. */
 const FINGERPRINT = `find "$1" -type f -printf '%P %s %T@\\0' -o -printf '%P %y\\0' | sort -z | sha256sum`;
 
@@ -211,7 +210,7 @@ async function run(
   dir: string,
   command: { program: string; args: readonly string[]; signal?: AbortSignal },
 ): Promise<string> {
-  const { code, stdout, stderr } = await runCommand({ ...command, timeoutMs: TIMEOUT_MS });
+  const { code, stdout, stderr } = await runCommand({ ...command, timeoutMs: Infinity });
   if (code !== 0) throw new RuntimeError("failed", `Cannot use layer "${dir}": ${stderr.trim()}`);
   return stdout;
 }

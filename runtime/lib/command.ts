@@ -1,8 +1,11 @@
-import { AbortScope } from "./async.ts";
+import { AbortScope, allDone } from "./async.ts";
 import { reasonOf, RuntimeError } from "./errors.ts";
+import { whileProgressing } from "./progress.ts";
 
 /** Default maximum size of each output stream of a program (stdout and stderr), in bytes. A program that exceeds it is killed. */
 export const MAX_COMMAND_OUTPUT_BYTES = 4 << 20;
+/** Input and output that counts as progress, bytes. A program that only renews a lock or retries a request has less. */
+const PROGRESS_BYTES = 64 << 20;
 
 /** A call of a helper program. */
 export interface CommandRequest {
@@ -16,6 +19,8 @@ export interface CommandRequest {
   stdin?: string;
   /** Timeout after which the program is killed, milliseconds. `Infinity` for work that grows with data. */
   timeoutMs: number;
+  /** Time after which it is killed if it has read and written next to nothing, milliseconds. Its child processes do not count. */
+  idleMs?: number;
   /** Maximum size of each output stream, bytes; {@linkcode MAX_COMMAND_OUTPUT_BYTES} by default. */
   maxOutputBytes?: number;
   /** Receives the error output while the program runs. */
@@ -33,7 +38,7 @@ export interface CommandResult {
 }
 
 /**
- * Runs a helper program. Throws `precondition` if the program does not exist, `timeout` after `timeoutMs`, and `canceled` if the
+ * Runs a helper program. Throws `precondition` if the program does not exist, `timeout` after `timeoutMs` or `idleMs`, and `canceled` if the
  * signal aborts. Does not throw for a non-zero exit code.
  */
 export type RunCommand = (request: CommandRequest) => Promise<CommandResult>;
@@ -42,7 +47,7 @@ export type RunCommand = (request: CommandRequest) => Promise<CommandResult>;
  * Runs helper programs as child processes, without a shell and with `PATH` as the only inherited variable.
  */
 export const runCommand: RunCommand = async (request) => {
-  const { program, args, timeoutMs, maxOutputBytes = MAX_COMMAND_OUTPUT_BYTES } = request;
+  const { program, args, timeoutMs, idleMs, maxOutputBytes = MAX_COMMAND_OUTPUT_BYTES } = request;
   if (request.signal?.aborted) throw canceled(program, request.signal);
   using scope = new AbortScope([request.signal], { timeoutMs });
   let child: Deno.ChildProcess;
@@ -62,8 +67,8 @@ export const runCommand: RunCommand = async (request) => {
   const kill = () => killChild(child);
   scope.signal.addEventListener("abort", kill, { once: true });
   try {
-    const [status, stdout, stderr] = await Promise.all([
-      child.status,
+    const [status, stdout, stderr] = await allDone([
+      idleMs === undefined ? child.status : awaitUnlessIdle(child, { program, idleMs }),
       readBounded(child.stdout, { maxBytes: maxOutputBytes, kill }),
       readBounded(child.stderr, { maxBytes: maxOutputBytes, kill, onText: request.onStderr }),
       request.stdin === undefined ? undefined : writeAll(child.stdin, request.stdin),
@@ -77,6 +82,26 @@ export const runCommand: RunCommand = async (request) => {
     scope.signal.removeEventListener("abort", kill);
   }
 };
+
+/** Waits for the end of a program. Kills it and throws `timeout` if its input and output stand still. */
+async function awaitUnlessIdle(
+  child: Deno.ChildProcess,
+  { program, idleMs }: { program: string; idleMs: number },
+): Promise<Deno.CommandStatus> {
+  const counter = async () => {
+    // Unreadable after the program's end, and if the kernel does not count; `idleMs` is then a plain timeout.
+    const text = await Deno.readTextFile(`/proc/${child.pid}/io`).catch(() => "");
+    const [, read = 0, written = 0] = /^rchar: (\d+)\nwchar: (\d+)/.exec(text) ?? [];
+    return Math.floor((Number(read) + Number(written)) / PROGRESS_BYTES);
+  };
+  try {
+    return await whileProgressing(() => child.status, { counter, idleMs });
+  } catch (cause) {
+    killChild(child);
+    await child.status;
+    throw new RuntimeError("timeout", `Cannot run "${program}": ${reasonOf(cause)}`, { cause });
+  }
+}
 
 /** Sends SIGKILL to a child process. Does nothing if it has ended, so that an abort listener can call this. */
 export function killChild(child: Deno.ChildProcess): void {

@@ -13,7 +13,6 @@ const PARALLEL_SYNCS = 16;
 const MAX_PATH_BYTES = 4_095;
 /** Shell script that prints type and path of the first $2 regular files and directories in $1, and "!" if it cannot list them. */
 const LIST = `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
-const SYNC_TIMEOUT_MS = 30 * 60_000;
 const ALLOCATE_TIMEOUT_MS = 5 * 60_000;
 
 /** Options of {@linkcode writeAtomically}. */
@@ -118,7 +117,7 @@ export async function syncTree(dir: string, signal?: AbortSignal): Promise<void>
 /** Syncs the file system that contains `path` to the disk; without a path, all file systems. Throws RuntimeError. */
 export async function syncFileSystem(path?: string, signal?: AbortSignal): Promise<void> {
   const args = path === undefined ? [] : ["--file-system", "--", path];
-  const { code, stderr } = await runCommand({ program: "sync", args, timeoutMs: SYNC_TIMEOUT_MS, signal });
+  const { code, stderr } = await runCommand({ program: "sync", args, timeoutMs: Infinity, signal });
   if (code !== 0) throw new RuntimeError("failed", `Cannot sync "${path ?? "/"}": ${stderr.trim()}`);
 }
 
@@ -130,7 +129,7 @@ async function listSmallTree(
   const { code, stdout } = await runCommand({
     program: "sh",
     args: ["-c", LIST, "sh", dir, `${MAX_SINGLE_SYNCS + 1}`],
-    timeoutMs: SYNC_TIMEOUT_MS,
+    timeoutMs: Infinity,
     signal,
   });
   const lines = stdout.split("\0").slice(0, -1);

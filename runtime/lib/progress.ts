@@ -1,5 +1,4 @@
-import { setTimeout as delay } from "node:timers/promises";
-import { AbortScope, untilAborted } from "./async.ts";
+import { AbortScope, setTimer, untilAborted } from "./async.ts";
 import { RuntimeError } from "./errors.ts";
 
 /** Number of readings of the counter within one timeout. Counting them, and not the time, ignores stalls of this process. */
@@ -26,7 +25,9 @@ export async function whileProgressing<T>(
   using scope = new AbortScope([signal, stalled.signal]);
   const watch = async () => {
     for (let last, unchanged = 0; unchanged < READINGS;) {
-      await delay(idleMs / READINGS, undefined, { signal: done.signal });
+      // Without node:timers, which each command would have to load.
+      const due = Promise.withResolvers<void>(), cancel = setTimer(due.resolve, idleMs / READINGS);
+      await untilAborted(due.promise, done.signal).finally(cancel);
       const current = await counter();
       unchanged = current === last ? unchanged + 1 : 0;
       last = current;

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { runCommand } from "./command.ts";
 import { whileProgressing } from "./progress.ts";
 
 Deno.test("work that advances now and then outlasts its timeout many times", async () => {
@@ -18,4 +19,14 @@ Deno.test("work that stands still is aborted, and not awaited", async () => {
     code: "timeout",
   });
   assert.ok(given?.aborted);
+});
+
+Deno.test("a program without input or output is killed", async () => {
+  await assert.rejects(
+    runCommand({ program: "sleep", args: ["infinity"], timeoutMs: Infinity, idleMs: 30 }),
+    {
+      code: "timeout",
+      message: /"sleep": it has made no progress/,
+    },
+  );
 });

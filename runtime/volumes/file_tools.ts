@@ -4,12 +4,12 @@ import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { FileHelper } from "./file_helper.ts";
 
-/** Timeout of `du`, milliseconds; long, because it visits each file. */
+/** Timeout of {@linkcode treeUsage}, milliseconds, so that one workload's files do not hold up the measurement of the others. */
 const TIMEOUT_MS = 5 * 60_000;
 
 /** Returns the disk usage of a directory, bytes; 0 if it does not exist. */
 export function volumeSize(path: string, signal?: AbortSignal): Promise<number> {
-  return du([path], { unit: "--block-size=1", signal });
+  return du([path], { unit: "--block-size=1", timeoutMs: Infinity, signal });
 }
 
 /** Returns the bytes and inodes that directories take together. Those that do not exist take none. */
@@ -24,7 +24,7 @@ export async function treeUsage(paths: readonly string[], signal?: AbortSignal):
 
 async function du(
   paths: readonly string[],
-  options: { unit: string; signal?: AbortSignal },
+  options: { unit: string; timeoutMs?: number; signal?: AbortSignal },
 ): Promise<number> {
   // `du` reports each file that disappears in the meantime, which can be more than `runCommand` accepts, but still prints the sum.
   const script = 'exec du --summarize --total --one-file-system "$@" 2>/dev/null';
@@ -32,7 +32,7 @@ async function du(
   const { code, stdout } = await runCommand({
     program: "sh",
     args,
-    timeoutMs: TIMEOUT_MS,
+    timeoutMs: options.timeoutMs ?? TIMEOUT_MS,
     signal: options.signal,
   });
   const total = /^([0-9]+)\ttotal\n$/m.exec(stdout)?.[1];

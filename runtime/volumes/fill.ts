@@ -19,7 +19,6 @@ import { findLayeredDirectory, type LayerAccess } from "../oci/layered_fs.ts";
 import { nameWithTime } from "./names.ts";
 import { type Command, OPENED_DIRECTORY, sandboxed } from "./sandbox.ts";
 
-const COPY_TIMEOUT_MS = 10 * 60_000;
 /**
  * Shell script that mounts the layers $2, relative to the directory $1, at $3, and copies their files to $4, with owners, modes and
  * attributes. It runs in a mount namespace of its own, so the mount ends with the script.
@@ -142,7 +141,7 @@ async function copy(
   command: Command,
   { source, signal }: FillOptions,
 ): Promise<void> {
-  const { code, stderr } = await runCommand({ ...command, timeoutMs: COPY_TIMEOUT_MS, signal });
+  const { code, stderr } = await runCommand({ ...command, timeoutMs: Infinity, signal });
   if (code !== 0) {
     throw new RuntimeError("failed", `Cannot copy "${source}" of the image to a volume: ${stderr.trim()}`);
   }

@@ -104,7 +104,9 @@ export async function imageList(options: ImageOptions, io: Io): Promise<number> 
 export async function imageRemove(given: string, options: ImageOptions, io: Io): Promise<number> {
   const imageRef = requireRef(given);
   const api = connectApi(options, io);
-  await api.client(ImageService).removeImage({ imageRef }).catch(api.failure(`Cannot remove "${imageRef}"`));
+  await api.client(ImageService).removeImage({ imageRef }, { timeoutMs: 0 }).catch(
+    api.failure(`Cannot remove "${imageRef}"`),
+  );
   await io.out(options.json ? `${JSON.stringify({ removed: imageRef })}\n` : `${imageRef}\n`);
   return exitCode.ok;
 }

@@ -84,7 +84,9 @@ export function stopTimeoutMs({ grace = MAX_GRACE_MS }: TargetOptions): number {
 
 async function removeWorkload(id: string, { api, options, io }: Targets): Promise<object> {
   const request = { id, graceMs: options.grace, removeVolumes: options.volumes };
-  const node = await api.client(ClusterService).stop(request, { timeoutMs: stopTimeoutMs(options) });
+  const node = await api.client(ClusterService).stop(request, {
+    timeoutMs: options.volumes ? 0 : stopTimeoutMs(options),
+  });
   // Standard output has only ids, for scripts.
   if (!options.json) await io.err(volumesText(node.volumes));
   return {

@@ -15,8 +15,6 @@ import {
   terminalWidth,
 } from "../../output/mod.ts";
 
-/** Timeout for removing a volume, milliseconds. Long, because a volume can have millions of files. */
-const REMOVE_TIMEOUT_MS = 10 * 60_000;
 /** Maximum size of an archive chunk in an upload, bytes. */
 const CHUNK_BYTES = 262_144;
 
@@ -58,7 +56,7 @@ export async function volumeRemove(
 ): Promise<number> {
   const api = connectApi(options, io);
   const request = { name, node: options.node, lost: options.lost };
-  await api.client(VolumeService).remove(request, { timeoutMs: REMOVE_TIMEOUT_MS })
+  await api.client(VolumeService).remove(request, { timeoutMs: 0 })
     .catch(api.failure(`Cannot remove volume "${name}"`));
   await io.out(options.json ? `${JSON.stringify({ name })}\n` : `${name}\n`);
   return exitCode.ok;
@@ -192,7 +190,9 @@ async function* messages(
 }
 
 async function read(api: Api, request: { name: string; sizes: boolean }, io: Io) {
-  const answer = await api.client(VolumeService).list(request).catch(api.failure("Cannot list volumes"));
+  // Measuring visits each file.
+  const answer = await api.client(VolumeService).list(request, { timeoutMs: request.sizes ? 0 : undefined })
+    .catch(api.failure("Cannot list volumes"));
   const missing = Object.entries(answer.missing);
   for (const [node, reason] of missing) {
     await io.err(`hypercore: the volumes of ${printable(node)} are missing: ${printable(reason)}\n`);
