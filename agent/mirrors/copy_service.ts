@@ -15,10 +15,10 @@ import { hasDiverged } from "./core/lineage.ts";
 import { admits } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
-/** Returns the service for the other nodes that have copies. Exports listen on the IP address `host`. */
+/** Returns the service for the other nodes that have copies. Exports listen on the IP address that `host` returns. */
 export function copyService(
   { registers, files, manager }: MirrorContext,
-  { held, host }: { held: HeldVolumes; host: string },
+  { held, host }: { held: HeldVolumes; host: () => string },
 ): ServiceImpl<typeof CopyService> {
   /** Stores the caller's value, so that no earlier holder is admitted again, also after a restart. Returns the latest known one. */
   const learn = async (copy: CopyReference | undefined): Promise<Register> => {
@@ -67,7 +67,7 @@ export function copyService(
     open: async ({ copy, ...request }, call) => ({
       port: await withMirror(copy, call, async (mirror, value) => {
         if (!request.isContinued) await refuseDiverged(mirror, value);
-        return await mirror.open(request, { host, holderHost: callerOf(call).host });
+        return await mirror.open(request, { host: host(), holderHost: callerOf(call).host });
       }),
     }),
     checksums: async ({ copy, ...range }, call) => ({

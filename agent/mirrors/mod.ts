@@ -10,6 +10,7 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import type { Cluster } from "../cluster/mod.ts";
 import type { AgentConfig } from "../config.ts";
+import { mirrorHost } from "../ports/agent_ports.ts";
 import type { Records } from "../records/records.ts";
 import { changes, clientApi, peerApi, READ } from "../rpc/access.ts";
 import type { Feature } from "../rpc/mod.ts";
@@ -94,7 +95,14 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
         },
       }),
       peerApi(CopyService, {
-        methods: copyService(context, { held, host: config.cluster.bind.host }),
+        methods: copyService(context, {
+          held,
+          host: () =>
+            mirrorHost({
+              bound: config.cluster.bind.host,
+              announced: options.cluster.membership.self.address.host,
+            }, Deno.networkInterfaces()),
+        }),
         recorded: { prepare: { fields: ["names"] }, release: { fields: ["names"] } },
       }),
     ],

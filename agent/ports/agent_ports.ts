@@ -41,6 +41,17 @@ export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts
   ];
 }
 
+/**
+ * Returns the address on which mirrors listen, given those of gossip. Other nodes close only the announced one to their workloads, so
+ * it is that one, unless the machine is behind NAT.
+ */
+export function mirrorHost(
+  { bound, announced }: { bound: string; announced: string },
+  interfaces: readonly { address: string }[],
+): string {
+  return interfaces.some(({ address }) => address === announced) ? announced : bound;
+}
+
 /** Returns the numbers of the TCP ports among `ports`. */
 export function tcpPortNumbers(ports: readonly HostPorts[]): number[] {
   return ports.filter(({ protocol }) => protocol === "tcp").flatMap(portNumbers);

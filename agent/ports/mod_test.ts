@@ -5,7 +5,7 @@ import type { Route } from "../proxy/mod.ts";
 import { MAX_RELAYED_RANGE } from "../spec/limits.ts";
 import { RouteSync } from "../workloads/routes.ts";
 import { FakeProxy } from "../workloads/testing.ts";
-import { agentPorts, portNumbers, type PortSettings } from "./agent_ports.ts";
+import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "./agent_ports.ts";
 import { type PortTable, PublishedPorts, type ServedPort } from "./mod.ts";
 import { FakePortForwarding, PORT_SETTINGS } from "./testing.ts";
 
@@ -151,4 +151,11 @@ Deno.test("the HTTP proxy opens none of the agent's ports for a workload of anot
   });
   assert.deepEqual((await sync.sync()).map(({ hostPort }) => hostPort), [7800, 8000]);
   assert.deepEqual(opened, [80]);
+});
+
+Deno.test("mirrors listen only on the announced address, if the machine has it", () => {
+  const hosts = [LAN, "203.0.113.1"].map((announced) =>
+    mirrorHost({ bound: "0.0.0.0", announced }, [{ address: LAN }])
+  );
+  assert.deepEqual(hosts, [LAN, "0.0.0.0"]);
 });
