@@ -113,6 +113,11 @@ Deno.test("a mirrored volume loses nothing when one machine returns from a snaps
     await scene.rollBack(holder);
     await scene.cli("uncordon", nodeName(mirror));
     await scene.expect();
+    const { name } = await until(
+      "the old directory is set aside",
+      async () => (await volumesOn(machines.agent(holder)!)).find(({ name }) => name !== VOLUME),
+    );
+    await scene.cli("volume", "remove", name);
   });
 
   await step(t, "the mirror", async () => {
