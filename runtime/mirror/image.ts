@@ -85,10 +85,11 @@ export class Image {
     return (await this.#readEnd()).stamp;
   }
 
-  /** Appends a trailer to an unmounted image that has none. */
+  /** Appends a trailer to an unmounted image that has none, unless its superblock is so damaged that no stamp would count. */
   async addTrailer(mount: MountIdentity): Promise<void> {
     const { sizeBytes, hasTrailer } = await this.layout();
-    if (!hasTrailer) {
+    await using file = await open(this.path);
+    if (!hasTrailer && await superblockSize(file) <= sizeBytes) {
       await this.setStamp({ ...mount, counter: 0, atMs: Date.now() }, sizeBytes + TRAILER_BYTES);
     }
   }

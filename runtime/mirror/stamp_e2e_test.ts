@@ -2,7 +2,9 @@ import assert from "node:assert/strict";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 import { run } from "./context.ts";
 import { type Peer, TRAILER_BYTES } from "./contract.ts";
+import { Image } from "./image.ts";
 import { encodeStamp, STAMP_BYTES } from "./stamp.ts";
+import { SystemCalls } from "./system_calls.ts";
 import { type CopyNode, copyNodes, FULL_SPEED } from "./testing.ts";
 
 const sizeBytes = 16 << 20;
@@ -96,6 +98,13 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
     await b.store.abort(b.id);
     await holder.catchUp(b, FULL_SPEED);
     assert.ok(!(await b.inspect(signal)).isUninterrupted);
+  });
+
+  await step("an image with a damaged superblock does not grow with each mount", async () => {
+    await run(["dd", `of=${a.image}`, "bs=1", "seek=1028", "conv=notrunc"], { stdin: "huge" });
+    using calls = new SystemCalls();
+    await new Image(a.image, calls).addTrailer({ mountId: "next", epoch: 2 });
+    assert.equal((await a.inspect(signal)).sizeBytes, 2 * sizeBytes + TRAILER_BYTES);
   });
 });
 
