@@ -104,14 +104,15 @@ Deno.test("nacks of indirect pings keep the health score unchanged", () => {
 Deno.test("the next probe carries the suspicion, so that the node can refute it", () => {
   const { bench, sent } = cluster(["a", "b"], { memberlist: { lastCall: false } });
   bench.cut("b");
-  bench.advance(3_000);
+  for (let ms = 0; ms < 3_000 && stateOf(bench, "a", "b") === NodeState.alive; ms += 10) bench.advance(10);
+  // Until just before the next probe, so that the gossip about the suspicion is lost.
+  bench.advance(probeIntervalMs - 20);
   assert.equal(stateOf(bench, "a", "b"), NodeState.suspect);
   sent.length = 0;
-  bench.advance(2 * probeIntervalMs);
+  bench.cut("b", false);
+  bench.advance(probeIntervalMs);
   const probes = sent.filter(({ from, types }) => from === "a" && types[0] === MessageType.ping);
   assert.ok(probes.length > 0 && probes.every(({ types }) => types[1] === MessageType.suspect));
-  bench.cut("b", false);
-  bench.advance(2 * probeIntervalMs);
   assert.equal(stateOf(bench, "a", "b"), NodeState.alive);
   assert.ok(bench.cores.get("b")!.memberlist.counters.refutations > 0);
 });
