@@ -10,7 +10,8 @@ import type { ClusterView } from "../cluster/cluster_view.ts";
 import type { ClusterCore } from "../cluster/core/cluster_core.ts";
 import { revisionKey } from "../cluster/core/revision_key.ts";
 import type { RequestFinder } from "../placement/request_finder.ts";
-import type { OnBehalf } from "../rpc/principal.ts";
+import type { OnBehalf, Principal } from "../rpc/principal.ts";
+import { checkHostRole } from "../spec/host_privileges.ts";
 import { parseImage } from "../spec/mod.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { AppLocks } from "./app_locks.ts";
@@ -45,12 +46,12 @@ export class Adoption {
 
   /**
    * Returns the application and service of a workload, so that its image can be updated to `imageRef`. If the workload is
-   * standalone, first converts it to an application. Throws `invalid` for a malformed `imageRef`, and `precondition` if the
-   * workload cannot be converted.
+   * standalone, first converts it to an application. Throws `invalid` for a malformed `imageRef`, `denied` for host privileges that the
+   * client may not use, and `precondition` if the workload cannot be converted.
    */
   async serviceOf(
     idOrName: string,
-    { imageRef, ...options }: OnBehalf & { imageRef: string; signal?: AbortSignal },
+    { imageRef, client, ...options }: OnBehalf & { imageRef: string; client?: Principal; signal?: AbortSignal },
   ): Promise<{ application: string; service: string }> {
     parseImage(imageRef);
     const { id, sourceRequest } = this.#options.view.find(idOrName).workload;
@@ -60,6 +61,7 @@ export class Adoption {
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
     if (request === undefined) throw refuse("its node does not answer");
+    checkHostRole(request, client);
     const reason = this.#refusal(id, request);
     if (reason !== undefined) throw refuse(reason);
     const { name } = request;

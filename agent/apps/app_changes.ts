@@ -44,6 +44,7 @@ import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
 import {
+  changesTemplate,
   type ReleaseOptions,
   releasesOf,
   replicaCount,
@@ -489,10 +490,11 @@ export class AppChanges {
       newId,
     });
     const earlier = bases.flatMap((base) => base.services);
-    for (const { service } of releases.filter((release) => startsReplicas(release, earlier))) {
-      checkHostRole(service!.template!, client);
+    for (const release of releases) {
+      const template = release.service!.template!, isStarted = startsReplicas(release, earlier);
+      if (isStarted || changesTemplate(release, earlier)) checkHostRole(template, client);
       // The placer would refuse it too, but only after the rollout has stopped other replicas.
-      if (client !== undefined && !isDryRun) checkPinnedImage(service!.template!);
+      if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
     }
     const isCurrent = current !== undefined && bases[0] === current.revision &&
       isSameBackups(current.revision, { services, backup });

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { create, fromJson, type JsonObject } from "@bufbuild/protobuf";
+import { AppStore } from "../../agent/apps/app_store.ts";
 import { ImageRecords } from "../../agent/images/image_records.ts";
 import { CronTimes } from "../../agent/schedules/cron_times.ts";
 import { ScheduleRecords } from "../../agent/schedules/schedule_records.ts";
@@ -100,7 +101,16 @@ Deno.test("with host privileges, only the image runs that an administrator has c
     const forged = await placer.spawn({ ...runRequest(fresh, nowMs), hostNamespaces: [] });
     for (const { id } of [real, forged]) {
       engine.exit(id, 0);
-      await until("it has ended", () => running.cluster.view.find(id).workload.status === "completed");
+      // Either node may decide about the next run.
+      await until(
+        "all know that it has ended",
+        () =>
+          cluster.nodes.every(({ running }) =>
+            running.cluster.core.list().some(({ workload }) =>
+              workload.id === id && workload.status === "completed"
+            )
+          ),
+      );
     }
     await nextHour();
     assert.deepEqual(await digestsOf("ran:1"), [CHOSEN, CHOSEN]);
@@ -131,9 +141,27 @@ Deno.test("with host privileges, only the image runs that an administrator has c
     await deploy("later", "missing:1");
   });
 
+  const { token } = await clientOf(n1, TokenService).create({ name: "operator", role: "operate" }, ADMIN);
+  const operator = { headers: { authorization: `Bearer ${token}` } };
+
+  await t.step("operate cannot change the image of a disabled service", async () => {
+    for (const imageRef of ["off:1", "off:2"]) await deploy("off", imageRef, { isDisabled: true });
+    await assert.rejects(
+      succeeds(apps.rollback({ application: "off", revision: 1n }, operator)),
+      /the role admin/,
+    );
+  });
+
+  await t.step("a refused update leaves a workload standalone", async () => {
+    await placer.spawn({ ...privileged("solo:1"), name: "solo" });
+    await assert.rejects(
+      succeeds(apps.update({ id: "solo", imageRef: "solo:2" }, operator)),
+      /the role admin/,
+    );
+    assert.equal(new AppStore(running.records).record("solo"), undefined);
+  });
+
   await t.step("a global service without nodes keeps its digest, and operate cannot change it", async () => {
-    const { token } = await clientOf(n1, TokenService).create({ name: "operator", role: "operate" }, ADMIN);
-    const operator = { headers: { authorization: `Bearer ${token}` } };
     for (const imageRef of ["watch:1", "watch:2"]) {
       const template = { ...TEMPLATE, imageRef, networkMode: "service:vpn", constraints: ["node.name=n2"] };
       await deployAll("watch", [

@@ -106,6 +106,11 @@ export function startsReplicas(
     !same.some((each) => !each.service!.isDisabled && isSameTemplate(each.service!, service!));
 }
 
+/** Reports whether a release has a template that the `earlier` ones lack. Even if its service is disabled, a later `scale` would start it. */
+export function changesTemplate({ service }: ServiceRelease, earlier: readonly ServiceRelease[]): boolean {
+  return !earlier.some((each) => each.service!.name === service!.name && isSameTemplate(each.service!, service!));
+}
+
 /** Returns the number of replicas that a service should have; for a global one, on each node. */
 export function replicaCount({ replicas, isDisabled }: Pick<Service, "replicas" | "isDisabled">): number {
   return isDisabled ? 0 : replicas || 1;
