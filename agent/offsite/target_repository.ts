@@ -4,7 +4,7 @@ import { type SavedCluster, SavedClusterSchema } from "../../proto/gen/hypercore
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { type CommandRequest, runCommand } from "../../runtime/lib/command.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
-import { removeAll } from "../../runtime/lib/files.ts";
+import { makeDirectory, removeAll } from "../../runtime/lib/files.ts";
 import { formatRefusal, FORMATS } from "../../runtime/lib/formats.ts";
 import { digHoles } from "../../runtime/volumes/file_tools.ts";
 import type { Command } from "../../runtime/volumes/sandbox.ts";
@@ -68,6 +68,8 @@ export interface TargetRepositoryOptions {
 type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">> & {
   /** Confines restic: the only directory that it can change, besides its cache. */
   writable?: string;
+  /** Path of a local repository that the command uses too. */
+  source?: string;
 };
 
 /**
@@ -114,13 +116,17 @@ export class TargetRepository implements AsyncDisposable {
 
   /** Creates the repository. Fails if there is one. */
   async create(): Promise<void> {
+    const { url } = this.target;
+    // A missing folder would be created only inside the sandbox.
+    if (parseTargetAddress(url).kind === "folder") await makeDirectory(url, { mode: 0o700 });
     await this.#run(["init"], { timeoutMs: QUERY_TIMEOUT_MS });
   }
 
   /** Creates a repository at a local path that splits files as this one does, so that copies from it are deduplicated here. */
   async createSource(path: string): Promise<void> {
+    await makeDirectory(path, { mode: 0o700 });
     const env = { RESTIC_REPOSITORY: path, ...this.#source(this.#address()) };
-    await this.#run(["init", "--copy-chunker-params"], { env, timeoutMs: QUERY_TIMEOUT_MS });
+    await this.#run(["init", "--copy-chunker-params"], { env, source: path, timeoutMs: QUERY_TIMEOUT_MS });
   }
 
   /** Lists the snapshots, as each use of a target does first. Throws `precondition` if one has a newer format. */
@@ -157,7 +163,7 @@ export class TargetRepository implements AsyncDisposable {
 
   /** Copies snapshots from a repository of {@linkcode createSource}. */
   async copyFrom(path: string, snapshots: readonly string[]): Promise<void> {
-    for (const ids of batches(snapshots)) await this.#run(["copy", ...ids], { env: this.#source(path) });
+    for (const ids of batches(snapshots)) await this.#run(["copy", ...ids], { env: this.#source(path), source: path });
   }
 
   /** Returns the size of a snapshot's files, bytes. */
@@ -240,18 +246,18 @@ export class TargetRepository implements AsyncDisposable {
     throw resticFailure(result.stderr, this.target);
   }
 
-  async #spawn(args: readonly string[], { env, writable, ...run }: Run) {
+  async #spawn(args: readonly string[], { env, writable, source, ...run }: Run) {
     const { url, credentials, recoveryKey } = this.target;
     const hopeless = new AbortController();
     using scope = new AbortScope([this.signal, hopeless.signal]);
     const isSftp = parseTargetAddress(url).kind === "sftp";
     const ssh = isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [];
     const command = { program: "restic", args: ["--quiet", ...ssh, ...args] };
-    const confined = writable === undefined ? undefined : await this.#confined(command, writable);
+    const confined = await this.#confined(command, { writable, source });
     let stderr = "";
     try {
       const { code, stdout } = await runCommand({
-        ...confined ?? command,
+        ...confined,
         env: {
           ...credentials,
           RESTIC_REPOSITORY: this.#address(),
@@ -284,20 +290,24 @@ export class TargetRepository implements AsyncDisposable {
     }
   }
 
-  async #confined(command: Command, writable: string): Promise<Command> {
-    const { url } = this.target;
-    const readable: string[] = [];
-    for (const path of parseTargetAddress(url).kind === "folder" ? [url] : NETWORK_FILES) {
-      if (await Deno.stat(path).catch(() => undefined)) readable.push(path); // it may not exist
+  /** Confines restores, and all commands for a folder, in which others may have left symbolic links. */
+  async #confined(command: Command, { writable, source }: Pick<Run, "writable" | "source">): Promise<Command> {
+    const { url } = this.target, isFolder = parseTargetAddress(url).kind === "folder";
+    if (writable === undefined && !isFolder) return command;
+    const ofTarget: string[] = [], places = { cache: this.#cacheDir, cwd: this.workDir };
+    for (const path of isFolder ? [url] : NETWORK_FILES) {
+      if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // it may not exist
+    }
+    if (writable === undefined) {
+      return await confinedRestic(command, { ...places, writable: [...ofTarget, this.workDir, ...source ? [source] : []] });
     }
     const sshFiles = [SSH_LOG, "known_hosts"].map((name) => `${this.workDir}/${name}`);
     for (const path of sshFiles) await Deno.writeTextFile(path, "", { append: true, mode: 0o600 });
     return await confinedRestic(command, {
-      cache: this.#cacheDir,
+      ...places,
       // Not writable, because later runs outside the sandbox obey the ssh_config in it.
-      readable: [...readable, this.workDir],
+      readable: [...ofTarget, this.workDir],
       writable: [writable, ...sshFiles],
-      cwd: this.workDir,
     });
   }
 
