@@ -13,7 +13,7 @@ export const MAX_CONCURRENT_QUESTIONS = 32;
 
 /** Options of {@linkcode catchUp}. */
 export interface CatchUpOptions {
-  node: { id: string; name: string };
+  node: { id: string; name: string; instanceId?: string };
   identity: IdentityProver;
   /** Digest of the member records that this node has; see `memberDigest`. */
   recordsDigest: bigint;
@@ -34,6 +34,8 @@ export interface CaughtUp {
   answers: Enrolment[];
   /** Whether a member reports that this node was revoked. */
   isRevoked: boolean;
+  /** Number of members that report that another machine runs with this node's identity. */
+  cloneReports: number;
   /** Ids of nodes that revoke each other, without a majority for either side. If there are any, no response was used. */
   disputed: string[];
 }
@@ -45,12 +47,14 @@ export interface CaughtUp {
 export async function catchUp(addresses: readonly HostPort[], options: CatchUpOptions): Promise<CaughtUp> {
   const { isMember, isDenied, merge, log } = options;
   const places = new Semaphore(MAX_CONCURRENT_QUESTIONS);
-  const denying: string[] = [];
+  const denying: string[] = [], reportingClone: string[] = [];
   const answers = await Promise.all(
     addresses.map((address) =>
       places.run(() => requestEnrolment(address, options)).catch((error) => {
         if (error instanceof EnrolError && error.refusal === "denied") denying.push(error.by ?? "");
-        else log.debug("a member gave no keys", { ...address, reason: reasonOf(error) });
+        else if (error instanceof EnrolError && error.refusal === "clone") {
+          reportingClone.push(error.by ?? "");
+        } else log.debug("a member gave no keys", { ...address, reason: reasonOf(error) });
       })
     ),
   );
@@ -60,7 +64,7 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
       .map(({ key, writer }) => ({ target: key.slice(DENIED_PREFIX.length), writer, reporter }))
   );
   const { revoked, disputed } = judgeDenials(reported, addresses.length);
-  if (disputed.length > 0) return { answers: [], isRevoked: false, disputed };
+  if (disputed.length > 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed };
   const isTrusted = (nodeId: string) => !revoked.has(nodeId) && isMember(nodeId);
   const trusted = () => given.filter(({ nodeId }) => isTrusted(nodeId));
   const received = () =>
@@ -69,7 +73,8 @@ export async function catchUp(addresses: readonly HostPort[], options: CatchUpOp
   await merge(received().filter(isDenial));
   const valid = trusted();
   await merge(received());
-  return { answers: valid, isRevoked: denying.some(isTrusted), disputed };
+  const cloneReports = new Set(reportingClone.filter(isTrusted)).size;
+  return { answers: valid, isRevoked: denying.some(isTrusted), cloneReports, disputed };
 }
 
 function isDenial({ key }: Record): boolean {

@@ -67,7 +67,7 @@ export class NoSubnetError extends Error {
 
 /** Options of {@linkcode requestEnrolment}. */
 export interface EnrolOptions {
-  node: { id: string; name: string };
+  node: { id: string; name: string; instanceId?: string };
   identity: IdentityProver;
   /** Join token; absent if this node is already a member and only needs the current keys. */
   token?: JoinToken;
@@ -115,6 +115,7 @@ export async function requestEnrolment(
       protocol: FORMATS.protocol,
       nodeId: node.id,
       nodeName: node.name,
+      instanceId: node.instanceId,
       recordsDigest,
       subnet,
       keysVersion: keysId.version,

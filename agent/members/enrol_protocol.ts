@@ -17,6 +17,7 @@ export const ENROL_REFUSALS = {
     "the join token is unknown, has expired or is used up; create one on a member: hypercore join-token create",
   identity: "the signature of this node's identity is not good",
   denied: "this node was revoked; a machine that may return needs a new data directory",
+  clone: "another machine runs with this node's identity",
   "no-secret": "its cluster has no secret; join without a token: hypercore agent --join ADDRESS",
   "not-enrolled": "this node is not a member; create a join token on one: hypercore join-token create",
 } as const;

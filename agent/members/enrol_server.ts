@@ -16,6 +16,8 @@ import {
   isSame,
   transcriptHash,
 } from "../peer/handshake/transcript.ts";
+import type { Instance } from "../peer/instances.ts";
+import { plainAddress } from "../peer/port.ts";
 import type { RecordStore } from "../records/records.ts";
 import { toWire } from "../records/wire.ts";
 import type { SubnetRecords } from "../subnets/subnet_records.ts";
@@ -41,6 +43,8 @@ export interface EnrolServerOptions {
    * those of this node.
    */
   onOtherKeys: (nodeId: string, keys: KeysId) => void;
+  /** Reports whether another instance of the same member is known to run. */
+  isClone: (instance: Instance) => Promise<boolean>;
   enrollers: Pick<Enrollers, "all">;
   /** Contains the records of members and revoked nodes. */
   records: Pick<RecordStore, "table">;
@@ -63,7 +67,10 @@ export class EnrolServer {
     try {
       const binding = exportedBinding(socket, { role: "server", serverCertificate: certificate });
       const bytes = await readFrame(socket, { maxBytes: MAX_REQUEST_BYTES, signal });
-      const response = await this.#answer(fromBinary(EnrolRequestSchema, bytes), transcriptHash(binding));
+      const response = await this.#answer(fromBinary(EnrolRequestSchema, bytes), {
+        transcript: transcriptHash(binding),
+        host: plainAddress(socket.remoteAddress ?? ""),
+      });
       writeFrame(socket, toBinary(EnrolResponseSchema, create(EnrolResponseSchema, response)));
       socket.end();
     } catch (error) {
@@ -74,7 +81,7 @@ export class EnrolServer {
 
   async #answer(
     request: EnrolRequest,
-    transcript: Uint8Array,
+    { transcript, host }: { transcript: Uint8Array; host: string },
   ): Promise<MessageInitShape<typeof EnrolResponseSchema>> {
     const { nodeId, identity, keys, enrollers, records, subnets, log } = this.#options;
     const joiner = { id: printable(request.nodeId), name: printable(request.nodeName) };
@@ -97,6 +104,9 @@ export class EnrolServer {
     if (typeof admission === "string") return refuse(admission);
     if (admission.subnetError !== undefined) return { ...own, ...admission };
     if (request.tokenId === "") {
+      if (await this.#options.isClone({ nodeId: joiner.id, id: request.instanceId, host })) {
+        return refuse("clone");
+      }
       this.#options.onOtherKeys(joiner.id, { version: request.keysVersion, digest: request.keysDigest });
     }
     const claim = request.tokenId === "" ? undefined : subnets.claims.get(joiner.id);

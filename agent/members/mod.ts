@@ -4,16 +4,19 @@
  * This file keeps a node up to date, also with what it has missed while it was away.
  */
 
+import { setTimeout as delay } from "node:timers/promises";
 import type { Serf } from "../../gossip/serf.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { addressText, type HostPort } from "../config.ts";
 import type { IdentityProver } from "../peer/handshake/transcript.ts";
+import type { Instance } from "../peer/instances.ts";
 import { DENIED_PREFIX, isMemberKey, MEMBER_PREFIX } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { takeOver } from "../records/take_over.ts";
 import { SubnetRecords } from "../subnets/subnet_records.ts";
 import { catchUp, type CaughtUp } from "./catch_up.ts";
+import { describeClone, markAsClone, refuseClone } from "./clone_mark.ts";
 import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";
 import type { Enrolment } from "./enrol_client.ts";
@@ -80,7 +83,8 @@ type TakeLock = (
 /** Options of {@linkcode Members.open}. */
 export interface MembersOptions {
   keys: NodeKeys;
-  node: { id: string; name: string };
+  /** `instanceId` is the random id of this run of the agent. */
+  node: { id: string; name: string; instanceId: string };
   dataDir: string;
   /** Directory of the cluster's persistent state. */
   dir: string;
@@ -89,6 +93,10 @@ export interface MembersOptions {
   allowsOriginals: boolean;
   /** Ends the processes of all workloads, and starts no more. Their containers and volumes stay. */
   endWorkloads: () => Promise<void>;
+  /** Reports whether another instance of the same member answers a challenge. */
+  isClone: (instance: Instance) => Promise<boolean>;
+  /** Ends the agent without a word to the cluster. */
+  crash: () => void;
   log: Log;
 }
 
@@ -110,6 +118,8 @@ export class Members implements AsyncDisposable {
   #takeLock: TakeLock | undefined;
   /** Whether a member has reported that this node was revoked. */
   #isRevoked = false;
+  /** Whether a member has refused this instance as a clone since the last check. */
+  #mayBeClone = false;
   /** Called after each change of the secrets that enrolled nodes share, and after the records of a revoked node were dropped. */
   onChange: () => void = () => {};
 
@@ -147,6 +157,9 @@ export class Members implements AsyncDisposable {
       keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
       enrollers,
       records,
+      // A node that has moved must get its answer in time, although its former address is silent.
+      isClone: (instance) =>
+        Promise.race([options.isClone(instance), delay(START_ANSWER_MS / 2, false, { ref: false })]),
       onOtherKeys: (nodeId, keys) => {
         if (!isLater(keys, this.keyring!.id)) return;
         // Fails if the keys cannot be stored, for example because the disk is full.
@@ -160,7 +173,7 @@ export class Members implements AsyncDisposable {
 
   /**
    * Fetches changes of keys and members that this node missed while it was offline, then adds this node to the list of members.
-   * Throws an Error if this node was revoked, or cannot decide which of the members were.
+   * Throws an Error if this node was revoked, runs on another machine, or cannot decide which of the members were.
    */
   static async open(options: MembersOptions): Promise<Members> {
     const { node, dir, records, keys: { secrets, enrolment }, log } = options;
@@ -186,7 +199,7 @@ export class Members implements AsyncDisposable {
     if (!own.enrolled.isEnforced) return own;
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId);
     const asked = enrolment === undefined ? addresses.all.keys() : [];
-    const { isRevoked, disputed } = await own.#catchUp(asked, START_ANSWER_MS);
+    const { isRevoked, cloneReports, disputed } = await own.#catchUp(asked, START_ANSWER_MS);
     if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
     for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
     if (isRevoked || own.enrolled.isDenied(node.id)) {
@@ -196,6 +209,10 @@ export class Members implements AsyncDisposable {
         "Cannot start: the cluster has revoked this node; to join as a new one, delete all in its data directory " +
           "except volumes/, whose data is then kept under other names",
       );
+    }
+    if (cloneReports > 0) {
+      await own.#endClone();
+      refuseClone(options.dataDir);
     }
     await own.enrolled.enrol(node);
     return own;
@@ -258,6 +275,11 @@ export class Members implements AsyncDisposable {
     };
   }
 
+  /** Notes that a member has refused this instance as a clone. The next periodic check asks all members. */
+  suspectClone(): void {
+    this.#mayBeClone = true;
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     await Promise.all([this.#addresses.flush(), this.#enrollers.flush()]);
   }
@@ -269,11 +291,13 @@ export class Members implements AsyncDisposable {
   async #check(membership: MemberGossip): Promise<void> {
     if (this.keyring === undefined) return;
     const known = [...this.#addresses.all.keys()];
+    if (this.#mayBeClone) await this.#checkClone(known);
     const statusOf = (id: string) => membership.members().get(id)?.status ?? "failed";
     const asked = known.filter((id) => statusOf(id) === "failed");
     // During a partition, a node requests newer keys only if it sees at least half of the other members as failed.
     if (asked.length === 0 || asked.length * 2 < known.length) return;
-    const { isRevoked, disputed } = await this.#catchUp(asked, START_ANSWER_MS);
+    const { isRevoked, cloneReports, disputed } = await this.#catchUp(asked, START_ANSWER_MS);
+    if (cloneReports > 0) await this.#checkClone(known);
     if (disputed.length > 0) throw new Error(describeDispute(disputed));
     if (isRevoked && !this.#isRevoked) {
       this.#isRevoked = true;
@@ -282,12 +306,27 @@ export class Members implements AsyncDisposable {
     }
   }
 
+  /** Ends this agent if most members that answer serve another instance. One is not enough, because both instances could then end. */
+  async #checkClone(nodeIds: readonly string[]): Promise<void> {
+    this.#mayBeClone = false;
+    const { answers, cloneReports } = await this.#catchUp(nodeIds, START_ANSWER_MS);
+    if (cloneReports <= answers.length) return;
+    // An orderly stop would tell the members that the node leaves.
+    await this.#endClone().finally(this.#options.crash);
+  }
+
+  async #endClone(): Promise<void> {
+    const { dataDir, endWorkloads, log } = this.#options;
+    log.error("the members refuse this machine: stopping", { reason: describeClone(dataDir) });
+    await markAsClone(dataDir).finally(endWorkloads);
+  }
+
   /** Fetches missed changes of keys and members. */
-  async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<Omit<CaughtUp, "answers">> {
+  async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<CaughtUp> {
     const { node, identity, records, log } = this.#options;
     const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
-    if (addresses.length === 0) return { isRevoked: false, disputed: [] };
-    const { answers, ...outcome } = await catchUp(addresses, {
+    if (addresses.length === 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed: [] };
+    const outcome = await catchUp(addresses, {
       node,
       identity,
       log,
@@ -301,7 +340,7 @@ export class Members implements AsyncDisposable {
       merge: (received) => records.merge(received, { isVouched: true }),
       signal: AbortSignal.timeout(timeoutMs),
     });
-    for (const { keys, nodeId, address } of answers) {
+    for (const { keys, nodeId, address } of outcome.answers) {
       if (!await this.keyring!.install(keys)) continue;
       log.info("received the keys that the cluster changed while this node was away", { from: nodeId });
       this.#membership?.keepJoining([addressText(address)]);

@@ -17,7 +17,7 @@ Deno.test("a node does not start while it cannot tell which member was revoked",
   const secrets = await ClusterSecrets.open(dir);
   await secrets.replace({ version: 1n, secrets: [newSecret()] });
   const opening = Members.open({
-    node: { id: away.id, name: "away" },
+    node: { id: away.id, name: "away", instanceId: "1" },
     dataDir: dir,
     dir,
     identity: away.identity,
@@ -25,6 +25,8 @@ Deno.test("a node does not start while it cannot tell which member was revoked",
     keys: { ring: { keys: [], isNew: false }, secrets },
     allowsOriginals: false,
     endWorkloads: () => Promise.resolve(),
+    isClone: () => Promise.resolve(false),
+    crash() {},
     log: silentLog,
   });
   await assert.rejects(opening, {

@@ -47,6 +47,7 @@ export class TestMember {
       subnets: new SubnetRecords(records),
       nodeId,
       identity,
+      isClone: () => Promise.resolve(false),
       enrolled: { isDenied, isMember, provedKey: () => undefined, redeem: () => Promise.resolve(undefined) },
       keys: () => ({ version: 1n, secrets: [new Uint8Array(32)] }),
       onOtherKeys() {},

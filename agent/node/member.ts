@@ -32,8 +32,10 @@ export interface MemberOptions {
   workloadSecrets: WorkloadSecrets;
   /** Called before a record is written to a full disk. */
   makeRoom: () => Promise<void>;
-  /** Ends the processes of all workloads, because the cluster has revoked this node. */
+  /** Ends the processes of all workloads, because the cluster has revoked this node, or refuses it as a clone. */
   endWorkloads: () => Promise<void>;
+  /** Ends the agent at once. */
+  crash: () => void;
   registry: Registry;
   log: Log;
 }
@@ -86,9 +88,10 @@ export async function openMember(options: MemberOptions): Promise<Member> {
   );
   options.workloadSecrets.join(records);
   const identity = pins.handshakeIdentity(options.identity);
+  const instanceId = crypto.randomUUID();
   const members = known = stack.use(
     await Members.open({
-      node: { id: nodeId, name: nodeName },
+      node: { id: nodeId, name: nodeName, instanceId },
       keys,
       dataDir,
       dir,
@@ -96,6 +99,8 @@ export async function openMember(options: MemberOptions): Promise<Member> {
       records,
       allowsOriginals: config.allowsOriginals,
       endWorkloads,
+      isClone: (instance): Promise<boolean> => network.instances.isClone(instance),
+      crash: options.crash,
       log,
     }),
   );
@@ -110,6 +115,7 @@ export async function openMember(options: MemberOptions): Promise<Member> {
     await PeerNetwork.open({
       bind: config.bind,
       nodeId,
+      instanceId,
       certificate,
       clusterKeys,
       identity,
@@ -161,6 +167,14 @@ export function followGossip(
       `record "${record.key}" of node "${writer}" was replaced and is kept in the history: ${reason}`;
     log.warn("a record was replaced", { key: record.key, writer: record.version.writer, reason });
     if (text !== "") events.emit(membership.self.name, { case: "note", value: text });
+  };
+  network.instances.onRefused = () => members.suspectClone();
+  network.instances.onClone = ({ nodeId, host }) => {
+    const node = view.nodeName(nodeId);
+    log.warn("refused a clone of a node", { node, from: host });
+    const text = `refused the machine at ${host}: it has the identity of node "${node}", which still runs; ` +
+      "switch it off, or empty its data directory and join it as a new node";
+    events.emit(membership.self.name, { case: "note", value: text });
   };
   using stack = new DisposableStack();
   stack.use(members.connect(membership, (key, holder) => locks.take(key, holder)));

@@ -42,11 +42,13 @@ import type { Images } from "../images/images.ts";
 import { shareImages } from "../images/mod.ts";
 import { pinIfPrivileged } from "../images/privileged_images.ts";
 import { openLoss } from "../loss/mod.ts";
+import { refuseClone } from "../members/clone_mark.ts";
 import type { NodeKeys } from "../members/mod.ts";
 import { openCopyFiles, openMirrors } from "../mirrors/mod.ts";
 import { openMonitoring } from "../monitoring/mod.ts";
 import { openMoves, openTransfers } from "../moves/mod.ts";
 import { openOffsite } from "../offsite/mod.ts";
+import { type PeerNetwork, serveInstance } from "../peer/mod.ts";
 import { openPlacement, ownCandidate } from "../placement/mod.ts";
 import { isAliveVoter, VolumeMembers } from "../placement/volume_members.ts";
 import type { Candidate } from "../policy/candidates.ts";
@@ -115,7 +117,7 @@ export interface NodeOptions {
   stop: () => void;
   /** Stops the workloads and the agent, and starts them again, because the node has a new subnet. */
   restart: () => void;
-  /** Ends the agent at once, because its disk hangs. */
+  /** Ends the agent at once, because its disk hangs or its machine is a clone. */
   crash: () => void;
   log: Log;
 }
@@ -125,6 +127,7 @@ export interface RunningNode extends AsyncDisposable {
   readonly apiAddress: HostPort;
   readonly httpAddress: HostPort;
   readonly cluster: Cluster;
+  readonly network: PeerNetwork;
   readonly records: RecordStore;
   readonly subnets: Subnets;
   /** All features, in the order of their opening. */
@@ -152,6 +155,7 @@ export async function startNode(
   const { engine, runtimeCheck, images, fence, proxy, networks, nameServer, ballast, heldSpace } = options;
   const { identity, keys, token, version, scheduleClock, domainNetwork, onReload, stop, log } = options;
   const { nodeId } = identity, { nodeName, dataDir } = config;
+  refuseClone(dataDir);
   const dir = `${dataDir}/${CLUSTER_DIR}`;
   const makeRoom = () => ballast.makeRoom("routine");
   await using stack = new AsyncDisposableStack();
@@ -249,11 +253,13 @@ export async function startNode(
       workloadSecrets,
       makeRoom,
       endWorkloads,
+      crash: options.crash,
       registry,
       log,
     }),
   );
   const { pins, durable, records, members, network, hop } = member, { enrolled, keyring } = members;
+  add(serveInstance(network.instances));
   add(serveRecords(records));
   const subnets = await Subnets.open({
     config,
@@ -712,6 +718,7 @@ export async function startNode(
     apiAddress,
     httpAddress,
     cluster,
+    network,
     records,
     subnets,
     features,

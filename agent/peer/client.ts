@@ -1,5 +1,11 @@
 import type { DescService } from "@bufbuild/protobuf";
-import { type Client, ConnectError, createClient, type Transport } from "@connectrpc/connect";
+import {
+  type Client,
+  ConnectError,
+  createClient,
+  type Interceptor,
+  type Transport,
+} from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { errorOfCall, unreachable } from "./errors.ts";
@@ -21,6 +27,8 @@ export interface PeerClientsOptions {
   identity: IdentityProver;
   /** Returns the current address of a node; undefined if it is not a member. */
   resolve: (nodeId: string) => Omit<PeerAddress, "nodeId"> | undefined;
+  /** Interceptors for all calls. */
+  interceptors?: Interceptor[];
   observe?: Observe;
   limits?: Partial<PeerLimits>;
 }
@@ -167,6 +175,7 @@ export class PeerClients implements AsyncDisposable {
     const transport = createGrpcTransport({
       baseUrl: AUTHORITY,
       sessionManager: session,
+      interceptors: this.#options.interceptors,
       acceptCompression: [],
       readMaxBytes: this.#limits.messageBytes,
       writeMaxBytes: this.#limits.messageBytes,

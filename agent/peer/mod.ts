@@ -10,6 +10,7 @@ export { NO_TIMEOUT, PeerClients, type PeerClientsOptions } from "./client.ts";
 export type { PeerAddress } from "./handshake/dial.ts";
 export { PeerKeys } from "./handshake/peer_keys.ts";
 export { hopProver, type HopProverOptions } from "./hop_prover.ts";
+export { serveInstance } from "./instances.ts";
 export { PEER_LIMITS, type PeerLimits } from "./limits.ts";
 export { type Observe, PeerMetrics, type PeerObservation } from "./metrics.ts";
 export { type PeerLocation, PeerNetwork } from "./network.ts";

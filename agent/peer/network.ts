@@ -1,7 +1,8 @@
 import type { DescService } from "@bufbuild/protobuf";
 import type { Client, ConnectRouter, Interceptor } from "@connectrpc/connect";
 import type { Transport } from "../../gossip/mod.ts";
-import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import { InstanceService, PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
+import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort } from "../config.ts";
 import { ByteStreams } from "./byte_streams.ts";
@@ -10,9 +11,13 @@ import { PeerClients } from "./client.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
 import type { IdentityProver } from "./handshake/transcript.ts";
 import { PeerKeys } from "./handshake/peer_keys.ts";
+import { Instances } from "./instances.ts";
 import type { Observe } from "./metrics.ts";
 import { type Admission, type PeerHandlers, PeerPort } from "./port.ts";
 import { PeerServer } from "./server.ts";
+
+/** Timeout of a challenge, milliseconds. The first call of a node that has restarted at another address can wait that long. */
+const CHALLENGE_MS = 3_000;
 
 /** Address and certificate fingerprint of a node. */
 export type PeerLocation = Omit<PeerAddress, "nodeId">;
@@ -21,6 +26,7 @@ export type PeerLocation = Omit<PeerAddress, "nodeId">;
 export class PeerNetwork implements AsyncDisposable {
   /** Streams for the bulk data of calls. */
   readonly streams: ByteStreams;
+  readonly instances: Instances;
   readonly #port: PeerPort;
   readonly #keys: PeerKeys;
   readonly #clients: PeerClients;
@@ -36,6 +42,7 @@ export class PeerNetwork implements AsyncDisposable {
     own: {
       certificate: PeerCertificate;
       nodeId: string;
+      instanceId: string;
       port: PeerPort;
       keys: PeerKeys;
       identity: IdentityProver;
@@ -51,7 +58,14 @@ export class PeerNetwork implements AsyncDisposable {
     this.#log = own.log;
     this.#observe = observe;
     const resolve = (nodeId: string) => this.#resolve(nodeId);
-    this.#clients = new PeerClients({ nodeId, keys, identity, resolve, observe });
+    this.instances = new Instances({
+      id: own.instanceId,
+      resolve,
+      challenge: (nodeId) => this.#challenge(nodeId),
+      nowMs: () => performance.now(),
+    });
+    const interceptors = [this.instances.identify];
+    this.#clients = new PeerClients({ nodeId, keys, identity, resolve, interceptors, observe });
     this.streams = new ByteStreams({ certificate, resolve });
   }
 
@@ -59,6 +73,8 @@ export class PeerNetwork implements AsyncDisposable {
   static async open(options: {
     bind: HostPort;
     nodeId: string;
+    /** Random id of this run of the agent. */
+    instanceId: string;
     certificate: PeerCertificate;
     clusterKeys: () => readonly Uint8Array[];
     identity: IdentityProver;
@@ -72,6 +88,7 @@ export class PeerNetwork implements AsyncDisposable {
     return new PeerNetwork(certificate.fingerprint, {
       certificate,
       nodeId,
+      instanceId: options.instanceId,
       port,
       keys,
       identity,
@@ -114,7 +131,7 @@ export class PeerNetwork implements AsyncDisposable {
     const admission = this.#admission;
     this.#server = new PeerServer({
       routes,
-      interceptors: options.interceptors,
+      interceptors: [this.instances.guard, ...options.interceptors ?? []],
       keys: this.#keys,
       isMember: admission && ((nodeId) => admission.isMember(nodeId)),
       log: this.#log,
@@ -144,6 +161,7 @@ export class PeerNetwork implements AsyncDisposable {
   /** Closes connections to nodes that have left, or whose address or certificate has changed, and those from revoked nodes. */
   changed(): void {
     this.#clients.refresh();
+    this.instances.prune();
     this.#server?.closeFormerMembers();
   }
 
@@ -161,5 +179,17 @@ export class PeerNetwork implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     await this.closeCalls();
     await this.#port[Symbol.asyncDispose]();
+  }
+
+  async #challenge(nodeId: string): Promise<string | undefined> {
+    try {
+      return (await this.client(InstanceService, nodeId).challenge({}, { timeoutMs: CHALLENGE_MS }))
+        .instanceId;
+    } catch (error) {
+      // Version 0.1.0 answers that it lacks the method.
+      if (error instanceof RuntimeError && error.code === "precondition") return "";
+      this.#log.debug("a node does not answer a challenge", { nodeId, reason: reasonOf(error) });
+      return undefined;
+    }
   }
 }

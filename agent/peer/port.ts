@@ -289,7 +289,7 @@ interface Handshake {
 }
 
 /** Converts an IPv4-mapped IPv6 address to IPv4. Returns other addresses unchanged. */
-function plainAddress(address: string): string {
+export function plainAddress(address: string): string {
   return address.startsWith("::ffff:") && address.includes(".") ? address.slice("::ffff:".length) : address;
 }
 

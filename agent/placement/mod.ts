@@ -143,6 +143,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     peerApis: [peerApi(PeerService, {
       methods: peerService({
         core,
+        driver: options.cluster.driver,
         states,
         local,
         manager,

@@ -4,6 +4,7 @@ import type { PeerService, PlaceRequest } from "../../proto/gen/hypercore/v1/pee
 import type { SpawnEventSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { SignedCalls } from "../beacon/signed_calls.ts";
+import type { CoreDriver } from "../cluster/core_driver.ts";
 import type { Images } from "../images/images.ts";
 import type { ClusterKeyring } from "../members/cluster_keyring.ts";
 import { callerOf } from "../peer/mod.ts";
@@ -27,6 +28,7 @@ const MAX_LEASE_MS = 60_000;
 
 /** Dependencies of {@linkcode peerService}. */
 export interface PeerServiceOptions extends EvictionOptions {
+  driver: Pick<CoreDriver, "input">;
   signedCalls: Pick<SignedCalls, "require">;
   local: LocalNode;
   images: Pick<Images, "ensure">;
@@ -41,8 +43,10 @@ export interface PeerServiceOptions extends EvictionOptions {
 export function peerService(options: PeerServiceOptions): ServiceImpl<typeof PeerService> {
   const { core, local, manager, signedCalls } = options;
   return {
-    fetchState: ({ incarnation, version }) =>
-      core.ownUpdate(incarnation === 0n ? undefined : { incarnation, version }),
+    fetchState: ({ incarnation, version }) => {
+      options.driver.input((nowMs) => core.knownAs(nowMs, incarnation));
+      return core.ownUpdate(incarnation === 0n ? undefined : { incarnation, version });
+    },
     async *fetchStates() {
       yield* core.updates();
     },

@@ -17,6 +17,7 @@ const OF_NODES = [
   "BlobService",
   "CertificateOrderService",
   "CopyService",
+  "InstanceService",
   "MetricsService",
   "JointService",
   "OffsiteNodeService",

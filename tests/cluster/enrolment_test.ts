@@ -102,7 +102,7 @@ Deno.test("the gossip key alone opens no node of a cluster with enrolment", asyn
       node: "n1",
     });
     const secrets = await ClusterSecrets.open(n2.dataDir);
-    await using calls = clientsWith(secrets.all, n1, n2.identity);
+    await using calls = clientsWith(secrets.all, n1, n2);
     const command = {
       call: "PeerService/Evict",
       id: String(id),
@@ -128,7 +128,7 @@ Deno.test("the gossip key alone opens no node of a cluster with enrolment", asyn
   });
 
   await t.step("the audit log names a member that leads a restore, which stops workloads", async () => {
-    await using calls = clientsWith((await ClusterSecrets.open(n1.dataDir)).all, n2, n1.identity);
+    await using calls = clientsWith((await ClusterSecrets.open(n1.dataDir)).all, n2, n1);
     const orders = createAsyncIterable([{ order: { case: "restore" as const, value: {} } }]);
     await Array.fromAsync(calls.client(JointService, n2.identity.nodeId).takePart(orders)).catch(() => {}); // incomplete
     await until("the call is recorded", async () => {
@@ -241,7 +241,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
   const oldSecrets = await secretsOf(n3);
   const askForKeys = (node: TestNode) =>
     requestEnrolment(locate(node), {
-      node: { id: idOf(n3), name: "n3" },
+      node: { id: idOf(n3), name: "n3", instanceId: n3.running.network.instances.id },
       identity: memoryHandshakeIdentity(n3.identity),
       recordsDigest: 0n,
       keysId: { version: 0n, digest: 0n },
@@ -249,7 +249,7 @@ Deno.test("a revoked node is excluded for good, and members that were away learn
       signal: AbortSignal.timeout(DEADLINE_MS),
     });
   // Connections that n3 opens as a member, and keeps.
-  const [toN1, toN2] = [n1, n2].map((node) => undo.use(clientsWith(oldSecrets, node, n3.identity)));
+  const [toN1, toN2] = [n1, n2].map((node) => undo.use(clientsWith(oldSecrets, node, n3)));
   const listRecords = () => toN1.client(RecordService, idOf(n1)).listVersions({});
   const watched = { events: 0, hasEnded: false };
   void (async () => {
@@ -412,7 +412,7 @@ Deno.test("a revocation names the members that keep keys which the revoked node 
   );
   const [n1, n2, n3] = cluster.nodes;
   const { all: secrets } = await ClusterSecrets.open(n3.dataDir);
-  await using calls = clientsWith(secrets, n2, n3.identity);
+  await using calls = clientsWith(secrets, n2, n3);
   const keys = { version: 1_000n, secrets: [...secrets] };
   await calls.client(PeerService, n2.identity.nodeId).installKeys({ keys });
   const { missing } = await n1.call("hypercore.v1.ClusterAdminService/Revoke", { node: "n3" });

@@ -56,9 +56,11 @@ export async function callWith(
 export function clientsWith(
   secrets: readonly Uint8Array[],
   node: Target,
-  identity: NodeIdentity = memoryIdentity(),
+  caller?: TestNode,
 ): PeerClients {
+  const identity = caller?.identity ?? memoryIdentity();
   return new PeerClients({
+    interceptors: caller && [caller.running.network.instances.identify],
     nodeId: identity.nodeId,
     keys: new PeerKeys(() => secrets),
     identity: memoryHandshakeIdentity(identity),

@@ -25,7 +25,7 @@ Deno.test("a revocation ends the connections of its node, and of no other", asyn
   await using stack = new AsyncDisposableStack();
   const [honest, revoked] = await Promise.all([n2, n3].map(async (node) => {
     const hop = stack.use(new RawConnection((await dialHop(secrets[0], n1, node))!));
-    const calls = stack.use(clientsWith(secrets, n1, node.identity)).client(
+    const calls = stack.use(clientsWith(secrets, n1, node)).client(
       WorkloadService,
       n1.identity.nodeId,
     );

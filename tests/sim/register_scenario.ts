@@ -188,7 +188,8 @@ class Scenario {
     world.runFor(BOOT_MS);
     // The only voter of a value has nobody to learn from.
     const forgotten = [...world.chosen.values()].filter(({ version }) => version >= snapshot.chosen.version);
-    if (forgotten.every(({ voters }) => voters.length > 1)) machine.vote = snapshot;
+    const areReachable = machines.every((each) => each === machine || each.agent !== undefined);
+    if (areReachable && forgotten.every(({ voters }) => voters.length > 1)) machine.vote = snapshot;
     for (const each of machines) each.side = 0;
     this.#boot(machine);
     for (const each of behind) world.start(each, this.#contend(each));

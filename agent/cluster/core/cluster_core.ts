@@ -139,6 +139,16 @@ export class ClusterCore {
     return this.#input(nowMs, () => this.#sync.fetched(nodeId, answer));
   }
 
+  /**
+   * Handles a member's report of the incarnation that it knows of this node. A higher one is that of a clone, whose state the member
+   * would keep for ever. The report is not signed, so it raises the incarnation no further than a restart would.
+   */
+  knownAs(nowMs: number, incarnation: bigint): ClusterEffect[] {
+    const { own } = this.#context;
+    if (incarnation <= own.at.incarnation || incarnation > nowMs) return [];
+    return this.#input(nowMs, () => own.outbid(incarnation, nowMs));
+  }
+
   /** Handles the result of the effect `probe-machine`. */
   machineIsSilent(nowMs: number, nodeId: string): ClusterEffect[] {
     return this.#input(nowMs, () => this.#sync.machineIsSilent(nodeId));

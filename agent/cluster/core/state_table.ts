@@ -192,6 +192,10 @@ export class StateTable {
       publicKey: state.header.publicKey,
     }) ?? "unsigned";
     if (typeof verdict === "object") return refuse(verdict.refused);
+    // It may be that of a clone, and would outrank all that the node announces later. A fetch goes to the node's own address.
+    if (via === "event" && old !== undefined && old.incarnation !== given.incarnation) {
+      return { kind: "missing", since: undefined };
+    }
     view.state = verdict === "verified" ? { ...state, isVerified: true } : state;
     return { kind: "applied", ids, tombstones: given.tombstones };
   }

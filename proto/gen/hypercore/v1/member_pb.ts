@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/member.proto.
  */
 export const file_hypercore_v1_member: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWVtYmVyLnByb3RvEgxoeXBlcmNvcmUudjEiRwoMTWVtYmVyUmVjb3JkEgwKBG5hbWUYASABKAkSEgoKam9pbl90b2tlbhgCIAEoCRIVCg10b2tlbl9jcmVhdG9yGAMgASgJIhwKDERlbmlhbFJlY29yZBIMCgRuYW1lGAEgASgJIi4KDFN1Ym5ldFJlY29yZBIMCgRjaWRyGAEgASgJEhAKCHNpbmNlX21zGAIgASgDIj0KDVN1Ym5ldFJlcXVlc3QSDAoEcG9vbBgBIAEoCRIOCgZwcmVmaXgYAiABKA0SDgoGcm91dGVzGAMgAygJIkMKD0pvaW5Ub2tlblJlY29yZBILCgNrZXkYASABKAwSFQoNZXhwaXJlc19hdF9tcxgCIAEoAxIMCgR1c2VzGAMgASgNIiUKEkpvaW5Ub2tlblVzZVJlY29yZBIPCgdub2RlX2lkGAEgASgJIkQKC0NsdXN0ZXJLZXlzEg8KB3ZlcnNpb24YASABKAQSDwoHc2VjcmV0cxgCIAMoDBITCgtnb3NzaXBfa2V5cxgDIAMoDCLtAQoMRW5yb2xSZXF1ZXN0Eg8KB25vZGVfaWQYASABKAkSEQoJbm9kZV9uYW1lGAIgASgJEhAKCGlkZW50aXR5GAMgASgMEhAKCHRva2VuX2lkGAQgASgJEhMKC3Rva2VuX3Byb29mGAUgASgMEhYKDnJlY29yZHNfZGlnZXN0GAYgASgGEhQKDGtleXNfdmVyc2lvbhgHIAEoBBITCgtrZXlzX2RpZ2VzdBgIIAEoBhIrCgZzdWJuZXQYCSABKAsyGy5oeXBlcmNvcmUudjEuU3VibmV0UmVxdWVzdBIQCghwcm90b2NvbBgKIAEoDSLPAgoNRW5yb2xSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIaWRlbnRpdHkYAyABKAwSEwoLdG9rZW5fcHJvb2YYBCABKAwSJwoEa2V5cxgFIAEoCzIZLmh5cGVyY29yZS52MS5DbHVzdGVyS2V5cxIlCgdyZWNvcmRzGAYgAygLMhQuaHlwZXJjb3JlLnYxLlJlY29yZBIzCgdtZW1iZXJzGAcgAygLMiIuaHlwZXJjb3JlLnYxLkVucm9sUmVzcG9uc2UuTWVtYmVyEioKBnN1Ym5ldBgIIAEoCzIaLmh5cGVyY29yZS52MS5TdWJuZXRSZWNvcmQSFAoMc3VibmV0X2Vycm9yGAkgASgJGi4KBk1lbWJlchIPCgdub2RlX2lkGAEgASgJEhMKC2Vucm9sbGVkX2J5GAIgAygJYgZwcm90bzM", [file_hypercore_v1_record]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWVtYmVyLnByb3RvEgxoeXBlcmNvcmUudjEiRwoMTWVtYmVyUmVjb3JkEgwKBG5hbWUYASABKAkSEgoKam9pbl90b2tlbhgCIAEoCRIVCg10b2tlbl9jcmVhdG9yGAMgASgJIhwKDERlbmlhbFJlY29yZBIMCgRuYW1lGAEgASgJIi4KDFN1Ym5ldFJlY29yZBIMCgRjaWRyGAEgASgJEhAKCHNpbmNlX21zGAIgASgDIj0KDVN1Ym5ldFJlcXVlc3QSDAoEcG9vbBgBIAEoCRIOCgZwcmVmaXgYAiABKA0SDgoGcm91dGVzGAMgAygJIkMKD0pvaW5Ub2tlblJlY29yZBILCgNrZXkYASABKAwSFQoNZXhwaXJlc19hdF9tcxgCIAEoAxIMCgR1c2VzGAMgASgNIiUKEkpvaW5Ub2tlblVzZVJlY29yZBIPCgdub2RlX2lkGAEgASgJIkQKC0NsdXN0ZXJLZXlzEg8KB3ZlcnNpb24YASABKAQSDwoHc2VjcmV0cxgCIAMoDBITCgtnb3NzaXBfa2V5cxgDIAMoDCKCAgoMRW5yb2xSZXF1ZXN0Eg8KB25vZGVfaWQYASABKAkSEQoJbm9kZV9uYW1lGAIgASgJEhAKCGlkZW50aXR5GAMgASgMEhAKCHRva2VuX2lkGAQgASgJEhMKC3Rva2VuX3Byb29mGAUgASgMEhYKDnJlY29yZHNfZGlnZXN0GAYgASgGEhQKDGtleXNfdmVyc2lvbhgHIAEoBBITCgtrZXlzX2RpZ2VzdBgIIAEoBhIrCgZzdWJuZXQYCSABKAsyGy5oeXBlcmNvcmUudjEuU3VibmV0UmVxdWVzdBIQCghwcm90b2NvbBgKIAEoDRITCgtpbnN0YW5jZV9pZBgLIAEoCSLPAgoNRW5yb2xSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIaWRlbnRpdHkYAyABKAwSEwoLdG9rZW5fcHJvb2YYBCABKAwSJwoEa2V5cxgFIAEoCzIZLmh5cGVyY29yZS52MS5DbHVzdGVyS2V5cxIlCgdyZWNvcmRzGAYgAygLMhQuaHlwZXJjb3JlLnYxLlJlY29yZBIzCgdtZW1iZXJzGAcgAygLMiIuaHlwZXJjb3JlLnYxLkVucm9sUmVzcG9uc2UuTWVtYmVyEioKBnN1Ym5ldBgIIAEoCzIaLmh5cGVyY29yZS52MS5TdWJuZXRSZWNvcmQSFAoMc3VibmV0X2Vycm9yGAkgASgJGi4KBk1lbWJlchIPCgdub2RlX2lkGAEgASgJEhMKC2Vucm9sbGVkX2J5GAIgAygJYgZwcm90bzM", [file_hypercore_v1_record]);
 
 /**
  * Value of the record "member/ID": the node may call the others.
@@ -284,6 +284,13 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
    * @generated from field: uint32 protocol = 10;
    */
   protocol: number;
+
+  /**
+   * Random id of this run of the node's agent; only without a token.
+   *
+   * @generated from field: string instance_id = 11;
+   */
+  instanceId: string;
 };
 
 /**
@@ -298,7 +305,7 @@ export const EnrolRequestSchema: GenMessage<EnrolRequest> = /*@__PURE__*/
  */
 export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
   /**
-   * "version", "token", "identity", "denied" or "not-enrolled"; empty if the request was granted.
+   * "version", "token", "identity", "denied", "clone" or "not-enrolled"; empty if the request was granted.
    *
    * @generated from field: string refusal = 1;
    */

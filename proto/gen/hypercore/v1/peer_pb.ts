@@ -18,7 +18,39 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxInIKDlByZXZpZXdSZXF1ZXN0EjYKCHJlcXVlc3RzGAEgAygLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSFAoMcmVwbGFjZWRfaWRzGAIgAygJEhIKCmVuZGluZ19pZHMYAyADKAkihgEKD1ByZXZpZXdSZXNwb25zZRInCgh2ZXJkaWN0cxgBIAMoCzIVLmh5cGVyY29yZS52MS5WZXJkaWN0EhcKD2ZyZWVfbWlsbGlfY3B1cxgCIAEoDRIZChFmcmVlX21lbW9yeV9ieXRlcxgDIAEoBBIWCg5mcmVlX3dvcmtsb2FkcxgEIAEoDSIcCgtTb3VyY2VQYXRocxINCgVwYXRocxgBIAMoCSIwCgdWZXJkaWN0Eg8KB3JlZnVzYWwYASABKAkSFAoMcG9ydF9yZWZ1c2FsGAIgASgJImQKEkluc3RhbGxLZXlzUmVxdWVzdBInCgRrZXlzGAEgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYAiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkIhUKE0luc3RhbGxLZXlzUmVzcG9uc2UiJQoRQ2hlY2tOb2Rlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiMgoSQ2hlY2tOb2Rlc1Jlc3BvbnNlEhwKFHVucmVhY2hhYmxlX25vZGVfaWRzGAEgAygJIjkKEUZldGNoU3RhdGVSZXF1ZXN0EhMKC2luY2FybmF0aW9uGAEgASgEEg8KB3ZlcnNpb24YAiABKAQiFAoSRmV0Y2hTdGF0ZXNSZXF1ZXN0ItsBCgtTdGF0ZVVwZGF0ZRI2CgVzdGF0ZRgBIAEoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlEhQKDGJhc2VfdmVyc2lvbhgCIAEoBBIPCgdyZW1vdmVkGAMgAygJEgwKBGhhc2gYBCABKAYSEwoLc2FtZV9oZWFkZXIYBSABKAgSOQoQa25vd25fdG9tYnN0b25lcxgGIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLlRvbWJzdG9uZRIPCgdyZWNvcmRzGAcgASgGImEKCUhlYXJ0YmVhdBIPCgdub2RlX2lkGAEgASgJEhMKC2luY2FybmF0aW9uGAIgASgEEg8KB3ZlcnNpb24YAyABKAQSDAoEaGFzaBgEIAEoBhIPCgdyZWNvcmRzGAUgASgGIv4CCgxQbGFjZVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxIQCghyZXN0YXJ0cxgFIAEoDRIRCglkYXRhX2Zyb20YBiABKAkSFAoMbG9zdF9ub2RlX2lkGAcgASgJEiwKB3JlY29yZHMYCCADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbhIVCg1taW5fdXB0aW1lX21zGBQgASgNEhEKCXJldHVybmluZxgVIAEoCBIsCghzaWJsaW5ncxgWIAEoCzIaLmh5cGVyY29yZS52MS5TaWJsaW5nTGltaXQSKwoKY29tcGFuaW9ucxgeIAMoCzIXLmh5cGVyY29yZS52MS5Db21wYW5pb24SEgoKc2V0X21lbWJlchgfIAEoCCJACglDb21wYW5pb24SCgoCaWQYASABKAkSEQoJaW1hZ2VfcmVmGAIgASgJEhQKDGltYWdlX2RpZ2VzdBgDIAEoCSIoCgxTaWJsaW5nTGltaXQSCwoDaWRzGAEgAygJEgsKA21heBgCIAEoDSKBAQoOU3RhbmRCeVJlcXVlc3QSNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EgoKAmlkGAIgASgJEiwKB3JlY29yZHMYAyADKAsyGy5oeXBlcmNvcmUudjEuUmVjb3JkVmVyc2lvbiIiCg9TdGFuZEJ5UmVzcG9uc2USDwoHY3JlYXRlZBgBIAEoCCJ9CgxFdmljdFJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCghncmFjZV9tcxgDIAEoDUgAiAEBEg4KBnJlYXNvbhgEIAEoCRIZChFyZW1haW5pbmdfbm9kZV9pZBgFIAEoCUILCglfZ3JhY2VfbXMiIAoNRXZpY3RSZXNwb25zZRIPCgdzdG9wcGVkGAEgASgIIiEKE0ZldGNoUmVxdWVzdFJlcXVlc3QSCgoCaWQYASABKAkiTQoURmV0Y2hSZXF1ZXN0UmVzcG9uc2USNQoHcmVxdWVzdBgBIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0Iq8BCg1SZXF1ZXN0UmVjb3JkEgoKAmlkGAEgASgJEjUKB3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBISCgpnZW5lcmF0aW9uGAMgASgEEhUKDWNyZWF0ZWRfYXRfbXMYBCABKAMSCwoDdXJsGAUgASgJEhEKCW5vZGVfbmFtZRgGIAEoCRIQCghtaXJyb3JlZBgUIAEoCCI8ChFGZXRjaEltYWdlUmVxdWVzdBIRCglpbWFnZV9yZWYYASABKAkSFAoMaW1hZ2VfZGlnZXN0GAIgASgJIhQKEkZldGNoSW1hZ2VSZXNwb25zZSIhCg1Db3Jkb25SZXF1ZXN0EhAKCGNvcmRvbmVkGAEgASgIIhAKDkNvcmRvblJlc3BvbnNlIlwKC0xvY2tSZXF1ZXN0EgsKA2tleRgBIAEoCRINCgV0b2tlbhgCIAEoCRIOCgZob2xkZXIYAyABKAkSEAoIbGVhc2VfbXMYBCABKA0SDwoHbm9kZV9pZBgFIAEoCSJACgxMb2NrUmVzcG9uc2USDwoHZ3JhbnRlZBgBIAEoCBIOCgZob2xkZXIYAiABKAkSDwoHbm9kZV9pZBgDIAEoCTKkCAoLUGVlclNlcnZpY2USSAoKRmV0Y2hTdGF0ZRIfLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZRJMCgtGZXRjaFN0YXRlcxIgLmh5cGVyY29yZS52MS5GZXRjaFN0YXRlc1JlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUwARJUCgVPZmZlchIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkYKB1ByZXZpZXcSHC5oeXBlcmNvcmUudjEuUHJldmlld1JlcXVlc3QaHS5oeXBlcmNvcmUudjEuUHJldmlld1Jlc3BvbnNlEkMKC0ZpbmRTb3VyY2VzEhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzGhkuaHlwZXJjb3JlLnYxLlNvdXJjZVBhdGhzEj8KBVBsYWNlEhouaHlwZXJjb3JlLnYxLlBsYWNlUmVxdWVzdBoYLmh5cGVyY29yZS52MS5TcGF3bkV2ZW50MAESRgoHU3RhbmRCeRIcLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVxdWVzdBodLmh5cGVyY29yZS52MS5TdGFuZEJ5UmVzcG9uc2USTwoKRmV0Y2hJbWFnZRIfLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVxdWVzdBogLmh5cGVyY29yZS52MS5GZXRjaEltYWdlUmVzcG9uc2USQAoFRXZpY3QSGi5oeXBlcmNvcmUudjEuRXZpY3RSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkV2aWN0UmVzcG9uc2USVQoMRmV0Y2hSZXF1ZXN0EiEuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVzcG9uc2USQwoGQ29yZG9uEhsuaHlwZXJjb3JlLnYxLkNvcmRvblJlcXVlc3QaHC5oeXBlcmNvcmUudjEuQ29yZG9uUmVzcG9uc2USPQoETG9jaxIZLmh5cGVyY29yZS52MS5Mb2NrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Mb2NrUmVzcG9uc2USTwoKQ2hlY2tOb2RlcxIfLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVxdWVzdBogLmh5cGVyY29yZS52MS5DaGVja05vZGVzUmVzcG9uc2USUgoLSW5zdGFsbEtleXMSIC5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxIhIKEENoYWxsZW5nZVJlcXVlc3QiKAoRQ2hhbGxlbmdlUmVzcG9uc2USEwoLaW5zdGFuY2VfaWQYASABKAkicgoOUHJldmlld1JlcXVlc3QSNgoIcmVxdWVzdHMYASADKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIUCgxyZXBsYWNlZF9pZHMYAiADKAkSEgoKZW5kaW5nX2lkcxgDIAMoCSKGAQoPUHJldmlld1Jlc3BvbnNlEicKCHZlcmRpY3RzGAEgAygLMhUuaHlwZXJjb3JlLnYxLlZlcmRpY3QSFwoPZnJlZV9taWxsaV9jcHVzGAIgASgNEhkKEWZyZWVfbWVtb3J5X2J5dGVzGAMgASgEEhYKDmZyZWVfd29ya2xvYWRzGAQgASgNIhwKC1NvdXJjZVBhdGhzEg0KBXBhdGhzGAEgAygJIjAKB1ZlcmRpY3QSDwoHcmVmdXNhbBgBIAEoCRIUCgxwb3J0X3JlZnVzYWwYAiABKAkiZAoSSW5zdGFsbEtleXNSZXF1ZXN0EicKBGtleXMYASABKAsyGS5oeXBlcmNvcmUudjEuQ2x1c3RlcktleXMSJQoHcmVjb3JkcxgCIAMoCzIULmh5cGVyY29yZS52MS5SZWNvcmQiFQoTSW5zdGFsbEtleXNSZXNwb25zZSIlChFDaGVja05vZGVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSIyChJDaGVja05vZGVzUmVzcG9uc2USHAoUdW5yZWFjaGFibGVfbm9kZV9pZHMYASADKAkiOQoRRmV0Y2hTdGF0ZVJlcXVlc3QSEwoLaW5jYXJuYXRpb24YASABKAQSDwoHdmVyc2lvbhgCIAEoBCIUChJGZXRjaFN0YXRlc1JlcXVlc3Qi2wEKC1N0YXRlVXBkYXRlEjYKBXN0YXRlGAEgASgLMicuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2USFAoMYmFzZV92ZXJzaW9uGAIgASgEEg8KB3JlbW92ZWQYAyADKAkSDAoEaGFzaBgEIAEoBhITCgtzYW1lX2hlYWRlchgFIAEoCBI5ChBrbm93bl90b21ic3RvbmVzGAYgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEg8KB3JlY29yZHMYByABKAYiYQoJSGVhcnRiZWF0Eg8KB25vZGVfaWQYASABKAkSEwoLaW5jYXJuYXRpb24YAiABKAQSDwoHdmVyc2lvbhgDIAEoBBIMCgRoYXNoGAQgASgGEg8KB3JlY29yZHMYBSABKAYi/gIKDFBsYWNlUmVxdWVzdBI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSCgoCaWQYAiABKAkSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEhAKCHJlc3RhcnRzGAUgASgNEhEKCWRhdGFfZnJvbRgGIAEoCRIUCgxsb3N0X25vZGVfaWQYByABKAkSLAoHcmVjb3JkcxgIIAMoCzIbLmh5cGVyY29yZS52MS5SZWNvcmRWZXJzaW9uEhUKDW1pbl91cHRpbWVfbXMYFCABKA0SEQoJcmV0dXJuaW5nGBUgASgIEiwKCHNpYmxpbmdzGBYgASgLMhouaHlwZXJjb3JlLnYxLlNpYmxpbmdMaW1pdBIrCgpjb21wYW5pb25zGB4gAygLMhcuaHlwZXJjb3JlLnYxLkNvbXBhbmlvbhISCgpzZXRfbWVtYmVyGB8gASgIIkAKCUNvbXBhbmlvbhIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkSFAoMaW1hZ2VfZGlnZXN0GAMgASgJIigKDFNpYmxpbmdMaW1pdBILCgNpZHMYASADKAkSCwoDbWF4GAIgASgNIoEBCg5TdGFuZEJ5UmVxdWVzdBI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSCgoCaWQYAiABKAkSLAoHcmVjb3JkcxgDIAMoCzIbLmh5cGVyY29yZS52MS5SZWNvcmRWZXJzaW9uIiIKD1N0YW5kQnlSZXNwb25zZRIPCgdjcmVhdGVkGAEgASgIIn0KDEV2aWN0UmVxdWVzdBIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEhUKCGdyYWNlX21zGAMgASgNSACIAQESDgoGcmVhc29uGAQgASgJEhkKEXJlbWFpbmluZ19ub2RlX2lkGAUgASgJQgsKCV9ncmFjZV9tcyIgCg1FdmljdFJlc3BvbnNlEg8KB3N0b3BwZWQYASABKAgiIQoTRmV0Y2hSZXF1ZXN0UmVxdWVzdBIKCgJpZBgBIAEoCSJNChRGZXRjaFJlcXVlc3RSZXNwb25zZRI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QirwEKDVJlcXVlc3RSZWNvcmQSCgoCaWQYASABKAkSNQoHcmVxdWVzdBgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxILCgN1cmwYBSABKAkSEQoJbm9kZV9uYW1lGAYgASgJEhAKCG1pcnJvcmVkGBQgASgIIjwKEUZldGNoSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIUCgxpbWFnZV9kaWdlc3QYAiABKAkiFAoSRmV0Y2hJbWFnZVJlc3BvbnNlIiEKDUNvcmRvblJlcXVlc3QSEAoIY29yZG9uZWQYASABKAgiEAoOQ29yZG9uUmVzcG9uc2UiXAoLTG9ja1JlcXVlc3QSCwoDa2V5GAEgASgJEg0KBXRva2VuGAIgASgJEg4KBmhvbGRlchgDIAEoCRIQCghsZWFzZV9tcxgEIAEoDRIPCgdub2RlX2lkGAUgASgJIkAKDExvY2tSZXNwb25zZRIPCgdncmFudGVkGAEgASgIEg4KBmhvbGRlchgCIAEoCRIPCgdub2RlX2lkGAMgASgJMqQICgtQZWVyU2VydmljZRJICgpGZXRjaFN0YXRlEh8uaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlEkwKC0ZldGNoU3RhdGVzEiAuaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZTABElQKBU9mZmVyEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2USRgoHUHJldmlldxIcLmh5cGVyY29yZS52MS5QcmV2aWV3UmVxdWVzdBodLmh5cGVyY29yZS52MS5QcmV2aWV3UmVzcG9uc2USQwoLRmluZFNvdXJjZXMSGS5oeXBlcmNvcmUudjEuU291cmNlUGF0aHMaGS5oeXBlcmNvcmUudjEuU291cmNlUGF0aHMSPwoFUGxhY2USGi5oeXBlcmNvcmUudjEuUGxhY2VSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdTdGFuZEJ5EhwuaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXNwb25zZRJPCgpGZXRjaEltYWdlEh8uaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXNwb25zZRJACgVFdmljdBIaLmh5cGVyY29yZS52MS5FdmljdFJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRXZpY3RSZXNwb25zZRJVCgxGZXRjaFJlcXVlc3QSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVxdWVzdBoiLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXNwb25zZRJDCgZDb3Jkb24SGy5oeXBlcmNvcmUudjEuQ29yZG9uUmVxdWVzdBocLmh5cGVyY29yZS52MS5Db3Jkb25SZXNwb25zZRI9CgRMb2NrEhkuaHlwZXJjb3JlLnYxLkxvY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkxvY2tSZXNwb25zZRJPCgpDaGVja05vZGVzEh8uaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXNwb25zZRJSCgtJbnN0YWxsS2V5cxIgLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXNwb25zZTJfCg9JbnN0YW5jZVNlcnZpY2USTAoJQ2hhbGxlbmdlEh4uaHlwZXJjb3JlLnYxLkNoYWxsZW5nZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuQ2hhbGxlbmdlUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+
+/**
+ * @generated from message hypercore.v1.ChallengeRequest
+ */
+export type ChallengeRequest = Message<"hypercore.v1.ChallengeRequest"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.ChallengeRequest.
+ * Use `create(ChallengeRequestSchema)` to create a new message.
+ */
+export const ChallengeRequestSchema: GenMessage<ChallengeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 0);
+
+/**
+ * @generated from message hypercore.v1.ChallengeResponse
+ */
+export type ChallengeResponse = Message<"hypercore.v1.ChallengeResponse"> & {
+  /**
+   * Random id of this run of the callee's agent.
+   *
+   * @generated from field: string instance_id = 1;
+   */
+  instanceId: string;
+};
+
+/**
+ * Describes the message hypercore.v1.ChallengeResponse.
+ * Use `create(ChallengeResponseSchema)` to create a new message.
+ */
+export const ChallengeResponseSchema: GenMessage<ChallengeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 1);
 
 /**
  * @generated from message hypercore.v1.PreviewRequest
@@ -49,7 +81,7 @@ export type PreviewRequest = Message<"hypercore.v1.PreviewRequest"> & {
  * Use `create(PreviewRequestSchema)` to create a new message.
  */
 export const PreviewRequestSchema: GenMessage<PreviewRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 0);
+  messageDesc(file_hypercore_v1_peer, 2);
 
 /**
  * @generated from message hypercore.v1.PreviewResponse
@@ -83,7 +115,7 @@ export type PreviewResponse = Message<"hypercore.v1.PreviewResponse"> & {
  * Use `create(PreviewResponseSchema)` to create a new message.
  */
 export const PreviewResponseSchema: GenMessage<PreviewResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 1);
+  messageDesc(file_hypercore_v1_peer, 3);
 
 /**
  * @generated from message hypercore.v1.SourcePaths
@@ -100,7 +132,7 @@ export type SourcePaths = Message<"hypercore.v1.SourcePaths"> & {
  * Use `create(SourcePathsSchema)` to create a new message.
  */
 export const SourcePathsSchema: GenMessage<SourcePaths> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 2);
+  messageDesc(file_hypercore_v1_peer, 4);
 
 /**
  * @generated from message hypercore.v1.Verdict
@@ -126,7 +158,7 @@ export type Verdict = Message<"hypercore.v1.Verdict"> & {
  * Use `create(VerdictSchema)` to create a new message.
  */
 export const VerdictSchema: GenMessage<Verdict> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 3);
+  messageDesc(file_hypercore_v1_peer, 5);
 
 /**
  * @generated from message hypercore.v1.InstallKeysRequest
@@ -150,7 +182,7 @@ export type InstallKeysRequest = Message<"hypercore.v1.InstallKeysRequest"> & {
  * Use `create(InstallKeysRequestSchema)` to create a new message.
  */
 export const InstallKeysRequestSchema: GenMessage<InstallKeysRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 4);
+  messageDesc(file_hypercore_v1_peer, 6);
 
 /**
  * @generated from message hypercore.v1.InstallKeysResponse
@@ -163,7 +195,7 @@ export type InstallKeysResponse = Message<"hypercore.v1.InstallKeysResponse"> & 
  * Use `create(InstallKeysResponseSchema)` to create a new message.
  */
 export const InstallKeysResponseSchema: GenMessage<InstallKeysResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 5);
+  messageDesc(file_hypercore_v1_peer, 7);
 
 /**
  * @generated from message hypercore.v1.CheckNodesRequest
@@ -180,7 +212,7 @@ export type CheckNodesRequest = Message<"hypercore.v1.CheckNodesRequest"> & {
  * Use `create(CheckNodesRequestSchema)` to create a new message.
  */
 export const CheckNodesRequestSchema: GenMessage<CheckNodesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 6);
+  messageDesc(file_hypercore_v1_peer, 8);
 
 /**
  * @generated from message hypercore.v1.CheckNodesResponse
@@ -197,7 +229,7 @@ export type CheckNodesResponse = Message<"hypercore.v1.CheckNodesResponse"> & {
  * Use `create(CheckNodesResponseSchema)` to create a new message.
  */
 export const CheckNodesResponseSchema: GenMessage<CheckNodesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 7);
+  messageDesc(file_hypercore_v1_peer, 9);
 
 /**
  * @generated from message hypercore.v1.FetchStateRequest
@@ -221,7 +253,7 @@ export type FetchStateRequest = Message<"hypercore.v1.FetchStateRequest"> & {
  * Use `create(FetchStateRequestSchema)` to create a new message.
  */
 export const FetchStateRequestSchema: GenMessage<FetchStateRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 8);
+  messageDesc(file_hypercore_v1_peer, 10);
 
 /**
  * @generated from message hypercore.v1.FetchStatesRequest
@@ -234,7 +266,7 @@ export type FetchStatesRequest = Message<"hypercore.v1.FetchStatesRequest"> & {
  * Use `create(FetchStatesRequestSchema)` to create a new message.
  */
 export const FetchStatesRequestSchema: GenMessage<FetchStatesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 9);
+  messageDesc(file_hypercore_v1_peer, 11);
 
 /**
  * A node's state, or the difference between two versions.
@@ -308,7 +340,7 @@ export type StateUpdate = Message<"hypercore.v1.StateUpdate"> & {
  * Use `create(StateUpdateSchema)` to create a new message.
  */
 export const StateUpdateSchema: GenMessage<StateUpdate> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 10);
+  messageDesc(file_hypercore_v1_peer, 12);
 
 /**
  * Sent by each node every few seconds, so that members detect a missed version.
@@ -349,7 +381,7 @@ export type Heartbeat = Message<"hypercore.v1.Heartbeat"> & {
  * Use `create(HeartbeatSchema)` to create a new message.
  */
 export const HeartbeatSchema: GenMessage<Heartbeat> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 11);
+  messageDesc(file_hypercore_v1_peer, 13);
 
 /**
  * @generated from message hypercore.v1.PlaceRequest
@@ -442,7 +474,7 @@ export type PlaceRequest = Message<"hypercore.v1.PlaceRequest"> & {
  * Use `create(PlaceRequestSchema)` to create a new message.
  */
 export const PlaceRequestSchema: GenMessage<PlaceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 12);
+  messageDesc(file_hypercore_v1_peer, 14);
 
 /**
  * @generated from message hypercore.v1.Companion
@@ -469,7 +501,7 @@ export type Companion = Message<"hypercore.v1.Companion"> & {
  * Use `create(CompanionSchema)` to create a new message.
  */
 export const CompanionSchema: GenMessage<Companion> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 13);
+  messageDesc(file_hypercore_v1_peer, 15);
 
 /**
  * @generated from message hypercore.v1.SiblingLimit
@@ -493,7 +525,7 @@ export type SiblingLimit = Message<"hypercore.v1.SiblingLimit"> & {
  * Use `create(SiblingLimitSchema)` to create a new message.
  */
 export const SiblingLimitSchema: GenMessage<SiblingLimit> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 14);
+  messageDesc(file_hypercore_v1_peer, 16);
 
 /**
  * @generated from message hypercore.v1.StandByRequest
@@ -522,7 +554,7 @@ export type StandByRequest = Message<"hypercore.v1.StandByRequest"> & {
  * Use `create(StandByRequestSchema)` to create a new message.
  */
 export const StandByRequestSchema: GenMessage<StandByRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 15);
+  messageDesc(file_hypercore_v1_peer, 17);
 
 /**
  * @generated from message hypercore.v1.StandByResponse
@@ -541,7 +573,7 @@ export type StandByResponse = Message<"hypercore.v1.StandByResponse"> & {
  * Use `create(StandByResponseSchema)` to create a new message.
  */
 export const StandByResponseSchema: GenMessage<StandByResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 16);
+  messageDesc(file_hypercore_v1_peer, 18);
 
 /**
  * @generated from message hypercore.v1.EvictRequest
@@ -584,7 +616,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
  * Use `create(EvictRequestSchema)` to create a new message.
  */
 export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 17);
+  messageDesc(file_hypercore_v1_peer, 19);
 
 /**
  * @generated from message hypercore.v1.EvictResponse
@@ -603,7 +635,7 @@ export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
  * Use `create(EvictResponseSchema)` to create a new message.
  */
 export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 18);
+  messageDesc(file_hypercore_v1_peer, 20);
 
 /**
  * @generated from message hypercore.v1.FetchRequestRequest
@@ -620,7 +652,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 19);
+  messageDesc(file_hypercore_v1_peer, 21);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -637,7 +669,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 20);
+  messageDesc(file_hypercore_v1_peer, 22);
 
 /**
  * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
@@ -688,7 +720,7 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
  * Use `create(RequestRecordSchema)` to create a new message.
  */
 export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 23);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -712,7 +744,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 22);
+  messageDesc(file_hypercore_v1_peer, 24);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -725,7 +757,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 23);
+  messageDesc(file_hypercore_v1_peer, 25);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -742,7 +774,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 24);
+  messageDesc(file_hypercore_v1_peer, 26);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -755,7 +787,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 25);
+  messageDesc(file_hypercore_v1_peer, 27);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -804,7 +836,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
  * Use `create(LockRequestSchema)` to create a new message.
  */
 export const LockRequestSchema: GenMessage<LockRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 26);
+  messageDesc(file_hypercore_v1_peer, 28);
 
 /**
  * @generated from message hypercore.v1.LockResponse
@@ -835,7 +867,7 @@ export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
  * Use `create(LockResponseSchema)` to create a new message.
  */
 export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 27);
+  messageDesc(file_hypercore_v1_peer, 29);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
@@ -986,4 +1018,21 @@ export const PeerService: GenService<{
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_peer, 0);
+
+/**
+ * Tells a node from its clones, for nodes only. Implemented in agent/peer/instances.ts.
+ *
+ * @generated from service hypercore.v1.InstanceService
+ */
+export const InstanceService: GenService<{
+  /**
+   * @generated from rpc hypercore.v1.InstanceService.Challenge
+   */
+  challenge: {
+    methodKind: "unary";
+    input: typeof ChallengeRequestSchema;
+    output: typeof ChallengeResponseSchema;
+  },
+}> = /*@__PURE__*/
+  serviceDesc(file_hypercore_v1_peer, 1);
 
