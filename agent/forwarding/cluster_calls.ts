@@ -10,6 +10,8 @@ import {
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../runtime/engine.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { GUEST_SYNC_MS } from "../../runtime/vm/mod.ts";
+import { isVm } from "../spec/vm.ts";
 import type { ClusterView } from "../cluster/cluster_view.ts";
 import { isForeign } from "../cluster/core/tags.ts";
 import type { CoreDriver } from "../cluster/core_driver.ts";
@@ -115,8 +117,9 @@ export class ClusterCalls {
       return node;
     }
     const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
+    const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
     // To delete volumes with millions of files takes minutes.
-    const timeoutMs = removeVolumes ? NO_TIMEOUT : PEER_LIMITS.callMs + graceMs;
+    const timeoutMs = removeVolumes ? NO_TIMEOUT : PEER_LIMITS.callMs + graceMs + syncMs;
     try {
       const request = { id, graceMs: options.graceMs, removeVolumes };
       const node = await network.client(ClusterService, nodeId).stop(request, {

@@ -47,7 +47,7 @@ export interface WatchdogOptions {
 
 /**
  * A fence whose watchdog is a shell process that outlives the agent. It runs only while there are deadlines, and kills the processes
- * of a container within about a second of its deadline.
+ * of a container within about a second of its deadline. That includes a VMM whose guest is still writing its caches.
  */
 export class WatchdogFence implements Fence {
   readonly #options: WatchdogOptions;

@@ -53,7 +53,7 @@ import { containerInfo, decodeJson, decodeRecord, recordLabels, updateLabels } f
 import { removeContainer, retireContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
 import { Standbys } from "./standbys.ts";
-import { endTask, startTask } from "./task.ts";
+import { endTask, SIGKILL, startTask } from "./task.ts";
 import { KeptFiles, measureContainers } from "./usage.ts";
 
 /** Maximum length of a container id in containerd. */
@@ -323,7 +323,11 @@ export class ContainerdEngine implements ContainerEngine {
 
   async attach(id: string, options: AttachOptions): Promise<ProcessSession> {
     await this.#find("attach to", id);
-    return await this.#context.io.attach(id, options);
+    const { io, vms } = this.#context;
+    const session = await io.attach(id, options);
+    const send = session.kill.bind(session);
+    session.kill = (signal) => send(signal === SIGKILL ? vms.prepareKill(id) : signal);
+    return session;
   }
 
   watch(signal: AbortSignal): AsyncIterable<ContainerEvent> {

@@ -8,6 +8,7 @@ import { isNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
 import { isProcessOf } from "./processes.ts";
@@ -37,7 +38,7 @@ export const KILL_TIMEOUT_MS = 10_000;
 /** Maximum number of attempts to stop and delete a task. */
 const MAX_ROUNDS = 5;
 
-const SIGKILL = 9;
+export const SIGKILL = 9;
 
 /**
  * Creates the container's task and returns the pid of its init process. If the bundle directory of an earlier task still exists,
@@ -102,7 +103,9 @@ export interface EndTaskOptions {
   signal?: AbortSignal;
 }
 
-type TaskContext = Pick<EngineContext, "client" | "io" | "runtimeStateRoot" | "log" | "absenceMs">;
+type TaskContext = Pick<EngineContext, "client" | "io" | "runtimeStateRoot" | "log" | "absenceMs"> & {
+  vms: Pick<VirtualMachines, "prepareKill">;
+};
 
 /**
  * Stops and deletes the container's task: sends the stop signal, and SIGKILL after the grace period. Idempotent.
@@ -223,9 +226,15 @@ async function stopProcess(
       await tolerate(context.client.tasks.resume({ containerId: id }, { signal }));
     }
     const graceMs = options.killAtMs - performance.now();
-    if (graceMs > 0 && process.status !== Status.CREATED) {
+    if (graceMs > 0 && process.status !== Status.CREATED && options.stopSignal !== SIGKILL) {
       await kill(context, id, { number: options.stopSignal, signal });
       if (await endsWithin(graceMs)) return;
+    }
+    const number = context.vms.prepareKill(id);
+    if (number !== SIGKILL) {
+      await kill(context, id, { number, signal });
+      if (await endsWithin(GUEST_SYNC_MS + KILL_TIMEOUT_MS)) return;
+      context.log.warn("a virtual machine does not end, killing it with its unsynced writes", { id });
     }
     await kill(context, id, { number: SIGKILL, signal });
     if (await endsWithin(KILL_TIMEOUT_MS)) return;

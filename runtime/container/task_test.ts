@@ -15,7 +15,17 @@ Deno.test("a shim that dies during a stop fails the stop, not the agent", async 
   const client = { tasks } as unknown as EngineContext["client"];
   const options = { stopSignal: 15, graceMs: 1_000 };
   await assert.rejects(
-    endTask({ client, io: {} as EngineContext["io"], runtimeStateRoot: "", log: silentLog }, "a", options),
+    endTask(
+      {
+        client,
+        vms: { prepareKill: () => 9 },
+        io: {} as EngineContext["io"],
+        runtimeStateRoot: "",
+        log: silentLog,
+      },
+      "a",
+      options,
+    ),
     /the shim is gone/,
   );
 });

@@ -5,6 +5,7 @@
  */
 
 import { existsSync, readdirSync } from "node:fs";
+import { constants } from "node:os";
 import { basename, dirname } from "node:path";
 import { specJson } from "../containerd/any.ts";
 import type { ContainerUsage } from "../engine.ts";
@@ -38,6 +39,9 @@ export const MAX_VM_EXECS = 16;
 
 /** Time that a supervisor gets beyond the boot timeout to report it, milliseconds. */
 const REPORT_MS = 30_000;
+
+/** Time that a guest gets to write its caches after its process was killed, milliseconds. Its supervisor then ends the VMM. */
+export const GUEST_SYNC_MS = 30_000;
 
 /** Options of {@linkcode VirtualMachines}. */
 export interface VirtualMachinesOptions {
@@ -135,6 +139,14 @@ export class VirtualMachines {
     const lines = state.console().map((line) => `\n  ${line}`).join("");
     const shown = lines && `. The last lines of its console:${lines}`;
     throw new RuntimeError("failed", `Cannot start "${id}" in a virtual machine: ${reason}${shown}`);
+  }
+
+  /**
+   * Prepares the kill of a container's first process, and returns the number of the signal to send to its task. That is SIGKILL, unless
+   * the process runs in a guest. The task then ends within {@linkcode GUEST_SYNC_MS}.
+   */
+  prepareKill(id: string): number {
+    return this.#state(id).requestKill() ? constants.signals.SIGTERM : constants.signals.SIGKILL;
   }
 
   /** Returns what runs an exec process in a container's guest. `overrides` replace fields of the process's spec. */
@@ -235,10 +247,11 @@ export class VirtualMachines {
     state.create(
       "settings",
       `guest=${CONTROL_TAP.guestAddress} boot_seconds=${Math.ceil(this.#options.bootTimeoutMs / 1000)}\n` +
+        `sync_seconds=${GUEST_SYNC_MS / 1000}\n` +
         `vmm=(${vmm.map(shellWord).join(" ")})\nvirtiofsd=(${files.map(shellWord).join(" ")})\n`,
     );
     state.create("main.json", specJson(guestSpec(spec)));
-    for (const name of ["main.start", "usage", "console"]) state.create(name);
+    for (const name of ["main.start", "usage", "console", "kill"]) state.create(name);
     if (config === undefined) return;
     Deno.writeTextFileSync(`${state.dir}/${basename(VMM_PATHS.config)}`, JSON.stringify(config), {
       mode: 0o444,

@@ -56,6 +56,18 @@ export class VmState {
     return `the guest did not answer within ${Math.round(timeoutMs / 1000)} s`;
   }
 
+  /**
+   * Makes the supervisor pass its next signal on as SIGKILL. Returns false if the guest has not started its process, or if the
+   * supervisor is one of version 0.1.0, which lacks the file.
+   */
+  requestKill(): boolean {
+    const path = `${this.dir}/kill`;
+    if (this.#lines("main.start")[0] !== "started" || !existsSync(path)) return false;
+    // Unlike a write, this needs no free space.
+    Deno.truncateSync(path, 1);
+    return true;
+  }
+
   /** Returns the last lines of the guest's console and of the VMM. */
   console(): string[] {
     return this.#lines("console").filter((line) => line !== "");

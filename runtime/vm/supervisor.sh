@@ -10,14 +10,17 @@
 #   usage         the guest's last answer to the command `usage`
 #   console       the last lines of the guest's console and of the VMM
 #
+# SIGKILL would end the VMM with what the guest has yet to write. The agent instead writes to the file `kill`, and sends another signal.
+#
 # The guest is not trusted. Its text is read up to a fixed length, and only compared or stored: never evaluated, not even as a number.
 set -u
-# Sets guest (its address), boot_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
+# Sets guest (its address), boot_seconds, sync_seconds, and the commands vmm and virtiofsd. The latter is empty if the root is a disk.
 source /state/settings
 
 readonly MAX_LINE=300 CONSOLE_LINES=20 USAGE_SECONDS=2 LAST_USAGE_SECONDS=10 FREE_DISK_MIB=8192
 # Exit code for a failure of the machine, as Docker has it for one of its daemon.
 readonly FAILED=125
+readonly KILLED=137
 readonly SSH=(ssh -F none -q -e none -o BatchMode=yes -o StrictHostKeyChecking=no -o UserKnownHostsFile=/dev/null
   -o KexAlgorithms=curve25519-sha256 -c chacha20-poly1305@openssh.com "root@$guest")
 
@@ -26,11 +29,21 @@ connect() { exec 3<>"/dev/tcp/$guest/23"; } 2>/dev/null
 # Reads a line of the guest into `answer`. The arguments are further options of `read`.
 receive() { read -r -n $MAX_LINE -u 3 "$@" answer; } 2>/dev/null
 
+# forward NAME NUMBER
+forward() {
+  local number=$2
+  if [[ $1 == main && -s /state/kill ]]; then
+    number=9
+    (sleep "$sync_seconds" && echo late >&4) &
+  fi
+  connect && echo "signal $1 $number" >&3
+}
+
 # forward_signals NAME: all that a process can catch, except SIGCHLD.
 forward_signals() {
   local number
   for number in {1..8} {10..16} 18 {20..31} {34..64}; do
-    trap "(connect && echo signal $1 $number >&3) &" "$number"
+    trap "forward $1 $number &" "$number"
   done
 }
 
@@ -133,6 +146,7 @@ expect() {
   local event
   read -r -u 4 ${2:+-t "$2"} event code ||
     fail "the guest did not boot within $boot_seconds s; give it more CPU, or raise agent --vm-boot-timeout"
+  [[ $event != late ]] || fail "the guest did not end within $sync_seconds s of the kill; unsynced writes may be lost" $KILLED
   [[ $event == "$1" ]] || fail "the virtual machine has ended" "$code"
 }
 

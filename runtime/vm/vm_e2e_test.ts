@@ -1,5 +1,7 @@
 import assert from "node:assert/strict";
+import { execFileSync } from "node:child_process";
 import { existsSync, readdirSync } from "node:fs";
+import { basename } from "node:path";
 import { guestKernel } from "../../tests/support/guest_kernel.ts";
 import { until } from "../../tests/support/until.ts";
 import type { ContainerEngine, ExecOptions, ProcessSession } from "../engine.ts";
@@ -30,6 +32,24 @@ async function logOf(engine: ContainerEngine, id: string): Promise<string> {
 const exitOf = async (engine: ContainerEngine, id: string) =>
   (await until("it has ended", async () => [await engine.get(id)].find(({ status }) => status === "stopped")))
     .exitCode;
+
+/**
+ * Copies the node's Perl to a folder, because BusyBox maps no files. Returns a command for a container that has the folder at /rw: it
+ * writes "Linux" to a shared mapping of the file `mapped`, and waits.
+ */
+async function mappingProgram(dir: string): Promise<string[]> {
+  const files = [
+    "/usr/bin/perl",
+    ...execFileSync("ldd", ["/usr/bin/perl"], { encoding: "utf8" }).match(/\/\S+/g)!,
+  ];
+  for (const file of files) await Deno.copyFile(file, `${dir}/${basename(file)}`);
+  const loader = basename(files.find((file) => file.includes("/ld-"))!);
+  const [mmap, uname] = Deno.build.arch === "x86_64" ? [9, 63] : [222, 160];
+  const script =
+    `open F, "+>/rw/mapped"; truncate F, 5; $at = syscall ${mmap}, 0, 4096, 3, 1, fileno F, 0; close F;
+    syscall ${uname}, $at; syswrite STDOUT, "written\\n"; sleep`;
+  return [`/rw/${loader}`, "--library-path", "/rw", "/rw/perl", "-e", script];
+}
 
 Deno.test("a container in a virtual machine works like one on the node", async (t) => {
   await using bench = await vmBench();
@@ -228,6 +248,25 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     assert.deepEqual(await ended, { stdout: "bye\n", stderr: "", code: 42 });
     await engine.remove(id);
     assert.deepEqual(readdirSync(`${site.dir}/state/vms`), []);
+  });
+
+  await t.step("what a killed process has written to a mapped file is kept", async () => {
+    const args = await mappingProgram(`${folder}/rw`);
+    const mounts = [{ type: "bind", source: `${folder}/rw`, target: "/rw", isReadOnly: false } as const];
+    const killed = bench.id();
+    const written = (runs: number) =>
+      until("it has written", async () => await logOf(engine, killed) === "written\n".repeat(runs));
+    await engine.create(bench.spec(killed, { args, mounts, process: { stopSignal: "SIGKILL" } }));
+    await written(1);
+    await engine.end(killed, { graceMs: 1_000 });
+    assert.equal(await Deno.readTextFile(`${folder}/rw/mapped`), "Linux");
+    await engine.restart(killed);
+    await written(2);
+    await using session = await engine.attach(killed, {});
+    await session.kill(9);
+    assert.equal((await follow(session).ended).code, 137);
+    assert.equal(await Deno.readTextFile(`${folder}/rw/mapped`), "Linux");
+    await engine.remove(killed);
   });
 
   await t.step("a missing command is named", async () => {
