@@ -121,7 +121,13 @@ Deno.test("after the daily pruning, a backup stores the data of a lost file agai
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const restic = new Restic(`${dir}/cache`), { signal } = new AbortController();
   const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
-  const run = { repository: REPOSITORY, password: "password", files, cwd: dir };
+  const run = {
+    repository: REPOSITORY,
+    password: "password",
+    files,
+    cwd: dir,
+    access: { readable: [`${dir}/file`] },
+  };
   const content = randomBytes(10_000).toString("hex");
   await Deno.writeTextFile(`${dir}/file`, content);
   await restic.run(["init"], run);
