@@ -29,5 +29,5 @@ export function directHttpClient(
 /** Makes this process reach registries and webhooks on loopback without a proxy, as Docker does. Call it before the first `fetch`. */
 export function bypassProxyForLoopback(): void {
   const hosts = NO_PROXY.map((name) => Deno.env.get(name)).find(Boolean);
-  if (hosts !== "*") Deno.env.set("NO_PROXY", hosts === undefined ? LOOPBACK : `${hosts},${LOOPBACK}`);
+  Deno.env.set("NO_PROXY", hosts === undefined ? LOOPBACK : `${hosts},${LOOPBACK}`);
 }
