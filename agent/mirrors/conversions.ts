@@ -62,7 +62,12 @@ export class Conversions {
 
   /** Resolves once no {@linkcode convertUnused} is in progress, during which no process may start. */
   async settled(): Promise<void> {
-    if (this.#interrupting === 0) await this.#turn.run(() => Promise.resolve());
+    if (this.#interrupting === 0) await this.idle();
+  }
+
+  /** Resolves once the conversions that have begun are over. */
+  idle(signal?: AbortSignal): Promise<void> {
+    return this.#turn.run(() => Promise.resolve(), signal);
   }
 
   /** Makes a plain directory of a volume that no process has, whatever it should be. */

@@ -86,6 +86,8 @@ export class Settings {
     { copies, sizeBytes, signal }: { copies: number; sizeBytes: number; signal: AbortSignal },
   ): Promise<string[]> {
     const { groups, directories, files } = this.#context;
+    // This node may just be completing an earlier attempt.
+    await this.#held.find(name)?.conversions.idle(signal);
     const { register } = await directories.require(name, { signal });
     const wanted = copies || (register.mirroring?.wanted ?? 1);
     if (sizeBytes > 0 && wanted === 1) {

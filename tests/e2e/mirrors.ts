@@ -4,6 +4,7 @@ import { existsSync, readdirSync } from "node:fs";
 import { amend } from "../../agent/mirrors/core/steps.ts";
 import { copiesOf } from "../../agent/volumes/core/mirroring.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { TRAILER_BYTES } from "../../runtime/mirror/contract.ts";
 import { QemuBlockStore } from "../../runtime/mirror/mod.ts";
 import { raiseError } from "../../runtime/mirror/testing.ts";
 import { startNodes } from "../cluster/nodes.ts";
@@ -94,7 +95,7 @@ function filesOf({ dataDir }: { dataDir: string }): string[] {
 
 async function damage(path: string): Promise<void> {
   using file = await Deno.open(path, { write: true });
-  await file.seek(-1, Deno.SeekMode.End);
+  await file.seek(-TRAILER_BYTES - 1, Deno.SeekMode.End);
   await file.write(Uint8Array.of(1));
 }
 
@@ -276,7 +277,12 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
   });
   await scene.step(t, "a drain switches the group", async () => {
     const [holder, mirror] = await allInSync(2);
-    await n1.ok("drain", holder.name, "--min-uptime", "1s");
+    // The restore has kept the former data as volumes without a workload.
+    const unused = (await volumesOn(n1)).map(({ name }) => name).filter((name) => !names.includes(name));
+    const { code, out } = await n1.cli(["drain", holder.name, "--min-uptime", "1s"]);
+    assert.deepEqual([code, out.match(/^\S+(?= {2}failed)/gm)?.sort()], [1, unused.sort()]);
+    for (const name of unused) await n1.ok("volume", "remove", name);
+    await n1.ok("drain", holder.name);
     await n1.ok("uncordon", holder.name);
     assert.equal((await allInSync(2))[0].name, mirror.name);
     assert.doesNotMatch(await Deno.readTextFile(holder.logFile), /waits for its volumes.*is on node/);

@@ -57,12 +57,12 @@ async function follow(
 ): Promise<number> {
   const { action, api } = context;
   const names = new WorkloadNames(api);
-  const failed: string[] = [];
+  const failed = new Map<string, string[]>();
   try {
     for await (const event of stream) {
       const { id, step, node, detail } = event;
       const name = await names.of(id);
-      if (step === "failed") failed.push(`${name}: ${detail}`);
+      if (step === "failed") failed.set(detail, [...failed.get(detail) ?? [], name]);
       const text = context.json
         ? JSON.stringify({ id, step, node, detail, ...copied(event) })
         : [name, step, node, detail, progressText(event)].filter((word) => word !== "").join("  ");
@@ -71,7 +71,8 @@ async function follow(
   } catch (error) {
     throw apiError(action, api, error);
   }
-  if (failed.length > 0) throw new CommandError(`${action}: ${failed.join("; ")}`);
+  const reasons = Array.from(failed, ([detail, names]) => `${names.join(", ")}: ${detail}`);
+  if (reasons.length > 0) throw new CommandError(`${action}: ${reasons.join("; ")}`);
   return exitCode.ok;
 }
 
