@@ -2,8 +2,10 @@
 PREFIX ?= /usr/local
 UNITDIR ?= /etc/systemd/system
 DESTDIR ?=
+# The tasks of test-long. Only the command line sets it, not the environment.
+NAME =
 
-.PHONY: build release demo demo-stop test test-machine bench ok install uninstall clean
+.PHONY: build release demo demo-stop test test-system test-long test-machine bench install uninstall clean
 
 build:
 	@tools/setup.sh build && tools/build.sh
@@ -18,16 +20,19 @@ demo-stop:
 	@tools/demo.sh stop
 
 test:
-	@tools/test.sh
+	@tools/test.sh unit
+
+test-system:
+	@tools/test.sh system
+
+test-long:
+	@tools/test.sh long $(NAME)
 
 test-machine:
 	@tools/test-machine.sh
 
 bench:
 	@tools/bench.sh
-
-ok:
-	@tools/run.sh ok
 
 install: build
 	./hypercore install --prefix "$(PREFIX)" --unit-dir "$(UNITDIR)" --root "$(DESTDIR)"

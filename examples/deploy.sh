@@ -5,7 +5,6 @@
 set -euo pipefail
 source "$(dirname "$0")/../tools/env.sh"
 read -ra hypercore <<<"${HYPERCORE:-hypercore}"
-python="python3-minimal python3.11-minimal libpython3.11-minimal libpython3.11-stdlib"
 # Files that no container needs.
 unneeded='^/usr/share/(doc|doc-base|info|man|lintian|locale|bug)/|^/etc/(init\.d|logrotate\.d|default)/|/bitcode/|/llvmjit|/postmaster$|/(lib2to3|idlelib|ensurepip|pydoc_data|unittest|distutils|config-3[^/]*)/'
 
@@ -43,6 +42,13 @@ image() {
   rm -r "$work/root"
 }
 
+# Prints the packages of this machine's version of Python.
+python_packages() {
+  local name
+  name=$(basename "$(realpath /usr/bin/python3)")
+  echo python3-minimal "$name-minimal" "lib$name-minimal" "lib$name-stdlib"
+}
+
 example=${1-}
 [ -f "$root/examples/$example/compose.yaml" ] || die "usage: examples/deploy.sh guestbook|queue|site [FLAG…]"
 shift
@@ -50,13 +56,14 @@ shift
 case $example in
   guestbook)
     install -D -m 755 "$root/examples/guestbook/start-postgres.sh" "$work/root/bin/start-postgres"
-    image postgres '{"Entrypoint":["/bin/start-postgres"],"StopSignal":"SIGINT","Env":["PATH=/usr/lib/postgresql/15/bin:/usr/bin:/bin"]}' \
-      postgresql-15 postgresql-client-15
-    image python-postgres '{"Cmd":["python3"]}' $python python3-psycopg2
+    version=$(ls -v /usr/lib/postgresql | tail -n 1)
+    image postgres '{"Entrypoint":["/bin/start-postgres"],"StopSignal":"SIGINT","Env":["PATH=/usr/lib/postgresql/'"$version"'/bin:/usr/bin:/bin"]}' \
+      "postgresql-$version" "postgresql-client-$version"
+    image python-postgres '{"Cmd":["python3"]}' $(python_packages) python3-psycopg2
     ;;
   queue)
     image redis '{"Cmd":["redis-server"]}' redis-server redis-tools
-    image python-redis '{"Cmd":["python3"]}' $python python3-{redis,async-timeout,deprecated,packaging,wrapt}
+    image python-redis '{"Cmd":["python3"]}' $(python_packages) python3-{redis,async-timeout,deprecated,packaging,wrapt}
     ;;
   site)
     mkdir -p "$work/root/var/lib/nginx"

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { tierOf } from "./runner/tiers.ts";
 
 const ROOT = new URL("../", import.meta.url).pathname;
 /** Files whose tests start real agents. */
@@ -15,10 +16,9 @@ Deno.test("each row of the first table of docs/trust.md has a test with real age
   const tests = firstTable("docs/development/trust-tests.md");
   const rows = firstTable("docs/trust.md").map(([who]) => who);
   assert.deepEqual([...new Set(tests.map(([who]) => who))].sort(), rows.sort());
-  const gate = Deno.readTextFileSync(`${ROOT}tools/test.sh`);
   for (const [, name, file] of tests) {
     assert.match(file, WITH_AGENTS);
-    assert(!gate.includes(`":!${file}"`), `make test omits ${file}`);
+    assert.notEqual(tierOf(file), "long", `the gate omits ${file}`);
     const declaration = new RegExp(`(Deno\\.test|step)\\(\\s*(\\w+,\\s*)?"${RegExp.escape(name)}"`);
     assert(declaration.test(Deno.readTextFileSync(`${ROOT}${file}`)), `${file}: ${name}`);
   }

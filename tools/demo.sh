@@ -196,6 +196,9 @@ is_built() {
 }
 
 start() {
+  local obstacle
+  obstacle=$(container_obstacle)
+  [ -z "$obstacle" ] || die "cannot run the demo, because $obstacle"
   check_directory
   "$root/tools/setup.sh" demo guestbook
   check_network

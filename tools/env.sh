@@ -28,3 +28,18 @@ check_sha256() {
   found=$(sha256sum <"$2" | cut -c1-64)
   [ "$found" = "${!pinned}" ] || die "cannot use $1: its SHA-256 is $found, not ${!pinned} as in tools/env.sh"
 }
+
+# Prints why nodes with containers and mirrored volumes cannot run on this machine; nothing if they can. Installs nothing.
+container_obstacle() {
+  if [ "$(id -u)" != 0 ]; then
+    echo "containers need root; use sudo"
+  elif ! command -v apt-get >/dev/null; then
+    echo "apt-get is missing; use Debian or Ubuntu"
+  elif ! unshare --mount --net --pid --fork true 2>/dev/null; then
+    echo "namespaces cannot be created here; use a virtual machine or a privileged container"
+  elif ! grep -Eq '^\S+ \S+ cgroup2? rw' /proc/self/mounts; then
+    echo "no cgroup file system is writable; use a virtual machine or a privileged container"
+  elif ! { true </dev/fuse && true </dev/loop-control; } 2>/dev/null; then
+    echo "FUSE or loop devices are missing; try 'modprobe -a fuse loop'"
+  fi
+}

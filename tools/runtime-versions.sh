@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # Downloads runc and crun of later Debian suites into .tools/runtimes/<suite>/, for tests that run with several versions. They need
 # their suite's libraries, which are put beside them. Prints "<suite> <directory of the programs>" for each suite. Fails if one
-# cannot be had.
+# cannot be had. HYPERCORE_SUITES names the suites.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 source "$root/tools/later_package.sh"
@@ -36,7 +36,7 @@ fetch() { # SUITE
   done
 }
 
-for suite in trixie sid; do
+for suite in ${HYPERCORE_SUITES:-trixie}; do
   do_run "$suite" || fetch "$suite" >&2
   do_run "$suite" || die "runc and crun of Debian $suite do not run here"
   echo "$suite $out/$suite"

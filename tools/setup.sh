@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # Installs missing Debian packages without starting their services, and missing Deno and proto tools into .tools.
-# Usage: tools/setup.sh build|demo|test|machine|bench|quorums|rabbitmq|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
+# Usage: tools/setup.sh build|demo|story|test|machine|bench|quorums|rabbitmq|arm64|guestbook|queue|site …   The last three are examples. Prints nothing if nothing is missing.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
 
@@ -10,23 +10,24 @@ readonly APT_LOCK_TIMEOUT_SECONDS=300
 
 run_packages="containerd runc containernetworking-plugins iptables nftables conntrack wireguard-tools wireguard-go iproute2 busybox-static rsync e2fsprogs qemu-system-common qemu-utils umoci restic ca-certificates curl"
 vm_packages="qemu-system-x86 crun dropbear-bin openssh-client lz4 xz-utils zstd"
-test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql-15 catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares musl-tools libc6-dev nginx-light chromium pebble tcpdump patchelf openssh-client openssh-server zsh fish $vm_packages"
+test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares musl-tools libc6-dev nginx-light chromium pebble tcpdump patchelf openssh-client openssh-server zsh fish $vm_packages"
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
-bench_packages="$run_packages nginx-light haproxy caddy wrk redis-server postgresql-15 $vm_packages"
+bench_packages="$run_packages nginx-light haproxy caddy wrk redis-server postgresql $vm_packages"
 quorums_packages="$run_packages redis-server etcd-server etcd-client"
 rabbitmq_packages="$run_packages rabbitmq-server python3-minimal python3-pika"
 arm64_packages="qemu-user libc6-arm64-cross libgcc-s1-arm64-cross"
 
-guestbook_packages="busybox-static postgresql-15 python3-minimal python3-psycopg2"
+guestbook_packages="busybox-static postgresql python3-minimal python3-psycopg2"
 queue_packages="busybox-static redis-server python3-minimal python3-redis"
 site_packages="busybox-static nginx-light"
 
 packages="" need_deno=no need_proto=no
-[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|test|machine|bench|quorums|rabbitmq|arm64|guestbook|queue|site …"
+[ $# -gt 0 ] || die "usage: tools/setup.sh build|demo|story|test|machine|bench|quorums|rabbitmq|arm64|guestbook|queue|site …"
 for group in "$@"; do
   case $group in
     build) need_deno=yes ;;
     demo) packages+=" $run_packages" need_deno=yes ;;
+    story) packages+=" $run_packages postgresql procps" need_deno=yes ;;
     test) packages+=" $test_packages" need_deno=yes need_proto=yes ;;
     machine) packages+=" $machine_packages" need_deno=yes ;;
     bench) packages+=" $bench_packages" need_deno=yes ;;

@@ -10,17 +10,14 @@ import { RevisionLoad } from "./revision_load.ts";
 
 const GOOD = "test/web:1", BROKEN = "test/web:broken", DATABASE = "test/postgres:15";
 
-/** Number of updates; `deno task updates` sets it. Without it, the test is skipped, because it takes minutes. */
-const UPDATES = Number(Deno.env.get("HYPERCORE_UPDATES") ?? 0);
+/** Number of updates. */
+const UPDATES = Number(Deno.env.get("HYPERCORE_UPDATES") ?? 20);
 /** Every fifth update, and at least one, has an image that does not start. */
 const isBroken = (update: number) => update % 5 === Math.min(UPDATES - 1, 5) % 5;
 /** Two of 20 updates, and at least one, lose a node. */
 const losesNode = (update: number) => UPDATES > 1 && update % 10 === Math.min(UPDATES, 7);
 
-Deno.test({
-  name: "updates under load fail no request, mix no revisions and lose no row, also when a node dies",
-  ignore: UPDATES === 0,
-}, async () => {
+Deno.test("updates under load fail no request, mix no revisions and lose no row, also when a node dies", async () => {
   await using cluster = await LiveCluster.start(3, { flags: ["--profile", "lan"] });
   const [n1] = cluster.agents;
   await n1.load(await postgresImage(), DATABASE);

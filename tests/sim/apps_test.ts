@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { SEED } from "../support/seed.ts";
 import { fromJson } from "@bufbuild/protobuf";
 import { ServiceSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { APP_CANARIES, AppCluster } from "./app_cluster.ts";
@@ -7,8 +8,7 @@ import { Violation } from "./checks.ts";
 import { ClusterWorld } from "./cluster_world.ts";
 
 Deno.test("simulated applications converge to one revision after any faults", () => {
-  const random = Math.floor(Math.random() * 0x7fff_ffff);
-  for (const seed of [1, 2, random]) {
+  for (const seed of [1, 2, SEED]) {
     const options = { seed, nodes: 5, minutes: 8 };
     try {
       runAppScenario(options);

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { SEED } from "../support/seed.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import { Violation } from "./checks.ts";
 import { clusterReplayCommand, runClusterScenario } from "./cluster_scenario.ts";
@@ -17,8 +18,8 @@ for (const run of RUNS) {
   });
 }
 
-Deno.test("a simulated cluster with a random seed satisfies every property", () => {
-  const seed = Math.floor(Math.random() * 0x7fff_ffff);
+Deno.test("a simulated cluster with one more seed satisfies every property", () => {
+  const seed = SEED;
   const options = { seed, nodes: 6, profile: "lan", loss: 0.05, minutes: 6 } as const;
   try {
     runClusterScenario(options);

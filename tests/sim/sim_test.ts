@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { SEED } from "../support/seed.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import { CANARIES } from "./canary.ts";
 import { Violation } from "./checks.ts";
@@ -31,9 +32,9 @@ for (const run of RUNS) {
   });
 }
 
-Deno.test("simulated gossip with random seeds satisfies every property", () => {
+Deno.test("simulated gossip with more seeds satisfies every property", () => {
   for (let i = 0; i < FRESH_SEEDS; i++) {
-    const seed = Math.floor(Math.random() * 0x7fff_ffff);
+    const seed = SEED + i;
     const nodes = 3 + seed % 20;
     live({ seed, nodes, profile: "lan", loss: (seed % 26) / 100, minutes: 12 });
   }

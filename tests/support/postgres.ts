@@ -1,9 +1,13 @@
+import { existsSync, readdirSync } from "node:fs";
 import { debianLayer } from "./debian_layer.ts";
 import { busyboxImage, type TestImage } from "./images.ts";
 
+const INSTALLED = "/usr/lib/postgresql";
+/** Newest major version on this machine. */
+const VERSION = existsSync(INSTALLED) ? Math.max(...readdirSync(INSTALLED).map(Number)) : "none";
 /** Directory of PostgreSQL's programs, on this machine and in the image. */
-export const PROGRAMS = "/usr/lib/postgresql/15/bin";
-const LIBRARIES = "/usr/lib/postgresql/15/lib";
+export const PROGRAMS = `${INSTALLED}/${VERSION}/bin`;
+const LIBRARIES = `${INSTALLED}/${VERSION}/lib`;
 const DATA = "/var/lib/postgresql/data";
 const UID = 999;
 
@@ -23,7 +27,7 @@ as_postgres postgres -D ${DATA} -c listen_addresses='*' -c unix_socket_directori
 `;
 
 /**
- * Returns an image of PostgreSQL 15 from this machine's package `postgresql-15`. Like the official image it
+ * Returns an image of PostgreSQL from this machine's package `postgresql`. Like the official image it
  * runs as user postgres, stores the database in a declared volume, and is stopped with SIGINT.
  */
 export async function postgresImage(): Promise<TestImage> {
@@ -36,7 +40,7 @@ export async function postgresImage(): Promise<TestImage> {
       ...objects,
       "/usr/bin/setpriv",
     ],
-    files: ["/usr/share/postgresql/15", "/usr/share/zoneinfo/Etc"],
+    files: [`/usr/share/postgresql/${VERSION}`, "/usr/share/zoneinfo/Etc"],
   });
   const users = (root: string, postgres: string) => ({
     content: `root:x:0:${root}\npostgres:x:${UID}:${postgres}\n`,

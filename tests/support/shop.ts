@@ -1,7 +1,7 @@
 import { debianLayer } from "./debian_layer.ts";
 import { busyboxImage, type TestImage } from "./images.ts";
 
-const PYTHON = "/usr/lib/python3.11";
+const PYTHON = Deno.realPathSync("/usr/bin/python3").replace("/bin/", "/lib/");
 const PACKAGES = "/usr/lib/python3/dist-packages";
 /** Large parts of Python's library that the application does not need. */
 const UNUSED_MODULES =

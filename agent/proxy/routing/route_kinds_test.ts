@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { SEED } from "../../../tests/support/seed.ts";
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
 import http from "node:http";
@@ -21,7 +22,7 @@ import { RawConnection, TestUpstream } from "../testing/support.ts";
 const ROUNDS = Number(Deno.env.get("ROUNDS") ?? 3);
 /** Number of short messages that precede them. They test the first bytes, whose timing is lost while bulk data keeps the CPU busy. */
 const SHORT_ROUNDS = 3 * ROUNDS;
-const SEED = Number(Deno.env.get("SEED") ?? Math.floor(Math.random() * 0x7fff_ffff));
+
 const MAX_BYTES = 2 << 20;
 const WORKLOAD_HOST = "127.0.0.1";
 const GREETING = "220 ready\r\n";

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { SEED } from "../../../tests/support/seed.ts";
 import { once } from "node:events";
 import http2 from "../../../runtime/deno/http2.ts";
 import { type Random, seededRandom } from "../../../gossip/random.ts";
@@ -83,7 +84,7 @@ function hostileAnswer(random: Random): string {
 }
 
 Deno.test("malformed responses neither crash a worker nor affect other clients", async (t) => {
-  const seed = Math.floor(Math.random() * 0x7fff_ffff);
+  const seed = SEED;
   const random = seededRandom(seed);
   await using stack = new AsyncDisposableStack();
   const hostile = stack.use(

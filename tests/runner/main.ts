@@ -1,0 +1,108 @@
+/**
+ * Runs one tier of tests, for tools/test.sh: `unit [REASON]`, `system` or `long [NAME…]`. REASON says why the story cannot run here.
+ *
+ * @module
+ */
+import { availableParallelism } from "node:os";
+import type { Job } from "./jobs.ts";
+import { systemGroups, unitGroups } from "./plans.ts";
+import { TestRun } from "./test_run.ts";
+import { LONG_TASKS, sourceFiles, STORY, type Tier, tierOf } from "./tiers.ts";
+
+const CORES = availableParallelism();
+/** Number of system tests at a time. They wait more than they compute, but their timeouts are real, and each may have several agents. */
+const SYSTEM_JOBS = Math.min(2 * CORES + 1, 8);
+
+const [tier, ...rest] = Deno.args;
+Deno.exit(await (tier === "long" ? runLong(rest) : runGate()) ? 0 : 1);
+
+/** Returns whether all tests have passed. Keeps their logs if not. */
+async function runGate(): Promise<boolean> {
+  const logDir = await Deno.makeTempDir({ prefix: "hypercore-tests-" }), interrupted = new AbortController();
+  for (const signal of ["SIGINT", "SIGTERM", "SIGHUP"] as const) {
+    Deno.addSignalListener(signal, () => {
+      interrupted.abort();
+      Deno.exit(130);
+    });
+  }
+  const run = new TestRun({ logDir, print: console.log, signal: interrupted.signal }),
+    bundle = `${logDir}/bundle`;
+  await (tier === "unit" ? runUnit(run, { bundle, obstacle: rest[0] }) : runSystem(run, bundle));
+  if (run.hasFailed) console.log(`The whole output is in ${logDir}.`);
+  else await Deno.remove(logDir, { recursive: true });
+  run.report();
+  return !run.hasFailed;
+}
+
+async function runUnit(
+  run: TestRun,
+  { bundle, obstacle }: { bundle: string; obstacle?: string },
+): Promise<void> {
+  const checks = [
+    { name: "types", command: ["deno", "check", "--doc", "--quiet", "."] },
+    { name: "formatting", command: ["deno", "fmt", "--check", "--quiet"] },
+    { name: "lint", command: ["deno", "lint", "--quiet"] },
+    {
+      name: "examples in doc comments",
+      command: ["deno", "test", "-A", "--no-check", "--quiet", "--doc", "--ignore=**/*_test.ts,.tools,build"],
+    },
+    ...obstacle ? [] : [bundling(bundle)],
+  ];
+  await run.stage("format, lint and types", { jobs: checks, concurrency: CORES });
+  if (run.hasFailed) return;
+  await run.stage("simulations and unit tests", {
+    jobs: jobsOf(unitGroups(filesOf("unit"))),
+    concurrency: CORES,
+  });
+  const title = "a database survives the death of one of three nodes";
+  if (obstacle) return run.skip(title, obstacle);
+  Deno.env.set("HYPERCORE_BUNDLE", bundle);
+  await run.stage(title, { jobs: [{ files: [STORY] }], concurrency: 1 });
+}
+
+async function runSystem(run: TestRun, bundle: string): Promise<void> {
+  const generated = { name: "generated code", command: ["tools/gen.sh", "--check"] };
+  await run.stage("bundle and generated code", { jobs: [bundling(bundle), generated], concurrency: CORES });
+  if (run.hasFailed) return;
+  Deno.env.set("HYPERCORE_BUNDLE", bundle);
+  const { serf = [], others = [] } = Object.groupBy(
+    filesOf("system"),
+    (file) => file.startsWith("tests/interop/") ? "serf" : "others",
+  );
+  await Promise.all([
+    run.stage("system tests", { jobs: jobsOf(systemGroups(others)), concurrency: SYSTEM_JOBS }),
+    // These do little but wait, for a partition alone two minutes.
+    run.stage("tests with Serf agents", { jobs: jobsOf(serf.map((file) => [file])), concurrency: 1 }),
+  ]);
+  await run.retryAlone();
+}
+
+/** Runs the named long tasks, or all, one after the other and with their own output. Returns whether all have passed. */
+async function runLong(names: readonly string[]): Promise<boolean> {
+  const unknown = names.find((name) => !LONG_TASKS.some((each) => each === name));
+  if (unknown !== undefined) {
+    console.error(`Unknown long test "${unknown}"; use ${LONG_TASKS.join(", ")}`);
+    return false;
+  }
+  const tasks = names.length > 0 ? names : LONG_TASKS, failed: string[] = [];
+  for (const name of tasks) {
+    const { success } = await new Deno.Command("deno", { args: ["task", name] }).spawn().status;
+    if (!success) failed.push(name);
+  }
+  for (const name of failed) console.log(`FAILED: ${name}`);
+  console.log(`${tasks.length - failed.length} passed, ${failed.length} failed, 0 skipped`);
+  return failed.length === 0;
+}
+
+/** Returns the job that builds the bundle from which real agents and commands run. */
+function bundling(dir: string): Job {
+  return { name: "bundle", command: ["env", "HYPERCORE_BUILD=bundle", "tools/build.sh", dir] };
+}
+
+function filesOf(tier: Tier): string[] {
+  return sourceFiles().filter((file) => tierOf(file) === tier);
+}
+
+function jobsOf(groups: readonly string[][]): Job[] {
+  return groups.map((files) => ({ files }));
+}

@@ -1,0 +1,95 @@
+import { Semaphore } from "../../runtime/lib/locks.ts";
+import { type Counts, type Job, nameOf, type Outcome, runJob } from "./jobs.ts";
+
+/** Least time between two lines of progress, milliseconds. */
+const PROGRESS_MS = 60_000;
+
+/** Where a run writes, and what interrupts it. */
+interface TestRunOptions {
+  logDir: string;
+  print(text: string): void;
+  signal: AbortSignal;
+}
+
+/** Runs the stages of a tier, and keeps their results for the report. */
+export class TestRun {
+  readonly #options: TestRunOptions;
+  readonly #counts: Counts = { passed: 0, failed: 0, skipped: 0 };
+  #failures: { job: Job; outcome: Outcome }[] = [];
+  readonly #flaky: string[] = [];
+
+  constructor(options: TestRunOptions) {
+    this.#options = options;
+  }
+
+  get hasFailed(): boolean {
+    return this.#counts.failed > 0;
+  }
+
+  /** Runs jobs in their order, `concurrency` at a time. */
+  async stage(
+    title: string,
+    { jobs, concurrency }: { jobs: readonly Job[]; concurrency: number },
+  ): Promise<void> {
+    const { print } = this.#options, slots = new Semaphore(concurrency), startedMs = performance.now();
+    let done = 0, printedMs = startedMs;
+    await Promise.all(jobs.map(async (job) => {
+      const outcome = await slots.run(() => runJob(job, this.#options));
+      for (const key of ["passed", "failed", "skipped"] as const) this.#counts[key] += outcome[key];
+      if (outcome.failed > 0) {
+        this.#failures.push({ job, outcome });
+        print(`${title}: a failure in ${nameOf(job)}`);
+      }
+      if (++done < jobs.length && performance.now() - printedMs < PROGRESS_MS) return;
+      printedMs = performance.now();
+      print(
+        `${title}: ${done} of ${jobs.length} jobs done after ${Math.round((printedMs - startedMs) / 1000)} s`,
+      );
+    }));
+  }
+
+  /** Counts a test that cannot run on this machine. */
+  skip(title: string, reason: string): void {
+    this.#counts.skipped++;
+    this.#options.print(`${title}: skipped, because ${reason}`);
+  }
+
+  /** Runs each file that has failed once more, alone. Those that then pass are reported as flaky. */
+  async retryAlone(): Promise<void> {
+    for (const first of this.#failures.splice(0)) {
+      const { job, outcome } = first;
+      if (!("files" in job)) {
+        this.#failures.push(first);
+        continue;
+      }
+      const isTraced = outcome.failedIn.length > 0 &&
+        outcome.failedIn.every((file) => job.files.includes(file));
+      const files = isTraced ? [...new Set(outcome.failedIn)] : job.files, passing: string[] = [];
+      let failed = 0;
+      for (const file of files) {
+        this.#options.print(`running ${file} again, alone`);
+        const again = await runJob({ files: [file] }, this.#options);
+        failed += again.failed;
+        if (again.failed > 0) this.#failures.push({ job: { files: [file] }, outcome: again });
+        else passing.push(file);
+      }
+      this.#counts.failed += failed - outcome.failed;
+      this.#counts.passed += Math.max(0, outcome.failed - failed);
+      if (failed === 0 || (isTraced && passing.length > 0)) {
+        this.#flaky.push(
+          `FLAKY: ${
+            passing.join(", ")
+          } passed only alone, which is a bug. The first failure:\n${outcome.errors}`,
+        );
+      }
+    }
+  }
+
+  /** Prints the flaky files, the failures, and the counts. */
+  report(): void {
+    const { print } = this.#options, { passed, failed, skipped } = this.#counts;
+    for (const text of this.#flaky) print(text);
+    for (const { job, outcome } of this.#failures) print(`FAILED: ${nameOf(job)}\n${outcome.errors}`);
+    print(`${passed} passed, ${failed} failed, ${skipped} skipped`);
+  }
+}
