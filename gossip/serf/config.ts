@@ -43,18 +43,6 @@ export interface SerfConfig {
    * subject.
    */
   eventSubject?: EventSubject;
-  /** Coalescing of member events. Absent: they are delivered individually. */
-  coalesceMembers?: CoalesceWindow;
-  /** Coalescing of user events. Absent: they are delivered individually. */
-  coalesceUserEvents?: CoalesceWindow;
-}
-
-/** Timing of event coalescing. */
-export interface CoalesceWindow {
-  /** Maximum delay of an event, milliseconds. */
-  periodMs: number;
-  /** Idle timeout in milliseconds: the collected events are delivered when no further event has arrived for this time. */
-  quiescentMs: number;
 }
 
 /** Default configuration, with the values of the Serf library. */

@@ -10,7 +10,6 @@ import { Memberlist } from "../memberlist/memberlist.ts";
 import type { Node } from "../memberlist/node.ts";
 import type { WrapOptions } from "../codec/packet.ts";
 import { asUser, Broadcasts } from "./broadcasts.ts";
-import { type CoalescerOptions, MemberCoalescer, UserEventCoalescer } from "./coalesce.ts";
 import { type EventCache, UserEvents } from "./user_events.ts";
 import { type SerfConfig, USER_EVENT_CEILING_BYTES } from "./config.ts";
 import { newSerfCounters, type SerfCounters } from "./counters.ts";
@@ -59,8 +58,6 @@ export class SerfCore {
   readonly #reconnector: Reconnector;
   readonly #broadcasts: Broadcasts;
   readonly #leaver: Leaver;
-  readonly #memberCoalescer: MemberCoalescer | undefined;
-  readonly #userCoalescer: UserEventCoalescer | undefined;
   #events: SerfEvent[] = [];
   #state: "alive" | "leaving" | "left" = "alive";
 
@@ -106,11 +103,6 @@ export class SerfCore {
       random,
       later: (delayMs, run) => this.memberlist.timers.set(this.memberlist.nowMs + delayMs, run),
       contact: (to, options, done) => this.#contact(to, options, done),
-    });
-    [this.#memberCoalescer, this.#userCoalescer] = coalescers(this.#config, {
-      timers: this.memberlist.timers,
-      nowMs: () => this.memberlist.nowMs,
-      emit: (event: SerfEvent) => void this.#events.push(event),
     });
     const { config, memberlist, members, counters } = this;
     this.#broadcasts = new Broadcasts({ config, memberlist, members, random });
@@ -223,18 +215,6 @@ export class SerfCore {
   }
 
   #emit(event: SerfEvent): void {
-    switch (event.kind) {
-      case "member-join":
-      case "member-leave":
-      case "member-failed":
-      case "member-update":
-      case "member-reap":
-        if (this.#memberCoalescer) return this.#memberCoalescer.take(event);
-        break;
-      case "user":
-        if (this.#userCoalescer && event.coalesce) return this.#userCoalescer.take(event);
-        break;
-    }
     this.#events.push(event);
   }
 
@@ -425,15 +405,4 @@ export class SerfCore {
     });
     if (node === this.memberlist.self && this.#config.nameConflictResolution) this.queries.voteOnName();
   }
-}
-
-/** Creates the coalescers that the configuration enables. */
-function coalescers(
-  { coalesceMembers, coalesceUserEvents }: SerfConfig,
-  { timers, nowMs, emit }: Omit<CoalescerOptions, "window">,
-): [MemberCoalescer | undefined, UserEventCoalescer | undefined] {
-  return [
-    coalesceMembers && new MemberCoalescer({ timers, nowMs, emit, window: coalesceMembers }),
-    coalesceUserEvents && new UserEventCoalescer({ timers, nowMs, emit, window: coalesceUserEvents }),
-  ];
 }

@@ -143,27 +143,6 @@ Deno.test("a partition heals after both sides have removed each other's members"
   assert.deepEqual([status(bench, "a", "b"), status(bench, "b", "a")], ["alive", "alive"]);
 });
 
-Deno.test("serf coalesces member and user events if configured", () => {
-  const window = { periodMs: 3_000, quiescentMs: 1_000 };
-  const bench = new Bench();
-  bench.add("a", 1000, { serf: { coalesceMembers: window, coalesceUserEvents: window } });
-  for (const [i, name] of ["b", "c"].entries()) {
-    bench.add(name, 1001 + i);
-    bench.join(name, "a");
-  }
-  const b = bench.cores.get("b")!;
-  for (const payload of ["1", "2", "3"]) {
-    b.userEvent(bench.nowMs, "deploy", utf8(payload), { coalesce: true });
-  }
-  bench.settle();
-  assert.deepEqual(bench.events.get("a"), []);
-  bench.advance(4_000);
-  const [members, user] = bench.events.get("a")!;
-  assert.ok(members.kind === "member-join" && user.kind === "user");
-  assert.deepEqual(members.members.map((member) => member.name).sort(), ["a", "b", "c"]);
-  assert.deepEqual([user.payload, bench.events.get("a")!.length], [utf8("3"), 2]);
-});
-
 Deno.test("clusters with different labels or keys do not merge", () => {
   const bench = new Bench();
   bench.add("a", 1000, { label: "blue" });
