@@ -1,6 +1,6 @@
 #!/usr/bin/env bash
 # make demo: builds hypercore and demonstrates a cluster of three nodes on this machine: a workload is spawned and served by
-# each node, its node fails, the workload is rescheduled, and the node returns. Then an application is deployed.
+# each node, and a guest book is deployed with a mirrored database. The node of both dies, both continue elsewhere, and the node returns.
 # tools/demo.sh stop (make demo-stop): removes everything except installed packages and ./hypercore.
 #
 # Each node is an agent with its own network namespace, containerd and /run/netns; a bridge connects the nodes. Variables:
@@ -35,14 +35,10 @@ live_pid() {
   echo "$pid"
 }
 
-end_process() {
-  local pid signal=${2:-TERM} deadline=$((SECONDS + STOP_SECONDS))
-  pid=$(live_pid "$1") || return 0
-  kill "-$signal" "$pid" 2>/dev/null || return 0
-  while live_pid "$1" >/dev/null; do
-    if [ "$SECONDS" -ge "$deadline" ]; then kill -KILL "$pid" 2>/dev/null || true; fi
-    sleep 0.1
-  done
+# Kills the agent of a node, if it runs.
+kill_agent() {
+  local pid
+  if pid=$(live_pid "$data/n$1/agent.pid"); then kill -KILL "$pid" 2>/dev/null || true; fi
 }
 
 # wait_for WHAT COMMAND…: waits until a command succeeds; fails after a timeout.
@@ -155,6 +151,9 @@ sees() { [ "$(hc "$1" members --json --status alive | grep -c '"name"')" = "$2" 
 is_gone() { local listed; listed=$(hc "$1" list --json) && ! grep -q "\"name\": \"$name\"" <<<"$listed"; }
 page() { curl --noproxy '*' -fsS --max-time 5 -H "Host: $workload.localhost" "http://$net.$1:$port/"; }
 is_page() { page "$1" | grep -q "Hello from a container"; }
+node_of() { hc 1 list | awk -v name="$1" '$2 == name { print substr($4, 2); exit }'; }
+guestbook() { curl --noproxy '*' -fsS --max-time 20 "${@:2}" "http://$net.$1:8081/"; }
+show_entry() { guestbook "$1" | grep -oF "$entry"; }
 
 # Creates an image of Debian's static busybox that serves one page, as the tar of an OCI layout.
 make_image() {
@@ -203,7 +202,7 @@ start() {
   "$root/tools/setup.sh" demo guestbook
   check_network
   is_built || "$root/tools/build.sh"
-  local node victim image
+  local node victim image entry
   work=$(mktemp -d) # not local, because the trap runs after this function
   trap 'rm -rf "$work"' EXIT
   mkdir -p -m 711 "$data"
@@ -239,15 +238,27 @@ start() {
   say "its page, through every node"
   show_pages
 
-  victim=$(hc 1 list --json | sed -n 's/.*"node": "n\([0-9]\)".*/\1/p' | head -n 1)
+  say "a guest book from its Compose file: a web server, and PostgreSQL with its data on two nodes"
+  HYPERCORE="$data/hc 1" run "$root/examples/deploy.sh" guestbook --copies 2
+  wait_for "the guest book can lose any node" hc 1 check guestbook
+  victim=$(node_of guestbook/db.1)
+  [ "$(node_of "$name")" = "$victim" ] || run hc 1 move "$name" --to "n$victim"
+  hc 1 list
+  entry="Written at $(date +%T), while the database ran on n$victim"
+  guestbook 1 --data-urlencode "text=$entry" >/dev/null
+  show_entry 1
+
   say "node n$victim dies: cable out, agent killed"
   ip -n "$(netns "$victim")" link set lan0 down
-  end_process "$data/n$victim/agent.pid" KILL
+  kill_agent "$victim"
   local other=1 began=$SECONDS
   [ "$victim" != 1 ] || other=2
   wait_for "another node takes over" sh -c "! '$data/hc' $other list --json | tr -d ' \n' | grep -q '\"node\":\"n$victim\"'"
-  wait_for "it runs" sh -c "'$data/hc' $other list --json | grep -q '\"status\": \"running\"'"
-  echo "after $((SECONDS - began)) s it runs elsewhere, under the same id and URL:"
+  wait_for "the database runs with its other copy" show_entry "$other"
+  echo "after $((SECONDS - began)) s the database runs on another node, and the entry is still there:"
+  show_entry "$other"
+  wait_for "the page through node n$other" is_page "$other"
+  echo "the first workload has failed over too: it runs elsewhere, under the same id and URL:"
   hc "$other" list
   hc "$other" members
 
@@ -260,10 +271,7 @@ start() {
   hc "$victim" list
   show_pages
 
-  say "an application from its Compose file: a web server and PostgreSQL"
-  HYPERCORE="$data/hc 1" run "$root/examples/deploy.sh" guestbook
-  hc 2 list
-  echo "a guest book for your browser: http://$net.1:8081/"
+  echo "the guest book for your browser: http://$net.1:8081/"
 
   cat <<END
 
@@ -282,22 +290,12 @@ END
 
 stop() {
   has_demo || { echo "no demo is there"; return 0; }
-  local node dir ns each
+  local node dir ns
+  # All data is deleted below, so nothing needs an orderly end, which could wait for a dead node.
+  for node in $NODES; do kill_agent "$node"; done
   for node in $NODES; do
-    live_pid "$data/n$node/mounts.pid" >/dev/null || continue
-    if [ -x "$hypercore" ] && live_pid "$data/n$node/agent.pid" >/dev/null; then
-      for each in $(hc "$node" apps --json 2>/dev/null | sed -n 's/^    "name": "\(.*\)",$/\1/p'); do
-        hc "$node" remove "$each" --volumes >/dev/null 2>&1 && echo "removed $each"
-      done
-      for each in $(hc "$node" list --quiet 2>/dev/null); do hc "$node" stop "$each" --grace 0 >/dev/null 2>&1 && echo "stopped $each"; done
-    fi
-  done
-  for node in $NODES; do end_process "$data/n$node/agent.pid"; done
-  for node in $NODES; do
-    end_process "$data/n$node/containerd/containerd.pid"
-    end_lost "hc$id-n$node"
-    ip -n "$(netns "$node")" link delete hc-tunnel 2>/dev/null || true # ends wireguard-go
-    end_process "$data/n$node/mounts.pid"
+    ip -n "$(netns "$node")" link delete hc-tunnel 2>/dev/null || true # lets wireguard-go remove its socket
+    end_node "$node"
   done
   cut -d' ' -f5 /proc/self/mountinfo | sort -r | while IFS= read -r dir; do
     printf -v dir %b "${dir//\\/\\0}" # the kernel writes a space as \040
@@ -309,28 +307,26 @@ stop() {
   ip link delete "hc$id" 2>/dev/null || true # usually removed with the bridge's namespace
   rm -rf --one-file-system -- "${own[@]}"
   rmdir -- "$data" 2>/dev/null || echo "left $data, which has other files" >&2
-  for node in $NODES; do
-    for dir in /sys/fs/cgroup/*/"hc$id-n$node" /sys/fs/cgroup/"hc$id-n$node"; do
-      if [ -d "$dir" ]; then rmdir "$dir" 2>/dev/null || echo "left $dir, which is not empty" >&2; fi
-    done
-  done
   echo "the demo is gone: agents, containers, networks and its files in $data. Installed packages and ./hypercore stay."
 }
 
-# Kills what a crashed node left: shims, and the processes in its containers' cgroups.
-end_lost() {
-  local namespace=$1 file pid deadline=$((SECONDS + STOP_SECONDS))
-  for pid in $(ls /proc | grep -E '^[0-9]+$'); do
-    { tr '\0' ' ' <"/proc/$pid/cmdline"; } 2>/dev/null | grep -qF -- "-namespace $namespace " && kill -KILL "$pid" 2>/dev/null
-  done
+# Prints the cgroups of a node's containers and daemons, the innermost first.
+cgroups_of() { find /sys/fs/cgroup -depth -type d -path "*/hc$id-n$1*" 2>/dev/null || true; }
+
+# Kills the processes in a node's network and cgroups, and removes the cgroups. The end of the storage daemons fails all requests to
+# mirrored volumes, for which containers and unmounts would wait.
+end_node() {
+  local node=$1 dir pids deadline=$((SECONDS + STOP_SECONDS))
   while :; do
-    local left=0
-    for file in /sys/fs/cgroup/*/"$namespace"/*/cgroup.procs /sys/fs/cgroup/"$namespace"/*/cgroup.procs; do
-      [ -e "$file" ] || continue
-      while IFS= read -r pid; do left=1; kill -KILL "$pid" 2>/dev/null || true; done <"$file"
-      rmdir "$(dirname "$file")" 2>/dev/null || true
-    done
-    if [ "$left" = 0 ] || [ "$SECONDS" -ge "$deadline" ]; then return 0; fi
+    pids=$(ip netns pids "$(netns "$node")" 2>/dev/null) || true
+    for dir in $(cgroups_of "$node"); do
+      if [ -e "$dir/freezer.state" ]; then echo THAWED >"$dir/freezer.state" || true; fi
+      pids+=" $(cat "$dir/cgroup.procs" || true)"
+      rmdir "$dir" || true
+    done 2>/dev/null
+    [ -n "$pids" ] || return 0
+    [ "$SECONDS" -lt "$deadline" ] || die "cannot end the processes of node n$node ($(echo $pids)); try again, or reboot"
+    kill -KILL $pids 2>/dev/null || true
     sleep 0.1
   done
 }

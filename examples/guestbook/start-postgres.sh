@@ -12,5 +12,6 @@ if [ ! -s "$data/PG_VERSION" ]; then
   (as_service initdb -D "$data" --no-locale --encoding=UTF8 --auth=scram-sha-256 --username=postgres --pwfile=/tmp/password)
   rm /tmp/password
   echo "host all all all scram-sha-256" >>"$data/pg_hba.conf"
+  sync "$data/pg_hba.conf" # otherwise a failover in the next seconds would lose the line
 fi
 as_service postgres -D "$data" -c "listen_addresses=*" -c unix_socket_directories=/tmp

@@ -61,6 +61,7 @@ class Demo implements AsyncDisposable {
       files: await out("sh", "-c", `ls -d ${files} 2>/dev/null`),
       processes: this.#processes().join("\n"),
       mounts: await out("sh", "-c", `grep -F ${this.dir} /proc/self/mountinfo`),
+      loops: await out("sh", "-c", `losetup --list | grep -F ${this.dir}`),
       links: await out("ip", "-br", "link"),
       tables: await out("nft", "list", "tables"),
       forwarding: await out("cat", "/proc/sys/net/ipv4/ip_forward"),
@@ -115,8 +116,9 @@ Deno.test("make demo, the command line on it, and demo-stop", async (t) => {
       assert.equal(code, 0, out + err);
       assert.equal(out.match(/^Hello from a container that Hypercore runs/gm)?.length, 6, out);
       assert.match(out, /it runs elsewhere, under the same id and URL/);
+      assert.match(out, /the entry is still there:\nWritten at /);
       const page = await demo.command("curl", ["-s", "--data-urlencode", "text=I was here", "-L", GUESTBOOK]);
-      assert.match(page.out, /<li>I was here.*1 entries/s);
+      assert.match(page.out, /<li>I was here.*2 entries/s);
       // A self-extracting build is unpacked into the demo's directory.
       const executable = await Deno.open(join(ROOT, "hypercore"));
       const head = new Uint8Array(2);
@@ -167,6 +169,10 @@ Deno.test("make demo, the command line on it, and demo-stop", async (t) => {
     assert.equal((await demo.hc(2, "stop", "demo")).code, 1);
   });
   await t.step("make demo-stop leaves nothing behind and is idempotent", async () => {
+    // Without their cables, the nodes have no majority, and the database's writes wait.
+    for (const node of [1, 2]) {
+      await demo.command("ip", ["-n", `hc${demo.id}-${node}`, "link", "set", "lan0", "down"]);
+    }
     for (let round = 0; round < 2; round++) {
       const { code, out, err } = await demo.make("demo-stop");
       assert.equal(code, 0, out + err);
