@@ -14,8 +14,32 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        name: [clusters, cycles, docker, faults, fuzz, machine, microvms, mirror-faults, mirrors, newest-deno, power-cuts, quorums,
-          rabbitmq, recovery, renewal, seeds, sid, "sim:long", soak, stalls, trees, tutorials, updates, upgrades]
+        name: [
+          clusters,
+          cycles,
+          docker,
+          faults,
+          fuzz,
+          machine,
+          microvms,
+          mirror-faults,
+          mirrors,
+          newest-deno,
+          power-cuts,
+          quorums,
+          rabbitmq,
+          recovery,
+          renewal,
+          seeds,
+          sid,
+          "sim:long",
+          soak,
+          stalls,
+          trees,
+          tutorials,
+          updates,
+          upgrades,
+        ]
     runs-on: ubuntu-24.04
     timeout-minutes: 300
     steps:

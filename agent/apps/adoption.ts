@@ -51,7 +51,11 @@ export class Adoption {
    */
   async serviceOf(
     idOrName: string,
-    { imageRef, client, ...options }: OnBehalf & { imageRef: string; client?: Principal; signal?: AbortSignal },
+    { imageRef, client, ...options }: OnBehalf & {
+      imageRef: string;
+      client?: Principal;
+      signal?: AbortSignal;
+    },
   ): Promise<{ application: string; service: string }> {
     parseImage(imageRef);
     const { id, sourceRequest } = this.#options.view.find(idOrName).workload;

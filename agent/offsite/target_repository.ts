@@ -163,7 +163,9 @@ export class TargetRepository implements AsyncDisposable {
 
   /** Copies snapshots from a repository of {@linkcode createSource}. */
   async copyFrom(path: string, snapshots: readonly string[]): Promise<void> {
-    for (const ids of batches(snapshots)) await this.#run(["copy", ...ids], { env: this.#source(path), source: path });
+    for (const ids of batches(snapshots)) {
+      await this.#run(["copy", ...ids], { env: this.#source(path), source: path });
+    }
   }
 
   /** Returns the size of a snapshot's files, bytes. */
@@ -291,7 +293,10 @@ export class TargetRepository implements AsyncDisposable {
   }
 
   /** Confines restores, and all commands for a folder, in which others may have left symbolic links. */
-  async #confined(command: Command, { writable, source }: Pick<Run, "writable" | "source">): Promise<Command> {
+  async #confined(
+    command: Command,
+    { writable, source }: Pick<Run, "writable" | "source">,
+  ): Promise<Command> {
     const { url } = this.target, isFolder = parseTargetAddress(url).kind === "folder";
     if (writable === undefined && !isFolder) return command;
     const ofTarget: string[] = [], places = { cache: this.#cacheDir, cwd: this.workDir };
@@ -299,7 +304,10 @@ export class TargetRepository implements AsyncDisposable {
       if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // it may not exist
     }
     if (writable === undefined) {
-      return await confinedRestic(command, { ...places, writable: [...ofTarget, this.workDir, ...source ? [source] : []] });
+      return await confinedRestic(command, {
+        ...places,
+        writable: [...ofTarget, this.workDir, ...source ? [source] : []],
+      });
     }
     const sshFiles = [SSH_LOG, "known_hosts"].map((name) => `${this.workDir}/${name}`);
     for (const path of sshFiles) await Deno.writeTextFile(path, "", { append: true, mode: 0o600 });

@@ -8,10 +8,18 @@ import { Uploader, type UploaderOptions } from "./uploader.ts";
 Deno.test("a link in a target's folder leads restic to no other folder", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
-  const target = { url: `${dir}/target`, credentials: {}, sshKey: "", hostKey: "", recoveryKey: newRecoveryKey() };
+  const target = {
+    url: `${dir}/target`,
+    credentials: {},
+    sshKey: "",
+    hostKey: "",
+    recoveryKey: newRecoveryKey(),
+  };
   for (const path of [target.url, `${dir}/outside`]) await Deno.mkdir(path);
   await Deno.symlink(`${dir}/outside`, `${target.url}/keys`);
-  const repository = stack.use(await TargetRepository.open(target, { dir, signal: new AbortController().signal }));
+  const repository = stack.use(
+    await TargetRepository.open(target, { dir, signal: new AbortController().signal }),
+  );
   await assert.rejects(repository.create(), /keys/);
   assert.deepEqual([...Deno.readDirSync(`${dir}/outside`)], []);
 });

@@ -43,6 +43,8 @@ const GREET_WHEN_READY = ["--chardev", "file,id=ready,path=ready", "--monitor", 
 /** An option of the daemon and its value; an object is passed as JSON. */
 export type DaemonOption = readonly [name: string, value: string | object];
 
+type DaemonContext = Pick<CopyContext, "dir" | "calls" | "inNetwork" | "cgroup" | "log">;
+
 /** How a daemon runs. */
 interface StartOptions {
   stopsOnError?: boolean;
@@ -61,10 +63,10 @@ interface StartOptions {
  */
 export class Daemon {
   readonly dir: string;
-  readonly #context: CopyContext;
+  readonly #context: DaemonContext;
   readonly #pidFile: string;
 
-  constructor(context: CopyContext, readonly name: string) {
+  constructor(context: DaemonContext, readonly name: string) {
     this.#context = context;
     this.dir = `${context.dir}/${name}`;
     this.#pidFile = `${this.dir}/pid-${Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim()}`;

@@ -45,7 +45,7 @@ export class FileSystem {
   /** Whether the next mount begins with a check, even if the kernel could not record its error. */
   #needsCheck = false;
 
-  constructor({ dir, trees, log }: CopyContext, device: string) {
+  constructor({ dir, trees, log }: Pick<CopyContext, "dir" | "trees" | "log">, device: string) {
     this.#log = log;
     this.#trees = trees;
     this.#device = device;

@@ -79,7 +79,7 @@ Deno.test("an export runs without privileges, and answers only its holder", asyn
     assert.match(status, /^(Cap\w+:\t0+\n){5}NoNewPrivs:\t1$/m);
     const { uid, gid, mode } = await Deno.stat(b.image);
     assert.deepEqual([uid, gid, mode! & 0o777], [0, 0, 0o600]);
-    assert.ok(await a.copy.holder.unmount(DEADLINE_MS));
+    assert.ok(await a.copy.holder.unmount());
   });
 
   for (const address of ["fd00:0:0:1::1", "fd00:0:0:2::1"]) {

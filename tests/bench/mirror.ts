@@ -1,3 +1,4 @@
+import { ForeignTrees } from "../../runtime/files/foreign_trees.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { run } from "../../runtime/mirror/context.ts";
 import { Daemon } from "../../runtime/mirror/daemon.ts";
@@ -79,12 +80,13 @@ async function mountControl(
   { dir, hasFuse }: { dir: string; hasFuse: boolean },
 ): Promise<Place> {
   const calls = stack.use(new SystemCalls()), image = new Image(`${dir}/image`, calls);
-  const device = hasFuse ? `${dir}/device` : image.path, fileSystem = new FileSystem(dir, device);
+  const device = hasFuse ? `${dir}/device` : image.path;
+  const fileSystem = new FileSystem({ dir, trees: stack.use(new ForeignTrees()), log: silentLog }, device);
   await Deno.chmod(dir, 0o711);
   await image.create({ sizeBytes: SIZE_BYTES });
   stack.defer(() => fileSystem.remove());
   if (hasFuse) {
-    const daemon = new Daemon({ dir, calls, log: silentLog, stepMs: Infinity }, "front");
+    const daemon = new Daemon({ dir, calls, log: silentLog, inNetwork: (create) => create() }, "front");
     stack.defer(() => daemon.remove());
     await Deno.writeFile(device, new Uint8Array());
     await daemon.start([
@@ -92,8 +94,8 @@ async function mountControl(
       ["export", { type: "fuse", id: "device", "node-name": "disk", mountpoint: device, writable: true }],
     ], {});
   }
-  await fileSystem.mount(FULL_SPEED.signal);
-  return { dir: fileSystem.files, cached: [device, image.path] };
+  await fileSystem.mount(SIZE_BYTES, FULL_SPEED.signal);
+  return { dir: await fileSystem.files(FULL_SPEED.signal), cached: [device, image.path] };
 }
 
 function transactions(script: string, clients: number): Measure {

@@ -40,8 +40,8 @@ async function runUnit(
 ): Promise<void> {
   const checks = [
     { name: "types", command: ["deno", "check", "--doc", "--quiet", "."] },
-    { name: "formatting", command: ["deno", "fmt", "--check", "--quiet"] },
-    { name: "lint", command: ["deno", "lint", "--quiet"] },
+    { name: "formatting", command: ["deno", "fmt", "--check"] },
+    { name: "lint", command: ["deno", "lint"] },
     {
       name: "examples in doc comments",
       command: ["deno", "test", "-A", "--no-check", "--quiet", "--doc", "--ignore=**/*_test.ts,.tools,build"],

@@ -108,7 +108,9 @@ export function startsReplicas(
 
 /** Reports whether a release has a template that the `earlier` ones lack. Even if its service is disabled, a later `scale` would start it. */
 export function changesTemplate({ service }: ServiceRelease, earlier: readonly ServiceRelease[]): boolean {
-  return !earlier.some((each) => each.service!.name === service!.name && isSameTemplate(each.service!, service!));
+  return !earlier.some((each) =>
+    each.service!.name === service!.name && isSameTemplate(each.service!, service!)
+  );
 }
 
 /** Returns the number of replicas that a service should have; for a global one, on each node. */
