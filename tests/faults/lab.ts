@@ -182,7 +182,9 @@ export class Lab implements AsyncDisposable {
       const { agentFds: _, containerdFds: __, snapshots, ...rest } = await residueOf(agent, ids);
       // The disks of replaced copies are kept for a day, by design.
       const others = [snapshots].flat().filter((name) => !String(name).startsWith("hypercore-kept-"));
-      return [agent.name, JSON.stringify({ ...rest, snapshots: others })];
+      // A node that was reinstalled has another subnet, so addresses are compared within it.
+      const rules = [rest.rules].flat().map((rule) => String(rule).replace(/^(\d+\.){3}/, "."));
+      return [agent.name, JSON.stringify({ ...rest, rules, snapshots: others })];
     }));
     return Object.fromEntries(all);
   }
