@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { globSync } from "node:fs";
 
 const ROOT = new URL("../", import.meta.url).pathname;
 const UNITS: Record<string, number> = {
@@ -47,15 +48,11 @@ async function valueOf(name: string, file: string): Promise<unknown> {
 /** Returns the names of all registered metrics, from the source files. */
 function metricNames(): Set<string> {
   const names = new Set<string>();
-  const features = [...Deno.readDirSync(`${ROOT}agent`)].filter(({ isDirectory }) => isDirectory);
-  for (const folder of [...features.map(({ name }) => `agent/${name}`), "gossip"]) {
-    for (const { name } of Deno.readDirSync(`${ROOT}${folder}`)) {
-      if (!name.endsWith("metrics.ts") && name !== "mod.ts") continue;
-      const text = Deno.readTextFileSync(`${ROOT}${folder}/${name}`);
-      for (const [, found] of text.matchAll(/"((?:hypercore|ibrl)_\w+)"/g)) names.add(found);
-      if (folder !== "gossip") continue;
-      for (const [, found] of text.matchAll(/"(\w+_total)"/g)) names.add(`hypercore_gossip_${found}`);
-    }
+  for (const file of globSync(["agent/**/{*metrics,mod}.ts", "gossip/{*metrics,mod}.ts"], { cwd: ROOT })) {
+    const text = Deno.readTextFileSync(`${ROOT}${file}`);
+    for (const [, found] of text.matchAll(/"((?:hypercore|ibrl)_\w+)"/g)) names.add(found);
+    if (!file.startsWith("gossip/")) continue;
+    for (const [, found] of text.matchAll(/"(\w+_total)"/g)) names.add(`hypercore_gossip_${found}`);
   }
   return names;
 }

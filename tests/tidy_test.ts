@@ -27,9 +27,9 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/deno",
     "gossip/net/unauthenticated_connections.ts",
   ],
-  "agent/dashboard": ["proto"],
-  "agent/peer/handshake": ["runtime/deno/tls_connect.ts"],
-  "agent/records/core": ["gossip/random.ts"],
+  "agent/api/dashboard": ["proto"],
+  "agent/cluster/peer/handshake": ["runtime/deno/tls_connect.ts"],
+  "agent/cluster/records/core": ["gossip/random.ts"],
   "gossip": [],
   "runtime": ["proto"],
   "runtime/lib": [],
@@ -40,38 +40,38 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const AGENT_ORDER: readonly string[] = [
   "agent.ts",
   "node",
-  "dashboard",
+  "api/dashboard",
   "api",
-  "monitoring",
-  "alerts",
-  "loss",
-  "admin",
-  "offsite",
-  "apps",
-  "forwarding",
-  "certificates",
-  "moves",
-  "mirrors",
-  "placement",
-  "schedules",
-  "proof",
-  "tunnel",
-  "beacon",
-  "policy",
-  "backups",
-  "images",
-  "discovery",
-  "cluster",
+  "operations/monitoring",
+  "operations/alerts",
+  "operations/loss",
+  "operations/admin",
+  "operations/offsite",
+  "scheduling/apps",
+  "scheduling/forwarding",
+  "network/certificates",
+  "scheduling/moves",
+  "storage/mirrors",
+  "scheduling/placement",
+  "scheduling/cron",
+  "trust/proof",
+  "network/tunnel",
+  "trust/beacon",
+  "trust/policy",
+  "storage/backups",
+  "storage/images",
+  "network/discovery",
+  "cluster/state",
   "workloads",
-  "ports",
-  "volumes",
+  "network/ports",
+  "storage/volumes",
   "spec",
-  "secrets",
-  "members",
-  "subnets",
-  "peer",
+  "cluster/secrets",
+  "cluster/members",
+  "cluster/subnets",
+  "cluster/peer",
   "proxy",
-  "records",
+  "cluster/records",
   "config.ts",
   "rpc",
 ];
@@ -120,8 +120,8 @@ Deno.test("imports inside agent/ follow the order of its folders", () => {
     )
   );
   assert.deepEqual(wrong, []);
-  assert.equal(isUpward("agent/proxy/mod.ts", "agent/cluster/serf_member.ts"), true);
-  assert.equal(isUpward("agent/cluster/serf_member.ts", "agent/proxy/mod.ts"), false);
+  assert.equal(isUpward("agent/proxy/mod.ts", "agent/cluster/state/serf_member.ts"), true);
+  assert.equal(isUpward("agent/cluster/state/serf_member.ts", "agent/proxy/mod.ts"), false);
   assert.throws(() => isUpward("agent/misc/a.ts", "runtime/lib/locks.ts"), /misc/);
 });
 
@@ -188,7 +188,7 @@ Deno.test("the cores of gossip have no side effects", () => {
 });
 
 Deno.test("the policy engine has no side effects", () => {
-  const cores = code.filter(({ path }) => /^agent\/policy\/(?!store|gate|mod)/.test(path));
+  const cores = code.filter(({ path }) => /^agent\/trust\/policy\/(?!store|gate|mod)/.test(path));
   assert.deepEqual(
     cores.filter(({ text }) => IMPURE.test(withoutComments(text))).map(({ path }) => path),
     [],
@@ -196,7 +196,9 @@ Deno.test("the policy engine has no side effects", () => {
 });
 
 Deno.test("the cores of the agent are synchronous and have no side effects", () => {
-  const cores = code.filter(({ path }) => /^agent\/(apps|cluster|loss|records|volumes)\/core\//.test(path));
+  const cores = code.filter(({ path }) =>
+    /^agent\/\w+\/(apps|state|loss|records|volumes)\/core\//.test(path)
+  );
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>
     IMPURE.test(withoutComments(text)) || /\bawait\b/.test(withoutComments(text))
@@ -249,7 +251,7 @@ function isUpward(path: string, target: string): boolean {
   const [from, to] = [path, target].map((each) => {
     const [folder, name] = each.split("/");
     if (folder !== "agent") return undefined;
-    const at = AGENT_ORDER.indexOf(name);
+    const at = AGENT_ORDER.findIndex((place) => `${each}/`.startsWith(`agent/${place}/`));
     assert.notEqual(at, -1, `agent/${name} has no place in AGENT_ORDER`);
     return at;
   });

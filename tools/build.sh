@@ -67,13 +67,13 @@ bundle() {
       bundle_code agent/proxy/workers/worker.ts >"$dir/proxy_worker.js" &&
       bundle_script >"$dir/agent.script" &&
       bundle_script --external ../../../agent/agent.ts >"$dir/commands.script" &&
-      deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/dashboard/mod.tsx &&
-      deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/dashboard/emulator.ts
+      deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.js" agent/api/dashboard/mod.tsx &&
+      deno bundle --frozen --quiet --platform browser --minify -o "$dir/dashboard.emulator.js" agent/api/dashboard/emulator.ts
   } >"$work/log" 2>&1 || {
     cat "$work/log" >&2
     die "cannot bundle"
   }
-  cp agent/dashboard/dashboard.{html,css,svg} "$dir"
+  cp agent/api/dashboard/dashboard.{html,css,svg} "$dir"
 }
 
 # Prints the program as runtime/deno/compiled_program.ts runs it.

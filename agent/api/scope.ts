@@ -2,9 +2,9 @@ import type { NodesStateResponse, VmSpawnRequest } from "../../proto/gen/cluster
 import { parseReference, type Reference } from "../../runtime/image/reference.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { ownerByName } from "../../runtime/volumes/names.ts";
-import type { ClusterView } from "../cluster/cluster_view.ts";
-import { ownerOfImage } from "../images/built_images.ts";
-import { repositoryPattern } from "../policy/pattern.ts";
+import type { ClusterView } from "../cluster/state/cluster_view.ts";
+import { ownerOfImage } from "../storage/images/built_images.ts";
+import { repositoryPattern } from "../trust/policy/pattern.ts";
 import type { Grants, Principal } from "../rpc/principal.ts";
 import { denied, type Scope } from "../rpc/scope.ts";
 import { coversDomain, parseDomain, publishedDomains, withoutWww } from "../spec/domain.ts";

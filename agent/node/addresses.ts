@@ -4,7 +4,7 @@ import { AddressEvents } from "../../runtime/network/address_events.ts";
 import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { isLoopbackName } from "../api/guard.ts";
-import { type MachineNetwork, OwnAddress } from "../cluster/own_address.ts";
+import { type MachineNetwork, OwnAddress } from "../cluster/state/own_address.ts";
 import type { AgentConfig } from "../config.ts";
 
 /** Interval for reading the kernel's change events, milliseconds. */

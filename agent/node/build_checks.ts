@@ -5,7 +5,7 @@ import { silentLog } from "../../runtime/lib/log.ts";
 import { PAGE_PATHS, Pages } from "../api/http/dashboard.ts";
 import { listenApi } from "../api/listener.ts";
 import { ApiSession } from "../api/tls/api_session.ts";
-import { pem } from "../peer/certificate.ts";
+import { pem } from "../cluster/peer/certificate.ts";
 import { openProxy } from "../proxy/mod.ts";
 
 const HOST = "127.0.0.1";
@@ -20,7 +20,7 @@ const HOUR_MS = 3_600_000;
 export const BUILD_CHECKS: Readonly<Record<string, () => unknown>> = {
   "C library": () => returnFreeMemory()[Symbol.dispose](),
   "UDP": () => Deno.listenDatagram({ transport: "udp", hostname: HOST, port: 0 }).close(),
-  "lazily loaded code": async () => new (await import("../policy/parse.ts")).PolicyParser(),
+  "lazily loaded code": async () => new (await import("../trust/policy/parse.ts")).PolicyParser(),
   "dashboard files": () => Promise.all(PAGE_PATHS.map((path) => new Pages().get(path))),
   "proxy workers": askProxy,
   "TLS": askApi,
@@ -39,7 +39,7 @@ async function askProxy(): Promise<void> {
 
 /** Calls an API port that has a new certificate, with the client of the commands. */
 async function askApi(): Promise<void> {
-  const { makeCertificate, makeKey } = await import("../peer/make_certificate.ts");
+  const { makeCertificate, makeKey } = await import("../cluster/peer/make_certificate.ts");
   const key = makeKey();
   const [notBefore, notAfter] = [-HOUR_MS, HOUR_MS].map((ms) => new Date(Date.now() + ms));
   const certificate = pem("CERTIFICATE", makeCertificate({ key, names: [HOST], notBefore, notAfter }));

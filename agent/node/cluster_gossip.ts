@@ -1,9 +1,9 @@
 import type { Log } from "../../runtime/lib/log.ts";
-import { GOSSIP } from "../cluster/core/tags.ts";
-import type { DurableState } from "../cluster/durable.ts";
-import type { Cluster } from "../cluster/mod.ts";
-import type { Forwarding } from "../forwarding/mod.ts";
-import type { PeerNetwork } from "../peer/network.ts";
+import { GOSSIP } from "../cluster/state/core/tags.ts";
+import type { DurableState } from "../cluster/state/durable.ts";
+import type { Cluster } from "../cluster/state/mod.ts";
+import type { Forwarding } from "../scheduling/forwarding/mod.ts";
+import type { PeerNetwork } from "../cluster/peer/network.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 
 /** Receivers of gossip messages, in addition to the cluster. */

@@ -4,7 +4,7 @@ import { ImageBench } from "../../runtime/image/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { buildImage, ociLayoutTar, type TestImage } from "../../tests/support/images.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
-import { ImageGarbage, type ImageGarbageOptions } from "../images/image_garbage.ts";
+import { ImageGarbage, type ImageGarbageOptions } from "../storage/images/image_garbage.ts";
 import { requiredImages } from "./in_use.ts";
 
 Deno.test("a nearly full node keeps only images of workloads, schedules, rollbacks and archives", async () => {

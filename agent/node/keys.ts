@@ -3,16 +3,21 @@ import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/ne
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { isLoopbackName } from "../api/guard.ts";
-import type { NodeIdentity } from "../beacon/identity.ts";
-import { PinnedPeers } from "../beacon/identity_pins.ts";
-import { HandshakeIdentity } from "../beacon/pinned_identities.ts";
+import type { NodeIdentity } from "../trust/beacon/identity.ts";
+import { PinnedPeers } from "../trust/beacon/identity_pins.ts";
+import { HandshakeIdentity } from "../trust/beacon/pinned_identities.ts";
 import type { AgentConfig } from "../config.ts";
-import { ClusterSecrets, newSecret } from "../members/cluster_secrets.ts";
-import { EnrolError, type Enrolment, NoSubnetError, requestEnrolment } from "../members/enrol_client.ts";
-import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../members/gossip_keys.ts";
-import { parseJoinToken } from "../members/join_token.ts";
-import type { NodeKeys } from "../members/mod.ts";
-import { prefixOf } from "../subnets/core/cidr.ts";
+import { ClusterSecrets, newSecret } from "../cluster/members/cluster_secrets.ts";
+import {
+  EnrolError,
+  type Enrolment,
+  NoSubnetError,
+  requestEnrolment,
+} from "../cluster/members/enrol_client.ts";
+import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../cluster/members/gossip_keys.ts";
+import { parseJoinToken } from "../cluster/members/join_token.ts";
+import type { NodeKeys } from "../cluster/members/mod.ts";
+import { prefixOf } from "../cluster/subnets/core/cidr.ts";
 
 /** Default gossip port of members. */
 const DEFAULT_PORT = 7_946;

@@ -16,10 +16,10 @@ import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { fakeMachine, TEST_CONFIG } from "../../tests/cluster/nodes.ts";
-import { memoryIdentity, verifyBeacon } from "../beacon/testing.ts";
+import { memoryIdentity, verifyBeacon } from "../trust/beacon/testing.ts";
 import type { AgentConfig } from "../config.ts";
-import type { Images } from "../images/images.ts";
-import { OwnSubnet } from "../subnets/own_subnet.ts";
+import type { Images } from "../storage/images/images.ts";
+import { OwnSubnet } from "../cluster/subnets/own_subnet.ts";
 import { FakeProxy } from "../workloads/testing.ts";
 import { startNode } from "./mod.ts";
 

@@ -22,7 +22,7 @@ export interface AuditEntry {
   object?: string;
   /** `ok`, `started`, `named`, an error code, `rate_limited`, or the HTTP status of a failed request. */
   result: string;
-  /** Signature header of a signed command from another node; see `agent/beacon/signed_command.ts`. */
+  /** Signature header of a signed command from another node; see `agent/trust/beacon/signed_command.ts`. */
   signed?: string;
   /** Number of identical calls that the entry aggregates, if more than one. */
   count?: number;

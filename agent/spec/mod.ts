@@ -8,8 +8,8 @@ import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/c
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { isSecretName, SECRET_NAME_RULE, secretNameOf } from "../secrets/secret_records.ts";
-import type { FileSource, SecretSources } from "../secrets/workload_secrets.ts";
+import { isSecretName, SECRET_NAME_RULE, secretNameOf } from "../cluster/secrets/secret_records.ts";
+import type { FileSource, SecretSources } from "../cluster/secrets/workload_secrets.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
 import { type ContainerOptions, parseContainerOptions, parseEnv } from "./container_options.ts";
 import { parseDomain } from "./domain.ts";

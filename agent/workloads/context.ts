@@ -6,14 +6,14 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
-import type { PublishedPorts } from "../ports/mod.ts";
+import type { PublishedPorts } from "../network/ports/mod.ts";
 import type { Proxy } from "../proxy/mod.ts";
-import type { OpenedSecrets, WorkloadSecrets } from "../secrets/workload_secrets.ts";
+import type { OpenedSecrets, WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
 import type { ParseContext, ReplicaSpec } from "../spec/mod.ts";
 import { isVm } from "../spec/vm.ts";
-import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import type { ServiceGroup } from "../volumes/service_groups.ts";
+import type { NodeVolumes } from "../storage/volumes/node_volumes.ts";
+import type { ServiceGroup } from "../spec/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
 import { HealthChecks } from "./health/mod.ts";
@@ -96,13 +96,13 @@ export interface WorkloadManagerOptions {
   /** Receives events for the metrics. */
   observe: (observation: Observation) => void;
   /**
-   * Called after changes of this node's workloads. `LocalNode.changed` (`agent/placement/local_node.ts`) then publishes them, and the
+   * Called after changes of this node's workloads. `LocalNode.changed` (`agent/scheduling/placement/local_node.ts`) then publishes them, and the
    * other nodes derive their routes from that.
    */
   onChange: () => void;
   /**
    * Returns the routes to the workloads of all nodes. `own` contains the routes to this node's workloads, and
-   * `agent/cluster/cluster_routes.ts` adds the others.
+   * `agent/cluster/state/cluster_routes.ts` adds the others.
    */
   routes: (own: RouteSet) => RouteSet;
 }

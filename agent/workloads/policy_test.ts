@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
-import { PolicyGate } from "../policy/gate.ts";
-import { placedWorkload } from "../policy/candidates.ts";
-import { PolicyParser } from "../policy/parse.ts";
-import { candidate } from "../policy/testing.ts";
-import type { LoadedPolicy } from "../policy/store.ts";
-import type { PolicyFile } from "../policy/convert.ts";
+import { PolicyGate } from "../trust/policy/gate.ts";
+import { placedWorkload } from "../trust/policy/candidates.ts";
+import { PolicyParser } from "../trust/policy/parse.ts";
+import { candidate } from "../trust/policy/testing.ts";
+import type { LoadedPolicy } from "../trust/policy/store.ts";
+import type { PolicyFile } from "../trust/policy/convert.ts";
 import type { WorkloadManager } from "./manager.ts";
 import { newSigner } from "../../tests/support/signatures.ts";
 import { request, settle, startManager } from "./testing.ts";

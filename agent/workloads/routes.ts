@@ -1,6 +1,6 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { PortTable, PublishedPorts, Publisher } from "../ports/mod.ts";
+import type { PortTable, PublishedPorts, Publisher } from "../network/ports/mod.ts";
 import {
   type ApplyOptions,
   HTTPS_PORT,

@@ -11,7 +11,7 @@ import {
 } from "../../runtime/engine.ts";
 import { AbortScope } from "../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import type { OpenedSecrets } from "../secrets/workload_secrets.ts";
+import type { OpenedSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { memoryLimit } from "../spec/memory_limit.ts";
 import { parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { overlap, tcpPort } from "../spec/ports.ts";

@@ -15,8 +15,8 @@ import type {
   WorkloadActivity,
   WorkloadRequests,
 } from "../proxy/mod.ts";
-import { PublishedPorts } from "../ports/mod.ts";
-import { FakePortForwarding } from "../ports/testing.ts";
+import { PublishedPorts } from "../network/ports/mod.ts";
+import { FakePortForwarding } from "../network/ports/testing.ts";
 import type { WorkloadManagerOptions } from "./context.ts";
 import { WorkloadManager } from "./manager.ts";
 

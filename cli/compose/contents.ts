@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { create } from "@bufbuild/protobuf";
-import { MAX_CONTENTS } from "../../agent/apps/core/limits.ts";
+import { MAX_CONTENTS } from "../../agent/scheduling/apps/core/limits.ts";
 import { type ContentFile, ContentFileSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type Content, ContentSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { MAX_CONTENT_BYTES, MAX_CONTENTS_BYTES } from "./limits.ts";

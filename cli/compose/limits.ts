@@ -1,4 +1,4 @@
-import { MAX_VALUE_BYTES } from "../../agent/records/core/limits.ts";
+import { MAX_VALUE_BYTES } from "../../agent/cluster/records/core/limits.ts";
 
 /** Maximum size of a Compose file or variable file, bytes. */
 export const MAX_FILE_BYTES = 262_144;

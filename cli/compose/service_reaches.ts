@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { requestedSecrets } from "../../agent/secrets/requested_secrets.ts";
+import { requestedSecrets } from "../../agent/cluster/secrets/requested_secrets.ts";
 import { weakerContainment } from "../../agent/spec/weaker_containment.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ReadService } from "./dependencies.ts";

@@ -1,5 +1,5 @@
 import { requestedVolumes } from "../../agent/spec/mounts.ts";
-import { groupsOf } from "../../agent/volumes/service_groups.ts";
+import { groupsOf } from "../../agent/spec/service_groups.ts";
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseCopies, parseVolumeSize } from "../parse/mounts.ts";

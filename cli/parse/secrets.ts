@@ -1,4 +1,4 @@
-import { isSecretName, SECRET_NAME_RULE, secretKey } from "../../agent/secrets/secret_records.ts";
+import { isSecretName, SECRET_NAME_RULE, secretKey } from "../../agent/cluster/secrets/secret_records.ts";
 import { checkFileTarget } from "../../agent/spec/mounts.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";

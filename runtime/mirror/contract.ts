@@ -1,5 +1,5 @@
 /**
- * The data path of mirrored volumes on one node. It decides nothing: agent/mirrors says who holds a volume and which copies are in
+ * The data path of mirrored volumes on one node. It decides nothing: agent/storage/mirrors says who holds a volume and which copies are in
  * sync, and carries the calls of a {@linkcode Peer} to the other node's {@linkcode BlockCopy}. All methods throw RuntimeError.
  *
  * @module

@@ -1,7 +1,7 @@
 /**
  * The volumes on this node's disk ({@linkcode VolumeStore}), and their mounts in containers (`container_mounts.ts`).
  * Programs in a sandbox copy and archive their files (`rsync.ts`, `file_tools.ts`).
- * Which node's copy of a volume counts is decided in agent/volumes.
+ * Which node's copy of a volume counts is decided in agent/storage/volumes.
  */
 
 import { allDone } from "../lib/async.ts";

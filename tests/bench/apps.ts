@@ -1,10 +1,10 @@
 import { create } from "@bufbuild/protobuf";
-import { LiveAppsView } from "../../agent/apps/app_controller.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
-import { AppsCore } from "../../agent/apps/core/apps_core.ts";
-import { SWEEP_MS } from "../../agent/apps/core/limits.ts";
+import { LiveAppsView } from "../../agent/scheduling/apps/app_controller.ts";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { AppsCore } from "../../agent/scheduling/apps/core/apps_core.ts";
+import { SWEEP_MS } from "../../agent/scheduling/apps/core/limits.ts";
 import { clientOf, startNodes, type TestNode } from "../cluster/nodes.ts";
-import { memoryStore } from "../../agent/records/testing.ts";
+import { memoryStore } from "../../agent/cluster/records/testing.ts";
 import {
   ApplicationSchema,
   AppRevisionSchema,

@@ -3,7 +3,7 @@ import type { LiveAgent } from "../e2e/live_agent.ts";
 import { detectionMs, type DetectionOptions, isFalseAlarm } from "../sim/failure_detection.ts";
 import { measureAgent, measureGossip } from "../sim/cluster_scale.ts";
 import { measurePlacement } from "../sim/placement_scale.ts";
-import { OFFER_WAIT_MS } from "../../agent/placement/round.ts";
+import { OFFER_WAIT_MS } from "../../agent/scheduling/placement/round.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { BENCH_IMAGE, machineFacts, measureInside, startBenchAgent } from "./support/agent.ts";

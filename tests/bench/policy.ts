@@ -1,6 +1,6 @@
-import { evaluate } from "../../agent/policy/evaluate.ts";
-import type { Candidate, PlacementRequest } from "../../agent/policy/candidates.ts";
-import { PolicyParser } from "../../agent/policy/parse.ts";
+import { evaluate } from "../../agent/trust/policy/evaluate.ts";
+import type { Candidate, PlacementRequest } from "../../agent/trust/policy/candidates.ts";
+import { PolicyParser } from "../../agent/trust/policy/parse.ts";
 import { median, quantile } from "./support/stats.ts";
 
 const NODES = 1_000;

@@ -1,6 +1,6 @@
 import { setTimeout } from "node:timers/promises";
-import { LEASE_MS } from "../../agent/volumes/leases.ts";
-import { volumeScene } from "../../agent/volumes/testing.ts";
+import { LEASE_MS } from "../../agent/storage/volumes/leases.ts";
+import { volumeScene } from "../../agent/storage/volumes/testing.ts";
 import { ClusterWorld } from "../sim/cluster_world.ts";
 import { until } from "../support/until.ts";
 

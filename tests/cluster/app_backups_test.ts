@@ -4,8 +4,8 @@ import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_
 import { slotVolumeName } from "../../runtime/volumes/names.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { slotId } from "../../agent/apps/core/situation.ts";
-import { BackupRecords } from "../../agent/backups/backup_records.ts";
+import { slotId } from "../../agent/scheduling/apps/core/situation.ts";
+import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { decodeLabels, type WorkloadRecord } from "../../agent/workloads/labels.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
-import { FakePortForwarding } from "../../agent/ports/testing.ts";
+import { FakePortForwarding } from "../../agent/network/ports/testing.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import {
   type Application,

@@ -3,7 +3,7 @@ import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts"
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 const SPAWN = "cluster.services.api.ClusterService/Spawn";

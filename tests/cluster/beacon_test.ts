@@ -5,12 +5,17 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { NodeIdentity, SigningContext } from "../../agent/beacon/identity.ts";
-import { headerDigest, rootHash, signedBytes, stateRoot } from "../../agent/cluster/core/state_digest.ts";
-import { GOSSIP } from "../../agent/cluster/core/tags.ts";
-import { verifyBeacon } from "../../agent/beacon/testing.ts";
-import { DEEDS } from "../../agent/beacon/reputation.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import type { NodeIdentity, SigningContext } from "../../agent/trust/beacon/identity.ts";
+import {
+  headerDigest,
+  rootHash,
+  signedBytes,
+  stateRoot,
+} from "../../agent/cluster/state/core/state_digest.ts";
+import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
+import { verifyBeacon } from "../../agent/trust/beacon/testing.ts";
+import { DEEDS } from "../../agent/trust/beacon/reputation.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 import { until } from "../support/until.ts";
 

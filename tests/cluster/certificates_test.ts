@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { until } from "../support/until.ts";
-import { CertificateRecords } from "../../agent/certificates/certificate_records.ts";
-import { pem } from "../../agent/peer/certificate.ts";
-import { makeCertificate, makeKey } from "../../agent/peer/make_certificate.ts";
+import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
+import { pem } from "../../agent/cluster/peer/certificate.ts";
+import { makeCertificate, makeKey } from "../../agent/cluster/peer/make_certificate.ts";
 import { recordingLog } from "../../agent/proxy/testing/support.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 import { startNodes } from "./nodes.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { cpSync, existsSync, rmSync } from "node:fs";
-import { CLONE_FILE } from "../../agent/members/clone_mark.ts";
+import { CLONE_FILE } from "../../agent/cluster/members/clone_mark.ts";
 import { CopyService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { PeerService } from "../../proto/gen/hypercore/v1/peer_pb.ts";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";

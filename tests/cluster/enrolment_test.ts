@@ -4,28 +4,28 @@ import tls from "node:tls";
 import { create, toBinary } from "@bufbuild/protobuf";
 import { createAsyncIterable } from "@connectrpc/connect/protocol";
 import { Registry } from "prom-client";
-import type { Revoked } from "../../agent/admin/revocation.ts";
+import type { Revoked } from "../../agent/operations/admin/revocation.ts";
 import { AUDIT_FILE } from "../../agent/api/audit/audit_log.ts";
-import { PINS_FILE } from "../../agent/beacon/pinned_identities.ts";
-import { recordAuthor, verifyRecord } from "../../agent/beacon/signatures.ts";
-import { COMMAND_HEADER, isSignedCommand, signCommand } from "../../agent/beacon/signed_command.ts";
-import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
-import { ClusterSecrets } from "../../agent/members/cluster_secrets.ts";
-import { EnrolError, requestEnrolment } from "../../agent/members/enrol_client.ts";
-import { MAX_REQUEST_BYTES } from "../../agent/members/enrol_protocol.ts";
-import { KEYRING_FILE } from "../../agent/members/gossip_keys.ts";
+import { PINS_FILE } from "../../agent/trust/beacon/pinned_identities.ts";
+import { recordAuthor, verifyRecord } from "../../agent/trust/beacon/signatures.ts";
+import { COMMAND_HEADER, isSignedCommand, signCommand } from "../../agent/trust/beacon/signed_command.ts";
+import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { ClusterSecrets } from "../../agent/cluster/members/cluster_secrets.ts";
+import { EnrolError, requestEnrolment } from "../../agent/cluster/members/enrol_client.ts";
+import { MAX_REQUEST_BYTES } from "../../agent/cluster/members/enrol_protocol.ts";
+import { KEYRING_FILE } from "../../agent/cluster/members/gossip_keys.ts";
 import {
   joinTokenText,
   newJoinToken as createJoinToken,
   parseJoinToken,
-} from "../../agent/members/join_token.ts";
+} from "../../agent/cluster/members/join_token.ts";
 import { openKeys } from "../../agent/node/keys.ts";
-import { PROTOCOL } from "../../agent/peer/handshake/dial.ts";
-import type { SignedRecord } from "../../agent/records/core/record.ts";
-import { openRecords } from "../../agent/records/mod.ts";
-import type { RecordStore } from "../../agent/records/records.ts";
-import { memoryStore } from "../../agent/records/testing.ts";
-import { toWire } from "../../agent/records/wire.ts";
+import { PROTOCOL } from "../../agent/cluster/peer/handshake/dial.ts";
+import type { SignedRecord } from "../../agent/cluster/records/core/record.ts";
+import { openRecords } from "../../agent/cluster/records/mod.ts";
+import type { RecordStore } from "../../agent/cluster/records/records.ts";
+import { memoryStore } from "../../agent/cluster/records/testing.ts";
+import { toWire } from "../../agent/cluster/records/wire.ts";
 import { createSerf } from "../../gossip/mod.ts";
 import type { Resolver } from "../../gossip/net/resolve.ts";
 import { JointService } from "../../proto/gen/hypercore/v1/joint_pb.ts";

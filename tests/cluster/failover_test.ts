@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { clientOf, isolate, startNodes, type TestNode, type TestNodeOptions } from "./nodes.ts";
 
 const KEY = new Uint8Array(32).fill(1);

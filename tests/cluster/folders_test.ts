@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { fromJson, type JsonObject } from "@bufbuild/protobuf";
-import { NodeVolumes } from "../../agent/volumes/node_volumes.ts";
+import { NodeVolumes } from "../../agent/storage/volumes/node_volumes.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";

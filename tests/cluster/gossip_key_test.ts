@@ -1,12 +1,12 @@
 import assert from "node:assert/strict";
 import { create, toBinary } from "@bufbuild/protobuf";
-import { IdentitySigner } from "../../agent/beacon/signatures.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
-import { OwnState } from "../../agent/cluster/core/own_state.ts";
-import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
-import { local, workload } from "../../agent/cluster/core/testing.ts";
-import { NAME_DISPUTE_MS, USER_EVENT_LIMIT } from "../../agent/cluster/serf_member.ts";
+import { IdentitySigner } from "../../agent/trust/beacon/signatures.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { encodeFragments } from "../../agent/cluster/state/core/original_states.ts";
+import { OwnState } from "../../agent/cluster/state/core/own_state.ts";
+import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/state/core/tags.ts";
+import { local, workload } from "../../agent/cluster/state/core/testing.ts";
+import { NAME_DISPUTE_MS, USER_EVENT_LIMIT } from "../../agent/cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage } from "../../agent/rpc/cluster_messages.ts";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
 import {

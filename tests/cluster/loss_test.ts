@@ -5,7 +5,7 @@ import { OffsiteService } from "../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { OffsiteRecords } from "../../agent/offsite/offsite_records.ts";
+import { OffsiteRecords } from "../../agent/operations/offsite/offsite_records.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
 import { clientOf, isolate, newJoinToken, startNodes, type TestNode } from "./nodes.ts";
 

@@ -5,12 +5,12 @@ import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { dataFiles, startTarget, type TestTarget } from "../support/offsite_targets.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
-import { FIRST_BACKUP_MS } from "../../agent/backups/limits.ts";
-import { AppStore } from "../../agent/apps/app_store.ts";
-import { CertificateRecords } from "../../agent/certificates/certificate_records.ts";
-import { TargetRepository } from "../../agent/offsite/target_repository.ts";
-import { pem } from "../../agent/peer/certificate.ts";
-import { makeCertificate, makeKey } from "../../agent/peer/make_certificate.ts";
+import { FIRST_BACKUP_MS } from "../../agent/storage/backups/limits.ts";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { CertificateRecords } from "../../agent/network/certificates/certificate_records.ts";
+import { TargetRepository } from "../../agent/operations/offsite/target_repository.ts";
+import { pem } from "../../agent/cluster/peer/certificate.ts";
+import { makeCertificate, makeKey } from "../../agent/cluster/peer/make_certificate.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
 
 /** Kind of the target; see `startTarget`. */

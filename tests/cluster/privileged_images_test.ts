@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { create, fromJson, type JsonObject } from "@bufbuild/protobuf";
-import { AppStore } from "../../agent/apps/app_store.ts";
-import { ImageRecords } from "../../agent/images/image_records.ts";
-import { CronTimes } from "../../agent/schedules/cron_times.ts";
-import { ScheduleRecords } from "../../agent/schedules/schedule_records.ts";
-import { runRequest, TAKEOVER_MS } from "../../agent/schedules/scheduler.ts";
+import { AppStore } from "../../agent/scheduling/apps/app_store.ts";
+import { ImageRecords } from "../../agent/storage/images/image_records.ts";
+import { CronTimes } from "../../agent/scheduling/cron/cron_times.ts";
+import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
+import { runRequest, TAKEOVER_MS } from "../../agent/scheduling/cron/scheduler.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ApplicationSchema, AppService, type RolloutEvent } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";

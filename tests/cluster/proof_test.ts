@@ -7,8 +7,8 @@ import {
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../agent/rpc/cluster_messages.ts";
-import { registryHash } from "../../agent/proof/query.ts";
-import { PROOFS_DIR } from "../../agent/proof/log.ts";
+import { registryHash } from "../../agent/trust/proof/query.ts";
+import { PROOFS_DIR } from "../../agent/trust/proof/log.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 import { until } from "../support/until.ts";
 

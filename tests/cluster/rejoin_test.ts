@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { KEYRING_FILE } from "../../agent/members/gossip_keys.ts";
+import type { RotatableIdentity } from "../../agent/trust/beacon/identity_file.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { KEYRING_FILE } from "../../agent/cluster/members/gossip_keys.ts";
 import { openKeys } from "../../agent/node/keys.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../support/until.ts";

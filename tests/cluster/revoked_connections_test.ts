@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { ClusterSecrets } from "../../agent/members/cluster_secrets.ts";
+import { ClusterSecrets } from "../../agent/cluster/members/cluster_secrets.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RawConnection } from "../../agent/proxy/testing/support.ts";
 import { until } from "../support/until.ts";

@@ -9,21 +9,21 @@ import { encodePushPull } from "../../gossip/codec/push_pull.ts";
 import { encodeQuery, encodeUserEvent } from "../../gossip/codec/serf_messages.ts";
 import { createSerf } from "../../gossip/mod.ts";
 import { ClusterEvent, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
+import { encodeFragments } from "../../agent/cluster/state/core/original_states.ts";
 import { encodeClusterMessage } from "../../agent/rpc/cluster_messages.ts";
-import { exportedBinding, peerCertificate } from "../../agent/peer/handshake/transcript.ts";
-import { dialPeer, PROTOCOL } from "../../agent/peer/handshake/dial.ts";
-import { proveAsClient } from "../../agent/peer/handshake/exchange.ts";
-import { ClientProof } from "../../agent/peer/handshake/membership_proof.ts";
+import { exportedBinding, peerCertificate } from "../../agent/cluster/peer/handshake/transcript.ts";
+import { dialPeer, PROTOCOL } from "../../agent/cluster/peer/handshake/dial.ts";
+import { proveAsClient } from "../../agent/cluster/peer/handshake/exchange.ts";
+import { ClientProof } from "../../agent/cluster/peer/handshake/membership_proof.ts";
 import {
   bodyLength,
   HandshakeError,
   HEADER_BYTES,
   NONCE_BYTES,
-} from "../../agent/peer/handshake/messages.ts";
-import { PeerKeys } from "../../agent/peer/handshake/peer_keys.ts";
-import { openTls } from "../../agent/peer/testing.ts";
-import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/beacon/testing.ts";
+} from "../../agent/cluster/peer/handshake/messages.ts";
+import { PeerKeys } from "../../agent/cluster/peer/handshake/peer_keys.ts";
+import { openTls } from "../../agent/cluster/peer/testing.ts";
+import { memoryHandshakeIdentity, memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { startNodes, type TestNode } from "./nodes.ts";
 import { until } from "../support/until.ts";
 

@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { addressText } from "../../agent/config.ts";
 import { openKeys } from "../../agent/node/keys.ts";
-import { OwnSubnet } from "../../agent/subnets/own_subnet.ts";
+import { OwnSubnet } from "../../agent/cluster/subnets/own_subnet.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../support/until.ts";
 import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./nodes.ts";

@@ -11,9 +11,9 @@ import { SecretService } from "../../proto/gen/hypercore/v1/secret_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { ImageRecords } from "../../agent/images/image_records.ts";
-import { savedRecords } from "../../agent/offsite/saved_records.ts";
-import { ScheduleRecords } from "../../agent/schedules/schedule_records.ts";
+import { ImageRecords } from "../../agent/storage/images/image_records.ts";
+import { savedRecords } from "../../agent/operations/offsite/saved_records.ts";
+import { ScheduleRecords } from "../../agent/scheduling/cron/schedule_records.ts";
 import { isolate, startNodes, type TestNode } from "./nodes.ts";
 
 const LOCAL = "the-token-of-this-test";

@@ -6,20 +6,20 @@ import {
   WorkloadStateSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type StateUpdate, StateUpdateSchema } from "../../proto/gen/hypercore/v1/peer_pb.ts";
-import type { RotatableIdentity } from "../../agent/beacon/identity_file.ts";
-import { IdentitySigner } from "../../agent/beacon/signatures.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { encodeFragments } from "../../agent/cluster/core/original_states.ts";
-import { OwnState } from "../../agent/cluster/core/own_state.ts";
+import type { RotatableIdentity } from "../../agent/trust/beacon/identity_file.ts";
+import { IdentitySigner } from "../../agent/trust/beacon/signatures.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { encodeFragments } from "../../agent/cluster/state/core/original_states.ts";
+import { OwnState } from "../../agent/cluster/state/core/own_state.ts";
 import {
   headerDigest,
   rootHash,
   signedBytes,
   stateRoot,
   workloadDigest,
-} from "../../agent/cluster/core/state_digest.ts";
-import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/core/tags.ts";
-import { local, workload } from "../../agent/cluster/core/testing.ts";
+} from "../../agent/cluster/state/core/state_digest.ts";
+import { GOSSIP, PROTOCOL_VERSION, TAG } from "../../agent/cluster/state/core/tags.ts";
+import { local, workload } from "../../agent/cluster/state/core/testing.ts";
 import { joinAs, startNodes, type TestNode } from "./nodes.ts";
 import { until } from "../support/until.ts";
 

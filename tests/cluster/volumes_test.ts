@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { ClusterAdminService, type MoveEvent } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { until } from "../support/until.ts";
 import { callContext, startNodes, type TestNode } from "./nodes.ts";

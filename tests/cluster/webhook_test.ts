@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Receiver } from "../../agent/alerts/testing.ts";
+import { Receiver } from "../../agent/operations/alerts/testing.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
 import { AlertService } from "../../proto/gen/hypercore/v1/alert_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";

@@ -1,4 +1,8 @@
-import { HISTORY_MINUTES, LocalMetrics, MetricsHistory } from "../../agent/monitoring/local_metrics.ts";
+import {
+  HISTORY_MINUTES,
+  LocalMetrics,
+  MetricsHistory,
+} from "../../agent/operations/monitoring/local_metrics.ts";
 import type { TestNode } from "../cluster/nodes.ts";
 import { FakeProxy } from "../../agent/workloads/testing.ts";
 

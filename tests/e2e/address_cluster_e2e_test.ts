@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { API_CERT_FILE } from "../../agent/api/tls/key_pin.ts";
-import { subnetInUse } from "../../agent/subnets/own_subnet.ts";
+import { subnetInUse } from "../../agent/cluster/subnets/own_subnet.ts";
 import { parseSubnet } from "../../runtime/network/subnet.ts";
 import { busyboxImage } from "../support/images.ts";
 import type { LiveAgent } from "./live_agent.ts";

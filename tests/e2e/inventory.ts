@@ -1,4 +1,4 @@
-import { subnetInUse } from "../../agent/subnets/own_subnet.ts";
+import { subnetInUse } from "../../agent/cluster/subnets/own_subnet.ts";
 import { DEFAULT_SUBNET } from "../../cli/commands/agent/options.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import type { LiveAgent } from "./live_agent.ts";

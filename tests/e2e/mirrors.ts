@@ -1,8 +1,8 @@
 /** What operators do with mirrored volumes, on three real agents: `deno task mirrors`. */
 import assert from "node:assert/strict";
 import { existsSync, readdirSync } from "node:fs";
-import { amend } from "../../agent/mirrors/core/steps.ts";
-import { copiesOf } from "../../agent/volumes/core/mirroring.ts";
+import { amend } from "../../agent/storage/mirrors/core/steps.ts";
+import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { TRAILER_BYTES } from "../../runtime/mirror/contract.ts";
 import { QemuBlockStore } from "../../runtime/mirror/mod.ts";

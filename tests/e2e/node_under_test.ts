@@ -1,5 +1,5 @@
 import { startNode } from "../../agent/node/mod.ts";
-import { OwnSubnet } from "../../agent/subnets/own_subnet.ts";
+import { OwnSubnet } from "../../agent/cluster/subnets/own_subnet.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { imageStore, openRuntime } from "../../runtime/mod.ts";
 import { fakeMachine, TEST_CONFIG } from "../cluster/nodes.ts";

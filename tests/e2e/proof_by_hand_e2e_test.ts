@@ -1,9 +1,9 @@
 import assert from "node:assert/strict";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { compact } from "../../agent/proof/log.ts";
-import { entryLine, peekLine, signBody } from "../../agent/proof/entry.ts";
-import { exportText } from "../../agent/proof/export.ts";
-import { followingBody, testLog } from "../../agent/proof/testing.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { compact } from "../../agent/trust/proof/log.ts";
+import { entryLine, peekLine, signBody } from "../../agent/trust/proof/entry.ts";
+import { exportText } from "../../agent/trust/proof/export.ts";
+import { followingBody, testLog } from "../../agent/trust/proof/testing.ts";
 
 const GUIDE = new URL("../../docs/trust.md", import.meta.url).pathname;
 

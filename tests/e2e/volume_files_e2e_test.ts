@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { backUpConsistently } from "../../agent/backups/consistent_backup.ts";
-import { RepositoryStore } from "../../agent/backups/repository_store.ts";
-import { Restic } from "../../agent/backups/restic.ts";
+import { backUpConsistently } from "../../agent/storage/backups/consistent_backup.ts";
+import { RepositoryStore } from "../../agent/storage/backups/repository_store.ts";
+import { Restic } from "../../agent/storage/backups/restic.ts";
 import { MIN_SPARSE_BYTES, packFiles, unpackFiles } from "../../runtime/volumes/file_tools.ts";
 import { FileReceiver, type OpenPass, type PassStream, sendFiles } from "../../runtime/volumes/rsync.ts";
 import { VolumeStore } from "../../runtime/volumes/mod.ts";

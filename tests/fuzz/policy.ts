@@ -1,10 +1,10 @@
 import balanced from "../../examples/policies/balanced.json" with { type: "json" };
 import trusted from "../../examples/policies/high-trust.json" with { type: "json" };
-import { evaluate } from "../../agent/policy/evaluate.ts";
-import { PolicyParser } from "../../agent/policy/parse.ts";
-import { PolicyError } from "../../agent/policy/policy.ts";
-import { candidate, placed, placement } from "../../agent/policy/testing.ts";
-import { tighten } from "../../agent/policy/tighten.ts";
+import { evaluate } from "../../agent/trust/policy/evaluate.ts";
+import { PolicyParser } from "../../agent/trust/policy/parse.ts";
+import { PolicyError } from "../../agent/trust/policy/policy.ts";
+import { candidate, placed, placement } from "../../agent/trust/policy/testing.ts";
+import { tighten } from "../../agent/trust/policy/tighten.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 
 /** Result of the fuzzer: numbers of accepted and rejected texts. */

@@ -49,8 +49,8 @@ const ONLY_LONG =
 const WITH_REAL_PARTS = [
   // They need root, or programs such as curl and restic.
   "agent/api/(http/(mod|server|streaming)|open_calls)",
-  "agent/backups/consistent_backup",
-  "agent/offsite/uploader",
+  "agent/storage/backups/consistent_backup",
+  "agent/operations/offsite/uploader",
   "cli/(client/tls|commands/completion)",
   "runtime/(oci/(layer_files|mod)|vm/vm)",
   // They start proxies with their workers.
@@ -62,9 +62,9 @@ const WITH_REAL_PARTS = [
   "agent/proxy/routing/(forwarded|host_names|route_kinds|services)",
   "agent/proxy/(tls/\\w+|upstream/(exchange|hostile_workload))",
   // They wait for the real clock, or for many syncs of the disk.
-  "agent/backups/(backup_run|in_place_restores)",
-  "agent/(certificates/certificate_orders|node/mod|proof/log)",
-  "agent/volumes/(groups|leases|one_history)",
+  "agent/storage/backups/(backup_run|in_place_restores)",
+  "agent/(network/certificates/certificate_orders|node/mod|trust/proof/log)",
+  "agent/storage/volumes/(groups|leases|one_history)",
 ].map((pattern) => new RegExp(`^${pattern}_test\\.ts$`));
 
 /** Returns the tier of a file, by its path from the repository's root; undefined if no command runs it. */

@@ -1,15 +1,15 @@
 import { create } from "@bufbuild/protobuf";
-import { type AppEffect, AppsCore, type AppsView } from "../../agent/apps/core/apps_core.ts";
-import { releasesOf } from "../../agent/apps/core/releases.ts";
-import type { AppStep } from "../../agent/apps/core/situation.ts";
-import { Rendezvous } from "../../agent/cluster/core/rendezvous.ts";
-import { numberOf, revisionKey } from "../../agent/cluster/core/revision_key.ts";
+import { type AppEffect, AppsCore, type AppsView } from "../../agent/scheduling/apps/core/apps_core.ts";
+import { releasesOf } from "../../agent/scheduling/apps/core/releases.ts";
+import type { AppStep } from "../../agent/scheduling/apps/core/situation.ts";
+import { Rendezvous } from "../../agent/cluster/state/core/rendezvous.ts";
+import { numberOf, revisionKey } from "../../agent/cluster/state/core/revision_key.ts";
 import {
   chooseByFolders,
   type FolderUse,
   folderUser,
   isSameUser,
-} from "../../agent/placement/folder_choice.ts";
+} from "../../agent/scheduling/placement/folder_choice.ts";
 import { commonFolder, pinnedFolders, writtenFolders } from "../../agent/spec/folders.ts";
 import { requestedVolumes } from "../../agent/spec/mounts.ts";
 import { canShareData } from "../../agent/workloads/admission.ts";

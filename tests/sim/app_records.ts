@@ -15,7 +15,7 @@ const CALL_MS = 5_000;
 /** Fraction of records that gossip does not deliver. */
 const LOSS = 0.2;
 
-/** A node's records, with the rules of `agent/records/`: the highest counter wins, then the highest writer. They survive restarts. */
+/** A node's records, with the rules of `agent/cluster/records/`: the highest counter wins, then the highest writer. They survive restarts. */
 export class SimRecords {
   readonly records = new Map<string, SimRecord>();
   /** Called after each change with the record's key. */

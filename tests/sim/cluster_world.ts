@@ -1,8 +1,12 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import { clusterEventSubject } from "../../agent/cluster/core/announcer.ts";
-import type { Derive } from "../../agent/cluster/core/contract.ts";
-import { MACHINE_PROBE_MS, MACHINE_RETRY_MS, MAX_EVENT_BYTES } from "../../agent/cluster/core/limits.ts";
-import { SharedRequests } from "../../agent/cluster/core/testing.ts";
+import { clusterEventSubject } from "../../agent/cluster/state/core/announcer.ts";
+import type { Derive } from "../../agent/cluster/state/core/contract.ts";
+import {
+  MACHINE_PROBE_MS,
+  MACHINE_RETRY_MS,
+  MAX_EVENT_BYTES,
+} from "../../agent/cluster/state/core/limits.ts";
+import { SharedRequests } from "../../agent/cluster/state/core/testing.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import type { Random } from "../../gossip/random.ts";
 import { MemberStatus } from "../../gossip/serf/member.ts";

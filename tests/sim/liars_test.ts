@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { Reputation, type SharedObservation, type Testimony } from "../../agent/beacon/reputation.ts";
+import { Reputation, type SharedObservation, type Testimony } from "../../agent/trust/beacon/reputation.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 
 /** Number of simulated nodes; the first `liars` of them are dishonest. */

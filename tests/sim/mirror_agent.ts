@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { nextChange } from "../../agent/mirrors/core/copy_plan.ts";
-import { hasDiverged, isOutdated, MAX_LINEAGE_MOUNTS } from "../../agent/mirrors/core/lineage.ts";
+import { nextChange } from "../../agent/storage/mirrors/core/copy_plan.ts";
+import { hasDiverged, isOutdated, MAX_LINEAGE_MOUNTS } from "../../agent/storage/mirrors/core/lineage.ts";
 import {
   type Effect,
   join,
@@ -11,7 +11,7 @@ import {
   type Procedure,
   type Result,
   unmount,
-} from "../../agent/mirrors/core/protocol.ts";
+} from "../../agent/storage/mirrors/core/protocol.ts";
 import {
   addCopy,
   admits,
@@ -22,16 +22,16 @@ import {
   promote,
   removeCopy,
   type Tenure,
-} from "../../agent/mirrors/core/steps.ts";
-import { nextCopy } from "../../agent/volumes/core/epochs.ts";
-import { copiesOf, mirrorsInSync } from "../../agent/volumes/core/mirroring.ts";
+} from "../../agent/storage/mirrors/core/steps.ts";
+import { nextCopy } from "../../agent/storage/volumes/core/epochs.ts";
+import { copiesOf, mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
 import {
   changeRegister,
   type MirrorCopy,
   readRegister,
   type Register,
   type Update,
-} from "../../agent/volumes/core/register.ts";
+} from "../../agent/storage/volumes/core/register.ts";
 import { type CopyAge, hasReached, incompleteStamp, isSameStamp } from "../../runtime/mirror/stamp.ts";
 import {
   type Link,

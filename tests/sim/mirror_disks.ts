@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { copiesOf } from "../../agent/volumes/core/mirroring.ts";
-import type { Register } from "../../agent/volumes/core/register.ts";
+import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
+import type { Register } from "../../agent/storage/volumes/core/register.ts";
 import type { MountIdentity, Stamp } from "../../runtime/mirror/stamp.ts";
 import type { VolumeCopy } from "../../runtime/volumes/mod.ts";
 import type { Machine, RegisterWorld } from "./register_world.ts";

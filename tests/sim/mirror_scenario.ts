@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
-import { amend, beginMirroring } from "../../agent/mirrors/core/steps.ts";
-import { firstValue, nextCopy } from "../../agent/volumes/core/epochs.ts";
-import { copiesOf, mirrorsInSync } from "../../agent/volumes/core/mirroring.ts";
-import type { Register } from "../../agent/volumes/core/register.ts";
+import { amend, beginMirroring } from "../../agent/storage/mirrors/core/steps.ts";
+import { firstValue, nextCopy } from "../../agent/storage/volumes/core/epochs.ts";
+import { copiesOf, mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
+import type { Register } from "../../agent/storage/volumes/core/register.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { MirrorAgent, type MirrorCanary, type MirrorRun } from "./mirror_agent.ts";
 import { MirrorDisks } from "./mirror_disks.ts";

@@ -1,6 +1,10 @@
 import { create } from "@bufbuild/protobuf";
-import { LATECOMER_MS, OfferRanking, type PlacementCandidate } from "../../agent/placement/offer_ranking.ts";
-import { GOSSIP } from "../../agent/cluster/core/tags.ts";
+import {
+  LATECOMER_MS,
+  OfferRanking,
+  type PlacementCandidate,
+} from "../../agent/scheduling/placement/offer_ranking.ts";
+import { GOSSIP } from "../../agent/cluster/state/core/tags.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import {

@@ -1,11 +1,11 @@
 import { createClient, createRouterTransport } from "@connectrpc/connect";
-import { recordAuthor, verifyRecord } from "../../agent/beacon/signatures.ts";
-import { memoryIdentity } from "../../agent/beacon/testing.ts";
-import { recordService, RecordSync } from "../../agent/records/record_sync.ts";
-import { type LostRecord, type RecordTable } from "../../agent/records/core/table.ts";
-import { RecordStore } from "../../agent/records/records.ts";
-import { derivedKeys } from "../../agent/records/sealing.ts";
-import { MemoryMeasures } from "../../agent/records/testing.ts";
+import { recordAuthor, verifyRecord } from "../../agent/trust/beacon/signatures.ts";
+import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
+import { recordService, RecordSync } from "../../agent/cluster/records/record_sync.ts";
+import { type LostRecord, type RecordTable } from "../../agent/cluster/records/core/table.ts";
+import { RecordStore } from "../../agent/cluster/records/records.ts";
+import { derivedKeys } from "../../agent/cluster/records/sealing.ts";
+import { MemoryMeasures } from "../../agent/cluster/records/testing.ts";
 import { type Random } from "../../gossip/random.ts";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";

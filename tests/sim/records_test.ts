@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../gossip/random.ts";
-import type { SignedRecord } from "../../agent/records/core/record.ts";
+import type { SignedRecord } from "../../agent/cluster/records/core/record.ts";
 import { contentOf, RecordCluster, type RecordMember } from "./record_cluster.ts";
 
 const DAY_MS = 24 * 3_600_000;

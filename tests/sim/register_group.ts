@@ -1,5 +1,5 @@
 /**
- * The registers of one group, changed by several nodes at once with the joint steps of `agent/volumes/core/`. Each register is an
+ * The registers of one group, changed by several nodes at once with the joint steps of `agent/storage/volumes/core/`. Each register is an
  * atomic value here, which `register_scenario.ts` shows for the real ones. A node can crash after any compare-and-set, a lost answer
  * makes it apply an update twice, and a proposal of a crashed node can still be chosen until another one is.
  *
@@ -13,15 +13,15 @@ import {
   handOver,
   nextCopy,
   takeBack,
-} from "../../agent/volumes/core/epochs.ts";
+} from "../../agent/storage/volumes/core/epochs.ts";
 import {
   type Change,
   changeAlone,
   changeJointly,
   type Changes,
-} from "../../agent/volumes/core/joint_steps.ts";
-import { confirmedStamps } from "../../agent/volumes/core/lease.ts";
-import type { Register } from "../../agent/volumes/core/register.ts";
+} from "../../agent/storage/volumes/core/joint_steps.ts";
+import { confirmedStamps } from "../../agent/storage/volumes/core/lease.ts";
+import type { Register } from "../../agent/storage/volumes/core/register.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 
 /** Deliberate bugs, each of which a run must detect. */

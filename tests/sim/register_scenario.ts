@@ -1,5 +1,5 @@
 /**
- * One volume on machines whose agents run the cores of `agent/volumes/core/`, in the order in which the drivers do. Any node tries a
+ * One volume on machines whose agents run the cores of `agent/storage/volumes/core/`, in the order in which the drivers do. Any node tries a
  * failover at any time, as if failure detection were always wrong. The workload must never run on two machines, and never with the
  * copy of an older epoch after a newer one.
  *
@@ -17,14 +17,14 @@ import {
   remove,
   takeBack,
   takeOver,
-} from "../../agent/volumes/core/epochs.ts";
+} from "../../agent/storage/volumes/core/epochs.ts";
 import {
   canFailOver,
   confirmedStamps,
   isConfirmed,
   leaseEndMs,
   waitMsOf,
-} from "../../agent/volumes/core/lease.ts";
+} from "../../agent/storage/volumes/core/lease.ts";
 import {
   changeRegister,
   majorityOf,
@@ -33,8 +33,8 @@ import {
   type Register,
   type Update,
   type Voter,
-} from "../../agent/volumes/core/register.ts";
-import { type Electorate, nextVoters, wantedVoters } from "../../agent/volumes/core/voter_choice.ts";
+} from "../../agent/storage/volumes/core/register.ts";
+import { type Electorate, nextVoters, wantedVoters } from "../../agent/storage/volumes/core/voter_choice.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import {
   type Machine,

@@ -9,7 +9,7 @@ import {
   type Vote,
   type Voter,
   type VoteRequest,
-} from "../../agent/volumes/core/register.ts";
+} from "../../agent/storage/volumes/core/register.ts";
 import type { Random } from "../../gossip/random.ts";
 import type { VolumeCopy } from "../../runtime/volumes/mod.ts";
 

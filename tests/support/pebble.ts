@@ -1,5 +1,5 @@
-import { pem } from "../../agent/peer/certificate.ts";
-import { makeCertificate, makeKey } from "../../agent/peer/make_certificate.ts";
+import { pem } from "../../agent/cluster/peer/certificate.ts";
+import { makeCertificate, makeKey } from "../../agent/cluster/peer/make_certificate.ts";
 import type { TestHost } from "./host.ts";
 import { until } from "./until.ts";
 

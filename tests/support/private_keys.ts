@@ -1,5 +1,5 @@
 import { Buffer } from "node:buffer";
-import { makeKey } from "../../agent/peer/make_certificate.ts";
+import { makeKey } from "../../agent/cluster/peer/make_certificate.ts";
 
 /** Length of the part that all private keys for ECDSA P-256 have in common, PKCS#8 in DER, bytes. */
 const START_BYTES = 36;

@@ -6,8 +6,8 @@ import { execFileSync } from "node:child_process";
 const ENTRY_POINTS = [
   "main.ts",
   "agent/proxy/workers/worker.ts",
-  "agent/dashboard/mod.tsx",
-  "agent/dashboard/emulator.ts",
+  "agent/api/dashboard/mod.tsx",
+  "agent/api/dashboard/emulator.ts",
 ];
 
 /** Part of the output of `deno info --json`. */

@@ -1,8 +1,8 @@
 import { type DescMethod, isMessage } from "@bufbuild/protobuf";
 import { Code, ConnectError, type Interceptor } from "@connectrpc/connect";
 import { VmSpawnResponseSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { COMMAND_HEADER } from "../../beacon/signed_command.ts";
-import { CALLER } from "../../peer/mod.ts";
+import { COMMAND_HEADER } from "../../trust/beacon/signed_command.ts";
+import { CALLER } from "../../cluster/peer/mod.ts";
 import { callName, type PeerApi, type Recorded } from "../../rpc/access.ts";
 import {
   type Audit,

@@ -173,7 +173,7 @@ async function loadPage(path: string): Promise<Page> {
  * tools/build.sh.
  */
 async function readSource(file: string): Promise<Uint8Array> {
-  const folder = new URL("../../dashboard/", import.meta.url);
+  const folder = new URL("../dashboard/", import.meta.url);
   if (!(file in BUNDLES)) return await Deno.readFile(new URL(file, folder));
   const { success, stdout, stderr } = await new Deno.Command(Deno.execPath(), {
     args: ["bundle", "--quiet", "--platform", "browser", BUNDLES[file]],

@@ -18,9 +18,9 @@ import {
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { ClusterView } from "../../cluster/cluster_view.ts";
-import type { ClusterCalls } from "../../forwarding/cluster_calls.ts";
-import { SPAWN_FIELDS } from "../../forwarding/spawn_scope.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import type { ClusterCalls } from "../../scheduling/forwarding/cluster_calls.ts";
+import { SPAWN_FIELDS } from "../../scheduling/forwarding/spawn_scope.ts";
 import type { AccessRule } from "../../rpc/access.ts";
 import type { Audit } from "../../rpc/audit_entry.ts";
 import type { Principal } from "../../rpc/principal.ts";

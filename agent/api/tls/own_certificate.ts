@@ -4,9 +4,9 @@ import { isIP } from "node:net";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { AgentConfig, TlsFiles } from "../../config.ts";
-import { pem } from "../../peer/certificate.ts";
-import type { RecordVersion } from "../../records/core/record.ts";
-import { NO_VERSION, type Records } from "../../records/records.ts";
+import { pem } from "../../cluster/peer/certificate.ts";
+import type { RecordVersion } from "../../cluster/records/core/record.ts";
+import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
 import { isLoopbackName } from "../guard.ts";
 import { API_CERT_FILE, pinOf } from "./key_pin.ts";
 
@@ -93,7 +93,7 @@ async function makeCertificateFile(
   { key, names, nowMs }: { key: string; names: readonly string[]; nowMs: number },
 ): Promise<void> {
   // Imported on demand, because a new certificate is rarely needed.
-  const { makeCertificate } = await import("../../peer/make_certificate.ts");
+  const { makeCertificate } = await import("../../cluster/peer/make_certificate.ts");
   const der = createPrivateKey(key).export({ type: "pkcs8", format: "der" });
   const text = pem(
     "CERTIFICATE",
@@ -151,7 +151,7 @@ export class ApiKey {
 
   async #put(options: { replaces?: RecordVersion }): Promise<Uint8Array> {
     // Imported on demand, because a new key is rarely needed.
-    const { makeKey } = await import("../../peer/make_certificate.ts");
+    const { makeKey } = await import("../../cluster/peer/make_certificate.ts");
     const key = makeKey();
     await this.#records.put(KEY, key, { isSecret: true, ...options });
     return key;

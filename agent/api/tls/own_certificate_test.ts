@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { createPrivateKey, X509Certificate } from "node:crypto";
-import { makeKey } from "../../peer/make_certificate.ts";
+import { makeKey } from "../../cluster/peer/make_certificate.ts";
 import { API_CERT_FILE } from "./key_pin.ts";
 import { apiCertificate } from "./own_certificate.ts";
 

@@ -15,7 +15,7 @@ import {
   TokenService,
 } from "../../../proto/gen/hypercore/v1/token_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { NO_VERSION, type RecordStore } from "../../records/records.ts";
+import { NO_VERSION, type RecordStore } from "../../cluster/records/records.ts";
 import { changes, clientApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { clientName, type Grants, isRole, type Principal } from "../../rpc/principal.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { memoryStore } from "../../records/testing.ts";
+import { memoryStore } from "../../cluster/records/testing.ts";
 import { MAX_GRANTS } from "../scope.ts";
 import { ApiTokens, MAX_TOKEN_TTL_MS, type NewToken } from "./mod.ts";
 import { formatToken, parseToken } from "./token_text.ts";

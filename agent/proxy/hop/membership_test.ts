@@ -3,7 +3,7 @@ import { once } from "node:events";
 import tls from "node:tls";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { until } from "../../../tests/support/until.ts";
-import { testIdentity } from "../../peer/handshake/test_identity.ts";
+import { testIdentity } from "../../cluster/peer/handshake/test_identity.ts";
 import { writeAll } from "../io/conn.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
 import type { Handshake, HopProver } from "../types.ts";

@@ -1,6 +1,6 @@
-import { PeerKeys } from "../../peer/handshake/peer_keys.ts";
-import { testIdentity } from "../../peer/handshake/test_identity.ts";
-import { hopProver, type HopProverOptions } from "../../peer/hop_prover.ts";
+import { PeerKeys } from "../../cluster/peer/handshake/peer_keys.ts";
+import { testIdentity } from "../../cluster/peer/handshake/test_identity.ts";
+import { hopProver, type HopProverOptions } from "../../cluster/peer/hop_prover.ts";
 import type { HopProver } from "../types.ts";
 
 /** Cluster key of test nodes. */

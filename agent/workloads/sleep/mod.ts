@@ -11,7 +11,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { SleepGate } from "../../../runtime/network/sleep/mod.ts";
 import { DEFAULT_LIMITS, type WorkloadActivity } from "../../proxy/mod.ts";
-import type { OpenedSecrets } from "../../secrets/workload_secrets.ts";
+import type { OpenedSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { WorkloadContext, WorkloadSleeper } from "../context.ts";
 import { encodeState, type WorkloadRecord } from "../labels.ts";

@@ -1,6 +1,10 @@
-import { TAG } from "../../../agent/cluster/core/tags.ts";
+import { TAG } from "../../../agent/cluster/state/core/tags.ts";
 import type { AcmeConfig, AgentConfig, ClusterConfig } from "../../../agent/config.ts";
-import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../../agent/members/join_address.ts";
+import {
+  MAX_JOIN_ADDRESSES,
+  parseGossipKey,
+  parseJoin,
+} from "../../../agent/cluster/members/join_address.ts";
 import { MAX_DNS_SERVERS } from "../../../agent/spec/container_options.ts";
 import { UsageError } from "../../exit.ts";
 import { type AgentOptions, DEFAULT_BASE_URL } from "./options.ts";

@@ -1,10 +1,10 @@
 import { type Command, Option } from "@commander-js/extra-typings";
-import { parseRegistryEndpoint } from "../../../agent/beacon/registry_endpoint.ts";
-import { parseJoin } from "../../../agent/members/join_address.ts";
+import { parseRegistryEndpoint } from "../../../agent/trust/beacon/registry_endpoint.ts";
+import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
 import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
 import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
-import { DEFAULT_POOL } from "../../../agent/subnets/core/claims.ts";
+import { DEFAULT_POOL } from "../../../agent/cluster/subnets/core/claims.ts";
 import {
   collected,
   configOption,

@@ -1,5 +1,5 @@
 import { resolve } from "node:path";
-import { withDependencies } from "../../../agent/apps/core/releases.ts";
+import { withDependencies } from "../../../agent/scheduling/apps/core/releases.ts";
 import { requestedVolumes } from "../../../agent/spec/mounts.ts";
 import { type Application, AppService, type Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";

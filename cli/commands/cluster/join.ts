@@ -1,4 +1,4 @@
-import { parseJoin } from "../../../agent/members/join_address.ts";
+import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";

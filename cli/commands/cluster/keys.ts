@@ -1,4 +1,4 @@
-import { parseGossipKey } from "../../../agent/members/join_address.ts";
+import { parseGossipKey } from "../../../agent/cluster/members/join_address.ts";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";

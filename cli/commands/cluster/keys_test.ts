@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
-import { adminService, type AdminServiceOptions } from "../../../agent/admin/admin_service.ts";
-import { SerfMember } from "../../../agent/cluster/serf_member.ts";
+import { adminService, type AdminServiceOptions } from "../../../agent/operations/admin/admin_service.ts";
+import { SerfMember } from "../../../agent/cluster/state/serf_member.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";

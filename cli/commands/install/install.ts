@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { dirname, resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
-import { SECRETS_FILE } from "../../../agent/members/cluster_secrets.ts";
+import { SECRETS_FILE } from "../../../agent/cluster/members/cluster_secrets.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
 import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
 import { connectApi } from "../../client/mod.ts";

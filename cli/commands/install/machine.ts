@@ -5,7 +5,7 @@ import { runningAgent } from "../../../agent/node/agent_lock.ts";
 import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
-import { subnetInUse } from "../../../agent/subnets/own_subnet.ts";
+import { subnetInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import { findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";

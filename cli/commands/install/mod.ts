@@ -5,7 +5,7 @@
  */
 
 import { type Command, Option } from "@commander-js/extra-typings";
-import { parseJoin } from "../../../agent/members/join_address.ts";
+import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
 import type { Finish } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { addLocalOptions, parsed } from "../../options/mod.ts";

@@ -1,5 +1,5 @@
-import { MAX_CREDENTIAL_BYTES } from "../../../agent/offsite/limits.ts";
-import { parseTargetAddress, type Target } from "../../../agent/offsite/target.ts";
+import { MAX_CREDENTIAL_BYTES } from "../../../agent/operations/offsite/limits.ts";
+import { parseTargetAddress, type Target } from "../../../agent/operations/offsite/target.ts";
 import {
   OffsiteService,
   type OffsiteStatusResponse,

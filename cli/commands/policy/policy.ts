@@ -1,5 +1,5 @@
-import { PolicyParser } from "../../../agent/policy/parse.ts";
-import { PolicyError, problemText } from "../../../agent/policy/policy.ts";
+import { PolicyParser } from "../../../agent/trust/policy/parse.ts";
+import { PolicyError, problemText } from "../../../agent/trust/policy/policy.ts";
 import {
   type ExplainResponse,
   type NetworkGrant,

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { PolicyChoice } from "../../../agent/policy/gate.ts";
+import type { PolicyChoice } from "../../../agent/trust/policy/gate.ts";
 import { type FakeApi, serveFakeApi } from "../../testing/fake_api.ts";
 import { type CliWorld, runCli } from "../../testing/run_cli.ts";
 

@@ -1,5 +1,9 @@
 import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
-import { isSecretName, MAX_SECRET_BYTES, SECRET_NAME_RULE } from "../../../agent/secrets/secret_records.ts";
+import {
+  isSecretName,
+  MAX_SECRET_BYTES,
+  SECRET_NAME_RULE,
+} from "../../../agent/cluster/secrets/secret_records.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";

@@ -19,7 +19,7 @@ type Shown = Pick<Identity, "nodeName" | "nodeId" | "publicKey" | "rotations">;
 export async function identityShow(options: IdentityOptions & { pem?: true }, io: Io): Promise<number> {
   const identity = options.offline ? await readFile(options) : await ask(options, io, "show");
   if (!options.pem) return await print(identity, options, io);
-  const { publicKeyPem } = await import("../../../agent/beacon/identity.ts");
+  const { publicKeyPem } = await import("../../../agent/trust/beacon/identity.ts");
   await io.out(publicKeyPem(identity.publicKey));
   return exitCode.ok;
 }
@@ -27,7 +27,7 @@ export async function identityShow(options: IdentityOptions & { pem?: true }, io
 /** Runs `hypercore identity rotate`. Replaces the node's key. The node's id does not change. */
 export async function identityRotate(options: IdentityOptions, io: Io): Promise<number> {
   if (!options.offline) return await print(await ask(options, io, "rotate"), options, io);
-  const { rotateIdentity } = await import("../../../agent/beacon/identity_file.ts");
+  const { rotateIdentity } = await import("../../../agent/trust/beacon/identity_file.ts");
   try {
     if (options.identityKey === undefined) await checkDataFormat(options.dataDir);
     await rotateIdentity(await pathOf(options), { nowMs: Date.now() });
@@ -48,8 +48,8 @@ async function ask(options: IdentityOptions, io: Io, call: "show" | "rotate"): P
 
 async function readFile(options: IdentityOptions): Promise<Shown> {
   const path = await pathOf(options);
-  const { readIdentity } = await import("../../../agent/beacon/identity_file.ts");
-  const { rotationText } = await import("../../../agent/beacon/identity.ts");
+  const { readIdentity } = await import("../../../agent/trust/beacon/identity_file.ts");
+  const { rotationText } = await import("../../../agent/trust/beacon/identity.ts");
   try {
     const identity = await readIdentity(path);
     if (identity === undefined) throw new Error("there is none; the agent makes it when it first starts");
@@ -69,7 +69,7 @@ async function readFile(options: IdentityOptions): Promise<Shown> {
 }
 
 async function pathOf({ identityKey, dataDir }: IdentityOptions): Promise<string> {
-  const { IDENTITY_FILE } = await import("../../../agent/beacon/identity_file.ts");
+  const { IDENTITY_FILE } = await import("../../../agent/trust/beacon/identity_file.ts");
   return identityKey ?? `${dataDir}/${IDENTITY_FILE}`;
 }
 

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
-import { identityService } from "../../../agent/beacon/beacon_service.ts";
-import { loadIdentity } from "../../../agent/beacon/identity_file.ts";
-import { memoryIdentity } from "../../../agent/beacon/testing.ts";
+import { identityService } from "../../../agent/trust/beacon/beacon_service.ts";
+import { loadIdentity } from "../../../agent/trust/beacon/identity_file.ts";
+import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
 

@@ -1,10 +1,15 @@
 import { Buffer } from "node:buffer";
 import { createPublicKey } from "node:crypto";
 import type { VerifyProofResponse } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
-import { fromBase64, isSameBytes, PUBLIC_KEY_BYTES, verifyClaim } from "../../../agent/beacon/identity.ts";
-import { MAX_EXPORT_BYTES, parseExport } from "../../../agent/proof/export.ts";
-import { verdictMessage } from "../../../agent/proof/proof_service.ts";
-import { type ProofVerdict, verifyLines } from "../../../agent/proof/verifier.ts";
+import {
+  fromBase64,
+  isSameBytes,
+  PUBLIC_KEY_BYTES,
+  verifyClaim,
+} from "../../../agent/trust/beacon/identity.ts";
+import { MAX_EXPORT_BYTES, parseExport } from "../../../agent/trust/proof/export.ts";
+import { verdictMessage } from "../../../agent/trust/proof/proof_service.ts";
+import { type ProofVerdict, verifyLines } from "../../../agent/trust/proof/verifier.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";

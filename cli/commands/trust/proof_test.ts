@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
-import { publicKeyPem } from "../../../agent/beacon/identity.ts";
-import { memoryIdentity } from "../../../agent/beacon/testing.ts";
-import { exportText } from "../../../agent/proof/export.ts";
-import { verdictMessage } from "../../../agent/proof/proof_service.ts";
-import { testLog } from "../../../agent/proof/testing.ts";
-import { verifyLines } from "../../../agent/proof/verifier.ts";
+import { publicKeyPem } from "../../../agent/trust/beacon/identity.ts";
+import { memoryIdentity } from "../../../agent/trust/beacon/testing.ts";
+import { exportText } from "../../../agent/trust/proof/export.ts";
+import { verdictMessage } from "../../../agent/trust/proof/proof_service.ts";
+import { testLog } from "../../../agent/trust/proof/testing.ts";
+import { verifyLines } from "../../../agent/trust/proof/verifier.ts";
 import { serveFakeApi } from "../../testing/fake_api.ts";
 import { runCli } from "../../testing/run_cli.ts";
 

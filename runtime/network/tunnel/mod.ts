@@ -1,7 +1,7 @@
 /**
  * This node's end of the tunnel to the subnets of other nodes: one interface (wireguard.ts or vxlan.ts) and a route per peer (routes.ts).
  * Setting it up, adopting it and repairing it are one operation, which reads the kernel's state and changes only what differs.
- * agent/tunnel/ decides who the peers are, and probes them with echo.ts.
+ * agent/network/tunnel/ decides who the peers are, and probes them with echo.ts.
  */
 
 import { helperEnvironment, type RunCommand, runCommand } from "../../lib/command.ts";

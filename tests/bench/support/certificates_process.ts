@@ -1,5 +1,5 @@
-import { pem } from "../../../agent/peer/certificate.ts";
-import { makeCertificate, makeKey } from "../../../agent/peer/make_certificate.ts";
+import { pem } from "../../../agent/cluster/peer/certificate.ts";
+import { makeCertificate, makeKey } from "../../../agent/cluster/peer/make_certificate.ts";
 
 import { openProxy } from "../../../agent/proxy/mod.ts";
 import { collectGarbage } from "./collect_garbage.ts";

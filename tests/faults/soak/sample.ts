@@ -1,6 +1,6 @@
 import { readdirSync } from "node:fs";
 import { AUDIT_FILE } from "../../../agent/api/audit/audit_log.ts";
-import { PROOFS_DIR } from "../../../agent/proof/log.ts";
+import { PROOFS_DIR } from "../../../agent/trust/proof/log.ts";
 import { BALLAST_DIR } from "../../../runtime/ballast.ts";
 import { collectedHeap } from "../../bench/support/agent.ts";
 import type { LiveAgent } from "../../e2e/live_agent.ts";

@@ -1,6 +1,6 @@
 /** Three-way comparison of a folder, its volume, and the summary of what was last sent. Without I/O. */
 
-import { digestOfFiles, type FolderFile } from "../../../../agent/volumes/core/folder_files.ts";
+import { digestOfFiles, type FolderFile } from "../../../../agent/storage/volumes/core/folder_files.ts";
 import type { FolderPart } from "../../../../proto/gen/hypercore/v1/folder_pb.ts";
 
 /** Maximum size of a summary, which all members store, and of the paths in a request, bytes. */

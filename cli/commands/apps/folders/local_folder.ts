@@ -1,6 +1,6 @@
 import { createHash } from "node:crypto";
 import { join } from "node:path";
-import { digestOfFiles, type FolderFile } from "../../../../agent/volumes/core/folder_files.ts";
+import { digestOfFiles, type FolderFile } from "../../../../agent/storage/volumes/core/folder_files.ts";
 import { type Part, partsOf, type Summary } from "./edit_plan.ts";
 
 /** Lists a folder recursively, or only its `file`, without sockets and the like. Follows no link. The `content` of files is empty. */

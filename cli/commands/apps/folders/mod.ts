@@ -6,7 +6,7 @@
 
 import { Code, ConnectError } from "@connectrpc/connect";
 import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
-import { groupWith } from "../../../../agent/volumes/service_groups.ts";
+import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import type { Application, Plan } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { ComposeApplication, VolumeSeed } from "../../../compose/types.ts";

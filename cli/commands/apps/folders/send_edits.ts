@@ -1,4 +1,4 @@
-import { digestOfFiles, type FolderFile } from "../../../../agent/volumes/core/folder_files.ts";
+import { digestOfFiles, type FolderFile } from "../../../../agent/storage/volumes/core/folder_files.ts";
 import { FolderService } from "../../../../proto/gen/hypercore/v1/folder_pb.ts";
 import type { Api } from "../../../client/mod.ts";
 import type { VolumeSeed } from "../../../compose/types.ts";

@@ -156,7 +156,7 @@ export const RemoveWebhookResponseSchema: GenMessage<RemoveWebhookResponse> = /*
   messageDesc(file_hypercore_v1_alert, 5);
 
 /**
- * The webhook that reports what is in trouble. Implemented in agent/alerts/.
+ * The webhook that reports what is in trouble. Implemented in agent/operations/alerts/.
  *
  * @generated from service hypercore.v1.AlertService
  */

@@ -1640,7 +1640,7 @@ export const ReplicaNodeSchema: GenMessage<ReplicaNode> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 45);
 
 /**
- * Applications: services that are deployed, updated and removed together. Implemented in agent/apps/.
+ * Applications: services that are deployed, updated and removed together. Implemented in agent/scheduling/apps/.
  *
  * @generated from service hypercore.v1.AppService
  */

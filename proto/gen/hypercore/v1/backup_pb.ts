@@ -636,7 +636,7 @@ export const BackupPlaceSchema: GenMessage<BackupPlace> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_backup, 26);
 
 /**
- * Backups of volumes, for clients. Implemented in agent/backups/backup_service.ts.
+ * Backups of volumes, for clients. Implemented in agent/storage/backups/backup_service.ts.
  *
  * @generated from service hypercore.v1.BackupService
  */
@@ -677,7 +677,7 @@ export const BackupService: GenService<{
 /**
  * Repositories with backups of other nodes' volumes, for nodes only. A repository has the format of restic and is named
  * VOLUME@KEY, where VOLUME is the id of the volume and KEY identifies its encryption key. Except for "config", the name of a
- * file is the SHA-256 of its content. Implemented in agent/backups/repository_service.ts.
+ * file is the SHA-256 of its content. Implemented in agent/storage/backups/repository_service.ts.
  *
  * @generated from service hypercore.v1.RepositoryService
  */

@@ -263,7 +263,7 @@ export const BeaconViewSchema: GenMessage<BeaconView> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_beacon, 4);
 
 /**
- * Measurements of nodes, and statements that they sign on request. Implemented in agent/beacon/beacon_service.ts.
+ * Measurements of nodes, and statements that they sign on request. Implemented in agent/trust/beacon/beacon_service.ts.
  *
  * @generated from service hypercore.v1.BeaconService
  */

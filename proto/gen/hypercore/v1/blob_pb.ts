@@ -131,7 +131,7 @@ export const ReadBlobResponseSchema: GenMessage<ReadBlobResponse> = /*@__PURE__*
   messageDesc(file_hypercore_v1_blob, 3);
 
 /**
- * Blobs of images, which nodes take from each other. Implemented in agent/images/blob_service.ts.
+ * Blobs of images, which nodes take from each other. Implemented in agent/storage/images/blob_service.ts.
  *
  * @generated from service hypercore.v1.BlobService
  */

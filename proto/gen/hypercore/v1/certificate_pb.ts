@@ -278,7 +278,7 @@ export type CertificateOrderRecord = Message<"hypercore.v1.CertificateOrderRecor
   challenges: { [key: string]: string };
 
   /**
-   * Consecutive failures of the same kind; see agent/certificates/certificate_orders.ts.
+   * Consecutive failures of the same kind; see agent/network/certificates/certificate_orders.ts.
    *
    * @generated from field: uint32 failures = 5;
    */
@@ -359,7 +359,7 @@ export const AcmeAccountRecordSchema: GenMessage<AcmeAccountRecord> = /*@__PURE_
   messageDesc(file_hypercore_v1_certificate, 11);
 
 /**
- * Certificates for the domains of workloads. Implemented in agent/certificates/mod.ts.
+ * Certificates for the domains of workloads. Implemented in agent/network/certificates/mod.ts.
  *
  * @generated from service hypercore.v1.CertificateService
  */
@@ -396,7 +396,7 @@ export const CertificateService: GenService<{
   serviceDesc(file_hypercore_v1_certificate, 0);
 
 /**
- * Offered by nodes to each other. Implemented in agent/certificates/proxy_certificates.ts.
+ * Offered by nodes to each other. Implemented in agent/network/certificates/proxy_certificates.ts.
  *
  * @generated from service hypercore.v1.CertificateOrderService
  */

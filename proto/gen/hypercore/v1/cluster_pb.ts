@@ -1167,7 +1167,7 @@ export const UserEventSchema: GenMessage<UserEvent> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_cluster, 43);
 
 /**
- * Membership and administration of the cluster. Implemented in agent/admin/admin_service.ts.
+ * Membership and administration of the cluster. Implemented in agent/operations/admin/admin_service.ts.
  *
  * @generated from service hypercore.v1.ClusterAdminService
  */

@@ -531,7 +531,7 @@ export const WorkloadViewSchema: GenMessage<WorkloadView> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_dashboard, 12);
 
 /**
- * What the dashboard in the browser needs besides the other services. Implemented in agent/monitoring/.
+ * What the dashboard in the browser needs besides the other services. Implemented in agent/operations/monitoring/.
  *
  * @generated from service hypercore.v1.DashboardService
  */
@@ -570,7 +570,7 @@ export const DashboardService: GenService<{
   serviceDesc(file_hypercore_v1_dashboard, 0);
 
 /**
- * Load of a node and its workloads, for other nodes. Implemented in agent/monitoring/local_metrics.ts.
+ * Load of a node and its workloads, for other nodes. Implemented in agent/operations/monitoring/local_metrics.ts.
  *
  * @generated from service hypercore.v1.MetricsService
  */

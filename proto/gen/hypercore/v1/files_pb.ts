@@ -164,7 +164,7 @@ export const WriteFilesResponseSchema: GenMessage<WriteFilesResponse> = /*@__PUR
 
 /**
  * Files of running workloads. Paths are absolute paths in the workload; its symbolic links never lead out of it. Implemented
- * in agent/forwarding/file_service.ts.
+ * in agent/scheduling/forwarding/file_service.ts.
  *
  * @generated from service hypercore.v1.FileService
  */

@@ -274,7 +274,7 @@ export const UpdateFolderResponseSchema: GenMessage<UpdateFolderResponse> = /*@_
 
 /**
  * Brings the edits of a project's folder to its volume; see docs/decisions/edited-folders.md.
- * Implemented in agent/volumes/folder_service.ts. Paths are relative to the volume, which itself is ".".
+ * Implemented in agent/storage/volumes/folder_service.ts. Paths are relative to the volume, which itself is ".".
  *
  * @generated from service hypercore.v1.FolderService
  */

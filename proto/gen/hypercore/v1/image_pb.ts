@@ -314,7 +314,7 @@ export const ImageRecordSchema: GenMessage<ImageRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_image, 12);
 
 /**
- * Images of this node. Implemented in agent/images/image_service.ts.
+ * Images of this node. Implemented in agent/storage/images/image_service.ts.
  *
  * @generated from service hypercore.v1.ImageService
  */

@@ -283,13 +283,13 @@ export const ReadRestoreResponseSchema: GenMessage<ReadRestoreResponse> = /*@__P
   messageDesc(file_hypercore_v1_joint, 7);
 
 /**
- * Backups and restores of volumes on several nodes as of one moment, for nodes only. Implemented in agent/backups/mod.ts.
+ * Backups and restores of volumes on several nodes as of one moment, for nodes only. Implemented in agent/storage/backups/mod.ts.
  *
  * @generated from service hypercore.v1.JointService
  */
 export const JointService: GenService<{
   /**
-   * Does the callee's part. Each order is answered by one report; see agent/backups/joint_run.ts.
+   * Does the callee's part. Each order is answered by one report; see agent/storage/backups/joint_run.ts.
    *
    * @generated from rpc hypercore.v1.JointService.TakePart
    */
@@ -299,7 +299,7 @@ export const JointService: GenService<{
     output: typeof JointReportSchema;
   },
   /**
-   * Returns how far the callee is with a restore; see agent/backups/in_place_restores.ts.
+   * Returns how far the callee is with a restore; see agent/storage/backups/in_place_restores.ts.
    *
    * @generated from rpc hypercore.v1.JointService.ReadRestore
    */

@@ -630,7 +630,7 @@ export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 19);
 
 /**
- * What the loss of a node means, before and after it. Implemented in agent/loss/loss_service.ts.
+ * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.
  *
  * @generated from service hypercore.v1.LossService
  */

@@ -426,7 +426,7 @@ export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_mirror, 18);
 
 /**
- * Settings of mirrored volumes. Implemented in agent/mirrors/mirror_service.ts.
+ * Settings of mirrored volumes. Implemented in agent/storage/mirrors/mirror_service.ts.
  *
  * @generated from service hypercore.v1.MirrorService
  */
@@ -472,7 +472,7 @@ export const MirrorService: GenService<{
 
 /**
  * Calls between the nodes that have the copies of a volume; for nodes only. runtime/mirror/contract.ts describes the fields.
- * Implemented in agent/mirrors/copy_service.ts.
+ * Implemented in agent/storage/mirrors/copy_service.ts.
  *
  * @generated from service hypercore.v1.CopyService
  */

@@ -199,7 +199,7 @@ export const InfoResponseSchema: GenMessage<InfoResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_node, 1);
 
 /**
- * Information about this node. Implemented in agent/admin/mod.ts.
+ * Information about this node. Implemented in agent/operations/admin/mod.ts.
  *
  * @generated from service hypercore.v1.NodeService
  */

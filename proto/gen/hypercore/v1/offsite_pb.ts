@@ -894,7 +894,7 @@ export const SavedWorkloadSchema: GenMessage<SavedWorkload> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_offsite, 24);
 
 /**
- * Backups of the whole cluster in a restic repository outside it, for clients. Implemented in agent/offsite/offsite_service.ts.
+ * Backups of the whole cluster in a restic repository outside it, for clients. Implemented in agent/operations/offsite/offsite_service.ts.
  *
  * @generated from service hypercore.v1.OffsiteService
  */
@@ -969,7 +969,7 @@ export const OffsiteService: GenService<{
   serviceDesc(file_hypercore_v1_offsite, 0);
 
 /**
- * The parts of nodes in an offsite backup, for nodes only. Implemented in agent/offsite/offsite_service.ts.
+ * The parts of nodes in an offsite backup, for nodes only. Implemented in agent/operations/offsite/offsite_service.ts.
  *
  * @generated from service hypercore.v1.OffsiteNodeService
  */

@@ -872,7 +872,7 @@ export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
  * serve WorkloadService and ClusterService to each other, for their own workloads. Implemented in
- * agent/placement/peer_service.ts.
+ * agent/scheduling/placement/peer_service.ts.
  *
  * @generated from service hypercore.v1.PeerService
  */
@@ -1020,7 +1020,7 @@ export const PeerService: GenService<{
   serviceDesc(file_hypercore_v1_peer, 0);
 
 /**
- * Tells a node from its clones, for nodes only. Implemented in agent/peer/instances.ts.
+ * Tells a node from its clones, for nodes only. Implemented in agent/cluster/peer/instances.ts.
  *
  * @generated from service hypercore.v1.InstanceService
  */

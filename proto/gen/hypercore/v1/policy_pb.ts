@@ -333,7 +333,7 @@ export const ScoreTermSchema: GenMessage<ScoreTerm> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_policy, 7);
 
 /**
- * Policies, and their verdicts for a request. Implemented in agent/policy/policy_service.ts.
+ * Policies, and their verdicts for a request. Implemented in agent/trust/policy/policy_service.ts.
  *
  * @generated from service hypercore.v1.PolicyService
  */

@@ -254,7 +254,7 @@ export const ExportProofResponseSchema: GenMessage<ExportProofResponse> = /*@__P
 
 /**
  * Signed records of the resources that workloads used; also of stopped workloads while their log exists. An id field
- * accepts an id, or the name of an existing workload. Implemented in agent/proof/proof_service.ts.
+ * accepts an id, or the name of an existing workload. Implemented in agent/trust/proof/proof_service.ts.
  *
  * @generated from service hypercore.v1.ProofService
  */

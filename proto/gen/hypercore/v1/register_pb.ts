@@ -526,8 +526,8 @@ export const RenewLeasesResponseSchema: GenMessage<RenewLeasesResponse> = /*@__P
   messageDesc(file_hypercore_v1_register, 12);
 
 /**
- * Votes on the registers of volumes, for nodes only. agent/volumes/core/register.ts describes the protocol and the fields.
- * Implemented in agent/volumes/registers.ts.
+ * Votes on the registers of volumes, for nodes only. agent/storage/volumes/core/register.ts describes the protocol and the fields.
+ * Implemented in agent/storage/volumes/registers.ts.
  *
  * @generated from service hypercore.v1.RegisterService
  */
@@ -543,7 +543,7 @@ export const RegisterService: GenService<{
     output: typeof VoteResponseSchema;
   },
   /**
-   * Renews all leases of the caller, see agent/volumes/core/lease.ts.
+   * Renews all leases of the caller, see agent/storage/volumes/core/lease.ts.
    *
    * @generated from rpc hypercore.v1.RegisterService.Renew
    */

@@ -202,7 +202,7 @@ export const ScheduleRunRecordSchema: GenMessage<ScheduleRunRecord> = /*@__PURE_
 
 /**
  * Jobs that start at the due times of a cron expression. ClusterService.List shows them, and Stop removes them.
- * Implemented in agent/schedules/schedule_service.ts.
+ * Implemented in agent/scheduling/cron/schedule_service.ts.
  *
  * @generated from service hypercore.v1.ScheduleService
  */
@@ -219,7 +219,7 @@ export const ScheduleService: GenService<{
   serviceDesc(file_hypercore_v1_schedule, 0);
 
 /**
- * Offered by nodes to each other. Implemented in agent/schedules/electors.ts.
+ * Offered by nodes to each other. Implemented in agent/scheduling/cron/electors.ts.
  *
  * @generated from service hypercore.v1.RunVoteService
  */

@@ -287,7 +287,7 @@ export const RegistryCredentialsSchema: GenMessage<RegistryCredentials> = /*@__P
 
 /**
  * Secrets of workloads, and credentials of registries. All members store them sealed, as records "secret/NAME" and "registry/HOST".
- * Implemented in agent/secrets/mod.ts.
+ * Implemented in agent/cluster/secrets/mod.ts.
  *
  * @generated from service hypercore.v1.SecretService
  */

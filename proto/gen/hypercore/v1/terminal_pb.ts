@@ -74,7 +74,7 @@ export const SendTerminalResponseSchema: GenMessage<SendTerminalResponse> = /*@_
   messageDesc(file_hypercore_v1_terminal, 2);
 
 /**
- * WorkloadService.Exec for browsers, which cannot stream requests. Implemented in agent/forwarding/terminal_service.ts.
+ * WorkloadService.Exec for browsers, which cannot stream requests. Implemented in agent/scheduling/forwarding/terminal_service.ts.
  *
  * @generated from service hypercore.v1.TerminalService
  */

@@ -366,7 +366,7 @@ export const AcceptVolumesResponseSchema: GenMessage<AcceptVolumesResponse> = /*
 
 /**
  * Transfer of a workload's volumes between nodes, as part of a move. The node that gets the workload calls the one that
- * has it; only Accept goes the other way. Implemented in agent/moves/transfer_service.ts.
+ * has it; only Accept goes the other way. Implemented in agent/scheduling/moves/transfer_service.ts.
  *
  * @generated from service hypercore.v1.TransferService
  */

@@ -490,7 +490,7 @@ export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_volume, 14);
 
 /**
- * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/volumes/volume_service.ts.
+ * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/storage/volumes/volume_service.ts.
  *
  * @generated from service hypercore.v1.VolumeService
  */

@@ -824,7 +824,7 @@ export const WorkloadEventSchema: GenMessage<WorkloadEvent> = /*@__PURE__*/
 
 /**
  * Workloads, beyond the four calls of the Go original. An id field accepts an id or a name. Implemented in
- * agent/forwarding/workload_service.ts.
+ * agent/scheduling/forwarding/workload_service.ts.
  *
  * @generated from service hypercore.v1.WorkloadService
  */

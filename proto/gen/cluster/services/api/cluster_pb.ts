@@ -2160,7 +2160,7 @@ export const RankSchema: GenEnum<Rank> = /*@__PURE__*/
   enumDesc(file_cluster_services_api_cluster, 1);
 
 /**
- * The four calls of the Go original, for the whole cluster. Implemented in agent/forwarding/cluster_calls.ts.
+ * The four calls of the Go original, for the whole cluster. Implemented in agent/scheduling/forwarding/cluster_calls.ts.
  *
  * @generated from service cluster.services.api.ClusterService
  */

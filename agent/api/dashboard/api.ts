@@ -1,0 +1,92 @@
+import { Code, ConnectError, createClient, type Interceptor } from "@connectrpc/connect";
+import { createConnectTransport } from "@connectrpc/connect-web";
+import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { CertificateService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
+import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { TerminalService } from "../../../proto/gen/hypercore/v1/terminal_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+
+const withSession: Interceptor = (next) => (request) => {
+  const key = sessionKey();
+  if (key !== undefined) request.header.set("hypercore-session", key);
+  return next(request);
+};
+
+const transport = createConnectTransport({
+  baseUrl: location.origin,
+  useBinaryFormat: true,
+  interceptors: [withSession],
+});
+
+/** Clients of the agent's services. */
+export const api = {
+  dashboard: createClient(DashboardService, transport),
+  cluster: createClient(ClusterService, transport),
+  workloads: createClient(WorkloadService, transport),
+  admin: createClient(ClusterAdminService, transport),
+  apps: createClient(AppService, transport),
+  loss: createClient(LossService, transport),
+  terminals: createClient(TerminalService, transport),
+  volumes: createClient(VolumeService, transport),
+  certificates: createClient(CertificateService, transport),
+};
+
+/** Reports whether a call failed because the session has ended. */
+export function isLoggedOut(error: unknown): boolean {
+  return ConnectError.from(error).code === Code.Unauthenticated;
+}
+
+/** Reports whether a call failed because the agent could not be reached. */
+export function isUnreachable(error: unknown): boolean {
+  return [Code.Unknown, Code.Unavailable].includes(ConnectError.from(error).code);
+}
+
+/** Returns the error message of a failed call, as shown to the user. */
+export function reasonOf(error: unknown): string {
+  const { code, rawMessage } = ConnectError.from(error);
+  if (rawMessage.startsWith("HTTP 403")) return "Cannot show this: your token does not permit it";
+  return code === Code.Unknown ? "Cannot reach the agent" : rawMessage;
+}
+
+/**
+ * Name of the local storage entry with the session key. Unlike cookies, local storage is not shared with other ports of the host.
+ */
+const KEY = "hypercore-session";
+
+/** Returns the session key, which is sent in a header of every request; undefined without a session. */
+export function sessionKey(): string | undefined {
+  return localStorage.getItem(KEY) ?? undefined;
+}
+
+/** Logs in with an API token or a one-time code. If the login fails, throws an Error with the agent's reason. */
+export async function logIn(token: string): Promise<void> {
+  const headers = { authorization: `Bearer ${token}`, "hypercore-session": sessionKey() ?? "" };
+  const response = await fetch("/login", { method: "POST", headers });
+  const answer = await response.json();
+  if (!response.ok) throw new Error(answer.error);
+  localStorage.setItem(KEY, answer.key);
+}
+
+/** Logs in with the one-time code in the URL, if there is one. Returns the reason if the login fails, otherwise an empty string. */
+export async function logInByLink(): Promise<string> {
+  const code = /^#login=([\w-]+)$/.exec(location.hash)?.[1];
+  if (code === undefined) return "";
+  history.replaceState(null, "", "#/");
+  try {
+    await logIn(code);
+    return "";
+  } catch {
+    return "This link has expired or was used before.";
+  }
+}
+
+/** Ends the session, in this browser and on the agent. */
+export async function logOut(): Promise<void> {
+  const headers = { "hypercore-session": sessionKey() ?? "" };
+  localStorage.removeItem(KEY);
+  await fetch("/logout", { method: "POST", headers });
+}

@@ -1,0 +1,113 @@
+import type { ClusterEvent } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import type {
+  DashboardUpdate,
+  Link,
+  NodeView,
+  WorkloadView,
+} from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { MetricsStore } from "./metrics.ts";
+
+/** Maximum number of events that the timeline keeps. */
+export const MAX_EVENTS = 1_000;
+
+/** State of the cluster in the browser, assembled from the agent's updates. */
+export class Cluster {
+  readonly nodes = new Map<string, NodeView>();
+  readonly workloads = new Map<string, WorkloadView>();
+  /** Timeline of the cluster's events, newest first. */
+  events: readonly ClusterEvent[] = [];
+  /** Number of events received so far. Lists use it to derive a unique key for each event. */
+  eventCount = 0;
+  /** Round-trip times between nodes; empty in large clusters. */
+  links: readonly Link[] = [];
+  readonly metrics: MetricsStore;
+  /** Titles of workloads that no longer exist, by workload id, for events that refer to them. */
+  readonly #goneTitles = new Map<string, string>();
+  /** Offset of the agent's clock from the browser's clock, in milliseconds; positive if the agent's clock is ahead. */
+  #aheadMs = 0;
+
+  constructor(metrics: MetricsStore) {
+    this.metrics = metrics;
+  }
+
+  /** Applies an update. The first update of a connection replaces the whole state. */
+  apply(update: DashboardUpdate, { isFirst, nowMs }: { isFirst: boolean; nowMs: number }): void {
+    if (isFirst) {
+      this.nodes.clear();
+      this.workloads.clear();
+      this.events = this.links = [];
+      this.metrics.clear();
+    }
+    this.#aheadMs = Number(update.nowMs) - nowMs;
+    for (const node of update.nodes) {
+      this.nodes.set(node.id, node);
+      if (node.status !== "live") this.metrics.drop(node.id);
+    }
+    for (const workload of update.workloads) this.workloads.set(workload.id, workload);
+    for (const id of update.gone) {
+      const workload = this.workloads.get(id);
+      if (workload !== undefined) this.#goneTitles.set(id, titleOf(workload));
+      if (this.#goneTitles.size > MAX_EVENTS) this.#goneTitles.delete(this.#goneTitles.keys().next().value!);
+      this.nodes.delete(id);
+      this.workloads.delete(id);
+      this.metrics.drop(id);
+    }
+    if (update.events.length > 0) {
+      this.eventCount += update.events.length;
+      this.events = [...update.events.toReversed(), ...this.events].slice(0, MAX_EVENTS);
+    }
+    if (update.links.length > 0) this.links = update.links;
+    // The last measurements of a failed node can arrive after its failure.
+    const metrics = update.metrics.filter(({ nodeId }) => this.nodes.get(nodeId)?.status === "live");
+    this.metrics.apply(metrics, Number(update.nowMs));
+  }
+
+  /** Converts a time from the browser's clock to the agent's clock, in milliseconds since the epoch. */
+  agentTime(nowMs: number): number {
+    return nowMs + this.#aheadMs;
+  }
+
+  /** Name of the node that serves the dashboard. */
+  get servedBy(): string {
+    return this.nodes.values().find(({ isSelf }) => isSelf)?.name ?? location.host;
+  }
+
+  nodeName(id: string): string {
+    return this.nodes.get(id)?.name ?? id;
+  }
+
+  /** Returns the title of a workload, even if the workload no longer exists. */
+  workloadTitle(id: string): string {
+    const workload = this.workloads.get(id);
+    return workload === undefined ? this.#goneTitles.get(id) ?? id : titleOf(workload);
+  }
+
+  /** Returns the round-trip time between two nodes, milliseconds; undefined if it is unknown. */
+  rttMs(a: string, b: string): number | undefined {
+    return this.links.find(({ fromId, toId }) => (fromId === a && toId === b) || (fromId === b && toId === a))
+      ?.rttMs;
+  }
+
+  /** Reports whether the connection between two live nodes is interrupted in at least one direction. */
+  isCut(a: string, b: string): boolean {
+    const misses = (from: string, to: string) =>
+      this.metrics.nodes.get(from)?.unreachable.includes(to) === true;
+    return misses(a, b) || misses(b, a);
+  }
+}
+
+/**
+ * Returns the display name of a workload, as in `hypercore list`: its name, otherwise `APP/SERVICE.N` for a replica, otherwise its
+ * id.
+ */
+export function titleOf({ id, name, application, service, slot }: WorkloadView): string {
+  return name || (application === "" ? id : `${application}/${service}.${slot}`);
+}
+
+/** Returns for how long the process of a workload has run at `nowMs`, milliseconds; undefined if it does not run. */
+export function runTimeMs(
+  { status, startedAtMs }: Pick<WorkloadView, "status" | "startedAtMs">,
+  nowMs: number,
+): number | undefined {
+  return status === "running" && startedAtMs !== 0n ? nowMs - Number(startedAtMs) : undefined;
+}

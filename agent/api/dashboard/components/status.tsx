@@ -1,0 +1,66 @@
+import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+
+/** Severity of a status, which determines its colour and mark. */
+export type Tone = "bad" | "warn" | "busy" | "good" | "idle";
+
+const TONES: Readonly<Record<string, Tone>> = {
+  // Workloads
+  running: "good",
+  healthy: "good",
+  completed: "idle",
+  sleeping: "idle",
+  stopped: "idle",
+  "partly stopped": "idle",
+  starting: "busy",
+  stopping: "busy",
+  "backing-off": "warn",
+  unhealthy: "bad",
+  failed: "bad",
+  unreachable: "bad",
+  // Results of the check
+  warning: "warn",
+  critical: "bad",
+  // Nodes
+  live: "good",
+  cordoned: "warn",
+  stale: "bad",
+  left: "idle",
+  // Applications and their revisions
+  "rolling out": "busy",
+  degraded: "warn",
+  down: "bad",
+  removing: "busy",
+  serving: "good",
+  replaced: "idle",
+  lost: "warn",
+};
+
+/** Returns the status of a workload. For a running workload with a health check, this is the result of the check. */
+export function statusOf({ status, health }: Pick<WorkloadView, "status" | "health">): string {
+  return status === "running" && health !== "" ? health : status;
+}
+
+/** Returns the severity of a status. */
+export function toneOf(status: string): Tone {
+  return TONES[status] ?? "idle";
+}
+
+/** A status in words with a coloured mark. */
+export function Status({ status, tone = toneOf(status) }: { status: string; tone?: Tone }) {
+  return <span class={`status ${tone}`}>{status.replaceAll("-", " ")}</span>;
+}
+
+/** Bar that shows the used fraction of a resource. */
+export function Meter({ title, share, text }: { title: string; share: number; text: string }) {
+  const width = Math.min(1, Math.max(0, share || 0));
+  return (
+    <div class="meter">
+      <span>{title}</span>
+      <span class="value">{text}</span>
+      <svg viewBox="0 0 100 4" preserveAspectRatio="none" aria-hidden="true">
+        <rect class="track" width="100" height="4" />
+        <rect class={width > 0.9 ? "full" : "part"} width={width * 100} height="4" />
+      </svg>
+    </div>
+  );
+}

@@ -1,0 +1,77 @@
+import { useState } from "preact/hooks";
+import type { AppMoment } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { api } from "../api.ts";
+import { ActionButton } from "../components/action.tsx";
+import { useFetched, usePeriod } from "../components/use_fetched.ts";
+
+/** Interval at which scheduled backups appear, milliseconds. */
+const REFRESH_MS = 30_000;
+
+/** Backups of an application, the newest first, with the actions of `hypercore backup` and `hypercore restore`. */
+export function AppBackups({ application }: { application: string }) {
+  const [madeAtMs, setMadeAtMs] = useState<bigint>();
+  const { value, problem } = useFetched(
+    (signal) => api.apps.listBackups({ application }, { signal }),
+    `${madeAtMs} ${usePeriod(REFRESH_MS)}`,
+  );
+  return (
+    <section>
+      <h2>Backups</h2>
+      <ActionButton
+        label="Back up"
+        icon="disk"
+        title={`Back up ${application}?`}
+        confirm="Back up now"
+        run={async (_form, { signal }) => {
+          const { moment, folders } = await api.apps.backup({ application }, { signal });
+          setMadeAtMs(moment!.atMs);
+          return [
+            `${application} is backed up on ${moment!.nodes.join(", ")}`,
+            ...folders.map((path) => `${path} is a folder of a node, and in no backup`),
+          ].join("; ");
+        }}
+      >
+        <p>All its volumes are stored as of one moment.</p>
+      </ActionButton>
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      {value?.unreachable.map((reason) => <p key={reason} class="problem">Backups may be missing: {reason}
+      </p>)}
+      <ol class="revisions">
+        {value?.moments.toReversed().map((moment) => (
+          <Moment key={String(moment.atMs)} application={application} moment={moment} />
+        ))}
+      </ol>
+    </section>
+  );
+}
+
+function Moment(
+  { application, moment: { atMs, volumes, nodes } }: { application: string; moment: AppMoment },
+) {
+  const date = new Date(Number(atMs));
+  return (
+    <li>
+      <div class="head">
+        <span>{volumes.join(", ")} on {nodes.join(", ")}</span>
+        <time dateTime={date.toISOString()}>{date.toLocaleString()}</time>
+        <ActionButton
+          label="Restore"
+          isDestructive
+          title={`Put the data of ${application} back to ${date.toLocaleString()}?`}
+          confirm={`Restore ${application}`}
+          run={async (_form, { signal }) => {
+            const done = await api.apps.restore({ application, atMs }, { signal });
+            return [
+              `${application} has its data of ${new Date(Number(done.atMs)).toLocaleString()}`,
+              ...done.problems,
+              ...done.volumes.flatMap(({ keptAs }) => keptAs ? `replaced data is kept as ${keptAs}` : []),
+              ...done.unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
+            ].join("; ");
+          }}
+        >
+          <p>Its services stop meanwhile. The replaced data is kept in new volumes.</p>
+        </ActionButton>
+      </div>
+    </li>
+  );
+}

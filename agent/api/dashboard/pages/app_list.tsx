@@ -1,0 +1,76 @@
+import type { AppState } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { api } from "../api.ts";
+import type { Cluster } from "../cluster.ts";
+import { linkTo } from "../route.ts";
+import { Status } from "../components/status.tsx";
+import { useFetched } from "../components/use_fetched.ts";
+
+/** All applications, with the replicas of their services. */
+export function AppList({ cluster }: { cluster: Cluster }) {
+  const { value, problem } = useFetched(
+    async (signal) => (await api.apps.list({}, { signal })).applications,
+    versionOf(cluster),
+  );
+  return (
+    <>
+      <h1>Applications</h1>
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      {value?.length === 0 && (
+        <p class="empty">
+          No application yet. <code>hypercore deploy</code> starts the one in your <code>compose.yaml</code>.
+        </p>
+      )}
+      <ul class="cards wide">{value?.map((app) => <AppCard key={app.name} app={app} />)}</ul>
+    </>
+  );
+}
+
+function AppCard({ app: { name, status, problem, revision, services, urls } }: { app: AppState }) {
+  return (
+    <li class="card">
+      <div class="head">
+        <a href={linkTo("apps", name)}>{name}</a>
+        <Status status={status} />
+      </div>
+      {problem !== "" && <p class="problem">{problem}</p>}
+      <ul class="services">
+        {services.map((service) => (
+          <li key={service.name}>
+            <span>{service.name}</span>
+            <small>{service.image}</small>
+            <span class={service.ready < service.replicas ? "warn" : "good"}>
+              {service.ready} of {service.replicas} ready
+            </span>
+          </li>
+        ))}
+      </ul>
+      <small>Revision {String(revision)}</small>
+      <Urls urls={urls} />
+    </li>
+  );
+}
+
+/** Links to the addresses of an application. */
+export function Urls({ urls }: { urls: readonly string[] }) {
+  return (
+    <p class="urls">
+      {urls.map((url) => (
+        /^https?:\/\//.test(url)
+          ? <a key={url} href={url} rel="noreferrer" target="_blank">{url.split("//")[1]}</a>
+          : <span key={url}>{url}</span>
+      ))}
+    </p>
+  );
+}
+
+/**
+ * Returns a version for {@linkcode useFetched} that changes with the replicas and rollouts of an application, or of all
+ * applications if none is given.
+ */
+export function versionOf(cluster: Cluster, application?: string): string {
+  const replicas = cluster.workloads.values().filter((each) =>
+    each.application !== "" && (application === undefined || each.application === application)
+  ).map(({ id, status, health }) => `${id} ${status} ${health}`);
+  const notes = cluster.events.filter(({ event }) => event.case === "note").length;
+  return `${[...replicas].sort().join()} ${notes}`;
+}

@@ -1,0 +1,222 @@
+import type {
+  RevisionState,
+  RolloutEvent,
+  RolloutOutcome,
+  ServiceChange,
+  ServiceState,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ActionButton } from "../components/action.tsx";
+import { api } from "../api.ts";
+import { AppBackups } from "./app_backups.tsx";
+import { Urls, versionOf } from "./app_list.tsx";
+import type { Cluster } from "../cluster.ts";
+import { formatTime } from "../format.ts";
+import { removalText } from "./removal_text.ts";
+import { linkTo } from "../route.ts";
+import { Status } from "../components/status.tsx";
+import { useFetched } from "../components/use_fetched.ts";
+import { WorkloadTable } from "./workload_list.tsx";
+
+/** Page of an application: its services, replicas and revisions. */
+export function AppPage({ cluster, name }: { cluster: Cluster; name: string }) {
+  const { value: app, problem } = useFetched(
+    async (signal) => (await api.apps.list({ application: name }, { signal })).applications[0],
+    versionOf(cluster, name),
+  );
+  const replicas = cluster.workloads.values().filter(({ application }) => application === name).toArray();
+  return (
+    <>
+      <p class="trail">
+        <a href={linkTo("apps")}>Applications</a>
+      </p>
+      <div class="title">
+        <h1>{name}</h1>
+        {app && <Status status={app.status} />}
+        {app && (
+          <div class="actions">
+            <AppActions name={name} />
+          </div>
+        )}
+      </div>
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      {app && app.problem !== "" && <p class="problem">{app.problem}</p>}
+      {app?.troubles.map((text) => <p key={text} class="problem">{text}</p>)}
+      {app && <Urls urls={app.urls} />}
+      {app && (
+        <ul class="cards">
+          {app.services.map((service) => <ServiceCard key={service.name} name={name} service={service} />)}
+        </ul>
+      )}
+      <h2>Replicas</h2>
+      <WorkloadTable cluster={cluster} workloads={replicas} empty={<p>No replica runs.</p>} />
+      {app?.services.some(({ volumes }) => Object.keys(volumes).length > 0) && (
+        <AppBackups application={name} />
+      )}
+      {app && app.revisions.length > 0 && (
+        <>
+          <h2>Deployments</h2>
+          <ol class="revisions">
+            {app.revisions.map((revision) => (
+              <Revision
+                key={String(revision.number)}
+                name={name}
+                revision={revision}
+                nowMs={cluster.agentTime(Date.now())}
+              />
+            ))}
+          </ol>
+        </>
+      )}
+    </>
+  );
+}
+
+function ServiceCard({ name, service }: { name: string; service: ServiceState }) {
+  const { replicas, ready, image, volumes, restoredAtMs } = service;
+  return (
+    <li class="card">
+      <div class="head">
+        <strong>{service.name}</strong>
+        <span class={ready < replicas ? "warn" : "good"}>{ready} of {replicas} ready</span>
+      </div>
+      <small>{image}</small>
+      {Object.entries(volumes).map(([volume, node]) => (
+        <small key={volume}>{volume.startsWith("/") ? "Folder" : "Volume"} {volume} on {node}</small>
+      ))}
+      {Object.entries(restoredAtMs).map(([volume, atMs]) => (
+        <small key={volume} class="bad">
+          Volume {volume} is restored as of {new Date(Number(atMs)).toLocaleString()}
+        </small>
+      ))}
+      <ActionButton
+        label="Scale"
+        title={`Scale ${service.name} of ${name}`}
+        confirm="Scale"
+        run={async (form, { report, signal }) => {
+          const count = Number(form.get("replicas"));
+          await follow(
+            api.apps.scale({ application: name, replicas: { [service.name]: count } }, { signal }),
+            report,
+          );
+          return `${service.name} has ${count} replicas`;
+        }}
+      >
+        <label>
+          Replicas <input name="replicas" type="number" min="0" max="1000" value={replicas} required />
+        </label>
+      </ActionButton>
+    </li>
+  );
+}
+
+function Revision({ name, revision, nowMs }: { name: string; revision: RevisionState; nowMs: number }) {
+  const { number, createdAtMs, createdBy, cause, status, problem, changes } = revision;
+  return (
+    <li>
+      <div class="head">
+        <strong>{String(number)}</strong>
+        <Status status={status} />
+        <span>{cause} by {createdBy || "–"}</span>
+        <time dateTime={new Date(Number(createdAtMs)).toISOString()}>
+          {formatTime(Number(createdAtMs), nowMs)}
+        </time>
+        {status === "replaced" && (
+          <ActionButton
+            label="Roll back"
+            title={`Roll ${name} back to revision ${number}?`}
+            confirm="Roll back"
+            run={async (_form, { report, signal }) => {
+              await follow(api.apps.rollback({ application: name, revision: number }, { signal }), report);
+              return `${name} runs as in revision ${number}`;
+            }}
+          >
+            <p>New replicas start first. The current ones serve until they are healthy.</p>
+          </ActionButton>
+        )}
+      </div>
+      {problem !== "" && <p class="problem">{problem}</p>}
+      <Differences changes={changes} />
+    </li>
+  );
+}
+
+/** List of the services that a revision changes, with the old and new values of their fields. */
+function Differences({ changes }: { changes: readonly ServiceChange[] }) {
+  const changed = changes.filter(({ action }) => action !== "keep");
+  return (
+    <ul class="changes">
+      {changed.map(({ service, action, fields }) => (
+        <li key={service}>
+          <strong>{service}</strong> {action}
+          {fields.map(({ field, before, after }) => (
+            <div key={field}>
+              <code>{field}</code> {before !== "" && <del>{before}</del>} {after !== "" && <ins>{after}</ins>}
+            </div>
+          ))}
+        </li>
+      ))}
+    </ul>
+  );
+}
+
+function AppActions({ name }: { name: string }) {
+  return (
+    <>
+      <ActionButton
+        label="Restart"
+        icon="restart"
+        title={`Restart all replicas of ${name}?`}
+        confirm="Restart"
+        run={async (_form, { report, signal }) => {
+          await follow(api.apps.restart({ application: name }, { signal }), report);
+          return `${name} was restarted`;
+        }}
+      >
+        <p>
+          They restart one at a time, and keep their files and images. A service with one replica is down
+          meanwhile. Keep this page open until the end.
+        </p>
+      </ActionButton>
+      <ActionButton
+        label="Remove"
+        icon="stop"
+        isDestructive
+        title={`Remove ${name}?`}
+        confirm={`Remove ${name}`}
+        run={async (form, { report, signal }) => {
+          const removeVolumes = form.has("volumes");
+          const outcome = await follow(
+            api.apps.remove({ application: name, removeVolumes }, { signal }),
+            report,
+          );
+          location.hash = linkTo("apps");
+          return removalText(name, outcome?.volumes ?? []);
+        }}
+      >
+        <p>All its replicas stop, and its revisions are deleted.</p>
+        <label class="check">
+          <input type="checkbox" name="volumes" />{" "}
+          Also delete its volumes with their data, except the folders of the project
+        </label>
+      </ActionButton>
+    </>
+  );
+}
+
+/** Passes each step of a rollout to `report`, and returns its outcome. Throws an Error with the reason if the rollout fails. */
+async function follow(
+  events: AsyncIterable<RolloutEvent>,
+  report: (step: string) => void,
+): Promise<RolloutOutcome | undefined> {
+  for await (const { event } of events) {
+    if (event.case === "step") {
+      const { service, slot, text } = event.value;
+      report(`${service}${slot === 0 ? "" : ` ${slot}`}: ${text}`);
+    }
+    if (event.case === "outcome") {
+      const { problem, logs } = event.value;
+      if (problem === "") return event.value;
+      throw new Error(logs === "" ? problem : `${problem}\n${logs}`);
+    }
+  }
+}

@@ -1,0 +1,14 @@
+import type { VolumeOutcome } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+
+/** Returns the message that an application was removed, with its deleted and its kept volumes. */
+export function removalText(name: string, volumes: readonly VolumeOutcome[]): string {
+  const list = (isDeleted: boolean) =>
+    volumes.filter(({ deleted }) => deleted === isDeleted)
+      .map(({ name, node, reason }) => `${name} on ${node}${reason && ` (${reason})`}`).join(", ");
+  const [deleted, kept] = [list(true), list(false)];
+  return [
+    `${name} was removed`,
+    deleted && `Deleted volumes: ${deleted}`,
+    kept && `Kept volumes, which "hypercore volume remove NAME" deletes: ${kept}`,
+  ].filter((part) => part !== "").join(". ");
+}

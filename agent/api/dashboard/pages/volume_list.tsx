@@ -1,0 +1,97 @@
+import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { api } from "../api.ts";
+import type { Cluster } from "../cluster.ts";
+import { formatDuration } from "../format.ts";
+import { linkTo } from "../route.ts";
+import { type Column, Table } from "../components/table.tsx";
+import { useFetched } from "../components/use_fetched.ts";
+
+/** Interval at which the list is refreshed to show new backups, in milliseconds. */
+const REFRESH_MS = 30_000;
+
+/** All volumes, and the age of their backups. */
+export function VolumeList({ cluster }: { cluster: Cluster }) {
+  const nowMs = cluster.agentTime(Date.now());
+  // Failures of nodes and changes of copies are notes.
+  const noteMs = cluster.events.find(({ event }) => event.case === "note")?.atMs;
+  const version = [cluster.workloads.size, cluster.nodes.size, noteMs, Math.floor(nowMs / REFRESH_MS)].join();
+  const { value, problem } = useFetched((signal) => api.volumes.list({}, { signal }), version);
+  const backupMs = ({ backups }: Volume) => Number(backups.at(-1)?.atMs ?? 0);
+  const columns: Column<Volume>[] = [
+    {
+      title: "Name",
+      value: (item) => item.name,
+      cell: (item) => (
+        <div class="name">
+          <strong>{item.name}</strong>
+          {item.anonymous && <small>declared by the image</small>}
+        </div>
+      ),
+    },
+    { title: "Node", value: (item) => item.node, cell: (item) => item.node },
+    {
+      title: "Used by",
+      value: (item) => item.usedBy,
+      cell: (item) => {
+        if (item.usedBy === "") {
+          return <small>nothing{item.workload !== "" && `, before by ${item.workload}`}</small>;
+        }
+        return <a href={linkTo("workloads", item.usedBy)}>{cluster.workloadTitle(item.usedBy)}</a>;
+      },
+    },
+    {
+      title: "Newest backup",
+      value: (item) => backupMs(item) === 0 ? Infinity : nowMs - backupMs(item),
+      cell: (item) => (
+        <>
+          {backupMs(item) === 0 ? "none" : `${formatDuration(nowMs - backupMs(item))} old`}
+          {item.backups.length > 0 && (
+            <small class="reason">{item.backups.length} on {item.backups.at(-1)!.nodes.join(", ")}</small>
+          )}
+        </>
+      ),
+    },
+    {
+      title: "Copies",
+      cell: ({ copies }) =>
+        copies.map(({ node, state, progress }) => (
+          <small key={node} class={`reason ${state === "in sync" ? "good" : "warn"}`}>
+            {node} {state}
+            {state === "catching up" && ` (${Math.floor(100 * progress)} %)`}
+          </small>
+        )),
+    },
+    {
+      title: "Problem",
+      cell: ({ problem, warnings, restoredAtMs }) => (
+        <>
+          {problem && <span class="bad">{problem}</span>}
+          {warnings.map((text) => <small key={text} class="reason warn">{text}</small>)}
+          {restoredAtMs > 0n && (
+            <small class="reason bad">restored as of {new Date(Number(restoredAtMs)).toLocaleString()}</small>
+          )}
+        </>
+      ),
+    },
+  ];
+  const missing = Object.entries(value?.missing ?? {});
+  return (
+    <>
+      <h1>Volumes</h1>
+      {problem && <p class="problem" role="alert">{problem}</p>}
+      {missing.map(([node, reason]) => (
+        <p key={node} class="problem">The volumes of {node} are missing: {reason}</p>
+      ))}
+      {value && (
+        <Table
+          caption="Volumes"
+          columns={columns}
+          items={value.volumes}
+          keyOf={(item) => `${item.id} ${item.node}`}
+          textOf={(item) => `${item.name} ${item.node} ${item.workload}`}
+          empty={<p>There are no volumes.</p>}
+        />
+      )}
+    </>
+  );
+}

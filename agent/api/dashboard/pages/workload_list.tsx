@@ -1,0 +1,198 @@
+import type { ComponentChildren } from "preact";
+import type { WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { api } from "../api.ts";
+import { type Cluster, runTimeMs, titleOf } from "../cluster.ts";
+import { ActionButton } from "../components/action.tsx";
+import { Spark } from "../components/chart.tsx";
+import { Status, statusOf } from "../components/status.tsx";
+import { type Column, Table } from "../components/table.tsx";
+import { formatBytes, formatCount, formatCpus, formatDuration, formatMib, formatRate } from "../format.ts";
+import { linkTo } from "../route.ts";
+
+export function WorkloadList({ cluster }: { cluster: Cluster }) {
+  return (
+    <>
+      <div class="title">
+        <h1>Workloads</h1>
+        <div class="actions">
+          <SpawnButton cluster={cluster} />
+        </div>
+      </div>
+      <WorkloadTable
+        cluster={cluster}
+        workloads={[...cluster.workloads.values()]}
+        empty={<p>Nothing runs yet. “Run an image” starts the first workload.</p>}
+      />
+    </>
+  );
+}
+
+/** Table of workloads with their current resource use and requests. */
+export function WorkloadTable(
+  { cluster, workloads, empty }: {
+    cluster: Cluster;
+    workloads: readonly WorkloadView[];
+    empty: ComponentChildren;
+  },
+) {
+  return (
+    <Table
+      caption="Workloads"
+      columns={columnsOf(cluster)}
+      items={workloads}
+      keyOf={(item) => item.id}
+      textOf={(item) =>
+        [item.id, item.name, item.image, cluster.nodeName(item.nodeId), statusOf(item), item.application]
+          .join(" ")}
+      empty={empty}
+    />
+  );
+}
+
+function columnsOf(cluster: Cluster): Column<WorkloadView>[] {
+  const { metrics } = cluster;
+  const nowMs = cluster.agentTime(Date.now());
+  return [
+    {
+      title: "Name",
+      value: titleOf,
+      cell: (item) => (
+        <div class="name">
+          <a href={linkTo("workloads", item.id)}>{titleOf(item)}</a>
+          <small>{item.image}</small>
+        </div>
+      ),
+    },
+    {
+      title: "Status",
+      value: statusOf,
+      cell: (item) => (
+        <>
+          <Status status={statusOf(item)} />
+          {item.reason !== "" && <small class="reason">{item.reason}</small>}
+        </>
+      ),
+    },
+    {
+      title: "Node",
+      value: (item) => cluster.nodeName(item.nodeId),
+      cell: (item) => cluster.nodeName(item.nodeId),
+    },
+    {
+      title: "CPU",
+      isNumber: true,
+      value: (item) => metrics.of(item.id).cpus,
+      cell: ({ id }) => (
+        <Spark
+          title="CPU"
+          values={metrics.historyOf(id).cpus}
+          now={metrics.of(id).cpus}
+          format={formatCpus}
+        />
+      ),
+    },
+    {
+      title: "Memory",
+      isNumber: true,
+      value: (item) => metrics.of(item.id).memoryMib,
+      cell: (item) => formatMib(metrics.of(item.id).memoryMib),
+    },
+    {
+      title: "Requests",
+      isNumber: true,
+      value: (item) => metrics.of(item.id).requests,
+      cell: ({ id }) => (
+        <Spark
+          title="Requests"
+          values={metrics.historyOf(id).requests}
+          now={metrics.of(id).requests}
+          format={formatRate}
+        />
+      ),
+    },
+    {
+      title: "Up",
+      isNumber: true,
+      value: (item) => runTimeMs(item, nowMs) ?? -1,
+      cell: (item) => (
+        <>
+          {upText(item, nowMs)}
+          {item.restarts > 0 && <small class="reason">{formatCount(item.restarts, "restart")}</small>}
+        </>
+      ),
+    },
+  ];
+}
+
+function upText(workload: WorkloadView, nowMs: number): string {
+  const runMs = runTimeMs(workload, nowMs);
+  return runMs === undefined ? "–" : formatDuration(runMs);
+}
+
+/** Button that opens a form to start a workload from an image. */
+function SpawnButton({ cluster }: { cluster: Cluster }) {
+  const nodes = cluster.nodes.values().filter(({ status, cordoned }) => status === "live" && !cordoned)
+    .toArray();
+  return (
+    <ActionButton label="Run an image" icon="plus" isPrimary title="Run an image" confirm="Run" run={spawn}>
+      <label>
+        Image <input name="image" required placeholder="nginx:1.27" autofocus autocomplete="off" />
+      </label>
+      <label>
+        Name <input name="name" placeholder="web" autocomplete="off" />
+      </label>
+      <div class="pair">
+        <label>
+          Port of the nodes <input name="hostPort" type="number" min="1" max="65535" placeholder="80" />
+        </label>
+        <label>
+          Port in the container <input name="port" type="number" min="1" max="65535" placeholder="80" />
+        </label>
+      </div>
+      <div class="pair">
+        <label>
+          vCPUs <input name="cores" type="number" min="1" value="1" required />
+        </label>
+        <label>
+          Memory, MiB <input name="memory" type="number" min="4" value="512" required />
+        </label>
+      </div>
+      <label>
+        Node
+        <select name="node">
+          <option value="">the best one</option>
+          {nodes.map(({ id, name }) => <option key={id} value={id}>{name}</option>)}
+        </select>
+      </label>
+      <p class="hint">
+        <code>hypercore spawn --help</code> has many more options.
+      </p>
+    </ActionButton>
+  );
+}
+
+async function spawn(
+  form: FormData,
+  { report, signal }: { report: (step: string) => void; signal: AbortSignal },
+): Promise<string> {
+  const text = (name: string) => String(form.get(name) ?? "").trim();
+  const [hostPort, port] = [Number(text("hostPort")), Number(text("port"))];
+  if ((hostPort === 0) !== (port === 0)) throw new Error("Cannot run it: give both ports or none");
+  const request = {
+    imageRef: text("image"),
+    name: text("name"),
+    cores: Number(text("cores")),
+    memory: Number(text("memory")),
+    node: text("node"),
+    ports: hostPort === 0 ? {} : { [hostPort]: port },
+  };
+  for await (const { event } of api.workloads.spawn(request, { signal })) {
+    if (event.case === "step") report(event.value);
+    if (event.case === "pull") {
+      const { status, bytes, totalBytes } = event.value;
+      report(`${status} ${formatBytes(bytes)} of ${formatBytes(totalBytes)}`);
+    }
+    if (event.case === "result") return `${request.name || event.value.id} runs on ${event.value.node}`;
+  }
+  throw new Error("The agent ended the call early");
+}

@@ -1,0 +1,222 @@
+import type { NodeMetrics, WorkloadView } from "../../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { ActionButton } from "../components/action.tsx";
+import { api } from "../api.ts";
+import { Chart } from "../components/chart.tsx";
+import { type Cluster, runTimeMs } from "../cluster.ts";
+import {
+  formatBytes,
+  formatCount,
+  formatCpus,
+  formatDuration,
+  formatMib,
+  formatMs,
+  formatRate,
+} from "../format.ts";
+import { LogView } from "./log_view.tsx";
+import { TerminalSection } from "./terminal.tsx";
+import { linkTo } from "../route.ts";
+import { Status, statusOf } from "../components/status.tsx";
+
+/** Page of a workload: its load, its requests and its log. */
+export function WorkloadPage({ cluster, id }: { cluster: Cluster; id: string }) {
+  const workload = cluster.workloads.get(id);
+  const title = cluster.workloadTitle(id);
+  if (workload === undefined) {
+    return (
+      <>
+        <p class="trail">
+          <a href={linkTo("workloads")}>Workloads</a>
+        </p>
+        <h1>{title}</h1>
+        <p class="empty">This workload was stopped.</p>
+        <LogView id={id} />
+      </>
+    );
+  }
+  const metrics = cluster.metrics.of(id), history = cluster.metrics.historyOf(id);
+  return (
+    <>
+      <p class="trail">
+        <a href={linkTo("workloads")}>Workloads</a>
+      </p>
+      <div class="title">
+        <h1>{title}</h1>
+        <Status status={statusOf(workload)} />
+        <div class="actions">
+          <WorkloadActions cluster={cluster} workload={workload} title={title} />
+        </div>
+      </div>
+      {workload.reason !== "" && <p class="problem">{workload.reason}</p>}
+      <div class="charts">
+        <Chart title="CPU" values={history.cpus} now={metrics.cpus} format={formatCpus} />
+        <Chart
+          title="Memory"
+          values={history.memoryMib}
+          now={metrics.memoryMib}
+          limit={Number(workload.memoryBytes) / 2 ** 20}
+          format={formatMib}
+        />
+        <Chart title="Requests" values={history.requests} now={metrics.requests} format={formatRate} />
+        <Chart title="Latency, 95 %" values={history.p95Ms} now={metrics.p95Ms} format={formatMs} />
+      </div>
+      <Attributes cluster={cluster} workload={workload} />
+      <Requests cluster={cluster} id={id} />
+      <TerminalSection id={id} />
+      <LogView id={id} />
+    </>
+  );
+}
+
+function Attributes({ cluster, workload }: { cluster: Cluster; workload: WorkloadView }) {
+  const { id, image, nodeId, url, application, service, restarts, milliCpus, memoryBytes } = workload;
+  const node = cluster.nodeName(nodeId);
+  const runMs = runTimeMs(workload, cluster.agentTime(Date.now()));
+  return (
+    <dl class="attributes">
+      <dt>Image</dt>
+      <dd>{image}</dd>
+      <dt>Node</dt>
+      <dd>
+        <a href={linkTo("nodes", node)}>{node}</a>
+      </dd>
+      {url !== "" && (
+        <>
+          <dt>Address</dt>
+          <dd>
+            <a href={/^https?:/.test(url) ? url : `http://${url}`} rel="noreferrer" target="_blank">{url}</a>
+          </dd>
+        </>
+      )}
+      {application !== "" && (
+        <>
+          <dt>Application</dt>
+          <dd>
+            <a href={linkTo("apps", application)}>{application}</a>, service {service}
+          </dd>
+        </>
+      )}
+      <dt>Limits</dt>
+      <dd>
+        {milliCpus === 0 ? "all idle CPUs" : formatCount(milliCpus / 1000, "vCPU")},{" "}
+        {memoryBytes === 0n ? "a share of the node's memory" : formatBytes(memoryBytes)}
+      </dd>
+      <dt>Running</dt>
+      <dd>
+        {runMs === undefined ? "no" : `for ${formatDuration(runMs)}`}, {formatCount(restarts, "restart")}
+      </dd>
+      <dt>Id</dt>
+      <dd>
+        <code>{id}</code>
+      </dd>
+    </dl>
+  );
+}
+
+/**
+ * Table of a workload's current request rate, error rate and latency, with one row for each node that receives requests from
+ * clients.
+ */
+function Requests({ cluster, id }: { cluster: Cluster; id: string }) {
+  const rows = cluster.metrics.nodes.values().flatMap(({ nodeId, workloads }: NodeMetrics) => {
+    return workloads.filter((each) => each.id === id && each.requests > 0).map((each) => ({
+      nodeId,
+      ...each,
+    }));
+  }).toArray();
+  if (rows.length === 0) return null;
+  return (
+    <section>
+      <h2>Requests now</h2>
+      <table class="small">
+        <thead>
+          <tr>
+            <th scope="col">Received by</th>
+            <th scope="col" class="number">Rate</th>
+            <th scope="col" class="number">Errors</th>
+            <th scope="col" class="number">50 %</th>
+            <th scope="col" class="number">95 %</th>
+            <th scope="col" class="number">99 %</th>
+          </tr>
+        </thead>
+        <tbody>
+          {rows.map(({ nodeId, requests, errors, p50Ms, p95Ms, p99Ms }) => (
+            <tr key={nodeId}>
+              <th scope="row">{cluster.nodeName(nodeId)}</th>
+              <td class="number">{formatRate(requests)}</td>
+              <td class="number">{formatRate(errors)}</td>
+              <td class="number">{formatMs(p50Ms)}</td>
+              <td class="number">{formatMs(p95Ms)}</td>
+              <td class="number">{formatMs(p99Ms)}</td>
+            </tr>
+          ))}
+        </tbody>
+      </table>
+    </section>
+  );
+}
+
+function WorkloadActions(
+  { cluster, workload, title }: { cluster: Cluster; workload: WorkloadView; title: string },
+) {
+  const { id, nodeId, application } = workload;
+  const others = cluster.nodes.values().filter((node) =>
+    node.id !== nodeId && node.status === "live" && !node.cordoned
+  ).toArray();
+  return (
+    <>
+      <ActionButton
+        label="Restart"
+        icon="restart"
+        title={`Restart ${title}?`}
+        confirm="Restart"
+        run={async (_form, { signal }) => {
+          await api.workloads.restart({ id }, { signal });
+          return `${title} was restarted`;
+        }}
+      >
+        <p>It keeps its files. Until it runs again, it answers no requests.</p>
+      </ActionButton>
+      {others.length > 0 && application === "" && (
+        <ActionButton
+          label="Move"
+          icon="move"
+          title={`Move ${title} to another node?`}
+          confirm="Move"
+          run={async (form, { report, signal }) => {
+            for await (
+              const { step, node, detail } of api.admin.move({ id, to: String(form.get("to")) }, { signal })
+            ) {
+              if (step === "failed") throw new Error(detail);
+              report(`${step} ${node} ${detail}`.trim());
+            }
+            return `${title} was moved`;
+          }}
+        >
+          <p>It starts there before it stops here, and takes its volumes along.</p>
+          <label>
+            Node
+            <select name="to">
+              <option value="">the best one</option>
+              {others.map((node) => <option key={node.id} value={node.id}>{node.name}</option>)}
+            </select>
+          </label>
+        </ActionButton>
+      )}
+      {application === "" && (
+        <ActionButton
+          label="Stop"
+          icon="stop"
+          isDestructive
+          title={`Stop ${title} for good?`}
+          confirm={`Stop ${title}`}
+          run={async (_form, { signal }) => {
+            await api.cluster.stop({ id }, { signal });
+            return `${title} was stopped`;
+          }}
+        >
+          <p>The container and its files are deleted. Its volumes remain.</p>
+        </ActionButton>
+      )}
+    </>
+  );
+}

@@ -1,0 +1,130 @@
+import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { HostPort } from "../../config.ts";
+import type { IdentityProver } from "../peer/handshake/transcript.ts";
+import { DENIED_PREFIX } from "../records/core/record.ts";
+import type { KeysId } from "./cluster_keyring.ts";
+import { EnrolError, type Enrolment, requestEnrolment } from "./enrol_client.ts";
+
+/** Maximum number of concurrent requests to members. */
+export const MAX_CONCURRENT_QUESTIONS = 32;
+
+/** Options of {@linkcode catchUp}. */
+export interface CatchUpOptions {
+  node: { id: string; name: string; instanceId?: string };
+  identity: IdentityProver;
+  /** Digest of the member records that this node has; see `memberDigest`. */
+  recordsDigest: bigint;
+  /** Version and digest of this node's current cluster keys. */
+  keysId: KeysId;
+  isMember: (nodeId: string) => boolean;
+  isDenied: (nodeId: string) => boolean;
+  /** Merges records of members and revoked nodes into this node's copy. */
+  merge: (records: Record[]) => Promise<unknown>;
+  /** Aborts pending requests. */
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Result of {@linkcode catchUp}. */
+export interface CaughtUp {
+  /** Responses of members, without those of revoked nodes. */
+  answers: Enrolment[];
+  /** Whether a member reports that this node was revoked. */
+  isRevoked: boolean;
+  /** Number of members that report that another machine runs with this node's identity. */
+  cloneReports: number;
+  /** Ids of nodes that revoke each other, without a majority for either side. If there are any, no response was used. */
+  disputed: string[];
+}
+
+/**
+ * Fetches records and keys from members, in case they have changed while this node was offline. Decides first which nodes were
+ * revoked, see {@linkcode judgeDenials}, and ignores their responses and the records that they signed.
+ */
+export async function catchUp(addresses: readonly HostPort[], options: CatchUpOptions): Promise<CaughtUp> {
+  const { isMember, isDenied, merge, log } = options;
+  const places = new Semaphore(MAX_CONCURRENT_QUESTIONS);
+  const denying: string[] = [], reportingClone: string[] = [];
+  const answers = await Promise.all(
+    addresses.map((address) =>
+      places.run(() => requestEnrolment(address, options)).catch((error) => {
+        if (error instanceof EnrolError && error.refusal === "denied") denying.push(error.by ?? "");
+        else if (error instanceof EnrolError && error.refusal === "clone") {
+          reportingClone.push(error.by ?? "");
+        } else log.debug("a member gave no keys", { ...address, reason: reasonOf(error) });
+      })
+    ),
+  );
+  const given = answers.filter((answer) => answer !== undefined);
+  const reported = given.flatMap(({ nodeId: reporter, records }) =>
+    records.filter(isDenial).filter(({ writer }) => !isDenied(writer))
+      .map(({ key, writer }) => ({ target: key.slice(DENIED_PREFIX.length), writer, reporter }))
+  );
+  const { revoked, disputed } = judgeDenials(reported, addresses.length);
+  if (disputed.length > 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed };
+  const isTrusted = (nodeId: string) => !revoked.has(nodeId) && isMember(nodeId);
+  const trusted = () => given.filter(({ nodeId }) => isTrusted(nodeId));
+  const received = () =>
+    trusted().flatMap(({ records }) => records).filter(({ writer }) => !revoked.has(writer));
+  // Denials are merged first, because a node that reports its own revocation is no longer trusted afterwards.
+  await merge(received().filter(isDenial));
+  const valid = trusted();
+  await merge(received());
+  const cloneReports = new Set(reportingClone.filter(isTrusted)).size;
+  return { answers: valid, isRevoked: denying.some(isTrusted), cloneReports, disputed };
+}
+
+function isDenial({ key }: Record): boolean {
+  return key.startsWith(DENIED_PREFIX);
+}
+
+/** A denial in the response of a member. All fields are node ids. */
+export interface ReportedDenial {
+  /** The node that is said to be revoked. */
+  target: string;
+  /** The node that signed the denial. */
+  writer: string;
+  /** The node that sent it. A revoked node can sign with any new identity, but answers only with its own. */
+  reporter: string;
+}
+
+/** Result of {@linkcode judgeDenials}. */
+export interface Verdict {
+  revoked: ReadonlySet<string>;
+  /** Nodes that revoke each other, without a majority for either side. */
+  disputed: string[];
+}
+
+/**
+ * Decides which nodes were revoked, from the responses of `asked` members, some of which may be revoked and lie.
+ *
+ * A denial holds if no other denial names its writer or its reporter. Denials that a revoked node wrote or reported are void. If
+ * nodes revoke each other, a denial holds only if more than half of the asked members report it.
+ */
+export function judgeDenials(denials: readonly ReportedDenial[], asked: number): Verdict {
+  const revoked = new Set<string>();
+  // A node cannot dispute its revocation, or anticipate it, by a denial of itself.
+  let open = denials.filter(({ target, writer, reporter }) => target !== writer && target !== reporter);
+  for (;;) {
+    const byTarget = Map.groupBy(open, ({ target }) => target);
+    const having = (holds: (reports: ReportedDenial[]) => boolean) =>
+      [...byTarget].filter(([, reports]) => holds(reports)).map(([target]) => target);
+    const unchallenged = having((reports) =>
+      reports.some(({ writer, reporter }) => !byTarget.has(writer) && !byTarget.has(reporter))
+    );
+    const decided = unchallenged.length > 0
+      ? unchallenged
+      : having((reports) => new Set(reports.map(({ reporter }) => reporter)).size * 2 > asked);
+    if (decided.length === 0) {
+      const sources = new Set(open.flatMap(({ writer, reporter }) => [writer, reporter]));
+      return { revoked, disputed: [...byTarget.keys()].filter((target) => sources.has(target)) };
+    }
+    for (const target of decided) revoked.add(target);
+    open = open.filter(({ target, writer, reporter }) =>
+      ![target, writer, reporter].some((nodeId) => revoked.has(nodeId))
+    );
+  }
+}

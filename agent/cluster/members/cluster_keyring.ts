@@ -1,0 +1,97 @@
+import { createHash } from "node:crypto";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { type ClusterKeys, ClusterKeysSchema } from "../../../proto/gen/hypercore/v1/member_pb.ts";
+import { isSame } from "../peer/handshake/transcript.ts";
+import type { ClusterSecrets } from "./cluster_secrets.ts";
+
+/** Gossip keys of this node, the primary first. */
+export interface GossipKeyring {
+  keys(): readonly Uint8Array[];
+  /** Replaces all gossip keys of this node. They are written to disk before they take effect. */
+  replace(keys: readonly Uint8Array[]): void | Promise<void>;
+}
+
+/** Version and digest of a member's cluster keys. They identify the keys without revealing them. */
+export interface KeysId {
+  version: bigint;
+  /** First eight bytes of the SHA-256 of the current secret. */
+  digest: bigint;
+}
+
+/**
+ * Reports whether `keys` supersede `others`: the higher version wins, with the digest as tie-breaker. Both sides of a partition can
+ * create different keys with the same version; the tie-breaker makes all nodes choose the same keys.
+ */
+export function isLater(keys: KeysId, others: KeysId): boolean {
+  return keys.version > others.version || (keys.version === others.version && keys.digest > others.digest);
+}
+
+function idOf({ version, secrets: [current] }: Pick<ClusterKeys, "version" | "secrets">): KeysId {
+  if (current === undefined) return { version, digest: 0n };
+  return { version, digest: createHash("sha256").update(current).digest().readBigUInt64LE() };
+}
+
+/** Options of {@linkcode ClusterKeyring}. */
+export interface ClusterKeyringOptions {
+  secrets: ClusterSecrets;
+  gossip: GossipKeyring;
+  /** Called after each change of the secrets. The next change waits until the records are sealed with the current secret. */
+  changed: () => Promise<void>;
+}
+
+/** Cluster keys of this node: the cluster's secrets and the gossip keys. */
+export class ClusterKeyring {
+  readonly #options: ClusterKeyringOptions;
+  #installing: Promise<unknown> = Promise.resolve();
+
+  constructor(options: ClusterKeyringOptions) {
+    this.#options = options;
+  }
+
+  /** The current keys. Until this node is enrolled, its primary gossip key is the secret, which seals its records. */
+  get current(): ClusterKeys {
+    const { secrets, gossip } = this.#options;
+    const gossipKeys = [...gossip.keys()];
+    return create(ClusterKeysSchema, {
+      version: secrets.version,
+      secrets: secrets.exist ? [...secrets.all] : gossipKeys.slice(0, 1),
+      gossipKeys,
+    });
+  }
+
+  get id(): KeysId {
+    const { version, all } = this.#options.secrets;
+    return idOf({ version, secrets: [...all] });
+  }
+
+  /** Reports whether the current keys supersede `keys`. */
+  supersedes(keys: Pick<ClusterKeys, "version" | "secrets">): boolean {
+    return isLater(this.id, idOf(keys));
+  }
+
+  /**
+   * Installs `keys` if they supersede the current keys. Returns whether they were installed. If `keys` contains no `gossipKeys`,
+   * the gossip keys remain unchanged.
+   */
+  install(keys: MessageInitShape<typeof ClusterKeysSchema>): Promise<boolean> {
+    const { version, secrets, gossipKeys } = create(ClusterKeysSchema, keys);
+    const installing = this.#installing.then(async () => {
+      const { secrets: own, gossip, changed } = this.#options;
+      if (secrets.length === 0 || !isLater(idOf({ version, secrets }), this.id)) return false;
+      const dropped = this.current.secrets.find((each) => !secrets.some((secret) => isSame(secret, each)));
+      if (dropped !== undefined) {
+        // Sealed records may still need this secret, if this node has missed a rotation or a change was interrupted. It is therefore
+        // dropped only after they are sealed again. The lower version ensures that an interrupted change is repeated.
+        await own.replace({ version: version - 1n, secrets: [secrets[0], dropped] });
+        await changed();
+      }
+      // The version is stored last, because this node ignores keys whose version it already has.
+      if (gossipKeys.length > 0) await gossip.replace(gossipKeys);
+      await own.replace({ version, secrets });
+      await changed();
+      return true;
+    });
+    this.#installing = installing.catch(() => {});
+    return installing;
+  }
+}

@@ -1,0 +1,91 @@
+import type { ClusterKeys } from "../../../proto/gen/hypercore/v1/member_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+
+/** Name of the file with the cluster's secrets, in the data directory. */
+export const SECRETS_FILE = "cluster.keyring";
+/** Length of a new secret, in bytes. During the enrolment, the previous secret is the gossip key, which can be shorter. */
+const SECRET_BYTES = 32;
+/** Maximum number of secrets: the current one and, during a rotation, the previous one. */
+export const MAX_SECRETS = 2;
+
+/** Content of the secrets file. The current secret is the first one. */
+type Ring = Pick<ClusterKeys, "version" | "secrets">;
+
+/**
+ * Secrets shared by all enrolled nodes, the current one first. The keys for calls between nodes, forwarded requests and encrypted
+ * records are derived from them.
+ */
+export class ClusterSecrets {
+  readonly #path: string;
+  #ring: Ring;
+
+  private constructor(path: string, ring: Ring) {
+    this.#path = path;
+    this.#ring = ring;
+  }
+
+  /**
+   * Loads the secrets from the data directory; none if this node is not enrolled. If the file is damaged or accessible to other
+   * users, throws an Error with its path.
+   */
+  static async open(dataDir: string): Promise<ClusterSecrets> {
+    const path = `${dataDir}/${SECRETS_FILE}`;
+    try {
+      const { mode } = await Deno.lstat(path);
+      if (mode !== null && (mode & 0o077) !== 0) throw new Error("others may read it; its mode must be 0600");
+      return new ClusterSecrets(path, parse(await Deno.readTextFile(path)));
+    } catch (cause) {
+      if (cause instanceof Deno.errors.NotFound) {
+        return new ClusterSecrets(path, { version: 0n, secrets: [] });
+      }
+      throw new Error(`Cannot read the cluster's secrets "${path}": ${reasonOf(cause)}`, { cause });
+    }
+  }
+
+  /** Whether this node has secrets, which means that it is enrolled. */
+  get exist(): boolean {
+    return this.#ring.secrets.length > 0;
+  }
+
+  get version(): bigint {
+    return this.#ring.version;
+  }
+
+  /** All valid secrets, the current one first. */
+  get all(): readonly Uint8Array[] {
+    return this.#ring.secrets;
+  }
+
+  /** Replaces the secrets. The new secrets are written to disk before they take effect. */
+  async replace({ version, secrets }: Ring): Promise<void> {
+    const ring = { version, secrets: secrets.slice(0, MAX_SECRETS) };
+    const text = JSON.stringify({
+      version: Number(version),
+      secrets: ring.secrets.map((secret) => secret.toBase64()),
+    });
+    try {
+      await makeDirectory(this.#path.slice(0, this.#path.lastIndexOf("/")));
+      await writeAtomically(this.#path, `${text}\n`);
+    } catch (cause) {
+      throw new Error(`Cannot store the cluster's secrets "${this.#path}": ${reasonOf(cause)}`, { cause });
+    }
+    this.#ring = ring;
+  }
+}
+
+export function newSecret(): Uint8Array {
+  return crypto.getRandomValues(new Uint8Array(SECRET_BYTES));
+}
+
+function parse(text: string): Ring {
+  const { version, secrets } = JSON.parse(text) ?? {};
+  if (!Number.isSafeInteger(version) || !Array.isArray(secrets) || secrets.length === 0) {
+    throw new Error("it does not contain a version and secrets");
+  }
+  const parsed = secrets.map((secret) => Uint8Array.fromBase64(String(secret)));
+  if (parsed.some(({ length }) => length < 16 || length > SECRET_BYTES)) {
+    throw new Error("a secret has a wrong length");
+  }
+  return { version: BigInt(version), secrets: parsed };
+}

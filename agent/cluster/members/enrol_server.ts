@@ -1,0 +1,161 @@
+import type { TLSSocket } from "node:tls";
+import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
+import {
+  type ClusterKeysSchema,
+  type EnrolRequest,
+  EnrolRequestSchema,
+  EnrolResponseSchema,
+} from "../../../proto/gen/hypercore/v1/member_pb.ts";
+import { FORMATS } from "../../../runtime/lib/formats.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import {
+  exportedBinding,
+  type IdentityProver,
+  inRole,
+  isSame,
+  transcriptHash,
+} from "../peer/handshake/transcript.ts";
+import type { Instance } from "../peer/instances.ts";
+import { plainAddress } from "../peer/port.ts";
+import type { RecordStore } from "../records/records.ts";
+import { toWire } from "../records/wire.ts";
+import type { SubnetRecords } from "../subnets/subnet_records.ts";
+import { type EnrolRefusal, MAX_REQUEST_BYTES, proveToken, readFrame, writeFrame } from "./enrol_protocol.ts";
+import type { KeysId } from "./cluster_keyring.ts";
+import type { EnrolledNodes, Joiner } from "./enrolled_nodes.ts";
+import type { Enrollers } from "./enrollers.ts";
+import { memberDigest, memberRecords } from "./member_records.ts";
+
+/** Maximum length of a node name, characters. */
+const MAX_NAME_LENGTH = 128;
+
+/** Options of {@linkcode EnrolServer}. */
+export interface EnrolServerOptions {
+  nodeId: string;
+  identity: IdentityProver;
+  enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem" | "provedKey">;
+  subnets: SubnetRecords;
+  /** Returns the cluster's current keys; undefined if the cluster has no secret. */
+  keys: () => MessageInitShape<typeof ClusterKeysSchema> | undefined;
+  /**
+   * Called when a member requests the current keys. `keys` identifies the keys that the member already has, which can be newer than
+   * those of this node.
+   */
+  onOtherKeys: (nodeId: string, keys: KeysId) => void;
+  /** Reports whether another instance of the same member is known to run. */
+  isClone: (instance: Instance) => Promise<boolean>;
+  enrollers: Pick<Enrollers, "all">;
+  /** Contains the records of members and revoked nodes. */
+  records: Pick<RecordStore, "table">;
+  log: Log;
+}
+
+/** Enrols nodes that have a join token, and sends the current keys to members that were offline. */
+export class EnrolServer {
+  readonly #options: EnrolServerOptions;
+
+  constructor(options: EnrolServerOptions) {
+    this.#options = options;
+  }
+
+  /** Handles the enrolment request on a connection. `certificate` is this node's TLS certificate in DER format. Never rejects. */
+  async take(
+    socket: TLSSocket,
+    { certificate, signal }: { certificate: Uint8Array; signal: AbortSignal },
+  ): Promise<void> {
+    try {
+      const binding = exportedBinding(socket, { role: "server", serverCertificate: certificate });
+      const bytes = await readFrame(socket, { maxBytes: MAX_REQUEST_BYTES, signal });
+      const response = await this.#answer(fromBinary(EnrolRequestSchema, bytes), {
+        transcript: transcriptHash(binding),
+        host: plainAddress(socket.remoteAddress ?? ""),
+      });
+      writeFrame(socket, toBinary(EnrolResponseSchema, create(EnrolResponseSchema, response)));
+      socket.end();
+    } catch (error) {
+      this.#options.log.debug("a request to join was refused", { reason: reasonOf(error) });
+      socket.destroy();
+    }
+  }
+
+  async #answer(
+    request: EnrolRequest,
+    { transcript, host }: { transcript: Uint8Array; host: string },
+  ): Promise<MessageInitShape<typeof EnrolResponseSchema>> {
+    const { nodeId, identity, keys, enrollers, records, subnets, log } = this.#options;
+    const joiner = { id: printable(request.nodeId), name: printable(request.nodeName) };
+    const refuse = (refusal: EnrolRefusal) => {
+      // Requests without a token are routine checks for new keys, so their refusals are logged at debug level.
+      const level = request.tokenId === "" ? "debug" : "warn";
+      log[level]("refused a node that wants to join", {
+        node: joiner.name,
+        id: joiner.id,
+        reason: refusal,
+      });
+      return { ...own, refusal };
+    };
+    const own = { nodeId, identity: identity.prove(inRole("server", transcript)) };
+    if (request.protocol !== FORMATS.protocol) return refuse("version");
+    const proof = { bytes: inRole("client", transcript), proof: request.identity };
+    if (!identity.check(joiner.id, proof)) return refuse("identity");
+    if (keys() === undefined) return refuse("no-secret");
+    const admission = await this.#admit(joiner, request, transcript);
+    if (typeof admission === "string") return refuse(admission);
+    if (admission.subnetError !== undefined) return { ...own, ...admission };
+    if (request.tokenId === "") {
+      if (await this.#options.isClone({ nodeId: joiner.id, id: request.instanceId, host })) {
+        return refuse("clone");
+      }
+      this.#options.onOtherKeys(joiner.id, { version: request.keysVersion, digest: request.keysDigest });
+    }
+    const claim = request.tokenId === "" ? undefined : subnets.claims.get(joiner.id);
+    return {
+      ...own,
+      ...admission,
+      subnet: claim && { cidr: claim.cidr, sinceMs: BigInt(claim.sinceMs) },
+      keys: keys(),
+      records: [
+        ...request.recordsDigest === memberDigest(records) ? [] : memberRecords(records),
+        ...claim === undefined ? [] : subnets.recordsFor(joiner.id).map(toWire),
+      ],
+      members: request.tokenId === "" ? [] : enrollers.all,
+    };
+  }
+
+  /**
+   * Decides whether a node may receive the cluster's keys. Returns this node's proof of possession of the join token (empty if the
+   * request contains no token), or the reason for the refusal. With `subnetError`, the token is good, but the node was not enrolled.
+   */
+  async #admit(
+    joiner: Joiner,
+    { tokenId, tokenProof, subnet }: EnrolRequest,
+    transcript: Uint8Array,
+  ): Promise<{ tokenProof?: Uint8Array; subnetError?: string } | EnrolRefusal> {
+    const { enrolled, subnets, log } = this.#options;
+    if (enrolled.isDenied(joiner.id)) return "denied";
+    if (tokenId === "") return enrolled.isMember(joiner.id) ? {} : "not-enrolled";
+    const isProved = (key: Uint8Array) => isSame(tokenProof, proveToken(key, "client", transcript));
+    const key = enrolled.provedKey(tokenId, isProved);
+    if (key === undefined) return "token";
+    const proved = { tokenProof: proveToken(key, "server", transcript) };
+    const admit = async () => await enrolled.redeem(tokenId, { joiner, isProved }) !== undefined;
+    try {
+      if (!await (subnet ? subnets.assign(joiner.id, { request: subnet, admit }) : admit())) return "token";
+    } catch (error) {
+      if (!(error instanceof RuntimeError) || !["invalid", "exhausted"].includes(error.code)) throw error;
+      log.warn("has no subnet for a node that wants to join", {
+        node: joiner.name,
+        reason: printable(error.message),
+      });
+      return { ...proved, subnetError: error.message };
+    }
+    log.info("enrolled a node", { node: joiner.name, id: joiner.id, token: tokenId });
+    return proved;
+  }
+}
+
+/** Truncates text of a node that may be a stranger, and replaces its control characters. */
+function printable(text: string): string {
+  return text.slice(0, MAX_NAME_LENGTH).replace(/\p{Cc}/gu, "?");
+}

@@ -1,0 +1,163 @@
+import { fromBinary } from "@bufbuild/protobuf";
+import { type EnrolResponse_Member, MemberRecordSchema } from "../../../proto/gen/hypercore/v1/member_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { writeAtomically } from "../../../runtime/lib/files.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
+import type { RecordStore } from "../records/records.ts";
+
+/** Maximum number of members whose enrollers a node remembers. Members beyond it count as suspicious when a node is revoked. */
+export const MAX_ENROLLED = 16_384;
+
+/** Options of {@linkcode Enrollers}. */
+export interface EnrollersOptions {
+  /** Id of this node. */
+  nodeId: string;
+  records: Pick<RecordStore, "table" | "listen">;
+  log: Log;
+}
+
+/**
+ * For each member, the nodes that enrolled it: the writer of its record, and the one that created its join token.
+ *
+ * Any member can replace the record of another one, and could so hide whom it has enrolled. This node therefore remembers what the
+ * first revision says that it receives, and ignores later ones.
+ */
+export class Enrollers {
+  readonly #path: string;
+  readonly #options: EnrollersOptions;
+  /** Enrollers by the id of the member, also of revoked ones. */
+  readonly #known = new Map<string, readonly string[]>();
+  #isStale = false;
+  #writing: Promise<void> = Promise.resolve();
+
+  private constructor(path: string, options: EnrollersOptions) {
+    this.#path = path;
+    this.#options = options;
+  }
+
+  /** Loads the enrollers from disk, and learns those of new members from then on. */
+  static async open(path: string, options: EnrollersOptions): Promise<Enrollers> {
+    const own = new Enrollers(path, options);
+    const { records, log } = options;
+    let isNew = false;
+    try {
+      for (const [id, by] of JSON.parse(await Deno.readTextFile(path))) own.#known.set(id, by);
+    } catch (error) {
+      isNew = true;
+      if (!(error instanceof Deno.errors.NotFound)) {
+        log.warn("cannot read who enrolled the members", { file: path, reason: reasonOf(error) });
+      }
+    }
+    for (const record of records.table.records) {
+      // Without the file, this can be a later revision, which does not tell who wrote the first one.
+      if (record.key.startsWith(MEMBER_PREFIX)) own.#learn(record, isNew && record.ancestors !== "");
+    }
+    records.listen(MEMBER_PREFIX, ({ key }) => own.#learn(records.table.get(key)!));
+    own.#store();
+    return own;
+  }
+
+  /** All members and revoked nodes with their enrollers, for a node that joins. */
+  get all(): Pick<EnrolResponse_Member, "nodeId" | "enrolledBy">[] {
+    return [...this.#known].map(([nodeId, by]) => ({ nodeId, enrolledBy: [...by] }));
+  }
+
+  /** Takes over what the member knows that has enrolled this node. */
+  adopt(members: readonly EnrolResponse_Member[]): void {
+    for (const { nodeId, enrolledBy } of members) this.#remember(nodeId, enrolledBy);
+  }
+
+  /**
+   * Reports whether an attacker on the node `nodeId` may have added a member. This is the case if that node enrolled it, directly
+   * or through nodes that are revoked by now, or if its enrolment cannot be traced back to the nodes that enrolled this one.
+   */
+  isFrom(memberId: string, nodeId: string): boolean {
+    return this.#leadsTo(memberId, nodeId) || !this.#isRelated(memberId, this.#lineage());
+  }
+
+  /** Waits for pending writes. */
+  async flush(): Promise<void> {
+    await this.#writing;
+  }
+
+  #leadsTo(id: string, nodeId: string, seen = new Set<string>()): boolean {
+    if (seen.has(id)) return false;
+    seen.add(id);
+    const isRevoked = (by: string) => this.#options.records.table.get(DENIED_PREFIX + by) !== undefined;
+    return (this.#known.get(id) ?? []).some((by) =>
+      by === nodeId || (isRevoked(by) && this.#leadsTo(by, nodeId, seen))
+    );
+  }
+
+  /**
+   * Reports whether all enrollers of a node lead to one of `related`, or to one whose enrollers are unknown. Adds such nodes to
+   * `related`.
+   */
+  #isRelated(id: string, related: Set<string>, seen = new Set<string>()): boolean {
+    if (related.has(id)) return true;
+    if (seen.has(id)) return false;
+    seen.add(id);
+    if (!this.#known.get(id)?.every((by) => this.#isRelated(by, related, seen))) return false;
+    related.add(id);
+    return true;
+  }
+
+  /** Returns this node, its enrollers, theirs, and so on. */
+  #lineage(): Set<string> {
+    const found = new Set([this.#options.nodeId]);
+    for (const id of found) this.#known.get(id)?.forEach((by) => found.add(by));
+    return found;
+  }
+
+  #learn(record: SignedRecord, isUnknown = false): void {
+    const id = record.key.slice(MEMBER_PREFIX.length);
+    if (record.value === undefined || this.#known.has(id)) return;
+    const by = [record.version.writer, ...this.#tokenCreator(record.value)];
+    this.#remember(id, isUnknown ? [] : [...new Set(by)]);
+  }
+
+  #remember(id: string, by: readonly string[]): void {
+    if (this.#known.size >= MAX_ENROLLED && !this.#known.has(id)) return;
+    this.#known.set(id, by);
+    this.#store();
+  }
+
+  /** Returns the node that created the join token of a member; empty if there was none. */
+  #tokenCreator(member: Uint8Array): string[] {
+    try {
+      const { tokenCreator } = fromBinary(MemberRecordSchema, member);
+      return tokenCreator ? [tokenCreator] : [];
+    } catch {
+      return []; // an invalid record, of which only the writer is certain
+    }
+  }
+
+  #store(): void {
+    if (this.#isStale) return;
+    this.#isStale = true;
+    this.#writing = this.#writing.then(async () => {
+      this.#isStale = false;
+      await writeAtomically(this.#path, `${JSON.stringify([...this.#known])}\n`);
+    }).catch((error) => {
+      this.#options.log.error("cannot store who enrolled the members", { reason: reasonOf(error) });
+    });
+  }
+}
+
+/**
+ * Returns the writers whose records this node must drop after the revocation of some nodes, because no other member accepts them: these
+ * nodes, and those that were members only by their word. Any other writer without a member record stays: this node may have lost that.
+ */
+export function formerWriters(
+  revoked: readonly string[],
+  { records: { table, writers }, enrollers }: {
+    records: Pick<RecordStore, "table" | "writers">;
+    enrollers: Pick<Enrollers, "isFrom">;
+  },
+): string[] {
+  const all = new Set(Array.from(table.records, ({ version }) => version.writer));
+  return [...all].filter((writer) => !writers.mayWrite(writer)).filter((writer) =>
+    writers.isRevoked(writer) ? revoked.includes(writer) : revoked.some((id) => enrollers.isFrom(writer, id))
+  );
+}

@@ -1,0 +1,102 @@
+import { rm } from "node:fs/promises";
+import { equalBytes } from "../../../gossip/codec/text.ts";
+import { parseGossipKey } from "./join_address.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+
+/** Name of the gossip key ring file in the data directory. The file has Serf's format. */
+export const KEYRING_FILE = "gossip.keyring";
+/** Length of a generated gossip key, bytes. */
+export const KEY_BYTES = 32;
+/** Why a cluster with enrolment refuses Serf's single steps of a key rotation. */
+export const KEY_CHANGE_REFUSAL =
+  'gossip would show the new key to everyone who has the old one; use "hypercore gossip keys rotate", which sends it only to members';
+
+const MAX_FILE_BYTES = 64 * 1024;
+
+/** Options of {@linkcode gossipKeys}. */
+export interface GossipKeyOptions {
+  dataDir: string;
+  /** Gossip key set by the operator with `--encrypt` or in a join address. */
+  given?: Uint8Array;
+  /** Whether to disable encryption if no key is given. */
+  insecure: boolean;
+  /** Whether gossip is bound to loopback only. */
+  isLocal: boolean;
+}
+
+/** Gossip key ring with which the agent starts. */
+export interface GossipKeys {
+  /** Gossip keys, the primary first; empty for no encryption. */
+  keys: Uint8Array[];
+  /** Path of the key ring file; absent without encryption. */
+  file?: string;
+  /** Whether the key was newly generated, rather than set by the operator or read from the key ring file. */
+  isNew: boolean;
+}
+
+/**
+ * Returns the gossip key ring: the given key as the primary one, followed by the stored keys. Throws an Error that contains the
+ * path of the key ring file.
+ *
+ * If no key is given:
+ * - With `insecure`, encryption is disabled, even if there are stored keys.
+ * - Otherwise, the stored keys are used. If there are none, a key is generated, unless gossip is bound to loopback.
+ */
+export async function gossipKeys(options: GossipKeyOptions): Promise<GossipKeys> {
+  const file = `${options.dataDir}/${KEYRING_FILE}`;
+  const kept = await readRing(file);
+  const { given } = options;
+  if (given === undefined && options.insecure) return { keys: [], isNew: false };
+  if (given !== undefined) {
+    const others = (kept ?? []).filter((key) => !equalBytes(key, given));
+    const keys = [given, ...others];
+    await writeRing(options.dataDir, keys);
+    return { keys, file, isNew: false };
+  }
+  if (kept !== undefined) return { keys: kept, file, isNew: false };
+  if (options.isLocal) return { keys: [], isNew: false };
+  const keys = [crypto.getRandomValues(new Uint8Array(KEY_BYTES))];
+  await writeRing(options.dataDir, keys);
+  return { keys, file, isNew: true };
+}
+
+/** Reports whether a data directory contains a gossip key ring. */
+export async function hasGossipKeys(dataDir: string): Promise<boolean> {
+  return await readRing(`${dataDir}/${KEYRING_FILE}`) !== undefined;
+}
+
+/** Stores gossip keys that a member has sent, and returns them as a key ring. */
+export async function writeGossipKeys(dataDir: string, keys: Uint8Array[]): Promise<GossipKeys> {
+  // Version 0.1.0 kept removed keys in this file. After a downgrade, a revoked node could ask for the new keys with them.
+  await rm(`${dataDir}/${KEYRING_FILE}.rejoin`, { force: true });
+  await writeRing(dataDir, keys);
+  return { keys, file: `${dataDir}/${KEYRING_FILE}`, isNew: false };
+}
+
+async function readRing(path: string): Promise<Uint8Array[] | undefined> {
+  try {
+    const { mode, size, isFile } = await Deno.lstat(path);
+    if (!isFile) throw new Error("it is no file");
+    if (mode !== null && (mode & 0o077) !== 0) throw new Error("others may read it; its mode must be 0600");
+    if (size > MAX_FILE_BYTES) throw new Error(`it has more than ${MAX_FILE_BYTES} bytes`);
+    const parsed: unknown = JSON.parse(await Deno.readTextFile(path));
+    if (!Array.isArray(parsed) || parsed.length === 0) throw new Error("it is no list of keys");
+    return parsed.map((key) => parseGossipKey(String(key)));
+  } catch (cause) {
+    if (cause instanceof Deno.errors.NotFound) return undefined;
+    const reason = reasonOf(cause);
+    throw new Error(`Cannot read the gossip keys "${path}": ${reason}`, { cause });
+  }
+}
+
+async function writeRing(dataDir: string, keys: readonly Uint8Array[]): Promise<void> {
+  const path = `${dataDir}/${KEYRING_FILE}`;
+  try {
+    await makeDirectory(dataDir);
+    await writeAtomically(path, `${JSON.stringify(keys.map((key) => key.toBase64()))}\n`);
+  } catch (cause) {
+    const reason = reasonOf(cause);
+    throw new Error(`Cannot store the gossip keys "${path}": ${reason}`, { cause });
+  }
+}

@@ -1,0 +1,391 @@
+/**
+ * Who is a member of the cluster: enrolment with join tokens, revocation, and the keys that members share.
+ * enrol_client.ts and enrol_server.ts speak the protocol, and enrolled_nodes.ts reads the members from the records.
+ * This file keeps a node up to date, also with what it has missed while it was away.
+ */
+
+import { setTimeout as delay } from "node:timers/promises";
+import type { Serf } from "../../../gossip/serf.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { addressText, type HostPort } from "../../config.ts";
+import type { IdentityProver } from "../peer/handshake/transcript.ts";
+import type { Instance } from "../peer/instances.ts";
+import { DENIED_PREFIX, isMemberKey, MEMBER_PREFIX } from "../records/core/record.ts";
+import type { RecordStore } from "../records/records.ts";
+import { takeOver } from "../records/take_over.ts";
+import { SubnetRecords } from "../subnets/subnet_records.ts";
+import { catchUp, type CaughtUp } from "./catch_up.ts";
+import { describeClone, markAsClone, refuseClone } from "./clone_mark.ts";
+import { ClusterKeyring, isLater } from "./cluster_keyring.ts";
+import type { ClusterSecrets } from "./cluster_secrets.ts";
+import type { Enrolment } from "./enrol_client.ts";
+import { EnrolServer } from "./enrol_server.ts";
+import { EnrolledNodes } from "./enrolled_nodes.ts";
+import { Enrollers, formerWriters } from "./enrollers.ts";
+import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
+import { KnownAddresses } from "./known_addresses.ts";
+import { memberDigest } from "./member_records.ts";
+
+/** File with the last known addresses of the other members. */
+const ADDRESSES_FILE = "addresses.json";
+/** File with the nodes that enrolled each member. */
+const ENROLLERS_FILE = "enrollers.json";
+/**
+ * Delay between the revocation of a node and the removal of the records that it signed, milliseconds. In the meantime, another
+ * member signs the records again and replicates them to this node.
+ */
+const TAKEN_OVER_MS = 30_000;
+/**
+ * Duration of the lock on one use of a join token, in milliseconds. Until other members have received the record of the use, the
+ * lock prevents them from granting the same use again.
+ */
+const RESERVED_MS = 10_000;
+/** Timeout for fetching missed changes of keys and members, in milliseconds. */
+const START_ANSWER_MS = 2_000;
+/**
+ * Interval of the requests to failed members, milliseconds. During a partition, this node may have missed a key rotation or a
+ * revocation, and trusts the revoked node until it asks.
+ */
+const CHECK_INTERVAL_MS = 4_000;
+
+/** Keys that a node needs to take part in its cluster. */
+export interface NodeKeys {
+  ring: GossipKeys;
+  /**
+   * Secrets that all enrolled nodes share. Absent in a cluster without enrolment, where every node that takes part in gossip is a
+   * member.
+   */
+  secrets?: ClusterSecrets;
+  /**
+   * Response of the member that enrolled this node. Present only if the node was enrolled during the current start of the agent.
+   * `Members.open` stores its content.
+   */
+  enrolment?: Enrolment;
+}
+
+/** Gossip, as {@linkcode Members} uses it; see `SerfMember`. */
+export interface MemberGossip {
+  readonly self: { id: string };
+  readonly keys: readonly Uint8Array[];
+  readonly serf: Pick<Serf, "replaceKeys">;
+  members(): ReadonlyMap<string, { id: string; address: HostPort; status: string }>;
+  listen(listener: { members(): void }): () => void;
+  keepJoining(addresses: readonly string[]): void;
+}
+
+/** Takes a distributed lock; see `Locks.take`. */
+type TakeLock = (
+  key: string,
+  holder: string,
+) => Promise<{ kind: "held" } | { kind: "granted"; release(): Promise<void> }>;
+
+/** Options of {@linkcode Members.open}. */
+export interface MembersOptions {
+  keys: NodeKeys;
+  /** `instanceId` is the random id of this run of the agent. */
+  node: { id: string; name: string; instanceId: string };
+  dataDir: string;
+  /** Directory of the cluster's persistent state. */
+  dir: string;
+  identity: IdentityProver;
+  records: RecordStore;
+  allowsOriginals: boolean;
+  /** Ends the processes of all workloads, and starts no more. Their containers and volumes stay. */
+  endWorkloads: () => Promise<void>;
+  /** Reports whether another instance of the same member answers a challenge. */
+  isClone: (instance: Instance) => Promise<boolean>;
+  /** Ends the agent without a word to the cluster. */
+  crash: () => void;
+  log: Log;
+}
+
+/**
+ * This node's enrolment in its cluster. Manages the list of members and the keys that they share, and fetches changes that this
+ * node missed while it was offline.
+ */
+export class Members implements AsyncDisposable {
+  readonly enrolled: EnrolledNodes;
+  readonly server: EnrolServer;
+  readonly subnets: SubnetRecords;
+  /** Secrets and gossip keys of the cluster; absent in a cluster without enrolment. */
+  readonly keyring: ClusterKeyring | undefined;
+  readonly #options: MembersOptions;
+  readonly #addresses: KnownAddresses;
+  readonly #enrollers: Enrollers;
+  #ring: GossipKeys;
+  #membership: MemberGossip | undefined;
+  #takeLock: TakeLock | undefined;
+  /** Whether a member has reported that this node was revoked. */
+  #isRevoked = false;
+  /** Whether a member has refused this instance as a clone since the last check. */
+  #mayBeClone = false;
+  /** Called after each change of the secrets that enrolled nodes share, and after the records of a revoked node were dropped. */
+  onChange: () => void = () => {};
+
+  private constructor(
+    options: MembersOptions,
+    { addresses, enrollers }: { addresses: KnownAddresses; enrollers: Enrollers },
+  ) {
+    const { node, identity, records, keys: { secrets, ring }, log } = options;
+    this.#options = options;
+    this.#addresses = addresses;
+    this.#enrollers = enrollers;
+    this.#ring = ring;
+    this.enrolled = new EnrolledNodes({
+      records,
+      secrets,
+      allowsOriginals: options.allowsOriginals,
+      reserve: (key) => this.#reserve(key),
+      isFrom: (memberId, nodeId) => enrollers.isFrom(memberId, nodeId),
+      nowMs: Date.now,
+    });
+    this.keyring = secrets && new ClusterKeyring({
+      secrets,
+      gossip: { keys: () => this.gossipKeys, replace: (keys) => this.#replaceGossipKeys(keys) },
+      changed: async () => {
+        this.onChange();
+        await options.records.reseal();
+      },
+    });
+    this.subnets = new SubnetRecords(records);
+    this.server = new EnrolServer({
+      subnets: this.subnets,
+      nodeId: node.id,
+      identity,
+      enrolled: this.enrolled,
+      keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
+      enrollers,
+      records,
+      // A node that has moved must get its answer in time, although its former address is silent.
+      isClone: (instance) =>
+        Promise.race([options.isClone(instance), delay(START_ANSWER_MS / 2, false, { ref: false })]),
+      onOtherKeys: (nodeId, keys) => {
+        if (!isLater(keys, this.keyring!.id)) return;
+        // Fails if the keys cannot be stored, for example because the disk is full.
+        this.#catchUp([nodeId], START_ANSWER_MS).catch((error) =>
+          log.error("cannot take over the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
+        );
+      },
+      log,
+    });
+  }
+
+  /**
+   * Fetches changes of keys and members that this node missed while it was offline, then adds this node to the list of members.
+   * Throws an Error if this node was revoked, runs on another machine, or cannot decide which of the members were.
+   */
+  static async open(options: MembersOptions): Promise<Members> {
+    const { node, dir, records, keys: { secrets, enrolment }, log } = options;
+    const addresses = await KnownAddresses.open(`${dir}/${ADDRESSES_FILE}`, log);
+    const enrollers = await Enrollers.open(`${dir}/${ENROLLERS_FILE}`, { nodeId: node.id, records, log });
+    const own = new Members(options, { addresses, enrollers });
+    if ((enrolment !== undefined || own.enrolled.isEnforced) && records.list(MEMBER_PREFIX).length === 0) {
+      // These records are from a time without enrolment, and no member would accept their writers.
+      await takeOver(records, {
+        isAffected: ({ version }) => version.writer !== node.id,
+        isTrusted: () => true,
+        log,
+      });
+    }
+    if (enrolment !== undefined) {
+      enrollers.adopt(enrolment.members);
+      await records.merge(enrolment.records, { isVouched: true });
+      // The secrets are stored last. If this start fails before, the next one enrols the node again. With secrets, but without the
+      // records of the members, it would ignore all of them.
+      await own.#replaceGossipKeys(enrolment.keys.gossipKeys);
+      await secrets!.replace(enrolment.keys);
+    }
+    if (!own.enrolled.isEnforced) return own;
+    for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId);
+    const asked = enrolment === undefined ? addresses.all.keys() : [];
+    const { isRevoked, cloneReports, disputed } = await own.#catchUp(asked, START_ANSWER_MS);
+    if (disputed.length > 0) throw new Error(`Cannot start: ${describeDispute(disputed)}`);
+    for (const nodeId of own.enrolled.denied) await records.dropOf(nodeId, isMemberKey);
+    if (isRevoked || own.enrolled.isDenied(node.id)) {
+      // They would run beside their successors.
+      await options.endWorkloads();
+      throw new Error(
+        "Cannot start: the cluster has revoked this node; to join as a new one, delete all in its data directory " +
+          "except volumes/, whose data is then kept under other names",
+      );
+    }
+    if (cloneReports > 0) {
+      await own.#endClone();
+      refuseClone(options.dataDir);
+    }
+    await own.enrolled.enrol(node);
+    return own;
+  }
+
+  /**
+   * Last known addresses of the other members. Empty without enrolment, because a machine that has taken over the address of a
+   * former member could then be part of another cluster.
+   */
+  get knownAddresses(): HostPort[] {
+    return this.enrolled.isEnforced ? [...this.#addresses.all.values()] : [];
+  }
+
+  get keyringFile(): string | undefined {
+    return this.#options.keys.ring.file;
+  }
+
+  get gossipKeys(): readonly Uint8Array[] {
+    return this.#membership?.keys ?? this.#ring.keys;
+  }
+
+  /**
+   * Secrets of the cluster, or its gossip keys if it has no secrets; the current key is the first. The keys for calls, hops and
+   * encrypted records are derived from them.
+   */
+  get clusterKeys(): readonly Uint8Array[] {
+    const { secrets } = this.#options.keys;
+    return secrets?.exist ? secrets.all : this.gossipKeys;
+  }
+
+  /** Starts the periodic requests to failed members, and tracks the members of the cluster. Disposing of the result stops both. */
+  connect(membership: MemberGossip, takeLock: TakeLock): Disposable {
+    this.#membership = membership;
+    this.#takeLock = takeLock;
+    const note = () => {
+      const others = [...membership.members().values()].filter(({ id }) => id !== membership.self.id);
+      const found = new Map(others.map(({ id, address }) => [id, address]));
+      this.#addresses.update(found, this.enrolled);
+    };
+    const dropping = new Set<ReturnType<typeof setTimeout>>();
+    const stopDropping = this.#options.records.listen(DENIED_PREFIX, ({ key }) => {
+      dropping.add(this.#drop(key.slice(DENIED_PREFIX.length)));
+    });
+    // This node may have learned of a revocation at its start.
+    if (this.enrolled.denied.length > 0) dropping.add(this.#dropLater(this.enrolled.denied));
+    const stop = membership.listen({ members: note });
+    note();
+    const check = () =>
+      this.#check(membership).catch((error) => {
+        this.#options.log.warn("cannot check this node's enrolment", { reason: reasonOf(error) });
+      });
+    const timer = setInterval(check, CHECK_INTERVAL_MS);
+    return {
+      [Symbol.dispose]() {
+        stop();
+        stopDropping();
+        dropping.forEach(clearTimeout);
+        clearInterval(timer);
+      },
+    };
+  }
+
+  /** Notes that a member has refused this instance as a clone. The next periodic check asks all members. */
+  suspectClone(): void {
+    this.#mayBeClone = true;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await Promise.all([this.#addresses.flush(), this.#enrollers.flush()]);
+  }
+
+  /**
+   * Requests newer keys from members that gossip reports as failed. If they rotated the keys during a partition, gossip with them
+   * fails until this node has the new keys.
+   */
+  async #check(membership: MemberGossip): Promise<void> {
+    if (this.keyring === undefined) return;
+    const known = [...this.#addresses.all.keys()];
+    if (this.#mayBeClone) await this.#checkClone(known);
+    const statusOf = (id: string) => membership.members().get(id)?.status ?? "failed";
+    const asked = known.filter((id) => statusOf(id) === "failed");
+    // During a partition, a node requests newer keys only if it sees at least half of the other members as failed.
+    if (asked.length === 0 || asked.length * 2 < known.length) return;
+    const { isRevoked, cloneReports, disputed } = await this.#catchUp(asked, START_ANSWER_MS);
+    if (cloneReports > 0) await this.#checkClone(known);
+    if (disputed.length > 0) throw new Error(describeDispute(disputed));
+    if (isRevoked && !this.#isRevoked) {
+      this.#isRevoked = true;
+      this.#options.log.error("the cluster has revoked this node: its members refuse it from now on");
+      await this.#options.endWorkloads();
+    }
+  }
+
+  /** Ends this agent if most members that answer serve another instance. One is not enough, because both instances could then end. */
+  async #checkClone(nodeIds: readonly string[]): Promise<void> {
+    this.#mayBeClone = false;
+    const { answers, cloneReports } = await this.#catchUp(nodeIds, START_ANSWER_MS);
+    if (cloneReports <= answers.length) return;
+    // An orderly stop would tell the members that the node leaves.
+    await this.#endClone().finally(this.#options.crash);
+  }
+
+  async #endClone(): Promise<void> {
+    const { dataDir, endWorkloads, log } = this.#options;
+    log.error("the members refuse this machine: stopping", { reason: describeClone(dataDir) });
+    await markAsClone(dataDir).finally(endWorkloads);
+  }
+
+  /** Fetches missed changes of keys and members. */
+  async #catchUp(nodeIds: Iterable<string>, timeoutMs: number): Promise<CaughtUp> {
+    const { node, identity, records, log } = this.#options;
+    const addresses = [...nodeIds].flatMap((id) => this.#addresses.all.get(id) ?? []);
+    if (addresses.length === 0) return { answers: [], isRevoked: false, cloneReports: 0, disputed: [] };
+    const outcome = await catchUp(addresses, {
+      node,
+      identity,
+      log,
+      keysId: this.keyring!.id,
+      recordsDigest: memberDigest(records),
+      // If this node has lost its records, it still knows the addresses of the members, and fetches the records from them.
+      isMember: (nodeId) =>
+        this.enrolled.isMember(nodeId) ||
+        (this.#addresses.all.has(nodeId) && !this.enrolled.isDenied(nodeId)),
+      isDenied: (nodeId) => this.enrolled.isDenied(nodeId),
+      merge: (received) => records.merge(received, { isVouched: true }),
+      signal: AbortSignal.timeout(timeoutMs),
+    });
+    for (const { keys, nodeId, address } of outcome.answers) {
+      if (!await this.keyring!.install(keys)) continue;
+      log.info("received the keys that the cluster changed while this node was away", { from: nodeId });
+      this.#membership?.keepJoining([addressText(address)]);
+    }
+    return outcome;
+  }
+
+  /**
+   * Drops the records that a revoked node has signed. Records about members are dropped immediately, all others after
+   * {@linkcode TAKEN_OVER_MS}. By then, another member should have signed and replicated them again.
+   */
+  #drop(nodeId: string): ReturnType<typeof setTimeout> {
+    this.#dropOf(nodeId, isMemberKey);
+    return this.#dropLater([nodeId]);
+  }
+
+  #dropLater(revoked: readonly string[]): ReturnType<typeof setTimeout> {
+    const parts = { records: this.#options.records, enrollers: this.#enrollers };
+    return setTimeout(() => formerWriters(revoked, parts).forEach((id) => this.#dropOf(id)), TAKEN_OVER_MS);
+  }
+
+  #dropOf(nodeId: string, isAffected?: (key: string) => boolean): void {
+    const { records, log } = this.#options;
+    records.dropOf(nodeId, isAffected).then(() => this.onChange(), (error) => {
+      log.error("cannot drop the records of a revoked node", { node: nodeId, reason: reasonOf(error) });
+    });
+  }
+
+  async #replaceGossipKeys(keys: readonly Uint8Array[]): Promise<void> {
+    // Gossip writes the same file, but continues if that fails. The node could then not rejoin after a restart.
+    this.#ring = await writeGossipKeys(this.#options.dataDir, [...keys]);
+    this.#membership?.serf.replaceKeys(keys);
+  }
+
+  async #reserve(key: string): Promise<boolean> {
+    const lock = await this.#takeLock?.(key, this.#options.node.name);
+    if (lock?.kind === "held") return false;
+    const timer = setTimeout(() => void lock?.release(), RESERVED_MS);
+    Deno.unrefTimer(timer);
+    return true;
+  }
+}
+
+function describeDispute(nodeIds: readonly string[]): string {
+  // The ids come from a node that may be hostile.
+  const named = nodeIds.slice(0, 8).map((id) => JSON.stringify(id.slice(0, 40))).join(", ");
+  return `the nodes ${named} have revoked each other; stop or block the wrong one, and all members that accept its revocation`;
+}

@@ -1,0 +1,153 @@
+import type http2 from "node:http2";
+import { type Http2Call, Http2Link, requestOver } from "../../../runtime/http2_link.ts";
+import { dialPeer, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";
+import type { IdentityProver } from "./handshake/transcript.ts";
+import type { PeerKeys } from "./handshake/peer_keys.ts";
+import { HandshakeError } from "./handshake/messages.ts";
+import { connectionReason, unreachable } from "./errors.ts";
+import type { PeerLimits } from "./limits.ts";
+import type { Observe } from "./metrics.ts";
+
+/** Placeholder base URL, which connect-node requires. The host is never resolved, because the connection is opened separately. */
+export const AUTHORITY = "http://node.hypercore.internal";
+
+/**
+ * HTTP status for a call on a connection that is no longer valid: its key was removed, or the caller is no longer a member. The
+ * call was not processed.
+ */
+export const KEY_GONE = 421;
+
+/** Options for {@linkcode PeerSession}. */
+export interface PeerSessionOptions {
+  /** This node's id. */
+  nodeId: string;
+  keys: PeerKeys;
+  identity: IdentityProver;
+  limits: PeerLimits;
+  observe?: Observe;
+}
+
+/**
+ * Connection to a peer, shared by all calls. The first call dials the peer. Later calls dial it again if the connection was lost or
+ * closed, or if the primary key of a cluster without enrolment has changed. Implements connect-node's session manager.
+ */
+export class PeerSession {
+  readonly authority = AUTHORITY;
+  readonly peer: PeerAddress;
+  readonly #options: PeerSessionOptions;
+  readonly #closing = new AbortController();
+  #current: Http2Link | undefined;
+  /** Key with which this node authenticated on the current connection. */
+  #key: Uint8Array | undefined;
+  /**
+   * Previous connections that are draining, because the primary key has changed or the peer no longer accepts
+   * their key.
+   */
+  #retiring: Http2Link[] = [];
+  #dialling: Promise<Http2Link> | undefined;
+  #waiting = 0;
+
+  constructor(peer: PeerAddress, options: PeerSessionOptions) {
+    this.peer = peer;
+    this.#options = options;
+  }
+
+  get #name(): string {
+    return this.peer.name ?? this.peer.nodeId;
+  }
+
+  /** Whether calls are in flight. */
+  get isBusy(): boolean {
+    return this.#waiting > 0 || this.#current?.isBusy === true ||
+      this.#retiring.some(({ isBusy }) => isBusy);
+  }
+
+  /** Whether a connection is open or being opened. */
+  get isOpen(): boolean {
+    return this.#dialling !== undefined || this.#current?.isOpen === true;
+  }
+
+  /** Opens an HTTP/2 stream for a call. Throws `unavailable` if the connection fails. */
+  async request(...call: Http2Call): Promise<http2.ClientHttp2Stream> {
+    this.#waiting++;
+    try {
+      return await requestOver(() => this.#connected(), call);
+    } finally {
+      this.#waiting--;
+    }
+  }
+
+  /** Called by connect-node when data of a response was received, which proves that the connection is alive. */
+  notifyResponseByteRead(stream: http2.ClientHttp2Stream): void {
+    this.#current?.heard(stream);
+    for (const link of this.#retiring) link.heard(stream);
+  }
+
+  /** Closes the connection; calls in flight fail with `unavailable` and this reason. */
+  close(reason: string): void {
+    if (this.#closing.signal.aborted) return;
+    const error = unreachable(this.#name, reason);
+    this.#closing.abort(error);
+    this.#current?.destroy(error);
+    for (const link of this.#retiring) link.destroy(error);
+  }
+
+  async #connected(): Promise<Http2Link> {
+    this.#closing.signal.throwIfAborted();
+    const current = this.#current;
+    if (current !== undefined && current.isOpen) {
+      if (this.#options.keys.isLasting(this.#key)) return current;
+      // The peer closes this connection when the old key is removed, so new calls need another one.
+      this.#retire(current);
+    }
+    this.#dialling ??= this.#dial().finally(() => this.#dialling = undefined);
+    return await this.#dialling;
+  }
+
+  /** Drains the current connection; the next call dials a new one. */
+  renew(): void {
+    if (this.#current !== undefined) this.#retire(this.#current);
+  }
+
+  async #dial(): Promise<Http2Link> {
+    const { nodeId, keys, identity, limits, observe } = this.#options;
+    const startedMs = performance.now();
+    const held = keys.current();
+    try {
+      const socket = await dialPeer(this.peer, {
+        nodeId,
+        keys: held,
+        identity,
+        protocol: PROTOCOL.calls,
+        signal: this.#closing.signal,
+      });
+      const link = await Http2Link.connect(AUTHORITY, () => socket, {
+        pingIntervalMs: limits.clientPingMs,
+        pingTimeoutMs: limits.pingTimeoutMs,
+        idleMs: limits.clientIdleMs,
+        settings: { initialWindowSize: STREAM_WINDOW_BYTES, enablePush: false },
+      });
+      if (this.#closing.signal.aborted) link.destroy();
+      this.#closing.signal.throwIfAborted();
+      this.#current = link;
+      this.#key = held[0];
+      observe?.({ kind: "dialled", ms: performance.now() - startedMs });
+      return link;
+    } catch (error) {
+      this.#closing.signal.throwIfAborted();
+      const reason = error instanceof HandshakeError ? error.refusal : "network";
+      observe?.({ kind: "dial-failed", reason });
+      throw unreachable(this.#name, connectionReason(error), { cause: error });
+    }
+  }
+
+  #retire(link: Http2Link): void {
+    if (this.#current !== link) return;
+    this.#current = undefined;
+    this.#retiring = [...this.#retiring.filter(({ isBusy }) => isBusy), link];
+    link.retire();
+  }
+}
+
+/** Flow control window of a call, bytes. */
+const STREAM_WINDOW_BYTES = 256 << 10;

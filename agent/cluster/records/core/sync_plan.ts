@@ -1,0 +1,136 @@
+import type { Random } from "../../../../gossip/random.ts";
+import {
+  MAX_DIFFERING,
+  MAX_PULLS,
+  PULL_ATTEMPTS,
+  PULL_RETRY_MS,
+  PULL_SPREAD_MAX_MS,
+  PULL_SPREAD_MS,
+  SLOW_PULL_MS,
+} from "./limits.ts";
+
+/** A member whose records differ from this node's. */
+interface Differing {
+  /** Digest of the member's records, as last announced. */
+  digest: bigint;
+  /** Whether a transfer is scheduled for `dueMs`. */
+  isPending: boolean;
+  /**
+   * Digest of the member's records at the last successful transfer. If the member announces the same digest again, it has no new
+   * records for this node.
+   */
+  fetched?: bigint;
+  dueMs: number;
+  failures: number;
+}
+
+/** Schedules transfers of records from other members. Times are monotonic, in milliseconds. */
+export class SyncPlan {
+  readonly #random: Random;
+  readonly #differing = new Map<string, Differing>();
+  /** Start times of the running transfers, by node id. */
+  readonly #running = new Map<string, number>();
+
+  constructor(random: Random) {
+    this.#random = random;
+  }
+
+  /** Number of members whose records differ from this node's. */
+  get size(): number {
+    return this.#differing.size;
+  }
+
+  /** Id of the member that has last announced different records; undefined if there is none. */
+  get latest(): string | undefined {
+    return [...this.#differing.keys()].at(-1);
+  }
+
+  /**
+   * Schedules a transfer from a member whose records differ from this node's. `digest` is the digest of the member's records.
+   * `nodes` is the number of members, which determines the jitter.
+   */
+  differs(nodeId: string, digest: bigint, { nowMs, nodes }: { nowMs: number; nodes: number }): void {
+    const known = this.#differing.get(nodeId);
+    if (known !== undefined && (known.digest === digest || known.fetched === digest)) return;
+    const spreadMs = Math.min(PULL_SPREAD_MS * nodes, PULL_SPREAD_MAX_MS);
+    const dueMs = known?.isPending ? known.dueMs : nowMs + this.#random.float() * spreadMs;
+    this.#differing.delete(nodeId);
+    this.#differing.set(nodeId, { digest, isPending: true, fetched: known?.fetched, dueMs, failures: 0 });
+    if (this.#differing.size <= MAX_DIFFERING) return;
+    const [oldest] = this.#differing.keys();
+    this.#differing.delete(oldest);
+  }
+
+  /** Schedules a transfer from each member whose records differ, also if they have been fetched before. */
+  repeat(nowMs: number): void {
+    for (const [nodeId, { digest }] of this.#differing) {
+      this.#differing.set(nodeId, { digest, isPending: true, dueMs: nowMs, failures: 0 });
+    }
+  }
+
+  /** Cancels the scheduled transfer from a member whose records are now the same as this node's. */
+  agrees(nodeId: string): void {
+    this.#differing.delete(nodeId);
+  }
+
+  /**
+   * Returns the members from which records are to be fetched now, and marks these transfers as running. `own` is the digest of this
+   * node's records; members with the same digest are skipped.
+   */
+  due(nowMs: number, own: bigint): string[] {
+    const due: string[] = [];
+    for (const [nodeId, member] of this.#differing) {
+      if (!this.#hasRoom(nowMs)) break;
+      if (!member.isPending || member.dueMs > nowMs || this.#running.has(nodeId)) continue;
+      // The missing records have already arrived from another member.
+      if (member.digest === own) this.#differing.delete(nodeId);
+      else {
+        member.isPending = false;
+        this.#running.set(nodeId, nowMs);
+        due.push(nodeId);
+      }
+    }
+    return due;
+  }
+
+  /** Handles the end of a transfer. `digest` is the digest of the other member's records; absent if the transfer failed. */
+  done(nodeId: string, { digest, nowMs }: { digest?: bigint; nowMs: number }): void {
+    this.#running.delete(nodeId);
+    const member = this.#differing.get(nodeId);
+    if (member === undefined) return;
+    if (digest !== undefined) {
+      member.fetched = digest;
+      // If the member announced a new digest during the transfer, the fetched records may already be outdated. The next transfer
+      // then stays pending.
+      if (member.digest === digest) member.isPending = false;
+      member.failures = 0;
+    } else if (++member.failures >= PULL_ATTEMPTS) this.#differing.delete(nodeId);
+    else {
+      member.isPending = true;
+      member.dueMs = nowMs + PULL_RETRY_MS * 2 ** member.failures * (0.5 + this.#random.float());
+    }
+  }
+
+  /**
+   * Returns the time at which the next transfer can start; Infinity if none is pending or the maximum number of transfers is
+   * running.
+   */
+  nextMs(nowMs: number): number {
+    let nextMs = Infinity;
+    for (const [nodeId, member] of this.#differing) {
+      if (member.isPending && !this.#running.has(nodeId)) nextMs = Math.min(nextMs, member.dueMs);
+    }
+    if (nextMs === Infinity || this.#hasRoom(nowMs)) return nextMs;
+    if (this.#running.size >= MAX_PULLS) return Infinity;
+    return Math.max(nextMs, Math.max(...this.#running.values()) + SLOW_PULL_MS);
+  }
+
+  /**
+   * Reports whether another transfer may start. Usually one transfer fetches all missing records, so a second one starts only if
+   * all running transfers are slow.
+   */
+  #hasRoom(nowMs: number): boolean {
+    if (this.#running.size >= MAX_PULLS) return false;
+    return [...this.#running.values()].every((startMs) => nowMs - startMs >= SLOW_PULL_MS);
+  }
+}

@@ -1,0 +1,321 @@
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { Client, ServiceImpl } from "@connectrpc/connect";
+import type { Random } from "../../../gossip/random.ts";
+import {
+  type Record,
+  RecordSchema,
+  type RecordService,
+  type RecordVersion,
+} from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { bucketsOf, compareWith, freshnessOf, versionsFor } from "./core/comparison.ts";
+import { isMemberKey, MEMBER_PREFIX, type SignedRecord } from "./core/record.ts";
+import { SyncPlan } from "./core/sync_plan.ts";
+import type { RecordStore } from "./records.ts";
+import { decryptBytes, encryptBytes, type SealingKeys } from "./sealing.ts";
+import { toWire } from "./wire.ts";
+
+/** Timeout of a transfer, in milliseconds. The next transfer fetches only the records that are still missing. */
+const PULL_TIMEOUT_MS = 60_000;
+/** Timeout of {@linkcode RecordSync.catchUp}, milliseconds. */
+const CATCH_UP_MS = 2_000;
+/** Size at which a batch of received records is merged, in bytes. Batches are small because merging blocks the event loop. */
+const MERGE_BYTES = 1 << 20;
+/** Maximum number of received records that are merged in one batch. */
+const MERGE_RECORDS = 128;
+/** Interval at which expired tombstones are removed, milliseconds. */
+const EXPIRE_MS = 3_600_000;
+
+/** Options of {@linkcode RecordSync}. */
+export interface RecordSyncOptions {
+  store: RecordStore;
+  /** Returns a client for another member. */
+  client: (nodeId: string) => Client<typeof RecordService>;
+  /** Returns the number of reachable members. */
+  nodes: () => number;
+  /** Broadcasts a record that this node has written, encoded by {@linkcode recordMessage}. */
+  send: (message: Uint8Array) => void;
+  /** Returns the current time, milliseconds since the epoch. */
+  nowMs: () => number;
+  /** Returns the time of a monotonic clock, milliseconds. */
+  steadyMs: () => number;
+  random: Random;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/**
+ * Replicates records. Broadcasts those that this node writes, which the other members take in {@linkcode RecordSync.received}. What
+ * gossip does not deliver follows by anti-entropy: if another member announces a different digest, fetches the missing records.
+ */
+export class RecordSync implements Disposable {
+  readonly #options: RecordSyncOptions;
+  readonly #plan: SyncPlan;
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #isStarted = false;
+  #expireMs: number;
+  /** Counters of all transfers, failed transfers, accepted records and refused records. */
+  readonly counters = { pulls: 0, failed: 0, taken: 0, refused: 0 };
+  #hasCompared = false;
+  /** Members that have had the same records as this node while it was new or outdated. */
+  readonly #agreeing = new Set<string>();
+
+  constructor(options: RecordSyncOptions) {
+    this.#options = options;
+    this.#plan = new SyncPlan(options.random);
+    this.#expireMs = options.steadyMs() + EXPIRE_MS;
+    options.store.onWritten = (record) => options.send(recordMessage(record, options.store.keys));
+    // Members that have refused the dropped revisions still have the earlier ones, which this node did not want until now.
+    options.store.onDropped = () => {
+      this.#plan.repeat(options.steadyMs());
+      this.#arm();
+    };
+  }
+
+  /** Starts the timer that calls {@linkcode tick}. Simulations call `tick` themselves instead. */
+  start(): void {
+    this.#isStarted = true;
+    this.#arm();
+  }
+
+  /**
+   * Whether the first sync after the start is still outstanding: other members have different records, and no transfer has
+   * succeeded yet.
+   */
+  get isBehind(): boolean {
+    return !this.#hasCompared && this.#plan.size > 0;
+  }
+
+  /** Number of members whose records differ from this node's. */
+  get differing(): number {
+    return this.#plan.size;
+  }
+
+  /**
+   * Handles the record digest that another member has announced. Ignores the digest 0, which means that the member has no records.
+   */
+  heard(nodeId: string, digest: bigint): void {
+    const { store, nodes, steadyMs, nowMs } = this.#options;
+    if (digest === 0n) return;
+    if (digest === store.table.digest) {
+      this.#plan.agrees(nodeId);
+      // Some of the others can be new or outdated like this node. If all members agree, their records are current.
+      const isCurrent = freshnessOf(store.table.syncedAtMs, nowMs()) === "current";
+      if (!isCurrent && this.#agreeing.add(nodeId).size < nodes() - 1) return;
+      this.#agreeing.clear();
+      return store.synced();
+    }
+    this.#plan.differs(nodeId, digest, { nowMs: steadyMs(), nodes: this.#hasCompared ? nodes() : 0 });
+    this.#arm();
+  }
+
+  /** Handles a gossip message with a record that another member has written. */
+  async received(message: Uint8Array): Promise<void> {
+    const { store, log } = this.#options;
+    try {
+      const record = readRecordMessage(message, store.keys);
+      if (record !== undefined) await this.#take([record]);
+    } catch (error) {
+      this.counters.refused++;
+      log.warn("cannot read a record from gossip", { reason: reasonOf(error) });
+    }
+  }
+
+  /** Ensures that this node has the given versions of records, or newer ones. Fetches missing records from the member `nodeId`. */
+  async require(nodeId: string, versions: readonly RecordVersion[], signal?: AbortSignal): Promise<void> {
+    const { store } = this.#options;
+    const missing = versions.filter(({ key, counter, writer }) => {
+      const { version } = store.table.get(key) ?? {};
+      if (version === undefined) return true;
+      return version.counter < counter || (version.counter === Number(counter) && version.writer < writer);
+    });
+    if (missing.length === 0) return;
+    await this.#transfer(nodeId, missing.map(({ key }) => key), signal);
+  }
+
+  /**
+   * Fetches records that another member has just written, without waiting for gossip. Errors and timeouts are ignored, because
+   * gossip delivers the records later.
+   */
+  async catchUp(nodeId: string, keys: readonly string[]): Promise<void> {
+    const { signal } = this.#options;
+    if (keys.length === 0) return;
+    try {
+      await this.#transfer(nodeId, keys, AbortSignal.any([signal, AbortSignal.timeout(CATCH_UP_MS)]));
+    } catch {
+      this.counters.failed++;
+    }
+  }
+
+  /** Like {@linkcode catchUp}, for records whose keys are unknown: fetches all that the member has in a newer version. */
+  async catchUpAll(nodeId: string): Promise<void> {
+    try {
+      await this.#fetch(nodeId, AbortSignal.any([this.#options.signal, AbortSignal.timeout(CATCH_UP_MS)]));
+    } catch {
+      this.counters.failed++;
+    }
+  }
+
+  /**
+   * Tries to end {@linkcode isBehind}, like {@linkcode catchUpAll}. A node that gossip has kept up to date is behind for a moment at its
+   * first difference, which can be long after its start.
+   */
+  async catchUpIfBehind(): Promise<void> {
+    if (this.isBehind) await this.catchUpAll(this.#plan.latest!);
+  }
+
+  /** Removes expired tombstones and runs all transfers that are due. Resolves when the transfers have ended. */
+  async tick(): Promise<void> {
+    const { store, steadyMs } = this.#options;
+    const nowMs = steadyMs();
+    if (nowMs >= this.#expireMs) {
+      this.#expireMs = nowMs + EXPIRE_MS;
+      await store.expire();
+    }
+    await Promise.all(this.#plan.due(nowMs, store.table.digest).map((nodeId) => this.#pull(nodeId)));
+  }
+
+  [Symbol.dispose](): void {
+    clearTimeout(this.#timer);
+  }
+
+  #arm(): void {
+    const { steadyMs, signal, log } = this.#options;
+    clearTimeout(this.#timer);
+    if (!this.#isStarted || signal.aborted) return;
+    const nowMs = steadyMs();
+    const nextMs = Math.min(this.#plan.nextMs(nowMs), this.#expireMs);
+    this.#timer = setTimeout(() => {
+      this.tick().catch((error) => log.error("cannot compare records", { reason: reasonOf(error) }));
+      this.#arm();
+    }, Math.max(0, nextMs - nowMs));
+  }
+
+  async #pull(nodeId: string): Promise<void> {
+    const { steadyMs, signal, log } = this.#options;
+    this.counters.pulls++;
+    let digest: bigint | undefined;
+    try {
+      digest = await this.#fetch(nodeId, AbortSignal.any([signal, AbortSignal.timeout(PULL_TIMEOUT_MS)]));
+    } catch (error) {
+      this.counters.failed++;
+      if (!signal.aborted) log.warn("cannot fetch records", { node: nodeId, reason: reasonOf(error) });
+    }
+    this.#plan.done(nodeId, { digest, nowMs: steadyMs() });
+    this.#arm();
+  }
+
+  /** Fetches missing records from another member. Returns the digest of that member's records. */
+  async #fetch(nodeId: string, signal: AbortSignal): Promise<bigint> {
+    const { store, client, nowMs } = this.#options;
+    const buckets = bucketsOf(store.table, nowMs());
+    const answer = await client(nodeId).listVersions({ buckets }, { signal });
+    const { wanted, extra, isCurrent, inheritedMs } = compareWith(store.table, {
+      entries: answer.entries.map(({ key, counter, writer, digest }) => ({
+        key,
+        version: { counter: Number(counter), writer },
+        digest,
+      })),
+      syncedAtMs: Number(answer.syncedAtMs),
+      nowMs: Number(answer.nowMs),
+      isComplete: buckets.length === 0,
+    }, nowMs());
+    if (inheritedMs !== undefined) store.synced(inheritedMs);
+    if (wanted.length > 0) await this.#transfer(nodeId, membersFirst(wanted), signal);
+    if (extra.length > 0) await store.demote(extra);
+    if (isCurrent) store.synced();
+    this.#hasCompared = true;
+    return answer.digest;
+  }
+
+  async #take(records: readonly Record[], options?: { isVouched: boolean }): Promise<void> {
+    const { taken, refused } = await this.#options.store.merge(records, options);
+    this.counters.taken += taken;
+    this.counters.refused += refused;
+  }
+
+  /** Fetches records from a member, with the member records of their writers if this node lacks them. */
+  async #transfer(nodeId: string, keys: readonly string[], signal: AbortSignal | undefined): Promise<void> {
+    const { store: { writers }, client } = this.#options;
+    const fetch = (keys: Iterable<string>) => client(nodeId).fetchRecords({ keys: [...keys] }, { signal });
+    let received: Record[] = [];
+    let bytes = 0;
+    const flush = async () => {
+      const unknown = received.filter(({ key, writer }) =>
+        !isMemberKey(key) && !writers.mayWrite(writer) && !writers.isRevoked(writer)
+      );
+      const missing = new Set(unknown.map(({ writer }) => MEMBER_PREFIX + writer));
+      if (missing.size > 0) {
+        for await (const record of fetch(missing)) if (missing.delete(record.key)) received.push(record);
+      }
+      await this.#take(received, { isVouched: true });
+      [received, bytes] = [[], 0];
+    };
+    for await (const record of fetch(keys)) {
+      received.push(record);
+      bytes += record.value?.length ?? 0;
+      if (bytes >= MERGE_BYTES || received.length >= MERGE_RECORDS) await flush();
+    }
+    await flush();
+  }
+}
+
+/** Orders keys so that revocations arrive first, then members, then what those have written. */
+function membersFirst(keys: readonly string[]): string[] {
+  return [...keys.filter(isMemberKey).sort(), ...keys.filter((key) => !isMemberKey(key))];
+}
+
+/** Returns the service from which other members fetch records. */
+export function recordService(
+  { table }: Pick<RecordStore, "table">,
+  nowMs: () => number,
+): ServiceImpl<typeof RecordService> {
+  return {
+    listVersions: ({ buckets }) => ({
+      entries: versionsFor(table, buckets).map(({ key, version, digest }) => ({
+        key,
+        counter: BigInt(version.counter),
+        writer: version.writer,
+        digest,
+      })),
+      digest: table.digest,
+      syncedAtMs: BigInt(table.syncedAtMs),
+      nowMs: BigInt(nowMs()),
+    }),
+    async *fetchRecords({ keys }) {
+      for (const key of keys) {
+        const record = table.get(key);
+        if (record !== undefined) yield await Promise.resolve(toWire(record));
+      }
+    },
+  };
+}
+
+const CONTEXT = "hypercore gossip record 1";
+/** Length of a sealing key's id, bytes. */
+const ID_BYTES = 8;
+
+/**
+ * Encodes a record for gossip. The message starts with the id of the current sealing key, followed by the record, encrypted with
+ * this key. Only members have the key.
+ */
+export function recordMessage(record: SignedRecord, keys: SealingKeys): Uint8Array {
+  const { id, key } = keys.current();
+  const content = toBinary(RecordSchema, create(RecordSchema, toWire(record)));
+  const encrypted = encryptBytes(content, { key, context: CONTEXT });
+  const message = new Uint8Array(ID_BYTES + encrypted.length);
+  message.set(Uint8Array.fromHex(id));
+  message.set(encrypted, ID_BYTES);
+  return message;
+}
+
+/**
+ * Decodes the result of {@linkcode recordMessage}. Returns undefined if this node does not have the key. Throws an Error if the
+ * message is invalid.
+ */
+export function readRecordMessage(message: Uint8Array, keys: SealingKeys): Record | undefined {
+  const sealing = keys.find(message.subarray(0, ID_BYTES).toHex());
+  if (sealing === undefined) return undefined;
+  return fromBinary(RecordSchema, decryptBytes(message.subarray(ID_BYTES), { ...sealing, context: CONTEXT }));
+}

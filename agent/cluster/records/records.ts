@@ -1,0 +1,512 @@
+import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { Batch } from "./core/batch.ts";
+import { journalBytes, readJournal } from "./core/journal.ts";
+import { MAX_VALUE_BYTES, SYNCED_STEP_MS } from "./core/limits.ts";
+import {
+  compareRecords,
+  DENIED_PREFIX,
+  descend,
+  isMemberKey,
+  isSameVersion,
+  MEMBER_PREFIX,
+  type RecordVersion,
+  type SignedRecord,
+  type StoredRecord,
+} from "./core/record.ts";
+import { type LostRecord, RecordTable, type TableEntry } from "./core/table.ts";
+import { Writers } from "./core/writers.ts";
+import type { RecordDisk } from "./record_file.ts";
+import { reseal, seal, type SealingKeys, unseal } from "./sealing.ts";
+import { checkSignature, type RecordAuthor, signedBytes, type VerifyRecord } from "./signing.ts";
+import { decodeEntry, encodeEntry, fromWire, keyProblem } from "./wire.ts";
+
+/**
+ * Minimum growth of the record file before it is compacted, in bytes. If the file is larger than this after a compaction, its size
+ * must double before the next one.
+ */
+const REWRITE_BYTES = 1 << 20;
+/** Maximum number of changes in one batch. Preparing a batch blocks the event loop. */
+const BATCH_CHANGES = 128;
+
+/** Options of {@linkcode Records.put}. */
+export interface PutOptions {
+  /** Encrypts the value with a key that only members have. */
+  isSecret?: boolean;
+  /**
+   * Expected current version (compare-and-set); {@linkcode NO_VERSION} if the record must not exist. Only this node's copy
+   * is checked, so another member can still change the record concurrently.
+   */
+  replaces?: RecordVersion;
+  /** Id of a revoked node from whose unconfirmed record the value is derived. The new record is then unconfirmed too. */
+  revokedWriter?: string;
+}
+
+/** Value of {@linkcode PutOptions.replaces} for a record that must not exist yet. */
+export const NO_VERSION: RecordVersion = { counter: 0, writer: "" };
+
+/**
+ * Key-value records that are replicated to all members of the cluster, such as `member/ID` or `api-token/ID`.
+ * A suspended record (see {@linkcode Writers}) appears as removed, but can be replaced or removed.
+ */
+export interface Records {
+  /** Returns a record; undefined if there is none. */
+  get(key: string): StoredRecord | undefined;
+  /** Returns the records whose key starts with `prefix`, ordered by key. */
+  list(prefix: string): StoredRecord[];
+  /**
+   * Writes a record. Resolves when it is on this node's disk; replication to the other members is asynchronous. Throws `invalid`
+   * (also if the value is too large), `exhausted` if the store is full, or `precondition` if `replaces` is not the current version.
+   */
+  put(key: string, value: Uint8Array, options?: PutOptions): Promise<StoredRecord>;
+  /** Removes a record, if it exists. Throws `invalid` for keys below `denied/`, which revoke nodes permanently. */
+  remove(key: string): Promise<void>;
+  /** Returns the value of a record, decrypted if it is sealed. Throws `unavailable` without the sealing key. */
+  open(record: StoredRecord): Uint8Array;
+  /**
+   * Calls `changed` whenever any member changes a record whose key starts with `prefix`. A removed record has no value. Returns a
+   * function that removes the listener.
+   */
+  listen(prefix: string, changed: (record: StoredRecord) => void): () => void;
+}
+
+/** Options of {@linkcode RecordStore}. */
+export interface RecordStoreOptions {
+  disk: RecordDisk;
+  author: RecordAuthor;
+  verify: VerifyRecord;
+  keys: SealingKeys;
+  /** Reports whether the cluster has enrolment, so that only members may write. */
+  isEnforced: () => boolean;
+  /** Returns the current time, milliseconds since the epoch. */
+  nowMs: () => number;
+  log: Log;
+}
+
+/** A change that is queued for the next batch. */
+interface Change {
+  decide(batch: Batch): void;
+  resolve(): void;
+  reject(reason: unknown): void;
+}
+
+/** Numbers of accepted and of refused records. Records that were already known are not counted. */
+export interface MergeResult {
+  taken: number;
+  refused: number;
+}
+
+/** This node's copy of the records, in memory and on disk. Changes take effect once they are on disk. */
+export class RecordStore implements Records, AsyncDisposable {
+  readonly table: RecordTable;
+  readonly writers: Writers;
+  readonly #options: RecordStoreOptions;
+  readonly #listeners: RecordListeners;
+  readonly #changes: Change[] = [];
+  #isWriting = false;
+  #writing: Promise<void> | undefined;
+  /** Size of the file after its last compaction, bytes. */
+  #rewritten = 0;
+  /** Total size of the entries appended since the last compaction, bytes. */
+  #appended = 0;
+  #syncedOnDiskMs: number;
+  /** Called after this node has written or removed a record. `agent/cluster/records/record_sync.ts` sets it, and broadcasts the record. */
+  onWritten: (record: SignedRecord) => void = () => {};
+  /** Called after {@linkcode dropOf} has dropped records. */
+  onDropped: () => void = () => {};
+  /** Called with each revision that is moved to the history, for example because a concurrent one has won. */
+  onLost: (lost: LostRecord) => void = () => {};
+
+  private constructor(options: RecordStoreOptions, table: RecordTable) {
+    this.#options = options;
+    this.table = table;
+    this.writers = new Writers(table, { selfId: options.author.nodeId, isEnforced: options.isEnforced });
+    this.#listeners = new RecordListeners(options.log);
+    this.#syncedOnDiskMs = table.syncedAtMs;
+  }
+
+  /**
+   * Opens the store and loads its records from disk. Damaged entries are skipped and fetched again from other members; a copy of
+   * the damaged file is kept. Throws an Error if the file cannot be read or written.
+   */
+  static async open(options: RecordStoreOptions): Promise<RecordStore> {
+    const { table, fileBytes, isDamaged } = await loadTable(options);
+    table.expire(options.nowMs());
+    const store = new RecordStore(options, table);
+    if (fileBytes === undefined) await store.#rewrite();
+    else store.#rewritten = fileBytes;
+    await store.#rewriteIf(isDamaged);
+    return store;
+  }
+
+  /** Keys that encrypt secret values. */
+  get keys(): SealingKeys {
+    return this.#options.keys;
+  }
+
+  get(key: string): StoredRecord | undefined {
+    const record = this.table.get(key);
+    return this.#isInForce(record) ? record : undefined;
+  }
+
+  list(prefix: string): StoredRecord[] {
+    return this.table.withPrefix(prefix).filter((record) => this.#isInForce(record))
+      .sort((a, b) => a.key < b.key ? -1 : 1);
+  }
+
+  async put(key: string, value: Uint8Array, options: PutOptions = {}): Promise<StoredRecord> {
+    const problem = keyProblem(key) ??
+      (value.length > MAX_VALUE_BYTES
+        ? `it has ${value.length} bytes, the limit is ${MAX_VALUE_BYTES}`
+        : undefined);
+    if (problem !== undefined) throw refusal("invalid", { key, reason: problem });
+    return (await this.#write(key, { value: value.slice(), ...options }))!;
+  }
+
+  async remove(key: string): Promise<void> {
+    if (key.startsWith(DENIED_PREFIX)) {
+      throw new RuntimeError("invalid", `Cannot remove record "${key}": an exclusion is permanent`);
+    }
+    if (this.table.get(key)?.value !== undefined) await this.#write(key, {});
+  }
+
+  open(record: StoredRecord): Uint8Array {
+    if (record.isSealed) return unseal(record as SignedRecord, this.#options.keys);
+    if (record.value !== undefined) return record.value;
+    throw new RuntimeError("not-found", `Cannot open record "${record.key}": it was removed`);
+  }
+
+  listen(prefix: string, changed: (record: StoredRecord) => void): () => void {
+    return this.#listeners.add(prefix, changed);
+  }
+
+  /**
+   * Merges records that were received from another member. The latest revision of each record wins. Invalid records, those beyond
+   * the limits, and those whose writer is no member are refused and logged.
+   *
+   * `isVouched` means that an authenticated member has sent them. Its records of members and revoked nodes then need no known writer:
+   * after a revocation, a node that this one has never seen may have signed its own record again.
+   */
+  async merge(records: readonly Record[], { isVouched = false } = {}): Promise<MergeResult> {
+    const result: MergeResult = { taken: 0, refused: 0 };
+    // These first, because they decide about the writers of the others.
+    const members = [DENIED_PREFIX, MEMBER_PREFIX].flatMap((prefix) =>
+      records.filter(({ key }) => key.startsWith(prefix))
+    );
+    if (members.length > 0) await this.#merge(members, { isVouched, result });
+    await this.#merge(records.filter(({ key }) => !isMemberKey(key)), { isVouched: false, result });
+    return result;
+  }
+
+  async #merge(
+    records: readonly Record[],
+    { isVouched, result }: { isVouched: boolean; result: MergeResult },
+  ): Promise<void> {
+    const { nowMs, keys, log } = this.#options;
+    const refuse = (key: string, reason: string) => {
+      result.refused++;
+      log.warn("refused a record of another member", { key: key.slice(0, 256), reason });
+    };
+    const valid = records.flatMap((received) => {
+      try {
+        const record = fromWire(received);
+        const known = this.table.get(record.key);
+        if (known !== undefined && compareRecords(record, known) <= 0) return [];
+        if (this.writers.isRevoked(received.writer)) throw new Error("its writer was revoked");
+        if (!isVouched && !this.writers.mayWrite(received.writer)) throw new Error("its writer is no member");
+        checkSignature(record, this.#options.verify);
+        // Refuses a value that cannot be decrypted with its key: no member could read it, or re-encrypt it after a key rotation.
+        if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
+        return reseal(record, keys);
+      } catch (error) {
+        refuse(received.key, reasonOf(error));
+        return [];
+      }
+    });
+    if (valid.length === 0) return;
+    await this.#submit((batch) => {
+      for (const record of valid) {
+        const outcome = batch.merge(record, nowMs());
+        if (outcome.kind === "taken") result.taken++;
+        if (outcome.kind === "refused") refuse(record.key, outcome.reason);
+      }
+    });
+  }
+
+  /**
+   * Writes the content of a record in this node's name, unless the record has changed in the meantime. Without a `revokedWriter`, this
+   * confirms it. Throws `unavailable` without the sealing key.
+   */
+  async signAgain(record: SignedRecord, { revokedWriter = "" } = {}): Promise<void> {
+    const value = record.value && this.open(record);
+    await this.#write(record.key, { value, isSecret: record.isSealed, revokedWriter, basis: record.version });
+  }
+
+  /**
+   * Moves a revoked member's records to the history: all of them, or only those whose key `isAffected` accepts. Records that
+   * another member has re-signed remain.
+   */
+  async dropOf(writer: string, isAffected: (key: string) => boolean = () => true): Promise<void> {
+    const left = [...this.table.records].filter(({ key, version }) =>
+      version.writer === writer && isAffected(key)
+    );
+    if (left.length > 0) await this.demote(left, "its writer was revoked").then(this.onDropped);
+  }
+
+  /**
+   * Moves records to the history, except those that have changed in the meantime. The default `reason` is for records that no other
+   * member had when this node returned after a long absence.
+   */
+  async demote(
+    records: readonly SignedRecord[],
+    reason = "no other member had it when this node returned after a long absence",
+  ): Promise<void> {
+    await this.#submit((batch) => {
+      for (const record of records) {
+        if (batch.get(record.key) === record) batch.demote(record, reason);
+      }
+    });
+  }
+
+  /** Sets the time of the last sync with another member. */
+  synced(syncedAtMs = this.#options.nowMs()): void {
+    const { table } = this;
+    const entry = { kind: "progress", syncedAtMs, counter: table.counter } as const;
+    table.apply(entry);
+    if (Math.abs(entry.syncedAtMs - this.#syncedOnDiskMs) < SYNCED_STEP_MS) return;
+    this.#syncedOnDiskMs = entry.syncedAtMs;
+    this.#submit((batch) => void batch.entries.push(entry)).catch((error) => {
+      this.#options.log.error("cannot store the time of the last agreement", { reason: reasonOf(error) });
+    });
+  }
+
+  /** Re-encrypts all secret records with the current key, and removes copies encrypted with older keys from the disk. */
+  async reseal(): Promise<void> {
+    const { keys, log } = this.#options;
+    const resealed = (record: SignedRecord) => {
+      try {
+        return reseal(record, keys);
+      } catch (error) {
+        log.error("cannot seal a record again", { key: record.key, reason: reasonOf(error) });
+        return record;
+      }
+    };
+    let isChanged = false;
+    await this.#submit((batch) => {
+      for (const { key } of this.table.records) {
+        const record = batch.get(key);
+        const next = record && resealed(record);
+        if (next === undefined || next === record) continue;
+        isChanged = true;
+        batch.entries.push({ kind: "record", record: next });
+      }
+      if (this.table.resealHistory(resealed)) isChanged = true;
+    });
+    if (!isChanged) return;
+    await this.#submit(() => this.#appended = Infinity);
+    await this.#writing;
+  }
+
+  /** Removes expired tombstones. */
+  async expire(): Promise<void> {
+    await this.#submit(() => void this.table.expire(this.#options.nowMs()));
+  }
+
+  /** Resolves when all changes are on disk. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#writing;
+  }
+
+  /** Writes a record, or without `value` a tombstone. With `basis`, does nothing if the record has another version. */
+  async #write(
+    key: string,
+    options: PutOptions & { value?: Uint8Array; basis?: RecordVersion },
+  ): Promise<StoredRecord | undefined> {
+    const { value, isSecret = false, replaces, revokedWriter = "", basis } = options;
+    const { author, keys, nowMs } = this.#options;
+    let written: SignedRecord | undefined;
+    await this.#submit((batch) => {
+      const before = batch.get(key);
+      if (basis !== undefined && !isSameVersion(basis, before?.version ?? NO_VERSION)) return;
+      const current = this.#isInForce(before) ? before.version : NO_VERSION;
+      if (replaces !== undefined && !isSameVersion(replaces, current)) {
+        throw refusal("precondition", { key, reason: "it was changed in the meantime" });
+      }
+      const overflow = value && batch.refusal(key, key.length + value.length);
+      if (overflow !== undefined) throw refusal("exhausted", { key, reason: overflow });
+      const version = { counter: batch.nextCounter, writer: author.nodeId };
+      const content = value !== undefined && isSecret
+        ? seal(value, { key, version, keys })
+        : { value, sealedWith: "", contentHash: new Uint8Array() };
+      const record = {
+        key,
+        version,
+        // At least the time of the previous revision. If this node's clock is behind, a tombstone would otherwise expire early.
+        atMs: Math.max(nowMs(), before?.atMs ?? 0),
+        isSealed: content.sealedWith !== "",
+        ...content,
+        ancestors: descend(before),
+        revokedWriter,
+        publicKey: author.publicKey,
+        rotations: author.rotations,
+      };
+      written = { ...record, signature: author.sign(signedBytes(record)) };
+      batch.write(written);
+    });
+    if (written !== undefined) this.onWritten(written);
+    return written;
+  }
+
+  /** Queues a change for the next batch. Resolves when the batch is on disk. */
+  #submit(decide: (batch: Batch) => void): Promise<void> {
+    return new Promise((resolve, reject) => {
+      this.#changes.push({ decide, resolve, reject });
+      if (!this.#isWriting) this.#writing = this.#writeAll();
+    });
+  }
+
+  async #writeAll(): Promise<void> {
+    this.#isWriting = true;
+    while (this.#changes.length > 0) await this.#writeBatch();
+    this.#isWriting = false;
+  }
+
+  async #writeBatch(): Promise<void> {
+    const batch = new Batch(this.table);
+    const decided = this.#changes.splice(0, BATCH_CHANGES).filter(({ decide, reject }) => {
+      try {
+        decide(batch);
+        return true;
+      } catch (error) {
+        reject(error);
+        return false;
+      }
+    });
+    try {
+      await this.#append(batch.entries);
+    } catch (cause) {
+      const error = new RuntimeError("failed", `Cannot store records: ${reasonOf(cause)}`, { cause });
+      for (const { reject } of decided) reject(error);
+      return;
+    }
+    const changed = this.#apply(batch);
+    for (const { resolve } of decided) resolve();
+    for (const lost of batch.lost) this.#listeners.call(lost.record.key, () => this.onLost(lost));
+    for (const key of changed) {
+      const record = this.table.get(key);
+      if (record !== undefined) this.#listeners.notify(this.get(key) ?? { ...record, value: undefined });
+    }
+    await this.#rewriteIf(this.#appended > Math.max(REWRITE_BYTES, this.#rewritten));
+  }
+
+  async #append(entries: readonly TableEntry[]): Promise<void> {
+    if (entries.length === 0) return;
+    const bytes = journalBytes(entries.map(encodeEntry));
+    await this.#options.disk.append(bytes);
+    this.#appended += bytes.length;
+  }
+
+  async #rewrite(): Promise<void> {
+    const bytes = journalBytes([...this.table.entries()].map(encodeEntry));
+    await this.#options.disk.replace(bytes);
+    this.#rewritten = bytes.length;
+  }
+
+  async #rewriteIf(isNeeded: boolean): Promise<void> {
+    if (!isNeeded) return;
+    // Reset even if the compaction fails, so that it is not retried after every write. The existing file then remains valid.
+    this.#appended = 0;
+    try {
+      await this.#rewrite();
+    } catch (error) {
+      this.#options.log.error("cannot rewrite the file with the records", { reason: reasonOf(error) });
+    }
+  }
+
+  /** Applies a batch that is on disk. Returns the keys of the records that it has changed, suspended or put in force again. */
+  #apply(batch: Batch): Set<string> {
+    const changesWriters = batch.keys.some(isMemberKey);
+    const suspended = () => changesWriters ? this.writers.suspendedKeys() : new Set<string>();
+    const before = suspended();
+    for (const entry of batch.entries) this.table.apply(entry);
+    return new Set([...batch.records.map(({ key }) => key), ...before.symmetricDifference(suspended())]);
+  }
+
+  #isInForce(record: SignedRecord | undefined): record is SignedRecord {
+    return record?.value !== undefined && !this.writers.isSuspended(record);
+  }
+}
+
+function refusal(
+  code: "invalid" | "precondition" | "exhausted",
+  { key, reason }: { key: string; reason: string },
+): RuntimeError {
+  return new RuntimeError(code, `Cannot store record "${key.slice(0, 256)}": ${reason}`);
+}
+
+/** Listeners for changes of records, each for the keys with a prefix. */
+export class RecordListeners {
+  readonly #listeners = new Set<{ prefix: string; changed: (record: StoredRecord) => void }>();
+
+  constructor(private readonly log: Log) {}
+
+  /** Returns a function that removes the listener. */
+  add(prefix: string, changed: (record: StoredRecord) => void): () => void {
+    const listener = { prefix, changed };
+    this.#listeners.add(listener);
+    return () => this.#listeners.delete(listener);
+  }
+
+  notify(record: StoredRecord): void {
+    for (const { prefix, changed } of this.#listeners) {
+      if (record.key.startsWith(prefix)) this.call(record.key, () => changed(record));
+    }
+  }
+
+  /** Calls a listener about the record `key`, and logs what it throws. */
+  call(key: string, listener: () => void): void {
+    try {
+      listener();
+    } catch (error) {
+      this.log.error("a listener of records failed", { key, reason: reasonOf(error) });
+    }
+  }
+}
+
+/** Result of {@linkcode loadTable}. */
+export interface LoadedTable {
+  table: RecordTable;
+  /** Size of the file; undefined if there is none. */
+  fileBytes: number | undefined;
+  /** Whether the file has damaged or incomplete entries. */
+  isDamaged: boolean;
+}
+
+/** Reads the records from disk. Skips damaged entries, and then keeps a copy of the file. Throws an Error if it cannot be read. */
+export async function loadTable(
+  { disk, verify, log }: { disk: RecordDisk; verify: VerifyRecord; log: Log },
+): Promise<LoadedTable> {
+  const table = new RecordTable();
+  const bytes = await disk.read();
+  const { entries, damaged, tornBytes } = readJournal(bytes ?? new Uint8Array());
+  let invalid = damaged;
+  for (const entry of entries) {
+    try {
+      const decoded = decodeEntry(entry);
+      // If the file is damaged, bytes within a value can be mistaken for an entry. Verifying the signatures rejects such entries.
+      if (damaged > 0 && decoded?.kind === "record") checkSignature(decoded.record, verify);
+      if (decoded !== undefined) table.apply(decoded);
+    } catch {
+      invalid++;
+    }
+  }
+  if (invalid > 0 || (tornBytes > 0 && entries.length === 0)) {
+    log.error(
+      "the file with the records is damaged; keeping a copy, and fetching what is missing from others",
+      { damaged: invalid, readable: entries.length },
+    );
+    await disk.setAside();
+  }
+  return { table, fileBytes: bytes?.length, isDamaged: invalid > 0 || tornBytes > 0 };
+}

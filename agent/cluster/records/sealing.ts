@@ -1,0 +1,139 @@
+import { createCipheriv, createDecipheriv, hkdfSync, randomBytes } from "node:crypto";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { RecordVersion, SignedRecord } from "./core/record.ts";
+import { sha256 } from "./signing.ts";
+
+const NONCE_BYTES = 12;
+const TAG_BYTES = 16;
+/**
+ * Length of the random salt that is encrypted together with a value, in bytes. The record contains an unencrypted hash of salt and
+ * value; the salt prevents guessing the value from this hash.
+ */
+const SALT_BYTES = 16;
+const KEY_BYTES = 32;
+
+/** Key that encrypts records with AES-256-GCM. */
+export interface SealingKey {
+  /** Identifies the key in encrypted records; 16 hexadecimal digits. */
+  id: string;
+  /** Key for AES-256, 32 bytes. */
+  key: Uint8Array;
+}
+
+/** Keys that all members share, for the encryption of secret values and of records in gossip. */
+export interface SealingKeys {
+  /** Returns the key for new records. */
+  current(): SealingKey;
+  /** Returns a key by its id; undefined if this node does not have it. */
+  find(id: string): SealingKey | undefined;
+}
+
+/** The record fields that {@linkcode seal} produces: the encrypted value, the id of its key, and the hash of its content. */
+export type Sealed = Pick<SignedRecord, "value" | "sealedWith" | "contentHash">;
+
+/**
+ * Seals (encrypts) the value of a record. The record's key and version are additional authenticated data, so the result cannot be
+ * copied to another record.
+ */
+export function seal(
+  value: Uint8Array,
+  { key, version, keys }: { key: string; version: RecordVersion; keys: SealingKeys },
+): Sealed {
+  const content = new Uint8Array(SALT_BYTES + value.length);
+  content.set(randomBytes(SALT_BYTES));
+  content.set(value, SALT_BYTES);
+  return { ...encrypt(content, { key, version, sealing: keys.current() }), contentHash: sha256(content) };
+}
+
+/** Decrypts the value of a sealed record. Throws `unavailable` without the sealing key, or `failed` if the value is damaged. */
+export function unseal(record: SignedRecord, keys: SealingKeys): Uint8Array {
+  return decrypt(record, keys).subarray(SALT_BYTES);
+}
+
+/**
+ * Re-encrypts a sealed record with the current key. Returns the record unchanged if it already uses the current key, or if this
+ * node does not have the key to decrypt it.
+ */
+export function reseal(record: SignedRecord, keys: SealingKeys): SignedRecord {
+  const sealing = keys.current();
+  if (!record.isSealed || record.value === undefined || record.sealedWith === sealing.id) return record;
+  if (keys.find(record.sealedWith) === undefined) return record;
+  return { ...record, ...encrypt(decrypt(record, keys), { ...record, sealing }) };
+}
+
+/** Derives the sealing keys with HKDF from the secrets that all members share, or from an all-zero secret if there are none. */
+export function derivedKeys(secrets: () => readonly Uint8Array[]): SealingKeys {
+  const all = () => {
+    const given = secrets();
+    return (given.length === 0 ? [new Uint8Array(KEY_BYTES)] : given).map(derive);
+  };
+  return { current: () => all()[0], find: (id) => all().find((each) => each.id === id) };
+}
+
+function derive(secret: Uint8Array): SealingKey {
+  const bytes = new Uint8Array(hkdfSync("sha256", secret, "", "hypercore/record-seal/1", KEY_BYTES + 8));
+  return { id: bytes.subarray(KEY_BYTES).toHex(), key: bytes.subarray(0, KEY_BYTES) };
+}
+
+/** Encrypts bytes with AES-256-GCM. Returns nonce, ciphertext and tag. `context` is the additional authenticated data. */
+export function encryptBytes(content: Uint8Array, { key, context }: EncryptionOptions): Uint8Array {
+  const nonce = randomBytes(NONCE_BYTES);
+  const cipher = createCipheriv("aes-256-gcm", key, nonce).setAAD(new TextEncoder().encode(context));
+  const bytes = new Uint8Array(NONCE_BYTES + content.length + TAG_BYTES);
+  bytes.set(nonce);
+  bytes.set(cipher.update(content), NONCE_BYTES);
+  cipher.final();
+  bytes.set(cipher.getAuthTag(), NONCE_BYTES + content.length);
+  return bytes;
+}
+
+/**
+ * Decrypts the result of {@linkcode encryptBytes}. Throws an Error if the bytes were altered, or if the key or the context differs.
+ */
+export function decryptBytes(bytes: Uint8Array, { key, context }: EncryptionOptions): Uint8Array {
+  const end = bytes.length - TAG_BYTES;
+  if (end < NONCE_BYTES) throw new Error("it is too short");
+  const decipher = createDecipheriv("aes-256-gcm", key, bytes.subarray(0, NONCE_BYTES))
+    .setAAD(new TextEncoder().encode(context)).setAuthTag(bytes.subarray(end));
+  const content = new Uint8Array(decipher.update(bytes.subarray(NONCE_BYTES, end)));
+  decipher.final();
+  return content;
+}
+
+/** Key and additional authenticated data of an encryption. */
+export interface EncryptionOptions {
+  /** Key for AES-256, 32 bytes. */
+  key: Uint8Array;
+  context: string;
+}
+
+function encrypt(
+  content: Uint8Array,
+  { key, version, sealing }: Pick<SignedRecord, "key" | "version"> & { sealing: SealingKey },
+): { value: Uint8Array; sealedWith: string } {
+  const value = encryptBytes(content, { key: sealing.key, context: contextOf(key, version) });
+  return { value, sealedWith: sealing.id };
+}
+
+function decrypt(
+  { key, version, value, sealedWith, contentHash }: SignedRecord,
+  keys: SealingKeys,
+): Uint8Array {
+  const sealing = keys.find(sealedWith);
+  if (sealing === undefined || value === undefined) {
+    const reason = value === undefined ? "it was removed" : "this node does not have the key that seals it";
+    throw new RuntimeError("unavailable", `Cannot open record "${key}": ${reason}`);
+  }
+  let content: Uint8Array;
+  try {
+    content = decryptBytes(value, { key: sealing.key, context: contextOf(key, version) });
+    if (sha256(content).toHex() !== contentHash.toHex()) throw new Error("its writer signed another value");
+  } catch (cause) {
+    throw new RuntimeError("failed", `Cannot open record "${key}": ${reasonOf(cause)}`, { cause });
+  }
+  return content;
+}
+
+function contextOf(key: string, { counter, writer }: RecordVersion): string {
+  return JSON.stringify([key, counter, writer]);
+}

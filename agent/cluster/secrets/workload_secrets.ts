@@ -1,0 +1,117 @@
+import { setTimeout } from "node:timers/promises";
+import type { RamFile } from "../../../runtime/engine.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
+import type { StoredRecord } from "../records/core/record.ts";
+import type { Records } from "../records/records.ts";
+import { secretKey, secretNameOf } from "./secret_records.ts";
+
+/** Maximum time to wait for a secret or file content that this node has not received yet, in milliseconds. */
+const ARRIVAL_MS = 2_000;
+/** Maximum size of a secret in an environment variable, bytes: the kernel's limit for a variable minus a reserve for its name. */
+export const MAX_SECRET_ENV_BYTES = 131_072 - 512;
+
+/** Read-only file or directory in a workload, with content from a record. */
+export interface FileSource extends Omit<RamFile, "data"> {
+  /** Key of the record: `secret/NAME` or `content/APP/NAME`. */
+  record: string;
+}
+
+/** The secrets and file contents that a workload uses. */
+export interface SecretSources {
+  files: readonly FileSource[];
+  /** Environment variables that contain secrets: maps the name of each variable to the name of its secret. */
+  secretEnv: Readonly<Record<string, string>>;
+}
+
+/** Decrypted values for one start of a workload. They must not be stored or logged. */
+export interface OpenedSecrets {
+  files: RamFile[];
+  /** Environment variables as `KEY=value`. */
+  env: string[];
+}
+
+/** Decrypts the secrets and file contents of workloads that this node starts. */
+export class WorkloadSecrets {
+  readonly #joined = Promise.withResolvers<Pick<Records, "get" | "open" | "listen">>();
+
+  /** Provides the cluster's records, which contain the secrets. Until this call, workloads with secrets wait to start. */
+  join(records: Pick<Records, "get" | "open" | "listen">): void {
+    this.#joined.resolve(records);
+  }
+
+  /** Checks that all secrets and file contents of a workload exist. Throws `invalid` if one does not. */
+  async check(sources: SecretSources, signal?: AbortSignal): Promise<void> {
+    for (const key of keysOf(sources)) await this.#find(key, signal);
+  }
+
+  /**
+   * Decrypts the current values of a workload's secrets and file contents. Throws `invalid` if a secret or file content does not
+   * exist, or if a value is not valid in an environment variable.
+   */
+  async open(sources: SecretSources, signal?: AbortSignal): Promise<OpenedSecrets> {
+    const opened: OpenedSecrets = { files: [], env: [] };
+    if (keysOf(sources).length === 0) return opened;
+    const read = async (key: string) => {
+      const record = await this.#find(key, signal);
+      return new Uint8Array((await this.#joined.promise).open(record));
+    };
+    for (const { record, ...file } of sources.files) {
+      opened.files.push({ ...file, data: await read(record) });
+    }
+    for (const [variable, name] of Object.entries(sources.secretEnv)) {
+      opened.env.push(`${variable}=${textOf(await read(secretKey(name)), { variable, name })}`);
+    }
+    return opened;
+  }
+
+  /**
+   * Returns a record. If this node has not received the record yet, waits for it. Throws `invalid` after {@linkcode ARRIVAL_MS}.
+   */
+  async #find(key: string, signal?: AbortSignal): Promise<StoredRecord> {
+    const records = await untilAborted(this.#joined.promise, signal);
+    const present = records.get(key);
+    if (present !== undefined) return present;
+    const arrived = Promise.withResolvers<StoredRecord>();
+    const end = new AbortController();
+    const stop = records.listen(key, (record) => {
+      if (record.key === key && record.value !== undefined) arrived.resolve(record);
+    });
+    try {
+      const timeout = setTimeout(ARRIVAL_MS, undefined, { signal: end.signal });
+      const record = await untilAborted(Promise.race([arrived.promise, timeout]), signal);
+      if (record !== undefined) return record;
+    } finally {
+      stop();
+      end.abort();
+    }
+    const name = secretNameOf(key);
+    throw new RuntimeError(
+      "invalid",
+      name === undefined
+        ? `Cannot start the workload: its file "${key}" does not exist`
+        : `Cannot start the workload: there is no secret "${name}" (hypercore secret set ${name})`,
+    );
+  }
+}
+
+function keysOf({ files, secretEnv }: SecretSources): string[] {
+  return [...files.map(({ record }) => record), ...Object.values(secretEnv).map(secretKey)];
+}
+
+/**
+ * Decodes a secret's value for use in an environment variable. Throws `invalid` if the value is not suitable. The error message
+ * does not contain the value.
+ */
+function textOf(value: Uint8Array, { variable, name }: { variable: string; name: string }): string {
+  const refuse = (reason: string): never => {
+    throw new RuntimeError("invalid", `Cannot set variable "${variable}" to secret "${name}": ${reason}`);
+  };
+  if (value.length > MAX_SECRET_ENV_BYTES) refuse(`it has more than ${MAX_SECRET_ENV_BYTES} bytes`);
+  if (value.includes(0)) refuse("it contains a NUL character");
+  try {
+    return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
+  } catch {
+    return refuse("it is no UTF-8 text; mount it as a file instead");
+  }
+}

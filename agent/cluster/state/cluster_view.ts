@@ -1,0 +1,295 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type Node,
+  NodeSchema,
+  type NodesStateResponse,
+  NodesStateResponseSchema,
+  NodeStateResponseSchema,
+  type VmSpawnResponse,
+  VmSpawnResponseSchema,
+  type WorkloadProof,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { domainsOverlap, publishedDomains } from "../../spec/domain.ts";
+import { isPinned } from "../../spec/folders.ts";
+import { parseIdOrName } from "../../spec/mod.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { compete, type HostPorts, hostPortsOf, tcpPort } from "../../spec/ports.ts";
+import { parseServiceName, replicaName, type ServiceName } from "../../spec/replica_name.ts";
+import type { ClusterCore } from "./core/cluster_core.ts";
+import { hasEnded } from "./core/copies.ts";
+import type { ListedCopy, NodeSummary } from "./core/reads.ts";
+
+/** Status of a workload on an unreachable node. */
+export const UNREACHABLE = "unreachable";
+
+/** Location of a workload according to this node's view of the cluster. */
+export interface Location {
+  id: string;
+  /** Id of the node that runs the workload; absent for this node. */
+  nodeId?: string;
+}
+
+/** Answers API queries about the whole cluster from this node's view, without calls to other nodes. */
+export class ClusterView {
+  readonly #core: ClusterCore;
+  readonly #ownProof: (id: string) => WorkloadProof | undefined;
+
+  /** `ownProof` returns the latest proof of a local workload's resource use. The proof in the published state can be older. */
+  constructor(core: ClusterCore, ownProof: (id: string) => WorkloadProof | undefined) {
+    this.#core = core;
+    this.#ownProof = ownProof;
+  }
+
+  /**
+   * Returns all nodes with their workloads. If a partition has led to several copies of a workload, only the highest-ranked copy is
+   * listed.
+   */
+  list(): NodesStateResponse {
+    const byNode = new Map<string, WorkloadState[]>();
+    for (const { nodeId, nodeName, isLive, isSelf, workload } of this.#core.list()) {
+      const workloads = byNode.get(nodeId) ?? [];
+      const proof = isSelf ? this.#ownProof(workload.id) : undefined;
+      const shown = proof === undefined ? workload : create(WorkloadStateSchema, { ...workload, proof });
+      workloads.push(isLive ? shown : unreachable(workload, nodeName));
+      byNode.set(nodeId, workloads);
+    }
+    const states = this.#core.nodes().flatMap(({ id, name, header, member }) => {
+      const workloads = byNode.get(id) ?? [];
+      byNode.delete(id);
+      if (header === undefined && workloads.length === 0) return [];
+      const node = create(NodeSchema, { id, ip: member?.address.host ?? header?.node?.ip ?? "", name });
+      return [{ ...(header ?? create(NodeStateResponseSchema)), node, workloads }];
+    });
+    // Absent nodes, of which only stored requests are known.
+    for (const [id, workloads] of byNode) {
+      const node = create(NodeSchema, { id, name: this.nodeName(id) });
+      states.push({ ...create(NodeStateResponseSchema), node, workloads });
+    }
+    return create(NodesStateResponseSchema, { states });
+  }
+
+  /**
+   * Finds a workload by id, unique id prefix, name, or service (see {@linkcode findReplica}), and returns its highest-ranked copy.
+   * Throws `invalid` for a malformed id or name, and `not-found` for an unknown or ambiguous one.
+   */
+  find(idOrName: string): ListedCopy {
+    const service = parseServiceName(idOrName);
+    const found = service ? { kind: "none" } as const : this.#core.find(parseIdOrName(idOrName));
+    // An application goes before the beginning of an id, which clients can choose by their request ids.
+    const isExact = found.kind === "found" &&
+      (found.id === idOrName || found.copies[0].workload.sourceRequest?.name === idOrName);
+    const replica = !isExact
+      ? findReplica(
+        this.#core.list(),
+        idOrName,
+        (application, id) => this.#core.routePlan.isServing(application, id),
+      )
+      : undefined;
+    if (replica !== undefined) return replica;
+    switch (found.kind) {
+      case "found":
+        return found.copies[0];
+      case "ambiguous":
+        throw new RuntimeError(
+          "not-found",
+          `Cannot find workload "${idOrName}": it could be any of ${found.ids.join(", ")}`,
+        );
+      case "none": {
+        const names = service ? suggestedNames(this.#core.list(), service) : [];
+        const reason = names.length === 0
+          ? "no such id or name in the cluster"
+          : `application "${service!.application}" has ${names.join(", ")}`;
+        throw new RuntimeError("not-found", `Cannot find workload "${idOrName}": ${reason}`);
+      }
+    }
+  }
+
+  /**
+   * Returns a workload and its node if the node is unreachable; otherwise undefined. The workload has the status
+   * {@linkcode UNREACHABLE}. Finds the workload like {@linkcode ClusterView.find}.
+   */
+  unreachable(idOrName: string): { workload: WorkloadState; node: Node } | undefined {
+    const { isLive, nodeId, nodeName, workload } = this.find(idOrName);
+    if (isLive) return undefined;
+    return {
+      workload: unreachable(workload, nodeName),
+      node: create(NodeSchema, { id: nodeId, name: nodeName }),
+    };
+  }
+
+  /** Locates a workload by id, unique id prefix or name. Throws like {@linkcode ClusterView.find}. */
+  locate(idOrName: string): Location {
+    const { isSelf, nodeId, workload } = this.find(idOrName);
+    return { id: workload.id, nodeId: isSelf ? undefined : nodeId };
+  }
+
+  /**
+   * Returns the spawn response for an existing workload, so that retries of a spawn are idempotent; undefined if the workload does
+   * not exist.
+   */
+  spawned(id: string): VmSpawnResponse | undefined {
+    const found = this.#core.find(id);
+    if (found.kind !== "found" || found.id !== id) return undefined;
+    const { workload: { url }, nodeName } = found.copies[0];
+    return create(VmSpawnResponseSchema, { id, url, node: nodeName });
+  }
+
+  /**
+   * Returns a workload with a domain that overlaps this one, even if its node is unreachable. Ignores replicas, because their domains
+   * belong to the application.
+   */
+  atDomain(domain: string): ListedCopy | undefined {
+    return this.#core.list().find(({ workload: { sourceRequest } }) => {
+      return sourceRequest !== undefined && sourceRequest.replica === undefined &&
+        publishedDomains(sourceRequest).some((each) => domainsOverlap(each, domain));
+    });
+  }
+
+  /** Returns the workload that uses a volume, even if its node is unreachable. Ignores workloads that have ended. */
+  withVolume(volume: string): ListedCopy | undefined {
+    return this.#core.list().find(({ workload }) => {
+      const { sourceRequest } = workload;
+      return sourceRequest !== undefined && !hasEnded(workload) &&
+        requestedVolumes(sourceRequest).includes(volume);
+    });
+  }
+
+  /** Returns the names of the workloads that run an image with this digest. Ignores workloads that have ended. */
+  usersOf(imageDigest: string): string[] {
+    return this.#core.list().flatMap(({ workload }) => {
+      const { id, sourceRequest: request } = workload;
+      if (request?.imageDigest !== imageDigest || hasEnded(workload)) return [];
+      return [request.replica ? replicaName(request.replica) : request.name || id];
+    });
+  }
+
+  /**
+   * Returns the workload that uses a host port, even if its node is unreachable. Ignores workloads that have ended. Also ignores
+   * replicas, because their ports belong to the application.
+   *
+   * With `isPublished`, considers only ports that a workload uses exclusively. Otherwise, also considers HTTP ports that several
+   * workloads share through the proxy.
+   */
+  atPort(wanted: HostPorts, { isPublished }: { isPublished: boolean }): ListedCopy | undefined {
+    return this.#core.list().find(({ workload }) => {
+      const { sourceRequest } = workload;
+      if (sourceRequest === undefined || sourceRequest.replica !== undefined || hasEnded(workload)) {
+        return false;
+      }
+      const { publish, ownPorts, ports } = sourceRequest;
+      const shared = isPublished ? [] : Object.keys(ports).map(Number);
+      return [...publish.map(hostPortsOf), ...[...ownPorts, ...shared].map(tcpPort)]
+        .some((held) => compete(wanted, held));
+    });
+  }
+
+  /** Returns the id of the node with this name or id. Throws `not-found`. */
+  nodeId(node: string): string {
+    return this.node(node).id;
+  }
+
+  /** Returns the node with this name or id. Throws `not-found`. */
+  node(node: string): NodeSummary {
+    const nodes = this.#core.nodes();
+    const found = nodes.find(({ id }) => id === node) ?? nodes.find(({ name }) => name === node);
+    if (found !== undefined) return found;
+    throw new RuntimeError(
+      "not-found",
+      `Cannot find node "${node.slice(0, 128)}": no node has this name or id`,
+    );
+  }
+
+  nodeName(nodeId: string): string {
+    return this.#core.nodeName(nodeId) ?? nodeId;
+  }
+}
+
+/**
+ * Returns a workload's state with the status {@linkcode UNREACHABLE}. If the workload has volumes or pinned folders, it cannot run
+ * on another node, so the reason says that it waits for the unreachable node.
+ */
+function unreachable(workload: WorkloadState, nodeName: string): WorkloadState {
+  const { sourceRequest, reason } = workload;
+  const isWaiting = sourceRequest !== undefined &&
+    (requestedVolumes(sourceRequest).length > 0 || sourceRequest.mounts.some(isPinned));
+  return create(WorkloadStateSchema, {
+    ...workload,
+    status: UNREACHABLE,
+    reason: isWaiting ? `waits for node "${nodeName}": its data is there` : reason,
+  });
+}
+
+/** Maximum number of services or replicas in an error message. */
+const MAX_NAMES_SHOWN = 16;
+
+/** Reports whether a replica of an application receives requests. */
+type IsServing = (application: string, id: string) => boolean;
+
+/**
+ * Finds a replica by name. Returns undefined if none matches.
+ *
+ * - `APP/SERVICE.N` selects replica N of the service.
+ * - `APP/SERVICE` selects the best replica of the service; see {@linkcode isBetter}.
+ * - `APP` selects the best replica of the application's only service. Throws `not-found` if the application has several services.
+ */
+export function findReplica(
+  listed: readonly ListedCopy[],
+  text: string,
+  isServing: IsServing,
+): ListedCopy | undefined {
+  const name: Partial<ServiceName> = parseServiceName(text) ?? { application: text };
+  const found = listed.filter(({ workload }) => {
+    const replica = workload.sourceRequest?.replica;
+    return replica !== undefined && replica.application === name.application &&
+      (name.service === undefined || replica.service === name.service) &&
+      (name.slot === undefined || replica.slot === name.slot);
+  });
+  const services = new Set(found.map(({ workload }) => workload.sourceRequest!.replica!.service));
+  if (services.size > 1) {
+    const names = suggestedNames(listed, { application: text }).join(", ");
+    throw new RuntimeError(
+      "not-found",
+      `Cannot use application "${text}" as a workload: name one of its services, ${names}`,
+    );
+  }
+  const [first, ...others] = found;
+  return others.reduce((best, each) => isBetter(each, best, isServing) ? each : best, first);
+}
+
+/**
+ * Returns alternatives to suggest for a replica name that does not exist: the replicas of the same service or, if there are none,
+ * the services of the same application.
+ */
+export function suggestedNames(
+  listed: readonly ListedCopy[],
+  { application, service }: Pick<ServiceName, "application"> & Partial<ServiceName>,
+): string[] {
+  const replicas = listed.flatMap(({ workload }) => workload.sourceRequest?.replica ?? [])
+    .filter((replica) => replica.application === application);
+  const siblings = replicas.filter((replica) => replica.service === service);
+  const names = siblings.length > 0
+    ? siblings.map(replicaName)
+    : replicas.map((replica) => `${application}/${replica.service}`);
+  return [...new Set(names)].sort().slice(0, MAX_NAMES_SHOWN);
+}
+
+/**
+ * Reports whether replica `a` is preferred to replica `b`. The criteria are, in this order: a reachable node, a better status, that
+ * it receives requests, a lower slot. During an update, the old and the new replica of a slot can both be healthy.
+ */
+function isBetter(a: ListedCopy, b: ListedCopy, isServing: IsServing): boolean {
+  const [rankA, rankB] = [a, b].map(({ isLive, workload }) =>
+    (isLive ? 8 : 0) + 2 * usability(workload) +
+    Number(isServing(workload.sourceRequest!.replica!.application, workload.id))
+  );
+  if (rankA !== rankB) return rankA > rankB;
+  return a.workload.sourceRequest!.replica!.slot < b.workload.sourceRequest!.replica!.slot;
+}
+
+function usability(workload: WorkloadState): number {
+  if (workload.status !== "running") return hasEnded(workload) ? 0 : 1;
+  return workload.health === "" || workload.health === "healthy" ? 3 : 2;
+}

@@ -1,0 +1,196 @@
+import { fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { Random } from "../../../../gossip/random.ts";
+import {
+  HeartbeatSchema,
+  type StateUpdate,
+  StateUpdateSchema,
+} from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { type ClusterEffect, deriveAgain, type StateVersion } from "./contract.ts";
+import {
+  DELTA_REFILL_MS,
+  EVENT_OVERHEAD_BYTES,
+  FOLLOW_UP_MS,
+  HEARTBEAT_FULL_RATE_NODES,
+  HEARTBEAT_MS,
+  HEARTBEATS_PER_DIGEST,
+  MAX_DELTAS,
+  MAX_EVENT_BYTES,
+  MAX_FILTERED_EVENT_BYTES,
+} from "./limits.ts";
+import type { OwnState } from "./own_state.ts";
+import { GOSSIP } from "./tags.ts";
+
+type Event = ClusterEffect & { kind: "event" };
+
+/** Tolerance for rounding errors in the fill level of the token bucket, in tokens. */
+const ROUNDING = 1e-6;
+
+/** Returns the heartbeat interval of a node in a cluster of this size, milliseconds. */
+export function heartbeatMs(nodes: number): number {
+  return HEARTBEAT_MS * Math.max(1, nodes / HEARTBEAT_FULL_RATE_NODES);
+}
+
+/**
+ * Announces this node's state by gossip: state changes, and heartbeats in between. A token bucket limits the rate. Changes are sent
+ * immediately while the bucket has tokens; otherwise, they are coalesced into one later event.
+ */
+export class Announcer {
+  readonly #own: OwnState;
+  readonly #random: Random;
+  #announced: StateVersion;
+  #tokens = MAX_DELTAS;
+  #tokensAtMs = 0;
+  #beatMs = 0;
+  /**
+   * Delay before the next follow-up heartbeat, in milliseconds, without jitter. After a change, follow-up heartbeats are sent with
+   * exponential backoff, up to the regular interval.
+   */
+  #followUpMs = Infinity;
+  /** Number of heartbeats sent, including those that replace a state change too large for an event. */
+  skipped = 0;
+
+  /** Whether this node has written records that it could not broadcast. The next event announces them by their digest. */
+  #hasNewRecords = false;
+  /** Last announced digest of this node's records. */
+  #digest = 0n;
+  /** Number of events sent since the last one that contained the digest. */
+  #eventsSinceDigest = 0;
+  readonly #isMixed: () => boolean;
+  readonly #records: () => bigint;
+
+  /**
+   * `isMixed` reports whether events must be hidden from nodes that run the Go original. `records` returns the digest of this
+   * node's records.
+   */
+  constructor(
+    options: { own: OwnState; random: Random; isMixed: () => boolean; records: () => bigint },
+  ) {
+    this.#own = options.own;
+    this.#records = options.records;
+    this.#isMixed = options.isMixed;
+    this.#random = options.random;
+    this.#announced = options.own.at;
+  }
+
+  /**
+   * Returns the events to send after a state change. `updates` contains one delta per new version, or nothing if the change is too
+   * large to be sent as events.
+   */
+  changed(updates: readonly StateUpdate[], options: { nowMs: number; nodes: number }): Event[] {
+    const { nowMs } = options;
+    this.#refill(nowMs);
+    const isNext = updates.length > 0 && updates[0].baseVersion === this.#announced.version;
+    if (!isNext || updates.length > this.#tokens + ROUNDING) return this.tick(options);
+    const events = updates.map((update) => this.#deltaEvent(update));
+    if (!events.every((event) => event !== undefined)) return this.tick(options);
+    this.#tokens -= events.length;
+    this.#said({ ...options, isNews: true });
+    return events;
+  }
+
+  /**
+   * Returns the events to send after this node has written a record. If the record is too large or exceeds the rate limit, it is
+   * not broadcast. Instead, a heartbeat announces the digest of all records, and the other nodes fetch the new record.
+   */
+  recordWritten(payload: Uint8Array, options: { nowMs: number; nodes: number }): Event[] {
+    const { nowMs } = options;
+    this.#refill(nowMs);
+    // Sent as a Serf query, because Serf's push/pull syncs would resend a user event. Nodes that miss the record find it by
+    // comparing digests, at lower cost.
+    const event = this.#event(GOSSIP.record, payload, true);
+    if (event === undefined || this.#tokens < 1 - ROUNDING) {
+      this.#hasNewRecords = true;
+      return this.tick(options);
+    }
+    this.#tokens -= 1;
+    this.#beatMs = Math.min(this.#beatMs, nowMs + FOLLOW_UP_MS * (1 + this.#random.float()));
+    return [event];
+  }
+
+  /**
+   * Returns an event with all unannounced changes, or a heartbeat if one is due. Returns no events if neither applies, or if the
+   * rate limit is reached.
+   */
+  tick(options: { nowMs: number; nodes: number }): Event[] {
+    const { nowMs } = options;
+    const { version } = this.#own.at;
+    if (version === 0n) return [];
+    this.#refill(nowMs);
+    const isBehind = !isSame(this.#announced, this.#own.at);
+    const isNews = isBehind || this.#hasNewRecords;
+    if (isNews ? this.#tokens < 1 - ROUNDING : nowMs < this.#beatMs) return [];
+    const event = isBehind ? this.#deltaEvent(this.#own.since(this.#announced)) : undefined;
+    if (event === undefined) this.skipped++;
+    this.#tokens = Math.max(0, this.#tokens - 1);
+    this.#said({ ...options, isNews });
+    return [event ?? this.#heartbeatEvent()];
+  }
+
+  /** Returns when {@linkcode tick} must be called next, in milliseconds of the monotonic `SteadyClock`. */
+  nextMs(): number {
+    if (this.#own.at.version === 0n) return Infinity;
+    if (isSame(this.#announced, this.#own.at) && !this.#hasNewRecords) return this.#beatMs;
+    return this.#tokensAtMs + Math.max(0, 1 - this.#tokens) * DELTA_REFILL_MS;
+  }
+
+  #refill(nowMs: number): void {
+    this.#tokens = Math.min(MAX_DELTAS, this.#tokens + (nowMs - this.#tokensAtMs) / DELTA_REFILL_MS);
+    this.#tokensAtMs = nowMs;
+  }
+
+  #said({ nowMs, nodes, isNews }: { nowMs: number; nodes: number; isNews: boolean }): void {
+    this.#announced = this.#own.at;
+    this.#hasNewRecords = false;
+    const beatMs = heartbeatMs(nodes) * (0.9 + 0.1 * this.#random.float());
+    this.#followUpMs = isNews ? FOLLOW_UP_MS : 2 * this.#followUpMs;
+    this.#beatMs = nowMs + Math.min(beatMs, this.#followUpMs * (1 + this.#random.float()));
+  }
+
+  /** Returns the event that announces a state change; undefined if the change is too large for an event. */
+  #deltaEvent(update: StateUpdate): Event | undefined {
+    return this.#event(
+      GOSSIP.stateDelta,
+      toBinary(StateUpdateSchema, { ...update, records: this.#nextDigest() }),
+    );
+  }
+
+  #heartbeatEvent(): Event {
+    const payload = toBinary(HeartbeatSchema, { ...this.#own.heartbeat(), records: this.#nextDigest() });
+    return { kind: "event", name: GOSSIP.heartbeat, payload, agentsOnly: this.#isMixed() };
+  }
+
+  /** Returns the digest of this node's records for the next event, or 0 if a recent event already contained the same digest. */
+  #nextDigest(): bigint {
+    const digest = this.#records();
+    if (digest === this.#digest && ++this.#eventsSinceDigest < HEARTBEATS_PER_DIGEST) return 0n;
+    this.#digest = digest;
+    this.#eventsSinceDigest = 0;
+    return digest;
+  }
+
+  #event(name: string, payload: Uint8Array, agentsOnly = this.#isMixed()): Event | undefined {
+    const limit = agentsOnly ? MAX_FILTERED_EVENT_BYTES : MAX_EVENT_BYTES;
+    const bytes = name.length + payload.length + EVENT_OVERHEAD_BYTES;
+    return bytes > limit ? undefined : { kind: "event", name, payload, agentsOnly };
+  }
+}
+
+function isSame(a: StateVersion, b: StateVersion): boolean {
+  return a.incarnation === b.incarnation && a.version === b.version;
+}
+
+/**
+ * Returns the subject of a Serf user event. In the gossip queue, a newer event replaces a pending one with the same subject. The
+ * subject of a heartbeat is the id of its node. Other events have no subject (undefined).
+ */
+export function clusterEventSubject(
+  { name, payload }: { name: string; payload: Uint8Array },
+  derive = deriveAgain,
+): string | undefined {
+  if (name !== GOSSIP.heartbeat) return undefined;
+  try {
+    return derive(payload, undefined, () => fromBinary(HeartbeatSchema, payload)).nodeId;
+  } catch {
+    return undefined;
+  }
+}

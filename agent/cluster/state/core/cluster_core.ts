@@ -1,0 +1,455 @@
+import { create, fromBinary } from "@bufbuild/protobuf";
+import {
+  HeartbeatSchema,
+  type StateUpdate,
+  StateUpdateSchema,
+} from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { Announcer } from "./announcer.ts";
+import { type ClusterCoreOptions, CoreContext } from "./context.ts";
+import {
+  type ClusterEffect,
+  type ClusterMember,
+  type Derive,
+  deriveAgain,
+  type LocalState,
+  type StateVersion,
+} from "./contract.ts";
+import { DuplicateWatch } from "./copies.ts";
+import { Failover } from "./failover.ts";
+import { applyMembers, type KnownMembers } from "./member_changes.ts";
+import { NameWatch } from "./names.ts";
+import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
+import { OriginalStates } from "./original_states.ts";
+import type { Headcount } from "./rank.ts";
+import { type Found, type ListedCopy, type NodeSummary, Reads } from "./reads.ts";
+import { Rendezvous } from "./rendezvous.ts";
+import { type PlannedRoute, RoutePlan } from "./route_plan.ts";
+import { Serving, type ServingRevision } from "./service_plan.ts";
+import type { NodeView } from "./state_table.ts";
+import { StateTracker } from "./state_tracker.ts";
+import { GOSSIP } from "./tags.ts";
+import { TombstoneWatch } from "./tombstone_watch.ts";
+import type { WitnessQuestion } from "./witnesses.ts";
+
+/**
+ * Cluster logic of a node, as a state machine without I/O. Takes inputs and the time (`nowMs`, milliseconds since the epoch) and
+ * returns effects, which the driver performs. The driver must call {@linkcode ClusterCore.tick} at {@linkcode nextWakeMs}.
+ */
+export class ClusterCore {
+  readonly #context: CoreContext;
+  readonly #announcer: Announcer;
+  readonly #sync: StateTracker;
+  readonly #stopped: TombstoneWatch;
+  readonly #duplicates: DuplicateWatch;
+  readonly #names: NameWatch;
+  readonly #failover: Failover;
+  readonly #serving = new Serving();
+  readonly #routes: RoutePlan;
+  readonly #networks: NetworkPlan;
+  readonly #originals: OriginalStates;
+  readonly #reads: Reads;
+  readonly #derive: Derive;
+  readonly #recordsDigest: () => bigint;
+  #local: LocalState | undefined;
+  #selfMember: ClusterMember | undefined;
+  #members: KnownMembers | undefined;
+
+  /** Throws an Error if the stored tombstones in `options` are invalid. */
+  constructor(options: ClusterCoreOptions) {
+    const { node, random } = options;
+    const context = this.#context = new CoreContext(options);
+    const { selfId, own, copies } = context;
+    const records = this.#recordsDigest = options.recordsDigest ?? (() => 0n);
+    this.#derive = options.derive ?? deriveAgain;
+    this.#announcer = new Announcer({ own, random, isMixed: () => context.isMixed, records });
+    this.#stopped = new TombstoneWatch(context, (tombstone) => {
+      this.#announce(own.bury(tombstone, context.wallMs));
+    });
+    this.#sync = new StateTracker(context, {
+      tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
+      life: (view) => this.#lifeChanged(view),
+    });
+    this.#duplicates = new DuplicateWatch({ selfId, copies });
+    this.#names = new NameWatch({ selfId, copies });
+    this.#failover = new Failover(context, options.respawnQuorum);
+    this.#routes = new RoutePlan({ selfId, copies, serving: this.#serving });
+    this.#networks = new NetworkPlan({ selfId, copies, serving: this.#serving });
+    this.#originals = new OriginalStates(context, node.name);
+    this.#reads = new Reads(context, node);
+    if (options.tombstones !== undefined) {
+      this.#context.tombstones.load(options.tombstones, options.nowMs);
+      for (const tombstone of this.#context.tombstones.own()) own.add(tombstone, options.nowMs);
+    }
+  }
+
+  // ---- Inputs.
+
+  /** Handles a change of this node's state. Workloads are compared by reference, so an unchanged one must be the same object. */
+  localChanged(nowMs: number, local: LocalState): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      this.#local = local;
+      this.#updateOwn();
+    });
+  }
+
+  /**
+   * Handles a change of the membership. `members` is the complete list, including this node. The workloads of a node that has failed
+   * lose their routes, and are passed to {@linkcode Failover.check}.
+   */
+  members(nowMs: number, members: readonly ClusterMember[]): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      this.#selfMember = members.find(({ id }) => id === this.#context.selfId);
+      const change = applyMembers(this.#context, members, this.#members);
+      this.#members = change.known;
+      for (const view of change.appeared) {
+        this.#sync.appeared(view);
+        this.#failover.witnesses.forget(view.id);
+      }
+      for (const { id } of change.disappeared) this.#sync.disappeared(id);
+      for (const view of change.forgotten) {
+        this.#sync.forgotten(view.id);
+        this.#failover.witnesses.forget(view.id);
+        this.#originals.forget(view);
+      }
+      this.#context.absent.changed([...change.appeared, ...change.disappeared, ...change.forgotten]);
+      if (change.appeared.length > 0) this.#failover.roomMayBe();
+      if (change.isRankingChanged) this.#rankingChanged();
+      this.#count();
+    });
+  }
+
+  /** Handles a gossip user event, including this node's own. */
+  userEvent(nowMs: number, name: string, payload: Uint8Array): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      try {
+        const derive = this.#derive;
+        if (name === GOSSIP.stateDelta) {
+          this.#sync.event(derive(payload, undefined, () => fromBinary(StateUpdateSchema, payload)));
+        } else if (name === GOSSIP.heartbeat) {
+          this.#sync.heartbeat(derive(payload, undefined, () => fromBinary(HeartbeatSchema, payload)));
+        } else if (name === GOSSIP.stateBroadcast) this.#originals.receive(payload);
+      } catch {
+        this.#sync.refused++;
+      }
+    });
+  }
+
+  /** Handles the result of the effect `fetch`. */
+  fetched(nowMs: number, nodeId: string, answer: StateUpdate | Error): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#sync.fetched(nodeId, answer));
+  }
+
+  /**
+   * Handles a member's report of the incarnation that it knows of this node. A higher one is that of a clone, whose state the member
+   * would keep for ever. The report is not signed, so it raises the incarnation no further than a restart would.
+   */
+  knownAs(nowMs: number, incarnation: bigint): ClusterEffect[] {
+    const { own } = this.#context;
+    if (incarnation <= own.at.incarnation || incarnation > nowMs) return [];
+    return this.#input(nowMs, () => own.outbid(incarnation, nowMs));
+  }
+
+  /** Handles the result of the effect `probe-machine`. */
+  machineIsSilent(nowMs: number, nodeId: string): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#sync.machineIsSilent(nodeId));
+  }
+
+  /** Handles one of the states received from the node `from` by the effect `fetch-all`. */
+  learned(nowMs: number, update: StateUpdate, from: string): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#sync.learned(update, from));
+  }
+
+  /** Handles the completion of the effect `fetch-all`; `error` is set if it failed. */
+  learnedAll(nowMs: number, nodeId: string, error?: Error): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#sync.learnedAll(nodeId, error));
+  }
+
+  /** Handles the result of the effect `reschedule`; `error` is set if no node accepted the workload. */
+  rescheduled(nowMs: number, result: { id: string; generation: bigint; error?: Error }): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      const { id, generation, error } = result;
+      this.#failover.rescheduled(id, { generation, ok: error === undefined });
+      if (error) this.#context.note(this.#context.selfId, error.message);
+    });
+  }
+
+  /** Handles the result of the effect `ask-witness`. */
+  witnessed(nowMs: number, question: WitnessQuestion, unreachable: readonly string[]): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#failover.witnesses.answered(question, unreachable));
+  }
+
+  /**
+   * Creates a workload's tombstone. Must be called before the workload's container is stopped. Otherwise, if the node fails in
+   * between, the workload is rescheduled.
+   */
+  tombstone(nowMs: number, stopped: { id: string; generation: bigint }): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#stopped.stop(stopped.id, stopped.generation));
+  }
+
+  /** Broadcasts a record that this node has written. */
+  recordWritten(nowMs: number, message: Uint8Array): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      const { nowMs, size } = this.#context;
+      this.#context.emit(...this.#announcer.recordWritten(message, { nowMs, nodes: size }));
+    });
+  }
+
+  /** Selects which replicas of an application receive requests: those of `revision`, or all replicas if `revision` is undefined. */
+  serve(nowMs: number, application: string, revision: ServingRevision | undefined): ClusterEffect[] {
+    return this.#input(nowMs, () => {
+      if (!this.#serving.set(application, revision)) return;
+      this.#routes.servingChanged();
+      this.#networks.servingChanged(application);
+    });
+  }
+
+  /** Records that a request to stop a workload was sent to a node that runs the Go original. */
+  stopAsked(nowMs: number, id: string): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#originals.stopAsked(id));
+  }
+
+  /** Performs all work that is due at `nowMs`. */
+  tick(nowMs: number): ClusterEffect[] {
+    return this.#input(nowMs, () => {});
+  }
+
+  /** Returns the time of the next {@linkcode tick}, milliseconds since the epoch. */
+  nextWakeMs(): number {
+    const { clock } = this.#context;
+    const steadyMs = Math.min(
+      this.#announcer.nextMs(),
+      this.#sync.nextMs(),
+      this.#stopped.nextMs(),
+      this.#duplicates.nextMs(),
+      this.#names.nextMs(),
+      this.#failover.nextMs(),
+      this.#originals.nextMs(),
+      this.#context.rank.nextMs(),
+      this.#context.own.quietDueMs ?? Infinity,
+    );
+    return clock.toWallMs(Math.max(steadyMs, clock.nowMs));
+  }
+
+  // ---- Reads.
+
+  /** Returns all nodes, this one first. */
+  nodes(): NodeSummary[] {
+    return this.#reads.nodes(this.#selfMember);
+  }
+
+  /** Returns the reachability of another node; undefined if it is not in the member list. */
+  lifeOf(nodeId: string): NodeSummary["life"] | undefined {
+    return this.#context.table.get(nodeId)?.life;
+  }
+
+  /** Returns the latest known version of a node's state, and the root hash of this state. */
+  root(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined {
+    return this.#reads.root(nodeId);
+  }
+
+  /** Returns the highest-ranked copy of every workload, oldest workload first. */
+  list(): ListedCopy[] {
+    return this.#reads.list();
+  }
+
+  /** Returns the highest-ranked copy of each replica of an application. */
+  replicas(application: string): ListedCopy[] {
+    return this.#context.replicas.of(application).flatMap((id) => this.#reads.copies(id).slice(0, 1));
+  }
+
+  /** Finds a workload by id, name or id prefix, in this order. */
+  find(idOrPrefixOrName: string): Found {
+    return this.#reads.find(idOrPrefixOrName);
+  }
+
+  /** Returns the workload with this name, even if its node is unreachable. If there are several, returns the oldest. */
+  named(name: string): ListedCopy | undefined {
+    return this.#reads.named(name);
+  }
+
+  /** Returns the subset of `nodeIds` that this node cannot reach. */
+  unreachable(nodeIds: readonly string[]): string[] {
+    const { selfId, table } = this.#context;
+    return nodeIds.filter((id) => id !== selfId && table.get(id)?.life !== "live");
+  }
+
+  /** Reports whether a workload has a tombstone, because it was stopped permanently. */
+  isStopped(id: string): boolean {
+    return this.#context.tombstones.has(id);
+  }
+
+  /** Returns the arbiters of a key: the `count` highest-ranked live nodes by rendezvous hashing. Can include this node. */
+  arbiters(key: string, count: number): readonly string[] {
+    return new Rendezvous(this.#context.liveNodes()).first(key, count);
+  }
+
+  /** Returns all routes. The result is the same array until a `routes` effect announces a change. */
+  routes(): readonly PlannedRoute[] {
+    return this.#routes.list();
+  }
+
+  /** Returns the members of this node's private networks. A `networks` effect announces changes of the result. */
+  networkMembers(): readonly NetworkMember[] {
+    return this.#networks.list();
+  }
+
+  /** Whether this node has joined other nodes and received the states of all live nodes. */
+  get hasJoined(): boolean {
+    return this.#sync.hasJoined;
+  }
+
+  /** Services, published ports, and workloads that cannot receive requests (`outages`). A `routes` effect announces changes. */
+  get routePlan(): Pick<RoutePlan, "isServing" | "outages" | "published" | "services"> {
+    return this.#routes;
+  }
+
+  /** Returns the response to `FetchState`: the changes of this node's state since a version, or the whole state. */
+  ownUpdate(since?: StateVersion): StateUpdate {
+    return this.#context.own.since(since);
+  }
+
+  /** Yields the response to `FetchStates`: this node's state, and all known states of other nodes. */
+  *updates(): Generator<StateUpdate> {
+    yield create(StateUpdateSchema, {
+      ...this.#context.own.whole(),
+      knownTombstones: this.#context.tombstones.all(),
+      records: this.#recordsDigest(),
+    });
+    yield* this.#context.table.updates();
+  }
+
+  /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
+  nodeName(nodeId: string): string | undefined {
+    return this.#reads.nodeName(nodeId);
+  }
+
+  /** Serializes the tombstones for storage on disk. */
+  tombstones(): string {
+    return this.#context.tombstones.serialise();
+  }
+
+  /** Number of reachable members and of all known members. A majority is more than half of the known ones. */
+  get headcount(): Headcount {
+    return this.#context.headcount();
+  }
+
+  /** Whether this node has quorum: it can reach more than half of the known members. */
+  get hasMajority(): boolean {
+    return this.#context.rank.hasMajority;
+  }
+
+  /** Ids of the members whose volumes the next agent does not restore until it has seen them, if this one is stopped now. */
+  get leftBehind(): string[] {
+    return this.#context.absent.leftBehind;
+  }
+
+  /** Version of this node's state. */
+  get version(): StateVersion {
+    return this.#context.own.at;
+  }
+
+  /** Sizes of all data structures that can grow, and error counters. */
+  get sizes() {
+    return {
+      nodes: this.#context.table.nodes.size,
+      workloads: this.#context.copies.size,
+      absentNodes: this.#context.absent.size,
+      duplicates: this.#duplicates.size,
+      names: this.#names.size,
+      refused: this.#sync.refused + this.#originals.refused,
+      ...this.#sync.sizes,
+      ...this.#stopped.sizes,
+      ...this.#failover.sizes,
+    };
+  }
+
+  /** Event counters for the metrics. */
+  get counters() {
+    return { broadcastsSkipped: this.#announcer.skipped, ...this.#context.counters };
+  }
+
+  // ---- Processing of an input.
+
+  #input(wallMs: number, run: () => void): ClusterEffect[] {
+    this.#context.wallMs = wallMs;
+    this.#context.clock.advance(wallMs);
+    run();
+    this.#settle();
+    return this.#context.takeEffects();
+  }
+
+  /** Ends each input: re-evaluates the workloads that it has touched, and lets each state machine emit the effects that are due. */
+  #settle(): void {
+    const { nowMs, touched, size, rank } = this.#context;
+    this.#checkTouched();
+    const isSettled = rank.settle(nowMs);
+    if (isSettled || nowMs >= (this.#context.own.quietDueMs ?? Infinity)) this.#updateOwn();
+    this.#sync.tick();
+    this.#stopped.tick();
+    this.#failover.tick();
+    this.#originals.tick();
+    for (const lost of this.#duplicates.due(nowMs)) {
+      const generation = this.#context.own.workloads.get(lost.id)?.state.generation ?? 0n;
+      this.#context.emit({ kind: "end-duplicate", generation, ...lost });
+    }
+    for (const lost of this.#names.due(nowMs)) this.#context.emit({ kind: "lose-name", ...lost });
+    this.#context.emit(...this.#announcer.tick({ nowMs, nodes: size }));
+    if (touched.size > 0) this.#checkTouched();
+    if (this.#routes.update()) this.#context.emit({ kind: "routes" });
+    if (this.#networks.update()) this.#context.emit({ kind: "networks" });
+    for (const name of this.#context.replicas.takeChanged()) {
+      this.#context.emit({ kind: "application", name });
+    }
+  }
+
+  #checkTouched(): void {
+    const { nowMs, touched } = this.#context;
+    for (const id of touched) {
+      this.#duplicates.check(id, nowMs);
+      this.#names.check(id, nowMs);
+      this.#stopped.check(id);
+      this.#failover.check(id);
+      this.#routes.touch(id);
+      this.#networks.touch(id);
+      this.#context.replicas.touch(id);
+    }
+    touched.clear();
+  }
+
+  #updateOwn(): void {
+    if (this.#local === undefined) return;
+    const { updates, isChanged } = this.#context.updateOwn(this.#local);
+    if (isChanged) this.#failover.replan();
+    this.#announce(updates);
+  }
+
+  #announce(updates: readonly StateUpdate[]): void {
+    const { nowMs, size } = this.#context;
+    this.#context.emit(...this.#announcer.changed(updates, { nowMs, nodes: size }));
+  }
+
+  #lifeChanged(view: NodeView): void {
+    const change = view.life === "live" ? "sends heartbeats again" : "sends no heartbeats";
+    this.#context.note(view.id, `Node "${view.member.name}" ${change}`);
+    this.#context.touch(view);
+    this.#context.absent.changed([view]);
+    this.#rankingChanged();
+    this.#count();
+  }
+
+  /** Checks whether this node has lost or regained a majority of the members, and updates its published state accordingly. */
+  #count(): void {
+    const { nowMs, rank } = this.#context;
+    const count = this.#context.headcount();
+    const change = rank.counted(count, nowMs);
+    if (change === undefined) return;
+    if (change === "lost") this.#failover.majorityLost(count);
+    else this.#context.absent.restartTimers();
+    this.#updateOwn();
+  }
+
+  #rankingChanged(): void {
+    this.#context.forgetRanking();
+    this.#failover.replan();
+  }
+}

@@ -1,0 +1,278 @@
+import type { Random } from "../../../../gossip/random.ts";
+import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { StateUpdate } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { AbsentNodes } from "./absent_nodes.ts";
+import type {
+  ClusterEffect,
+  Derive,
+  LocalState,
+  StateSigner,
+  StateVerifier,
+  StoredRequests,
+} from "./contract.ts";
+import { CopyIndex, ReplicaIndex } from "./copies.ts";
+import { MAX_CLOCK_STEP_MS } from "./limits.ts";
+import { OwnState } from "./own_state.ts";
+import { type Headcount, OwnRank, rankOf } from "./rank.ts";
+import { Rendezvous } from "./rendezvous.ts";
+import { type NodeView, StateTable } from "./state_table.ts";
+import { TAG } from "./tags.ts";
+import { Tombstones } from "./tombstones.ts";
+import { changeOf } from "./workload_change.ts";
+
+/** Options of `ClusterCore`. */
+export interface ClusterCoreOptions {
+  node: { id: string; name: string; ip: string };
+  agentVersion: string;
+  /** Start time of the agent, milliseconds since the epoch; higher than the incarnations of all earlier runs. */
+  incarnation: bigint;
+  random: Random;
+  /** Current time, milliseconds since the epoch. */
+  nowMs: number;
+  /** Whether this node also reschedules standalone workloads of failed nodes, and not only replicas of applications. */
+  respawn: boolean;
+  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
+  respawnQuorum: "none" | "majority";
+  /** Whether other members may have rescheduled this node's workloads while its agent was down. */
+  isJoining?: boolean;
+  /** Value of `ClusterCore.leftBehind` when the previous agent was stopped gracefully; empty if it was not. */
+  awaited?: readonly string[];
+  /** Reports whether all other members were revoked, so that this node need not wait for any. */
+  isOnlyMember?: () => boolean;
+  /** Tombstones from an earlier run, serialized by `ClusterCore.tombstones`. */
+  tombstones?: string;
+  signer?: StateSigner;
+  verifier?: StateVerifier;
+  /** Returns the digest of this node's records, for gossip events; 0 if the node has no records. */
+  recordsDigest?: () => bigint;
+  /** Records with the requests of workloads. */
+  requests: StoredRequests;
+  /** Caches decoded messages and states, so that the nodes of a simulation can share them. */
+  derive?: Derive;
+}
+
+/** State that the state machines of `agent/cluster/state/core/cluster_core.ts` share: time, states of all nodes, and pending effects. */
+export class CoreContext {
+  readonly selfId: string;
+  readonly random: Random;
+  readonly own: OwnState;
+  readonly table: StateTable;
+  readonly requests: StoredRequests;
+  /** Whether this node also reschedules standalone workloads of failed nodes. */
+  readonly respawn: boolean;
+  /** Ids of the nodes for which `AbsentNode.isAwaited` may hold. */
+  readonly awaited: Set<string>;
+  readonly clock = new SteadyClock();
+  readonly copies: CopyIndex;
+  readonly absent: AbsentNodes = new AbsentNodes(this);
+  readonly replicas: ReplicaIndex;
+  readonly tombstones = new Tombstones();
+  readonly rank: OwnRank;
+  /** Wall-clock time, milliseconds since the epoch. */
+  wallMs: number;
+  /** Ids of workloads whose copies, nodes or tombstones have changed. `ClusterCore` re-evaluates them at the end of each input. */
+  readonly touched = new Set<string>();
+  /** Fetches the latest state of another node. Set by `StateTracker`. */
+  refresh: (nodeId: string) => void = () => {};
+  #effects: ClusterEffect[] = [];
+  readonly #counts = new Map<ClusterEffect["kind"], number>();
+  #rankings: { all?: Rendezvous; standalone?: Rendezvous } = {};
+
+  constructor(options: ClusterCoreOptions) {
+    const { node, incarnation, isJoining = false, isOnlyMember, verifier, derive } = options;
+    const selfId = this.selfId = node.id;
+    const own = this.own = new OwnState(options);
+    const table = this.table = new StateTable({ selfId, verifier, derive });
+    this.random = options.random;
+    this.requests = options.requests;
+    this.respawn = options.respawn;
+    this.awaited = new Set(options.awaited);
+    this.wallMs = options.nowMs;
+    this.clock.advance(options.nowMs);
+    this.copies = new CopyIndex({
+      isLive: (nodeId) => nodeId === selfId || table.get(nodeId)?.life === "live",
+      isStopped: (id) => this.tombstones.has(id),
+      isCurrent: (nodeId, sinceMs) => {
+        const view = table.get(nodeId);
+        return view?.isCurrent === true && view.heardMs >= sinceMs;
+      },
+      refresh: (nodeId) => this.refresh(nodeId),
+      rank: (nodeId) => rankOf(nodeId === selfId ? own.header : table.get(nodeId)?.state?.header),
+    });
+    this.replicas = new ReplicaIndex(this.copies);
+    this.rank = new OwnRank({
+      selfId,
+      startedMs: Number(incarnation),
+      isJoining,
+      isOnlyMember,
+      copies: this.copies,
+    });
+  }
+
+  /** Monotonic time since an arbitrary start, in milliseconds. */
+  get nowMs(): number {
+    return this.clock.nowMs;
+  }
+
+  /** Number of effects emitted so far, by kind. */
+  get counters() {
+    const count = (kind: ClusterEffect["kind"]) => this.#counts.get(kind) ?? 0;
+    return {
+      statesFetched: count("fetch"),
+      reschedules: count("reschedule"),
+      copiesEnded: count("end-duplicate") + count("end-stopped"),
+    };
+  }
+
+  emit(...effects: readonly ClusterEffect[]): void {
+    for (const { kind } of effects) this.#counts.set(kind, (this.#counts.get(kind) ?? 0) + 1);
+    this.#effects.push(...effects);
+  }
+
+  /** Marks a node's workloads for re-evaluation after a change of the node's reachability or rank. */
+  touch({ state }: NodeView): void {
+    for (const id of state?.workloads.keys() ?? []) this.touched.add(id);
+  }
+
+  note(nodeId: string, text: string): void {
+    this.emit({ kind: "note", nodeId, text });
+  }
+
+  /**
+   * Updates the index of copies after a change of another node's workloads. Emits an event for each change, unless this is the
+   * first known state of that node.
+   */
+  copied(view: NodeView, ids: Iterable<string>, isFirst: boolean): void {
+    for (const id of ids) {
+      const after = view.state!.workloads.get(id)?.state;
+      const change = isFirst ? undefined : changeOf(this.copies.copyOf(id, view.id)?.state, after);
+      if (change !== undefined) this.emit({ kind: "workload", nodeId: view.id, id, change });
+      this.copies.set(id, view.id, after);
+      this.touched.add(id);
+    }
+  }
+
+  /**
+   * Updates this node's published state. Returns the deltas to announce, and whether any workload was added, removed or changed.
+   */
+  updateOwn(local: LocalState): { updates: StateUpdate[]; isChanged: boolean } {
+    const { nowMs, wallMs, copies, touched, rank, own, selfId } = this;
+    const before = new Map(own.workloads);
+    const rankBefore = own.header.rank;
+    const workloads = rank.state(local.workloads, nowMs);
+    const updates = own.update({ ...local, workloads, rank: rank.rank }, {
+      steadyMs: nowMs,
+      wallMs,
+    });
+    const after = own.workloads;
+    if (rankBefore !== rank.rank) { for (const id of after.keys()) touched.add(id); }
+    const changed = [...new Set([...before.keys(), ...after.keys()])]
+      .filter((id) => before.get(id) !== after.get(id));
+    for (const id of changed) {
+      copies.set(id, selfId, after.get(id)?.state);
+      touched.add(id);
+    }
+    return { updates, isChanged: changed.length > 0 };
+  }
+
+  takeEffects(): ClusterEffect[] {
+    const effects = this.#effects;
+    this.#effects = [];
+    return effects;
+  }
+
+  /** Returns the ids of the live Hypercore nodes, including this one. */
+  liveNodes(): string[] {
+    const { selfId, table } = this;
+    const ids = [selfId];
+    for (const { id, kind, life } of table.nodes.values()) {
+      if (kind === "hypercore" && life === "live") ids.push(id);
+    }
+    return ids;
+  }
+
+  /** Number of live Hypercore nodes, including this one. */
+  get size(): number {
+    return this.table.liveCount + 1;
+  }
+
+  /**
+   * Counts the members, to determine whether this node has a majority. Other members are included in `alive` only if they are live
+   * and were heard from after `sinceMs`.
+   */
+  headcount(sinceMs = -Infinity): Headcount {
+    const count = { alive: 1, known: 1 };
+    for (const { kind, life, member, heardMs } of this.table.nodes.values()) {
+      if (kind !== "hypercore" || life === "left" || member.status === "left") continue;
+      count.known++;
+      if (life === "live" && heardMs > sinceMs) count.alive++;
+    }
+    return count;
+  }
+
+  /** Whether the state of every live Hypercore node is known. */
+  get knowsLiveNodes(): boolean {
+    return this.table.nodes.values()
+      .every(({ kind, life, state }) => kind !== "hypercore" || life !== "live" || state !== undefined);
+  }
+
+  /** Whether events must be hidden from some live members: nodes that run the Go original, and stock Serf agents. */
+  get isMixed(): boolean {
+    for (const { kind, life } of this.table.nodes.values()) {
+      if (kind === "foreign" && life === "live") return true;
+    }
+    return false;
+  }
+
+  /** Returns the ranking of all live nodes. */
+  liveRanking(): Rendezvous {
+    return this.#rankings.all ??= new Rendezvous(this.liveNodes());
+  }
+
+  /**
+   * Returns the ranking of the live nodes that would reschedule a workload: all for a replica of an application, otherwise those with
+   * `respawn`. It differs for each workload id (rendezvous hashing).
+   */
+  ranking({ sourceRequest }: WorkloadState): Rendezvous {
+    if (sourceRequest?.replica !== undefined) return this.liveRanking();
+    const { selfId, table, respawn } = this;
+    return this.#rankings.standalone ??= new Rendezvous(
+      this.liveNodes().filter((id) => {
+        return id === selfId ? respawn : table.get(id)!.member.tags[TAG.respawn] === "1";
+      }),
+    );
+  }
+
+  /** Invalidates the cached ranking after a change of the members. */
+  forgetRanking(): void {
+    this.#rankings = {};
+  }
+}
+
+/**
+ * A monotonic clock in whole milliseconds that follows the wall clock in limited steps. The limit prevents false failure detection
+ * after the wall clock was set forward or this machine was suspended.
+ */
+export class SteadyClock {
+  /** Milliseconds since an arbitrary start. */
+  nowMs = 0;
+  #wallMs: number | undefined;
+
+  /**
+   * Advances the clock by the wall-clock time since the last call, at most by {@linkcode MAX_CLOCK_STEP_MS}. `outerMs` is the
+   * current wall-clock time. Returns the new time.
+   */
+  advance(outerMs: number): number {
+    const wallMs = Math.floor(outerMs);
+    if (this.#wallMs !== undefined) {
+      this.nowMs += Math.min(Math.max(0, wallMs - this.#wallMs), MAX_CLOCK_STEP_MS);
+    }
+    this.#wallMs = wallMs;
+    return this.nowMs;
+  }
+
+  /** Converts a time of this clock to wall-clock time, rounded up to whole milliseconds. */
+  toWallMs(steadyMs: number): number {
+    return (this.#wallMs ?? 0) + Math.ceil(steadyMs - this.nowMs);
+  }
+}

@@ -1,0 +1,351 @@
+import { Rank, type WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
+import { NextDeadline } from "./next_deadline.ts";
+
+/** A node's copy of a workload. */
+export interface Copy {
+  nodeId: string;
+  state: WorkloadState;
+}
+
+/**
+ * Compares copies of a workload for sorting: highest generation first, then running copies, then the lowest node id.
+ */
+function compareGenerations(a: Copy, b: Copy): number {
+  if (a.state.generation !== b.state.generation) return a.state.generation > b.state.generation ? -1 : 1;
+  const [aRuns, bRuns] = [isRunning(a.state), isRunning(b.state)];
+  if (aRuns !== bRuns) return aRuns ? -1 : 1;
+  return a.nodeId < b.nodeId ? -1 : a.nodeId > b.nodeId ? 1 : 0;
+}
+
+/**
+ * Reports whether a copy is running. Sleeping copies count as running, because the next request wakes them up. Copies with an empty
+ * status count as well: nodes that run the Go original publish only running workloads, without a status.
+ */
+export function isRunning({ status }: Pick<WorkloadState, "status">): boolean {
+  return status === "running" || status === "sleeping" || status === "";
+}
+
+/** Reports whether a copy is running, and healthy if it has a health check. */
+export function isHealthy(state: WorkloadState): boolean {
+  return isRunning(state) && (state.health === "" || state.health === "healthy");
+}
+
+/** Reports whether a copy runs and receives requests although its health check has never passed. See docs/decisions/first-rollout.md. */
+export function servesUnchecked(state: WorkloadState): boolean {
+  return isRunning(state) && !isHealthy(state) && state.sourceRequest?.replica?.healthIsOptional === true;
+}
+
+/** Reports whether a copy has finished its start and receives requests: it is healthy, or its optional health check has failed. */
+export function isServing(state: WorkloadState): boolean {
+  return isHealthy(state) || (state.health === "unhealthy" && servesUnchecked(state));
+}
+
+/** Reports whether a workload has ended permanently: it is neither restarted nor rescheduled. */
+export function hasEnded({ status }: WorkloadState): boolean {
+  return status === "completed" || status === "failed";
+}
+
+/** Reachability and place of the highest-ranked copy of a workload on other nodes. The place is from 1 (best) to 4. */
+export interface OtherCopy {
+  isLive: boolean;
+  place: number;
+}
+
+/** Returns the place of a copy from its own rank and its node's, from 1 (best) to 4: see rule 3c in docs/development/rules.md. */
+function placeOf(copy: Rank, node: Rank): number {
+  if (copy === Rank.RESUMED) return 4;
+  if (copy === Rank.MINORITY) return 3;
+  return copy === Rank.UNSPECIFIED && node === Rank.MINORITY ? 2 : 1;
+}
+
+/** Lookups that {@linkcode CopyIndex} uses to hide and rank copies. Implemented by `CoreContext`. */
+export interface CopyLookups {
+  /** Reports whether a node is reachable. */
+  isLive(nodeId: string): boolean;
+  /** Reports whether a workload id has a tombstone. */
+  isStopped(id: string): boolean;
+  /** Reports whether another node has confirmed since `sinceMs` that this node has its latest state. */
+  isCurrent(nodeId: string, sinceMs: number): boolean;
+  /** Asks another node for its latest state. */
+  refresh(nodeId: string): void;
+  /** Returns a node's published rank, which applies to copies without one of their own. */
+  rank(nodeId: string): Rank;
+}
+
+/**
+ * Index of all copies of all workloads in the cluster. Copies of workloads with a tombstone are hidden, unless a live node is still
+ * stopping them.
+ */
+export class CopyIndex {
+  readonly #copies = new Map<string, Copy[]>();
+  readonly #lookups: CopyLookups;
+
+  constructor(lookups: CopyLookups) {
+    this.#lookups = lookups;
+  }
+
+  /** Number of workloads with at least one copy. */
+  get size(): number {
+    return this.#copies.size;
+  }
+
+  /** Yields the ids of all workloads with at least one visible copy. */
+  *ids(): Generator<string> {
+    for (const id of this.#copies.keys()) if (this.of(id).length > 0) yield id;
+  }
+
+  /** Adds or replaces a node's copy of a workload. An undefined `state` removes the copy. */
+  set(id: string, nodeId: string, state: WorkloadState | undefined): void {
+    const copies = this.#copies.get(id);
+    const at = copies?.findIndex((copy) => copy.nodeId === nodeId) ?? -1;
+    if (state === undefined) {
+      if (at < 0) return;
+      if (copies!.length === 1) this.#copies.delete(id);
+      else copies!.splice(at, 1);
+    } else if (copies === undefined) this.#copies.set(id, [{ nodeId, state }]);
+    else if (at < 0) copies.push({ nodeId, state });
+    else copies[at] = { nodeId, state };
+  }
+
+  /** Returns a node's copy of a workload, even if it is hidden. */
+  copyOf(id: string, nodeId: string): Copy | undefined {
+    return this.#copies.get(id)?.find((copy) => copy.nodeId === nodeId);
+  }
+
+  /** Returns the visible copies of a workload on all nodes, unordered. */
+  of(id: string): readonly Copy[] {
+    const copies = this.#copies.get(id) ?? NONE;
+    if (copies.length === 0 || !this.#lookups.isStopped(id)) return copies;
+    return copies.filter(({ nodeId, state }) => state.status === "stopping" && this.#lookups.isLive(nodeId));
+  }
+
+  /**
+   * Returns the copies of a workload on live nodes, highest rank first. Excludes copies that are being stopped. Returns none if the
+   * workload has a tombstone.
+   */
+  live(id: string): readonly Copy[] {
+    const copies = this.of(id);
+    if (copies.length === 1) return this.#isUp(copies[0]) ? copies : NONE;
+    return this.ranked(copies.filter((copy) => this.#isUp(copy)));
+  }
+
+  /**
+   * Sorts copies of a workload best first: by rank (rule 3c in docs/development/rules.md), then by generation. The
+   * order depends only on published states, so all nodes with the same states agree.
+   */
+  ranked(copies: readonly Copy[]): Copy[] {
+    if (copies.length < 2) return [...copies];
+    return copies.toSorted((a, b) => this.#place(a) - this.#place(b) || compareGenerations(a, b));
+  }
+
+  /**
+   * Returns the reachability and place of the highest-ranked copy on nodes other than `nodeId`; undefined if there is none.
+   * Considers copies on unreachable nodes only if no live node has a copy.
+   */
+  other(id: string, nodeId: string): OtherCopy | undefined {
+    const others = this.of(id).filter((copy) => copy.nodeId !== nodeId);
+    const live = others.filter((copy) => this.#lookups.isLive(copy.nodeId));
+    const [best] = this.ranked(live.length > 0 ? live : others);
+    return best && { isLive: live.length > 0, place: this.#place(best) };
+  }
+
+  /** Reports whether a node is reachable. */
+  isLive(nodeId: string): boolean {
+    return this.#lookups.isLive(nodeId);
+  }
+
+  #place({ nodeId, state }: Copy): number {
+    return placeOf(state.rank, this.#lookups.rank(nodeId));
+  }
+
+  /** Returns the reason why the copy on node `nodeId` must end in favor of the highest-ranked live copy, for messages. */
+  whyFirst(id: string, nodeId: string): string {
+    const live = this.live(id);
+    const [first] = live;
+    const other = live.find((copy) => copy.nodeId === nodeId)!;
+    if (compareGenerations(first, other) > 0) {
+      return "the copy there ran or was started with a majority of the members";
+    }
+    return first.state.generation > other.state.generation
+      ? "the copy there was started later"
+      : "one copy must end";
+  }
+
+  /** Reports whether another node has confirmed since `sinceMs` that this node has its latest state. */
+  isCurrent(nodeId: string, sinceMs: number): boolean {
+    return this.#lookups.isCurrent(nodeId, sinceMs);
+  }
+
+  /** Asks another node for its latest state. */
+  refresh(nodeId: string): void {
+    this.#lookups.refresh(nodeId);
+  }
+
+  /** Returns the copies on live nodes that still have to be stopped because the workload has a tombstone. */
+  forbidden(id: string): readonly Copy[] {
+    if (!this.#lookups.isStopped(id)) return NONE;
+    return (this.#copies.get(id) ?? NONE).filter((copy) => this.#isUp(copy));
+  }
+
+  #isUp({ nodeId, state }: Copy): boolean {
+    return state.status !== "stopping" && this.#lookups.isLive(nodeId);
+  }
+}
+
+const NONE: readonly Copy[] = [];
+
+/** A local copy that must end because another one ranks higher. */
+export interface LostCopy {
+  id: string;
+  /** Id of the node with the higher-ranked copy. */
+  winner: string;
+  /** Reason why the other copy ranks higher, for messages. */
+  reason: string;
+}
+
+/** Interval at which this node checks whether another one has confirmed its state, milliseconds. */
+const CONFIRM_MS = 250;
+
+interface LosingCopy {
+  winner: string;
+  generation: bigint;
+  /** Time since which the higher-ranked copy has been running or completed; undefined while it is neither. */
+  runningMs: number | undefined;
+  endedMs: number | undefined;
+  /** Time until which the other node can confirm that it still has the higher-ranked copy. */
+  confirmMs?: number;
+}
+
+/**
+ * Detects local copies that must end because a copy on another node ranks higher. A local copy ends only after the same
+ * higher-ranked copy has been running for {@linkcode DUPLICATE_HOLD_MS}. This prevents two copies from ending in favor of each
+ * other.
+ */
+export class DuplicateWatch {
+  readonly #selfId: string;
+  readonly #copies: CopyIndex;
+  readonly #lost = new Map<string, LosingCopy>();
+  readonly #deadline = new NextDeadline(() => this.#nextMs());
+
+  constructor(options: { selfId: string; copies: CopyIndex }) {
+    this.#selfId = options.selfId;
+    this.#copies = options.copies;
+  }
+
+  /** Number of local copies that must end because a copy on another node ranks higher. */
+  get size(): number {
+    return this.#lost.size;
+  }
+
+  /** Re-evaluates a workload after a change of its copies or their nodes. */
+  check(id: string, nowMs: number): void {
+    const live = this.#copies.live(id);
+    const winner = live[0];
+    this.#deadline.changed();
+    const isLocalLost = live.length > 1 && winner.nodeId !== this.#selfId &&
+      live.some(({ nodeId }) => nodeId === this.#selfId);
+    if (!isLocalLost) return void this.#lost.delete(id);
+    const { generation } = winner.state;
+    const isStarted = isRunning(winner.state) && winner.state.health !== "starting";
+    const isServed = isStarted || winner.state.status === "completed";
+    const runningMs = isServed ? nowMs : undefined;
+    const known = this.#lost.get(id);
+    if (known === undefined || known.winner !== winner.nodeId || known.generation !== generation) {
+      this.#lost.set(id, { winner: winner.nodeId, generation, runningMs, endedMs: undefined });
+    } else if (runningMs === undefined) known.runningMs = undefined;
+    else known.runningMs ??= runningMs;
+  }
+
+  /** Returns the local copies that must end now. A copy that still exists after {@linkcode END_AGAIN_MS} is returned again. */
+  due(nowMs: number): LostCopy[] {
+    const due: LostCopy[] = [];
+    if (nowMs < this.nextMs()) return due;
+    this.#deadline.changed();
+    for (const [id, lost] of this.#lost) {
+      if (this.#dueMs(lost) > nowMs) continue;
+      // The known state may be outdated: the other node may have ended its copy in favor of this one, and then lost the connection.
+      if (!this.#copies.isCurrent(lost.winner, lost.runningMs! + DUPLICATE_HOLD_MS)) {
+        lost.confirmMs = nowMs + CONFIRM_MS;
+        this.#copies.refresh(lost.winner);
+        continue;
+      }
+      lost.endedMs = nowMs;
+      due.push({ id, winner: lost.winner, reason: this.#copies.whyFirst(id, this.#selfId) });
+    }
+    return due;
+  }
+
+  /** Returns the time at which {@linkcode due} must be called next. */
+  nextMs(): number {
+    return this.#deadline.atMs;
+  }
+
+  #nextMs(): number {
+    let next = Infinity;
+    for (const lost of this.#lost.values()) next = Math.min(next, this.#dueMs(lost));
+    return next;
+  }
+
+  #dueMs({ runningMs, endedMs, confirmMs }: LosingCopy): number {
+    if (runningMs === undefined) return Infinity;
+    return Math.max(
+      runningMs + DUPLICATE_HOLD_MS,
+      (endedMs ?? -Infinity) + END_AGAIN_MS,
+      confirmMs ?? -Infinity,
+    );
+  }
+}
+
+/** Index of the replicas of each application. */
+export class ReplicaIndex {
+  readonly #copies: CopyIndex;
+  readonly #ids = new Map<string, Set<string>>();
+  /** Name of each replica's application, by workload id. */
+  readonly #applications = new Map<string, string>();
+  readonly #changed = new Set<string>();
+
+  constructor(copies: CopyIndex) {
+    this.#copies = copies;
+  }
+
+  /** Number of replicas of all applications. */
+  get size(): number {
+    return this.#applications.size;
+  }
+
+  /** Re-evaluates a workload after a change of its copies or their nodes. */
+  touch(id: string): void {
+    const before = this.#applications.get(id);
+    const [copy] = this.#copies.of(id);
+    const after = copy?.state.sourceRequest?.replica?.application;
+    if (before !== undefined) this.#changed.add(before);
+    if (before === after) return;
+    if (before !== undefined) this.#remove(id, before);
+    if (after === undefined) return;
+    this.#changed.add(after);
+    this.#applications.set(id, after);
+    const ids = this.#ids.get(after);
+    if (ids === undefined) this.#ids.set(after, new Set([id]));
+    else ids.add(id);
+  }
+
+  /** Returns the workload ids of an application's replicas. */
+  of(application: string): string[] {
+    return [...this.#ids.get(application) ?? []];
+  }
+
+  /** Returns the applications whose replicas have changed since the last call. */
+  takeChanged(): string[] {
+    const changed = [...this.#changed];
+    this.#changed.clear();
+    return changed;
+  }
+
+  #remove(id: string, application: string): void {
+    this.#applications.delete(id);
+    const ids = this.#ids.get(application)!;
+    ids.delete(id);
+    if (ids.size === 0) this.#ids.delete(application);
+  }
+}

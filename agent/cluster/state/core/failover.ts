@@ -1,0 +1,358 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isPinned } from "../../../spec/folders.ts";
+import type { CoreContext } from "./context.ts";
+import { type Copy, hasEnded } from "./copies.ts";
+import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
+import { completeRequest } from "./published_workload.ts";
+import { type Headcount, isMajority } from "./rank.ts";
+import type { Rendezvous } from "./rendezvous.ts";
+import { type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
+import { Witnesses } from "./witnesses.ts";
+
+/** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
+const REPLAN_MS = 500;
+/** Interval of the check for a cluster of two members, in milliseconds. */
+const PAIR_SWEEP_MS = 60_000;
+
+/**
+ * Reschedules this node's share of the workloads of failed nodes, including all replicas of applications. Also decides which spawn
+ * requests are stored for that, and when they are removed.
+ */
+export class Failover implements RescheduleView {
+  readonly #context: CoreContext;
+  /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
+  readonly #quorum: "none" | "majority";
+  readonly #rescheduler: Rescheduler;
+  readonly witnesses: Witnesses;
+  #isRankingStale = false;
+  #replanMs = 0;
+  #requestSweepMs = REQUEST_SWEEP_MS;
+  #pairSweepMs = 0;
+  /** Number of consecutive periodic checks that found exactly two members. */
+  #pairSweeps = 0;
+  /** Whether this node has reported that it lacks the majority for the workloads of absent nodes. */
+  #hasReportedUnseen = false;
+
+  constructor(context: CoreContext, quorum: "none" | "majority") {
+    this.#context = context;
+    this.#quorum = quorum;
+    const { selfId, random } = context;
+    this.witnesses = new Witnesses(random);
+    this.#rescheduler = new Rescheduler({ selfId, random, view: this });
+  }
+
+  get sizes() {
+    return {
+      reschedules: this.#rescheduler.size,
+      reschedulesUnderWay: this.#rescheduler.underWay,
+    };
+  }
+
+  /** Checks whether a workload must be rescheduled. If so, a later {@linkcode tick} emits the effect `reschedule`. */
+  check(id: string): void {
+    this.#rescheduler.check(id, this.#context.nowMs);
+  }
+
+  /**
+   * Schedules an update of the failover plan, which assigns workloads to the nodes that would reschedule them. Must be called after
+   * a change of the nodes' ranking or of this node's own workloads.
+   */
+  replan(): void {
+    this.#isRankingStale = true;
+  }
+
+  /** Emits a warning after the loss of the majority, if this node needs a majority to reschedule workloads. */
+  majorityLost({ alive, known }: Headcount): void {
+    if (!this.#needsMajority) return;
+    const rest = known === 2
+      ? "with two members that takes --respawn-quorum any"
+      : "that takes more than half of them";
+    this.#context.note(
+      this.#context.selfId,
+      `Cannot reschedule workloads: ${alive} of ${known} members can be reached; ${rest}`,
+    );
+  }
+
+  /**
+   * Warns that a cluster of two members reschedules no workloads. The warning is delayed until two consecutive checks have found
+   * two members, because larger clusters often start with two.
+   */
+  #warnOfPair(): void {
+    const isPair = this.#needsMajority && this.#context.headcount().known === 2;
+    this.#pairSweeps = isPair ? this.#pairSweeps + 1 : 0;
+    if (this.#pairSweeps !== 2) return;
+    this.#context.note(
+      this.#context.selfId,
+      "With two members no workloads are rescheduled when one fails, unless both run with --respawn-quorum any",
+    );
+  }
+
+  get #needsMajority(): boolean {
+    const { respawn, replicas } = this.#context;
+    return (respawn || replicas.size > 0) && this.#quorum === "majority";
+  }
+
+  /** Shortens the backoff of failed reschedulings, because resources may have become available. */
+  roomMayBe(): void {
+    this.#rescheduler.nudge(this.#context.nowMs);
+  }
+
+  rescheduled(id: string, result: { generation: bigint; ok: boolean }): void {
+    this.#rescheduler.done(id, { ...result, nowMs: this.#context.nowMs });
+  }
+
+  /** Emits the effects that are due: reschedulings, questions to witnesses, and changes of stored requests. */
+  tick(): void {
+    const { nowMs } = this.#context;
+    if (nowMs >= this.#requestSweepMs) this.#sweepRequests();
+    if (this.#isRankingStale && nowMs >= this.#replanMs) this.#replan();
+    for (const action of this.#rescheduler.due(nowMs)) {
+      const { lost } = action;
+      if (action.kind === "start") this.#start(lost, action.generation);
+      else {
+        this.#context.note(
+          lost.from,
+          `Cannot start workload "${lost.id}" elsewhere: this node does not have its request`,
+        );
+      }
+    }
+    const others = () => this.#context.liveNodes().filter((id) => id !== this.#context.selfId);
+    for (const question of this.witnesses.due(nowMs, others)) {
+      this.#context.emit({ kind: "ask-witness", ...question });
+    }
+    if (nowMs >= this.#pairSweepMs) {
+      this.#pairSweepMs = nowMs + PAIR_SWEEP_MS;
+      this.#warnOfPair();
+    }
+  }
+
+  nextMs(): number {
+    const replanMs = this.#isRankingStale ? this.#replanMs : Infinity;
+    return Math.min(replanMs, this.#requestSweepMs, this.#pairSweepMs, this.#rescheduler.nextMs());
+  }
+
+  // ---- Interface for the rescheduler.
+
+  lost(id: string): LostWorkload | undefined {
+    const best = this.#best(id);
+    if (best === undefined || !canFailOver(best.state)) return undefined;
+    const absent = this.#context.absent.get(best.nodeId);
+    const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
+    // A clean shutdown must not cause a restore, which would lose writes.
+    if (hasVolumes(best.state) && (!(hasBackup || best.state.mirrored) || absent?.isAwaited)) {
+      return undefined;
+    }
+    const deadMs = (absent ?? this.#context.table.get(best.nodeId))?.deadMs;
+    if (deadMs === undefined) return undefined;
+    // Nobody may have seen an absent node fail: it can be the last one to start.
+    const waitMs = Math.max(restoreDelay(best.state)!, absent === undefined ? 0 : QUORUM_REGAINED_MS);
+    const generations = this.#context.copies.of(id).map(({ state }) => state.generation);
+    const generation = generations.reduce((a, b) => a > b ? a : b);
+    return { id, from: best.nodeId, deadMs, generation, waitMs };
+  }
+
+  canStart(id: string): boolean {
+    return this.#requestOf(id) !== undefined;
+  }
+
+  ranking(id: string): Rendezvous {
+    return this.#context.ranking(this.#best(id)!.state);
+  }
+
+  /**
+   * Reports whether this node may reschedule a workload of a failed node. {@linkcode Witnesses} must confirm the failure. With the
+   * quorum `majority`, this node must also reach a majority of the members.
+   *
+   * Only members heard from after the failure count as reachable. A partition is detected member by member, so a minority may
+   * briefly look like a majority.
+   */
+  isAllowed({ from, deadMs }: LostWorkload): boolean {
+    const { nowMs, rank, absent } = this.#context;
+    const isAbsent = absent.get(from) !== undefined;
+    // A live node whose state is still unknown may have the workload.
+    if (isAbsent && !this.#context.knowsLiveNodes) return false;
+    if (this.#quorum === "none") return this.witnesses.agree(from, { deadMs, nowMs, known: 1 });
+    const count = this.#context.headcount(deadMs);
+    return rank.isSteady(nowMs) && isMajority(count) && (!isAbsent || this.#isMajorityOfAll(count)) &&
+      this.witnesses.agree(from, { deadMs, nowMs, known: count.known });
+  }
+
+  /**
+   * Reports whether the reachable members are a majority also of those that gossip has not reported, and warns once if not. Nodes
+   * that start during a partition know only each other, and would take the rest of the cluster for failed.
+   */
+  #isMajorityOfAll({ alive, known }: Headcount): boolean {
+    const all = { alive, known: known + this.#context.absent.unseen };
+    const isEnough = isMajority(all);
+    if (!isEnough && !this.#hasReportedUnseen) {
+      this.#context.note(
+        this.#context.selfId,
+        `Cannot reschedule workloads: ${alive} of ${all.known} members can be reached; ` +
+          `that takes more than half of them, so revoke those that are gone for good`,
+      );
+    }
+    this.#hasReportedUnseen = !isEnough;
+    return isEnough;
+  }
+
+  /** Returns the highest-ranked copy of a workload on failed nodes; undefined if a reachable node has a copy in any state. */
+  #best(id: string): Copy | undefined {
+    const { copies, selfId, table } = this.#context;
+    const dead: Copy[] = [];
+    for (const copy of copies.of(id)) {
+      const view = table.get(copy.nodeId);
+      if (copy.nodeId === selfId || view?.life === "live") return undefined;
+      if (view?.kind === "foreign" || copy.state.status === "stopping") continue;
+      dead.push(copy);
+    }
+    return dead.length > 1 ? copies.ranked(dead)[0] : dead[0];
+  }
+
+  #start(lost: LostWorkload, generation: bigint): void {
+    const { state } = this.#best(lost.id)!;
+    this.#context.emit({
+      kind: "reschedule",
+      id: lost.id,
+      generation,
+      from: lost.from,
+      request: this.#requestOf(lost.id)!,
+      createdAtMs: state.createdAtMs,
+      restarts: state.restarts,
+    });
+    this.#context.note(lost.from, `Starting workload "${lost.id}" elsewhere, generation ${generation}`);
+  }
+
+  /** Returns the complete request of a lost workload, with its host name and the digest of its image; undefined if this node has none. */
+  #requestOf(id: string): VmSpawnRequest | undefined {
+    const best = this.#best(id);
+    if (best === undefined) return undefined;
+    const { copies, requests } = this.#context;
+    const { replica, hostname, imageDigest = "" } = best.state.sourceRequest ?? {};
+    const template = replica && requests.templateOf(replica.application, id);
+    // The best copy's node may have failed before it stored the request that an earlier node still has.
+    const stored = [best, ...copies.of(id)].values()
+      .map(({ nodeId }) => requests.ofNode(nodeId)?.copies.get(id)?.request).find((each) =>
+        each !== undefined
+      );
+    // A replica that has just started may have no stored request yet.
+    const preferred = isInRevision(best.state) ? template : undefined;
+    const request = preferred ?? stored ?? completeRequest(best.state) ?? template;
+    return request &&
+      create(VmSpawnRequestSchema, {
+        ...request,
+        replica,
+        hostname: hostname || request.hostname,
+        imageDigest: imageDigest || request.imageDigest,
+      });
+  }
+
+  #replan(): void {
+    const { nowMs, absent, table } = this.#context;
+    this.#isRankingStale = false;
+    this.#replanMs = nowMs + REPLAN_MS;
+    for (const view of table.nodes.values()) {
+      if (view.deadMs === undefined) continue;
+      for (const id of view.state?.workloads.keys() ?? []) this.check(id);
+    }
+    absent.touch();
+    this.#storeRequests();
+  }
+
+  #sweepRequests(): void {
+    const { nowMs, absent } = this.#context;
+    this.#requestSweepMs = nowMs + REQUEST_SWEEP_MS;
+    absent.sweep();
+    this.#storeRequests();
+    this.#removeRequests();
+  }
+
+  /** Asks for the requests of this node's workloads to be stored, once they have started and another node would take them over. */
+  #storeRequests(): void {
+    const { own, selfId, requests, respawn } = this.#context;
+    // This node's workloads are not known yet.
+    if (own.at.version === 0n) return;
+    const wanted: WorkloadState[] = [];
+    const kept: string[] = [];
+    for (const [id, { state }] of own.workloads) {
+      const isRestorable = isRestorableByOperator(state);
+      if (state.status === "stopping" || !(isRestorable || canFailOver(state)) || isInRevision(state)) {
+        continue;
+      }
+      const isRanked = respawn || state.sourceRequest?.replica !== undefined;
+      const hasSuccessor = isRestorable
+        ? this.#context.size > 1
+        : this.#context.ranking(state).size > Number(isRanked);
+      if (hasSuccessor && state.status !== "starting") wanted.push(state);
+      else kept.push(id);
+    }
+    if (wanted.length === 0 && requests.ofNode(selfId) === undefined) return;
+    this.#context.emit({ kind: "store-requests", wanted, kept });
+  }
+
+  /**
+   * Removes requests of unreachable nodes that would start a workload again that was stopped, has ended, or was stored by another
+   * node. One live node is responsible for each unreachable one. If that was only cut off, it writes its records again.
+   */
+  #removeRequests(): void {
+    const { copies, tombstones, selfId, table, requests } = this.#context;
+    const isObsolete = (id: string) =>
+      tombstones.has(id) ||
+      copies.live(id).some(({ nodeId, state }) =>
+        hasEnded(state) || isInRevision(state) || requests.ofNode(nodeId)?.copies.has(id)
+      );
+    for (const nodeId of [...requests.nodeIds()]) {
+      if (nodeId === selfId || table.get(nodeId)?.life === "live") continue;
+      if (this.#context.liveRanking().position(nodeId, selfId, { most: 1 }) !== 0) continue;
+      const ids = [...requests.ofNode(nodeId)?.copies.keys() ?? []].filter(isObsolete);
+      if (ids.length > 0) this.#context.emit({ kind: "remove-requests", nodeId, ids });
+    }
+  }
+}
+
+/** Reports whether a workload is of a kind that another node starts if its node fails. */
+export function canFailOver(state: WorkloadState): boolean {
+  const { restart, node, replica } = state.sourceRequest ?? {};
+  return !hasEnded(state) && restart !== "no" && state.status !== "stopped" && !node && !replica?.isGlobal &&
+    restoreDelay(state) !== undefined;
+}
+
+/** Reports whether `node lost` could start a workload of `spawn` with the backups of its volumes. A replica's request is in its revision. */
+function isRestorableByOperator(state: WorkloadState): boolean {
+  const { restart, node, replica, backup, mounts = [] } = state.sourceRequest ?? {};
+  const hasBackups = backup !== undefined || state.backupAtMs > 0n;
+  return hasBackups && replica === undefined && !hasEnded(state) && restart !== "no" && !node &&
+    !mounts.some(isPinned);
+}
+
+function hasVolumes({ sourceRequest }: WorkloadState): boolean {
+  return sourceRequest?.mounts.some(({ type }) => type === "volume") === true;
+}
+
+/**
+ * Reports whether a workload needs no stored request, because its application's revision has it. If its node becomes absent, the
+ * application's controller starts it as a missing replica. That does not apply to a replica with volumes: the controller restores
+ * no backups of a node that it has not seen fail, and the revision lacks the volumes that the image declares.
+ */
+function isInRevision(state: WorkloadState): boolean {
+  return state.sourceRequest?.replica !== undefined && !hasVolumes(state);
+}
+
+/**
+ * Returns the delay between a node's failure and the rescheduling of its workload, in milliseconds:
+ *
+ * - undefined for a workload with a pinned folder, which no backup contains
+ * - 0 for a workload without volumes, or with mirrored ones
+ * - the time that the user has set for the restore of its volumes
+ * - undefined otherwise: the workload waits for its node
+ */
+export function restoreDelay(state: WorkloadState): number | undefined {
+  if (state.sourceRequest?.mounts.some(isPinned)) return undefined;
+  if (!hasVolumes(state) || state.mirrored) return 0;
+  const seconds = state.sourceRequest!.backup?.restoreAfterSeconds ?? 0;
+  return seconds > 0 ? seconds * 1000 : undefined;
+}

@@ -1,0 +1,263 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import {
+  BackupPolicySchema,
+  MountSchema,
+  ReplicaSchema,
+  type WorkloadState,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS, TAKEOVER_MS } from "./limits.ts";
+import { Bench, local, member, spawnRequest, workload } from "./testing.ts";
+
+const ID = "aaaaaaaaaaaa";
+const DIGEST = `sha256:${"a".repeat(64)}`;
+const RESTORE_MS = 600_000;
+const replica = create(ReplicaSchema, { application: "shop", service: "web", slot: 1 });
+const mounts = [create(MountSchema, { type: "volume", source: "pg", target: "/data" })];
+const backup = create(BackupPolicySchema, { restoreAfterSeconds: RESTORE_MS / 1000 });
+
+const withSecret = (init: Parameters<typeof spawnRequest>[0] = {}) =>
+  workload(ID, { sourceRequest: spawnRequest({ env: ["KEY=***"], imageDigest: DIGEST, ...init }) });
+const database = () =>
+  workload(ID, { sourceRequest: spawnRequest({ replica, mounts, backup }), backupAtMs: 1n });
+
+/** Starts or restarts the agent of a node with these workloads. */
+function start(bench: Bench, id: string, workloads: WorkloadState[] = []): void {
+  const isJoining = bench.requests.members.has(id);
+  bench.cut.delete(id);
+  bench.add(id, { respawnQuorum: "majority", isJoining, incarnation: BigInt(bench.nowMs) });
+  run(bench, id, workloads);
+}
+
+function run(bench: Bench, id: string, workloads: WorkloadState[]): void {
+  bench.feed(id, bench.cores.get(id)!.localChanged(bench.nowMs, local(workloads)));
+}
+
+/** Returns a cluster in which node "a" runs these workloads. */
+function cluster(workloads: WorkloadState[], others = ["b", "c"]): Bench {
+  const bench = new Bench();
+  bench.wholeRequests.set(ID, spawnRequest({ env: ["KEY=value"] }));
+  for (const id of ["a", ...others]) start(bench, id, id === "a" ? workloads : []);
+  bench.advance(1_000);
+  return bench;
+}
+
+function fail(bench: Bench, id: string): void {
+  bench.cut.add(id);
+  bench.setStatus(id, "failed");
+}
+
+/** Lets all nodes lose power, and then starts those in `returning`. */
+function outage(bench: Bench, returning: string[]): void {
+  for (const id of bench.cores.keys()) bench.cut.add(id);
+  bench.members.clear();
+  for (const id of returning) start(bench, id);
+}
+
+function revoke(bench: Bench, id: string): void {
+  bench.requests.members.delete(id);
+  bench.members.delete(id);
+  bench.shareMembers();
+}
+
+const started = ({ log }: Bench) => log.flatMap(({ effect }) => effect.kind === "reschedule" ? effect : []);
+const stored = ({ requests }: Bench, id: string) => [...requests.ofNode(id)?.copies.keys() ?? []];
+const notes = (bench: Bench, id: string) => bench.seen(id, "note").map(({ text }) => text).join("\n");
+
+Deno.test("rule 4e: a workload with secrets is rescheduled with its stored request", () => {
+  const bench = cluster([withSecret()]);
+  fail(bench, "a");
+  bench.advance(8_000);
+  const [{ request }] = started(bench);
+  assert.deepEqual([request.env, request.imageDigest], [["KEY=value"], DIGEST]);
+});
+
+Deno.test("rule 4e: a replica without volumes is rescheduled from its revision", () => {
+  const bench = cluster([withSecret({ replica, hostname: "0123456789ab" })]);
+  bench.requests.templates.set(ID, spawnRequest({ env: ["KEY=template"] }));
+  assert.deepEqual(stored(bench, "a"), []);
+  fail(bench, "a");
+  bench.advance(8_000);
+  const [{ request }] = started(bench);
+  assert.deepEqual([request.env, request.imageDigest, request.replica], [["KEY=template"], DIGEST, replica]);
+  assert.equal(request.hostname, "0123456789ab");
+});
+
+Deno.test("rule 4e: a replica whose request is not stored yet gets that of its revision", () => {
+  const bench = cluster([{ ...withSecret({ replica, mounts, backup }), status: "starting", backupAtMs: 1n }]);
+  bench.requests.templates.set(ID, spawnRequest({ env: ["KEY=template"], mounts, backup }));
+  assert.deepEqual(stored(bench, "a"), []);
+  fail(bench, "a");
+  bench.advance(RESTORE_MS + 8_000);
+  assert.deepEqual(started(bench)[0]?.request.env, ["KEY=template"]);
+});
+
+Deno.test("nodes of the Go original are no witnesses, and are not needed as such", () => {
+  const bench = cluster([withSecret()]);
+  for (const id of ["go1", "go2", "go3"]) bench.members.set(id, member(id, { tags: {} }));
+  fail(bench, "a");
+  bench.advance(8_000);
+  const asked = bench.log.flatMap(({ effect }) => effect.kind === "ask-witness" ? effect.nodeId : []);
+  assert.deepEqual([started(bench).length > 0, asked.filter((id) => id.startsWith("go"))], [true, []]);
+});
+
+Deno.test("a workload whose secrets were not stored is not rescheduled", () => {
+  const bench = cluster([withSecret()]);
+  fail(bench, "a");
+  bench.requests.nodes.clear();
+  bench.advance(120_000);
+  assert.deepEqual(started(bench), []);
+  assert.equal(notes(bench, "b").match(/does not have its request/g)?.length, 1);
+});
+
+Deno.test("only requests of workloads that can fail over are stored, until these end", () => {
+  const never = [
+    workload("starting0000", { status: "starting" }),
+    workload("once00000000", { sourceRequest: spawnRequest({ restart: "no" }) }),
+    workload("bound0000000", { sourceRequest: spawnRequest({ node: "name-a" }) }),
+    workload("volume000000", { sourceRequest: spawnRequest({ mounts }) }),
+    workload("replica00000", { sourceRequest: spawnRequest({ replica, mounts }), backupAtMs: 1n }),
+  ];
+  // Only `node lost` starts this one elsewhere.
+  const saved = workload("saved0000000", { sourceRequest: spawnRequest({ mounts }), backupAtMs: 1n });
+  const bench = cluster([...never, database(), workload("service00000"), saved]);
+  assert.deepEqual(stored(bench, "a"), [ID, "service00000", "saved0000000"]);
+  run(bench, "a", [database(), workload("service00000", { status: "completed" })]);
+  bench.advance(1_000);
+  assert.deepEqual(stored(bench, "a"), [ID]);
+  assert.deepEqual(stored(cluster([withSecret()], []), "a"), [], "no other node could take it over");
+});
+
+Deno.test("rule 4f: after an outage of all nodes, those that return replace the others", () => {
+  const bench = cluster([withSecret()]);
+  outage(bench, ["b", "c"]);
+  bench.advance(QUORUM_REGAINED_MS);
+  assert.deepEqual(started(bench), []);
+  const listed = bench.cores.get("b")!.list().map(({ nodeName, isLive }) => [nodeName, isLive]);
+  assert.deepEqual(listed, [["name-a", false]]);
+  bench.advance(3_000);
+  const starts = started(bench).map(({ from, generation, request }) => [from, generation, request.env]);
+  assert.deepEqual(starts, [["a", 2n, ["KEY=value"]]]);
+});
+
+Deno.test("rule 4f: nodes that start at different times do not both replace a workload", () => {
+  for (const [first, second] of [["b", "c"], ["c", "b"]]) {
+    const bench = cluster([withSecret()]);
+    outage(bench, [first]);
+    bench.advance(2 * REQUEST_SWEEP_MS);
+    start(bench, second);
+    while (started(bench).length === 0) bench.advance(500);
+    bench.advance(TAKEOVER_MS - 2_000);
+    assert.equal(started(bench).length, 1);
+  }
+});
+
+Deno.test("after a clean shutdown of all nodes, volumes wait for a late node", () => {
+  for (const end of ["revoked", "returns and fails"]) {
+    const bench = cluster([database(), workload("service00000")]);
+    const awaited = new Map(["b", "c"].map((id) => [id, bench.cores.get(id)!.leftBehind]));
+    outage(bench, []);
+    for (const id of awaited.keys()) {
+      bench.cut.delete(id);
+      const restarted = { isJoining: true, incarnation: BigInt(bench.nowMs), awaited: awaited.get(id) };
+      bench.add(id, { respawnQuorum: "majority", ...restarted });
+      run(bench, id, []);
+    }
+    const isRestored = () => started(bench).some(({ id }) => id === ID);
+    bench.advance(RESTORE_MS + 60_000);
+    assert.deepEqual([started(bench).length > 0, isRestored()], [true, false]);
+    assert(bench.cores.get("b")!.leftBehind.includes("a"), "also after another restart");
+    if (end === "revoked") revoke(bench, "a");
+    else {
+      start(bench, "a", [database()]);
+      bench.advance(5_000);
+      fail(bench, "a");
+    }
+    bench.advance(RESTORE_MS + 60_000);
+    assert(isRestored(), end);
+  }
+});
+
+Deno.test("rule 4f: after an outage the time until a restore begins with the majority", () => {
+  for (const isBack of [false, true]) {
+    const bench = cluster([database()]);
+    outage(bench, ["b"]);
+    bench.advance(2 * RESTORE_MS);
+    start(bench, "c");
+    bench.advance(RESTORE_MS - 1_000);
+    assert.deepEqual(started(bench), []);
+    if (isBack) start(bench, "a", [database()]);
+    bench.advance(30_000);
+    assert.equal(started(bench).length > 0, !isBack);
+    assert.deepEqual(bench.cores.get("b")!.list().map(({ isLive }) => isLive), [isBack]);
+  }
+});
+
+Deno.test("a workload that has just started fails over with the earlier backups of its volume", () => {
+  for (const isOutage of [false, true]) {
+    const bench = cluster([{ ...database(), backupAtMs: 0n }]);
+    bench.requests.backedUp.add(ID);
+    if (isOutage) outage(bench, ["b", "c"]);
+    else {
+      bench.cut.add("a");
+      bench.setStatus("a", "failed");
+    }
+    bench.advance(RESTORE_MS + 60_000);
+    assert.notDeepEqual(started(bench), []);
+  }
+});
+
+Deno.test("after an outage a workload whose volumes never had a backup waits for its node", () => {
+  const bench = cluster([{ ...database(), backupAtMs: 0n }]);
+  outage(bench, ["b", "c"]);
+  bench.advance(RESTORE_MS + 60_000);
+  assert.deepEqual([started(bench), bench.cores.get("b")!.list().length], [[], 1]);
+});
+
+Deno.test("rule 4f: nodes that start in a minority of all members replace nothing", () => {
+  const bench = cluster([withSecret()], ["b", "c", "d", "e"]);
+  outage(bench, ["b", "c"]);
+  bench.advance(120_000);
+  assert.deepEqual(started(bench), []);
+  assert.equal(notes(bench, "b").match(/2 of 5 members can be reached.*revoke/g)?.length, 1);
+  for (const id of ["d", "e"]) revoke(bench, id);
+  bench.advance(REQUEST_SWEEP_MS + 3_000);
+  assert.equal(started(bench).length, 1);
+});
+
+Deno.test("rule 4f: the workloads of a revoked node are rescheduled", () => {
+  for (const others of [["b"], ["b", "c"]]) {
+    const bench = cluster([database()], others);
+    fail(bench, "a");
+    bench.advance(RESTORE_MS / 2);
+    revoke(bench, "a");
+    bench.advance(RESTORE_MS / 2 - 1_000);
+    assert.deepEqual(started(bench), []);
+    bench.advance(RESTORE_MS);
+    assert.equal(started(bench)[0]?.from, "a");
+  }
+});
+
+Deno.test("nodes that start later do not replace one that has left gracefully", () => {
+  const bench = cluster([withSecret()]);
+  bench.requests.nodes.set("a", { ...bench.requests.ofNode("a")!, hasLeft: true });
+  outage(bench, ["b", "c"]);
+  bench.advance(120_000);
+  assert.deepEqual([started(bench), bench.cores.get("b")!.list().length], [[], 1]);
+});
+
+Deno.test("a failed node's request is removed once its workload is stopped or stored elsewhere", () => {
+  for (const isStopped of [true, false]) {
+    const bench = cluster([database()]);
+    outage(bench, ["b", "c"]);
+    bench.advance(60_000);
+    run(bench, "b", [{ ...database(), generation: 2n, status: "starting" }]);
+    bench.advance(2 * REQUEST_SWEEP_MS);
+    assert.deepEqual(stored(bench, "a"), [ID]);
+    if (isStopped) bench.feed("c", bench.cores.get("c")!.tombstone(bench.nowMs, { id: ID, generation: 2n }));
+    run(bench, "b", isStopped ? [] : [{ ...database(), generation: 2n }]);
+    bench.advance(3 * REQUEST_SWEEP_MS);
+    assert.deepEqual([stored(bench, "a"), stored(bench, "b")], [[], isStopped ? [] : [ID]]);
+    assert.equal(bench.cores.get("c")!.sizes.absentNodes, 0);
+  }
+});

@@ -1,0 +1,171 @@
+import { isDeepStrictEqual } from "node:util";
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type Copy, type CopyIndex, isHealthy, isRunning } from "./copies.ts";
+import type { Serving } from "./service_plan.ts";
+
+/** A workload that belongs to at least one private network. It is plain JSON. */
+export interface NetworkMember {
+  id: string;
+  networks: readonly string[];
+  /** Host names that it shares with the other replicas of its service, in lower case. */
+  names: readonly string[];
+  /** Default host name of a replica, which its successors have too. It resolves like the id, and has the same form. */
+  hostname?: string;
+  /** Application of a replica; empty for other workloads, like `service` and `revision`. */
+  application: string;
+  service: string;
+  /** Key of the revision that started it. */
+  revision: string;
+  /**
+   * What it has in common with its successors: `APPLICATION/SERVICE`. For other workloads `NAME/NAME`, which stays if an update makes an
+   * application of them, or the id if they have no name.
+   */
+  owner: string;
+  /** Number of the replica within its service, from 1. */
+  slot: number;
+  /** Whether the rollout has selected it for new connections, has not, or has removed its service. */
+  role: "selected" | "standby" | "removed";
+  /** Milliseconds since the epoch. */
+  createdAtMs: number;
+  /** Highest rank first. */
+  copies: readonly MemberCopy[];
+}
+
+/** A node's copy of a {@linkcode NetworkMember}. */
+export interface MemberCopy {
+  nodeId: string;
+  /** Address of the container as the node has published it, not validated; empty if there is none. */
+  address: string;
+  /** A copy is ready if it sleeps, or runs and passes its health check. */
+  status: "ready" | "running" | "down" | "stopping";
+  /** Whether the node's agent is reachable. Containers keep running without it. */
+  isLive: boolean;
+}
+
+type PlannedMember = Omit<NetworkMember, "role">;
+
+/**
+ * Indexes the workloads of all nodes by private network. {@linkcode update} re-evaluates only the workloads marked with
+ * {@linkcode touch}, and nothing else depends on networks without a member on this node.
+ */
+export class NetworkPlan {
+  readonly #selfId: string;
+  readonly #copies: CopyIndex;
+  readonly #serving: Serving;
+  readonly #members = new Map<string, PlannedMember>();
+  readonly #byNetwork = new Map<string, Set<PlannedMember>>();
+  /** Members with a copy on this node, by network. */
+  readonly #local = new Map<string, Set<PlannedMember>>();
+  readonly #touched = new Set<string>();
+  #isChanged = false;
+
+  constructor(options: { selfId: string; copies: CopyIndex; serving: Serving }) {
+    this.#selfId = options.selfId;
+    this.#copies = options.copies;
+    this.#serving = options.serving;
+  }
+
+  /** Marks a workload for re-evaluation after a change of its copies or their nodes. */
+  touch(id: string): void {
+    this.#touched.add(id);
+  }
+
+  /** Must be called when {@linkcode Serving} has selected other replicas of an application. */
+  servingChanged(application: string): void {
+    this.#isChanged ||= this.#neighbors().some((member) => member.application === application);
+  }
+
+  /** Re-evaluates all marked workloads. Reports whether the result of {@linkcode list} has changed. */
+  update(): boolean {
+    for (const id of this.#touched) {
+      const before = this.#members.get(id), after = this.#plan(id);
+      if (isDeepStrictEqual(before, after)) continue;
+      if (before !== undefined) this.#remove(before);
+      if (after !== undefined) this.#add(after);
+    }
+    this.#touched.clear();
+    const isChanged = this.#isChanged;
+    this.#isChanged = false;
+    return isChanged;
+  }
+
+  /** Returns the members, on all nodes, of the networks that have a member on this node. They are unordered. */
+  list(): NetworkMember[] {
+    return Array.from(new Set(this.#neighbors()), (member) => ({ ...member, role: this.#roleOf(member) }));
+  }
+
+  #neighbors(): IteratorObject<PlannedMember> {
+    return this.#local.keys().flatMap((network) => this.#byNetwork.get(network)!);
+  }
+
+  #roleOf(member: PlannedMember): NetworkMember["role"] {
+    if (this.#serving.hasEnded(member.application, member)) return "removed";
+    return this.#serving.has(member.application, member.id) ? "selected" : "standby";
+  }
+
+  #add(member: PlannedMember): void {
+    this.#members.set(member.id, member);
+    const isLocal = member.copies.some(({ nodeId }) => nodeId === this.#selfId);
+    for (const network of member.networks) {
+      for (const index of isLocal ? [this.#byNetwork, this.#local] : [this.#byNetwork]) {
+        index.set(network, (index.get(network) ?? new Set<PlannedMember>()).add(member));
+      }
+      this.#isChanged ||= this.#local.has(network);
+    }
+  }
+
+  #remove(member: PlannedMember): void {
+    this.#members.delete(member.id);
+    for (const network of member.networks) {
+      this.#isChanged ||= this.#local.has(network);
+      for (const index of [this.#byNetwork, this.#local]) {
+        const members = index.get(network);
+        if (members?.delete(member) && members.size === 0) index.delete(network);
+      }
+    }
+  }
+
+  #plan(id: string): PlannedMember | undefined {
+    const copies = this.#copies.ranked(this.#copies.of(id));
+    const state = (this.#copies.live(id)[0] ?? copies[0])?.state;
+    const request = state?.sourceRequest;
+    if (request === undefined || request.networks.length === 0) return undefined;
+    const { name, networks, replica } = request;
+    const { application = "", service = "", revision = "", slot = 1 } = replica ?? {};
+    return {
+      id,
+      networks,
+      names: namesOf(request),
+      ...hasGeneratedHostname(request) && { hostname: request.hostname },
+      application,
+      service,
+      revision,
+      owner: replica !== undefined ? `${application}/${service}` : name === "" ? id : `${name}/${name}`,
+      slot,
+      createdAtMs: Number(state.createdAtMs),
+      copies: copies.map(({ nodeId, state }) => (
+        { nodeId, address: state.address, status: statusOf(state), isLive: this.#copies.isLive(nodeId) }
+      )),
+    };
+  }
+}
+
+function statusOf(state: Copy["state"]): MemberCopy["status"] {
+  if (isRunning(state)) return isHealthy(state) ? "ready" : "running";
+  return state.status === "stopping" ? "stopping" : "down";
+}
+
+/** Returns a workload's name or the names of its service, then its aliases and a host name that was chosen for it. */
+function namesOf(request: VmSpawnRequest): string[] {
+  const { name, aliases, replica } = request,
+    hostname = hasGeneratedHostname(request) ? "" : request.hostname;
+  const own = replica === undefined ? [name] : [replica.service, `${replica.service}.${replica.application}`];
+  const names = new Set([...own, ...aliases, hostname].map((each) => each.toLowerCase()));
+  return [...names].filter((each) => each !== "" && each !== "localhost");
+}
+
+/** A replica that was a single workload has inherited the name of that, which is also the name of its service. */
+function hasGeneratedHostname({ hostname, replica }: VmSpawnRequest): boolean {
+  return replica?.hasDefaultHostname === true && hostname !== replica.service &&
+    /^[0-9a-f]{12}$/.test(hostname);
+}

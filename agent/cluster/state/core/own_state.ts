@@ -1,0 +1,443 @@
+import { create, equals, toBinary } from "@bufbuild/protobuf";
+import {
+  BeaconMetadataSchema,
+  type NodeStateResponse,
+  NodeStateResponseSchema,
+  Rank,
+  type Tombstone,
+  type WorkloadProof,
+  WorkloadProofSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Heartbeat,
+  HeartbeatSchema,
+  type StateUpdate,
+  StateUpdateSchema,
+} from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import {
+  DELTA_PACKET_BYTES,
+  HISTORY_VERSIONS,
+  MAX_CACHED_UPDATES,
+  MAX_DELTAS,
+  MAX_STATED_TOMBSTONES,
+  QUIET_CHANGE_MS,
+  TOMBSTONE_MS,
+} from "./limits.ts";
+import type { LocalState, StateSigner, StateVersion } from "./contract.ts";
+import { headerDigest, rootHash, signedBytes, stateRoot } from "./state_digest.ts";
+import { type PublishedWorkload, publishedWorkload } from "./published_workload.ts";
+
+/** Options of {@linkcode OwnState}. */
+export interface OwnStateOptions {
+  node: { id: string; name: string; ip: string };
+  agentVersion: string;
+  /** Start time of the agent, in milliseconds since the epoch. Must be higher than the incarnations of all earlier runs. */
+  incarnation: bigint;
+  /** Signs the states; without a signer they are unsigned. */
+  signer?: StateSigner;
+}
+
+/** One of the changes that make up a new version of the state. */
+type Step =
+  | { kind: "put"; id: string; own: Own }
+  | { kind: "remove"; id: string }
+  | { kind: "tombstone"; tombstone: Tombstone }
+  | { kind: "header" };
+
+/** A published workload, with the local state (`given`) from which it was derived. */
+interface Own extends PublishedWorkload {
+  given: WorkloadState;
+  /** Digest of the published workload without its proof and `changedAtMs`, to detect changes. */
+  content: string;
+  /** A later local state that differs only in its proof, whose publication is deferred. */
+  deferred?: WorkloadState;
+}
+
+/** Workloads and tombstones that changed in a version of the state. */
+interface Change {
+  version: bigint;
+  ids: readonly string[];
+  tombstones: readonly Tombstone[];
+  sameHeader: boolean;
+}
+
+/** Size of the fixed fields of an update (versions, signature and hash), bytes. */
+const UPDATE_OVERHEAD_BYTES = 180;
+const TOMBSTONE_BYTES = 32;
+
+/**
+ * The published state of this node, with its version and recent history.
+ *
+ * {@linkcode update} and {@linkcode bury} return the deltas to announce, in order. If a change needs more than
+ * {@linkcode MAX_DELTAS} deltas, the result is empty, and the other nodes must fetch the state.
+ */
+export class OwnState {
+  readonly #options: OwnStateOptions;
+  readonly #workloads = new Map<string, Own>();
+  readonly #tombstones = new Map<string, Tombstone>();
+  #incarnation: bigint;
+  #version = 0n;
+  #header: NodeStateResponse;
+  #root: Uint8Array;
+  #history: Change[] = [];
+  #quietSinceMs = -Infinity;
+  #isQuietPending = false;
+  /**
+   * Cache of the responses to nodes that fetch this state, because hundreds of nodes may request the same response after a change.
+   * The key is the version that the requesting node already has, or undefined for the whole state.
+   */
+  readonly #updates = new Map<bigint | undefined, StateUpdate>();
+
+  constructor(options: OwnStateOptions) {
+    this.#options = options;
+    this.#incarnation = options.incarnation;
+    this.#header = this.#newHeader({ cordoned: false, tags: {}, rank: Rank.MAJORITY });
+    this.#root = this.#currentRoot();
+  }
+
+  /** Current version of the state. */
+  get at(): StateVersion {
+    return { incarnation: this.#incarnation, version: this.#version };
+  }
+
+  /** Root hash of the state, as defined for `StateUpdate` in peer.proto. */
+  get root(): Uint8Array {
+    return this.#root;
+  }
+
+  /** Published workloads by id. */
+  get workloads(): ReadonlyMap<string, PublishedWorkload> {
+    return this.#workloads;
+  }
+
+  /** The state without workloads and tombstones. */
+  get header(): NodeStateResponse {
+    return this.#header;
+  }
+
+  /**
+   * Time at which {@linkcode update} must be called next, to publish deferred changes of beacon data, observations or proofs.
+   * Undefined if no changes are deferred.
+   */
+  get quietDueMs(): number | undefined {
+    return this.#isQuietPending ? this.#quietSinceMs + QUIET_CHANGE_MS : undefined;
+  }
+
+  get tombstones(): Iterable<Tombstone> {
+    return this.#tombstones.values();
+  }
+
+  /**
+   * Publishes the differences between `local` and the published state as new versions. Returns the deltas to announce. `wallMs` is
+   * published as the time of the change.
+   */
+  update(local: LocalState, time: { steadyMs: number; wallMs: number }): StateUpdate[] {
+    const isLoud = time.steadyMs - this.#quietSinceMs >= QUIET_CHANGE_MS;
+    this.#isQuietPending = false;
+    const steps: Step[] = [];
+    const header = this.#changedHeader(local, isLoud);
+    if (header || this.#version === 0n) steps.push({ kind: "header" });
+    const seen = new Set<string>();
+    for (const given of local.workloads) {
+      seen.add(given.id);
+      const own = this.#changed(given, { isLoud, wallMs: time.wallMs });
+      if (own !== undefined) steps.push({ kind: "put", id: given.id, own });
+    }
+    for (const id of this.#workloads.keys()) if (!seen.has(id)) steps.push({ kind: "remove", id });
+    const isDynamic = !equals(
+      NodeStateResponseSchema,
+      this.#dynamic(this.#header),
+      this.#dynamic(this.#newHeader(local)),
+    );
+    if (steps.length === 0 && !isDynamic) return [];
+    if (isLoud) this.#quietSinceMs = time.steadyMs;
+    const { beacon, observations } = isLoud || header ? local : this.#header;
+    this.#header = this.#newHeader({ ...local, beacon, observations });
+    return this.#commit(steps, time.wallMs);
+  }
+
+  /**
+   * Adds a tombstone without publishing a new state version. The next version contains it.
+   *
+   * Used at startup for tombstones of an earlier run. The state does not contain the running workloads yet, so publishing it would
+   * remove them from the other nodes' views.
+   */
+  add(tombstone: Tombstone, wallMs: number): void {
+    this.#tombstones.delete(tombstone.id);
+    this.#tombstones.set(tombstone.id, tombstone);
+    for (const [id, { stoppedAtMs }] of this.#tombstones) {
+      if (this.#tombstones.size <= MAX_STATED_TOMBSTONES && Number(stoppedAtMs) + TOMBSTONE_MS > wallMs) {
+        break;
+      }
+      this.#tombstones.delete(id);
+    }
+  }
+
+  /** Adds a tombstone and publishes it in a new version. */
+  bury(tombstone: Tombstone, wallMs: number): StateUpdate[] {
+    this.add(tombstone, wallMs);
+    return this.#commit([{ kind: "tombstone", tombstone }], wallMs);
+  }
+
+  /**
+   * Raises this node's incarnation above `incarnation`. Needed if an earlier run of this agent published a higher incarnation
+   * because the clock was ahead. Other nodes would then reject the current state as outdated.
+   */
+  outbid(incarnation: bigint, wallMs: number): void {
+    this.#incarnation = incarnation + 1n;
+    this.#history = [];
+    this.#commit([{ kind: "header" }], wallMs);
+  }
+
+  whole(): StateUpdate {
+    return this.#remember(undefined, () => this.#whole());
+  }
+
+  #whole(): StateUpdate {
+    const state = create(NodeStateResponseSchema, {
+      ...this.#header,
+      workloads: Array.from(this.#workloads.values(), ({ state }) => state),
+      tombstones: [...this.#tombstones.values()],
+    });
+    return this.#sign(create(StateUpdateSchema, { state }));
+  }
+
+  /** Returns the changes since version `base`, or the whole state if that version is unknown or too old. */
+  since(base: StateVersion | undefined): StateUpdate {
+    if (base === undefined || base.incarnation !== this.#incarnation || base.version === 0n) {
+      return this.whole();
+    }
+    if (base.version > this.#version) return this.whole();
+    return this.#updates.get(base.version) ?? this.#since(base);
+  }
+
+  #since(base: StateVersion): StateUpdate {
+    const first = this.#history.findIndex(({ version }) => version > base.version);
+    const changes = first < 0 ? [] : this.#history.slice(first);
+    if (BigInt(changes.length) !== this.#version - base.version) return this.whole();
+    const ids = new Set(changes.flatMap((change) => change.ids));
+    return this.#remember(base.version, () =>
+      this.#difference(base.version, {
+        ids,
+        tombstones: changes.flatMap((change) => change.tombstones),
+        sameHeader: changes.every((change) => change.sameHeader),
+      }));
+  }
+
+  #remember(base: bigint | undefined, make: () => StateUpdate): StateUpdate {
+    let update = this.#updates.get(base);
+    if (update !== undefined) return update;
+    if (this.#updates.size >= MAX_CACHED_UPDATES) this.#updates.clear();
+    this.#updates.set(base, update = make());
+    return update;
+  }
+
+  /** Returns a heartbeat with the current version. */
+  heartbeat(): Heartbeat {
+    return create(HeartbeatSchema, {
+      nodeId: this.#options.node.id,
+      incarnation: this.#incarnation,
+      version: this.#version,
+      hash: rootHash(this.#root),
+    });
+  }
+
+  /**
+   * Publishes changes as a series of versions, each of which fits into a gossip packet. The first version, and changes that need
+   * more than {@linkcode MAX_DELTAS} packets, are published as a single version.
+   */
+  #commit(steps: readonly Step[], wallMs: number): StateUpdate[] {
+    const batches = this.#version === 0n ? [steps] : this.#pack(steps);
+    if (batches.length > MAX_DELTAS) {
+      this.#apply(steps, wallMs);
+      return [];
+    }
+    return batches.map((batch) => this.#apply(batch, wallMs));
+  }
+
+  #pack(steps: readonly Step[]): Step[][] {
+    const headerBytes = toBinary(NodeStateResponseSchema, this.#header).length;
+    const batches: Step[][] = [[]];
+    let room = DELTA_PACKET_BYTES - UPDATE_OVERHEAD_BYTES;
+    for (const step of steps) {
+      const bytes = step.kind === "header" ? headerBytes : sizeOf(step);
+      if (bytes > room && batches[batches.length - 1].length > 0) {
+        batches.push([]);
+        room = DELTA_PACKET_BYTES - UPDATE_OVERHEAD_BYTES;
+      }
+      batches[batches.length - 1].push(step);
+      room -= bytes;
+    }
+    return batches;
+  }
+
+  #apply(steps: readonly Step[], wallMs: number): StateUpdate {
+    const base = this.#version;
+    const ids: string[] = [];
+    const tombstones: Tombstone[] = [];
+    for (const step of steps) {
+      if (step.kind === "put") this.#workloads.set(step.id, step.own);
+      if (step.kind === "remove") this.#workloads.delete(step.id);
+      if (step.kind === "put" || step.kind === "remove") ids.push(step.id);
+      if (step.kind === "tombstone") tombstones.push(step.tombstone);
+    }
+    this.#version++;
+    this.#updates.clear();
+    this.#header = create(NodeStateResponseSchema, {
+      ...this.#header,
+      incarnation: this.#incarnation,
+      version: this.#version,
+      statedAtMs: BigInt(Math.round(wallMs)),
+    });
+    this.#root = this.#currentRoot();
+    const sameHeader = !steps.some(({ kind }) => kind === "header");
+    this.#history.push({ version: this.#version, ids, tombstones, sameHeader });
+    if (this.#history.length > HISTORY_VERSIONS) this.#history.shift();
+    if (base === 0n) return this.whole();
+    return this.#difference(base, { ids, tombstones, sameHeader });
+  }
+
+  #difference(
+    baseVersion: bigint,
+    change: { ids: Iterable<string>; tombstones: readonly Tombstone[]; sameHeader: boolean },
+  ): StateUpdate {
+    const workloads: WorkloadState[] = [];
+    const removed: string[] = [];
+    for (const id of change.ids) {
+      const own = this.#workloads.get(id);
+      if (own === undefined) removed.push(id);
+      else workloads.push(own.state);
+    }
+    const { node, ...header } = this.#header;
+    const { incarnation, version, statedAtMs, capacity, cordoned } = header;
+    const state = change.sameHeader
+      ? { node: { id: node!.id }, incarnation, version, statedAtMs, capacity, cordoned }
+      : this.#header;
+    return this.#sign(create(StateUpdateSchema, {
+      baseVersion,
+      removed,
+      sameHeader: change.sameHeader,
+      state: create(NodeStateResponseSchema, { ...state, workloads, tombstones: [...change.tombstones] }),
+    }));
+  }
+
+  #sign(update: StateUpdate): StateUpdate {
+    update.hash = rootHash(this.#root);
+    const { signer } = this.#options;
+    const state = update.state!;
+    if (signer) state.stateSignature = signer.sign(signedBytes(this.#root, state.tombstones));
+    return update;
+  }
+
+  /** Returns the published form of a workload if it has changed; otherwise undefined. */
+  #changed(given: WorkloadState, options: { isLoud: boolean; wallMs: number }): Own | undefined {
+    const old = this.#workloads.get(given.id);
+    if (old?.given === given) return undefined;
+    // Otherwise, each change of any workload would encode and hash all workloads with a new proof again.
+    if (old?.deferred === given && !options.isLoud) {
+      this.#isQuietPending = true;
+      return undefined;
+    }
+    const bare = publishedWorkload(
+      create(WorkloadStateSchema, { ...given, proof: undefined, changedAtMs: 0n }),
+    );
+    const isSame = old !== undefined && bare.digest === old.content;
+    if (isSame) {
+      if (sameProof(old.state.proof, given.proof)) {
+        old.given = given;
+        return undefined;
+      }
+      if (!options.isLoud) {
+        old.deferred = given;
+        this.#isQuietPending = true;
+        return undefined;
+      }
+    }
+    const changedAtMs = given.changedAtMs !== 0n
+      ? given.changedAtMs
+      : isSame
+      ? old.state.changedAtMs
+      : BigInt(Math.round(options.wallMs));
+    const published = publishedWorkload(create(WorkloadStateSchema, { ...given, changedAtMs }));
+    return { ...published, given, content: bare.digest };
+  }
+
+  /**
+   * Reports whether a change of the header must be published now. If only beacon data and observations have changed, the change is
+   * deferred until {@linkcode QUIET_CHANGE_MS} after their last publication. `isLoud` means that this time has passed.
+   */
+  #changedHeader(local: LocalState, isLoud: boolean): boolean {
+    const next = this.#newHeader(local);
+    const isBeaconSame = equals(NodeStateResponseSchema, this.#quiet(this.#header), this.#quiet(next));
+    const isRestSame = equals(NodeStateResponseSchema, this.#static(this.#header), this.#static(next));
+    if (isRestSame && !isBeaconSame && !isLoud) this.#isQuietPending = true;
+    return !isRestSame || (!isBeaconSame && isLoud);
+  }
+
+  /** Returns the parts of a header that change frequently and may be published later. */
+  #quiet({ beacon, observations }: NodeStateResponse): NodeStateResponse {
+    return create(NodeStateResponseSchema, { beacon, observations });
+  }
+
+  /** Returns the parts of a header that change rarely and are published immediately. */
+  #static(header: NodeStateResponse): NodeStateResponse {
+    const { node, policy, tags, agentVersion, publicKey, beacon, rank } = header;
+    const { nodeCapabilities, pricePerGb } = beacon ?? {};
+    const stated = create(BeaconMetadataSchema, { nodeCapabilities, pricePerGb });
+    return create(NodeStateResponseSchema, {
+      node,
+      policy,
+      tags,
+      agentVersion,
+      publicKey,
+      rank,
+      beacon: stated,
+    });
+  }
+
+  #dynamic({ capacity, cordoned }: NodeStateResponse): NodeStateResponse {
+    return create(NodeStateResponseSchema, { capacity, cordoned });
+  }
+
+  #newHeader(local: Partial<LocalState>): NodeStateResponse {
+    const { node: { id, name, ip }, agentVersion, signer } = this.#options;
+    const { capacity, cordoned, tags, policy, beacon, observations, rank } = local;
+    return create(NodeStateResponseSchema, {
+      node: { id, name, ip },
+      beacon,
+      policy,
+      capacity,
+      cordoned,
+      tags,
+      agentVersion,
+      publicKey: signer?.publicKey,
+      rotations: [...signer?.rotations ?? []],
+      observations,
+      rank,
+      incarnation: this.#incarnation,
+      version: this.#version,
+    });
+  }
+
+  #currentRoot(): Uint8Array {
+    return stateRoot(headerDigest(this.#header), this.#workloads);
+  }
+}
+
+function sizeOf(step: Step): number {
+  switch (step.kind) {
+    case "put":
+      return step.own.bytes + 4;
+    case "remove":
+      return step.id.length + 2;
+    default:
+      return TOMBSTONE_BYTES;
+  }
+}
+
+function sameProof(a: WorkloadProof | undefined, b: WorkloadProof | undefined): boolean {
+  if (a === undefined || b === undefined) return a === b;
+  return equals(WorkloadProofSchema, a, b);
+}

@@ -1,0 +1,120 @@
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isPinned } from "../../../spec/folders.ts";
+import { isVm, providerOf } from "../../../spec/vm.ts";
+import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "./limits.ts";
+import { workloadDigest } from "./state_digest.ts";
+
+/** A workload as this node publishes it in its state: without secrets, and limited in size. */
+export interface PublishedWorkload {
+  state: WorkloadState;
+  digest: string;
+  /** Size of the encoded state, bytes. */
+  bytes: number;
+}
+
+/**
+ * Returns the published form of a workload's state, with at most {@linkcode MAX_WORKLOAD_BYTES}. Omits the fields that are needed
+ * only to start the workload: entrypoint, arguments, values of environment variables, health check command, policy and seccomp
+ * profile. `requestIsCut` marks an incomplete request. Labels are included if they fit, because placement policies use them to
+ * count workloads.
+ */
+export function publishedWorkload(given: WorkloadState): PublishedWorkload {
+  const source = given.sourceRequest;
+  const state = create(WorkloadStateSchema, {
+    ...given,
+    reason: given.reason.slice(0, MAX_REASON_LENGTH),
+    backupProblem: given.backupProblem.slice(0, MAX_REASON_LENGTH),
+    sourceRequest: source && publishedRequest(source),
+    requestIsCut: given.requestIsCut || hasSecrets(source),
+  });
+  const published = { state, ...workloadDigest(state) };
+  if (published.bytes <= MAX_WORKLOAD_BYTES || source === undefined) return published;
+  const { labels } = source;
+  const short = create(VmSpawnRequestSchema, essentials(source));
+  const cut = { ...state, proof: undefined, requestIsCut: true };
+  const labelled = create(WorkloadStateSchema, {
+    ...cut,
+    sourceRequest: create(VmSpawnRequestSchema, { ...short, labels }),
+  });
+  const marked = { state: labelled, ...workloadDigest(labelled) };
+  if (marked.bytes <= MAX_WORKLOAD_BYTES) return marked;
+  const bare = create(WorkloadStateSchema, { ...cut, sourceRequest: short });
+  return { state: bare, ...workloadDigest(bare) };
+}
+
+/** Returns the published request of a workload if another node can start the workload with it; otherwise undefined. */
+export function completeRequest({ sourceRequest, requestIsCut }: WorkloadState): VmSpawnRequest | undefined {
+  return requestIsCut || hasSecrets(sourceRequest) ? undefined : sourceRequest;
+}
+
+/**
+ * Reports whether a spawn request has fields that its published form omits, such as arguments or values of environment variables.
+ */
+function hasSecrets(request: VmSpawnRequest | undefined): boolean {
+  return request !== undefined &&
+    (request.env.length > 0 || request.args.length > 0 || request.entrypoint.length > 0 ||
+      request.policyJson !== "" || request.seccomp !== "" ||
+      (request.health?.test.length ?? 0) > 1);
+}
+
+/** Returns the fields of a spawn request that every node needs for routing and listing. */
+function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequestSchema> {
+  const { imageRef, imageDigest, ports, name, cores, memory, milliCpus, requestId, restart } = source;
+  const { domains, responseTimeoutMs, idleTimeoutMs, stopGraceMs, mounts, job, backup, networks } = source;
+  const { replica, ownPorts, aliases, files, secretEnv, sleepAfterMs } = source;
+  return {
+    imageRef,
+    imageDigest,
+    name,
+    cores,
+    memory,
+    milliCpus,
+    requestId,
+    restart,
+    job,
+    ports,
+    networks,
+    replica,
+    ownPorts,
+    aliases,
+    exceedsDefaults: source.exceedsDefaults,
+    memoryReservationBytes: source.memoryReservationBytes,
+    networkMode: source.networkMode,
+    hostname: source.hostname,
+    publish: source.publish,
+    http2Ports: source.http2Ports,
+    domains,
+    responseTimeoutMs,
+    idleTimeoutMs,
+    sleepAfterMs,
+    backup,
+    stopGraceMs,
+    ...(isVm(source) &&
+      { runtime: { name: source.runtime!.name, options: { provider: providerOf(source) } } }),
+    // Included, so that every node can refuse to remove a secret that the workload uses.
+    files: files.map(({ record }) => ({ record })),
+    secretEnv,
+    // One volume and one pinned folder are enough to keep the workload on the node with its data.
+    mounts: [mounts.find(({ type }) => type === "volume"), mounts.find(isPinned)]
+      .filter((mount) => mount !== undefined).map((mount) => ({ ...mount, target: "" })),
+  };
+}
+
+function publishedRequest(request: VmSpawnRequest): VmSpawnRequest {
+  if (!hasSecrets(request)) return request;
+  return create(VmSpawnRequestSchema, {
+    ...request,
+    policyJson: "",
+    seccomp: "",
+    args: [],
+    entrypoint: [],
+    health: request.health && { ...request.health, test: request.health.test.slice(0, 1) },
+    env: request.env.map((entry) => `${entry.split("=", 1)[0]}=***`),
+  });
+}

@@ -1,0 +1,221 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type NodeStateResponse,
+  Rank,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type CopyIndex, isRunning, type OtherCopy } from "./copies.ts";
+import { QUORUM_REGAINED_MS } from "./limits.ts";
+
+/** Interval at which this node checks whether other nodes still have copies of its workloads, milliseconds. */
+const SETTLE_RETRY_MS = 5_000;
+
+/**
+ * Member counts that determine whether a node has a majority: reachable members (`alive`) and all members (`known`). Both include
+ * this node, and exclude nodes that run the Go original and nodes that have left.
+ */
+export interface Headcount {
+  alive: number;
+  known: number;
+}
+
+/** Reports whether more than half of the known members are alive. */
+export function isMajority({ alive, known }: Headcount): boolean {
+  return alive * 2 > known;
+}
+
+/** Returns why a node has no majority. After its start, it has none until it has found another member, whatever the count. */
+export function minorityReason(count: Headcount): string {
+  return isMajority(count)
+    ? "this node has not found the other members since its start"
+    : `only ${count.alive} of ${count.known} members can be reached`;
+}
+
+interface Mark {
+  rank: Rank;
+  sinceMs: number;
+}
+
+/**
+ * Determines the rank that this node publishes for itself and its copies. If a workload has several
+ * copies, the one with the highest rank survives.
+ *
+ * After a loss of the majority, the node publishes `MINORITY`. It publishes `MAJORITY` again once it has had a majority for
+ * {@linkcode QUORUM_REGAINED_MS} and no other live node has a copy of its workloads.
+ */
+export class OwnRank {
+  readonly #startedMs: number;
+  readonly #selfId: string;
+  readonly #isOnlyMember: () => boolean;
+  readonly #copies: Pick<CopyIndex, "other" | "live">;
+  /** Ranks of individual copies on this node, by workload id. They override the rank of the node. */
+  readonly #marks = new Map<string, Mark>();
+  /**
+   * Time at which each workload of this node was rescheduled from a failed node, by workload id; undefined for workloads that were
+   * not rescheduled.
+   */
+  readonly #replacedMs = new Map<string, number | undefined>();
+  readonly #stated = new WeakMap<WorkloadState, WorkloadState>();
+  /** Whether this node was started with `isJoining` and has not found another member yet. Until then, it has no majority. */
+  #isAlone: boolean;
+  #isMinority: boolean;
+  /**
+   * Time at which this node last regained a majority. Undefined before that, and after {@linkcode settle} has reset this node's
+   * rank.
+   */
+  #regainedMs: number | undefined;
+  #retryMs = -Infinity;
+  #hasStated = false;
+
+  /**
+   * `startedMs` is the start of the agent, milliseconds since the epoch. `isJoining` means that other members may have rescheduled
+   * this node's workloads while its agent was down.
+   */
+  constructor(options: {
+    selfId: string;
+    startedMs: number;
+    isJoining: boolean;
+    /** Reports whether all other members were revoked. */
+    isOnlyMember?: () => boolean;
+    copies: Pick<CopyIndex, "other" | "live">;
+  }) {
+    this.#startedMs = options.startedMs;
+    this.#selfId = options.selfId;
+    this.#isOnlyMember = options.isOnlyMember ?? (() => false);
+    this.#copies = options.copies;
+    this.#isAlone = this.#isMinority = options.isJoining;
+  }
+
+  /** Rank of this node. */
+  get rank(): Rank {
+    return this.#isMinority || this.#regainedMs !== undefined ? Rank.MINORITY : Rank.MAJORITY;
+  }
+
+  /** Whether this node reaches a majority of the members. After a restart, false until this node has found another member. */
+  get hasMajority(): boolean {
+    return !this.#isMinority;
+  }
+
+  /** Reports whether this node has had a majority for long enough to reschedule workloads. */
+  isSteady(nowMs: number): boolean {
+    return !this.#isMinority &&
+      (this.#regainedMs === undefined || nowMs - this.#regainedMs >= QUORUM_REGAINED_MS);
+  }
+
+  /** Handles a change of the members. Returns whether this node has `lost` or `regained` its majority; undefined if neither. */
+  counted(count: Headcount, nowMs: number): "lost" | "regained" | undefined {
+    const wasMinority = this.#isMinority;
+    this.#isAlone &&= count.known === 1 && !this.#isOnlyMember();
+    this.#isMinority = this.#isAlone || !isMajority(count);
+    if (this.#isMinority === wasMinority) return undefined;
+    if (!this.#isMinority) {
+      this.#regainedMs = nowMs;
+      return "regained";
+    }
+    // The failures of a partition are detected one by one. Workloads that were rescheduled shortly before the majority was lost
+    // were therefore started without a majority as well.
+    for (const [id, atMs] of this.#replacedMs) {
+      if (atMs !== undefined && nowMs - atMs < QUORUM_REGAINED_MS) this.#mark(id, Rank.MINORITY, atMs);
+    }
+    return "lost";
+  }
+
+  /**
+   * Returns this node's workloads, with `rank` set on those whose rank differs from the node's. Unchanged workloads remain
+   * the same objects, so that they can be compared by reference.
+   */
+  state(workloads: readonly WorkloadState[], nowMs: number): WorkloadState[] {
+    const isFirst = !this.#hasStated;
+    this.#hasStated = true;
+    const ids = new Set<string>();
+    for (const workload of workloads) {
+      const { id } = workload;
+      ids.add(id);
+      if (this.#replacedMs.has(id)) continue;
+      const other = isFirst ? undefined : this.#copies.other(id, this.#selfId);
+      this.#replacedMs.set(id, other?.isLive === false ? nowMs : undefined);
+      const rank = isFirst ? this.#found(workload) : this.#placed(other);
+      if (rank !== Rank.UNSPECIFIED) this.#mark(id, rank, nowMs);
+    }
+    for (const id of this.#replacedMs.keys()) {
+      if (ids.has(id)) continue;
+      this.#replacedMs.delete(id);
+      this.#marks.delete(id);
+    }
+    return workloads.map((workload) => this.#withRank(workload));
+  }
+
+  /**
+   * Resets ranks that are no longer needed to choose between copies. A copy's rank is reset once no other live node has a
+   * copy of the workload. The node's own rank is reset once this applies to all its workloads. Reports whether the published
+   * state has changed.
+   */
+  settle(nowMs: number): boolean {
+    if (nowMs < this.nextMs()) return false;
+    this.#retryMs = nowMs + SETTLE_RETRY_MS;
+    const before = this.#marks.size;
+    const isSteady = this.isSteady(nowMs);
+    for (const [id, { rank, sinceMs }] of this.#marks) {
+      const isOver = rank === Rank.MAJORITY ? nowMs - sinceMs >= QUORUM_REGAINED_MS : isSteady;
+      if (isOver && !this.#hasRival(id)) this.#marks.delete(id);
+    }
+    const isSettled = isSteady && this.#regainedMs !== undefined &&
+      !this.#replacedMs.keys().some((id) => this.#hasRival(id));
+    if (isSettled) this.#regainedMs = undefined;
+    return isSettled || this.#marks.size !== before;
+  }
+
+  /** Returns the time at which {@linkcode settle} must be called next. */
+  nextMs(): number {
+    let next = Infinity;
+    if (!this.#isMinority && this.#regainedMs !== undefined) next = this.#regainedMs + QUORUM_REGAINED_MS;
+    for (const { rank, sinceMs } of this.#marks.values()) {
+      if (rank === Rank.MAJORITY) next = Math.min(next, sinceMs + QUORUM_REGAINED_MS);
+      else if (!this.#isMinority) next = Math.min(next, this.#retryMs);
+    }
+    return Math.max(next, this.#retryMs);
+  }
+
+  /** Returns the rank of a copy that an earlier run of the agent has started on this node. */
+  #found(workload: WorkloadState): Rank {
+    const ranOn = isRunning(workload) && Number(workload.startedAtMs) < this.#startedMs;
+    return ranOn || this.rank === Rank.MAJORITY ? Rank.UNSPECIFIED : Rank.RESUMED;
+  }
+
+  /**
+   * Returns the rank of a copy that this run of the agent has started. If the workload was moved from a live node, the new copy
+   * counts as started with a majority, so that it does not rank below the old copy.
+   */
+  #placed(other: OtherCopy | undefined): Rank {
+    if (other?.isLive === false && this.#isMinority) return Rank.MINORITY;
+    const isMoved = other?.isLive === true && (other.place === 1 || !this.#isMinority);
+    return isMoved || (!this.#isMinority && this.#regainedMs !== undefined)
+      ? Rank.MAJORITY
+      : Rank.UNSPECIFIED;
+  }
+
+  /** Reports whether another live node has a copy of a workload as well. */
+  #hasRival(id: string): boolean {
+    return this.#copies.live(id).some(({ nodeId }) => nodeId !== this.#selfId);
+  }
+
+  #mark(id: string, rank: Rank, sinceMs: number): void {
+    this.#marks.set(id, { rank, sinceMs });
+  }
+
+  #withRank(workload: WorkloadState): WorkloadState {
+    const rank = this.#marks.get(workload.id)?.rank;
+    if (rank === undefined) return workload;
+    const known = this.#stated.get(workload);
+    if (known?.rank === rank) return known;
+    const stated = create(WorkloadStateSchema, { ...workload, rank });
+    this.#stated.set(workload, stated);
+    return stated;
+  }
+}
+
+/** Returns the rank in a node's state; unspecified if the state is unknown or of the Go original. */
+export function rankOf(header: NodeStateResponse | undefined): Rank {
+  return header?.rank ?? Rank.UNSPECIFIED;
+}

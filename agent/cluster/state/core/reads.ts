@@ -1,0 +1,196 @@
+import type {
+  NodeStateResponse,
+  WorkloadState,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { CoreContext } from "./context.ts";
+import type { ClusterMember, StateVersion } from "./contract.ts";
+import { isRunning } from "./copies.ts";
+import { headerDigest, stateRoot } from "./state_digest.ts";
+import type { Life, NodeView } from "./state_table.ts";
+
+/** A node of the cluster as this node sees it. */
+export interface NodeSummary {
+  id: string;
+  name: string;
+  isSelf: boolean;
+  kind: NodeView["kind"];
+  life: Life;
+  /** The node's entry in the member list; absent for this node until the first list arrives. */
+  member: ClusterMember | undefined;
+  /** The node's state without workloads; absent if unknown. */
+  header: NodeStateResponse | undefined;
+  /** Number of workloads on the node. For other nodes, a workload with a tombstone counts only while it is still being stopped. */
+  readonly workloads: number;
+  /** Whether the signature of the node's state was verified; always true for this node. */
+  isVerified: boolean;
+}
+
+/** A copy of a workload, with the name and reachability of its node. */
+export interface ListedCopy {
+  nodeId: string;
+  nodeName: string;
+  isSelf: boolean;
+  /** False if the node failed, left or is stale. */
+  isLive: boolean;
+  workload: WorkloadState;
+}
+
+/** Result of a search by id, name or id prefix. */
+export type Found =
+  /** The workload's id and all of its copies, highest-ranked first. */
+  | { kind: "found"; id: string; copies: readonly ListedCopy[] }
+  | { kind: "ambiguous"; ids: readonly string[] }
+  | { kind: "none" };
+
+/** Maximum number of ids in an ambiguous result. */
+const MAX_AMBIGUOUS = 16;
+
+/** Queries about the whole cluster, answered from this node's view. */
+export class Reads {
+  readonly #context: CoreContext;
+  readonly #self: { id: string; name: string };
+
+  constructor(context: CoreContext, self: { id: string; name: string }) {
+    this.#context = context;
+    this.#self = { id: self.id, name: self.name };
+  }
+
+  /** Returns all nodes, this one first. */
+  nodes(selfMember: ClusterMember | undefined): NodeSummary[] {
+    const { copies, table, own } = this.#context;
+    const self: NodeSummary = {
+      ...this.#self,
+      isSelf: true,
+      kind: "hypercore",
+      life: "live",
+      member: selfMember,
+      header: own.header,
+      workloads: own.workloads.size,
+      isVerified: true,
+    };
+    const others = Array.from(table.nodes.values(), ({ id, kind, life, member, state }): NodeSummary => ({
+      id,
+      name: member.name,
+      isSelf: false,
+      kind,
+      life,
+      member,
+      header: state?.header,
+      get workloads() {
+        let count = 0;
+        for (const workload of state?.workloads.keys() ?? []) {
+          if (copies.of(workload).some(({ nodeId }) => nodeId === id)) count++;
+        }
+        return count;
+      },
+      isVerified: state?.isVerified ?? false,
+    }));
+    return [self, ...others];
+  }
+
+  /** Returns the name of a node, also of an absent one; undefined if the node is unknown. */
+  nodeName(nodeId: string): string | undefined {
+    const { absent, table } = this.#context;
+    return nodeId === this.#self.id
+      ? this.#self.name
+      : table.get(nodeId)?.member.name ?? absent.get(nodeId)?.name;
+  }
+
+  /** Returns the latest known version of a node's state, and the root hash of this state. */
+  root(nodeId: string): (StateVersion & { root: Uint8Array }) | undefined {
+    const { table, own } = this.#context;
+    if (nodeId === this.#self.id) return { ...own.at, root: own.root };
+    const state = table.get(nodeId)?.state;
+    if (state === undefined) return undefined;
+    const { incarnation, version, header, workloads } = state;
+    return { incarnation, version, root: stateRoot(headerDigest(header), workloads) };
+  }
+
+  /** Returns the first of each workload's {@linkcode copies}, oldest workload first. */
+  list(): ListedCopy[] {
+    const listed: ListedCopy[] = [];
+    for (const id of this.#context.copies.ids()) listed.push(...this.copies(id).slice(0, 1));
+    return listed.sort((a, b) => compareAge(a.workload, b.workload));
+  }
+
+  /**
+   * Returns all copies of a workload, sorted by these criteria: copies on live nodes first, then copies that are not being stopped,
+   * then those that are not left from a failed move, then the highest rank.
+   */
+  copies(id: string): ListedCopy[] {
+    const { copies } = this.#context;
+    const listed = copies.ranked(copies.of(id)).map((copy) => this.#listed(copy.nodeId, copy.state));
+    if (listed.length < 2) return listed;
+    // After a failed move, the target's copy counts as starting until it learns that the source has restarted the workload. It ranks
+    // higher if the source was down.
+    const isAbandoned = ({ workload: { status, generation } }: ListedCopy) =>
+      status === "starting" &&
+      listed.some(({ isLive, workload }) =>
+        isLive && isRunning(workload) && workload.generation >= generation
+      );
+    return listed.toSorted((a, b) =>
+      Number(b.isLive) - Number(a.isLive) ||
+      Number(a.workload.status === "stopping") - Number(b.workload.status === "stopping") ||
+      Number(isAbandoned(a)) - Number(isAbandoned(b))
+    );
+  }
+
+  /** Finds a workload by id, name or unique id prefix, in this order. */
+  find(text: string): Found {
+    const { copies } = this.#context;
+    const exact = this.copies(text);
+    if (exact.length > 0) return { kind: "found", id: text, copies: exact };
+    if (text === "") return { kind: "none" };
+    const named: string[] = [];
+    const prefixed: string[] = [];
+    for (const id of copies.ids()) {
+      if (copies.of(id).some(({ state }) => state.sourceRequest?.name === text)) named.push(id);
+      else if (id.startsWith(text)) prefixed.push(id);
+    }
+    const ids = named.length > 0 ? this.#preferLive(named) : prefixed;
+    if (ids.length === 0) return { kind: "none" };
+    if (ids.length === 1) return { kind: "found", id: ids[0], copies: this.copies(ids[0]) };
+    return { kind: "ambiguous", ids: ids.sort().slice(0, MAX_AMBIGUOUS) };
+  }
+
+  /**
+   * Returns the highest-ranked copy of the workload with this name, even if its node is unreachable. If several workloads have the
+   * name, returns the oldest.
+   */
+  named(name: string): ListedCopy | undefined {
+    const { copies } = this.#context;
+    let oldest: ListedCopy | undefined;
+    for (const id of copies.ids()) {
+      if (!copies.of(id).some(({ state }) => state.sourceRequest?.name === name)) continue;
+      const copy: ListedCopy | undefined = this.copies(id)[0];
+      if (copy?.workload.sourceRequest?.name !== name) continue;
+      if (oldest === undefined || compareAge(copy.workload, oldest.workload) < 0) oldest = copy;
+    }
+    return oldest;
+  }
+
+  /** Narrows an ambiguous name down to the workloads with a live copy. If there are none, returns all given workloads. */
+  #preferLive(ids: string[]): string[] {
+    const live = ids.filter((id) => this.#context.copies.live(id).length > 0);
+    return live.length > 0 ? live : ids;
+  }
+
+  #listed(nodeId: string, workload: WorkloadState): ListedCopy {
+    if (nodeId === this.#self.id) {
+      return { nodeId, nodeName: this.#self.name, isSelf: true, isLive: true, workload };
+    }
+    const view = this.#context.table.get(nodeId);
+    return {
+      nodeId,
+      nodeName: this.nodeName(nodeId) ?? nodeId,
+      isSelf: false,
+      isLive: view?.life === "live",
+      workload,
+    };
+  }
+}
+
+function compareAge(a: WorkloadState, b: WorkloadState): number {
+  if (a.createdAtMs !== b.createdAtMs) return a.createdAtMs < b.createdAtMs ? -1 : 1;
+  return a.id < b.id ? -1 : 1;
+}

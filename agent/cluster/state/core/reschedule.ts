@@ -1,0 +1,250 @@
+import type { Random } from "../../../../gossip/random.ts";
+import {
+  DEATH_SETTLE_MS,
+  MAX_RESCHEDULERS,
+  MAX_RESCHEDULES,
+  QUORUM_LOOK_MS,
+  RESCHEDULE_APPEAR_MS,
+  RESCHEDULE_RETRY_MAX_MS,
+  RESCHEDULE_RETRY_MS,
+  RESCHEDULE_TIMEOUT_MS,
+  TAKEOVER_MS,
+} from "./limits.ts";
+import { NextDeadline } from "./next_deadline.ts";
+import type { Rendezvous } from "./rendezvous.ts";
+
+/** A workload that has no live copy because its node failed. */
+export interface LostWorkload {
+  id: string;
+  /** Id of the failed node that ran the workload. */
+  from: string;
+  /** Monotonic time at which the failure was detected, in milliseconds. */
+  deadMs: number;
+  /** Highest generation of all known copies. */
+  generation: bigint;
+  /** Grace period for the failed node to return before the workload is rescheduled, in milliseconds. Default: 0. */
+  waitMs?: number;
+}
+
+/** Queries about the cluster that {@linkcode Rescheduler} depends on; implemented by `Failover`. */
+export interface RescheduleView {
+  /** Returns the workload if it has no live copy and must be rescheduled; undefined otherwise. */
+  lost(id: string): LostWorkload | undefined;
+  /** Reports whether this node has the complete spawn request of a workload. */
+  canStart(id: string): boolean;
+  /** Returns the ranking of the members that reschedule a lost workload. */
+  ranking(id: string): Rendezvous;
+  /** Reports whether this node may reschedule a workload now: the failure is confirmed and the required quorum is reached. */
+  isAllowed(lost: LostWorkload): boolean;
+}
+
+/** Decision about a lost workload. */
+export type RescheduleAction =
+  | { kind: "start"; lost: LostWorkload; generation: bigint }
+  /** This node is responsible, but does not have the complete spawn request. */
+  | { kind: "cannot"; lost: LostWorkload };
+
+interface Case {
+  /**
+   * Time since which the workload has had no live copy. Undefined once it has one again; the entry is then kept only for its
+   * exponential backoff.
+   */
+  lostMs: number | undefined;
+  /** Earliest time at which the workload may be rescheduled: after {@linkcode DEATH_SETTLE_MS} and the grace period (`waitMs`). */
+  settledMs: number;
+  /**
+   * Time since which this node has been allowed to reschedule the workload (see {@linkcode RescheduleView.isAllowed}); undefined
+   * while it is not allowed.
+   */
+  allowedMs: number | undefined;
+  isRefused: boolean;
+  /** Position of this node in the ranking of the nodes that can reschedule the workload, from 0. */
+  position: number;
+  /** Earliest time of the next attempt. */
+  notBeforeMs: number;
+  failures: number;
+  /** Attempt in progress: its start time, and the generation of the new copy. */
+  under?: { sinceMs: number; generation: bigint };
+  isReported: boolean;
+}
+
+/** Time after which the backoff of a recovered workload is reset, in milliseconds. */
+const FORGET_FAILURES_MS = 120_000;
+
+/** Options of {@linkcode Rescheduler}. */
+export interface ReschedulerOptions {
+  selfId: string;
+  random: Random;
+  view: RescheduleView;
+}
+
+/**
+ * Decides which lost workloads this node reschedules, and when. All nodes rank the candidates for a workload
+ * identically. The k-th candidate, counted from 0, starts the workload if there is no live copy after k
+ * takeover delays.
+ */
+export class Rescheduler {
+  readonly #options: ReschedulerOptions;
+  readonly #cases = new Map<string, Case>();
+  readonly #deadline = new NextDeadline(() => this.#nextMs());
+  #underWay = 0;
+
+  constructor(options: ReschedulerOptions) {
+    this.#options = options;
+  }
+
+  /** Number of tracked workloads: lost ones, and live ones whose backoff has not been reset yet. */
+  get size(): number {
+    return this.#cases.size;
+  }
+
+  get underWay(): number {
+    return this.#underWay;
+  }
+
+  /** Re-evaluates a workload after a change of its copies or the members. */
+  check(id: string, nowMs: number): void {
+    const lost = this.#options.view.lost(id);
+    const position = lost === undefined ? -1 : this.#position(id);
+    const known = this.#cases.get(id);
+    if (lost === undefined || position < 0) {
+      if (known === undefined) return;
+      this.#deadline.changed();
+      known.lostMs = known.allowedMs = undefined;
+      known.isRefused = false;
+      if (known.under === undefined && known.failures === 0) this.#cases.delete(id);
+      return;
+    }
+    this.#deadline.changed();
+    const each = known ?? this.#newCase(id);
+    each.lostMs ??= nowMs;
+    each.position = position;
+    each.settledMs = Math.max(lost.deadMs, each.lostMs) + DEATH_SETTLE_MS + (lost.waitMs ?? 0);
+  }
+
+  /** Shortens the backoff of failed reschedulings, because resources may have become available. */
+  nudge(nowMs: number): void {
+    this.#deadline.changed();
+    for (const each of this.#cases.values()) {
+      if (each.failures === 0 || each.under !== undefined) continue;
+      const soonMs = nowMs + RESCHEDULE_RETRY_MS * (0.5 + this.#options.random.float());
+      each.notBeforeMs = Math.min(each.notBeforeMs, soonMs);
+    }
+  }
+
+  /**
+   * Returns the actions that are due. Each workload with the action `start` is recorded as being rescheduled until {@linkcode done}
+   * is called.
+   */
+  due(nowMs: number): RescheduleAction[] {
+    const { view } = this.#options;
+    const actions: RescheduleAction[] = [];
+    if (nowMs < this.nextMs()) return actions;
+    this.#deadline.changed();
+    for (const [id, each] of this.#cases) {
+      if (each.under !== undefined) {
+        if (nowMs - each.under.sinceMs < RESCHEDULE_TIMEOUT_MS) continue;
+        this.done(id, { generation: each.under.generation, ok: false, nowMs });
+      }
+      if (each.lostMs === undefined) {
+        if (nowMs - each.notBeforeMs > FORGET_FAILURES_MS) this.#cases.delete(id);
+        continue;
+      }
+      if (this.#dueMs(each) > nowMs) continue;
+      const lost = view.lost(id);
+      if (lost === undefined) {
+        this.check(id, nowMs);
+        continue;
+      }
+      if (!view.isAllowed(lost)) {
+        each.allowedMs = undefined;
+        each.isRefused = true;
+        each.notBeforeMs = nowMs + QUORUM_LOOK_MS;
+        continue;
+      }
+      each.allowedMs ??= each.isRefused ? nowMs : each.settledMs;
+      if (this.#dueMs(each) > nowMs) continue;
+      if (!view.canStart(id)) {
+        each.notBeforeMs = nowMs + RESCHEDULE_RETRY_MAX_MS;
+        if (!each.isReported) actions.push({ kind: "cannot", lost });
+        each.isReported = true;
+      } else if (this.#underWay < MAX_RESCHEDULES) {
+        const generation = lost.generation + 1n;
+        each.under = { sinceMs: nowMs, generation };
+        this.#underWay++;
+        actions.push({ kind: "start", lost, generation });
+      }
+    }
+    return actions;
+  }
+
+  /** Handles the end of a rescheduling, successful or not. */
+  done(id: string, result: { generation: bigint; ok: boolean; nowMs: number }): void {
+    const each = this.#cases.get(id);
+    if (each?.under?.generation !== result.generation) return;
+    this.#deadline.changed();
+    each.under = undefined;
+    this.#underWay--;
+    const { nowMs } = result;
+    if (result.ok) {
+      // The new copy's state is in flight; if it does not arrive, the workload is rescheduled again.
+      each.failures = 0;
+      each.notBeforeMs = nowMs + RESCHEDULE_APPEAR_MS;
+    } else {
+      const pauseMs = Math.min(
+        RESCHEDULE_RETRY_MS * 2 ** Math.min(each.failures, 16),
+        RESCHEDULE_RETRY_MAX_MS,
+      );
+      each.notBeforeMs = nowMs + pauseMs * (0.5 + this.#options.random.float());
+      each.failures++;
+    }
+    this.check(id, nowMs);
+  }
+
+  /** Returns the time at which {@linkcode due} must be called next. */
+  nextMs(): number {
+    return this.#deadline.atMs;
+  }
+
+  #nextMs(): number {
+    let next = Infinity;
+    const isFull = this.#underWay >= MAX_RESCHEDULES;
+    for (const each of this.#cases.values()) {
+      if (each.under !== undefined) next = Math.min(next, each.under.sinceMs + RESCHEDULE_TIMEOUT_MS);
+      else if (each.lostMs === undefined) next = Math.min(next, each.notBeforeMs + FORGET_FAILURES_MS + 1);
+      else if (!isFull) next = Math.min(next, this.#dueMs(each));
+    }
+    return next;
+  }
+
+  /**
+   * Returns when {@linkcode due} must handle a lost workload next. While rescheduling is not allowed, this is the time of the next
+   * check. Once it is allowed, this node starts the workload after one takeover delay for each higher-ranked node.
+   */
+  #dueMs({ settledMs, allowedMs, position, notBeforeMs }: Case): number {
+    const waitMs = allowedMs === undefined ? 0 : position * TAKEOVER_MS;
+    return Math.max(Math.max(settledMs, allowedMs ?? 0) + waitMs, notBeforeMs);
+  }
+
+  /** Returns this node's position among the nodes that can reschedule a workload; -1 if it is not one of them. */
+  #position(id: string): number {
+    const { selfId, view } = this.#options;
+    const position = view.ranking(id).position(id, selfId, { most: MAX_RESCHEDULERS });
+    return position < MAX_RESCHEDULERS ? position : -1;
+  }
+
+  #newCase(id: string): Case {
+    const each: Case = {
+      lostMs: undefined,
+      settledMs: Infinity,
+      allowedMs: undefined,
+      isRefused: false,
+      position: 0,
+      notBeforeMs: -Infinity,
+      failures: 0,
+      isReported: false,
+    };
+    this.#cases.set(id, each);
+    return each;
+  }
+}

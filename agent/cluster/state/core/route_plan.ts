@@ -1,0 +1,334 @@
+import { isIPv4 } from "node:net";
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ServedPort } from "../../../network/ports/mod.ts";
+import { publishedDomains } from "../../../spec/domain.ts";
+import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
+import { type Copy, type CopyIndex, isHealthy, isServing, servesUnchecked } from "./copies.ts";
+import {
+  type PlannedReplica,
+  type PlannedService,
+  planServices,
+  type ServicePlan,
+  type Serving,
+} from "./service_plan.ts";
+
+/** Target of requests: the container on this node, or another node that runs the workload. */
+export type RouteTarget = { kind: "local" } | { kind: "node"; nodeId: string };
+
+/** A host port on which a workload receives requests, with the host names that are routed to it. */
+export interface PlannedDestination {
+  id: string;
+  /**
+   * Aliases of the workload, as first labels of host names (`LABEL.BASE_DOMAIN`): the workload's name, if it has one. The
+   * workload's id is always a valid label and is not listed here.
+   */
+  aliases: readonly string[];
+  /**
+   * The workload's own domains, outside the cluster's base domain. Empty for a replica, because its domains belong to the service.
+   */
+  domains: readonly string[];
+  /** Milliseconds since the epoch. */
+  createdAtMs: number;
+  hostPort: number;
+  /**
+   * Whether the workload uses the host port exclusively. It then receives the requests for all host names on this port. False for a
+   * replica, because the port belongs to its service.
+   */
+  ownsPort: boolean;
+}
+
+/** Route for requests to a workload: the nodes that serve it, and its proxy settings. */
+export interface PlannedRoute extends PlannedDestination {
+  target: RouteTarget;
+  /** Fallback targets: the remaining healthy copies on live nodes, highest rank first. */
+  fallbacks: readonly RouteTarget[];
+  /** Whether the workload speaks HTTP/2. */
+  isHttp2: boolean;
+  /** Milliseconds; 0 means the proxy's default. */
+  responseTimeoutMs: number;
+  /** Milliseconds; 0 means the proxy's default. */
+  idleTimeoutMs: number;
+}
+
+/**
+ * Outage of a workload on one of its host ports: no node has a copy that can receive requests. The fields describe the workload's
+ * highest-ranked copy.
+ */
+export interface PlannedOutage extends PlannedDestination {
+  status: string;
+  /** Result of the workload's health checks, if it is running. */
+  health: string;
+  /** Whether the workload's node is reachable. */
+  isReachable: boolean;
+  /** Exit code of the workload's last run, if it has ended. */
+  exitCode: number | undefined;
+  /** Time of the workload's next restart, milliseconds since the epoch; 0 if unknown. */
+  restartAtMs: number;
+}
+
+/** A published port of one workload. */
+interface PlannedPort {
+  id: string;
+  /** Milliseconds since the epoch. */
+  createdAtMs: number;
+  mapping: PublishedMapping;
+  /** Healthy copies, in order of preference: that of this node first, then by rank. */
+  targets: ServedPort["targets"];
+}
+
+/** The plan for a workload: routes while it is running, outages while it is not, and published ports in both cases. */
+interface Plan {
+  routes: readonly PlannedRoute[];
+  outages: readonly PlannedOutage[];
+  published: readonly PlannedPort[];
+  /** Set if the workload belongs to a service of an application. */
+  replica?: PlannedReplica;
+}
+
+const LOCAL: RouteTarget = { kind: "local" };
+const NOTHING: Plan = { routes: [], outages: [], published: [] };
+
+/**
+ * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy copies on live nodes, with the local
+ * copy first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}.
+ */
+export class RoutePlan {
+  readonly #selfId: string;
+  readonly #copies: CopyIndex;
+  readonly #serving: Serving;
+  readonly #plans = new Map<string, Plan>();
+  /** Ids of the workloads with published ports. */
+  readonly #publishers = new Set<string>();
+  /** Owners of the ports from which `#published` was chosen. */
+  #portOwners: ReadonlySet<string> = new Set();
+  readonly #touched = new Set<string>();
+  #isServingChanged = false;
+  #routes: readonly PlannedRoute[] | undefined = NOTHING.routes;
+  #outages: readonly PlannedOutage[] | undefined = NOTHING.outages;
+  #published: readonly ServedPort[] | undefined;
+  #services: ServicePlan | undefined;
+
+  constructor(options: { selfId: string; copies: CopyIndex; serving: Serving }) {
+    this.#selfId = options.selfId;
+    this.#copies = options.copies;
+    this.#serving = options.serving;
+  }
+
+  /** Marks a workload for re-evaluation after a change of its copies or their nodes. */
+  touch(id: string): void {
+    this.#touched.add(id);
+  }
+
+  /**
+   * Makes the next {@linkcode update} re-evaluate all services. Must be called after a change of the replicas that receive
+   * requests.
+   */
+  servingChanged(): void {
+    this.#isServingChanged = true;
+  }
+
+  /** Re-evaluates all marked workloads. Reports whether any route, outage, published port or service has changed. */
+  update(): boolean {
+    let isChanged = this.#isServingChanged;
+    this.#isServingChanged = false;
+    if (isChanged && this.#publishers.size > 0) this.#published = undefined;
+    for (const id of this.#touched) {
+      const before = this.#plans.get(id) ?? NOTHING;
+      const after = this.#plan(id);
+      if (areSame(before, after)) continue;
+      isChanged = true;
+      if (after.published.length > 0) this.#publishers.add(id);
+      else this.#publishers.delete(id);
+      if (this.#publishers.has(id) || this.#portOwners.has(ownerOf(id, after.replica ?? before.replica))) {
+        this.#published = undefined;
+      }
+      if (after === NOTHING) this.#plans.delete(id);
+      else this.#plans.set(id, after);
+    }
+    this.#touched.clear();
+    if (isChanged) this.#routes = this.#outages = this.#services = undefined;
+    return isChanged;
+  }
+
+  /** Returns all routes, ordered by id and host port. The result is cached until a change. */
+  list(): readonly PlannedRoute[] {
+    return this.#routes ??= [...this.#plans.keys()].sort().flatMap((id) => this.#plans.get(id)!.routes);
+  }
+
+  /** Reports whether a replica of an application receives requests; see {@linkcode Serving.has}. */
+  isServing(application: string, id: string): boolean {
+    return this.#serving.has(application, id);
+  }
+
+  /** Returns all outages, unordered. The result is cached until a change. */
+  outages(): readonly PlannedOutage[] {
+    return this.#outages ??= [...this.#plans.values()].flatMap(({ outages }) => outages);
+  }
+
+  /** Returns the services of all applications, unordered. The result is cached until a change. */
+  services(): readonly PlannedService[] {
+    return this.#servicePlan().services;
+  }
+
+  #servicePlan(): ServicePlan {
+    const replicas = this.#plans.values().flatMap(({ replica }) => replica === undefined ? [] : [replica]);
+    return this.#services ??= planServices(replicas, this.#serving);
+  }
+
+  /**
+   * Returns the published ports with the workloads that receive their connections. The result is cached until a change that can affect
+   * it. If a partition has led to several owners of the same host port, only the oldest one receives connections.
+   */
+  published(): readonly ServedPort[] {
+    if (this.#published !== undefined) return this.#published;
+    const { receivers } = this.#servicePlan();
+    const owner = (id: string) => ownerOf(id, this.#plans.get(id)!.replica);
+    const standby = ({ id }: PlannedPort) => Number(receivers.get(id)?.isStandby ?? false);
+    const ranked = [...this.#publishers].flatMap((id) => {
+      const { replica, published } = this.#plans.get(id)!;
+      return replica === undefined || receivers.has(id) ? published : [];
+    }).sort((a, b) =>
+      standby(a) - standby(b) || a.createdAtMs - b.createdAtMs || +(a.id > b.id) - +(a.id < b.id)
+    );
+    const served: ServedPort[] = [];
+    for (
+      const replicas of Map.groupBy(ranked, ({ id, mapping }) => JSON.stringify([owner(id), mapping]))
+        .values()
+    ) {
+      const { mapping } = replicas[0];
+      if (served.some((other) => overlap(mapping, other))) continue;
+      served.push({ ...mapping, targets: replicas.flatMap(({ targets }) => targets) });
+    }
+    this.#portOwners = new Set(this.#publishers.values().map(owner));
+    return this.#published = served;
+  }
+
+  #plan(id: string): Plan {
+    const live = this.#copies.live(id);
+    const serving = live.filter(({ state }) => isServing(state));
+    const running = serving.length > 0 ? serving : live.filter(({ state }) => servesUnchecked(state));
+    if (running.length > 0) return this.#route(id, running);
+    const best = live[0] ??
+      this.#copies.ranked(this.#copies.of(id).filter(({ state }) => state.status !== "stopping"))[0];
+    if (best?.state.sourceRequest === undefined) return NOTHING;
+    const { sourceRequest, createdAtMs, status, health, exitCode, restartAtMs } = best.state;
+    const outages = destinations(id, sourceRequest, createdAtMs).map((destination) => ({
+      ...destination,
+      status,
+      health,
+      isReachable: live.length > 0,
+      exitCode,
+      restartAtMs: Number(restartAtMs),
+    }));
+    const replica = replicaOf(id, best.state, { isRunning: false, isHealthy: false });
+    // The kernel of a node whose agent is away still forwards.
+    const published = this.#ports(best, isServing(best.state) ? [best] : []);
+    return whole({ outages, routes: [], published, replica });
+  }
+
+  #route(id: string, running: readonly Copy[]): Plan {
+    const local = running.findIndex(({ nodeId }) => nodeId === this.#selfId);
+    const ordered = local > 0 ? [running[local], ...running.toSpliced(local, 1)] : running;
+    const { sourceRequest, createdAtMs } = ordered[0].state;
+    if (sourceRequest === undefined) return NOTHING;
+    const targets = ordered.map(({ nodeId }): RouteTarget => {
+      return nodeId === this.#selfId ? LOCAL : { kind: "node", nodeId };
+    });
+    const [target, ...fallbacks] = targets;
+    const { responseTimeoutMs, idleTimeoutMs, http2Ports } = sourceRequest;
+    const routes = destinations(id, sourceRequest, createdAtMs).map((destination) => ({
+      ...destination,
+      target,
+      fallbacks,
+      isHttp2: http2Ports.includes(destination.hostPort),
+      responseTimeoutMs,
+      idleTimeoutMs,
+    }));
+    const replica = replicaOf(id, ordered[0].state, {
+      isRunning: true,
+      isHealthy: isHealthy(ordered[0].state),
+    });
+    return whole({ outages: [], routes, published: this.#ports(ordered[0], ordered), replica });
+  }
+
+  /** Returns the published ports of a workload, which lead to its `healthy` copies; none if its node has sent invalid ones. */
+  #ports({ state: { id, sourceRequest, createdAtMs } }: Copy, healthy: readonly Copy[]): PlannedPort[] {
+    if (!sourceRequest?.publish.length) return [];
+    const canSleep = sourceRequest.sleepAfterMs > 0;
+    const targets = healthy
+      .map(({ nodeId, state: { address } }) => ({
+        id,
+        nodeId,
+        address,
+        canSleep,
+        isLocal: nodeId === this.#selfId,
+      }))
+      .filter(({ address, isLocal }) => isLocal || isIPv4(address));
+    try {
+      return parsePublished(sourceRequest).map((mapping) => ({
+        id,
+        createdAtMs: Number(createdAtMs),
+        mapping,
+        targets,
+      }));
+    } catch {
+      return [];
+    }
+  }
+}
+
+/**
+ * Returns {@linkcode NOTHING} for an empty plan, so that empty plans can be detected by reference. Returns other plans unchanged.
+ */
+function whole(plan: Plan): Plan {
+  const { routes, outages, published, replica } = plan;
+  return replica === undefined && routes.length + outages.length + published.length === 0 ? NOTHING : plan;
+}
+
+/** Returns the owner of a workload's host ports: for a replica, its service (`APPLICATION/SERVICE`); otherwise, its id. */
+function ownerOf(id: string, replica: PlannedReplica | undefined): string {
+  return replica === undefined ? id : `${replica.application}/${replica.service}`;
+}
+
+/** Describes a workload as a replica of its service; undefined if the workload belongs to no service. */
+function replicaOf(
+  id: string,
+  { sourceRequest, createdAtMs }: Copy["state"],
+  { isRunning, isHealthy }: Pick<PlannedReplica, "isRunning" | "isHealthy">,
+): PlannedReplica | undefined {
+  if (sourceRequest?.replica === undefined) return undefined;
+  const { application, service, revision, slot, sticky: isSticky } = sourceRequest.replica;
+  const { ports, ownPorts } = sourceRequest;
+  const domains = publishedDomains(sourceRequest);
+  return {
+    ...{ id, application, service, revision, slot, isSticky, isRunning, isHealthy },
+    ...{ createdAtMs: Number(createdAtMs), domains, hostPorts: Object.keys(ports).map(Number), ownPorts },
+  };
+}
+
+/** Returns one destination for each HTTP host port of a workload, in ascending order of the ports. */
+function destinations(
+  id: string,
+  request: VmSpawnRequest,
+  createdAtMs: bigint,
+): PlannedDestination[] {
+  const { name, ports, ownPorts, replica } = request;
+  const aliases = name === "" ? [] : [name];
+  const domains = replica === undefined ? publishedDomains(request) : [];
+  const common = { id, aliases, domains, createdAtMs: Number(createdAtMs) };
+  return Object.keys(ports).map(Number).sort((a, b) => a - b)
+    .map((hostPort) => ({
+      ...common,
+      hostPort,
+      ownsPort: replica === undefined && ownPorts.includes(hostPort),
+    }));
+}
+
+/** Reports whether two values of plain data are deeply equal. */
+function areSame(a: unknown, b: unknown): boolean {
+  if (a === b) return true;
+  if (typeof a !== "object" || typeof b !== "object" || a === null || b === null) return false;
+  const keys = Object.keys(a);
+  return keys.length === Object.keys(b).length &&
+    keys.every((key) => areSame((a as Record<string, unknown>)[key], (b as Record<string, unknown>)[key]));
+}

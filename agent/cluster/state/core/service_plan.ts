@@ -1,0 +1,206 @@
+import type { AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { numberOf } from "./revision_key.ts";
+
+/** A replica of an application's service, with the service's settings from the replica's spawn request. */
+export interface PlannedReplica extends ServiceReplica {
+  application: string;
+  /** Index of the replica within its service, from 1. */
+  slot: number;
+  isSticky: boolean;
+  /** Milliseconds since the epoch. */
+  createdAtMs: number;
+  domains: readonly string[];
+  /** Host ports for HTTP. */
+  hostPorts: readonly number[];
+  /** Subset of `hostPorts` that the service uses exclusively. */
+  ownPorts: readonly number[];
+}
+
+/** Route from a service's host names on one host port to the replicas that receive the requests. */
+export interface PlannedService {
+  /** `APPLICATION/SERVICE`. Unlike a workload's id, it is not part of host names. */
+  id: string;
+  /** First labels of the service's host names below the base domain (`LABEL.BASE_DOMAIN`). */
+  aliases: readonly string[];
+  domains: readonly string[];
+  /** Creation time of the service's oldest replica, milliseconds since the epoch. */
+  createdAtMs: number;
+  hostPort: number;
+  isSticky: boolean;
+  /** Whether the service uses the host port exclusively. It then receives the requests for all host names on this port. */
+  ownsPort: boolean;
+  /**
+   * Whether the service is on standby: the application's rollout has selected none of its replicas to receive requests. An active
+   * service with the same host names and ports takes precedence.
+   */
+  isStandby: boolean;
+  /** Replicas that receive the requests, in order of their slots. `id` is the workload id. */
+  replicas: readonly { id: string; slot: number }[];
+}
+
+/** The services of all applications. */
+export interface ServicePlan {
+  /** One entry per service and host port. */
+  services: readonly PlannedService[];
+  /**
+   * Replicas that receive the requests and connections of their services, by workload id. For `isStandby`, see
+   * {@linkcode PlannedService}.
+   */
+  receivers: ReadonlyMap<string, { isStandby: boolean }>;
+}
+
+/**
+ * Plans the routes to all services: chooses the replicas that receive requests, and assigns host names.
+ *
+ * A host port is shared if other workloads can use it as well. If only one service of an application has shared host ports, the
+ * application's name is an alias of that service.
+ */
+export function planServices(replicas: Iterable<PlannedReplica>, serving: Serving): ServicePlan {
+  const services: PlannedService[] = [];
+  const receivers = new Map<string, { isStandby: boolean }>();
+  for (const [application, members] of Map.groupBy(replicas, (replica) => replica.application)) {
+    const groups = Map.groupBy(members, ({ service }) => service);
+    const only = onlyShared(groups, ({ id }) => serving.has(application, id));
+    for (const [service, group] of groups) {
+      const chosen = serving.choose(application, group);
+      if (chosen.length === 0) continue;
+      const isStandby = !chosen.some(({ id }) => serving.has(application, id));
+      for (const { id } of chosen) receivers.set(id, { isStandby });
+      const aliases = [serviceLabel(application, service), ...service === only ? [application] : []];
+      services.push(...planService(chosen, { aliases, isStandby }));
+    }
+  }
+  return { services, receivers };
+}
+
+/**
+ * Returns the name of the application's only service with shared host ports; undefined if there is none, or more than one. If some
+ * of these services receive requests, only they count, because a rollout is still adding or removing the others.
+ */
+function onlyShared(
+  groups: ReadonlyMap<string, readonly PlannedReplica[]>,
+  isServing: (replica: PlannedReplica) => boolean,
+): string | undefined {
+  const shared = [...groups].filter(([, group]) => group.some(hasSharedPort));
+  const current = shared.filter(([, group]) => group.some(isServing));
+  const [only, ...others] = current.length > 0 ? current : shared;
+  return others.length === 0 ? only?.[0] : undefined;
+}
+
+function hasSharedPort({ hostPorts, ownPorts }: PlannedReplica): boolean {
+  return hostPorts.some((port) => !ownPorts.includes(port));
+}
+
+/**
+ * Returns the first label of a service's host name below the base domain. Names of applications and workloads contain no `--`, so it
+ * is none of them, and no label of another application.
+ */
+export function serviceLabel(application: string, service: string): string {
+  return `${application}--${service.toLowerCase().replaceAll(/[^a-z0-9-]/g, "-")}`;
+}
+
+/** Returns an entry for each host port of a service. */
+function planService(
+  replicas: readonly PlannedReplica[],
+  { aliases, isStandby }: Pick<PlannedService, "aliases" | "isStandby">,
+): PlannedService[] {
+  const hostPorts = [...new Set(replicas.flatMap((replica) => replica.hostPorts))].sort((a, b) => a - b);
+  const createdAtMs = Math.min(...replicas.map((replica) => replica.createdAtMs));
+  const { application, service, isSticky } = replicas[0];
+  const domains = [...new Set(replicas.flatMap((replica) => replica.domains))];
+  return hostPorts.map((hostPort) => ({
+    id: `${application}/${service}`,
+    aliases,
+    domains,
+    createdAtMs,
+    hostPort,
+    isSticky,
+    isStandby,
+    ownsPort: replicas.some(({ ownPorts }) => ownPorts.includes(hostPort)),
+    replicas: replicas.filter((replica) => replica.hostPorts.includes(hostPort))
+      .map(({ id, slot }) => ({ id, slot })).sort((a, b) => a.slot - b.slot || (a.id < b.id ? -1 : 1)),
+  }));
+}
+
+/** A replica of a service that {@linkcode Serving} can choose to receive requests. */
+export interface ServiceReplica {
+  id: string;
+  service: string;
+  /** Key of the revision with which the replica was started. */
+  revision: string;
+  isRunning: boolean;
+  /** Whether the replica is running and passes its health checks. */
+  isHealthy: boolean;
+}
+
+/** The part of a rollout that determines which replicas of the application receive requests. */
+export type ServingRevision = Pick<AppRollout, "serving" | "servingIds" | "servingServices">;
+
+interface Selection {
+  ids: ReadonlySet<string>;
+  /** Services of the selected replicas. */
+  services: ReadonlySet<string>;
+  /** Number of the revision to which the replicas belong; 0 if there is none. */
+  revision: number;
+}
+
+/** Chooses the replicas that receive the requests of each service, according to the application's rollout. */
+export class Serving {
+  readonly #selections = new Map<string, Selection>();
+
+  /**
+   * Selects the replicas that receive an application's requests: those of `revision`, or all replicas if `revision` is undefined
+   * because there is no rollout. Returns whether the selection has changed.
+   */
+  set(application: string, revision: ServingRevision | undefined): boolean {
+    const before = this.#selections.get(application);
+    if (revision === undefined) return this.#selections.delete(application);
+    const { serving, servingIds, servingServices } = revision;
+    const after = {
+      ids: new Set(servingIds),
+      services: new Set(servingServices),
+      revision: numberOf(serving),
+    };
+    this.#selections.set(application, after);
+    return before === undefined || before.revision !== after.revision ||
+      before.ids.symmetricDifference(after.ids).size > 0;
+  }
+
+  /**
+   * Reports whether a workload is selected to receive requests. Without a selection for the application, all of its workloads are
+   * selected.
+   */
+  has(application: string, id: string): boolean {
+    return this.#selections.get(application)?.ids.has(id) ?? true;
+  }
+
+  /**
+   * Returns the replicas that receive a service's requests: the healthy replicas; if there are none, the running ones; otherwise
+   * all. If the rollout has selected any replicas of this group, returns only the selected ones.
+   *
+   * Returns an empty list if the service was removed or scaled to zero, even while its old replicas are running.
+   */
+  choose<T extends ServiceReplica>(application: string, replicas: readonly T[]): readonly T[] {
+    const candidates = replicas.filter((replica) => !this.hasEnded(application, replica));
+    const groups = [
+      candidates.filter(({ isHealthy }) => isHealthy),
+      candidates.filter(({ isRunning }) => isRunning),
+      candidates,
+    ];
+    const group = groups.find(({ length }) => length > 0) ?? candidates;
+    const serving = group.filter(({ id }) => this.has(application, id));
+    return serving.length > 0 ? serving : group;
+  }
+
+  /**
+   * Reports whether a replica is obsolete: the serving revision has no replicas of its service, and the replica is not newer than
+   * this revision. A newer replica may belong to a revision that adds the service.
+   */
+  hasEnded(
+    application: string,
+    { service, revision }: Pick<ServiceReplica, "service" | "revision">,
+  ): boolean {
+    const selection = this.#selections.get(application);
+    return selection?.services.has(service) === false && numberOf(revision) <= selection.revision;
+  }
+}

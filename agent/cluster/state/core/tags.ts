@@ -1,0 +1,48 @@
+import { FORMATS } from "../../../../runtime/lib/formats.ts";
+
+/** Names of the agents' Serf tags. All members can read the values of the tags. */
+export const TAG = {
+  /** Protocol version of the agent; absent for nodes that run the Go original and for stock Serf agents. */
+  protocol: "hc",
+  /** Node id. */
+  id: "id",
+  /** SHA-256 of the node's TLS certificate, base64url without padding. */
+  fingerprint: "fp",
+  /** Port on which the node's proxy accepts requests that other nodes forward. */
+  hopPort: "hp",
+  /** "1" if the agent reschedules standalone workloads of failed nodes. All agents reschedule replicas of applications. */
+  respawn: "respawn",
+  /** "1" if the agent orders certificates for domains. */
+  certificates: "acme",
+  /** Id of the node's store of votes on volumes. */
+  voter: "vt",
+  /** CPU architecture in OCI notation: "amd64", "arm64". */
+  arch: "arch",
+} as const;
+
+/** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */
+export const PROTOCOL_VERSION = String(FORMATS.protocol);
+
+/** Names of Serf user events and queries. */
+export const GOSSIP = {
+  /** Query of the Go original. Both the query and its responses contain a `ClusterMessage`. */
+  query: "hypercore_query",
+  /** State broadcast of the Go original: fragments of a `NodeStateResponse`. */
+  stateBroadcast: "hypercore_state_broadcast",
+  /** A `hypercore.v1.StateUpdate` relative to the previous version. */
+  stateDelta: "hypercore_state_delta",
+  /** A query for the log of a removed workload, by id or name. Each agent responds, with an empty payload if it has none. */
+  findLog: "hypercore_find_log",
+  /** A `hypercore.v1.Heartbeat`. */
+  heartbeat: "hypercore_heartbeat",
+  /** A record that a node has written, encrypted for members; see `agent/cluster/records/record_sync.ts`. */
+  record: "hypercore_record",
+} as const;
+
+/**
+ * Reports whether a member runs the Go original or is a stock Serf agent. Such members support gossip queries, but not the calls
+ * between Hypercore agents.
+ */
+export function isForeign({ tags }: { tags: Readonly<Record<string, string>> }): boolean {
+  return tags[TAG.protocol] === undefined;
+}

@@ -1,0 +1,95 @@
+import type { Random } from "../../../../gossip/random.ts";
+import { MAX_WITNESSES, WITNESS_RETRY_MS } from "./limits.ts";
+
+/** Number of other nodes that must confirm a failure. In small clusters, half of the members suffice. */
+const AGREEING = 3;
+
+/** Request that asks a witness (`nodeId`) which of the nodes in `about` it cannot reach. */
+export interface WitnessQuestion {
+  nodeId: string;
+  /** Ids of the nodes that appear to have failed. */
+  about: readonly string[];
+}
+
+interface Case {
+  /** Time when the failure was detected. Responses about an earlier failure are discarded. */
+  deadMs: number;
+  askedMs: number;
+  /** Responses by witness id: true if the witness cannot reach the node either. */
+  answers: Map<string, boolean>;
+}
+
+/**
+ * Confirms a node's failure before its workloads are rescheduled: contacts the node itself and asks other nodes (witnesses).
+ *
+ * This prevents false positives in two cases:
+ * - This node's own link is defective, possibly in only one direction.
+ * - Members reappear one by one after a partition.
+ */
+export class Witnesses {
+  readonly #random: Random;
+  readonly #cases = new Map<string, Case>();
+  readonly #wanted = new Set<string>();
+
+  constructor(random: Random) {
+    this.#random = random;
+  }
+
+  /** Number of failed nodes for which responses are tracked. */
+  get size(): number {
+    return this.#cases.size;
+  }
+
+  /**
+   * Reports whether a node's failure is confirmed: the node itself does not respond, and enough witnesses cannot reach it either.
+   * The required number of witnesses depends on the number of members, `known`. If the failure is not confirmed, {@linkcode due}
+   * returns further questions.
+   */
+  agree(nodeId: string, options: { deadMs: number; known: number; nowMs: number }): boolean {
+    const { deadMs, known, nowMs } = options;
+    let each = this.#cases.get(nodeId);
+    if (each === undefined || each.deadMs !== deadMs) {
+      this.#cases.set(nodeId, each = { deadMs, askedMs: -Infinity, answers: new Map() });
+    }
+    let agreeing = 0;
+    for (const isDead of each.answers.values()) if (isDead) agreeing++;
+    const isAgreed = !each.answers.has(nodeId) && agreeing >= Math.min(AGREEING, Math.floor(known / 2)) &&
+      agreeing * 2 >= each.answers.size;
+    const hadTime = nowMs - each.askedMs >= WITNESS_RETRY_MS;
+    if (isAgreed && each.askedMs > -Infinity) return hadTime;
+    if (hadTime) this.#wanted.add(nodeId);
+    return false;
+  }
+
+  /** Returns the questions to send now, and records them as sent. `others` returns the live nodes except this one. */
+  due(nowMs: number, others: () => string[]): WitnessQuestion[] {
+    if (this.#wanted.size === 0) return [];
+    const about = [...this.#wanted];
+    this.#wanted.clear();
+    for (const id of about) {
+      const each = this.#cases.get(id)!;
+      each.askedMs = nowMs;
+      // Responses of witnesses that reached the node may be outdated.
+      for (const [witness, isDead] of each.answers) if (!isDead) each.answers.delete(witness);
+    }
+    const from = others();
+    const questions: WitnessQuestion[] = about.map((nodeId) => ({ nodeId, about: [nodeId] }));
+    const limit = questions.length + MAX_WITNESSES;
+    while (questions.length < limit && from.length > 0) {
+      const [nodeId] = from.splice(this.#random.int(from.length), 1);
+      questions.push({ nodeId, about });
+    }
+    return questions;
+  }
+
+  /** Records the response to a question of {@linkcode due}. `unreachable` are the nodes that the witness cannot reach. */
+  answered({ nodeId, about }: WitnessQuestion, unreachable: readonly string[]): void {
+    for (const id of about) this.#cases.get(id)?.answers.set(nodeId, unreachable.includes(id));
+  }
+
+  /** Discards the responses about a node that is reachable again or was removed. */
+  forget(nodeId: string): void {
+    this.#cases.delete(nodeId);
+    this.#wanted.delete(nodeId);
+  }
+}

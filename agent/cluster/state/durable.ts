@@ -1,0 +1,168 @@
+import { isDiskFull, reasonOf } from "../../../runtime/lib/errors.ts";
+import {
+  ignoreMissing,
+  makeDirectory,
+  overwriteFile,
+  readIfExists,
+  syncDirectory,
+  writeAtomically,
+} from "../../../runtime/lib/files.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+
+const INCARNATION_FILE = "incarnation";
+const CORDON_FILE = "cordoned";
+const PEERS_FILE = "had-peers";
+const LEFT_BEHIND_FILE = "left-behind";
+const TOMBSTONE_FILE = "tombstones.json";
+/** Delay before tombstones are written again after a failure, for example of a full disk, milliseconds. */
+const RETRY_MS = 5_000;
+
+/** Persistent state of a node's cluster membership, in small files in the data directory. */
+export class DurableState {
+  readonly #dir: string;
+  readonly #log: Log;
+  #isCordoned: boolean;
+  #hadPeers: boolean;
+  #saving: Promise<void> | undefined;
+  #unsaved: (() => string) | undefined;
+  /** Timer of the next attempt; set from a failed write of the tombstones until one succeeds. */
+  #retry: ReturnType<typeof setTimeout> | undefined;
+
+  private constructor(dir: string, options: { isCordoned: boolean; hadPeers: boolean; log: Log }) {
+    this.#dir = dir;
+    this.#hadPeers = options.hadPeers;
+    this.#log = options.log;
+    this.#isCordoned = options.isCordoned;
+  }
+
+  /** Reads the stored state. Creates the directory if necessary. Throws an Error that contains the path. */
+  static async open(dir: string, log: Log): Promise<DurableState> {
+    try {
+      await makeDirectory(dir, { mode: 0o700 });
+    } catch (cause) {
+      throw new Error(`Cannot make "${dir}": ${reasonOf(cause)}`, { cause });
+    }
+    const isCordoned = await readIfThere(`${dir}/${CORDON_FILE}`) !== undefined;
+    const hadPeers = await readIfThere(`${dir}/${PEERS_FILE}`) !== undefined;
+    return new DurableState(dir, { isCordoned, hadPeers, log });
+  }
+
+  /**
+   * Determines and stores the incarnation of this agent, a number that increases with each start. It is the current time in
+   * milliseconds since the epoch, or the previous incarnation plus 1 if the clock was set back.
+   *
+   * A full disk is no error: if a later run then chooses too low a number, the other members tell it, and it raises its own.
+   */
+  async incarnation(nowMs: number): Promise<bigint> {
+    const path = `${this.#dir}/${INCARNATION_FILE}`;
+    const before = Number(await readIfThere(path) ?? 0);
+    const next = Math.max(nowMs, Number.isSafeInteger(before) ? before + 1 : 0);
+    try {
+      await writeWhole(path, `${next}\n`);
+    } catch (error) {
+      if (!isDiskFull(error)) throw error;
+      await overwriteFile(path, `${next}\n`).catch(() => {
+        this.#log.warn("cannot store the incarnation: the disk is full", { path });
+      });
+    }
+    return BigInt(next);
+  }
+
+  /** Whether this node has ever seen another member. */
+  get hadPeers(): boolean {
+    return this.#hadPeers;
+  }
+
+  /** Records permanently that this node has seen another member. */
+  notePeers(): void {
+    if (this.#hadPeers) return;
+    this.#hadPeers = true;
+    writeWhole(`${this.#dir}/${PEERS_FILE}`, "\n").catch((error) => {
+      this.#log.error("cannot note that there are other members", { error: String(error) });
+    });
+  }
+
+  /** Stores the ids of the members that run on after this agent has stopped. Throws an Error that contains the path. */
+  async saveLeftBehind(nodeIds: readonly string[]): Promise<void> {
+    if (nodeIds.length > 0) await writeWhole(`${this.#dir}/${LEFT_BEHIND_FILE}`, nodeIds.join("\n"));
+  }
+
+  /** Returns the ids that the previous agent has stored with {@linkcode saveLeftBehind}, and deletes them. */
+  async takeLeftBehind(): Promise<string[]> {
+    const path = `${this.#dir}/${LEFT_BEHIND_FILE}`;
+    const text = await readIfThere(path);
+    if (text === undefined) return [];
+    await Deno.remove(path);
+    await syncDirectory(this.#dir);
+    return text.split("\n");
+  }
+
+  get isCordoned(): boolean {
+    return this.#isCordoned;
+  }
+
+  /** Cordons or uncordons the node; persists across restarts. */
+  async setCordoned(cordoned: boolean): Promise<void> {
+    const path = `${this.#dir}/${CORDON_FILE}`;
+    if (cordoned) await writeWhole(path, "\n");
+    else await Deno.remove(path).then(() => syncDirectory(this.#dir), ignoreMissing);
+    this.#isCordoned = cordoned;
+  }
+
+  /**
+   * Returns the stored tombstones; undefined if there are none. A damaged file is set aside:
+   * the other members have the tombstones as well.
+   */
+  async tombstones(): Promise<string | undefined> {
+    const path = `${this.#dir}/${TOMBSTONE_FILE}`;
+    const text = await readIfThere(path);
+    try {
+      if (text !== undefined) JSON.parse(text);
+      return text;
+    } catch (error) {
+      await Deno.rename(path, `${path}.damaged`);
+      this.#log.error("the tombstones are damaged and were set aside", { path, error: String(error) });
+    }
+  }
+
+  /** Stores the tombstones that `read` serializes. Calls during a write are coalesced into one further write. */
+  saveTombstones(read: () => string): void {
+    this.#unsaved = read;
+    this.#saving ??= this.#save();
+  }
+
+  async #save(): Promise<void> {
+    for (let read = this.#unsaved; read !== undefined; read = this.#unsaved) {
+      this.#unsaved = undefined;
+      clearTimeout(this.#retry);
+      try {
+        await writeWhole(`${this.#dir}/${TOMBSTONE_FILE}`, read());
+        this.#retry = undefined;
+      } catch (error) {
+        if (this.#retry === undefined) {
+          this.#log.error("cannot store the tombstones", { error: String(error) });
+        }
+        this.#retry = setTimeout(() => this.saveTombstones(read), RETRY_MS);
+      }
+    }
+    this.#saving = undefined;
+  }
+
+  /** Waits for pending writes of tombstones. A failed one is not repeated afterwards. */
+  async flush(): Promise<void> {
+    await this.#saving;
+    clearTimeout(this.#retry);
+  }
+}
+
+function readIfThere(path: string): Promise<string | undefined> {
+  return readIfExists(path).catch((cause) => {
+    throw new Error(`Cannot read "${path}": ${reasonOf(cause)}`, { cause });
+  });
+}
+
+function writeWhole(path: string, text: string): Promise<void> {
+  return writeAtomically(path, text).catch((cause) => {
+    throw new Error(`Cannot write "${path}": ${reasonOf(cause)}`, { cause });
+  });
+}

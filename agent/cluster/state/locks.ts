@@ -1,0 +1,221 @@
+import { setTimeout } from "node:timers/promises";
+import { create } from "@bufbuild/protobuf";
+import { LockRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import type { ClusterCore } from "./core/cluster_core.ts";
+import { MAX_LOCKS, RELEASED_LOCK_MS } from "./core/limits.ts";
+import type { StateFetcher } from "./state_fetcher.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
+
+/** Lease duration of a lock, milliseconds. The holder renews the lease; if the holder's node fails, the lock expires. */
+export const LEASE_MS = 15_000;
+const RENEW_MS = 5_000;
+/** Timeout of a request to an arbiter, milliseconds. After a timeout, the next arbiter is tried. */
+const ARBITER_MS = 2_000;
+/** Maximum number of arbiters to try. If none of them responds, the lock is granted without one. */
+const MAX_ARBITERS = 2;
+/** Interval at which {@linkcode patiently} asks again, milliseconds. */
+const POLL_MS = 250;
+/** The same for {@linkcode takeWithin}. */
+const SHORT_POLL_MS = 50;
+
+/** Dependencies of {@linkcode Locks}. */
+export interface LocksOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "arbiters">;
+  network: Pick<PeerNetwork, "peer">;
+  states: Pick<StateFetcher, "catchUp">;
+}
+
+/** Exclusive lease on a name or workload for the duration of an operation. */
+export interface Lock {
+  kind: "granted";
+  /** Id of another node whose state or records were changed under the previous lock on this key; absent if there is none. */
+  changedOn?: string;
+  /** Updates the description of the lock's holder. Others who ask for the same key receive it when they are refused. */
+  describe(holder: string): void;
+  /**
+   * Releases the lock. `nodeId` is the node whose state the operation changed; the next holder fetches
+   * that state first.
+   */
+  release(nodeId?: string): Promise<void>;
+}
+
+/** Refusal of a lock whose key is already locked. `holder` describes the holder of the existing lock. */
+export interface LockConflict {
+  kind: "held";
+  holder: string;
+}
+
+/** Distributed locks for operations on names and workloads. One node per key is the arbiter, which grants leases. */
+export class Locks {
+  /** Locks of the keys for which this node is the arbiter. */
+  readonly table = new LockTable();
+  readonly #options: LocksOptions;
+
+  constructor(options: LocksOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Acquires a lock on `key`, and renews it until it is released. Meanwhile, others who ask for the same key are refused, and
+   * receive the description in `holder`. If no arbiter responds in time, the lock is granted anyway, and conflicts are resolved
+   * later.
+   */
+  async take(key: string, holder: string): Promise<Lock | LockConflict> {
+    const { nodeId: selfId, states } = this.#options;
+    const request = { key, token: crypto.randomUUID(), holder, leaseMs: LEASE_MS, nodeId: "" };
+    const answer = await this.#ask(request);
+    if (!answer.granted) return { kind: "held", holder: answer.holder };
+    // One request at a time, because a renewal after the release would acquire the lock again.
+    let last: Promise<unknown> = Promise.resolve();
+    const send = (fields: Partial<LockRequest> = {}) => {
+      return last = last.then(() => this.#ask({ ...request, ...fields }));
+    };
+    const renewal = setInterval(send, RENEW_MS);
+    const changedOn = answer.nodeId === "" || answer.nodeId === selfId ? undefined : answer.nodeId;
+    const lock: Lock = {
+      kind: "granted",
+      changedOn,
+      describe(text) {
+        request.holder = text;
+        void send();
+      },
+      async release(nodeId = "") {
+        clearInterval(renewal);
+        await send({ leaseMs: 0, nodeId });
+      },
+    };
+    if (changedOn !== undefined) await states.catchUp(changedOn);
+    return lock;
+  }
+
+  /** Handles a lock request from this node or another one, as the arbiter of its key. */
+  handle(request: LockRequest): LockAnswer {
+    return this.table.handle(performance.now(), request);
+  }
+
+  async #ask(request: LockRequest): Promise<LockAnswer> {
+    const { core, network } = this.#options;
+    for (const nodeId of core.arbiters(request.key, MAX_ARBITERS)) {
+      if (nodeId === this.#options.nodeId) return this.handle(request);
+      using timeout = new AbortScope([], { timeoutMs: ARBITER_MS, ignoresStalls: true });
+      try {
+        return await network.peer(nodeId).lock(create(LockRequestSchema, request), {
+          signal: timeout.signal,
+        });
+      } catch {
+        // The node may have just failed: try the next one.
+      }
+    }
+    return { granted: true, holder: "", nodeId: "" };
+  }
+}
+
+/** Repeats `take` for up to `timeoutMs`, for locks that are held briefly. Returns the lock, or else the last refusal. */
+export async function takeWithin(
+  take: () => Promise<Lock | LockConflict>,
+  { timeoutMs, signal }: { timeoutMs: number; signal?: AbortSignal },
+): Promise<Lock | LockConflict> {
+  const endMs = performance.now() + timeoutMs;
+  for (;;) {
+    const lock = await take();
+    if (lock.kind === "granted" || performance.now() > endMs) return lock;
+    await setTimeout(SHORT_POLL_MS, undefined, { signal });
+  }
+}
+
+/** Repeats `take` until its lock is granted. */
+export async function patiently(
+  take: () => Promise<Lock | LockConflict>,
+  signal: AbortSignal,
+): Promise<Lock> {
+  for (;;) {
+    const lock = await take();
+    if (lock.kind === "granted") return lock;
+    await setTimeout(POLL_MS);
+    signal.throwIfAborted();
+  }
+}
+
+/** Request to acquire, renew or release a lock on a key. Sent to an arbiter, a node that grants locks. */
+export interface LockRequest {
+  key: string;
+  /** Random id of the lock; the same in all its requests. */
+  token: string;
+  /** Description of the lock's holder. The arbiter reports it to others who ask for the same key. */
+  holder: string;
+  /** Duration of the lease, in milliseconds. Zero releases the lock. */
+  leaseMs: number;
+  /**
+   * Id of the node whose state was changed under this lock; empty if there is none. Set only in the request that releases the
+   * lock.
+   */
+  nodeId: string;
+}
+
+/** Response of an arbiter. */
+export interface LockAnswer {
+  granted: boolean;
+  /** Description of the current holder if the lock is refused; empty if it is granted. */
+  holder: string;
+  /**
+   * Id of the node whose state was changed under the previous lock on this key; empty if there is none. The caller must fetch
+   * this state before it continues.
+   */
+  nodeId: string;
+}
+
+interface Entry {
+  /**
+   * Random id of the lock; empty after its release. A released entry remains for a while, because the next holder needs its
+   * `nodeId`.
+   */
+  token: string;
+  holder: string;
+  nodeId: string;
+  untilMs: number;
+}
+
+/**
+ * Locks that an arbiter has granted, at most one per key. They prevent concurrent operations on several nodes.
+ *
+ * Locks are not persisted. If the arbiters of a key change, a new arbiter may grant a lock although another node still holds one.
+ * The cluster repairs the resulting conflict later.
+ */
+export class LockTable {
+  readonly #entries = new Map<string, Entry>();
+
+  get size(): number {
+    return this.#entries.size;
+  }
+
+  /** Acquires, renews or releases a lock. `nowMs` is monotonic time. */
+  handle(nowMs: number, { key, token, holder, leaseMs, nodeId }: LockRequest): LockAnswer {
+    let entry = this.#entries.get(key);
+    if (entry !== undefined && entry.untilMs <= nowMs) entry = undefined;
+    if (entry !== undefined && entry.token !== "" && entry.token !== token) {
+      return { granted: false, holder: entry.holder, nodeId: "" };
+    }
+    const changed = nodeId || entry?.nodeId || "";
+    // Reinserted, so that the map is in LRU order.
+    this.#entries.delete(key);
+    if (leaseMs > 0) this.#set(nowMs, key, { token, holder, nodeId: changed, untilMs: nowMs + leaseMs });
+    else if (changed !== "") {
+      this.#set(nowMs, key, { token: "", holder: "", nodeId: changed, untilMs: nowMs + RELEASED_LOCK_MS });
+    }
+    return { granted: true, holder: "", nodeId: changed };
+  }
+
+  #set(nowMs: number, key: string, entry: Entry): void {
+    if (this.#entries.size >= MAX_LOCKS) this.#makeRoom(nowMs);
+    this.#entries.set(key, entry);
+  }
+
+  #makeRoom(nowMs: number): void {
+    for (const [key, { token, untilMs }] of this.#entries) {
+      if (untilMs <= nowMs || token === "") this.#entries.delete(key);
+    }
+    if (this.#entries.size >= MAX_LOCKS) this.#entries.delete(this.#entries.keys().next().value!);
+  }
+}

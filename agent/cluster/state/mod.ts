@@ -1,0 +1,277 @@
+/**
+ * What every node knows of the others: members, their workloads, routes, and which of them have failed.
+ * core/ decides without I/O; core_driver.ts feeds it, and serf_member.ts gossips.
+ * Its inputs come from agent/node/cluster_gossip.ts, and agent/node/cluster_effects.ts performs its effects.
+ */
+
+import { setTimeout } from "node:timers/promises";
+import { fromBinary } from "@bufbuild/protobuf";
+import { Gauge, type Registry } from "prom-client";
+import { systemRandom } from "../../../gossip/mod.ts";
+import { RequestRecordSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { RecordService } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { HOST_ARCHITECTURE } from "../../../runtime/image/platform.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { AgentConfig } from "../../config.ts";
+import { KEY_CHANGE_REFUSAL } from "../members/gossip_keys.ts";
+import type { Members } from "../members/mod.ts";
+import type { PeerNetwork } from "../peer/network.ts";
+import { addSyncMetrics } from "../records/mod.ts";
+import { RecordSync } from "../records/record_sync.ts";
+import type { RecordStore } from "../records/records.ts";
+import { polledMetrics } from "../../rpc/metrics.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { ClusterEvents } from "./cluster_events.ts";
+import { ClusterRoutes } from "./cluster_routes.ts";
+import { ClusterView } from "./cluster_view.ts";
+import { ClusterCore } from "./core/cluster_core.ts";
+import type { StateSigner, StateVerifier } from "./core/contract.ts";
+import { isForeign, TAG } from "./core/tags.ts";
+import { CoreDriver } from "./core_driver.ts";
+import type { DurableState } from "./durable.ts";
+import type { RequestRecords } from "./request_records.ts";
+import { SerfMember } from "./serf_member.ts";
+import { StateFetcher } from "./state_fetcher.ts";
+
+/**
+ * Maximum time to wait for the states of other nodes after the start, in milliseconds. After that, this node serves clients even if
+ * the states are missing.
+ */
+export const MAX_JOIN_WAIT_MS = 5_000;
+const JOIN_POLL_MS = 20;
+const SNAPSHOT_FILE = "gossip.snapshot";
+
+/** Options of {@linkcode openCluster}. */
+export interface ClusterOptions {
+  config: AgentConfig;
+  nodeId: string;
+  version: string;
+  /** Directory of the cluster's persistent state. */
+  dir: string;
+  /** Address of this node if it is not configured; see `NodeAddresses.automatic`. */
+  automaticHost: string | undefined;
+  /** Port on which the proxy accepts hops from other nodes; undefined if no port could be opened. */
+  hopPort: number | undefined;
+  /** Id under which this node votes on volumes. */
+  voterId: string;
+  members: Members;
+  network: PeerNetwork;
+  records: RecordStore;
+  requestRecords: RequestRecords;
+  durable: DurableState;
+  signer: StateSigner;
+  verifier: StateVerifier;
+  manager: Pick<WorkloadManager, "find">;
+  registry: Registry;
+  log: Log;
+}
+
+/** This node as a member of its cluster. Disposal leaves the cluster, so that other nodes withdraw their routes to this one. */
+export interface Cluster extends Feature {
+  membership: SerfMember;
+  core: ClusterCore;
+  driver: CoreDriver;
+  view: ClusterView;
+  states: StateFetcher;
+  routes: ClusterRoutes;
+  events: ClusterEvents;
+  recordSync: RecordSync;
+  /** Aborts when this node has left the cluster. */
+  signal: AbortSignal;
+  /** Disposed after `signal` has aborted: for timers and listeners that work as long as this node is a member. */
+  afterLeave: DisposableStack;
+  /**
+   * Resolves once this node has received the states and records of the other nodes, after {@linkcode MAX_JOIN_WAIT_MS} at the
+   * latest. Resolves immediately if there are no nodes to join. Rejects if `signal` aborts.
+   */
+  joined(signal: AbortSignal): Promise<void>;
+}
+
+/** Starts gossip with the persisted state. It joins other nodes after `membership.keepJoining`. Throws an Error if the start fails. */
+export async function openCluster(options: ClusterOptions): Promise<Cluster> {
+  const { members: { enrolled }, network, records, requestRecords, durable, manager, registry, log } =
+    options;
+  const { joins } = options.config.cluster;
+  await using stack = new AsyncDisposableStack();
+  stack.defer(() => durable.flush());
+  const membership = stack.use(await startGossip(options));
+  const core = await startCore(options, membership);
+  stack.defer(() => network.closeCalls());
+  const afterLeave = stack.use(new DisposableStack());
+  const left = new AbortController(), { signal } = left;
+  stack.defer(() => left.abort());
+  stack.defer(async () => {
+    await Promise.all([requestRecords.leave(), durable.saveLeftBehind(core.leftBehind)]).catch((error) => {
+      log.warn("cannot record that this node leaves", { reason: reasonOf(error) });
+    });
+    if (membership.serf.aliveCount > 1) await membership.leave();
+  });
+  const driver = afterLeave.use(new CoreDriver(core));
+  const events = new ClusterEvents(Date.now);
+  const recordSync = afterLeave.use(
+    new RecordSync({
+      store: records,
+      client: (nodeId) => network.client(RecordService, nodeId),
+      nodes: () => core.headcount.alive,
+      send: (message) => driver.input((nowMs) => core.recordWritten(nowMs, message)),
+      nowMs: Date.now,
+      steadyMs: () => performance.now(),
+      random: systemRandom(),
+      signal,
+      log,
+    }),
+  );
+  recordSync.start();
+  network.resolveWith((id) => enrolled.isMember(id) ? membership.locate(id) : undefined);
+  afterLeave.defer(enrolled.listen(() => membership.membersChanged()));
+  addClusterMetrics(registry, { membership, core, events });
+  addSyncMetrics(registry, recordSync);
+  const owned = stack.move();
+  return {
+    membership,
+    core,
+    driver,
+    view: new ClusterView(core, (id) => manager.find(id)?.proof),
+    states: new StateFetcher({ core, driver, network, signal, log }),
+    routes: new ClusterRoutes({ core, membership }),
+    events,
+    recordSync,
+    signal,
+    afterLeave,
+    async joined(signal) {
+      if (joins.length === 0 && membership.serf.formerMembers === 0) return;
+      const endMs = performance.now() + MAX_JOIN_WAIT_MS;
+      while ((!core.hasJoined || recordSync.isBehind) && performance.now() < endMs) {
+        await setTimeout(JOIN_POLL_MS, undefined, { signal });
+      }
+    },
+    recordKinds: {
+      request({ value }) {
+        const { name, imageRef } = fromBinary(RequestRecordSchema, value).request!;
+        return { detail: `workload ${name && `${name}: `}${imageRef}` };
+      },
+    },
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
+}
+
+function startGossip(options: ClusterOptions): Promise<SerfMember> {
+  const { nodeId, dir, automaticHost, hopPort, voterId, members, network, registry, log } = options;
+  const { nodeName: name, acme, cluster: config } = options.config;
+  const { enrolled } = members;
+  return SerfMember.open({
+    name,
+    nodeId,
+    bind: network.address,
+    advertise: automaticHost === undefined ? config.advertise : { ...network.address, host: automaticHost },
+    profile: config.profile,
+    tags: {
+      ...config.tags,
+      [TAG.arch]: HOST_ARCHITECTURE,
+      [TAG.fingerprint]: network.fingerprint,
+      ...(hopPort !== undefined && { [TAG.hopPort]: String(hopPort) }),
+      ...(config.respawn && { [TAG.respawn]: "1" }),
+      [TAG.voter]: voterId,
+      ...(acme && { [TAG.certificates]: "1" }),
+    },
+    keys: members.gossipKeys,
+    keyringFile: members.keyringFile,
+    keyChangeRefusal: enrolled.isEnforced ? KEY_CHANGE_REFUSAL : undefined,
+    snapshotFile: `${dir}/${SNAPSHOT_FILE}`,
+    knownAddresses: members.knownAddresses,
+    // The original proves no id, so that of a member must not admit it.
+    isMember: (each) => isForeign(each) ? enrolled.isOpen : enrolled.isMember(each.id),
+    mayShareName: () => enrolled.mayShareName({ id: nodeId, name }),
+    transport: network.transport,
+    metrics: polledMetrics(registry),
+    log,
+  });
+}
+
+async function startCore(options: ClusterOptions, membership: SerfMember): Promise<ClusterCore> {
+  const { nodeId, version, members: { enrolled }, records, requestRecords, durable, signer, verifier } =
+    options;
+  const { nodeName, cluster: config } = options.config;
+  return new ClusterCore({
+    node: {
+      id: nodeId,
+      name: nodeName,
+      get ip() {
+        return membership.self.address.host;
+      },
+    },
+    agentVersion: version,
+    incarnation: await durable.incarnation(Date.now()),
+    isJoining: (config.joins.length > 0 || durable.hadPeers) && !enrolled.isOnlyMember(nodeId),
+    isOnlyMember: () => enrolled.isOnlyMember(nodeId),
+    random: systemRandom(),
+    nowMs: Date.now(),
+    respawn: config.respawn,
+    respawnQuorum: config.quorum === "majority" ? "majority" : "none",
+    awaited: await durable.takeLeftBehind(),
+    tombstones: await durable.tombstones(),
+    signer,
+    verifier,
+    requests: requestRecords,
+    recordsDigest: () => records.table.digest,
+  });
+}
+
+/** Registers the metrics of the cluster. */
+export function addClusterMetrics(
+  registry: Registry,
+  { membership, core, events }: Pick<Cluster, "membership" | "core" | "events">,
+): void {
+  const registers = [registry];
+  const { gauge, counter } = polledMetrics(registry);
+  new Gauge({
+    name: "hypercore_members",
+    help: "Members of the cluster by status",
+    labelNames: ["status"],
+    registers,
+    collect() {
+      const members = [...membership.members().values()];
+      for (const status of ["alive", "leaving", "left", "failed"]) {
+        this.set({ status }, members.filter((member) => member.status === status).length);
+      }
+    },
+  });
+  gauge("hypercore_serf_queue_depth", "Queued gossip messages", () => membership.serf.queueDepth.total);
+  counter(
+    "hypercore_broadcast_skipped_total",
+    "Heartbeats sent instead of an unchanged state",
+    () => core.counters.broadcastsSkipped,
+  );
+  counter(
+    "hypercore_states_fetched_total",
+    "States fetched from other nodes after missed updates",
+    () => core.counters.statesFetched,
+  );
+  counter(
+    "hypercore_reschedules_total",
+    "Workloads of failed nodes that this node started to reschedule",
+    () => core.counters.reschedules,
+  );
+  counter(
+    "hypercore_copies_ended_total",
+    "Local copies ended because another copy won or the workload was stopped",
+    () => core.counters.copiesEnded,
+  );
+  gauge("hypercore_event_readers", "Readers of cluster events", () => events.readers);
+  counter(
+    "hypercore_event_readers_cut_off_total",
+    "Readers of cluster events disconnected for being slow",
+    () => events.cutOff,
+  );
+  new Gauge({
+    name: "hypercore_cluster_size",
+    help: "Number of cluster records in memory, by kind",
+    labelNames: ["kind"],
+    registers,
+    collect() {
+      for (const [kind, size] of Object.entries(core.sizes)) this.set({ kind }, size);
+    },
+  });
+}

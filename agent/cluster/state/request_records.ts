@@ -1,0 +1,259 @@
+import { create, equals, fromBinary, toBinary } from "@bufbuild/protobuf";
+import {
+  type VmSpawnRequest,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type RequestRecord, RequestRecordSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
+import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
+import type { RecordStore } from "../records/records.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { redactRequest } from "../../workloads/convert.ts";
+import type { RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./core/contract.ts";
+import { publishedWorkload } from "./core/published_workload.ts";
+
+/** Last part of the key of the record by which a node says that its agent was stopped gracefully. */
+const LEFT = "left";
+
+/** Dependencies of {@linkcode RequestRecords}. */
+export interface RequestRecordsOptions {
+  nodeId: string;
+  nodeName: string;
+  records: Pick<RecordStore, "get" | "list" | "put" | "remove" | "open" | "listen" | "table">;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  apps: Pick<StoredRequests, "templateOf">;
+  /** Reports whether the volume with this name has backups. */
+  isBackedUp: (volume: string) => boolean;
+  /** Returns the complete requests of this node's workloads, by id. */
+  ownRequests: () => ReadonlyMap<string, VmSpawnRequest>;
+  log: Log;
+}
+
+interface Decoded extends StoredCopy {
+  record: RequestRecord;
+}
+
+/**
+ * The sealed records "request/NODE/N" with the spawn requests of workloads that can fail over. N is the lowest number that the node
+ * did not use, so a new record replaces the tombstone of an old one: a node never has more keys than it had workloads at one time.
+ */
+export class RequestRecords implements StoredRequests {
+  readonly #options: RequestRecordsOptions;
+  /** Keys by node id. May include keys without a record, because the store does not report records that it drops. */
+  readonly #keys = new Map<string, Set<string>>();
+  /** Filled on demand: the records of live nodes are usually never decrypted. */
+  readonly #decoded = new WeakMap<StoredRecord, Decoded>();
+  /** Results of {@linkcode ofNode} while the records have this digest. */
+  #cache = { digest: 0n, nodes: new Map<string, StoredNode | undefined>() };
+  /** The record that was found to describe a state of this node, to avoid repeated comparisons. */
+  readonly #matches = new WeakMap<WorkloadState, StoredRecord>();
+  /** Records that could not be read, and were logged. */
+  readonly #unreadable = new WeakSet<StoredRecord>();
+  readonly #lock = new KeyedLock();
+  #isLeaving = false;
+
+  constructor(options: RequestRecordsOptions) {
+    this.#options = options;
+    const index = ({ key }: StoredRecord) => {
+      const [, nodeId] = key.split("/");
+      this.#keys.set(nodeId, (this.#keys.get(nodeId) ?? new Set<string>()).add(key));
+    };
+    options.records.list(REQUEST_PREFIX).forEach(index);
+    options.records.listen(REQUEST_PREFIX, index);
+  }
+
+  nodeIds(): Iterable<string> {
+    return this.#keys.keys();
+  }
+
+  ofNode(nodeId: string): StoredNode | undefined {
+    const { records, enrolled } = this.#options;
+    const { digest } = records.table;
+    if (this.#cache.digest !== digest) this.#cache = { digest, nodes: new Map() };
+    if (this.#cache.nodes.has(nodeId)) return this.#cache.nodes.get(nodeId);
+    const all = this.#recordsOf(nodeId).map((record) => this.#decode(record));
+    const found = all.filter((each) => each !== undefined);
+    const node = found.length === 0 ? undefined : {
+      name: found[0].record.nodeName,
+      hasLeft: records.get(keyOf(nodeId, LEFT)) !== undefined && !enrolled.isDenied(nodeId),
+      copies: new Map(found.map((copy) => [copy.state.id, copy])),
+    };
+    // A missing sealing key can arrive without a change of the digest.
+    if (found.length === all.length) this.#cache.nodes.set(nodeId, node);
+    return node;
+  }
+
+  templateOf(application: string, id: string): VmSpawnRequest | undefined {
+    return this.#options.apps.templateOf(application, id);
+  }
+
+  hasBackups({ sourceRequest }: WorkloadState): boolean {
+    return sourceRequest !== undefined && requestedVolumes(sourceRequest).some(this.#options.isBackedUp);
+  }
+
+  memberIds(): Iterable<string> {
+    const { records, enrolled } = this.#options;
+    const members = records.list(MEMBER_PREFIX).map(({ key }) => key.slice(MEMBER_PREFIX.length));
+    // A cluster without enrolment has no records of members.
+    const writers = [...this.#keys.keys()].filter((nodeId) => this.#recordsOf(nodeId).length > 0);
+    return new Set([...members, ...writers].filter((nodeId) => !enrolled.isDenied(nodeId)));
+  }
+
+  /**
+   * Makes this node's records agree with a plan. Resolves when they are on this node's disk. Throws the first error of the record
+   * store, such as `exhausted`, after all other changes were made.
+   */
+  store(plan: RequestPlan): Promise<void> {
+    return this.#lock.run(this.#options.nodeId, async () => {
+      if (this.#isLeaving) return;
+      const { nodeId, records } = this.#options;
+      const needed = new Set([...plan.kept, ...plan.wanted.map(({ id }) => id)]);
+      const present = new Map<string, StoredRecord>();
+      const unused = new Set([keyOf(nodeId, LEFT)]);
+      for (const record of this.#recordsOf(nodeId)) {
+        const id = this.#decode(record)?.state.id;
+        if (id !== undefined && needed.has(id) && !present.has(id)) present.set(id, record);
+        else unused.add(record.key);
+      }
+      const values = this.#changes(plan.wanted, present);
+      const results = await Promise.allSettled([
+        ...[...unused].filter((key) => !values.has(key)).map((key) => records.remove(key)),
+        ...[...values].map(([key, value]) => records.put(key, value, { isSecret: true })),
+      ]);
+      for (const result of results) if (result.status === "rejected") throw result.reason;
+    });
+  }
+
+  /** Stores the requests of a lost node's workloads that it has not stored itself. Throws the errors of the record store. */
+  async storeFor(
+    node: { id: string; name: string },
+    workloads: readonly { state: WorkloadState; request: VmSpawnRequest }[],
+  ): Promise<void> {
+    const { records } = this.#options;
+    let number = 0;
+    for (const { state: { id, generation, createdAtMs, url }, request } of workloads) {
+      if (this.ofNode(node.id)?.copies.has(id)) continue;
+      while (records.get(keyOf(node.id, number)) !== undefined) number++;
+      const fields = { id, request, generation, createdAtMs, url, nodeName: node.name };
+      const value = toBinary(RequestRecordSchema, create(RequestRecordSchema, fields));
+      await records.put(keyOf(node.id, number), value, { isSecret: true });
+    }
+  }
+
+  /** Removes the records of these workloads of another node. Throws the errors of the record store. */
+  async remove(nodeId: string, ids: readonly string[]): Promise<void> {
+    const { records } = this.#options;
+    const obsolete = new Set(ids);
+    const all = this.#recordsOf(nodeId);
+    const keys = all.filter((record) => obsolete.has(this.#decode(record)?.state.id ?? "")).map(({ key }) =>
+      key
+    );
+    if (keys.length === all.length) keys.push(keyOf(nodeId, LEFT));
+    await Promise.all(keys.map((key) => records.remove(key)));
+  }
+
+  /**
+   * Records that this agent stops gracefully, for members that start later: gossip does not tell them. The first
+   * {@linkcode store} of the next agent removes the record. Throws the errors of the record store.
+   */
+  leave(): Promise<void> {
+    const { nodeId, records } = this.#options;
+    this.#isLeaving = true;
+    return this.#lock.run(nodeId, async () => {
+      if (this.#recordsOf(nodeId).length > 0) await records.put(keyOf(nodeId, LEFT), new Uint8Array([1]));
+    });
+  }
+
+  /** Returns the values to write, by key. `present` has the records that remain, by workload id. */
+  #changes(
+    wanted: readonly WorkloadState[],
+    present: ReadonlyMap<string, StoredRecord>,
+  ): Map<string, Uint8Array> {
+    const { nodeId, nodeName, ownRequests } = this.#options;
+    const requests = ownRequests();
+    const used = new Set(Array.from(present.values(), ({ key }) => key));
+    const values = new Map<string, Uint8Array>();
+    let number = 0;
+    for (const state of wanted) {
+      const { id, generation, createdAtMs, url, mirrored, sourceRequest } = state;
+      const [before, whole] = [present.get(id), requests.get(id)];
+      if (whole === undefined || (before !== undefined && this.#matches.get(state) === before)) continue;
+      // An application may have adopted the workload.
+      const request = { ...whole, name: sourceRequest!.name, replica: sourceRequest!.replica };
+      const known = before && this.#decode(before)!.record;
+      const next = create(RequestRecordSchema, {
+        id,
+        request,
+        generation,
+        createdAtMs,
+        url,
+        mirrored,
+        nodeName,
+      });
+      // Each restart and each wake-up has a new generation, which is not worth a write on all members.
+      if (known && equals(RequestRecordSchema, next, { ...known, generation })) {
+        this.#matches.set(state, before);
+        continue;
+      }
+      while (used.has(keyOf(nodeId, number))) number++;
+      const key = before?.key ?? keyOf(nodeId, number);
+      used.add(key);
+      values.set(key, toBinary(RequestRecordSchema, next));
+    }
+    return values;
+  }
+
+  /** Returns the records with a node's requests. */
+  #recordsOf(nodeId: string): StoredRecord[] {
+    const keys = this.#keys.get(nodeId) ?? new Set<string>();
+    const found: StoredRecord[] = [];
+    for (const key of keys) {
+      const record = this.#options.records.get(key);
+      if (record === undefined) keys.delete(key);
+      else if (key !== keyOf(nodeId, LEFT)) found.push(record);
+    }
+    if (keys.size === 0) this.#keys.delete(nodeId);
+    return found;
+  }
+
+  /** Returns undefined for a malformed record, and for one that is sealed with a key that this node lacks. */
+  #decode(stored: StoredRecord): Decoded | undefined {
+    const known = this.#decoded.get(stored);
+    if (known !== undefined) return known;
+    let record: RequestRecord;
+    try {
+      record = fromBinary(RequestRecordSchema, this.#options.records.open(stored));
+    } catch (error) {
+      if (!this.#unreadable.has(stored)) {
+        this.#options.log.warn("cannot read a stored request", { key: stored.key, reason: reasonOf(error) });
+      }
+      this.#unreadable.add(stored);
+      return undefined;
+    }
+    const { id, request, generation, createdAtMs, url, mirrored } = record;
+    if (request === undefined) return undefined;
+    const sourceRequest = redactRequest(request);
+    const { state } = publishedWorkload(
+      create(WorkloadStateSchema, {
+        id,
+        sourceRequest,
+        status: "running",
+        generation,
+        createdAtMs,
+        url,
+        mirrored,
+      }),
+    );
+    const decoded = { record, state, request };
+    this.#decoded.set(stored, decoded);
+    return decoded;
+  }
+}
+
+function keyOf(nodeId: string, last: number | typeof LEFT): string {
+  return `${REQUEST_PREFIX}${nodeId}/${last}`;
+}

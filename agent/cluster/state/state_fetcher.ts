@@ -1,0 +1,76 @@
+import { create } from "@bufbuild/protobuf";
+import { FetchStateRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { asError, reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { PeerNetwork } from "../peer/mod.ts";
+import type { ClusterCore } from "./core/cluster_core.ts";
+import type { ClusterEffect } from "./core/contract.ts";
+import type { CoreDriver } from "./core_driver.ts";
+
+/** Timeout for fetching all states of a large cluster, milliseconds. */
+const FETCH_ALL_MS = 60_000;
+/** Timeout for fetching the state of a node after an operation on it, milliseconds. */
+const CATCH_UP_MS = 2_000;
+
+/** Dependencies of {@linkcode StateFetcher}. */
+export interface StateFetcherOptions {
+  core: ClusterCore;
+  driver: CoreDriver;
+  network: Pick<PeerNetwork, "peer">;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Fetches the published states of other nodes and passes them to the core. */
+export class StateFetcher {
+  readonly #options: StateFetcherOptions;
+
+  constructor(options: StateFetcherOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Fetches the state of another node after an operation there, so that clients of this node see the result immediately. Never
+   * rejects: after a failure or timeout, gossip delivers the state later.
+   */
+  async catchUp(nodeId: string): Promise<void> {
+    const { core, driver, network, signal } = this.#options;
+    const { incarnation, version } = core.root(nodeId) ?? {};
+    const request = create(FetchStateRequestSchema, { incarnation, version });
+    using scope = new AbortScope([signal], { timeoutMs: CATCH_UP_MS, ignoresStalls: true });
+    const answer = await network.peer(nodeId).fetchState(request, { signal: scope.signal }).catch(() => {});
+    if (answer !== undefined) driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
+  }
+
+  /** Performs the effect `fetch`: fetches a node's state from the node itself. */
+  async fetch({ nodeId, since }: Pick<ClusterEffect & { kind: "fetch" }, "nodeId" | "since">): Promise<void> {
+    const { core, driver, network, signal } = this.#options;
+    const request = create(FetchStateRequestSchema, since ?? {});
+    const answer = await network.peer(nodeId).fetchState(request, { signal }).catch(asError);
+    driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
+  }
+
+  /** Performs the effect `fetch-all`: fetches the states of all nodes from a single node. */
+  async fetchAll({ nodeId }: ClusterEffect & { kind: "fetch-all" }): Promise<void> {
+    const { core, driver, network, signal } = this.#options;
+    try {
+      const updates = network.peer(nodeId).fetchStates({}, { signal, timeoutMs: FETCH_ALL_MS });
+      for await (const update of updates) driver.input((nowMs) => core.learned(nowMs, update, nodeId));
+      driver.input((nowMs) => core.learnedAll(nowMs, nodeId));
+    } catch (error) {
+      driver.input((nowMs) => core.learnedAll(nowMs, nodeId, asError(error)));
+    }
+  }
+
+  /** Performs the effect `ask-witness`: asks a witness whether other nodes really failed. An error confirms nothing. */
+  async askWitness(effect: ClusterEffect & { kind: "ask-witness" }): Promise<void> {
+    const { core, driver, network, signal, log } = this.#options;
+    const nodeIds = [...effect.about];
+    const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch((error) => {
+      log.debug("a witness does not answer", { node: effect.nodeId, reason: reasonOf(error) });
+    });
+    if (answer === undefined) return;
+    driver.input((nowMs) => core.witnessed(nowMs, effect, answer.unreachableNodeIds));
+  }
+}

@@ -1,0 +1,29 @@
+import { dotted } from "../../../../runtime/network/subnet.ts";
+
+/** The addresses of an IPv4 network as numbers, from `start` (inclusive) to `end` (exclusive). */
+export interface AddressRange {
+  start: number;
+  end: number;
+}
+
+/** Returns the prefix length of a network such as `10.48.0.0/12`. */
+export function prefixOf(cidr: string): number {
+  return Number(cidr.split("/")[1]);
+}
+
+/** Returns the addresses of a network. Those of a malformed one overlap nothing. */
+export function rangeOf(cidr: string): AddressRange {
+  const start = cidr.split("/")[0].split(".").reduce((sum, part) => sum * 256 + Number(part), 0);
+  return { start, end: start + 2 ** (32 - prefixOf(cidr)) };
+}
+
+/** Formats the network that begins at the address `start`. */
+export function cidrAt(start: number, prefix: number): string {
+  return `${dotted(start)}/${prefix}`;
+}
+
+/** Reports whether two networks have an address in common. */
+export function overlaps(a: string, b: string): boolean {
+  const [first, second] = [rangeOf(a), rangeOf(b)];
+  return first.start < second.end && second.start < first.end;
+}

@@ -1,0 +1,214 @@
+/**
+ * Which addresses the workloads of each node have: one IPv4 subnet per node, from the cluster's pool.
+ * core/ decides which subnets are free and who wins a conflict; subnet_records.ts and own_subnet.ts store the claims.
+ * This file publishes the claim of this node, and moves the node to another subnet if it loses.
+ */
+
+import { isIPv4 } from "node:net";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { AgentConfig } from "../../config.ts";
+import { overlaps, prefixOf } from "./core/cidr.ts";
+import { DEFAULT_POOL, describeOverlap } from "./core/claims.ts";
+import type { OwnSubnet } from "./own_subnet.ts";
+import type { SubnetRecords } from "./subnet_records.ts";
+
+/** Delay between a change of the claims and their review, in which the rest of a transfer of records arrives; milliseconds. */
+const REVIEW_DELAY_MS = 500;
+/** Delay before a failed review is repeated, milliseconds. */
+const RETRY_MS = 10_000;
+
+/** Gossip, as {@linkcode Subnets} uses it; see `SerfMember`. */
+interface SubnetGossip {
+  members(): ReadonlyMap<string, { id: string; name: string; status: string }>;
+  listen(listener: { memberEvent(member: unknown, what: string): void }): () => void;
+}
+
+/** Options of {@linkcode Subnets.open}. */
+export interface SubnetsOptions {
+  config: AgentConfig;
+  nodeId: string;
+  own: OwnSubnet;
+  records: SubnetRecords;
+  /** Reports whether the cluster has enrolment. */
+  isEnforced: () => boolean;
+  /** Stops the workloads and the agent, and starts them again. */
+  restart: () => void;
+  log: Log;
+}
+
+/** What {@linkcode Subnets.follow} needs of the cluster. */
+export interface SubnetCluster {
+  membership: SubnetGossip;
+  events: { emit(node: string, event: { case: "note"; value: string }): void };
+}
+
+/** The subnets of all nodes. All networks are IPv4 CIDR. */
+export class Subnets {
+  readonly #options: SubnetsOptions;
+  readonly #changing = new Semaphore(1);
+  /** Problems that the last review has found, so that each is reported once. */
+  #problems = new Set<string>();
+
+  private constructor(options: SubnetsOptions) {
+    this.#options = options;
+  }
+
+  /** Publishes the claim of this node. If the disk is full, {@linkcode follow} does so later. */
+  static async open(options: SubnetsOptions): Promise<Subnets> {
+    const { config, nodeId, own, records, log } = options;
+    const subnets = new Subnets(options);
+    records.ownRoutes = own.routes;
+    try {
+      if (config.cluster.joins.length > 0 && !options.isEnforced()) await subnets.prepareJoin();
+      await records.put(nodeId, own.stored);
+    } catch (error) {
+      log.warn("cannot publish this node's subnet", { reason: reasonOf(error) });
+    }
+    return subnets;
+  }
+
+  /** Subnet of this node. It does not change while the agent runs. */
+  get own(): string {
+    return this.#options.own.cidr;
+  }
+
+  /** Network from which new subnets are taken. Existing ones, such as that of the first node, can be outside of it. */
+  get pool(): string {
+    return this.#options.records.pool?.cidr ?? DEFAULT_POOL;
+  }
+
+  /** Whether this machine has routes of its own to addresses of the pool, for example because another node has set it. */
+  get isPoolRouted(): boolean {
+    return describeOverlap(this.pool, this.#options.own.routes) !== undefined;
+  }
+
+  /**
+   * Returns the subnet of a member; undefined if it has none, has lost it to another one, or if this machine uses these addresses
+   * itself. The results for two nodes never overlap.
+   */
+  of(nodeId: string): string | undefined {
+    const { records: { claims }, own } = this.#options;
+    const cidr = claims.get(nodeId)?.cidr;
+    if (cidr === undefined || claims.rivalOf(nodeId) !== undefined) return undefined;
+    if (nodeId === this.#options.nodeId) return own.cidr;
+    return describeOverlap(cidr, [own.cidr, ...own.routes]) === undefined ? cidr : undefined;
+  }
+
+  /** Reports whether an IPv4 address is in the subnet that {@linkcode of} returns for a node. */
+  isAddressOf(nodeId: string, address: string): boolean {
+    const subnet = this.of(nodeId);
+    return subnet !== undefined && isIPv4(address) && overlaps(`${address}/32`, subnet);
+  }
+
+  /** Reports whether an IPv4 address is in the subnet of any node. */
+  covers(address: string): boolean {
+    return this.#options.records.claims.covers(address);
+  }
+
+  /** Calls `changed` whenever a subnet or the pool may have changed. Returns a function that removes the listener. */
+  listen(changed: () => void): () => void {
+    return this.#options.records.listen(changed);
+  }
+
+  /** Lets the members of the cluster that this node is about to join keep their subnets, if it has been alone so far. */
+  prepareJoin(): Promise<void> {
+    const { nodeId, own, records } = this.#options;
+    return this.#changing.run(async () => {
+      if (records.claims.nodeIds.some((id) => id !== nodeId)) return;
+      await own.renew();
+      await records.put(nodeId, own.stored);
+    });
+  }
+
+  /** Sets the pool, and reviews the claims after each change until the result is disposed. Call it when the records are current. */
+  async follow(cluster: SubnetCluster): Promise<AsyncDisposable> {
+    const { config: { subnetPool }, own: { cidr, former }, records, log } = this.#options;
+    if (subnetPool !== undefined) {
+      await records.putPool(subnetPool).catch((error) =>
+        log.error("cannot set the subnet pool", { reason: reasonOf(error) })
+      );
+    }
+    if (former !== undefined) {
+      this.#note(
+        cluster,
+        `restarted its workloads in subnet ${cidr} instead of ${former.cidr}: ${former.reason}`,
+      );
+    }
+    const stack = new AsyncDisposableStack();
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    const schedule = (delayMs: number) => {
+      if (stack.disposed) return;
+      timer ??= setTimeout(async () => {
+        timer = undefined;
+        if (!await this.#changing.run(() => this.#review(cluster))) schedule(RETRY_MS);
+      }, delayMs);
+    };
+    stack.defer(() => this.#changing.run(() => Promise.resolve()));
+    stack.defer(() => clearTimeout(timer));
+    stack.defer(records.listen(() => schedule(REVIEW_DELAY_MS)));
+    stack.defer(cluster.membership.listen({
+      memberEvent: (_member, what) => what === "reaped" && this.#freeForgotten(cluster.membership),
+    }));
+    schedule(REVIEW_DELAY_MS);
+    return stack;
+  }
+
+  /** Defends or gives up this node's claim, and reports new problems. Returns false if it must be repeated. */
+  async #review(cluster: SubnetCluster): Promise<boolean> {
+    const { nodeId, own, records: { claims }, log } = this.#options;
+    const nameOf = (id: string) => cluster.membership.members().get(id)?.name ?? id;
+    const failure = await this.#keepOrMove(nameOf).then(() => undefined, reasonOf);
+    const problems = new Set(
+      failure === undefined ? [] : [`has no subnet that other nodes reach: ${failure}`],
+    );
+    for (const id of claims.nodeIds.filter((id) => id !== nodeId)) {
+      const { cidr } = claims.get(id)!, overlap = describeOverlap(cidr, own.routes);
+      if (overlap === undefined) continue;
+      problems.add(
+        `cannot reach subnet ${cidr} of node "${nameOf(id)}": ${overlap}; give that node another --subnet`,
+      );
+    }
+    for (const problem of problems.difference(this.#problems)) {
+      log.error("workloads of this node and of others are cut off from each other", { problem });
+      this.#note(cluster, problem);
+    }
+    this.#problems = problems;
+    return failure === undefined;
+  }
+
+  async #keepOrMove(nameOf: (nodeId: string) => string): Promise<void> {
+    const { nodeId, own, records, restart } = this.#options;
+    if (own.stored.cidr !== own.cidr) return;
+    // Another member may have removed or replaced the record.
+    await records.put(nodeId, own.stored);
+    const rival = records.claims.rivalOf(nodeId), { pool } = records, { isGuess, sinceMs } = own.stored;
+    const isWrongGuess = isGuess && pool !== undefined && pool.sinceMs <= sinceMs &&
+      !overlaps(own.cidr, pool.cidr);
+    if (rival === undefined && !isWrongGuess) return;
+    const claim = records.choose({ pool: this.pool, prefix: prefixOf(own.cidr), routes: [...own.routes] });
+    const reason = rival === undefined
+      ? `the cluster's pool is ${this.pool}`
+      : `node "${nameOf(rival)}" had it first`;
+    await own.moveTo(claim, reason);
+    restart();
+  }
+
+  /** Frees the subnets of nodes that gossip has forgotten. With enrolment they are members until they are revoked. */
+  #freeForgotten(membership: SubnetGossip): void {
+    const { nodeId, records, isEnforced, log } = this.#options;
+    const members = membership.members();
+    // Only one member does it, because concurrent writes are reported as conflicts.
+    if (isEnforced() || members.values().some(({ id, status }) => status === "alive" && id < nodeId)) return;
+    for (const id of records.claims.nodeIds.filter((id) => !members.has(id))) {
+      records.remove(id).catch((error) =>
+        log.warn("cannot free a subnet", { node: id, reason: reasonOf(error) })
+      );
+    }
+  }
+
+  #note({ events }: SubnetCluster, value: string): void {
+    events.emit(this.#options.config.nodeName, { case: "note", value });
+  }
+}

@@ -1,0 +1,433 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import type { AcmeConfig, ClusterConfig } from "../../config.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { Accounts } from "./accounts.ts";
+import { type AcmeClient, AcmeError } from "./acme/acme_client.ts";
+import { CertificateOrder } from "./certificate_order.ts";
+import type { CertificateRecords, StoredCertificate, StoredOrder } from "./certificate_records.ts";
+import { checkDomain, type DomainNetwork } from "./domain_check.ts";
+import { markOf } from "./proxy_certificates.ts";
+import { renewalIdOf, RenewalTimes } from "./renewal_times.ts";
+
+/** Maximum number of concurrent orders of a node. */
+export const MAX_ORDERS = 4;
+/** Delay before the next attempt if another node is processing the order, milliseconds. */
+const TAKEN_MS = 5_000;
+/**
+ * Retry delay if the failure of an order cannot be stored, in milliseconds. It is fixed, because the exponential backoff depends on
+ * the stored failures.
+ */
+const UNSTORED_MS = 600_000;
+/** Timeout of an attempt to order a certificate, milliseconds. */
+const ORDER_MS = 1_800_000;
+/**
+ * Maximum interval between checks for due orders, in milliseconds. Clock and membership changes trigger no check, so they take
+ * effect after this time at the latest.
+ */
+const MAX_SLEEP_MS = 10_000;
+/**
+ * Delay of the check after orders have changed, milliseconds. After a partition, the removal of a completed order can arrive before the
+ * new certificate, so that another one would be ordered.
+ */
+const SETTLE_MS = 2_000;
+/** Maximum number of node addresses that an error message suggests for a domain's DNS records. */
+const SUGGESTED_NODES = 3;
+
+/** Options of {@linkcode CertificateOrders}. */
+export interface CertificateOrdersOptions {
+  nodeId: string;
+  nodeName: string;
+  acme: AcmeConfig;
+  config: Pick<ClusterConfig, "quorum">;
+  client: AcmeClient;
+  certificateRecords: CertificateRecords;
+  core: Pick<ClusterCore, "nodes" | "hasMajority">;
+  locks: Pick<Locks, "take">;
+  recordSync: Pick<RecordSync, "isBehind">;
+  /**
+   * Waits until the proxies of all reachable members have applied a record. With `needsMajority`, throws an Error unless a majority
+   * of the members confirms the record.
+   */
+  replicate: (record: StoredRecord, options: { needsMajority: boolean }) => Promise<void>;
+  domainNetwork: DomainNetwork;
+  events: Pick<ClusterEvents, "emit">;
+  /** Returns the current time, milliseconds since the epoch. */
+  nowMs: () => number;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/**
+ * Orders and renews the certificates of domains. Each order is processed by one node at a time; if that node fails, another one
+ * continues the order. In a partition, nodes without a majority wait longer, so that the majority can order first.
+ */
+export class CertificateOrders implements Disposable {
+  readonly counters = { completed: 0, failed: 0 };
+  readonly #options: CertificateOrdersOptions;
+  readonly accounts: Accounts;
+  readonly #renewals: RenewalTimes;
+  /** Domains that need certificates. */
+  #domains: ReadonlySet<string> = new Set();
+  /**
+   * Sibling domains that only redirect, each mapped to its target: for example `www.example.org` to `example.org`. See
+   * `siblingsOf`.
+   */
+  #siblings: ReadonlyMap<string, string> = new Map();
+  /** Times at which certificate orders became due, by domain, milliseconds since the epoch. */
+  readonly #dueSince = new Map<string, number>();
+  readonly #running = new Map<string, Promise<void>>();
+  #timer?: ReturnType<typeof setTimeout>;
+  /** Timer of the check after a change of the orders. */
+  #settling?: ReturnType<typeof setTimeout>;
+
+  constructor(options: CertificateOrdersOptions) {
+    this.#options = options;
+    const { client, certificateRecords, locks, nodeName, nowMs, signal, log } = options;
+    const replicate = (record: StoredRecord) => options.replicate(record, { needsMajority: false });
+    this.accounts = new Accounts({
+      config: options.acme,
+      client,
+      certificateRecords,
+      locks,
+      replicate,
+      nodeName,
+      nowMs,
+      signal,
+    });
+    this.#renewals = new RenewalTimes({ client, nowMs, log });
+    certificateRecords.listen({
+      orders: () => {
+        if (signal.aborted) return;
+        this.#settling ??= setTimeout(() => {
+          this.#settling = undefined;
+          this.#arm(0);
+        }, SETTLE_MS);
+      },
+    });
+  }
+
+  /**
+   * Sets the domains that need certificates. `siblings` are additional domains that only redirect to them (see
+   * `siblingsOf`). A sibling gets a certificate only if its DNS records point to the cluster.
+   */
+  want(domains: ReadonlySet<string>, siblings: ReadonlyMap<string, string> = new Map()): void {
+    const isSame = domains.symmetricDifference(this.#domains).size === 0;
+    this.#domains = domains;
+    this.#siblings = siblings;
+    if (!isSame) this.#arm(0);
+  }
+
+  /**
+   * Returns when a domain's certificate will be renewed, milliseconds since the epoch. Zero means that there is no certificate yet,
+   * so the first one is due immediately.
+   */
+  renewsAtMs(domain: string): number {
+    const certificate = this.#options.certificateRecords.certificate(domain);
+    return certificate === undefined ? 0 : this.#renewals.of(certificate);
+  }
+
+  /** Begins the due orders for which it is this node's turn. Resolves once all running orders have ended. */
+  async check(): Promise<void> {
+    const { signal, recordSync, certificateRecords } = this.#options;
+    if (signal.aborted) return;
+    const secured = [...this.#siblings].filter(([, domain]) => certificateRecords.certificate(domain));
+    const wanted = this.#domains.union(new Map(secured));
+    for (const domain of this.#dueSince.keys()) if (!wanted.has(domain)) this.#dueSince.delete(domain);
+    const waits = recordSync.isBehind ? [] : [...wanted].map((domain) => this.#plan(domain));
+    this.#arm(Math.min(MAX_SLEEP_MS, ...waits));
+    await Promise.all(this.#running.values());
+  }
+
+  [Symbol.dispose](): void {
+    clearTimeout(this.#timer);
+    clearTimeout(this.#settling);
+  }
+
+  #arm(delayMs: number): void {
+    clearTimeout(this.#timer);
+    if (this.#options.signal.aborted) return;
+    this.#timer = setTimeout(() => {
+      this.check().catch((error) =>
+        this.#options.log.error("cannot check certificates", { reason: reasonOf(error) })
+      );
+    }, delayMs);
+  }
+
+  /**
+   * Begins a domain's certificate order if the order is due and it is this node's turn. Returns the time until the next check, in
+   * milliseconds.
+   */
+  #plan(domain: string): number {
+    const { certificateRecords, core, config, nowMs } = this.#options;
+    if (this.#running.has(domain)) return MAX_SLEEP_MS;
+    const now = nowMs();
+    const order = certificateRecords.order(domain), certificate = certificateRecords.certificate(domain);
+    const dueMs = Math.max(
+      order && isRequested(order, certificate) ? 0 : this.renewsAtMs(domain),
+      Number(order?.nextAttemptMs ?? 0),
+      this.accounts.pausedUntilMs,
+    );
+    if (dueMs > now) {
+      this.#dueSince.delete(domain);
+      if (certificate && this.#rank(domain) === 0) {
+        if (this.#renewals.isOutdated(certificate)) void this.#renewals.update(certificate);
+        if (order && this.#isObsolete(order, certificate)) this.#forget(domain, order);
+      }
+      return dueMs - now;
+    }
+    const sinceMs = this.#dueSince.get(domain) ?? now;
+    this.#dueSince.set(domain, sinceMs);
+    const startMs = sinceMs + turnDelay({
+      rank: this.#rank(domain),
+      hasMajority: core.hasMajority || config.quorum === "any",
+      hasCertificate: certificate !== undefined,
+    });
+    if (startMs > now) return startMs - now;
+    if (this.#running.size >= MAX_ORDERS) return MAX_SLEEP_MS;
+    const run = this.#begin(domain).then((delayMs) => {
+      this.#running.delete(domain);
+      if (delayMs > 0) this.#dueSince.set(domain, nowMs() + delayMs);
+      else this.#dueSince.delete(domain);
+      this.#arm(0);
+    });
+    this.#running.set(domain, run);
+    return MAX_SLEEP_MS;
+  }
+
+  /**
+   * Reports whether a failed order is no longer needed. This happens if the certificate was renewed on the other side of a partition.
+   */
+  #isObsolete(order: StoredOrder, certificate: StoredCertificate): boolean {
+    const nowMs = this.#options.nowMs();
+    return order.problem !== "" && Number(order.nextAttemptMs) + ORDER_MS < nowMs &&
+      !isRequested(order, certificate) && this.#renewals.of(certificate) > nowMs;
+  }
+
+  #forget(domain: string, { requestedMs }: StoredOrder): void {
+    const { certificateRecords, log } = this.#options;
+    certificateRecords.removeOrder(domain, requestedMs).catch((error) =>
+      log.warn("cannot remove an obsolete order", { domain, reason: reasonOf(error) })
+    );
+  }
+
+  /**
+   * Returns this node's rank among the nodes that can order a domain's certificate, from 0. The ranking changes after each failure,
+   * so that another node makes the next attempt.
+   */
+  #rank(domain: string): number {
+    const failures = this.#options.certificateRecords.order(domain)?.failures ?? 0;
+    const able = this.#options.core.nodes().filter(({ isSelf, life, member }) =>
+      isSelf || (life === "live" && member?.tags[TAG.certificates] === "1")
+    );
+    return new Rendezvous(able.map(({ id }) => id)).position(
+      `certificate/${domain}/${failures}`,
+      this.#options.nodeId,
+    );
+  }
+
+  /**
+   * Attempts to order a certificate for a domain. Never rejects. Returns the delay before this node's next attempt, in
+   * milliseconds. If it is zero, the caller calculates the time of the next attempt from the stored order and certificate.
+   */
+  async #begin(domain: string): Promise<number> {
+    const { locks, nodeName, signal, log } = this.#options;
+    const lock = await locks.take(`certificate/${domain}`, nodeName);
+    if (lock.kind === "held") return TAKEN_MS;
+    using scope = new AbortScope([signal], { timeoutMs: ORDER_MS });
+    try {
+      await this.#attempt(domain, scope.signal).catch(async (error) => {
+        if (!signal.aborted) await this.#failed(domain, error);
+      });
+      return 0;
+    } catch (error) {
+      log.error("cannot store the failure of an order", { domain, reason: reasonOf(error) });
+      return UNSTORED_MS;
+    } finally {
+      await lock.release();
+    }
+  }
+
+  async #attempt(domain: string, signal: AbortSignal): Promise<void> {
+    const { acme, client, certificateRecords, core, config, replicate, nowMs, log } = this.#options;
+    const previous = certificateRecords.certificate(domain);
+    if (previous && this.#renewals.isOutdated(previous)) await this.#renewals.update(previous);
+    const order = certificateRecords.order(domain);
+    const isNeeded = order !== undefined && isRequested(order, previous);
+    // The order may no longer be due: another node has renewed the certificate, or the authority now suggests a later time.
+    if (!isNeeded && this.renewsAtMs(domain) > nowMs()) return;
+    const isSibling = !this.#domains.has(domain);
+    if (domain.startsWith("*.") && acme.dnsCommand === undefined) {
+      throw new AcmeError("a wildcard needs --acme-dns-command", { type: "unsupported" });
+    }
+    const isChecked = isSibling || acme.dnsCommand === undefined;
+    const problem = isChecked ? await this.#dnsProblem(domain, { mustAnswer: isSibling, signal }) : undefined;
+    if (problem !== undefined) throw new AcmeError(problem, { type: isSibling ? UNUSED : MISDIRECTED });
+    log.info("ordering a certificate", { domain });
+    const needsMajority = core.hasMajority && config.quorum !== "any";
+    const next = new CertificateOrder(domain, {
+      client,
+      certificateRecords,
+      accounts: this.accounts,
+      replicate: (record) => replicate(record, { needsMajority }),
+      dnsCommand: acme.dnsCommand,
+      signal,
+      log,
+    });
+    await next.complete(previous && await renewalIdOf(previous));
+    this.counters.completed++;
+    const { issuer, notBeforeMs, notAfterMs } = certificateRecords.certificate(domain)!;
+    this.#note(`"${domain}" has a certificate of ${issuer} until ${new Date(notAfterMs).toISOString()}`);
+    await this.#removeExpired(notBeforeMs).catch((error) =>
+      log.warn("cannot remove expired certificates", { reason: reasonOf(error) })
+    );
+  }
+
+  /**
+   * Removes the certificates that had expired at `timeMs` and whose domains no workload uses. `timeMs` is a time of the authority,
+   * because this node's clock may be wrong.
+   */
+  async #removeExpired(timeMs: number): Promise<void> {
+    const { certificateRecords } = this.#options;
+    for (const { name, notAfterMs } of certificateRecords.certificates()) {
+      const isUsed = this.#domains.has(name) || this.#siblings.has(name);
+      if (notAfterMs < timeMs && !isUsed) await certificateRecords.removeCertificate(name);
+    }
+  }
+
+  /**
+   * Checks whether a domain points to this cluster. If not, returns an error message that says how to correct the DNS records. A
+   * failed DNS query is logged and otherwise ignored.
+   */
+  async #dnsProblem(
+    domain: string,
+    options: { mustAnswer: boolean; signal: AbortSignal },
+  ): Promise<string | undefined> {
+    const { core, domainNetwork, log } = this.#options;
+    const { key } = await this.accounts.open();
+    const nodes = core.nodes().filter(({ life, member }) => life === "live" && member !== undefined)
+      .slice(0, SUGGESTED_NODES).map(({ name, member }) => `${name}: ${member!.address.host}`);
+    const path = `/.well-known/acme-challenge/${markOf(this.accounts.id)}`;
+    try {
+      return await checkDomain(domain, {
+        path,
+        response: key.thumbprint,
+        nodes,
+        network: domainNetwork,
+        ...options,
+      });
+    } catch (error) {
+      options.signal.throwIfAborted();
+      log.warn("cannot check where a domain leads", { domain, reason: reasonOf(error) });
+    }
+  }
+
+  /** Stores why an order has failed, and when the next attempt is due. */
+  async #failed(domain: string, error: unknown): Promise<void> {
+    const { certificateRecords, nowMs, log } = this.#options;
+    const kind = kindOf(error);
+    const retryAfterMs = error instanceof AcmeError ? error.retryAfterMs : undefined;
+    const before = certificateRecords.order(domain);
+    const failures = before?.failureKind === kind ? before.failures + 1 : 1;
+    const problem = kind === "unused" ? "" : reasonOf(error);
+    const nextAttemptMs = nowMs() + retryDelay(kind, { failures, retryAfterMs });
+    await certificateRecords.putOrder(domain, {
+      ...before,
+      challenges: {},
+      failures,
+      failureKind: kind,
+      problem,
+      nextAttemptMs: BigInt(Math.ceil(nextAttemptMs)),
+    });
+    if (error instanceof AcmeError && error.type === "rateLimited" && retryAfterMs !== undefined) {
+      await this.accounts.pause(retryAfterMs);
+    }
+    if (kind === "unused") return;
+    if (kind !== "dns") this.counters.failed++;
+    log.warn("cannot order a certificate", { domain, reason: problem, failures });
+    if (problem !== before?.problem) this.#note(`Cannot order a certificate for "${domain}": ${problem}`);
+  }
+
+  #note(value: string): void {
+    this.#options.events.emit(this.#options.nodeName, { case: "note", value });
+  }
+}
+
+/** Reports whether a client has requested a new certificate since the current one was issued. */
+function isRequested({ requestedMs }: StoredOrder, certificate: StoredCertificate | undefined): boolean {
+  return Number(requestedMs) > (certificate?.notBeforeMs ?? 0);
+}
+
+/**
+ * Types of errors caused by DNS records that do not point to this cluster. `misdirected`: the domain needs a certificate. `unused`:
+ * the domain is a sibling that only redirects.
+ */
+const MISDIRECTED = "misdirected", UNUSED = "unused";
+
+function kindOf(error: unknown): FailureKind {
+  if (!(error instanceof AcmeError) || error.type === "" || error.type === "serverInternal") {
+    return "unreachable";
+  }
+  return error.type === MISDIRECTED ? "dns" : error.type === UNUSED ? "unused" : "refused";
+}
+
+/**
+ * Reason why a certificate order failed:
+ *
+ * - `dns`: the DNS records of the domain do not point to the cluster.
+ * - `unused`: like `dns`, but the domain only redirects, such as `www.example.org`.
+ * - `unreachable`: the authority cannot be reached.
+ * - `refused`: the authority rejected the order.
+ */
+export type FailureKind = "dns" | "unused" | "unreachable" | "refused";
+
+/** Exponential backoff by kind of failure. Let's Encrypt allows five failed validations of a name per hour. */
+export const RETRIES: Readonly<Record<FailureKind, { firstMs: number; factor: number; maxMs: number }>> = {
+  dns: { firstMs: 10_000, factor: 1.5, maxMs: 600_000 },
+  unused: { firstMs: 60_000, factor: 3, maxMs: 43_200_000 },
+  unreachable: { firstMs: 15_000, factor: 2, maxMs: 600_000 },
+  refused: { firstMs: 60_000, factor: 3, maxMs: 21_600_000 },
+};
+
+/**
+ * Delay per rank before a node begins a due order, in milliseconds. If the first-ranked node has not begun the order within this
+ * time, the next one takes over.
+ */
+export const TAKEOVER_MS = 30_000;
+/**
+ * Additional delay before a node without a majority orders the first certificate of a domain, in milliseconds. In a partition, this
+ * gives the majority time to order first.
+ */
+export const MINORITY_ORDER_MS = 600_000;
+/** Like {@linkcode MINORITY_ORDER_MS}, but before a renewal. */
+export const MINORITY_RENEWAL_MS = 21_600_000;
+
+/**
+ * Returns the delay before the next attempt, in milliseconds. `retryAfterMs` is the minimum delay that the certificate authority
+ * requests.
+ */
+export function retryDelay(
+  kind: FailureKind,
+  { failures, retryAfterMs = 0 }: { failures: number; retryAfterMs?: number },
+): number {
+  const { firstMs, factor, maxMs } = RETRIES[kind];
+  return Math.max(retryAfterMs, Math.min(maxMs, firstMs * factor ** (failures - 1)));
+}
+
+/**
+ * Returns the delay before a node begins a due order, in milliseconds. It increases with the node's rank, and is longer without a
+ * majority.
+ */
+export function turnDelay(
+  { rank, hasMajority, hasCertificate }: { rank: number; hasMajority: boolean; hasCertificate: boolean },
+): number {
+  const minorityMs = hasCertificate ? MINORITY_RENEWAL_MS : MINORITY_ORDER_MS;
+  return rank * TAKEOVER_MS + (hasMajority ? 0 : minorityMs);
+}

@@ -1,0 +1,126 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
+
+/** Timeout of the request to each address of a domain, milliseconds. */
+const PROBE_MS = 5_000;
+/** Maximum number of addresses that are checked per domain. */
+const MAX_ADDRESSES = 16;
+/** Maximum size of a response, bytes. */
+const MAX_RESPONSE_BYTES = 8_192;
+
+/** Network access of {@linkcode checkDomain}; replaced in tests. */
+export interface DomainNetwork {
+  /** Resolves a name to its addresses. Returns an empty array if the name does not exist, and throws if the DNS query fails. */
+  resolve: (name: string, type: "A" | "AAAA", signal: AbortSignal) => Promise<string[]>;
+  connect: (hostname: string, signal: AbortSignal) => Promise<Deno.Conn>;
+  fetch: (url: string, init: RequestInit) => Promise<Response>;
+}
+
+/** Default {@linkcode DomainNetwork}, which uses the name servers of this machine. */
+export const DOMAIN_NETWORK: DomainNetwork = {
+  async resolve(name, type, signal) {
+    try {
+      return await Deno.resolveDns(`${name}.`, type, { signal });
+    } catch (error) {
+      if (error instanceof Deno.errors.NotFound) return [];
+      throw error;
+    }
+  },
+  connect: (hostname, signal) => Deno.connect({ hostname, port: PLAIN_HTTP_PORT, signal }),
+  fetch,
+};
+
+/** Options of {@linkcode checkDomain}. */
+export interface DomainCheckOptions {
+  /** URL path at which only the nodes of this cluster return `response`. */
+  path: string;
+  response: string;
+  /** Names and addresses of nodes that the error message suggests for DNS records, such as "n1: 203.0.113.10". */
+  nodes: readonly string[];
+  network: DomainNetwork;
+  /** Whether the check fails if none of the domain's addresses responds. */
+  mustAnswer: boolean;
+  signal: AbortSignal;
+}
+
+/**
+ * Checks whether a domain points to this cluster. If not, returns an error message that says how to correct the DNS records.
+ * Addresses that do not respond are ignored, because the NAT in front of a node may not support hairpinning. With `mustAnswer`, at
+ * least one address must respond.
+ */
+export async function checkDomain(name: string, options: DomainCheckOptions): Promise<string | undefined> {
+  const { nodes, network, mustAnswer, signal } = options;
+  const [ipv4, ipv6] = await Promise.all(
+    (["A", "AAAA"] as const).map((type) => network.resolve(name, type, signal)),
+  );
+  const target = `the public address of a node (${nodes.join(", ")})`;
+  if (ipv4.length + ipv6.length === 0) return `${name} has no address: create an A record with ${target}`;
+  const addresses = [...ipv4, ...ipv6].slice(0, MAX_ADDRESSES);
+  const leadsHere = await Promise.all(addresses.map((address) => answers(name, { ...options, address })));
+  const wrong = addresses.filter((_, i) => leadsHere[i] === false);
+  if (wrong.length === 0 && mustAnswer && !leadsHere.includes(true)) return `${name} does not answer`;
+  if (wrong.length === 0) return undefined;
+  const type = wrong.every((address) => address.includes(":")) ? "AAAA" : "A";
+  return `${name} leads to ${
+    wrong.join(" and ")
+  }, which is not this cluster: remove the ${type} record, or change it to ${target}`;
+}
+
+/**
+ * Reports whether an address belongs to a node of this cluster, or to a load balancer in front of it. Returns undefined if the address
+ * does not respond.
+ */
+async function answers(
+  name: string,
+  { address, path, response, network, signal }: DomainCheckOptions & { address: string },
+): Promise<boolean | undefined> {
+  using scope = new AbortScope([signal], { timeoutMs: PROBE_MS });
+  try {
+    using connection = await network.connect(address, scope.signal);
+    using _cut = onAbort(scope.signal, () => connection.close());
+    // Firewalls for web applications refuse requests without the last two fields.
+    const fields = `Host: ${name}\r\nConnection: close\r\nAccept: */*\r\nUser-Agent: hypercore\r\n`;
+    const request = `GET ${path} HTTP/1.1\r\n${fields}\r\n`;
+    await connection.write(new TextEncoder().encode(request));
+    const buffer = new Uint8Array(MAX_RESPONSE_BYTES);
+    let length = 0;
+    while (length < buffer.length) {
+      const count = await connection.read(buffer.subarray(length));
+      if (count === null) break;
+      length += count;
+    }
+    const text = new TextDecoder().decode(buffer.subarray(0, length));
+    if (text === "") return undefined;
+    const target = secureRedirectOf(text, name);
+    if (target === undefined) return text.includes(response);
+    // Authorities follow redirects too.
+    const redirected = await network.fetch(target, { redirect: "error", signal: scope.signal });
+    return (await startOf(redirected)).includes(response);
+  } catch {
+    signal.throwIfAborted();
+    return undefined;
+  }
+}
+
+/** Returns the target of an HTTP response that redirects to port 443 of the same host; undefined for other responses. */
+function secureRedirectOf(response: string, name: string): string | undefined {
+  const location = /^HTTP\/1\.\d 30\d[^]*?\r\nlocation:[ \t]*(\S+)/i.exec(response)?.[1];
+  const url = location === undefined ? null : URL.parse(location);
+  return url?.protocol === "https:" && url.host === name ? url.href : undefined;
+}
+
+/** Returns the first part of a response body, at least {@linkcode MAX_RESPONSE_BYTES} if the body is that long. */
+async function startOf({ body }: Response): Promise<string> {
+  const decoder = new TextDecoder();
+  let text = "";
+  for await (const chunk of body ?? []) {
+    text += decoder.decode(chunk, { stream: true });
+    if (text.length >= MAX_RESPONSE_BYTES) break;
+  }
+  return text;
+}
+
+function onAbort(signal: AbortSignal, listener: () => void): Disposable {
+  signal.addEventListener("abort", listener);
+  return { [Symbol.dispose]: () => signal.removeEventListener("abort", listener) };
+}

@@ -1,0 +1,58 @@
+import assert from "node:assert/strict";
+import type { Route } from "../../proxy/mod.ts";
+import { domainsToSecure, MAX_SECURED_DOMAINS, siblingsOf, withHttps } from "./domain_routes.ts";
+
+const relays = { services: [], published: [], workloads: [] };
+
+function route(id: string, hostPort: number, domains: string[]): Route {
+  return { id, aliases: [], domains, hostPort, upstream: { kind: "tcp", hostname: "10.0.0.1", port: 80 } };
+}
+
+Deno.test("workloads with a certificate answer on both standard ports", () => {
+  const routes = [
+    route("a", 80, ["a.test"]),
+    route("b", 443, ["b.test"]),
+    route("c", 8080, ["c.test"]),
+    route("d", 80, ["d.test"]),
+    ...[80, 443].map((port) => route("e", port, ["e.test"])),
+  ];
+  const down = { id: "f", aliases: [], domains: ["f.test"], hostPort: 80, reason: "is starting" };
+  const set = { routes, outages: [down], relays };
+  assert.deepEqual([...domainsToSecure(set)], ["a.test", "b.test", "d.test", "e.test", "f.test"]);
+  const full = withHttps(set, ({ id }) => id !== "d");
+  assert.deepEqual(full.routes.slice(routes.length), [{ ...routes[0], hostPort: 443 }]);
+  assert.deepEqual(full.outages, [down, { ...down, hostPort: 443 }]);
+  const terminator = { ...route("own", 443, []), ownsPort: true };
+  assert.deepEqual(domainsToSecure({ routes: [...routes, terminator] }), new Set());
+});
+
+Deno.test("services with a certificate answer on both standard ports, with their replicas", () => {
+  const replica = route("g1", 80, []);
+  const service = { ...route("app/g", 80, ["g.test"]), replicas: [{ id: "g1", slot: 1 }] };
+  const set = { routes: [replica], services: [service], relays };
+  assert.deepEqual([...domainsToSecure(set)], ["g.test"]);
+  const full = withHttps(set, () => true);
+  assert.deepEqual(full.routes, [replica, { ...replica, hostPort: 443 }]);
+  assert.deepEqual(full.services, [service, { ...service, hostPort: 443 }]);
+  assert.equal(withHttps(set, () => false), set);
+});
+
+Deno.test("www.example.org and example.org redirect to the one that a workload has", () => {
+  const domains = [
+    "example.org",
+    "www.shop.co.uk",
+    "both.org",
+    "www.both.org",
+    "app.example.org",
+    "*.any.org",
+  ];
+  assert.deepEqual([...siblingsOf(new Set(domains))], [
+    ["www.example.org", "example.org"],
+    ["shop.co.uk", "www.shop.co.uk"],
+  ]);
+});
+
+Deno.test("rule 8: the number of domains with certificates is limited", () => {
+  const domains = Array.from({ length: MAX_SECURED_DOMAINS + 1 }, (_, i) => `${i}.test`);
+  assert.equal(domainsToSecure({ routes: [route("a", 443, domains)] }).size, MAX_SECURED_DOMAINS);
+});

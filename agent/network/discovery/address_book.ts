@@ -1,0 +1,91 @@
+import { fnv1a } from "../../../runtime/lib/text.ts";
+
+/** Maximum number of virtual addresses in the networks of one workload. */
+export const MAX_VIRTUAL_ADDRESSES = 16_384;
+/** Maximum number of addresses that stay reserved for services and workloads that no longer exist. */
+export const MAX_UNUSED_ADDRESSES = 256;
+
+/** First two octets of all virtual addresses; see VIRTUAL_NETWORK of runtime/network/. */
+const PREFIX = "10.127";
+/** Number of usable virtual addresses in the /16 network. */
+const SPACE = 65_534;
+/** Number of hashes that a slot tries. Even in a full book, most addresses are free. */
+const ATTEMPTS = 64;
+
+/** What a virtual address stands for: the place of a replica in its service. See `NetworkMember`. */
+export interface Slot {
+  owner: string;
+  slot: number;
+  /** Whether the address leads only to the replica in this slot. Otherwise, another replica stands in while that is not ready. */
+  isExclusive: boolean;
+}
+
+/** Virtual addresses with their slots. */
+export type AddressEntries = readonly (readonly [address: string, slot: Slot])[];
+
+/**
+ * The virtual addresses that a group of workloads with the same networks sees.
+ *
+ * An address is a hash of its slot, so nodes agree without a message. If two slots have the same hash, both take their next one, because
+ * nodes may differ in which of them they have seen first. An address that was once given to a slot stays with it, because clients keep it.
+ */
+export class AddressBook {
+  readonly #slots: Map<string, Slot>;
+  /** Address with which names are answered, by the key of the slot. */
+  readonly #current = new Map<string, string>();
+
+  /**
+   * Assigns addresses to `slots`. `earlier` are the {@linkcode entries} of the previous book. At {@linkcode MAX_VIRTUAL_ADDRESSES}, new
+   * slots get none.
+   */
+  constructor(slots: readonly Slot[], earlier: AddressEntries = []) {
+    const owners = new Set(slots.map(({ owner }) => owner));
+    const used = earlier.filter(([, { owner }]) => owners.has(owner));
+    const unused = earlier.filter(([, { owner }]) => !owners.has(owner)).slice(-MAX_UNUSED_ADDRESSES);
+    // In this order, the addresses that have been unused for the longest time come first.
+    this.#slots = new Map([...unused, ...used]);
+    const known = new Set(used.map(([, slot]) => keyOf(slot)));
+    let room = MAX_VIRTUAL_ADDRESSES - known.size;
+    const distinct = new Map(slots.map((slot) => [keyOf(slot), slot]));
+    this.#assign([...distinct].filter(([key]) => known.has(key) || room-- > 0));
+  }
+
+  /** All addresses that clients may know, also those of slots that no longer exist. */
+  get entries(): AddressEntries {
+    return [...this.#slots];
+  }
+
+  /** Returns the address of a slot; undefined if it has none. */
+  addressOf(slot: Slot): string | undefined {
+    return this.#current.get(keyOf(slot));
+  }
+
+  /** Returns the slot of an address; undefined if it has none. */
+  slotAt(address: string): Slot | undefined {
+    return this.#slots.get(address);
+  }
+
+  #assign(pending: [key: string, slot: Slot][]): void {
+    const tried = new Set<string>();
+    for (let attempt = 0; pending.length > 0 && attempt < ATTEMPTS; attempt++) {
+      for (const [address, rivals] of Map.groupBy(pending, ([key]) => hashedAddress(`${attempt}/${key}`))) {
+        const [[key, slot]] = rivals;
+        if (rivals.length === 1 && !tried.has(address) && keyOf(this.#slots.get(address) ?? slot) === key) {
+          this.#slots.set(address, slot);
+          this.#current.set(key, address);
+        }
+        tried.add(address);
+      }
+      pending = pending.filter(([key]) => !this.#current.has(key));
+    }
+  }
+}
+
+function keyOf({ owner, slot, isExclusive }: Slot): string {
+  return `${isExclusive ? "only" : "any"}/${slot}/${owner}`;
+}
+
+function hashedAddress(text: string): string {
+  const index = fnv1a(text) % SPACE + 1;
+  return `${PREFIX}.${index >> 8}.${index & 255}`;
+}

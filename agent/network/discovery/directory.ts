@@ -1,0 +1,92 @@
+import type { DnatTarget, PrivateNetworkRules } from "../../../runtime/network/mod.ts";
+import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import type { AddressEntries } from "./address_book.ts";
+import { type NameRecords, reversedAddress } from "./dns/message.ts";
+import { type Client, Zone } from "./zone.ts";
+
+/** All that a {@linkcode Directory} is made of. It is plain JSON. */
+export interface DirectoryState {
+  selfId: string;
+  /** Members of this node's networks. Their addresses are valid or empty. */
+  members: readonly NetworkMember[];
+  /** Virtual addresses that clients may have kept, by their networks, sorted and joined with commas. */
+  addresses: readonly (readonly [networks: string, entries: AddressEntries])[];
+}
+
+/** The private networks of this node's containers at one moment: their names, and the rules for the kernel. */
+export class Directory {
+  /** The state from which this directory can be restored, including the addresses that it has assigned. */
+  readonly state: DirectoryState;
+  readonly #networks = new Map<string, NetworkMember[]>();
+  readonly #clients = new Map<string, Client & { zone: Zone }>();
+
+  constructor({ selfId, members, addresses }: DirectoryState = { selfId: "", members: [], addresses: [] }) {
+    const clients = members.flatMap((member) =>
+      member.copies.filter(({ nodeId }) => nodeId === selfId).map(({ address }) => ({ member, address }))
+    );
+    for (const network of clients.flatMap(({ member }) => member.networks)) this.#networks.set(network, []);
+    for (const member of members) {
+      for (const network of member.networks) this.#networks.get(network)?.push(member);
+    }
+    const earlier = new Map(addresses), assigned = new Map<string, AddressEntries>();
+    for (const [key, group] of Map.groupBy(clients, ({ member }) => zoneKey(member))) {
+      const visible = new Set(group[0].member.networks.flatMap((network) => this.#networks.get(network)!));
+      const zone = new Zone([...visible], earlier.get(key));
+      assigned.set(key, zone.book.entries);
+      for (const client of group) {
+        if (client.address !== "") this.#clients.set(client.address, { ...client, zone });
+      }
+    }
+    this.state = { selfId, members, addresses: [...assigned] };
+  }
+
+  /** Returns the workload id of the local member with an address; undefined if there is none. */
+  idAt(container: string): string | undefined {
+    return this.#clients.get(container)?.member.id;
+  }
+
+  /** Resolves a lower-case name for the local member with the address `container`. Returns undefined if its networks lack the name. */
+  resolve(container: string, name: string): NameRecords | undefined {
+    const client = this.#clients.get(container), reversed = reversedAddress(name);
+    if (client === undefined) return undefined;
+    const data = reversed === undefined ? client.zone.addresses(client, name) : client.zone.names(reversed);
+    return data && { type: reversed === undefined ? "A" : "PTR", data };
+  }
+
+  /** Returns the rules for the kernel. They are sorted, so that the same networks give the same rules. */
+  rules(): PrivateNetworkRules {
+    const networks = [...this.#networks.keys()].sort().map((name) => {
+      const copies = this.#networks.get(name)!.flatMap(({ copies }) => copies);
+      return { members: [...new Set(copies.flatMap(({ address }) => address || []))].sort() };
+    });
+    return {
+      networks: networks.filter(({ members }) => members.some((address) => this.#clients.has(address))),
+      views: this.#views(),
+    };
+  }
+
+  /** Lists each target once, so that a network that many applications share is not repeated for each of them. */
+  #views(): PrivateNetworkRules["views"] {
+    const groups = Map.groupBy(
+      [...this.#clients.keys()].sort().map((address) => this.#clients.get(address)!),
+      ({ member }) => `${zoneKey(member)} ${member.application} ${member.revision}`,
+    ).values().toArray();
+    const shared = new Map<string, { target: DnatTarget; indexes: number[] }>();
+    for (const [index, [{ zone, member }]] of groups.entries()) {
+      for (const target of zone.targets(member)) {
+        const key = `${target.address} ${target.container}`;
+        if (!shared.has(key)) shared.set(key, { target, indexes: [] });
+        shared.get(key)!.indexes.push(index);
+      }
+    }
+    const sorted = [...shared.keys()].sort().map((key) => shared.get(key)!);
+    return Array.from(Map.groupBy(sorted, ({ indexes }) => indexes.join()).values(), (view) => ({
+      containers: view[0].indexes.flatMap((index) => groups[index].map(({ address }) => address)),
+      targets: view.map(({ target }) => target),
+    }));
+  }
+}
+
+function zoneKey({ networks }: NetworkMember): string {
+  return networks.toSorted().join();
+}

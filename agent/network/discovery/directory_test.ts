@@ -1,0 +1,180 @@
+import assert from "node:assert/strict";
+import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import { Directory } from "./directory.ts";
+import { replica, SELF } from "./testing.ts";
+
+const [CLIENT, A, B, C, D] = [2, 3, 4, 5, 6].map((last) => `10.48.0.${last}`);
+const FRONT = replica("shop/front", { address: CLIENT });
+const NEXT = { revision: "2-b", role: "standby" } as const;
+
+/** A node with {@linkcode FRONT}, whose other members change. */
+class Node {
+  directory = new Directory();
+
+  set(...members: NetworkMember[]): this {
+    const { addresses } = JSON.parse(JSON.stringify(this.directory.state));
+    this.directory = new Directory({ selfId: SELF, members: [FRONT, ...members], addresses });
+    return this;
+  }
+
+  ask(name: string, client = CLIENT): readonly string[] | undefined {
+    return this.directory.resolve(client, name)?.data;
+  }
+
+  /** Returns the real addresses at which connections arrive. */
+  follow(addresses: readonly string[] | undefined, client = CLIENT): string[] | undefined {
+    const targets = this.directory.rules().views.filter(({ containers }) => containers.includes(client))
+      .flatMap(({ targets }) => targets);
+    return addresses?.map((each) =>
+      each.startsWith("10.127.")
+        ? targets.find(({ address }) => address === each)?.container ?? "refused"
+        : each
+    );
+  }
+
+  reach(name: string, client = CLIENT): string[] | undefined {
+    return this.follow(this.ask(name, client), client);
+  }
+}
+
+Deno.test("each replica has an address, which lasts through updates, moves and scaling", () => {
+  const old = [replica("shop/web.1", { address: A }), replica("shop/web.2", { address: B, nodeId: "n2" })];
+  const node = new Node().set(...old), kept = node.ask("web");
+  assert.deepEqual(node.follow(kept), [A, B]);
+  const next = [C, D].map((address, i) => replica(`shop/web.${i + 1}`, { address, nodeId: "n3", ...NEXT }));
+  assert.deepEqual(node.set(...old, ...next).ask("web"), kept);
+  assert.deepEqual(node.follow(kept), [A, B]);
+  assert.deepEqual(node.set(...next).follow(kept), [C, D]);
+  assert.deepEqual(node.set(next[0]).follow(kept), [C, C]);
+  assert.deepEqual(node.reach("web"), [C]);
+  assert.deepEqual(node.set({ ...next[0], role: "removed" }).follow(kept), ["refused", "refused"]);
+  assert.equal(node.set().ask("web"), undefined);
+  assert.deepEqual(node.set(old[0]).follow(kept), [A, A]);
+  assert.deepEqual(new Node().set(...next).ask("web"), kept, "on another node");
+});
+
+Deno.test("a service's addresses lead to ready replicas, else to running ones; a replica's name only to itself", () => {
+  const table = [
+    [{}, { status: "running" }, [A, A], B],
+    [{ status: "running" }, { status: "running" }, [A, B], B],
+    [{}, { status: "down" }, [A, A], "refused"],
+    [{}, { status: "stopping" }, [A], "refused"],
+    [{}, { isLive: false }, [A, A], B],
+    [{ status: "down" }, { isLive: false }, [B, B], B],
+    [{ status: "down" }, { role: "standby" }, [B, B], B],
+    [{ status: "down" }, { status: "down" }, ["refused", "refused"], "refused"],
+  ] as const;
+  for (const [first, second, service, own] of table) {
+    const node = new Node().set(
+      replica("shop/web.1", { address: A, ...first }),
+      replica("shop/web.2", { address: B, nodeId: "n2", ...second }),
+    );
+    assert.deepEqual(
+      [node.reach("web"), node.reach("shop-web-2")],
+      [service, [own]],
+      JSON.stringify([first, second]),
+    );
+    assert.deepEqual(node.directory.rules().networks, [{ members: [CLIENT, A, B] }]);
+  }
+});
+
+Deno.test("both copies of a moving workload are members, and the new one gets connections once it is ready", () => {
+  const db = replica("shop/db", { address: A });
+  for (const [status, reached] of [["running", A], ["ready", B]] as const) {
+    const node = new Node().set({
+      ...db,
+      copies: [{ nodeId: "n2", address: B, status, isLive: true }, ...db.copies],
+    });
+    assert.deepEqual(node.reach("db"), [reached]);
+    assert.deepEqual(node.ask("db", A), [A]);
+    assert.deepEqual(node.directory.rules().networks, [{ members: [CLIENT, A, B] }]);
+  }
+});
+
+Deno.test("a replica has Docker's names, and finds its real address under each", () => {
+  const [one, two] = [A, B].map((address, i) =>
+    replica(`shop/mq.${i + 1}`, { address, aliases: ["rabbit"], status: "running" })
+  );
+  const node = new Node().set(one, two);
+  for (const name of ["mq", "mq.shop", "mq.net", "mq.shop.net.internal", "rabbit"]) {
+    assert.deepEqual(node.reach(name), [A, B], name);
+    assert.deepEqual(node.ask(name, B), [B, node.ask(name)![0]], name);
+  }
+  for (const name of ["shop-mq-2", "shop-mq-2.net", two.id]) {
+    assert.deepEqual([node.reach(name), node.ask(name, B)], [[B], [B]], name);
+  }
+  assert.deepEqual(node.ask("tasks.mq"), [A, B]);
+  const reverse = (address: string) => node.ask(`${address.split(".").reverse().join(".")}.in-addr.arpa`);
+  assert.deepEqual(reverse(B), [two.id, "mq", "mq.shop", "rabbit", "shop-mq-2", `${two.id}.internal`]);
+  for (const name of ["mq", "shop-mq-1"]) assert.deepEqual(reverse(node.ask(name)![0]), [name]);
+});
+
+Deno.test("new replicas reach the new revision of other services, and others the serving one", () => {
+  const node = new Node().set(
+    replica("shop/api", { address: A }),
+    replica("shop/api", { address: B, ...NEXT }),
+    replica("shop/web", { address: C, ...NEXT }),
+    replica("blog/web", { address: D, ...NEXT }),
+  );
+  assert.deepEqual([CLIENT, C, D].map((client) => node.reach("api", client)), [[A], [B], [A]]);
+  assert.deepEqual(node.reach("front", C), [CLIENT], "an unchanged service");
+});
+
+Deno.test("no address of its own name leads a new replica to the revision beside which it runs", () => {
+  const old = [A, B].map((address, i) => replica(`shop/web.${i + 1}`, { address }));
+  const next = replica("shop/web.1", { address: C, status: "running", ...NEXT });
+  assert.deepEqual(new Node().set(...old, next).reach("web", C), [C, C]);
+  assert.deepEqual(
+    new Node().set(old[1], next).reach("web", C),
+    [C, B],
+    "peers that are replaced one at a time",
+  );
+});
+
+Deno.test("in a shared network, a service reaches its own application first, and nobody takes its names", () => {
+  const db = replica("shop/db", { address: A, createdAtMs: 2 });
+  const names = ["db", "db.shop", "tasks.db", "shop-db-1", db.id];
+  const node = new Node().set(
+    db,
+    replica("blog/db", { address: B, aliases: [...names.slice(1), "db.org"] }),
+    replica("wiki/web", { address: C }),
+  );
+  for (const name of names) assert.deepEqual(node.reach(name), [A], name);
+  const ofOthers = ["db", "db.org", "db.shop"].map((name) => node.reach(name, C));
+  assert.deepEqual(ofOthers, [[B], [B], [A]], "a name of several applications belongs to the oldest");
+  assert.equal(node.directory.rules().views.length, 1, "the targets are not repeated for each application");
+});
+
+Deno.test("services of one application share an alias", () => {
+  const node = new Node().set(
+    replica("shop/a", { address: A, aliases: ["pool"] }),
+    replica("shop/b", { address: B, aliases: ["pool"] }),
+    replica("shop/c", { address: C, aliases: ["pool"], status: "down" }),
+  );
+  assert.deepEqual(node.reach("pool"), [A, B]);
+});
+
+Deno.test("names and addresses of another network are unknown, also within an application", () => {
+  const db = replica("shop/db", { address: A, networks: ["back"] });
+  const node = new Node().set(db, replica("shop/api", { address: B, networks: ["net", "back"] }));
+  for (
+    const name of ["db", "db.back", "api.back", "tasks.db", "shop-db-1", db.id, "3.0.48.10.in-addr.arpa"]
+  ) {
+    assert.equal(node.ask(name), undefined, name);
+    assert.notEqual(node.ask(name, B), undefined, name);
+  }
+  assert.deepEqual(node.follow(node.ask("db", B)), ["refused"]);
+  assert.deepEqual(node.directory.rules().networks, [{ members: [A, B] }, { members: [CLIENT, B] }]);
+});
+
+Deno.test("a default host name leads to the replica that serves, and to no other application", () => {
+  const hostname = "0123456789ab";
+  const old = replica("shop/web", { address: A, id: hostname });
+  const next = replica("shop/web", { address: B, hostname, ...NEXT });
+  const stranger = replica("blog/web", { address: C, hostname, createdAtMs: 0 });
+  const node = new Node().set(old, next, stranger),
+    reverse = `${B.split(".").reverse().join(".")}.in-addr.arpa`;
+  assert.deepEqual([node.ask(hostname), node.ask(hostname, B), node.ask(reverse)?.[0]], [[A], [B], next.id]);
+  node.set(next);
+  assert.deepEqual([node.ask(hostname), node.ask(next.id), node.ask(reverse)?.[0]], [[B], [B], hostname]);
+});

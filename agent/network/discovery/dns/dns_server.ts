@@ -1,0 +1,211 @@
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import type { Log } from "../../../../runtime/lib/log.ts";
+import { accept } from "../../../proxy/io/accepting.ts";
+import { closeQuietly } from "../../../proxy/io/conn.ts";
+import { forward } from "./forwarder.ts";
+import {
+  type DnsQuery,
+  failureResponse,
+  type NameRecords,
+  parseQuery,
+  readMessage,
+  recordsResponse,
+  unknownResponse,
+  writeMessage,
+} from "./message.ts";
+
+/** Maximum number of concurrent DNS queries of a container; further ones are dropped. */
+export const MAX_CONTAINER_QUERIES = 128;
+/** Maximum number of concurrent TCP connections of a container to the DNS server; further ones are closed. */
+export const MAX_CONTAINER_DNS_CONNECTIONS = 8;
+/** Idle timeout of a DNS connection, milliseconds. */
+const IDLE_MS = 10_000;
+/** Delay before retrying to open the port, in milliseconds. */
+const RETRY_MS = 1_000;
+const MAX_QUERY_BYTES = 4_096;
+
+/**
+ * Result of resolving a name for a container: its records, that it does not exist, or the name servers to which the query is forwarded, in
+ * the order in which they are tried. Undefined if the client is not a container of this node.
+ */
+export type Resolution =
+  | NameRecords
+  | { type: "unknown" }
+  | { type: "forward"; servers: readonly string[] }
+  | undefined;
+
+/** Options of {@linkcode DnsServer}. */
+export interface DnsServerOptions {
+  hostname: string;
+  port: number;
+  /**
+   * Resolves a lower-case name for the container with the IP address `container`, synchronously if a workload has the name.
+   * Returns undefined if there is no such container.
+   */
+  resolve: (container: string, name: string) => Resolution | Promise<Resolution>;
+  /** Port of the upstream name servers; 53 by default. */
+  upstreamPort?: number;
+  log: Log;
+}
+
+/** DNS server for this node's containers, over UDP and TCP: resolves names of workloads, and forwards other queries. */
+export class DnsServer implements AsyncDisposable {
+  readonly #options: DnsServerOptions;
+  readonly #closing = new AbortController();
+  readonly #queries = new Counts(MAX_CONTAINER_QUERIES);
+  readonly #connections = new Counts(MAX_CONTAINER_DNS_CONNECTIONS);
+  readonly #open = new Set<Deno.Conn>();
+  #udp?: Deno.DatagramConn;
+  #tcp?: Deno.TcpListener;
+  #loops: Promise<void>[] = [];
+  #retry?: ReturnType<typeof setTimeout>;
+  #problem = "";
+
+  constructor(options: DnsServerOptions) {
+    this.#options = options;
+  }
+
+  /** Opens the UDP and TCP port. If that fails, logs the reason and retries until disposal. */
+  start(): void {
+    const { hostname, port, log } = this.#options;
+    try {
+      this.#udp = Deno.listenDatagram({ transport: "udp", hostname, port });
+      this.#tcp = Deno.listen({ hostname, port });
+      const accepting = accept(this.#tcp, (connection) => void this.#serve(connection));
+      this.#loops = [this.#receive(this.#udp), accepting.ended];
+      if (this.#problem !== "") log.info("the name server of workloads runs now", { address: hostname });
+    } catch (error) {
+      this.#udp?.close();
+      this.#udp = undefined;
+      const reason = reasonOf(error);
+      if (reason !== this.#problem) {
+        log.error("names of workloads do not resolve: the name server's port cannot be opened", {
+          address: `${hostname}:${port}`,
+          reason,
+        });
+      }
+      this.#problem = reason;
+      this.#retry = setTimeout(() => this.start(), RETRY_MS);
+    }
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    clearTimeout(this.#retry);
+    if (this.#loops.length === 0) return;
+    this.#udp?.close();
+    this.#tcp?.close();
+    for (const connection of this.#open) closeQuietly(connection);
+    await Promise.all(this.#loops);
+  }
+
+  async #receive(udp: Deno.DatagramConn): Promise<void> {
+    const buffer = new Uint8Array(MAX_QUERY_BYTES);
+    while (!this.#closing.signal.aborted) {
+      try {
+        const [bytes, from] = await udp.receive(buffer);
+        const response = this.#answer(bytes, (from as Deno.NetAddr).hostname, false);
+        const sent = response instanceof Promise
+          ? response.then((late) => late && udp.send(late, from))
+          : response && udp.send(response, from);
+        sent?.catch(() => {}); // the container has ended, or this server
+      } catch (error) {
+        if (!this.#closing.signal.aborted) {
+          this.#options.log.debug("DNS query lost", { error: String(error) });
+        }
+      }
+    }
+  }
+
+  async #serve(connection: Deno.TcpConn): Promise<void> {
+    const container = connection.remoteAddr.hostname;
+    if (this.#connections.isFull(container)) return connection.close();
+    this.#connections.add(container);
+    this.#open.add(connection);
+    let timer: ReturnType<typeof setTimeout> | undefined;
+    try {
+      for (;;) {
+        timer = setTimeout(() => closeQuietly(connection), IDLE_MS);
+        const query = await readMessage(connection);
+        clearTimeout(timer);
+        const response = query && await this.#answer(query, container, true);
+        if (response === undefined) break;
+        await writeMessage(connection, response);
+      }
+    } catch {
+      // The container closed the connection, or the idle timeout expired.
+    } finally {
+      clearTimeout(timer);
+      this.#connections.remove(container);
+      if (this.#open.delete(connection)) closeQuietly(connection);
+    }
+  }
+
+  /**
+   * Returns the response to a query, synchronously if a workload has the name. Returns undefined if the query is malformed,
+   * the client has too many concurrent queries, or the client is not a container of this node.
+   */
+  #answer(bytes: Uint8Array, container: string, isTcp: boolean): DnsResponse | Promise<DnsResponse> {
+    const query = parseQuery(bytes);
+    if (query === undefined || this.#queries.isFull(container)) return undefined;
+    const resolution = this.#options.resolve(container, query.name);
+    if (!(resolution instanceof Promise) && resolution?.type === "A") {
+      return recordsResponse(query, { ...ordered(resolution, container), isTcp });
+    }
+    return this.#answerLater(query, resolution, { bytes: bytes.slice(), container, isTcp });
+  }
+
+  async #answerLater(
+    query: DnsQuery,
+    resolution: Resolution | Promise<Resolution>,
+    { bytes, container, isTcp }: { bytes: Uint8Array<ArrayBuffer>; container: string; isTcp: boolean },
+  ): Promise<DnsResponse> {
+    this.#queries.add(container);
+    try {
+      const known = await resolution;
+      if (known === undefined) return undefined;
+      if (known.type === "unknown") return unknownResponse(query);
+      if (known.type !== "forward") return recordsResponse(query, { ...ordered(known, container), isTcp });
+      const { servers } = known, { upstreamPort: port } = this.#options;
+      const response = await forward(bytes, { servers, port, isTcp, signal: this.#closing.signal });
+      return response ?? failureResponse(query);
+    } catch (error) {
+      this.#options.log.debug("cannot answer a DNS query", { error: reasonOf(error) });
+      return failureResponse(query);
+    } finally {
+      this.#queries.remove(container);
+    }
+  }
+}
+
+/** Shuffles addresses, because most clients take the first. The client's own address stays first, so that it can listen there. */
+function ordered({ type, data }: NameRecords, client: string): NameRecords {
+  if (type !== "A") return { type, data };
+  const drawn = data.map((address) => ({ address, lot: address === client ? -1 : Math.random() }));
+  return { type, data: drawn.sort((a, b) => a.lot - b.lot).map(({ address }) => address) };
+}
+
+/** Encoded response to a query; undefined if the query is dropped. */
+type DnsResponse = Uint8Array | undefined;
+
+/** Counts the concurrent queries or connections of each container, up to a limit. */
+class Counts {
+  readonly #counts = new Map<string, number>();
+
+  constructor(readonly max: number) {}
+
+  /** Reports whether the count of a container has reached the limit. */
+  isFull(key: string): boolean {
+    return (this.#counts.get(key) ?? 0) >= this.max;
+  }
+
+  add(key: string): void {
+    this.#counts.set(key, (this.#counts.get(key) ?? 0) + 1);
+  }
+
+  remove(key: string): void {
+    const count = this.#counts.get(key)! - 1;
+    if (count > 0) this.#counts.set(key, count);
+    else this.#counts.delete(key);
+  }
+}

@@ -1,0 +1,101 @@
+import assert from "node:assert/strict";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import type { PrivateNetworkRules } from "../../../runtime/network/mod.ts";
+import { until } from "../../../tests/support/until.ts";
+import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import { Claims } from "../../cluster/subnets/core/claims.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import { DirectoryFile } from "./directory_file.ts";
+import { type NetworkCluster, PrivateNetworks } from "./private_networks.ts";
+import { replica, SELF } from "./testing.ts";
+
+const [LOCAL, REMOTE, OUTSIDE] = ["10.48.0.2", "10.48.1.2", "192.0.2.53"];
+const WEB = replica("shop/web", { address: LOCAL });
+const DB = replica("shop/db", { address: REMOTE, nodeId: "n2" });
+
+async function tempDir() {
+  const path = await Deno.makeTempDir();
+  return { path, [Symbol.asyncDispose]: () => Deno.remove(path, { recursive: true }) };
+}
+
+/** Starts the private networks of a node that runs {@linkcode WEB}. `known` has the nodes whose states it has received. */
+async function start(
+  stateDir: string,
+  { members, spec }: { members: NetworkMember[]; spec?: Partial<Workload["spec"]> },
+) {
+  const workload = { address: LOCAL, spec: { networks: WEB.networks, dns: [], ...spec } } as Workload;
+  const applied: PrivateNetworkRules[] = [], known = new Set<string>(), claims = new Claims();
+  for (const [i, id] of [SELF, "n2"].entries()) claims.set(id, { cidr: `10.48.${i}.0/24`, sinceMs: 1 });
+  const networks = await PrivateNetworks.open({
+    stateDir,
+    manager: { find: (id) => id === WEB.id ? workload : undefined, at: () => undefined },
+    networks: { setPrivateNetworks: (rules) => Promise.resolve(void applied.push(rules)) },
+    log: silentLog,
+  });
+  const root = (id: string) => known.has(id) ? {} : undefined;
+  networks.follow({
+    selfId: SELF,
+    core: {
+      networkMembers: () => members,
+      root: root as NetworkCluster["core"]["root"],
+      isStopped: () => false,
+    },
+    subnets: {
+      own: claims.get(SELF)!.cidr,
+      of: (id) => claims.get(id)?.cidr,
+      covers: (address) => claims.covers(address),
+      listen: () => () => {},
+    },
+    joined: () => Promise.resolve(),
+  });
+  return Object.assign(networks, { applied, known });
+}
+
+Deno.test("the node forwards no query of a workload to another container", async () => {
+  await using dir = await tempDir();
+  const dns = ["10.48.0.3", REMOTE, `::ffff:${REMOTE}`, OUTSIDE];
+  await using node = await start(dir.path, { members: [WEB], spec: { dns } });
+  for (const name of ["example.org", "1.2.0.192.in-addr.arpa"]) {
+    assert.deepEqual(await node.resolve(LOCAL, name), { type: "forward", servers: [OUTSIDE] });
+  }
+  assert.deepEqual(await node.resolve(LOCAL, "2.1.48.10.in-addr.arpa"), { type: "unknown" });
+});
+
+Deno.test("a workload in internal networks resolves only their names", async () => {
+  await using dir = await tempDir();
+  await using node = await start(dir.path, {
+    members: [WEB, DB],
+    spec: { isInternal: true, dns: [OUTSIDE] },
+  });
+  assert.deepEqual(await node.resolve(LOCAL, "tasks.db"), { type: "A", data: [REMOTE] });
+  assert.deepEqual(await node.resolve(LOCAL, "example.org"), { type: "unknown" });
+});
+
+Deno.test("an address counts only if it is valid and in the subnet of the node that publishes it", async () => {
+  await using dir = await tempDir();
+  const wrong = [["n2", "10.48.0.9"], ["n2", "10.48.1.0/24"], ["n2", "10.48.1.3 }"], ["n3", "10.48.2.2"]]
+    .map(([nodeId, address]) => replica("shop/cache", { nodeId, address }));
+  await using node = await start(dir.path, { members: [WEB, DB, ...wrong] });
+  const [{ networks, views }] = node.applied;
+  assert.deepEqual(networks, [{ members: [LOCAL, REMOTE] }]);
+  assert.deepEqual(new Set(views[0].targets.map(({ container }) => container)), new Set([LOCAL, REMOTE]));
+});
+
+Deno.test("a restarted agent keeps the members of another node until it has that node's state", async () => {
+  await using dir = await tempDir();
+  const first = await start(dir.path, { members: [WEB, DB] });
+  await first[Symbol.asyncDispose]();
+  await using node = await start(dir.path, { members: [WEB] });
+  await until("it has given up waiting for the node", () => node.applied.length > 1);
+  assert.deepEqual(node.applied, [first.applied[0], first.applied[0]]);
+  node.known.add("n2");
+  await until("the member is gone", () => node.applied.at(-1)!.networks[0].members.length === 1);
+});
+
+Deno.test("a damaged file of private networks is ignored", async () => {
+  await using dir = await tempDir();
+  for (const damaged of ["", "null", "{}", '{"members": [1]}']) {
+    await Deno.writeTextFile(`${dir.path}/private-networks.json`, damaged);
+    assert.deepEqual((await new DirectoryFile(dir.path).read()).state.members, []);
+  }
+});

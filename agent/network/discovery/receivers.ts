@@ -1,0 +1,48 @@
+import type { MemberCopy, NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import { numberOf } from "../../cluster/state/core/revision_key.ts";
+
+/** What determines the replicas that a workload reaches. */
+export type Caller = Pick<NetworkMember, "application" | "revision">;
+
+/**
+ * Returns those replicas of a service that get the new connections of `caller`: see {@linkcode readiest}. While replicas of the caller's
+ * own revision run beside their predecessors, only they count, even if they are not ready.
+ */
+export function receivers(replicas: readonly NetworkMember[], caller: Caller): NetworkMember[] {
+  const running = replicas.filter((member) => member.role !== "removed" && targetOf(member) !== undefined);
+  const fresh = running.filter(({ application, revision }) =>
+    application === caller.application && revision === caller.revision
+  );
+  const slots = new Set(fresh.map(({ slot }) => slot));
+  const isReplacing = running.some(({ slot, revision }) =>
+    slots.has(slot) && numberOf(revision) < numberOf(caller.revision)
+  );
+  return readiest(isReplacing ? fresh : running);
+}
+
+/**
+ * Returns the members that are best fit for new connections. Those on live nodes come first, among them the ready ones, and among those
+ * the ones that the rollout has selected.
+ */
+export function readiest(members: readonly NetworkMember[]): NetworkMember[] {
+  const running = prefer(members, (member) => member.role !== "removed" && targetOf(member) !== undefined);
+  const live = prefer(running, (member) => targetOf(member)?.isLive === true);
+  const ready = prefer(live, (member) => targetOf(member)?.status === "ready");
+  return prefer(ready, ({ role }) => role === "selected");
+}
+
+/**
+ * Returns the copy of a member that gets its new connections; undefined if none runs. A copy whose agent is away counts until another node
+ * has taken the workload over.
+ */
+export function targetOf({ copies }: NetworkMember): MemberCopy | undefined {
+  const addressed = prefer(copies, ({ isLive }) => isLive).filter(({ address }) => address !== "");
+  return addressed.find(({ status }) => status === "ready") ??
+    addressed.find(({ status }) => status === "running");
+}
+
+/** Returns the items that pass a test, or all if none does. */
+export function prefer<T>(items: readonly T[], test: (item: T) => boolean): T[] {
+  const passed = items.filter(test);
+  return passed.length > 0 ? passed : [...items];
+}

@@ -1,0 +1,70 @@
+import { isIP } from "node:net";
+import { MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
+import type { AgentConfig, HostPort } from "../../config.ts";
+import { canonicalAddress, type HostPorts, isAnyAddress } from "../../spec/ports.ts";
+
+/** Ports that belong to the agent, whether it listens on them at present or not: on `hostAddress`, and on all loopback addresses. */
+export interface AgentPorts extends HostPorts {
+  /** What they are for, to complete "reserved for …". */
+  purpose: string;
+  /** Whether only other nodes connect to them. The firewall then closes them to workloads. */
+  isForNodes: boolean;
+}
+
+/** The settings that determine the agent's ports. */
+export type PortSettings = Pick<AgentConfig, "grpcBindAddr" | "httpBindAddr"> & {
+  cluster: { bind: HostPort };
+};
+
+/**
+ * Returns all ports of the agent. Admission, published ports, the HTTP proxy and the firewall of workloads use this list.
+ * `hopPort` is the port for forwarded requests and the tunnel, once it is open: it differs from its default if that was in use.
+ */
+export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts[] {
+  const { grpcBindAddr, httpBindAddr, cluster: { bind } } = settings, { first, last } = MIRROR_PORTS;
+  const ofCluster = new Set(bind.port === 0 ? [] : [bind.port, bind.port + 1]);
+  if (hopPort !== undefined) ofCluster.add(hopPort);
+  return [
+    ...[grpcBindAddr, httpBindAddr].map(apiPort),
+    ...[...ofCluster].flatMap((hostPort) =>
+      (["tcp", "udp"] as const).map((protocol) => (
+        { protocol, hostPort, count: 1, purpose: "communication between nodes", isForNodes: true }
+      ))
+    ),
+    {
+      protocol: "tcp",
+      hostPort: first,
+      count: last - first + 1,
+      purpose: "the mirrors of volumes",
+      isForNodes: true,
+    },
+  ];
+}
+
+/**
+ * Returns the address on which mirrors listen, given those of gossip. Other nodes close only the announced one to their workloads, so
+ * it is that one, unless the machine is behind NAT.
+ */
+export function mirrorHost(
+  { bound, announced }: { bound: string; announced: string },
+  interfaces: readonly { address: string }[],
+): string {
+  return interfaces.some(({ address }) => address === announced) ? announced : bound;
+}
+
+/** Returns the numbers of the TCP ports among `ports`. */
+export function tcpPortNumbers(ports: readonly HostPorts[]): number[] {
+  return ports.filter(({ protocol }) => protocol === "tcp").flatMap(portNumbers);
+}
+
+/** Returns each port of a range. */
+export function portNumbers({ hostPort, count }: Pick<HostPorts, "hostPort" | "count">): number[] {
+  return Array.from({ length: count }, (_, index) => hostPort + index);
+}
+
+function apiPort({ host, port }: HostPort): AgentPorts {
+  const address = host === "localhost" ? "127.0.0.1" : canonicalAddress(host);
+  // Any other host name can stand for any address.
+  const hostAddress = isIP(address) && !isAnyAddress(address) ? address : undefined;
+  return { protocol: "tcp", hostAddress, hostPort: port, count: 1, purpose: "its API", isForNodes: false };
+}

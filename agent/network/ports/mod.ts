@@ -1,0 +1,297 @@
+/**
+ * Opens the published ports of all workloads on this node (docs/decisions/published-ports.md). The kernel forwards IPv4. The proxy
+ * listens on the same ports, which keeps other programs from taking them, and relays the rest: loopback, IPv6 and the PROXY protocol.
+ */
+
+import { isIPv4 } from "node:net";
+import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
+import type {
+  ForwardedPort,
+  ListeningSocket,
+  PortForwarding,
+} from "../../../runtime/network/published_ports.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { PortFailure, Proxy, RelayTable, RelayTarget } from "../../proxy/mod.ts";
+import {
+  type HostPorts,
+  hostPortsText,
+  isAnyAddress,
+  isLoopback,
+  overlap,
+  type PublishedMapping,
+  relayedPorts,
+  tcpPort,
+} from "../../spec/ports.ts";
+import { type AgentPorts, agentPorts, portNumbers } from "./agent_ports.ts";
+
+/** Port that the agent's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
+const DNS_PORT = 53;
+/** Minimum time between two checks whether other programs still have their ports, milliseconds. */
+const RECHECK_MS = 500;
+
+/** A published port with the workloads that are ready for its connections. */
+export interface ServedPort extends PublishedMapping {
+  targets: readonly (RelayTarget & { nodeId: string; isLocal: boolean })[];
+}
+
+/** A workload of this node that has published ports and an address, whether it is ready or not. */
+export interface Publisher {
+  id: string;
+  address: string;
+  published: readonly PublishedMapping[];
+}
+
+/** What determines the published ports of a node. */
+export interface PortTable {
+  /** Ports of all nodes' workloads, without overlaps; the same array until they change. Absent while the cluster is unknown. */
+  served?: readonly ServedPort[];
+  publishers: readonly Publisher[];
+  /** Ports of the HTTP proxy. One is also published while an update changes its `app_protocol`. */
+  httpPorts: ReadonlySet<number>;
+  workloads: RelayTable["workloads"];
+}
+
+/** `count` host ports, from `hostPort`, that a workload cannot have. */
+type Conflict = PortFailure & { count: number };
+
+/** Options of {@linkcode PublishedPorts}. */
+export interface PublishedPortsOptions {
+  proxy: Pick<Proxy, "applyRelays" | "checkPort">;
+  kernel: Pick<PortForwarding, "set" | "foreignSockets">;
+  /** Reports whether an IPv4 address is in the subnet that another node rightfully holds. */
+  isAddressOf: (nodeId: string, address: string) => boolean;
+  /** Addresses of the ports that name none; `::` for all. */
+  bindHosts: readonly string[];
+  agentPorts: () => readonly AgentPorts[];
+  interfaces: () => readonly { name: string; address: string }[];
+}
+
+/** Returns the published ports of an agent's machine. For `hopPort`, see {@linkcode agentPorts}. */
+export function openPorts(
+  config: AgentConfig,
+  { hopPort, ...parts }: Pick<PublishedPortsOptions, "proxy" | "kernel" | "isAddressOf"> & {
+    hopPort: () => number | undefined;
+  },
+): PublishedPorts {
+  return new PublishedPorts({
+    ...parts,
+    bindHosts: config.proxyBindHosts,
+    agentPorts: () => agentPorts(config, hopPort()),
+    interfaces: Deno.networkInterfaces,
+  });
+}
+
+/** The published ports of this node. After disposal the kernel keeps forwarding them as it did. */
+export class PublishedPorts implements Disposable {
+  readonly #options: PublishedPortsOptions;
+  #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
+  #relayed: RelayTable["published"] = [];
+  #httpPorts: ReadonlySet<number> = new Set();
+  /** Host ports that no other program had when they were opened, as texts. */
+  #free = new Set<string>();
+  #failures: PortFailure[] = [];
+  #isStale = false;
+  #isDisposed = false;
+
+  constructor(options: PublishedPortsOptions) {
+    this.#options = options;
+  }
+
+  /** Throws an Error with port and reason if the agent or another program has one of the ports. */
+  async check(ports: readonly PublishedMapping[]): Promise<void> {
+    for (const { hostPort, protocol, reason } of (await this.#conflicts(ports)).flat()) {
+      throw new Error(`Cannot publish host port "${hostPort}/${protocol}": ${reason}`);
+    }
+    const relays = this.#besideHttp(ports.flatMap((port) => this.#relays({ ...port, targets: [] })));
+    for (const relay of relays) if (!this.isOpen(relay)) await this.#options.proxy.checkPort(relay);
+  }
+
+  /** Returns the TCP ports among `hostPorts` that belong to the agent, and that the HTTP proxy must therefore leave alone. */
+  reservedAmong(hostPorts: Iterable<number>): PortFailure[] {
+    const reserved = this.#options.agentPorts();
+    return [...hostPorts].flatMap((hostPort) => {
+      const own = reserved.find((each) => overlap(each, tcpPort(hostPort)));
+      return own === undefined
+        ? []
+        : { hostPort, reason: reservedReason({ ...own, hostAddress: undefined }) };
+    });
+  }
+
+  /** Reports whether the proxy listens on a port for a workload that publishes it. */
+  isOpen({ hostPort, protocol }: Pick<PublishedMapping, "hostPort" | "protocol">): boolean {
+    return this.#relayed.some((each) => each.hostPort === hostPort && each.protocol === protocol);
+  }
+
+  /** Opens and closes ports; calls must not overlap. Returns the ports that could not be opened. Throws `failed`. */
+  async apply({ served, publishers, httpPorts, workloads }: PortTable): Promise<PortFailure[]> {
+    this.#httpPorts = httpPorts;
+    if (served !== undefined && !this.#isDisposed) await this.#forward(served, publishers);
+    const published = this.#besideHttp(this.#relayed);
+    return [...this.#failures, ...await this.#options.proxy.applyRelays({ published, workloads })];
+  }
+
+  /** Makes the next {@linkcode apply} read this node's addresses and the subnets of the others again. Returns whether that can matter. */
+  addressesChanged(): boolean {
+    this.#isStale = true;
+    return this.#applied?.served.length !== 0;
+  }
+
+  [Symbol.dispose](): void {
+    this.#isDisposed = true;
+  }
+
+  async #forward(served: readonly ServedPort[], publishers: readonly Publisher[]): Promise<void> {
+    const before = this.#applied,
+      now = { served, publishers: JSON.stringify(publishers), atMs: performance.now() };
+    const isSame = !this.#isStale && before?.served === served && before.publishers === now.publishers;
+    if (isSame && (this.#failures.length === 0 || now.atMs - before.atMs < RECHECK_MS)) return;
+    this.#applied = undefined;
+    this.#isStale = false;
+    const conflicts = await this.#conflicts(served);
+    const addresses = new Map(publishers.map(({ id, address }) => [id, address]));
+    const ports = served.map((port, index) => ({
+      ...port,
+      targets: nearest(
+        port.targets.filter(({ isLocal, nodeId, address }) =>
+          isLocal || this.#options.isAddressOf(nodeId, address)
+        ),
+        addresses,
+      ),
+      except: [...new Set(conflicts[index].flatMap(portNumbers))],
+    }));
+    await this.#options.kernel.set({
+      forwarded: ports.flatMap((port) => this.#forwarded(port)),
+      exposed: publishers.flatMap(({ address, published }) =>
+        published.map((port) => ({ ...port, address }))
+      ),
+    });
+    this.#relayed = ports.flatMap((port) =>
+      this.#relays(port).filter(({ hostPort }) => !port.except.includes(hostPort))
+    );
+    this.#free = new Set(ports.filter(({ except }) => except.length === 0).map(hostPortsText));
+    this.#failures = conflicts.flat();
+    this.#applied = now;
+  }
+
+  /** Returns, for each of `ports`, its host ports that the agent or another program has. */
+  async #conflicts(ports: readonly PublishedMapping[]): Promise<Conflict[][]> {
+    const { kernel } = this.#options;
+    const unknown = new Set(ports.filter((port) => !this.#free.has(hostPortsText(port))));
+    const foreign = unknown.size === 0
+      ? []
+      : await kernel.foreignSockets((socket) =>
+        unknown.values().some((port) => this.#collides(port, portOf(socket)))
+      );
+    const reserved = this.#options.agentPorts();
+    return ports.map((port) => [
+      ...reserved.filter((own) => this.#takesFromAgent(port, own)).map((own) =>
+        conflictOf(port, { ...own, reason: reservedReason(own) })
+      ),
+      ...foreign.filter((socket) => this.#collides(port, portOf(socket))).map((socket) =>
+        conflictOf(port, { ...portOf(socket), reason: takenReason(socket) })
+      ),
+    ]);
+  }
+
+  #takesFromAgent(port: HostPorts, own: AgentPorts): boolean {
+    // Clients that say "localhost" try several loopback addresses, and send their token to the first that answers.
+    const isOnLoopback = port.hostAddress !== undefined && isLoopback(port.hostAddress);
+    return this.#collides(port, isOnLoopback ? { ...own, hostAddress: undefined } : own);
+  }
+
+  #collides(port: HostPorts, taken: HostPorts): boolean {
+    const { hostAddress: address } = taken;
+    if (!overlap(port, taken)) return false;
+    if (address === undefined || port.hostAddress !== undefined) return true;
+    if (isLoopback(address) && this.#sparesLoopback(taken.hostPort, taken.protocol)) return false;
+    return this.#options.bindHosts.some((host) => isAnyAddress(host) || host === address);
+  }
+
+  /** Reports whether a port that is published without an address leaves the loopback addresses to the API or to resolvers. */
+  #sparesLoopback(hostPort: number, protocol: HostPorts["protocol"]): boolean {
+    return hostPort === DNS_PORT ||
+      this.#options.agentPorts().some((own) => overlap(own, { protocol, hostPort, count: 1 }));
+  }
+
+  #forwarded(port: ServedPort & Pick<ForwardedPort, "except">): ForwardedPort[] {
+    const all = port.hostAddress === undefined ? this.#options.bindHosts : [port.hostAddress];
+    const hosts = all.some(isAnyAddress)
+      ? undefined
+      : all.filter((host) => isIPv4(host) && !isLoopback(host));
+    const targets = port.hasProxyProtocol ? [] : port.targets.map(({ address }) => address);
+    return hosts?.length === 0 ? [] : [{ ...port, hosts, targets }];
+  }
+
+  #relays(port: ServedPort): RelayTable["published"] {
+    const { protocol, hasProxyProtocol, targets } = port;
+    return relayedPorts(port).flatMap((hostPort, index) => {
+      const hosts = this.#listenHosts({ ...port, hostPort });
+      const relay = {
+        hostPort,
+        protocol,
+        hosts,
+        port: port.containerPort + index,
+        hasProxyProtocol,
+        targets,
+      };
+      return hosts?.length === 0 ? [] : [relay];
+    });
+  }
+
+  /** Returns the addresses on which the proxy listens for a single port; undefined for its default. */
+  #listenHosts({ hostAddress, hostPort, protocol }: PublishedMapping): string[] | undefined {
+    const { bindHosts, interfaces } = this.#options;
+    if (hostAddress !== undefined) {
+      const isOwn = hostAddress.startsWith("127.") ||
+        interfaces().some(({ address }) => address === hostAddress);
+      return isOwn ? [hostAddress] : [];
+    }
+    if (!this.#sparesLoopback(hostPort, protocol)) return undefined;
+    const outer = interfaces().filter(({ name, address }) =>
+      !/^lo\b/.test(name) && !name.startsWith(INTERFACE_PREFIX) && !address.startsWith("fe80:")
+    );
+    return [...new Set(outer.map(({ address }) => address))].filter((address) =>
+      bindHosts.some((host) => host === "::" || host === address || host === "0.0.0.0" && isIPv4(address))
+    );
+  }
+
+  #besideHttp(relays: RelayTable["published"]): RelayTable["published"] {
+    return relays.filter(({ hostPort, protocol }) => protocol === "udp" || !this.#httpPorts.has(hostPort));
+  }
+}
+
+function portOf({ protocol, address, port }: ListeningSocket): HostPorts {
+  return { protocol, hostAddress: address, hostPort: port, count: 1 };
+}
+
+/** Returns the part of `wanted` that is `taken`. The two must overlap. */
+function conflictOf(wanted: HostPorts, taken: HostPorts & { reason: string }): Conflict {
+  const hostPort = Math.max(wanted.hostPort, taken.hostPort);
+  const end = Math.min(wanted.hostPort + wanted.count, taken.hostPort + taken.count);
+  return { hostPort, count: end - hostPort, protocol: taken.protocol, reason: taken.reason };
+}
+
+function reservedReason({ hostAddress, purpose, ...ports }: AgentPorts): string {
+  const reserved = `the agent itself reserves ${hostPortsText(ports)} for ${purpose}`;
+  if (hostAddress === undefined) return `${reserved}; publish another port`;
+  const also = isLoopback(hostAddress) ? "" : `${hostAddress} and `;
+  return `${reserved} on ${also}all loopback addresses; publish another port, or on another address`;
+}
+
+function takenReason({ address, program }: ListeningSocket): string {
+  const taken = `the port is taken by another program${program ? ` (${program})` : ""}`;
+  return address === undefined
+    ? `${taken}; publish another port`
+    : `${taken} on ${address}; publish another port, or on another address`;
+}
+
+/** Returns the targets on this node, with their current `addresses` by id; if there are none, one copy of each other workload. */
+function nearest(
+  targets: ServedPort["targets"],
+  addresses: ReadonlyMap<string, string>,
+): ServedPort["targets"] {
+  const local = targets.filter(({ id, isLocal }) => isLocal && addresses.has(id));
+  if (local.length > 0) return local.map((target) => ({ ...target, address: addresses.get(target.id)! }));
+  const copies = Map.groupBy(targets.filter(({ isLocal }) => !isLocal), ({ id }) => id);
+  return Array.from(copies.values(), ([best]) => best);
+}

@@ -1,0 +1,25 @@
+import type { ListeningSocket, PortRules } from "../../../runtime/network/published_ports.ts";
+import type { PortSettings } from "./agent_ports.ts";
+
+/** The default ports of an agent. */
+export const PORT_SETTINGS: PortSettings = {
+  grpcBindAddr: { host: "127.0.0.1", port: 8000 },
+  httpBindAddr: { host: "127.0.0.1", port: 8001 },
+  cluster: { bind: { host: "0.0.0.0", port: 7946 } },
+};
+
+/** Fake of the kernel's port forwarding that records its rules. */
+export class FakePortForwarding {
+  readonly history: PortRules[] = [];
+  /** Sockets of other programs. */
+  sockets: ListeningSocket[] = [];
+
+  set(rules: PortRules): Promise<void> {
+    this.history.push(rules);
+    return Promise.resolve();
+  }
+
+  foreignSockets(matters: (socket: ListeningSocket) => boolean): Promise<ListeningSocket[]> {
+    return Promise.resolve(this.sockets.filter(matters));
+  }
+}

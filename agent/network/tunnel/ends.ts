@@ -1,0 +1,60 @@
+import { isIPv6 } from "node:net";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { Endpoint } from "../../../gossip/mod.ts";
+import { TunnelRecordSchema } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
+import { TUNNEL_KINDS, type TunnelKind } from "../../../runtime/network/tunnel/contract.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import { KEY_BYTES } from "./keys.ts";
+
+/** Prefix of the records in which nodes announce their ends of the tunnel. The node's id follows. */
+export const TUNNEL_PREFIX = "tunnel/";
+
+/** A node's end of the tunnel; see the message `TunnelRecord`. `publicKey` is base64. */
+export interface TunnelEnd {
+  kind: TunnelKind;
+  host: string;
+  port: number;
+  publicKey: string;
+}
+
+/** Returns the value of the record that announces an end. */
+export function encodeEnd(end: TunnelEnd): Uint8Array {
+  const publicKey = Uint8Array.fromBase64(end.publicKey);
+  return toBinary(TunnelRecordSchema, create(TunnelRecordSchema, { ...end, publicKey }));
+}
+
+/** Returns the end in a record; undefined if it is malformed, or if another node than its owner has written it. */
+export function parseEnd(
+  { key, version, value }: Pick<StoredRecord, "key" | "version" | "value">,
+): TunnelEnd | undefined {
+  if (value === undefined || key !== TUNNEL_PREFIX + version.writer) return undefined;
+  try {
+    const { port, publicKey, ...given } = fromBinary(TunnelRecordSchema, value);
+    const kind = TUNNEL_KINDS.find((each) => each === given.kind);
+    const host = /^[\da-f.:]+$/.test(given.host) ? Endpoint.parse(given.host, 0)?.host : undefined;
+    if (!kind || !host || port < 1 || port > 65_535 || publicKey.length !== KEY_BYTES) return undefined;
+    return { kind, host, port, publicKey: publicKey.toBase64() };
+  } catch {
+    return undefined;
+  }
+}
+
+/** Reports whether a host is the machine with these addresses. */
+export function isOnMachine(host: string, addresses: ReadonlySet<string>): boolean {
+  return addresses.has(host) || host.startsWith("127.");
+}
+
+/** What {@linkcode obstacleOf} knows: this node's end, the addresses of its machine, and the keys that are in use. */
+export interface OwnSide {
+  end: TunnelEnd;
+  addresses: ReadonlySet<string>;
+  keys: ReadonlySet<string>;
+}
+
+/** Returns why another node's end cannot be a peer of this one; undefined if it can. */
+export function obstacleOf({ kind, host, publicKey }: TunnelEnd, own: OwnSide): string | undefined {
+  if (kind !== own.end.kind) return `it uses --tunnel ${kind}, not ${own.end.kind}`;
+  if (isOnMachine(host, own.addresses)) return "its address is on the same machine";
+  if (kind === "vxlan" && isIPv6(host) !== isIPv6(own.end.host)) return "VXLAN cannot join IPv4 and IPv6";
+  if (own.keys.has(publicKey)) return "it announces the key of another node";
+}

@@ -1,0 +1,23 @@
+import { Buffer } from "node:buffer";
+import { createHash, createPrivateKey, createPublicKey } from "node:crypto";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+
+/** Length of an X25519 key. */
+export const KEY_BYTES = 32;
+/** DER prefix of an X25519 private key (RFC 8410). */
+const PKCS8_PREFIX = Buffer.from("302e020100300506032b656e04220420", "hex");
+
+/**
+ * Derives a node's WireGuard keys (base64) from its identity, so that they need no file and are rotated with it. The secret is a signature
+ * that never leaves the node; those of Ed25519 are deterministic.
+ */
+export function tunnelKeys(identity: Pick<NodeIdentity, "sign">): { privateKey: string; publicKey: string } {
+  const secret = createHash("sha256").update(identity.sign("hypercore/tunnel-key/1", new Uint8Array()))
+    .digest();
+  // Clamped (RFC 7748 §5), as WireGuard reports it.
+  secret[0] &= 248;
+  secret[31] = secret[31] & 127 | 64;
+  const key = createPrivateKey({ key: Buffer.concat([PKCS8_PREFIX, secret]), format: "der", type: "pkcs8" });
+  const publicKey = createPublicKey(key).export({ format: "der", type: "spki" }).subarray(-KEY_BYTES);
+  return { privateKey: secret.toString("base64"), publicKey: publicKey.toString("base64") };
+}

@@ -1,0 +1,254 @@
+/**
+ * Which nodes the tunnel leads to, and whether packets arrive there. Each node announces its end in a signed record (ends.ts, keys.ts).
+ * Records are on disk, so a restarted agent knows its peers before it hears of them, and a member stays a peer while its agent is away.
+ * paths.ts probes the peers, and runtime/network/tunnel/ configures the kernel.
+ */
+
+import { isDeepStrictEqual } from "node:util";
+import { create } from "@bufbuild/protobuf";
+import { type TunnelPath, TunnelPathSchema } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
+import type { Tunnel, TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterConfig } from "../../config.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { overlaps } from "../../cluster/subnets/core/cidr.ts";
+import type { Subnets } from "../../cluster/subnets/mod.ts";
+import { encodeEnd, isOnMachine, obstacleOf, parseEnd, TUNNEL_PREFIX, type TunnelEnd } from "./ends.ts";
+import { tunnelKeys } from "./keys.ts";
+import { Paths } from "./paths.ts";
+
+/** Maximum number of paths that a node probes for one `hypercore check`. */
+export const MAX_CHECKED_PATHS = 16;
+const TICK_MS = 250;
+/** Time for which changes of paths are collected into one update, milliseconds per peer. */
+const PATH_PAUSE_MS = 5;
+/** Minimum interval between two writes of this node's record, milliseconds. Another node may keep replacing it. */
+const ANNOUNCE_MS = 2_000;
+
+/** Options of {@linkcode NodeTunnel}. */
+export interface NodeTunnelOptions {
+  config: Pick<ClusterConfig, "tunnel" | "advertise">;
+  identity: NodeIdentity;
+  /** Returns the IP address that this node announces. */
+  host: () => string;
+  /** UDP port. It has the number of the TCP port for hops, which the firewall of every node closes to containers for both protocols. */
+  port: number;
+  tunnel: Tunnel;
+  networks: Pick<ContainerNetworks, "gateway" | "resetConnections">;
+  subnets: Pick<Subnets, "of" | "pool" | "isPoolRouted" | "listen">;
+  records: Pick<Records, "list" | "put" | "listen">;
+  enrolled: Pick<EnrolledNodes, "isMember" | "listen">;
+  core: Pick<ClusterCore, "lifeOf">;
+  log: Log;
+}
+
+/** Keeps the tunnel's peers equal to the members, from its construction on. Disposal leaves the tunnel as it is. */
+export class NodeTunnel implements Feature {
+  readonly #options: NodeTunnelOptions;
+  readonly #stack = new DisposableStack();
+  readonly #paths: Paths;
+  readonly #updates = new Semaphore(1);
+  readonly #resets = new Semaphore(1);
+  /** The last valid end of each other node, the oldest announcement first. */
+  readonly #ends = new Map<string, TunnelEnd>();
+  #peers = new Map<string, TunnelPeer>();
+  #obstacles = new Map<string, string>();
+  #own: { end: TunnelEnd; privateKey: string; identityKey: Uint8Array };
+  #isUpdateDue = false;
+  #isAnnounced = false;
+  #havePathsChanged = false;
+  /** Start of the last update, on the monotonic clock. */
+  #updatedMs = 0;
+  /** Earliest time for writing this node's record, on the monotonic clock. */
+  #announceMs = Infinity;
+
+  constructor(options: NodeTunnelOptions) {
+    const { tunnel, subnets, records, enrolled, core, log } = this.#options = options;
+    const { signal } = this.#stack.adopt(new AbortController(), (controller) => controller.abort());
+    this.#own = this.#ownEnd();
+    this.#paths = new Paths({
+      tunnel,
+      lifeOf: (id) => core.lifeOf(id) ?? "left",
+      onChange: () => this.#havePathsChanged = true,
+      onDead: (subnet) => void this.#resets.run(() => this.#reset(subnet)),
+      nowMs: () => performance.now(),
+      signal,
+      log,
+    });
+    const stored = records.list(TUNNEL_PREFIX).toSorted((a, b) => a.version.counter - b.version.counter);
+    for (const record of stored) this.#read(record);
+    this.#stack.defer(records.listen(TUNNEL_PREFIX, (record) => this.#read(record)));
+    this.#stack.defer(subnets.listen(() => this.#changed()));
+    this.#stack.defer(enrolled.listen(() => this.#changed()));
+    this.#stack.adopt(setInterval(() => this.#tick(), TICK_MS), clearInterval);
+    this.#changed();
+  }
+
+  /** Announces this node's end. Before the node has joined, nobody would hear it. */
+  async start(): Promise<void> {
+    this.#announceMs = 0;
+    await this.#announce();
+    await this.#updates.run(() => Promise.resolve());
+  }
+
+  /** Why this node's end does not work, with the way out; undefined if it does. */
+  get failure(): string | undefined {
+    return this.#options.tunnel.failure;
+  }
+
+  /** Returns the path to a member according to the last probe; undefined for this node, and for one that has announced no end. */
+  pathTo(nodeId: string): TunnelPath | undefined {
+    const reason = this.#obstacles.get(nodeId);
+    if (reason === undefined && !this.#peers.has(nodeId)) return undefined;
+    const { kind, port } = this.#ends.get(nodeId)!;
+    const state = reason === undefined ? this.#paths.statusOf(nodeId) : { status: "unusable", reason };
+    return create(TunnelPathSchema, { nodeId, kind, port, ...state });
+  }
+
+  /** Probes and returns up to {@linkcode MAX_CHECKED_PATHS} paths to live members: those to `first`, then the faulty, then others. */
+  async check(first: readonly string[]): Promise<TunnelPath[]> {
+    const live = [...this.#ends.keys()].filter((id) => this.#options.core.lifeOf(id) === "live");
+    const faulty = live.filter((id) => this.pathTo(id)?.status !== "up");
+    const ids = [...new Set([...first, ...faulty, ...live])].slice(0, MAX_CHECKED_PATHS);
+    await Promise.all(ids.map((id) => this.#paths.probe(id)));
+    return ids.flatMap((id) => this.pathTo(id) ?? []);
+  }
+
+  /** Probes a node whose heartbeat is late, so that the result is there when it is declared failed. */
+  suspect(nodeId: string): void {
+    void this.#paths.probe(nodeId);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#stack.dispose();
+    for (const queue of [this.#updates, this.#resets]) await queue.run(() => Promise.resolve());
+  }
+
+  #ownEnd() {
+    const { config: { tunnel: kind = "wireguard" }, identity, host, port } = this.#options;
+    const { privateKey, publicKey } = tunnelKeys(identity);
+    return { end: { kind, host: host(), port, publicKey }, privateKey, identityKey: identity.publicKey };
+  }
+
+  #tick(): void {
+    const { identity, host } = this.#options;
+    if (identity.publicKey !== this.#own.identityKey || host() !== this.#own.end.host) {
+      this.#own = this.#ownEnd();
+      this.#isAnnounced = false;
+      this.#changed();
+      void this.#updates.run(() => Promise.resolve(this.#paths.probeAll()));
+    }
+    if (this.#havePathsChanged && performance.now() > this.#updatedMs + this.#peers.size * PATH_PAUSE_MS) {
+      this.#changed();
+    }
+    void this.#announce();
+    this.#paths.tick();
+  }
+
+  async #announce(): Promise<void> {
+    const { identity, records, log } = this.#options;
+    if (this.#isAnnounced || performance.now() < this.#announceMs) return;
+    this.#announceMs = performance.now() + ANNOUNCE_MS;
+    await records.put(TUNNEL_PREFIX + identity.nodeId, encodeEnd(this.#own.end)).catch((error) => {
+      log.warn("cannot tell the other nodes where the tunnel ends", { reason: reasonOf(error) });
+    });
+  }
+
+  #read(record: StoredRecord): void {
+    const id = record.key.slice(TUNNEL_PREFIX.length), end = parseEnd(record);
+    if (id === this.#options.identity.nodeId) this.#isAnnounced = isDeepStrictEqual(end, this.#own.end);
+    else if (end !== undefined) {
+      // Of two nodes with one key, the one that had it first stays a peer.
+      if (this.#ends.get(id)?.publicKey !== end.publicKey) this.#ends.delete(id);
+      this.#ends.set(id, end);
+      this.#changed();
+    }
+  }
+
+  /** Schedules an update. All changes during one update are combined into the next. */
+  #changed(): void {
+    if (this.#isUpdateDue) return;
+    this.#isUpdateDue = true;
+    this.#updates.run(async () => {
+      // Lets the caller finish its batch of records.
+      await Promise.resolve();
+      this.#isUpdateDue = this.#havePathsChanged = false;
+      this.#updatedMs = performance.now();
+      if (!this.#stack.disposed) await this.#update();
+    }).catch((error) => this.#options.log.error("cannot update the tunnel", { reason: reasonOf(error) }));
+  }
+
+  async #update(): Promise<void> {
+    const { config, tunnel, networks: { gateway }, subnets } = this.#options;
+    const { end: { kind, host, port }, privateKey } = this.#own;
+    const addresses = new Set(Deno.networkInterfaces().map(({ address }) => address));
+    const former = this.#peers;
+    this.#choosePeers(addresses);
+    // Resets need the route.
+    for (const [id, { subnet }] of former) {
+      if (this.#peers.get(id)?.subnet !== subnet) await this.#reset(subnet);
+    }
+    const remote = [...this.#peers.keys(), ...this.#obstacles.keys()]
+      .filter((id) => !isOnMachine(this.#ends.get(id)!.host, addresses)).flatMap((id) =>
+        subnets.of(id) ?? []
+      );
+    await tunnel.set({
+      kind,
+      gateway,
+      host,
+      port,
+      isBehindNat: config.advertise !== undefined && !addresses.has(host),
+      privateKey,
+      reserved: remote.length === 0 || subnets.isPoolRouted
+        ? remote
+        : [subnets.pool, ...remote.filter((subnet) => !overlaps(subnet, subnets.pool))],
+      peers: Array.from(
+        this.#peers,
+        ([id, peer]) => ({
+          ...peer,
+          mtu: this.#paths.mtuOf(id),
+          ...this.#paths.isDead(id) && { isDead: true },
+        }),
+      ),
+    });
+    this.#paths.set(this.#peers);
+  }
+
+  #choosePeers(addresses: ReadonlySet<string>): void {
+    const { subnets, enrolled, log } = this.#options;
+    const own = { end: this.#own.end, addresses, keys: new Set([this.#own.end.publicKey]) };
+    const reported = this.#obstacles;
+    this.#peers = new Map();
+    this.#obstacles = new Map();
+    for (const [id, end] of this.#ends) {
+      if (!enrolled.isMember(id)) continue;
+      const subnet = subnets.of(id), reason = obstacleOf(end, own);
+      if (subnet !== undefined && reason === undefined) {
+        this.#peers.set(id, { subnet, host: end.host, port: end.port, publicKey: end.publicKey });
+        own.keys.add(end.publicKey);
+        continue;
+      }
+      this.#obstacles.set(id, reason ?? "it has no subnet that can be routed");
+      if (reason && reason !== reported.get(id)) {
+        log.warn("there is no tunnel to a node", { node: id, reason });
+      }
+    }
+  }
+
+  async #reset(subnet: string): Promise<void> {
+    const { networks, log } = this.#options;
+    if (this.#stack.disposed) return;
+    log.info("ending the connections with a node that is gone", { subnet });
+    await networks.resetConnections(subnet).catch((error) => {
+      log.warn("cannot end the connections with a node", { subnet, reason: reasonOf(error) });
+    });
+  }
+}

@@ -1,0 +1,164 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { parseSubnet } from "../../../runtime/network/subnet.ts";
+import type { Tunnel, TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
+import type { Life } from "../../cluster/state/core/state_table.ts";
+
+/** Maximum number of probes that one tick starts. */
+export const MAX_PROBES_PER_TICK = 8;
+/** Interval between the probes of a path, milliseconds: at least the first, and the second for each peer. */
+const INTERVAL_MS = 30_000, INTERVAL_PER_PEER_MS = 1_000;
+/** How many times as often a path is probed while it is silent or its agent is away. */
+const DOUBT_FACTOR = 15;
+/** Time for which an unanswered probe shows that a machine is silent, milliseconds. */
+const EVIDENCE_MS = 4_000;
+/** Number of unanswered probes after which a machine counts as dead that has outlived its agent. */
+const MISSES_WITHOUT_AGENT = 3;
+/** Size that every IPv4 host accepts (RFC 791), and the distance of the sizes that are tried above it, bytes. */
+const MIN_MTU = 576, MTU_STEP = 32;
+
+/** What this node knows of the way to a peer. */
+interface Path {
+  readonly peer: TunnelPeer;
+  life: Life;
+  /** Size of the largest packet of the last answered probe, bytes. */
+  mtu?: number;
+  /** Number of consecutive unanswered probes. */
+  misses: number;
+  /** End of the last probe, and time of the next one. */
+  probedMs: number;
+  dueMs: number;
+  probing?: Promise<void>;
+  /** Whether its kernel has answered since `life` changed. */
+  hasAnswered?: boolean;
+  isDead?: boolean;
+}
+
+/** Options of {@linkcode Paths}. */
+export interface PathsOptions {
+  tunnel: Pick<Tunnel, "mtu" | "echo" | "verify">;
+  lifeOf: (nodeId: string) => Life;
+  /** Called when the result of {@linkcode Paths.mtuOf} or {@linkcode Paths.isDead} changes. */
+  onChange: () => void;
+  /** Called once when a node is not live and its kernel does not answer either. */
+  onDead: (subnet: string) => void;
+  /** Monotonic clock, milliseconds. */
+  nowMs: () => number;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Probes the peers with full-size packets, which their kernels answer. Finds each path's MTU, and tells dead machines from dead agents. */
+export class Paths {
+  readonly #options: PathsOptions;
+  #paths = new Map<string, Path>();
+
+  constructor(options: PathsOptions) {
+    this.#options = options;
+  }
+
+  /** Sets the peers by node id. Those that are new or have changed are probed next. */
+  set(peers: ReadonlyMap<string, TunnelPeer>): void {
+    this.#paths = new Map(
+      peers.entries().map(([id, peer]) => {
+        const known = this.#paths.get(id);
+        const isSame = known &&
+          (["subnet", "host", "port", "publicKey"] as const).every((key) => known.peer[key] === peer[key]);
+        return [id, isSame ? known : { peer, life: "live", misses: 0, probedMs: -Infinity, dueMs: 0 }];
+      }),
+    );
+  }
+
+  /** Returns the result of the last probe. */
+  statusOf(id: string): { status: "up" | "silent" | "unknown"; mtu?: number } {
+    const path = this.#paths.get(id);
+    if (path === undefined || path.probedMs === -Infinity || this.#options.tunnel.mtu === undefined) {
+      return { status: "unknown" };
+    }
+    return path.misses > 0 ? { status: "silent" } : { status: "up", mtu: path.mtu };
+  }
+
+  /** Returns a path's MTU in bytes; undefined until a probe is answered. */
+  mtuOf(id: string): number | undefined {
+    return this.#paths.get(id)?.mtu;
+  }
+
+  /** Reports whether a node is not live and its kernel does not answer either. */
+  isDead(id: string): boolean {
+    return this.#paths.get(id)?.isDead === true;
+  }
+
+  /** Makes all probes due. They also tell WireGuard's peers of this node's new address or sessions. */
+  probeAll(): void {
+    for (const path of this.#paths.values()) path.dueMs = 0;
+  }
+
+  /** Notices failed nodes, and starts the probes that are due. Call it several times per second. */
+  tick(): void {
+    const nowMs = this.#options.nowMs();
+    const due: [string, number][] = [];
+    for (const [id, path] of this.#paths) {
+      this.#judge(id, path);
+      if (path.dueMs <= nowMs && path.probing === undefined) due.push([id, path.dueMs]);
+    }
+    for (const [id] of due.sort((a, b) => a[1] - b[1]).slice(0, MAX_PROBES_PER_TICK)) void this.probe(id);
+  }
+
+  /** Probes a path now, or waits for the probe in progress. Never throws. */
+  async probe(id: string): Promise<void> {
+    const path = this.#paths.get(id), { tunnel, nowMs, log } = this.#options;
+    if (path === undefined || tunnel.mtu === undefined) return;
+    await (path.probing ??= this.#measure(path, tunnel.mtu).catch((error) => {
+      log.debug("cannot probe a node", { node: id, reason: reasonOf(error) });
+    }).then(() => {
+      path.probing = undefined;
+      if (this.#paths.get(id) !== path || this.#options.signal.aborted) return;
+      const intervalMs = Math.max(INTERVAL_MS, this.#paths.size * INTERVAL_PER_PEER_MS);
+      const isInDoubt = path.life === "live" ? path.misses > 0 || path.mtu === undefined : !path.isDead;
+      const isDying = path.life !== "live" && isInDoubt && path.misses > 0;
+      path.dueMs = nowMs() + (isDying ? 0 : intervalMs / (isInDoubt ? DOUBT_FACTOR : 1));
+      this.#judge(id, path);
+    }));
+  }
+
+  async #measure(path: Path, full: number): Promise<void> {
+    const { tunnel, onChange, nowMs, signal, log } = this.#options;
+    const { gateway } = parseSubnet(path.peer.subnet);
+    let mtu = await tunnel.echo(gateway, { sizes: [full, MIN_MTU], signal });
+    if (mtu > 0 && path.isDead) onChange();
+    if (mtu > 0) Object.assign(path, { misses: 0, isDead: false, hasAnswered: true });
+    if (mtu > 0 && mtu < full) {
+      const steps = Array.from(
+        { length: Math.ceil((full - MIN_MTU) / MTU_STEP) },
+        (_, n) => MIN_MTU + n * MTU_STEP,
+      );
+      mtu = await tunnel.echo(gateway, { sizes: [full, ...steps.reverse()], signal });
+    }
+    path.probedMs = nowMs();
+    if (mtu === 0) {
+      // The fault may be on this side.
+      if (path.misses++ === 0) tunnel.verify();
+      return;
+    }
+    if (mtu === path.mtu) return;
+    if (mtu < full) log.warn("the network drops large packets to a node", { address: path.peer.host, mtu });
+    path.mtu = mtu;
+    onChange();
+  }
+
+  #judge(id: string, path: Path): void {
+    const { lifeOf, onChange, onDead, nowMs } = this.#options;
+    const life = lifeOf(id);
+    if ((life === "live") !== (path.life === "live")) {
+      if (path.isDead) onChange();
+      Object.assign(path, { dueMs: -1, hasAnswered: false, isDead: false });
+    }
+    path.life = life;
+    if (life === "live" || path.isDead) return;
+    const needed = life === "left" || path.hasAnswered ? MISSES_WITHOUT_AGENT : 1;
+    if (path.misses < needed || nowMs() - path.probedMs > EVIDENCE_MS) return;
+    path.isDead = true;
+    onChange();
+    onDead(path.peer.subnet);
+  }
+}

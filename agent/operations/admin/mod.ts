@@ -1,0 +1,180 @@
+/**
+ * Administration of the cluster: members, join tokens, keys, cordon and drain, and the information about a node.
+ * admin_service.ts has the calls. revocation.ts removes a member for good, and unconfirmed_records.ts lets operators review
+ * what it had written.
+ */
+
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import { ClusterAdminService, MoveRequestSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { RequestRecords } from "../../cluster/state/request_records.ts";
+import { addressText, type AgentConfig } from "../../config.ts";
+import type { Members } from "../../cluster/members/mod.ts";
+import type { Mover } from "../../scheduling/moves/mover.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { Placement } from "../../scheduling/placement/mod.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { changes, type ClientApi, clientApi, READ } from "../../rpc/access.ts";
+import type { Feature, RecordKinds } from "../../rpc/mod.ts";
+import { all, ownWorkload, rules } from "../../rpc/scope.ts";
+import type { NodeTunnel } from "../../network/tunnel/mod.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { adminService } from "./admin_service.ts";
+import { Revocation } from "./revocation.ts";
+
+/** Options of {@linkcode openAdmin}. */
+export interface AdminOptions {
+  config: AgentConfig;
+  nodeId: string;
+  version: string;
+  cluster: Cluster;
+  network: PeerNetwork;
+  members: Members;
+  records: RecordStore;
+  requestRecords: RequestRecords;
+  /** Returns the kinds of records of all features. */
+  recordKinds: () => readonly RecordKinds[];
+  engine: Pick<ContainerEngine, "health">;
+  /** `failure` is the reason why this node cannot start containers. */
+  runtimeCheck: { readonly failure: string | undefined };
+  manager: WorkloadManager;
+  placement: Placement;
+  mover: Mover;
+  tunnel: NodeTunnel | undefined;
+  /** Returns the pin of the API's certificate if that is self-signed. */
+  apiPin: () => Promise<string | undefined>;
+  /** Called before this node joins others. */
+  prepareJoin: () => Promise<void>;
+  /** Stops the agent. */
+  stop: () => void;
+  log: Log;
+}
+
+/** Opens the services for administrators. */
+export function openAdmin(options: AdminOptions): Feature & { revocation: Revocation } {
+  const {
+    config: { nodeName },
+    network,
+    records,
+    requestRecords,
+    recordKinds,
+    mover,
+    prepareJoin,
+    stop,
+    log,
+  } = options;
+  const { membership, core, events } = options.cluster;
+  const { enrolled, keyring } = options.members;
+  const { locks } = options.placement;
+  const revocation = new Revocation({
+    nodeName,
+    enrolled,
+    keyring,
+    records,
+    requestRecords,
+    recordKinds,
+    membership,
+    core,
+    network,
+    locks,
+    log,
+  });
+  return {
+    revocation,
+    clientApis: [
+      adminApi(
+        adminService({
+          membership,
+          core,
+          mover,
+          events,
+          enrolled,
+          revocation,
+          tunnel: options.tunnel,
+          prepareJoin,
+          stop,
+        }),
+      ),
+      clientApi(NodeService, {
+        methods: { info: () => nodeInfo(options) },
+        access: { info: { role: "read", scope: "any" } },
+      }),
+    ],
+  };
+}
+
+function adminApi(methods: ServiceImpl<typeof ClusterAdminService>): ClientApi {
+  return clientApi(ClusterAdminService, {
+    methods,
+    access: {
+      members: READ,
+      // The addresses are not recorded, because a malformed one may contain a join token or gossip key.
+      join: changes("admin"),
+      leave: changes("admin"),
+      forceLeave: changes("admin", "node"),
+      // Events and queries reach all members, and queries can start and stop workloads.
+      sendEvent: changes("admin", "name"),
+      query: changes("admin", "name"),
+      // The operations "show" and "list" also require the role "admin", because they return the gossip keys.
+      manageKeys: changes("admin", "operation"),
+      // A join token gives access to everything.
+      createJoinToken: changes("admin", "uses"),
+      listJoinTokens: { role: "admin" },
+      removeJoinToken: changes("admin", "id"),
+      revoke: { ...changes("admin", "node"), isOverridable: true },
+      review: { role: "admin" },
+      confirm: { ...changes("admin", "node", "subjects"), isOverridable: true },
+      discard: { ...changes("admin", "node", "subjects"), isOverridable: true },
+      rtt: READ,
+      reachability: READ,
+      cordon: changes("admin", "node", "cordoned"),
+      drain: changes("admin", "node"),
+      move: { ...changes("operate", "id", "to"), scope: "request" },
+      watchCluster: READ,
+    },
+    fields: [rules(MoveRequestSchema, { id: ownWorkload, ...all("free", "to minUptimeMs") })],
+  });
+}
+
+/** Returns what `hypercore info` shows. */
+async function nodeInfo(
+  options: AdminOptions,
+): Promise<MessageInitShape<typeof NodeService.method.info.output>> {
+  const { config, nodeId, version, cluster: { membership, core }, members, manager, placement } = options;
+  const { nodeName, containerdNamespace, insecure, baseUrl } = config;
+  const containerd = await options.engine.health();
+  const { capacity, usage } = manager;
+  return {
+    nodeName,
+    nodeId,
+    version,
+    containerdNamespace,
+    insecure,
+    baseUrl,
+    apiPin: await options.apiPin(),
+    gossipAddress: addressText(membership.self.address),
+    gossipEncrypted: membership.isEncrypted,
+    allowsOriginals: members.enrolled.isOpen,
+    membersAlive: membership.serf.aliveCount,
+    cordoned: placement.local.isCordoned,
+    clusterWorkloads: core.list().length,
+    respawn: config.cluster.quorum,
+    respawnsAll: config.cluster.respawn,
+    quorumMembers: core.headcount.known,
+    quorumAlive: core.headcount.alive,
+    containerdVersion: containerd.version,
+    containerdSocket: containerd.socket,
+    containerdPrivate: containerd.isPrivate,
+    usernsObstacle: containerd.usernsObstacle,
+    runtimeFailure: options.runtimeCheck.failure,
+    vcpusTotal: Math.floor(capacity.milliCpus / 1000),
+    vcpusUsed: Math.ceil(usage.milliCpus / 1000),
+    memoryTotalBytes: BigInt(capacity.memoryBytes),
+    memoryUsedBytes: BigInt(usage.memoryBytes),
+    workloads: usage.workloads,
+  };
+}

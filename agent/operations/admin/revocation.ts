@@ -1,0 +1,235 @@
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterMember, StoredRequests } from "../../cluster/state/core/contract.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { ClusterKeyring } from "../../cluster/members/cluster_keyring.ts";
+import { newSecret } from "../../cluster/members/cluster_secrets.ts";
+import type { EnrolledNodes, Joiner } from "../../cluster/members/enrolled_nodes.ts";
+import { type KeyRotationOptions, rotateKeys } from "../../cluster/members/key_rotation.ts";
+import { memberRecords } from "../../cluster/members/member_records.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
+import { isMemberKey, REQUEST_PREFIX, type SignedRecord } from "../../cluster/records/core/record.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { takeOver } from "../../cluster/records/take_over.ts";
+import { ANYONE, LOCAL, type OnBehalf } from "../../rpc/principal.ts";
+import {
+  subjectOf,
+  type UnconfirmedItem,
+  UnconfirmedRecords,
+  type UnconfirmedRecordsOptions,
+} from "./unconfirmed_records.ts";
+
+/** Name of the distributed lock that serializes rotations of the cluster's keys. */
+const LOCK = "cluster-keys";
+
+/** Dependencies of {@linkcode Revocation}. */
+export interface RevocationOptions extends UnconfirmedRecordsOptions {
+  nodeName: string;
+  enrolled: EnrolledNodes;
+  /** Absent in a cluster without enrolment. */
+  keyring: ClusterKeyring | undefined;
+  records: RecordStore;
+  requestRecords: Pick<StoredRequests, "ofNode">;
+  membership: SerfMember;
+  core: Pick<ClusterCore, "list">;
+  network: Pick<PeerNetwork, "peer">;
+  locks: Pick<Locks, "take">;
+  log: Log;
+}
+
+/** Result of {@linkcode Revocation.revoke}. */
+export interface Revoked {
+  nodeId: string;
+  /** Names of the members that have not received the new keys yet. */
+  missing: string[];
+  /** The secrets that the revoked node could read, each with the way to replace it. */
+  exposed: { subject: string; remedy: string }[];
+  /** Members that an attacker on the revoked node may have added, see `Enrollers.isFrom`. */
+  enrolled: Joiner[];
+  /** What the node was the last to write. */
+  unconfirmed: UnconfirmedItem[];
+  /** Names or ids of the node's workloads that can start again elsewhere, without the replicas of applications. */
+  workloads: string[];
+}
+
+/** Revokes the membership of nodes permanently, and rotates the cluster's keys. */
+export class Revocation {
+  readonly unconfirmed: UnconfirmedRecords;
+  readonly #options: RevocationOptions;
+
+  constructor(options: RevocationOptions) {
+    this.#options = options;
+    this.unconfirmed = new UnconfirmedRecords({
+      records: options.records,
+      enrolled: options.enrolled,
+      recordKinds: options.recordKinds,
+    });
+  }
+
+  /**
+   * Puts a node on the deny list, removes all join tokens, and distributes new keys to the other members. Throws `not-found` for an
+   * unknown node, and `precondition` for this node itself or if the cluster has no enrolment. An interrupted revocation can be
+   * retried.
+   *
+   * Suspends what the node wrote, by its kind. The API token `by` of the operator who asks stays valid: it could confirm itself.
+   */
+  async revoke(nameOrId: string, { by }: OnBehalf = {}): Promise<Revoked> {
+    const { enrolled, keyring, records, requestRecords, membership, log } = this.#options;
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot revoke node "${nameOrId.slice(0, 128)}": ${reason}`);
+    if (keyring === undefined || !enrolled.isEnforced) {
+      throw refuse("everyone who takes part in gossip is a member of this cluster");
+    }
+    const node = enrolled.find(nameOrId);
+    if (node.id === membership.self.id) throw refuse("it is this node; run the command on another member");
+    const hasToken = by !== undefined && by !== LOCAL.name && by !== ANYONE.name;
+    // Only this revision: the node can learn of its revocation from the lock, and replace the token.
+    const token = hasToken ? records.table.get(`api-token/${by}`) : undefined;
+    return await this.#alone(refuse, async () => {
+      const exposed = this.#exposed();
+      // Looked up by id, because another node may have taken the name.
+      const member = membership.participants().get(node.id);
+      const workloads = [...requestRecords.ofNode(node.id)?.copies.values() ?? []]
+        .flatMap(({ state: { id }, request }) => request.replica === undefined ? request.name || id : []);
+      const isAffected = ({ version }: SignedRecord) => version.writer === node.id;
+      await takeOver(records, {
+        isAffected,
+        isTrusted: (record) => record === token,
+        log,
+      });
+      // When members learn of the revocation, they drop the records of members that the node has signed. If they had no others yet,
+      // they would ignore these members for a moment, and withdraw the routes to them.
+      await distributeMembers(this.#options, { keyring, exceptId: node.id });
+      await enrolled.deny(node);
+      // What the node has written in the meantime would be dropped, with the revisions that it has replaced.
+      await takeOver(records, {
+        isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
+        log,
+      });
+      const missing = await distributeKeys(this.#options, { keyring, gossipKey: newSecret() });
+      if (member !== undefined) await membership.serf.forceLeave(member.name, { prune: true });
+      const unconfirmed = this.unconfirmed.list(node.id);
+      return {
+        nodeId: node.id,
+        missing,
+        exposed,
+        enrolled: enrolled.enrolledBy(node.id),
+        unconfirmed,
+        workloads,
+      };
+    });
+  }
+
+  /**
+   * Rotates the cluster's secret, and replaces its gossip key by `gossipKey`. Only members receive the new keys. Returns the names
+   * of the members that have not received them yet. Throws `precondition` in a cluster without enrolment.
+   */
+  async rotate(gossipKey: Uint8Array): Promise<string[]> {
+    const { keyring } = this.#options;
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot rotate the cluster's keys: ${reason}`);
+    if (keyring === undefined) throw refuse("it has none");
+    return await this.#alone(refuse, () => distributeKeys(this.#options, { keyring, gossipKey }));
+  }
+
+  /** Runs `work` while holding the distributed lock {@linkcode LOCK}, so that no other member changes the keys concurrently. */
+  async #alone<T>(refuse: (reason: string) => RuntimeError, work: () => Promise<T>): Promise<T> {
+    const { locks, nodeName } = this.#options;
+    const lock = await locks.take(LOCK, nodeName);
+    if (lock.kind === "held") throw refuse(`node "${lock.holder}" is changing them; try again`);
+    try {
+      return await work();
+    } finally {
+      await lock.release();
+    }
+  }
+
+  #exposed(): Revoked["exposed"] {
+    const { records, core } = this.#options;
+    const remedies = new Map<string, string>();
+    for (const record of records.table.records) {
+      if (record.value === undefined || record.key.startsWith(REQUEST_PREFIX)) continue;
+      const { subject, remedy } = subjectOf(record, this.#options);
+      if (remedy !== undefined) remedies.set(subject, remedy);
+    }
+    for (const { workload: { id, sourceRequest: request } } of core.list()) {
+      // The records of their applications and schedules are listed already.
+      if (!request?.env.length || request.replica !== undefined || request.job?.scheduleId) continue;
+      remedies.set(`workload/${request.name || id}`, `hypercore stop ${id}, and spawn it with new variables`);
+    }
+    return Array.from(remedies, ([subject, remedy]) => ({ subject, remedy })).sort((a, b) =>
+      a.subject < b.subject ? -1 : 1
+    );
+  }
+}
+
+/** Timeout for installing keys on a member, milliseconds. */
+const INSTALL_MS = 5_000;
+/** Maximum number of members that receive keys at once. Must be lower than the number of connections that a node can have. */
+const MAX_INSTALLS = 32;
+
+/** Dependencies of {@linkcode distributeKeys}. */
+interface KeyDistributionOptions {
+  records: RecordStore;
+  membership: SerfMember;
+  network: Pick<PeerNetwork, "peer">;
+  log: Log;
+}
+
+/**
+ * Rotates the cluster's secret on all alive members. `gossipKey` replaces their gossip keys. Returns the names of
+ * the members that did not receive all new keys.
+ */
+export async function distributeKeys(
+  options: KeyDistributionOptions,
+  { keyring, gossipKey }: { keyring: ClusterKeyring; gossipKey: Uint8Array },
+): Promise<string[]> {
+  const others = aliveOthers(options);
+  const members = others.map(({ id }) => id);
+  const missing = await rotateKeys({
+    gossipKey,
+    keyring,
+    members,
+    install: installer(options),
+    log: options.log,
+  });
+  return others.filter(({ id }) => missing.includes(id)).map(({ name }) => name);
+}
+
+/**
+ * Sends the records of all members to all alive members except the node `exceptId`, without waiting for gossip. Errors are only
+ * logged, because gossip delivers the records later.
+ */
+async function distributeMembers(
+  options: KeyDistributionOptions,
+  { keyring, exceptId }: { keyring: ClusterKeyring; exceptId: string },
+): Promise<void> {
+  const install = installer(options);
+  const others = aliveOthers(options).filter(({ id }) => id !== exceptId);
+  // The current keys change nothing on a member that has them.
+  await Promise.all(others.map(({ id, name }) =>
+    install(id, keyring.current).catch((error) => {
+      options.log.debug("a member did not take the list of members", { node: name, reason: reasonOf(error) });
+    })
+  ));
+}
+
+function aliveOthers({ membership }: KeyDistributionOptions): ClusterMember[] {
+  return [...membership.members().values()].filter(({ id, status }) =>
+    id !== membership.self.id && status === "alive"
+  );
+}
+
+/** Returns a function that installs keys on another member. */
+function installer({ records, network }: KeyDistributionOptions): KeyRotationOptions["install"] {
+  // Sent together with the new keys. Members merge these records first, so that they refuse revoked nodes before they use the keys.
+  const known = memberRecords(records);
+  const places = new Semaphore(MAX_INSTALLS);
+  return (nodeId, keys) =>
+    places.run(async () => {
+      await network.peer(nodeId).installKeys({ keys, records: known }, { timeoutMs: INSTALL_MS });
+    });
+}

@@ -1,0 +1,133 @@
+import type { Unconfirmed } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { SignedRecord, StoredRecord } from "../../cluster/records/core/record.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import type { RecordKinds, RecordSubject } from "../../rpc/mod.ts";
+
+/** Something that a revoked node was the last to write; see the message `Unconfirmed`. */
+export type UnconfirmedItem = Omit<Unconfirmed, "$typeName">;
+
+/** Dependencies of {@linkcode UnconfirmedRecords}. */
+export interface UnconfirmedRecordsOptions {
+  records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain" | "remove">;
+  enrolled: Pick<EnrolledNodes, "everyone" | "revoked">;
+  /** Returns the kinds of records of all features. */
+  recordKinds: () => readonly RecordKinds[];
+}
+
+interface Found {
+  nodeId: string;
+  item: UnconfirmedItem;
+  records: SignedRecord[];
+}
+
+/** What revoked nodes wrote, until an operator confirms, discards or replaces it. */
+export class UnconfirmedRecords {
+  readonly #options: UnconfirmedRecordsOptions;
+
+  constructor(options: UnconfirmedRecordsOptions) {
+    this.#options = options;
+  }
+
+  /** Returns what the revoked node with this name or id wrote, or all of them. Suspended items come first. Throws `not-found`. */
+  list(node?: string): UnconfirmedItem[] {
+    return (node === undefined ? this.#all() : this.#of(node)).map(({ item }) => item);
+  }
+
+  /** Puts these subjects of a node in force, or all. Returns them. Throws `not-found` and `precondition`; nothing has changed then. */
+  async confirm(node: string, subjects: readonly string[]): Promise<UnconfirmedItem[]> {
+    const { records } = this.#options;
+    const chosen = choose(this.#of(node), { action: "confirm", node, subjects });
+    const all = chosen.flatMap((found) => found.records);
+    for (const record of all) records.open(record); // throws without the sealing key
+    await Promise.all(all.map((record) => records.signAgain(record)));
+    return chosen.map(({ item }) => ({ ...item, suspended: false }));
+  }
+
+  /** Removes these suspended subjects of a node, or all. Returns them. Throws like {@linkcode confirm}. */
+  async discard(node: string, subjects: readonly string[]): Promise<UnconfirmedItem[]> {
+    const chosen = choose(this.#of(node), { action: "discard", node, subjects });
+    const inForce = subjects.length > 0 ? chosen.find(({ item }) => !item.suspended) : undefined;
+    if (inForce !== undefined) {
+      const reason = "it is in force, and workloads may use it; remove or replace it with its own command";
+      throw new RuntimeError("precondition", `Cannot discard "${inForce.item.subject}": ${reason}`);
+    }
+    const suspended = chosen.filter(({ item }) => item.suspended);
+    await Promise.all(
+      suspended.flatMap(({ records }) => records).map(({ key }) => this.#options.records.remove(key)),
+    );
+    return suspended.map(({ item }) => item);
+  }
+
+  #of(node: string): Found[] {
+    const { everyone, revoked } = this.#options.enrolled;
+    const refuse = (reason: string) =>
+      new RuntimeError("not-found", `Cannot find node "${node.slice(0, 128)}": ${reason}`);
+    const named = new Set(everyone.filter(({ name }) => name === node).map(({ id }) => id));
+    const all = this.#all();
+    const byId = all.filter(({ nodeId }) => nodeId === node);
+    const found = byId.length > 0 ? byId : all.filter(({ nodeId }) => named.has(nodeId));
+    const ids = new Set(found.map(({ nodeId }) => nodeId));
+    if (ids.size > 1) throw refuse(`it could be any of ${[...ids].join(", ")}; give the id`);
+    if (ids.size === 0 && !revoked.some(({ id, name }) => id === node || name === node)) {
+      throw refuse("no revoked node has this name or id");
+    }
+    return found;
+  }
+
+  #all(): Found[] {
+    const { records, enrolled } = this.#options;
+    const found = new Map<string, Found>();
+    for (const record of records.table.records) {
+      const nodeId = records.writers.unconfirmedWriter(record);
+      if (nodeId === undefined) continue;
+      const { subject, detail } = subjectOf(record, this.#options);
+      const key = `${nodeId} ${subject}`;
+      const item = { node: nodeId, subject, detail, suspended: records.writers.isSuspended(record) };
+      if (!found.has(key)) found.set(key, { nodeId, item, records: [] });
+      found.get(key)!.records.push(record);
+    }
+    const writers = new Set(Array.from(found.values(), ({ nodeId }) => nodeId));
+    const byName = Map.groupBy(enrolled.everyone.filter(({ id }) => writers.has(id)), ({ name }) => name);
+    const names = new Map(
+      [...byName].flatMap(([name, [{ id }, ...others]]) =>
+        name !== "" && others.every((other) => other.id === id) ? [[id, name]] : []
+      ),
+    );
+    for (const { nodeId, item } of found.values()) item.node = names.get(nodeId) ?? nodeId;
+    return [...found.values()].sort(({ item: a }, { item: b }) =>
+      Number(b.suspended) - Number(a.suspended) || (a.subject < b.subject ? -1 : 1)
+    );
+  }
+}
+
+/** Returns those with these subjects; all without any. Throws `not-found` for an unknown subject. */
+function choose(
+  found: readonly Found[],
+  { action, node, subjects }: { action: string; node: string; subjects: readonly string[] },
+): Found[] {
+  const unknown = subjects.find((subject) => !found.some(({ item }) => item.subject === subject));
+  if (unknown === undefined) {
+    return found.filter(({ item }) => subjects.length === 0 || subjects.includes(item.subject));
+  }
+  const reason = `"hypercore members review ${node.slice(0, 128)}" does not list it`;
+  throw new RuntimeError("not-found", `Cannot ${action} "${unknown.slice(0, 300)}": ${reason}`);
+}
+
+/** Describes a record that has a value. A hostile node may have written anything, so this never throws. */
+export function subjectOf(
+  record: StoredRecord,
+  { records, recordKinds }: UnconfirmedRecordsOptions,
+): RecordSubject {
+  const { key } = record;
+  const kind = key.slice(0, key.indexOf("/"));
+  const find = (name: string) => recordKinds().find((kinds) => Object.hasOwn(kinds, name))?.[name];
+  const describe = find(key) ?? find(kind);
+  try {
+    const described = describe?.({ key, name: key.slice(kind.length + 1), value: records.open(record) });
+    return { subject: key, detail: "", ...described };
+  } catch {
+    return { subject: key, detail: "cannot be read" };
+  }
+}

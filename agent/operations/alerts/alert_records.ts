@@ -1,0 +1,57 @@
+import { createHash } from "node:crypto";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { TroubleSchema, type Webhook, WebhookSchema } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import type { Alert } from "./alert_plan.ts";
+import { keyOf, type Trouble } from "./troubles.ts";
+
+const SETTINGS = "webhook/settings";
+const PROBLEM = "webhook/problem";
+/** One record per trouble, so that what both sides of a partition have reported is known afterwards. */
+const REPORTED = "alert/";
+
+/** The webhook and what it has reported, which all members store. */
+export class AlertRecords {
+  readonly #records: Records;
+
+  constructor(records: Records) {
+    this.#records = records;
+  }
+
+  webhook(): Webhook | undefined {
+    const record = this.#records.get(SETTINGS);
+    return record && fromBinary(WebhookSchema, this.#records.open(record));
+  }
+
+  /** Sets or removes the webhook. The next receiver is told all present troubles. */
+  async setWebhook(webhook: Webhook | undefined): Promise<void> {
+    if (webhook === undefined) await this.#records.remove(SETTINGS);
+    else await this.#records.put(SETTINGS, toBinary(WebhookSchema, webhook), { isSecret: true });
+    await Promise.all(this.#records.list(REPORTED).map(({ key }) => this.#records.remove(key)));
+    await this.setProblem("");
+  }
+
+  reported(): Trouble[] {
+    return this.#records.list(REPORTED).map(({ value }) => {
+      const { kind, subject, status, text } = fromBinary(TroubleSchema, value!);
+      return { kind, subject, status, text };
+    });
+  }
+
+  async markReported(alerts: readonly Alert[]): Promise<void> {
+    await Promise.all(alerts.map(({ state, ...trouble }) => {
+      const key = REPORTED + createHash("sha256").update(keyOf(trouble)).digest("hex").slice(0, 32);
+      if (state === "resolved") return this.#records.remove(key);
+      return this.#records.put(key, toBinary(TroubleSchema, create(TroubleSchema, trouble)));
+    }));
+  }
+
+  /** Returns why the latest message was not delivered; empty if it was. */
+  problem(): string {
+    return new TextDecoder().decode(this.#records.get(PROBLEM)?.value);
+  }
+
+  async setProblem(problem: string): Promise<void> {
+    if (problem !== this.problem()) await this.#records.put(PROBLEM, new TextEncoder().encode(problem));
+  }
+}

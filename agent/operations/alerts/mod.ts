@@ -1,0 +1,105 @@
+/**
+ * Alerts: what is in trouble now (troubles.ts), and the webhook that reports failures and recoveries once per cluster.
+ * The live node that ranks first sends (notifier.ts), and all members store what it has reported (alert_records.ts).
+ * See docs/decisions/alerts.md.
+ */
+
+import type { ServiceImpl } from "@connectrpc/connect";
+import { AlertService } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { AppStates } from "../../scheduling/apps/app_states.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { Snapshots } from "../loss/snapshots.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { changes, clientApi, READ } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { AlertRecords } from "./alert_records.ts";
+import { LOOK_MS, Notifier, type NotifierOptions } from "./notifier.ts";
+import { assess } from "./troubles.ts";
+import { payloadOf, post } from "./webhook.ts";
+
+/** Options of {@linkcode openAlerts}. */
+export interface AlertsOptions {
+  config: AgentConfig;
+  nodeId: string;
+  cluster: Cluster;
+  records: Records;
+  snapshots: Pick<Snapshots, "take">;
+  appStates: Pick<AppStates, "list">;
+  log: Log;
+}
+
+/** Opens the service for alerts. Its start begins the reports. */
+export function openAlerts(options: AlertsOptions): Feature & { notifier: Notifier } {
+  const { config, nodeId, snapshots, appStates, log } = options;
+  const { core, view, recordSync, signal } = options.cluster;
+  const senderId = () => core.arbiters("webhook", 1).at(0) ?? nodeId;
+  const shared = {
+    records: new AlertRecords(options.records),
+    origin: () => ({ cluster: config.baseUrl, node: config.nodeName, headcount: core.headcount }),
+  };
+  const notifier = new Notifier({
+    ...shared,
+    assessment: () => assess(snapshots.take(), appStates.list("")),
+    isSender: () => !signal.aborted && senderId() === nodeId && !recordSync.isBehind,
+    steadyMs: () => performance.now(),
+    signal,
+    log,
+  });
+  const stack = new AsyncDisposableStack();
+  return {
+    notifier,
+    clientApis: [clientApi(AlertService, {
+      methods: alertService({ ...shared, sender: () => view.node(senderId()).name }),
+      access: {
+        getWebhook: READ,
+        setWebhook: changes("admin"),
+        removeWebhook: changes("admin"),
+      },
+    })],
+    recordKinds: { "webhook/settings": () => ({ remedy: "hypercore webhook set, with a new URL" }) },
+    start() {
+      stack.adopt(setInterval(() => void notifier.look(), LOOK_MS), clearInterval);
+    },
+    [Symbol.asyncDispose]: () => stack.disposeAsync(),
+  };
+}
+
+function alertService(
+  { records, origin, sender }: Pick<NotifierOptions, "records" | "origin"> & {
+    sender: () => string;
+  },
+): ServiceImpl<typeof AlertService> {
+  const getWebhook = () => {
+    const webhook = records.webhook();
+    if (webhook === undefined) {
+      throw new RuntimeError("not-found", `Cannot find a webhook: set one with "hypercore webhook set"`);
+    }
+    return {
+      afterSeconds: webhook.afterSeconds,
+      sender: sender(),
+      problem: records.problem(),
+      reported: records.reported(),
+    };
+  };
+  return {
+    getWebhook,
+    async setWebhook(webhook, { signal }) {
+      if (!/^https?:$/.test(URL.parse(webhook.url)?.protocol ?? "")) {
+        throw new RuntimeError(
+          "invalid",
+          "Cannot set the webhook: give a URL that begins with https:// or http://",
+        );
+      }
+      await post(webhook.url, { payload: payloadOf([], origin()), signal });
+      await records.setWebhook(webhook);
+      return getWebhook();
+    },
+    async removeWebhook() {
+      await records.setWebhook(undefined);
+      return {};
+    },
+  };
+}

@@ -1,0 +1,77 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { type Alert, AlertPlan } from "./alert_plan.ts";
+import type { AlertRecords } from "./alert_records.ts";
+import type { Assessment } from "./troubles.ts";
+import { type Origin, payloadOf, post } from "./webhook.ts";
+
+/** Interval at which the sender looks at the cluster, milliseconds. */
+export const LOOK_MS = 5_000;
+/** Upper bound of the exponential backoff after failed deliveries, milliseconds. */
+const LONGEST_BACKOFF_MS = 300_000;
+
+/** Dependencies of {@linkcode Notifier}. */
+export interface NotifierOptions {
+  records: AlertRecords;
+  isSender: () => boolean;
+  assessment: () => Assessment;
+  origin: () => Origin;
+  /** Monotonic clock, milliseconds. */
+  steadyMs: () => number;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Calls the webhook while this node is the sender. Delivers at least once: it records an alert after the receiver has accepted it. */
+export class Notifier {
+  readonly #options: NotifierOptions;
+  readonly #plan = new AlertPlan();
+  #looking: Promise<void> | undefined;
+  #backoff: { url: string; delayMs: number; untilMs: number } | undefined;
+  /** Delivered, but not stored. On a full disk they would otherwise be sent at each look. */
+  #unrecorded: readonly Alert[] = [];
+
+  constructor(options: NotifierOptions) {
+    this.#options = options;
+  }
+
+  /** Sends the alerts that are due, or joins the call that does. Logs failures. */
+  look(): Promise<void> {
+    const { signal, log } = this.#options;
+    return this.#looking ??= this.#look().catch((error) => {
+      if (!signal.aborted) log.warn("cannot report to the webhook", { reason: reasonOf(error) });
+    }).finally(() => this.#looking = undefined);
+  }
+
+  async #look(): Promise<void> {
+    const { records, isSender, assessment, origin, steadyMs, signal } = this.#options;
+    await this.#record();
+    const webhook = records.webhook();
+    if (webhook === undefined || !isSender()) return this.#plan.reset();
+    const { url, afterSeconds } = webhook, nowMs = steadyMs();
+    const alerts = this.#plan.due(assessment(), {
+      reported: records.reported(),
+      afterMs: afterSeconds * 1000,
+      nowMs,
+    });
+    const backoff = this.#backoff?.url === url ? this.#backoff : undefined;
+    if (alerts.length === 0 || nowMs < (backoff?.untilMs ?? 0)) return;
+    try {
+      await post(url, { payload: payloadOf(alerts, origin()), signal });
+    } catch (error) {
+      const delayMs = Math.min(2 * (backoff?.delayMs ?? LOOK_MS), LONGEST_BACKOFF_MS);
+      this.#backoff = { url, delayMs, untilMs: nowMs + delayMs };
+      if (!signal.aborted) await records.setProblem(reasonOf(error));
+      throw error;
+    }
+    this.#backoff = undefined;
+    this.#unrecorded = alerts;
+    await this.#record();
+    await records.setProblem("");
+  }
+
+  async #record(): Promise<void> {
+    await this.#options.records.markReported(this.#unrecorded);
+    this.#unrecorded = [];
+  }
+}

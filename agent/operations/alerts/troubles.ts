@@ -1,0 +1,69 @@
+import type { Trouble as TroubleMessage } from "../../../proto/gen/hypercore/v1/alert_pb.ts";
+import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { TROUBLES } from "../../scheduling/apps/core/troubles.ts";
+import { lateBackups, lateOffsite } from "../loss/core/findings.ts";
+import type { NodeInfo, Snapshot, VolumeInfo } from "../loss/core/snapshot.ts";
+import { divergence } from "../../storage/volumes/core/mirroring.ts";
+
+/** Something that is wrong now. Its kind and subject identify it. */
+export type Trouble = Omit<TroubleMessage, "$typeName">;
+
+/** The state of a cluster as one node sees it. */
+export interface Assessment {
+  troubles: Trouble[];
+  /** Keys of what can be called neither in trouble nor well: applications in a rollout, and backups of unreachable nodes. */
+  undecided: ReadonlySet<string>;
+}
+
+/** Returns what is in trouble now: applications, then nodes, volumes and backups. */
+export function assess(snapshot: Snapshot, applications: readonly AppState[]): Assessment {
+  const late = [...lateBackups(snapshot), ...lateOffsite(snapshot)]
+    .map(({ topic: kind, subject, text }) => ({ kind, subject, status: "late", text }));
+  const rolling = applications.filter(({ status }) => status === "rolling out");
+  const away = snapshot.workloads.filter(({ nodeId = "" }) => snapshot.nodes.get(nodeId)?.life !== "live");
+  return {
+    troubles: [
+      ...applications.flatMap(ofApplication),
+      ...snapshot.nodes.values().flatMap(ofNode),
+      ...snapshot.volumes.flatMap(ofVolume),
+      ...late,
+    ],
+    undecided: new Set([
+      ...rolling.flatMap(({ name: subject }) =>
+        ["application", "rollout"].map((kind) => keyOf({ kind, subject }))
+      ),
+      ...away.map(({ name: subject }) => keyOf({ kind: "backup", subject })),
+    ]),
+  };
+}
+
+export function keyOf({ kind, subject }: Pick<Trouble, "kind" | "subject">): string {
+  return `${kind} ${subject}`;
+}
+
+function ofApplication({ name: subject, status, problem, troubles }: AppState): Trouble[] {
+  if (status === "rolling out" || status === "removing") return [];
+  return [
+    ...TROUBLES.some((each) => each === status)
+      ? [{ kind: "application", subject, status, text: troubles.join("; ") }]
+      : [],
+    ...problem === "" ? [] : [{ kind: "rollout", subject, status: "failed", text: problem }],
+  ];
+}
+
+function ofVolume({ register: { name: subject } }: VolumeInfo): Trouble[] {
+  const alarm = divergence(subject);
+  return alarm
+    ? [{ kind: "volume", subject, status: "set aside", text: `${alarm.text}; ${alarm.remedy}` }]
+    : [];
+}
+
+function ofNode({ name: subject, life }: NodeInfo): Trouble[] {
+  if (life === "live" || life === "revoked") return [];
+  return [{
+    kind: "node",
+    subject,
+    status: life,
+    text: life === "left" ? "its agent was stopped" : "it does not answer",
+  }];
+}

@@ -1,0 +1,69 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { type Headcount, isMajority } from "../../cluster/state/core/rank.ts";
+import type { Alert } from "./alert_plan.ts";
+import { keyOf } from "./troubles.ts";
+
+const TIMEOUT_MS = 10_000;
+/** Maximum number of alerts in the text of a message, because chat services limit its length. The others are counted. */
+export const MAX_ALERT_LINES = 8;
+const LINE_LENGTH = 200;
+
+/** Body of a request. Chat services show `text`, and programs read the rest. */
+export interface Payload {
+  text: string;
+  cluster: string;
+  node: string;
+  hasMajority: boolean;
+  alerts: readonly Alert[];
+}
+
+/** The sender of a message: the cluster's base URL, the node's name, and how many members it reaches. */
+export interface Origin extends Pick<Payload, "cluster" | "node"> {
+  headcount: Headcount;
+}
+
+/** Returns the message for some alerts; without any, a test message. */
+export function payloadOf(alerts: readonly Alert[], { cluster, node, headcount }: Origin): Payload {
+  const hasMajority = isMajority(headcount);
+  const doubt = hasMajority
+    ? ""
+    : ` (as seen by ${node}, which reaches only ${headcount.alive} of ${headcount.known} nodes)`;
+  const lines = alerts.slice(0, MAX_ALERT_LINES).map((alert) =>
+    (alert.state === "resolved"
+      ? `RESOLVED ${keyOf(alert)}`
+      : `${alert.status.toUpperCase()} ${keyOf(alert)}: ${alert.text}`)
+      .slice(0, LINE_LENGTH).toWellFormed()
+  );
+  if (alerts.length > lines.length) lines.push(`and ${alerts.length - lines.length} more`);
+  if (alerts.length === 0) lines.push("Failures and recoveries will be reported here.");
+  // The output of a health check must not become markup of Slack, such as a mention.
+  const text = [`Hypercore ${cluster}${doubt}`, ...lines].join("\n")
+    .replaceAll("&", "&amp;").replaceAll("<", "&lt;").replaceAll(">", "&gt;");
+  return { text, cluster, node, hasMajority, alerts };
+}
+
+/** Sends a message. Throws `precondition` unless the answer is 2xx. Errors have no cause, which would contain the secret URL. */
+export async function post(
+  url: string,
+  { payload, signal }: { payload: Payload; signal: AbortSignal },
+): Promise<void> {
+  using deadline = new AbortScope([signal], { timeoutMs: TIMEOUT_MS, ignoresStalls: true });
+  const failure = (reason: string) => new RuntimeError("precondition", `Cannot call the webhook: ${reason}`);
+  const response = await fetch(url, {
+    method: "POST",
+    headers: { "content-type": "application/json", "user-agent": "hypercore" },
+    body: JSON.stringify(payload),
+    redirect: "manual",
+    signal: deadline.signal,
+  }).catch(() => {
+    signal.throwIfAborted();
+    throw failure(
+      deadline.signal.aborted
+        ? `it does not answer ${payload.node} within ${TIMEOUT_MS / 1000} s`
+        : `${payload.node} gets no connection; check its name, port and certificate`,
+    );
+  });
+  await response.body?.cancel();
+  if (!response.ok) throw failure(`it answers with status ${response.status}`);
+}

@@ -1,0 +1,298 @@
+import { setImmediate } from "node:timers/promises";
+import { create } from "@bufbuild/protobuf";
+import {
+  LossPeerService,
+  type NodeProbe,
+  NodeProbeSchema,
+  type ProbeRequest,
+} from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { type DiskLevel, diskLevelOf } from "../../../runtime/disk_level.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import type { Restic } from "../../storage/backups/restic.ts";
+import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { ClusterConfig } from "../../config.ts";
+import type { Images } from "../../storage/images/images.ts";
+import { IMAGE_HOLDERS } from "../../storage/images/spare_images.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { ClusterPolicies } from "../../scheduling/placement/cluster_policies.ts";
+import type { NodeTunnel } from "../../network/tunnel/mod.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import {
+  compareFindings,
+  type Finding,
+  nodeFinding,
+  ownerFindings,
+  ownerOf,
+  problemsOf,
+} from "./core/findings.ts";
+import { type Fate, Forecast } from "./core/forecast.ts";
+import type { NodeInfo, Snapshot, WorkloadInfo } from "./core/snapshot.ts";
+import type { Snapshots } from "./snapshots.ts";
+
+/** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
+const MAX_PROBED = 32;
+/** Timeout of a probe, milliseconds. Longer than the node's own attempts to reach others. */
+const PROBE_MS = 10_000;
+
+/** Maximum number of pairs of a workload and a node for which one check evaluates policies. */
+export const MAX_JUDGED = 5_000_000;
+/** Maximum number of members whose ports one node tries. */
+const MAX_TRIED_PEERS = 4;
+/** Timeout of a connection to a member's port, milliseconds. */
+const CONNECT_MS = 5_000;
+
+/** Options of {@linkcode ClusterCheck}. */
+export interface ClusterCheckOptions extends ProbeOptions {
+  nodeId: string;
+  snapshots: Snapshots;
+  apps: Pick<AppStore, "names">;
+  policies: Pick<ClusterPolicies, "judges">;
+  membership: Pick<SerfMember, "members" | "serf">;
+  network: Pick<PeerNetwork, "peer" | "client">;
+}
+
+/** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
+export class ClusterCheck {
+  readonly #options: ClusterCheckOptions;
+
+  constructor(options: ClusterCheckOptions) {
+    this.#options = options;
+  }
+
+  /** Returns all findings, the most severe first. */
+  async all(signal: AbortSignal): Promise<Finding[]> {
+    const { snapshots } = this.#options;
+    const snapshot = snapshots.take();
+    const live = liveNodes(snapshot);
+    await Promise.all([
+      snapshots.addBackups(snapshot, snapshot.volumes, signal),
+      this.#probe(live, { workloads: snapshot.workloads, triesPorts: true, signal }),
+      this.#ping(live, signal),
+    ]);
+    const { fates, omissions } = await this.#forecast(snapshot, live, signal);
+    return [
+      ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
+      ...ownerFindings(snapshot, fates.flat()),
+      ...problemsOf(snapshot),
+      ...omissions,
+    ].sort(compareFindings);
+  }
+
+  /** Returns the finding of an application, or of the workload with this name. Asks few nodes. Throws `not-found`. */
+  async of(name: string, signal: AbortSignal): Promise<Finding[]> {
+    const { snapshots, apps } = this.#options;
+    const snapshot = snapshots.take();
+    const workloads = snapshot.workloads.filter((each) =>
+      ownerOf(each).subject === name || each.state.id === name
+    );
+    if (workloads.length === 0 && !apps.names.has(name)) {
+      throw new RuntimeError(
+        "not-found",
+        `Cannot check "${name.slice(0, 64)}": no application or workload has this name`,
+      );
+    }
+    const live = liveNodes(snapshot);
+    const volumes = new Set(workloads.flatMap(({ volumes }) => volumes));
+    const needed = new Set([
+      ...workloads.map(({ nodeId }) => nodeId),
+      ...[...volumes].flatMap(({ register }) => register.voters.map(({ nodeId }) => nodeId)),
+    ]);
+    const dying = live.filter(({ id }) => needed.has(id));
+    await Promise.all([
+      snapshots.addBackups(snapshot, volumes, signal),
+      this.#probe(live.length <= MAX_PROBED ? live : spareNodesOf(workloads, snapshot), {
+        // The other workloads of these nodes compete for room.
+        workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
+        triesPorts: false,
+        signal,
+      }),
+    ]);
+    const { fates, omissions } = await this.#forecast(snapshot, dying, signal);
+    return [...ownerFindings({ ...snapshot, workloads }, fates.flat()), ...omissions];
+  }
+
+  /** Returns the fates that the death of each of these nodes causes, and a finding if they ignore some policies. */
+  async #forecast(
+    snapshot: Snapshot,
+    nodes: readonly NodeInfo[],
+    signal: AbortSignal,
+  ): Promise<{ fates: Fate[][]; omissions: Finding[] }> {
+    const judgeOf = this.#options.policies.judges();
+    const ids = new Set<string | undefined>(nodes.map(({ id }) => id));
+    const most = Math.floor(MAX_JUDGED / snapshot.nodes.size);
+    let judged = 0;
+    for (const workload of snapshot.workloads) {
+      const judge = ids.has(workload.nodeId) ? await judgeOf(workload.request, workload.state.id) : undefined;
+      workload.judge = judge && (() => ++judged <= most ? judge() : () => undefined);
+    }
+    const forecast = new Forecast(snapshot);
+    const fates: Fate[][] = [];
+    for (const { id } of nodes) {
+      // In a large cluster, the agent must do its other work in between.
+      await setImmediate(undefined, { signal });
+      fates.push(forecast.ofNode(id));
+    }
+    const text = `the policies of ${
+      judged - most
+    } workloads were not evaluated; "hypercore check APP" does that`;
+    const omission: Finding = { status: "ok", topic: "policy", subject: "cluster", text, remedy: "" };
+    return { fates, omissions: judged > most ? [omission] : [] };
+  }
+
+  /** Adds the answers of nodes to their descriptions. With `triesPorts`, each tries the ports of the few that follow it in the list. */
+  async #probe(
+    nodes: readonly NodeInfo[],
+    { workloads, triesPorts, signal }: {
+      workloads: readonly WorkloadInfo[];
+      triesPorts: boolean;
+      signal: AbortSignal;
+    },
+  ): Promise<void> {
+    const { nodeId, network } = this.#options;
+    const loaded = workloads.filter(({ hasLoadedImage }) => hasLoadedImage);
+    const imageDigests = [...new Set(loaded.map(({ request }) => request.imageDigest))];
+    const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
+    const calls = new Semaphore(MAX_PROBED);
+    await Promise.all(nodes.map((node, at) =>
+      calls.run(async () => {
+        const peerIds = Array.from({ length: tried }, (_, next) => nodes[(at + next + 1) % nodes.length].id);
+        const request = { imageDigests, peerIds };
+        const askedMs = Date.now();
+        try {
+          const { nowMs, ...probe } = node.id === nodeId
+            ? await probeNode(this.#options, request)
+            : await network.client(LossPeerService, node.id).probe(request, { signal, timeoutMs: PROBE_MS });
+          // The node has read its clock at some time during the call.
+          const clockOffsetMs = Math.min(0, Number(nowMs) - askedMs) +
+            Math.max(0, Number(nowMs) - Date.now());
+          node.probe = { ...probe, clockOffsetMs };
+        } catch (error) {
+          signal.throwIfAborted();
+          node.probeFailure = reasonOf(error);
+        }
+      }, signal)
+    ));
+  }
+
+  async #ping(nodes: readonly NodeInfo[], signal: AbortSignal): Promise<void> {
+    const { membership } = this.#options;
+    const silent = new Set((await membership.serf.reachability({ signal })).missing);
+    for (const node of nodes) {
+      if (silent.has(node.name)) node.silentUdpPort = membership.members().get(node.id)?.address.port;
+    }
+  }
+}
+
+/** Options of {@linkcode probeNode}. */
+export interface ProbeOptions {
+  config: Pick<ClusterConfig, "quorum">;
+  dataDir: string;
+  /** Fraction of the disk that must stay free. */
+  diskReserve: number;
+  engine: Pick<ContainerEngine, "diskLevels">;
+  images: Pick<Images, "names">;
+  manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
+  restic: Pick<Restic, "require">;
+  membership: Pick<SerfMember, "members">;
+  network: Pick<PeerNetwork, "peer">;
+  tunnel?: Pick<NodeTunnel, "check" | "failure">;
+  log: Log;
+}
+
+/** Returns what gossip does not tell about this node. */
+export async function probeNode(
+  options: ProbeOptions,
+  { imageDigests, peerIds }: Pick<ProbeRequest, "imageDigests" | "peerIds">,
+): Promise<NodeProbe> {
+  const { config, diskReserve, images, manager, restic } = options;
+  const nowMs = BigInt(Date.now());
+  const [disk, stored, refusal, hasRestic, closed, tunnelPaths] = await Promise.all([
+    fullestDisk(options),
+    imageDigests.length === 0 ? [] : images.names().catch(fallBack(options, "images", [])),
+    manager.checkNode().then(() => "", reasonOf),
+    restic.require().then(() => true, fallBack(options, "restic", false)),
+    Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(options, nodeId))),
+    peerIds.length === 0 ? [] : options.tunnel?.check(peerIds),
+  ]);
+  const present = new Set(stored.map(({ digest }) => digest));
+  return create(NodeProbeSchema, {
+    nowMs,
+    diskFreeBytes: BigInt(disk.free.bytes),
+    diskTotalBytes: BigInt(disk.total.bytes),
+    diskReserve,
+    needsNoMajority: config.quorum === "any",
+    hasRestic,
+    refusal,
+    imageDigests: imageDigests.filter((digest) => present.has(digest)),
+    closedPorts: closed.flat(),
+    portFailures: manager.portFailures.map(({ hostPort, protocol = "tcp", reason }) =>
+      `${hostPort}/${protocol}: ${reason}`
+    ),
+    tunnelPaths,
+    tunnelFailure: options.tunnel?.failure,
+  });
+}
+
+/** Returns the level of the fullest among the file systems of the data directory, the containers and the volumes. */
+async function fullestDisk(options: ProbeOptions): Promise<DiskLevel> {
+  const data = await diskLevelOf(options.dataDir);
+  const levels = await options.engine.diskLevels().catch(fallBack(options, "disks of containers", { data }));
+  const share = ({ free, total }: DiskLevel) => free.bytes / total.bytes;
+  return Object.values(levels).reduce((a, b) => share(b) < share(a) ? b : a, data);
+}
+
+/** Tries a member's port for calls, and the one for requests to its workloads. */
+async function closedPorts(
+  { membership, network, log }: ProbeOptions,
+  nodeId: string,
+): Promise<{ nodeId: string; port: number }[]> {
+  const member = membership.members().get(nodeId);
+  if (member === undefined) return [];
+  const { address: { host: hostname, port: callPort }, tags } = member;
+  const tries = new Map<number, Promise<unknown>>();
+  tries.set(callPort, network.peer(nodeId).checkNodes({}, { timeoutMs: CONNECT_MS }));
+  const port = Number(tags[TAG.hopPort]);
+  if (port > 0) {
+    const connected = Deno.connect({ hostname, port, signal: AbortSignal.timeout(CONNECT_MS) });
+    tries.set(port, connected.then((conn) => conn.close()));
+  }
+  const closed = Array.from(tries, ([port, tried]) =>
+    tried.then(() => [], (error) => {
+      log.info("cannot reach a port of a member", { nodeId, port, reason: reasonOf(error) });
+      return [{ nodeId, port }];
+    }));
+  return (await Promise.all(closed)).flat();
+}
+
+/** Returns a handler that logs why a fact is unknown, and continues with `value`. */
+function fallBack<T>({ log }: ProbeOptions, fact: string, value: T): (error: unknown) => T {
+  return (error) => {
+    log.warn("a check of this node is incomplete", { fact, reason: reasonOf(error) });
+    return value;
+  };
+}
+
+function liveNodes({ nodes }: Snapshot): NodeInfo[] {
+  return [...nodes.values()].filter(({ life }) => life === "live");
+}
+
+/** Returns the nodes that should have spare copies of the loaded images of these workloads. */
+function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): NodeInfo[] {
+  const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
+  const images = new Map(
+    workloads.filter(({ hasLoadedImage }) => hasLoadedImage).map((
+      { request, nodeId },
+    ) => [request.imageDigest, nodeId]),
+  );
+  const ids = [...images].flatMap(([digest, nodeId = ""]) => {
+    const able = byArchitecture.get(snapshot.nodes.get(nodeId)?.tags[TAG.arch] ?? "") ?? [];
+    return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_HOLDERS);
+  });
+  return Array.from(new Set(ids), (id) => snapshot.nodes.get(id)!);
+}

@@ -1,0 +1,434 @@
+import type { Finding as FindingMessage } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
+import { divergence, mirrorProblem, mirrorWarnings } from "../../../storage/volumes/core/mirroring.ts";
+import { majorityOf } from "../../../storage/volumes/core/register.ts";
+import { type Fate, OUTCOMES } from "./forecast.ts";
+import {
+  backupCommand,
+  backupTimes,
+  durationText,
+  isLiveVoter,
+  liveMirrors,
+  type NodeInfo,
+  nodeName,
+  type Snapshot,
+  someOf,
+  type WorkloadInfo,
+} from "./snapshot.ts";
+
+/** Statuses of findings, the least severe first. */
+export const STATUSES = ["ok", "warning", "critical"] as const;
+const STATUS_OF = { serves: "ok", returns: "ok", waits: "warning", lost: "critical" } as const;
+const LABELS = { serves: "keep serving", returns: "return", waits: "stay down", lost: "lose their data" };
+/** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
+const MAX_CLOCK_OFFSET_MS = 2_000;
+/** Fraction of a disk below which its free space is reported, unless twice its reserve is more. */
+const LOW_DISK = 0.1;
+/** Number of intervals after which a backup is late. */
+const LATE_INTERVALS = 2;
+
+/** A line of `hypercore check`; see the message `Finding`. */
+export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
+  status: typeof STATUSES[number];
+  outcome?: Fate["outcome"] | "down";
+  maxLossMs?: number;
+}
+
+/** Returns what happens if a node dies, from the fates that this causes. */
+export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
+  const line = { topic: "node", subject: name };
+  if (fates.length === 0) {
+    return {
+      ...line,
+      status: "ok",
+      outcome: "serves",
+      text: "if it dies, no workload is affected",
+      remedy: "",
+    };
+  }
+  const parts = OUTCOMES.toReversed().flatMap((outcome) => {
+    const having = fates.filter((fate) => fate.outcome === outcome);
+    if (having.length === 0) return [];
+    return `${LABELS[outcome]}: ${someOf(having.map(({ workload }) => workload.name))}${lossText(having)}`;
+  });
+  const worst = worstOf(fates);
+  const [{ outcome, remedy, workload }] = worst;
+  return {
+    ...line,
+    status: STATUS_OF[outcome],
+    outcome,
+    maxLossMs: maxLossOf(worst),
+    text: `if it dies, these ${parts.join("; these ")}`,
+    remedy: remedy === undefined ? "" : `${workload.name}: ${remedy}`,
+  };
+}
+
+/** Returns the worst that one node's death causes to each application, and to each workload of `spawn`. */
+export function ownerFindings(snapshot: Snapshot, fates: readonly Fate[]): Finding[] {
+  const fatesOf = Map.groupBy(fates, ({ workload }) => workload);
+  const byOwner = Map.groupBy(snapshot.workloads, (workload) => Object.values(ownerOf(workload)).join("/"));
+  return Array.from(byOwner.values(), (workloads) => {
+    const line = ownerOf(workloads[0]);
+    const down = downOf(snapshot, workloads);
+    if (down !== undefined) return { ...line, ...down };
+    const worst = worstOf(workloads.flatMap((workload) => fatesOf.get(workload) ?? []));
+    const { outcome = "serves", remedy = "" } = worst.at(0) ?? {};
+    const text = outcome === "serves" ? "keeps serving if any one node dies" : fateText(snapshot, worst);
+    return { ...line, status: STATUS_OF[outcome], outcome, maxLossMs: maxLossOf(worst), text, remedy };
+  });
+}
+
+/** Orders findings by severity, the worst first, and then by topic and subject. */
+export function compareFindings(a: Finding, b: Finding): number {
+  return STATUSES.indexOf(b.status) - STATUSES.indexOf(a.status) || a.topic.localeCompare(b.topic) ||
+    a.subject.localeCompare(b.subject);
+}
+
+/** Returns the application of a workload, or the workload itself if it has none. */
+export function ownerOf({ name, request: { replica } }: WorkloadInfo): Pick<Finding, "topic" | "subject"> {
+  return replica
+    ? { topic: "application", subject: replica.application }
+    : { topic: "workload", subject: name };
+}
+
+/** Reports the services of which no live node can run a replica. */
+function downOf(
+  snapshot: Snapshot,
+  workloads: readonly WorkloadInfo[],
+): Omit<Finding, "topic" | "subject"> | undefined {
+  const isUp = (workload: WorkloadInfo) =>
+    snapshot.nodes.get(workload.nodeId ?? "")?.life === "live" &&
+    missingVoters(snapshot, workload).length === 0;
+  const up = new Set(workloads.filter(isUp).map(shortName));
+  const down = workloads.filter((workload) => !up.has(shortName(workload)));
+  if (down.length === 0) return undefined;
+  const homes = down.flatMap(({ nodeId, folderNodeId, volumes }) =>
+    nodeId ?? folderNodeId ?? volumes.map(({ register }) => register.holder)
+  ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
+    .filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
+  const [home] = homes;
+  return {
+    status: "critical",
+    outcome: "down",
+    text: `down now: ${someOf(down.map(shortName))}${home === undefined ? "" : `, without ${someOf(homes)}`}`,
+    remedy: home === undefined
+      ? `see "hypercore events"`
+      : `bring ${home} back; if it does not return, run "hypercore node lost ${home}"`,
+  };
+}
+
+/** Returns the ids of the nodes for lack of whose votes the lease of a workload's volume ends. */
+function missingVoters(snapshot: Snapshot, { volumes }: WorkloadInfo): string[] {
+  return volumes.flatMap(({ register }) => {
+    const away = register.voters.filter((voter) => !isLiveVoter(snapshot, voter));
+    const hasLease = register.leaseMs === 0 || register.voters.length - away.length >= majorityOf(register);
+    return hasLease ? [] : away.map(({ nodeId }) => nodeId);
+  });
+}
+
+function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
+  const [{ outcome, reason }] = worst;
+  // The line gives one reason, which must be true for all that it names.
+  const named = worst.filter((fate) => fate.reason === reason);
+  const nodes = new Set(named.map(({ nodeId }) => nodeName(snapshot, nodeId)));
+  const services = new Set(named.map(({ workload }) => shortName(workload)));
+  const [who, s] = [someOf(services), services.size === 1 ? "s" : ""];
+  const cause = `if ${nodes.size === 1 ? "" : "one of "}${someOf(nodes)} dies`;
+  const others = worst.map(({ workload }) => shortName(workload)).filter((name) => !services.has(name));
+  const why = `${reason}${others.length === 0 ? "" : `; also at risk: ${someOf(others)}`}`;
+  if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${why}`;
+  if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${why}`;
+  const afterMs = named.reduce((most, { afterMs = 0 }) => Math.max(most, afterMs), 0);
+  const after = afterMs === 0 ? "" : ` after ${durationText(afterMs)}`;
+  return `${cause}, ${who} return${s} automatically${after}${lossText(named)}`;
+}
+
+function lossText(fates: readonly Fate[]): string {
+  const ms = maxLossOf(fates);
+  return ms === 0 ? "" : ` (a restore loses at most ${durationText(ms)})`;
+}
+
+function maxLossOf(fates: readonly Fate[]): number {
+  return fates.reduce((most, { maxLossMs = 0 }) => Math.max(most, maxLossMs), 0);
+}
+
+function worstOf(fates: readonly Fate[]): Fate[] {
+  const worst = OUTCOMES.findLast((outcome) => fates.some((fate) => fate.outcome === outcome));
+  return fates.filter(({ outcome }) => outcome === worst);
+}
+
+function shortName({ name, request: { replica } }: WorkloadInfo): string {
+  return replica?.service ?? name;
+}
+
+/** Returns what needs an operator now, apart from the consequences of a node's death. */
+export function problemsOf(snapshot: Snapshot): Finding[] {
+  const live = [...snapshot.nodes.values()].filter(({ life }) => life === "live");
+  return [
+    ...majority(snapshot),
+    ...unreachableNodes(snapshot),
+    ...live.flatMap(ownProblems),
+    ...clocks(live),
+    ...versions(live),
+    ...closedPorts(snapshot),
+    ...live.flatMap((node) => tunnelFindings(snapshot, node)),
+    ...lateBackups(snapshot),
+    ...lateOffsite(snapshot),
+    ...volumeProblems(snapshot),
+    ...suspendedRecords(snapshot),
+  ];
+}
+
+function majority({ headcount }: Snapshot): Finding[] {
+  if (isMajority(headcount)) return [];
+  return [{
+    status: "critical",
+    topic: "majority",
+    subject: "cluster",
+    text: `only ${headcount.alive} of ${headcount.known} members can be reached from this node`,
+    remedy: `bring the others back; for those that do not return, run "hypercore node lost"`,
+  }];
+}
+
+function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
+  const held = Map.groupBy(volumes, ({ register }) => register.holder);
+  const used = new Set(workloads.map(({ nodeId }) => nodeId));
+  return [...nodes.values()].flatMap(({ id, name, life }): Finding[] => {
+    const names = held.get(id)?.map(({ register }) => register.name) ?? [];
+    if (life === "live" || (life === "revoked" && names.length === 0 && !used.has(id))) return [];
+    const state = {
+      unreachable: "it is unreachable",
+      left: "its agent is stopped",
+      revoked: "it was revoked",
+    };
+    return [{
+      status: names.length > 0 ? "critical" : "warning",
+      topic: "unreachable",
+      subject: name,
+      text: state[life] + (names.length > 0 ? `, and has the volumes ${someOf(names)}` : ""),
+      remedy: `${
+        life === "revoked" ? "" : "bring it back; if it does not return, "
+      }run "hypercore node lost ${name}"`,
+    }];
+  });
+}
+
+function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[] {
+  const found: Finding[] = [];
+  if (probeFailure !== undefined) {
+    const remedy = "see its log, and open its cluster port for TCP";
+    found.push({
+      status: "warning",
+      topic: "port",
+      subject,
+      text: `it does not answer: ${probeFailure}`,
+      remedy,
+    });
+  }
+  if (probe === undefined) return found;
+  if (probe.refusal !== "") {
+    const remedy = `see "hypercore info" on ${subject}`;
+    found.push({ status: "critical", topic: "runtime", subject, text: probe.refusal, remedy });
+  }
+  for (const failure of new Set(probe.portFailures)) {
+    const remedy = `the agent opens it within a minute once it is free on ${subject}`;
+    found.push({
+      status: "warning",
+      topic: "port",
+      subject,
+      text: `it cannot open host port ${failure}`,
+      remedy,
+    });
+  }
+  const free = Number(probe.diskFreeBytes) / Number(probe.diskTotalBytes);
+  if (free < Math.max(LOW_DISK, 2 * probe.diskReserve)) {
+    found.push({
+      status: free < probe.diskReserve ? "critical" : "warning",
+      topic: "disk",
+      subject,
+      text: `${Math.floor(free * 100)} % of its disk are free (${probe.diskFreeBytes >> 20n} MiB)`,
+      remedy: "remove unused volumes and images, move workloads away, or enlarge the disk",
+    });
+  }
+  return found;
+}
+
+/** Compares with the median, because the clock of the asking node can be the wrong one. */
+function clocks(live: readonly NodeInfo[]): Finding[] {
+  const offsets = live.flatMap(({ name, probe }) => probe ? { name, ms: probe.clockOffsetMs } : [])
+    .sort((a, b) => a.ms - b.ms);
+  const medianMs = offsets[offsets.length >> 1]?.ms;
+  return offsets.filter(({ ms }) => Math.abs(ms - medianMs) > MAX_CLOCK_OFFSET_MS).map(({ name, ms }) => ({
+    status: "warning",
+    topic: "clock",
+    subject: name,
+    text: `its clock is ${durationText(Math.abs(ms - medianMs))} ${
+      ms > medianMs ? "ahead of" : "behind"
+    } the others`,
+    remedy: `synchronize the clocks of all nodes, e.g. with "timedatectl set-ntp true"`,
+  }));
+}
+
+function versions(live: readonly NodeInfo[]): Finding[] {
+  const byVersion = Map.groupBy(live.filter(({ version }) => version !== ""), ({ version }) => version);
+  if (byVersion.size < 2) return [];
+  const parts = Array.from(
+    byVersion,
+    ([version, nodes]) => `${version} on ${someOf(nodes.map(({ name }) => name))}`,
+  );
+  const text = `the agents have different versions: ${parts.sort().join("; ")}`;
+  return [{
+    status: "warning",
+    topic: "version",
+    subject: "cluster",
+    text,
+    remedy: "upgrade the older ones",
+  }];
+}
+
+function closedPorts(snapshot: Snapshot): Finding[] {
+  const tries = [...snapshot.nodes.values()].flatMap(({ id, name, probe, silentUdpPort }) => [
+    ...(probe?.closedPorts ?? []).map(({ nodeId, port }) => ({
+      nodeId,
+      port: `TCP port ${port}`,
+      from: name,
+    })),
+    ...probe && silentUdpPort ? [{ nodeId: id, port: `UDP port ${silentUdpPort}`, from: "this node" }] : [],
+  ]);
+  return Array.from(Map.groupBy(tries, ({ nodeId, port }) => `${nodeId} ${port}`).values(), (all) => ({
+    status: "warning",
+    topic: "port",
+    subject: nodeName(snapshot, all[0].nodeId),
+    text: `its ${all[0].port} cannot be reached from ${someOf(all.map(({ from }) => from))}`,
+    remedy: "open it for all members in the firewall",
+  }));
+}
+
+/** Returns a node's paths through the tunnel: one finding for each result that they have. */
+function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
+  const line = { topic: "tunnel", subject: name };
+  if (probe?.tunnelFailure) {
+    return [{
+      ...line,
+      status: "critical",
+      text: probe.tunnelFailure,
+      remedy: "correct that; its agent keeps trying",
+    }];
+  }
+  const paths = (probe?.tunnelPaths ?? []).filter(({ nodeId, status }) =>
+    status !== "unknown" && !snapshot.nodes.get(nodeId)?.probe?.tunnelFailure
+  );
+  const alike = Map.groupBy(paths, ({ status, mtu, port, reason }) => `${status} ${mtu || reason || port}`);
+  return Array.from(alike.values(), (all): Finding => {
+    const [{ status, kind, mtu, port, reason }] = all;
+    const names = someOf(all.map(({ nodeId }) => nodeName(snapshot, nodeId)).sort());
+    if (status === "up") {
+      return { ...line, status: "ok", text: `${kind} to ${names}, MTU ${mtu}`, remedy: "" };
+    }
+    const [why, remedy] = status === "silent"
+      ? [`no answer on UDP port ${port}`, "open it for all members in the firewalls of both sides"]
+      : [reason, "give all nodes the same --tunnel, and each its own address and subnet"];
+    return {
+      ...line,
+      status: "critical",
+      text: `its workloads cannot reach those of ${names}: ${why}`,
+      remedy,
+    };
+  });
+}
+
+/** Reports the workloads of live nodes whose backups are late or fail. */
+export function lateBackups({ nowMs, nodes, workloads }: Snapshot): Finding[] {
+  return workloads.flatMap(({ name, nodeId = "", state, request, volumes }): Finding[] => {
+    const { backup } = state.sourceRequest!;
+    if (backup === undefined || volumes.length === 0 || nodes.get(nodeId)?.life !== "live") return [];
+    const everyMs = (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
+    const ageMs = nowMs - Number(state.backupAtMs || state.createdAtMs);
+    if (ageMs <= LATE_INTERVALS * everyMs && state.backupProblem === "") return [];
+    const age = state.backupAtMs === 0n
+      ? "it has no backup"
+      : `its newest backup is ${durationText(ageMs)} old`;
+    return [{
+      status: "warning",
+      topic: "backup",
+      subject: name,
+      text: `${age}, and one is due every ${durationText(everyMs)}${
+        state.backupProblem && `: ${state.backupProblem}`
+      }`,
+      remedy: `remove the cause, and run "${backupCommand(request, volumes[0].register.name)}"`,
+    }];
+  });
+}
+
+/** Reports offsite backups that are late or fail. */
+export function lateOffsite({ nowMs, offsite }: Snapshot): Finding[] {
+  if (offsite === undefined || (!offsite.isLate && offsite.problem === "")) return [];
+  const { completeAtMs, everyMs, problem } = offsite;
+  const age = completeAtMs === undefined
+    ? "no offsite backup is complete"
+    : `the newest complete offsite backup is ${durationText(nowMs - completeAtMs)} old`;
+  return [{
+    status: "warning",
+    topic: "offsite",
+    subject: "cluster",
+    text: `${age}, and one is due every ${durationText(everyMs)}${problem && `: ${problem}`}`,
+    remedy: `remove the cause, and run "hypercore offsite backup"`,
+  }];
+}
+
+function suspendedRecords({ suspended = 0 }: Snapshot): Finding[] {
+  if (suspended === 0) return [];
+  return [{
+    status: "warning",
+    topic: "suspended",
+    subject: "cluster",
+    text: `records of revoked nodes, such as tokens, schedules and image names, are suspended: ${suspended}`,
+    remedy: `run "hypercore members review", and confirm or discard them`,
+  }];
+}
+
+function volumeProblems(snapshot: Snapshot): Finding[] {
+  const used = new Set(snapshot.workloads.flatMap(({ volumes }) => volumes));
+  return snapshot.volumes.flatMap((volume): Finding[] => {
+    const { name: subject, holder, restoredAtMs } = volume.register;
+    const alarm = divergence(subject);
+    if (alarm !== undefined) return [{ status: "critical", topic: "copies", subject, ...alarm }];
+    const found: Finding[] = [];
+    if (restoredAtMs > 0) {
+      found.push({
+        status: "warning",
+        topic: "restore",
+        subject,
+        text: `it went back to a backup that is ${durationText(snapshot.nowMs - restoredAtMs)} old now`,
+        remedy: `look at its data, and run "hypercore volume acknowledge ${subject}"`,
+      });
+    }
+    const isLive = snapshot.nodes.get(holder)?.life === "live";
+    const text = mirrorProblem(volume.register, (id) => snapshot.nodes.get(id)?.life === "live");
+    if (text !== undefined) {
+      found.push({
+        status: "warning",
+        topic: "copies",
+        subject,
+        text,
+        remedy: `if that lasts, see "hypercore volume list"`,
+      });
+    }
+    for (const text of mirrorWarnings(volume.register)) {
+      found.push({ status: "warning", topic: "copies", subject, text, remedy: "" });
+    }
+    const isSaved = liveMirrors(snapshot, volume.register).length > 0 || volume.offsiteAtMs !== undefined ||
+      backupTimes(volume, new Set([holder])).length > 0;
+    if (isLive && !used.has(volume) && !isSaved) {
+      found.push({
+        status: "warning",
+        topic: "volume",
+        subject,
+        text: `no workload uses it, and it is lost if ${nodeName(snapshot, holder)} dies`,
+        remedy: `run "hypercore volume backup ${subject}", or remove it`,
+      });
+    }
+    return found;
+  });
+}

@@ -1,0 +1,309 @@
+import { isServing } from "../../../cluster/state/core/copies.ts";
+import { restoreDelay } from "../../../cluster/state/core/failover.ts";
+import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
+import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
+import { isVm, providerOf } from "../../../spec/vm.ts";
+import { majorityOf } from "../../../storage/volumes/core/register.ts";
+import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
+import { namedNode, pinnedFolders, writtenFolders } from "../../../spec/folders.ts";
+import { isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
+import {
+  backupCommand,
+  backupTimes,
+  groupsAmong,
+  isLiveVoter,
+  liveMirrors,
+  type NodeInfo,
+  type Resources,
+  resourcesOf,
+  type Snapshot,
+  type VolumeInfo,
+  type WorkloadInfo,
+} from "./snapshot.ts";
+
+/**
+ * What becomes of a workload when a node dies, from the best to the worst:
+ *
+ * - `serves`: replicas on other nodes answer in its place
+ * - `returns`: another node starts it, with the backups of its volumes
+ * - `waits`: it is down until the node returns or an operator acts
+ * - `lost`: no other node has its data
+ */
+export const OUTCOMES = ["serves", "returns", "waits", "lost"] as const;
+
+/** Why a workload does not return by itself, and what would change that. */
+export interface Obstacle {
+  reason: string;
+  remedy: string;
+}
+
+/** The consequence of a node's death for a workload. */
+export interface Fate extends Partial<Obstacle> {
+  workload: WorkloadInfo;
+  /** Id of the node that dies. */
+  nodeId: string;
+  outcome: typeof OUTCOMES[number];
+  /** Time for which the node is awaited before the volumes are restored, milliseconds. */
+  afterMs?: number;
+  /** The most changes that a restore loses, as a duration in milliseconds. */
+  maxLossMs?: number;
+}
+
+const ADD_NODE = "add a node, or bring an unreachable one back";
+const SEE_COPIES = `see "hypercore volume list"`;
+
+/** Predicts what the failover (`agent/cluster/state/core/failover.ts`, then the placement) does if one node dies. */
+export class Forecast {
+  readonly #snapshot: Snapshot;
+  /** Live nodes, the one with the most free memory first. */
+  readonly #live: readonly NodeInfo[];
+  readonly #byNode: ReadonlyMap<string | undefined, WorkloadInfo[]>;
+  /** Ids of the live nodes on which a service has a replica that receives requests. */
+  readonly #serving = new Map<string, Set<string>>();
+  /** Fates of workloads whose lease needs the vote of another node, by the id of that node. */
+  readonly #dependents: ReadonlyMap<string, Fate[]>;
+
+  constructor(snapshot: Snapshot) {
+    this.#snapshot = snapshot;
+    this.#live = [...snapshot.nodes.values()].filter(({ life }) => life === "live")
+      .sort((a, b) => b.free.memoryMib - a.free.memoryMib);
+    const running = snapshot.workloads.filter(({ nodeId = "" }) =>
+      snapshot.nodes.get(nodeId)?.life === "live"
+    );
+    this.#byNode = Map.groupBy(running, ({ nodeId }) => nodeId);
+    for (const workload of running) {
+      const service = serviceOf(workload);
+      if (service === undefined || !isServing(workload.state)) continue;
+      this.#serving.set(service, (this.#serving.get(service) ?? new Set<string>()).add(workload.nodeId!));
+    }
+    this.#dependents = Map.groupBy(running.flatMap((each) => this.#leaseFates(each)), ({ nodeId }) => nodeId);
+  }
+
+  /** Returns the fates of all workloads that the death of a live node affects. */
+  ofNode(nodeId: string): Fate[] {
+    const taken = new Map<NodeInfo, Resources>();
+    // The largest first. The real order is arbitrary, so a cluster without slack can fit less.
+    const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
+      .sort((a, b) => resourcesOf(b).memoryMib - resourcesOf(a).memoryMib);
+    const fates = groups.flatMap((group) => {
+      const pinned = group.map(folderObstacle).find((each) => each !== undefined);
+      const obstacles = group.map((each) =>
+        pinned ?? ownObstacle(each) ?? this.#clusterObstacle(each, nodeId)
+      );
+      const moving = group.filter((_, at) => obstacles[at] === undefined);
+      const refusal = moving.length === 0 ? undefined : this.#place(moving, { nodeId, taken });
+      return group.map((each, at) => this.#fate(each, obstacles[at] ?? refusal));
+    });
+    return [...fates, ...this.#dependents.get(nodeId) ?? []];
+  }
+
+  #fate(workload: WorkloadInfo, obstacle: Obstacle | undefined): Fate {
+    const { state, request, volumes } = workload;
+    const nodeId = workload.nodeId!;
+    const [folder] = writtenFolders(request);
+    if (folder !== undefined) {
+      const reason = `no backup contains its folder ${folder}`;
+      return { workload, nodeId, outcome: "lost", reason, remedy: "use a volume with backups in its place" };
+    }
+    if (
+      volumes.length > 0 && volumes.every(({ register }) => liveMirrors(this.#snapshot, register).length > 0)
+    ) {
+      return { workload, nodeId, outcome: obstacle ? "waits" : "returns", ...obstacle };
+    }
+    const newest = volumes.map((volume) => Math.max(0, ...backupTimes(volume, new Set([nodeId]))));
+    const unsaved = volumes.filter((_, at) => newest[at] === 0);
+    const lost = unsaved.find(({ offsiteAtMs }) => offsiteAtMs === undefined);
+    if (lost !== undefined) return { workload, nodeId, outcome: "lost", ...this.#noBackup(workload, lost) };
+    if (unsaved.length > 0) {
+      const { nowMs, offsite } = this.#snapshot;
+      const maxLossMs = Math.max(offsite!.everyMs, ...unsaved.map(({ offsiteAtMs }) => nowMs - offsiteAtMs!));
+      const command = this.#live.length === 1 ? "recover" : "node lost";
+      const reason = `volume ${unsaved[0].register.name} has only an offsite backup`;
+      const remedy = `if the node does not return, run "hypercore ${command}" on another machine`;
+      return { workload, nodeId, outcome: "waits", maxLossMs, reason, remedy };
+    }
+    if (volumes.length === 0) {
+      if (this.#isCovered(workload)) return { workload, nodeId, outcome: "serves" };
+      return { workload, nodeId, outcome: obstacle ? "waits" : "returns", ...obstacle };
+    }
+    const { backup } = state.sourceRequest!;
+    const everyMs = backup === undefined ? 0 : (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
+    const maxLossMs = Math.max(everyMs, this.#snapshot.nowMs - Math.min(...newest));
+    if (obstacle !== undefined) return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle };
+    return { workload, nodeId, outcome: "returns", maxLossMs, afterMs: restoreDelay(state) };
+  }
+
+  /** Reports whether a workload has no volumes, and a replica on another node receives the requests of its service. */
+  #isCovered(workload: WorkloadInfo): boolean {
+    const nodeIds = this.#serving.get(serviceOf(workload) ?? "") ?? new Set();
+    return workload.volumes.length === 0 && nodeIds.values().some((id) => id !== workload.nodeId);
+  }
+
+  #noBackup({ state, request }: WorkloadInfo, { register, register: { name } }: VolumeInfo): Obstacle {
+    if (isMirrored(register)) {
+      return { reason: `volume ${name} has no other copy in sync, and no backup`, remedy: SEE_COPIES };
+    }
+    const remedy = this.#live.length === 1
+      ? `add a node, which can store backups, or run "hypercore offsite set TARGET"`
+      : state.sourceRequest!.backup !== undefined
+      ? `wait for its next backup, or run "${backupCommand(request, name)}"`
+      : request.replica === undefined
+      ? "spawn it with --backup every=15m"
+      : "deploy it with --backup every=15m";
+    return { reason: `volume ${name} has no backup on another node`, remedy };
+  }
+
+  /** Returns why the other nodes would not try to start a workload. */
+  #clusterObstacle(workload: WorkloadInfo, nodeId: string): Obstacle | undefined {
+    const { alive, known } = this.#snapshot.headcount;
+    const lost = `if the node does not return, run "hypercore node lost"`;
+    if (this.#live.length === 1) return { reason: "there is no other node", remedy: ADD_NODE };
+    const isRescheduler = ({ id, tags }: NodeInfo) =>
+      id !== nodeId && (workload.request.replica !== undefined || tags[TAG.respawn] === "1");
+    if (!this.#live.some(isRescheduler)) {
+      const remedy = "run the agents with --respawn-on-node-failure";
+      return { reason: "no other node reschedules workloads of spawn", remedy };
+    }
+    if (
+      !isMajority({ alive: alive - 1, known }) &&
+      !this.#live.some((node) => isRescheduler(node) && node.probe?.needsNoMajority)
+    ) {
+      return { reason: `${alive - 1} of ${known} members are no majority`, remedy: `${ADD_NODE}; ${lost}` };
+    }
+    for (const { register } of workload.volumes) {
+      const left = register.voters.filter((voter) =>
+        voter.nodeId !== nodeId && isLiveVoter(this.#snapshot, voter)
+      );
+      if ((register.leaseMs > 0 || isMirrored(register)) && left.length >= majorityOf(register)) continue;
+      const reason = `volume ${register.name} has too few voters on other nodes`;
+      return { reason, remedy: `${ADD_NODE}; ${lost}` };
+    }
+    if (!workload.isComplete) {
+      return { reason: "no other node has its request yet", remedy: `if that lasts, see "hypercore events"` };
+    }
+  }
+
+  /** Allocates room on another node for workloads that start together, and adds it to `taken`. Returns why there is none. */
+  #place(
+    group: readonly WorkloadInfo[],
+    { nodeId, taken }: { nodeId: string; taken: Map<NodeInfo, Resources> },
+  ): Obstacle | undefined {
+    const image = group.find((each) =>
+      !this.#live.some((node) => node.id !== nodeId && hasImage(node, each))
+    );
+    if (image !== undefined) {
+      const reason = `no other node has its image ${image.request.imageRef} yet`;
+      return { reason, remedy: `if that lasts, run "hypercore image load" on another node` };
+    }
+    const needed = resourcesOf(group);
+    // Policies are expensive, and evaluated only where they can change the outcome.
+    const checks = group.map((each) =>
+      nodeCheck(this.#isCovered(each) ? { ...each, judge: undefined } : each)
+    );
+    let best: { node: NodeInfo; left: Resources } | undefined;
+    let refusal: Obstacle | undefined;
+    for (const node of this.#live) {
+      if (node.id === nodeId) continue;
+      if (best !== undefined && node.free.memoryMib - needed.memoryMib <= best.left.memoryMib) break;
+      const { milliCpus, memoryMib } = taken.get(node) ?? node.free;
+      const left = { milliCpus: milliCpus - needed.milliCpus, memoryMib: memoryMib - needed.memoryMib };
+      const obstacle = checks.values().map((check) => check(node)).find((each) => each !== undefined);
+      if (obstacle !== undefined) refusal ??= obstacle;
+      else if (left.milliCpus < 0 || left.memoryMib < 0) refusal = noRoom(needed);
+      else if (best === undefined || left.memoryMib > best.left.memoryMib) best = { node, left };
+    }
+    if (best === undefined) return refusal;
+    taken.set(best.node, best.left);
+  }
+
+  /** Returns a fate for each other node without which the voters of a workload's leased volume are no majority. */
+  #leaseFates(workload: WorkloadInfo): Fate[] {
+    const fates = new Map<string, Fate>();
+    for (const { register } of workload.volumes) {
+      const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
+      if (register.leaseMs === 0 || live.length !== majorityOf(register)) continue;
+      const reason = `too few voters are left to renew the lease of volume ${register.name}`;
+      for (const { nodeId } of live) {
+        fates.set(nodeId, { workload, nodeId, outcome: "waits", reason, remedy: ADD_NODE });
+      }
+    }
+    fates.delete(workload.nodeId!);
+    return [...fates.values()];
+  }
+}
+
+function folderObstacle({ request }: WorkloadInfo): Obstacle | undefined {
+  const [folder] = pinnedFolders(request);
+  if (folder === undefined) return undefined;
+  return {
+    reason: `the folder ${folder} pins it`,
+    remedy: "copy the folder to other nodes, and set pinned=false",
+  };
+}
+
+/** Returns why a workload is of a kind that is never rescheduled. */
+function ownObstacle({ state, request }: WorkloadInfo): Obstacle | undefined {
+  if (state.status === "stopped") return { reason: "it is stopped", remedy: `run "hypercore start"` };
+  const node = namedNode(request);
+  if (node !== undefined) return { reason: `it may run only on ${node}`, remedy: "do not name its node" };
+  if (request.restart === "no") return { reason: `its restart policy is "no"`, remedy: "choose another one" };
+  if (restoreDelay(state) === undefined) {
+    const setting = request.replica === undefined
+      ? "restore-after in --backup"
+      : "restore-after in deploy --backup, or restore_after in its x-hypercore backup";
+    const remedy = `set ${setting}; if the node does not return, run "hypercore node lost"`;
+    return { reason: "its volumes are not restored automatically", remedy };
+  }
+}
+
+/** Returns a function that tells why a node does not take a workload, regardless of its capacity. */
+function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) => Obstacle | undefined {
+  const constraints = parseConstraints(request.constraints);
+  const policy = judge?.();
+  return (node) => {
+    const refuse = (why: string, remedy: string) => ({
+      reason: `no other node takes it (${node.name}: ${why})`,
+      remedy,
+    });
+    const broken = brokenConstraint(constraints, node);
+    if (broken !== undefined) {
+      return refuse(`constraint "${broken}" does not hold`, "add a node for which it holds");
+    }
+    if (isVm(request) && !node.capabilities?.includes(`runtime:vm/${providerOf(request)}`)) {
+      return refuse(
+        `it cannot run virtual machines with ${providerOf(request)}`,
+        `see "hypercore install --vm" on ${node.name}`,
+      );
+    }
+    const refused = policy?.(node.id);
+    if (refused !== undefined) return refuse(refused, "add a node that the policy allows");
+    if (node.isCordoned) return refuse("it is cordoned", `run "hypercore uncordon ${node.name}"`);
+    if (node.probe?.refusal) {
+      return refuse("it cannot start containers", `see "hypercore info" on ${node.name}`);
+    }
+    const behind = volumes.find(({ register }) => isMirrored(register) && !isInSyncOn(register, node.id));
+    if (behind !== undefined) {
+      return refuse(`it has no copy of volume ${behind.register.name} in sync`, SEE_COPIES);
+    }
+    const needsRestic = volumes.some(({ register }) => !isMirrored(register) || request.backup !== undefined);
+    if (needsRestic && node.probe?.hasRestic === false) {
+      return refuse("it lacks restic", "install restic");
+    }
+  };
+}
+
+function hasImage({ probe }: NodeInfo, { hasLoadedImage, request }: WorkloadInfo): boolean {
+  return !hasLoadedImage || probe?.imageDigests.includes(request.imageDigest) === true;
+}
+
+function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
+  return {
+    reason: `no other node has ${milliCpus / 1000} vCPUs and ${memoryMib} MiB left for it`,
+    remedy: "add a node, or reserve less CPU and memory",
+  };
+}
+
+function serviceOf({ request: { replica } }: WorkloadInfo): string | undefined {
+  return replica && `${replica.application}/${replica.service}`;
+}

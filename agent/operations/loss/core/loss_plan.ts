@@ -1,0 +1,320 @@
+import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { isAnonymous, isNameWithTime } from "../../../../runtime/volumes/names.ts";
+import { commonTimes } from "../../../storage/backups/catalog.ts";
+import { isMajority } from "../../../cluster/state/core/rank.ts";
+import { howToLeave, namedNode, pinnedFolders } from "../../../spec/folders.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
+import { isInSyncOn, mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
+import { majorityOf, type MirrorCopy, type Register } from "../../../storage/volumes/core/register.ts";
+import {
+  backupTimes,
+  groupsAmong,
+  isLiveVoter,
+  liveMirrors,
+  type NodeInfo,
+  nodeName,
+  type Snapshot,
+  someOf,
+  type VolumeInfo,
+  type WorkloadInfo,
+} from "./snapshot.ts";
+
+/** What becomes of a volume of a lost node. Without `atMs`, `movedTo` and `mirror`, its data is gone. */
+export interface VolumePlan {
+  register: Register;
+  /** Time of the backup with which it continues, milliseconds since the epoch. */
+  atMs?: number;
+  /** Whether that is its offsite backup. */
+  isOffsite?: boolean;
+  /** Name of the node that has received it in a move that the lost node did not complete. */
+  movedTo?: string;
+  /** The copy in sync with which it continues. */
+  mirror?: MirrorCopy;
+}
+
+/** Volumes that continue on one node, and the workloads that use them. */
+export interface GroupPlan {
+  volumes: VolumePlan[];
+  /** `obstacle` says why a workload is not started again. With `isMoved`, its undecided move is completed; otherwise that is undone. */
+  workloads: { workload: WorkloadInfo; obstacle?: string; isMoved?: boolean }[];
+  /** Id of the live node that has some of the volumes already, after a move or an interruption. */
+  nodeId?: string;
+}
+
+/** The consequences of declaring nodes lost. */
+export interface LossPlan {
+  nodes: NodeInfo[];
+  /** Whether the live members are no majority as long as the lost ones count. */
+  overridesMajority: boolean;
+  groups: GroupPlan[];
+  /** Volumes of live and of lost nodes whose voters can never form a majority again. */
+  outvoted: Register[];
+  /** Names of the volumes of other nodes that have backups only on the lost ones. */
+  lostBackups: string[];
+  /** What else the operator should know about the data with which the volumes continue. */
+  warnings: string[];
+}
+
+/** The lost nodes of a plan, in their cluster. */
+interface Loss {
+  snapshot: Snapshot;
+  ids: ReadonlySet<string>;
+  /** Returns the error for a plan that needs these unreachable nodes. */
+  needs(why: string, nodeIds: readonly string[]): RuntimeError;
+}
+
+/**
+ * Plans the loss of the nodes with these names or ids. Throws `not-found` for an unknown one, and `precondition` if one is live, or if
+ * the plan depends on other unreachable nodes: only nodes that the operator has named are overridden.
+ */
+export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan {
+  const nodes = [...new Set(names.flatMap((name) => findLost(snapshot, name)))];
+  const ids = new Set(nodes.map(({ id }) => id));
+  const needs = (why: string, nodeIds: readonly string[]) => {
+    const others = someOf(nodeIds.map((id) => nodeName(snapshot, id)));
+    const reason = `${why} ${others}, which cannot be reached; bring that back, or name it as lost too`;
+    return refusal("precondition", someOf(nodes.map(({ name }) => name)), reason);
+  };
+  const loss = { snapshot, ids, needs };
+  const members = [...snapshot.nodes.values()].filter(({ life }) =>
+    life === "live" || life === "unreachable"
+  );
+  const away = members.filter(({ id, life }) => life !== "live" && !ids.has(id)).map(({ id }) => id);
+  const alive = members.filter(({ life }) => life === "live").length;
+  if (!isMajority({ alive, known: alive + away.length })) throw needs("a majority of the others needs", away);
+  const groups = groupPlans(loss);
+  const others = snapshot.volumes.filter(({ register }) =>
+    snapshot.nodes.get(register.holder)?.life === "live"
+  );
+  const outvoted = [
+    ...groups.flatMap(({ volumes }) => volumes),
+    ...others.filter(({ register }) => isOutvoted(register, loss)),
+  ].map(({ register }) => register).filter((register) => needsGeneration(register, loss));
+  return {
+    nodes,
+    overridesMajority: !isMajority({ alive, known: members.length }) || outvoted.length > 0,
+    groups,
+    outvoted,
+    lostBackups: others.filter(({ places }) =>
+      places.length > 0 && places.every(({ nodeId }) => ids.has(nodeId))
+    )
+      .map(({ register }) => register.name),
+    warnings: groups.flatMap(({ volumes }) => volumes).flatMap((volume) =>
+      volume.mirror === undefined ? warningsOf(volume, others) : mirrorWarnings(volume, outvoted)
+    ),
+  };
+}
+
+/** Reports whether the data of a volume is given up without a replacement. */
+export function isGone({ atMs, movedTo, mirror }: VolumePlan): boolean {
+  return atMs === undefined && movedTo === undefined && mirror === undefined;
+}
+
+/** Returns the error for nodes that cannot be declared lost. */
+export function refusal(code: RuntimeError["code"], name: string, reason: string): RuntimeError {
+  return new RuntimeError(code, `Cannot declare "${name.slice(0, 128)}" lost: ${reason}`);
+}
+
+/** Returns the nodes that a name means. After a machine was installed again, these are its former identities. */
+function findLost({ nodes, volumes, workloads }: Snapshot, name: string): NodeInfo[] {
+  const named = [...nodes.values()].filter((node) => node.id === name || node.name === name);
+  if (named.length === 0) throw refusal("not-found", name, "no node has this name or id");
+  const unfinished = named.filter(({ id, life }) =>
+    life !== "live" &&
+    (life !== "revoked" || workloads.some(({ nodeId }) => nodeId === id) ||
+      volumes.some(({ register, places }) =>
+        register.holder === id || places.some(({ nodeId }) => nodeId === id)
+      ))
+  );
+  if (unfinished.length > 0) return unfinished;
+  if (named.every(({ life }) => life !== "live")) return named;
+  throw refusal("precondition", name, "it is alive; drain it instead, or wait until its failure is detected");
+}
+
+function groupPlans(loss: Loss): GroupPlan[] {
+  const { snapshot, ids } = loss;
+  const isLost = ({ register }: VolumeInfo) => ids.has(register.holder);
+  const isLive = (id = "") => snapshot.nodes.get(id)?.life === "live";
+  const affected = snapshot.workloads.filter(({ nodeId, folderNodeId = "", volumes, move }) =>
+    nodeId !== undefined ? ids.has(move?.from ?? nodeId) : ids.has(folderNodeId) ||
+      volumes.some((each) => isLost(each) || (isLive(each.register.holder) && each.register.restoredAtMs > 0))
+  );
+  const plan = (volumes: readonly VolumeInfo[], workloads: readonly WorkloadInfo[]): GroupPlan => {
+    const lost = volumes.filter(isLost);
+    const moved = workloads.filter((workload) => completesMove(workload, loss));
+    const receiverOf = ({ register }: VolumeInfo) =>
+      moved.find(({ move }) => move!.volumeIds.includes(register.id))?.nodeId;
+    const mirrors = chooseMirrors(lost, loss);
+    const backups = chooseBackups(
+      lost.filter((volume) => receiverOf(volume) === undefined && !mirrors.has(volume)),
+      loss,
+    );
+    return {
+      volumes: lost.map((volume) => {
+        const [{ register }, receiver] = [volume, receiverOf(volume)];
+        if (mirrors.has(volume)) return { register, mirror: mirrors.get(volume) };
+        return { register, ...backups.get(volume), movedTo: receiver && nodeName(snapshot, receiver) };
+      }),
+      workloads: workloads.map((workload) =>
+        moved.includes(workload) ? { workload, isMoved: true } : { workload, obstacle: obstacleOf(workload) }
+      ),
+      nodeId: moved.at(0)?.nodeId ?? [...mirrors.values()].at(0)?.nodeId ??
+        volumes.map(({ register }) => register.holder).find(isLive),
+    };
+  };
+  const used = new Set(affected.flatMap(({ volumes }) => volumes));
+  return [
+    ...groupsAmong(affected).map((group) =>
+      plan([...new Set(group.flatMap(({ volumes }) => volumes))], group)
+    ),
+    ...snapshot.volumes.filter((volume) => isLost(volume) && !used.has(volume)).map((each) =>
+      plan([each], [])
+    ),
+  ];
+}
+
+/**
+ * Reports whether the volumes of a workload continue with the copies of its undecided move. They do not if another node has got them, or
+ * if the sender has gone on without the receiver, and has made newer backups.
+ */
+function completesMove({ move, nodeId, volumes }: WorkloadInfo, { ids }: Loss): boolean {
+  if (move === undefined) return false;
+  const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
+  const hasNewerBackup = (volume: VolumeInfo) => {
+    const sinceMs = isReplaced(volume.register, move.atMs) ? 0 : move.atMs;
+    return [...backupTimes(volume, ids), volume.offsiteAtMs ?? 0].some((atMs) => atMs > sinceMs);
+  };
+  const areHeldBy = (id?: string) =>
+    moved.length === move.volumeIds.length && moved.every(({ register }) => register.holder === id);
+  return areHeldBy(nodeId) || (areHeldBy(move.from) && !moved.every(hasNewerBackup));
+}
+
+/** Chooses the copies in sync with which volumes continue, on one node if possible. Throws if the only ones may still return. */
+function chooseMirrors(
+  volumes: readonly VolumeInfo[],
+  { snapshot, ids, needs }: Loss,
+): Map<VolumeInfo, MirrorCopy> {
+  const count = ({ nodeId }: MirrorCopy) =>
+    volumes.filter(({ register }) => isInSyncOn(register, nodeId)).length;
+  return new Map(volumes.flatMap((volume) => {
+    const { register } = volume;
+    const [best] = liveMirrors(snapshot, register).sort((a, b) =>
+      count(b) - count(a) || a.nodeId.localeCompare(b.nodeId)
+    );
+    if (best !== undefined) return [[volume, best]];
+    const away = mirrorsInSync(register).map(({ nodeId }) => nodeId)
+      .filter((id) => !ids.has(id) && snapshot.nodes.get(id)?.life !== "revoked");
+    if (away.length > 0) throw needs(`volume "${register.name}" has a copy in sync on`, away);
+    return [];
+  }));
+}
+
+/**
+ * Chooses the backups of volumes that belong together: the newest moment that the nodes have of all, or else the newest of each. The
+ * offsite backup serves where nodes have none. If it has all, it is one moment too, and serves for all unless the nodes have a moment
+ * that is at most one of its intervals older: they do not depend on the target. Data that a restore has replaced returns only if
+ * there is no other.
+ */
+function chooseBackups(
+  volumes: readonly VolumeInfo[],
+  { snapshot, ids, needs }: Loss,
+): Map<VolumeInfo, Pick<VolumePlan, "atMs" | "isOffsite">> {
+  const all = volumes.map((volume) => ({ volume, times: backupTimes(volume, ids) }));
+  const unsaved = all.filter(({ times }) => times.length === 0);
+  for (const { volume: { register, places } } of unsaved) {
+    const silent = places.filter(({ nodeId, timesMs }) =>
+      timesMs === undefined && !ids.has(nodeId) && snapshot.nodes.get(nodeId)?.life !== "revoked"
+    );
+    if (silent.length > 0) {
+      throw needs(`the backups of volume "${register.name}" are on`, silent.map(({ nodeId }) => nodeId));
+    }
+  }
+  const common = commonTimes(all.map(({ times }) => times).filter((times) => times.length > 0));
+  const nodesMs = unsaved.length > 0 ? -Infinity : Math.max(...common);
+  const areOffsite = volumes.every(({ register, offsiteAtMs }) =>
+    offsiteAtMs !== undefined && !isReplaced(register, offsiteAtMs) &&
+    offsiteAtMs > nodesMs + (snapshot.offsite?.everyMs ?? 0)
+  );
+  return new Map(all.map(({ volume, times }) => [
+    volume,
+    areOffsite || times.length === 0
+      ? withoutNodeBackup(volume, ids)
+      : { atMs: Math.max(...common.length > 0 ? common : times) },
+  ]));
+}
+
+/** Chooses the offsite backup of a volume, or else the newest of its replaced data. */
+function withoutNodeBackup(
+  { offsiteAtMs, places }: VolumeInfo,
+  lostIds: ReadonlySet<string>,
+): Pick<VolumePlan, "atMs" | "isOffsite"> {
+  if (offsiteAtMs !== undefined) return { atMs: offsiteAtMs, isOffsite: true };
+  const replaced = places.flatMap(({ nodeId, timesMs = [] }) => lostIds.has(nodeId) ? [] : timesMs);
+  return replaced.length > 0 ? { atMs: Math.max(...replaced) } : {};
+}
+
+/** Like {@linkcode isOutvoted}, but throws if voters that are not lost must answer, and cannot. */
+function needsGeneration(register: Register, loss: Loss): boolean {
+  const left = votersLeft(register, loss);
+  const away = left.filter((voter) => !isLiveVoter(loss.snapshot, voter));
+  // Without a majority, any voter may be the only one that knows the newest epoch.
+  if (left.length - away.length < Math.min(left.length, majorityOf(register))) {
+    throw loss.needs(`volume "${register.name}" needs the vote of`, away.map(({ nodeId }) => nodeId));
+  }
+  return isOutvoted(register, loss);
+}
+
+function isOutvoted(register: Register, loss: Loss): boolean {
+  return votersLeft(register, loss).length < majorityOf(register);
+}
+
+/** Returns the voters that can still answer at some time. */
+function votersLeft({ voters }: Register, { snapshot, ids }: Loss): Register["voters"] {
+  return voters.filter((voter) => {
+    const life = snapshot.nodes.get(voter.nodeId)?.life;
+    return !ids.has(voter.nodeId) && life !== "revoked" && (life !== "live" || isLiveVoter(snapshot, voter));
+  });
+}
+
+/**
+ * Warns of a backup with replaced data, and names the copies among the volumes `live` that were set aside since the backup. The sender of
+ * a move has one if the lost node had just taken the volume.
+ */
+function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly VolumeInfo[]): string[] {
+  if (movedTo !== undefined) return [];
+  const { name } = register;
+  const copies = live.map((each) => each.register).filter((copy) =>
+    isNameWithTime(copy.name, { name, sinceMs: atMs })
+  );
+  return [
+    ...isReplaced(register, atMs)
+      ? [`volume ${name} gets data BACK that a restore or failover had replaced`]
+      : [],
+    ...copies.map((copy) =>
+      `volume ${name} has a copy that may be newer: ${copy.name} on ${copy.holderName}`
+    ),
+  ];
+}
+
+/** Warns if the lost nodes were a majority, which could drop a mirror without its knowledge. */
+function mirrorWarnings({ register, mirror }: VolumePlan, outvoted: readonly Register[]): string[] {
+  if (!outvoted.includes(register)) return [];
+  return [
+    `volume ${register.name} lacks the latest writes if the lost nodes had gone on without ${
+      mirror!.nodeName
+    }`,
+  ];
+}
+
+function obstacleOf({ request, isComplete }: WorkloadInfo): string | undefined {
+  const again = request.replica === undefined ? "spawn it again" : "deploy it again";
+  const [folder] = pinnedFolders(request);
+  const node = namedNode(request);
+  const anonymous = requestedVolumes(request).find(isAnonymous);
+  if (folder !== undefined) return `its folder ${folder} is gone; ${howToLeave(request)}`;
+  if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
+  if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;
+  if (request.restart === "no" && request.replica === undefined) return `its restart policy is "no"`;
+  if (!isComplete) return `no other node has its request; ${again}`;
+}

@@ -1,0 +1,170 @@
+/**
+ * The state of a cluster as one node sees it, from which the consequences of a node's loss are derived.
+ *
+ * @module
+ */
+import type { VmSpawnRequest, WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { NodeProbe } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { Headcount } from "../../../cluster/state/core/rank.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
+import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
+import type { MirrorCopy, Register, Voter } from "../../../storage/volumes/core/register.ts";
+import { groupsOf } from "../../../spec/service_groups.ts";
+import { DEFAULT_CORES } from "../../../spec/limits.ts";
+import { allocatedMib } from "../../../spec/memory_limit.ts";
+import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
+
+/** Maximum number of names in a message; the others are only counted. */
+const MAX_NAMES = 3;
+
+/** A cluster at one moment. */
+export interface Snapshot {
+  /** Milliseconds since the epoch. */
+  nowMs: number;
+  headcount: Headcount;
+  /** Members, and former members that something still refers to, by id. */
+  nodes: ReadonlyMap<string, NodeInfo>;
+  /** Workloads that have not ended, and replicas that no node reports. */
+  workloads: readonly WorkloadInfo[];
+  /** Named volumes that exist. */
+  volumes: readonly VolumeInfo[];
+  /** The backups outside the cluster; absent if no target is set. */
+  offsite?: { everyMs: number; completeAtMs?: number; problem: string; isLate: boolean };
+  /** Number of records that are suspended, because a revoked node wrote them; none if absent. */
+  suspended?: number;
+}
+
+/** A node of a {@linkcode Snapshot}. */
+export interface NodeInfo {
+  id: string;
+  name: string;
+  /** `left` if its agent was stopped gracefully. */
+  life: "live" | "unreachable" | "left" | "revoked";
+  tags: Readonly<Record<string, string>>;
+  version: string;
+  isCordoned: boolean;
+  /** What its beacon announces, such as `runtime:vm/qemu`; absent if that is unknown. */
+  capabilities?: readonly string[];
+  /** What is not allocated to workloads. */
+  free: Resources;
+  /** Its answer; absent if it was not asked, or has not answered. */
+  probe?: Omit<NodeProbe, "$typeName" | "nowMs"> & {
+    /** The least by which its clock is ahead of the asking node's, or behind it if negative, milliseconds. */
+    clockOffsetMs: number;
+  };
+  /** Why it has not answered. */
+  probeFailure?: string;
+  /** Port at which it has not acknowledged a gossip query. */
+  silentUdpPort?: number;
+}
+
+/** CPU and memory. */
+export interface Resources {
+  milliCpus: number;
+  memoryMib: number;
+}
+
+/** A workload of a {@linkcode Snapshot}. */
+export interface WorkloadInfo {
+  /** Its name in lists, or else its id. */
+  name: string;
+  /** Absent for a replica that no node reports. */
+  nodeId?: string;
+  state: WorkloadState;
+  /** The request with which another node can start it; only the published one unless `isComplete`. */
+  request: VmSpawnRequest;
+  isComplete: boolean;
+  /** Whether its image was loaded from an archive, so that no registry has it. */
+  hasLoadedImage: boolean;
+  /** Its own, and the others of its group on the same node. */
+  volumes: readonly VolumeInfo[];
+  /** Id of the node with its pinned folders; absent if it has none. */
+  folderNodeId?: string;
+  /** The undecided move that has brought it to its node; absent if there is none, or that node was not asked. */
+  move?: ReceivedMove;
+  /** Returns a function that tells why the placement policy refuses a node, or undefined if it does not. Expensive. */
+  judge?: () => (nodeId: string) => string | undefined;
+}
+
+/** A move with volumes whose receiver has complete copies, and waits for the decision of the sender. */
+export interface ReceivedMove {
+  /** Id of the workload. */
+  id: string;
+  /** Id of the sender. */
+  from: string;
+  volumeIds: string[];
+  /** Time of the copies, milliseconds since the epoch. */
+  atMs: number;
+}
+
+/** A volume of a {@linkcode Snapshot}. */
+export interface VolumeInfo {
+  /** As it will be after a joint step in progress, so not always a chosen value. */
+  register: Register;
+  /** The nodes that store its backups, with their times in milliseconds since the epoch; absent for a node that has not answered. */
+  places: readonly { nodeId: string; timesMs?: readonly number[] }[];
+  /** Time of its data in the newest offsite backup, milliseconds since the epoch; absent if there is none. */
+  offsiteAtMs?: number;
+}
+
+/** Returns the times of the backups of a volume that can be reached without these nodes. Omits those of data that a restore has replaced. */
+export function backupTimes({ register, places }: VolumeInfo, without: ReadonlySet<string>): number[] {
+  return places.flatMap(({ nodeId, timesMs = [] }) => without.has(nodeId) ? [] : timesMs)
+    .filter((atMs) => !isReplaced(register, atMs));
+}
+
+/** Returns the mirrors of a volume that could take over now. */
+export function liveMirrors({ nodes }: Pick<Snapshot, "nodes">, register: Register): MirrorCopy[] {
+  return mirrorsInSync(register).filter(({ nodeId }) => nodes.get(nodeId)?.life === "live");
+}
+
+/** Reports whether a voter answers. */
+export function isLiveVoter({ nodes }: Pick<Snapshot, "nodes">, { id, nodeId }: Voter): boolean {
+  const node = nodes.get(nodeId);
+  return node?.life === "live" && node.tags[TAG.voter] === id;
+}
+
+/** Returns what a node allocates to these workloads. */
+export function resourcesOf(workloads: readonly Pick<WorkloadInfo, "request">[]): Resources {
+  const sum = { milliCpus: 0, memoryMib: 0 };
+  for (const { request } of workloads) {
+    sum.milliCpus += request.milliCpus || (request.cores || DEFAULT_CORES) * 1000;
+    sum.memoryMib += allocatedMib(request);
+  }
+  return sum;
+}
+
+/** Partitions workloads into the groups that must run on one node, because they share volumes. */
+export function groupsAmong(workloads: readonly WorkloadInfo[]): WorkloadInfo[][] {
+  return [
+    ...workloads.filter(({ volumes }) => volumes.length === 0).map((workload) => [workload]),
+    ...groupsOf(workloads, ({ volumes }) => volumes.map(({ register }) => register.id)).map(({ members }) =>
+      members
+    ),
+  ];
+}
+
+/** Returns the name of a node, or its id if the snapshot lacks it. */
+export function nodeName({ nodes }: Pick<Snapshot, "nodes">, id: string): string {
+  return nodes.get(id)?.name ?? id;
+}
+
+/** Formats the first few of some names: `a, b, c and 7 more`. */
+export function someOf(names: Iterable<string>): string {
+  const all = [...new Set(names)].sort();
+  const more = all.length - MAX_NAMES;
+  return all.slice(0, MAX_NAMES).join(", ") + (more > 0 ? ` and ${more} more` : "");
+}
+
+/** Returns the command that backs up a workload's volume. `restore` of an application needs a backup of all its volumes. */
+export function backupCommand({ replica }: WorkloadInfo["request"], volume: string): string {
+  return replica ? `hypercore backup ${replica.application}` : `hypercore volume backup ${volume}`;
+}
+
+/** Formats a duration, rounded up: `45s`, `15m`, `26h`, `9d`. */
+export function durationText(ms: number): string {
+  const seconds = Math.ceil(ms / 1000);
+  if (seconds < 120) return `${seconds}s`;
+  if (seconds < 3 * 3600 && seconds % 3600 !== 0) return `${Math.ceil(seconds / 60)}m`;
+  return seconds < 3 * 86_400 ? `${Math.ceil(seconds / 3600)}h` : `${Math.ceil(seconds / 86_400)}d`;
+}

@@ -1,0 +1,99 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import type {
+  LossPeerService,
+  LossPlanSchema,
+  LossService,
+} from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { probeNode, type ProbeOptions } from "./cluster_check.ts";
+import {
+  type AbandonedVolumesOptions,
+  endMove,
+  listMoves,
+  type ReceivedMovesOptions,
+  restoreAbandoned,
+} from "./node_loss.ts";
+import { callerOf } from "../../cluster/peer/mod.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { clientName } from "../../rpc/principal.ts";
+import type { ClusterCheck } from "./cluster_check.ts";
+import { isGone, type LossPlan } from "./core/loss_plan.ts";
+import type { NodeLoss } from "./node_loss.ts";
+
+/** Returns the service of `hypercore check` and `hypercore node lost`. */
+export function lossService(
+  { check, loss }: { check: ClusterCheck; loss: NodeLoss },
+): ServiceImpl<typeof LossService> {
+  return {
+    async check({ application }, { signal }) {
+      const findings = await (application === "" ? check.all(signal) : check.of(application, signal));
+      return { findings: findings.map((each) => ({ ...each, maxLossMs: BigInt(each.maxLossMs ?? 0) })) };
+    },
+    planLoss: async ({ nodes }, { signal }) => planMessage(await loss.plan(nodes, signal)),
+    async *declareLost({ nodes, goneVolumeIds: goneIds }, context) {
+      // Not limited: there are a few steps for each workload and volume, and none must be dropped.
+      const steps: { text: string }[] = [];
+      let [wake, hasEnded] = [() => {}, false];
+      const report = (step: { text: string }) => (steps.push(step), wake());
+      const work = loss.declare(nodes, { goneIds, report, signal: context.signal, by: clientName(context) });
+      // Its error is thrown below.
+      void work.catch(() => {}).then(() => (hasEnded = true, wake()));
+      while (!hasEnded || steps.length > 0) {
+        if (steps.length > 0) yield* steps.splice(0);
+        else await new Promise<void>((resolve) => wake = resolve);
+      }
+      await work;
+    },
+  };
+}
+
+/** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */
+export function lossPeerService(
+  options: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & {
+    recordSync: Pick<RecordSync, "catchUpAll">;
+  },
+): ServiceImpl<typeof LossPeerService> {
+  return {
+    probe: (request) => probeNode(options, request),
+    async restoreAbandoned(request, context) {
+      // Only the records lead to the voters of a new generation.
+      await options.recordSync.catchUpAll(callerOf(context).nodeId);
+      await restoreAbandoned(options, request, context.signal);
+      return {};
+    },
+    listMoves: async ({ nodeIds }, { signal }) => ({ moves: await listMoves(options, nodeIds, signal) }),
+    async endMove(request, context) {
+      await options.recordSync.catchUpAll(callerOf(context).nodeId);
+      await endMove(options, request);
+      return {};
+    },
+  };
+}
+
+function planMessage(
+  { nodes, overridesMajority, groups, lostBackups, warnings }: LossPlan,
+): MessageInitShape<typeof LossPlanSchema> {
+  const volumes = groups.flatMap(({ volumes }) => volumes);
+  const gone = new Set(volumes.filter(isGone).map(({ register }) => register));
+  return {
+    nodes: nodes.map(({ id, name }) => ({ id, name })),
+    overridesMajority,
+    lostBackups,
+    warnings,
+    volumes: volumes.map(({ register: { id, name }, atMs = 0, isOffsite, movedTo, mirror }) => ({
+      id,
+      name,
+      restoreAtMs: BigInt(atMs),
+      isOffsite,
+      movedTo,
+      mirror: mirror?.nodeName,
+    })),
+    workloads: groups.flatMap(({ workloads }) => workloads).map((
+      { workload: { name, volumes }, obstacle },
+    ) => ({
+      name,
+      obstacle,
+      emptyVolumes: volumes.flatMap(({ register }) => gone.has(register) ? register.name : []),
+    })),
+  };
+}

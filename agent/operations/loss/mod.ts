@@ -1,0 +1,158 @@
+/**
+ * What the loss of a node means: the forecast of `hypercore check`, and the plan and steps of `hypercore node lost`.
+ * snapshots.ts collects what the cluster knows, and core/ derives forecast and plan from it without I/O.
+ * cluster_check.ts and node_loss.ts carry them out. The automatic rescheduling after a failure is in agent/cluster/state/core/failover.ts.
+ */
+
+import { CheckRequestSchema, LossPeerService, LossService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { Revocation } from "../admin/revocation.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import type { NodeBackups } from "../../storage/backups/mod.ts";
+import type { Restic } from "../../storage/backups/restic.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { RequestRecords } from "../../cluster/state/request_records.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
+import type { Images } from "../../storage/images/images.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { Offsite } from "../offsite/offsite.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { Placement } from "../../scheduling/placement/mod.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { clientApi, peerApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { ownApplication, rules } from "../../rpc/scope.ts";
+import type { NodeTunnel } from "../../network/tunnel/mod.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { Registers } from "../../storage/volumes/registers.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { ClusterCheck } from "./cluster_check.ts";
+import { lossPeerService, lossService } from "./loss_service.ts";
+import { NodeLoss } from "./node_loss.ts";
+import { Snapshots } from "./snapshots.ts";
+
+/** Options of {@linkcode openLoss}. */
+export interface LossOptions {
+  config: AgentConfig;
+  nodeId: string;
+  cluster: Cluster;
+  network: PeerNetwork;
+  enrolled: EnrolledNodes;
+  records: RecordStore;
+  requestRecords: RequestRecords;
+  imageRecords: ImageRecords;
+  apps: AppStore;
+  engine: ContainerEngine;
+  images: Images;
+  manager: WorkloadManager;
+  volumes: NodeVolumes;
+  registers: Registers;
+  restic: Restic;
+  backups: NodeBackups;
+  offsite: Offsite;
+  placement: Placement;
+  revocation: Revocation;
+  tunnel: NodeTunnel | undefined;
+  log: Log;
+}
+
+/** Opens the services that forecast and declare the loss of nodes. */
+export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots } {
+  const { nodeId, network, enrolled, records, requestRecords, imageRecords, apps, engine, images, manager } =
+    options;
+  const { volumes, registers, restic, offsite, revocation, tunnel, log } = options;
+  const { nodeName, dataDir, diskReserve, cluster: config } = options.config;
+  const { membership, core, driver, states, events, recordSync } = options.cluster;
+  const { backupRecords, repositoryNodes, restorer } = options.backups;
+  const { placer, policies, folders, locks } = options.placement;
+  const snapshots = new Snapshots({
+    core,
+    enrolled,
+    apps,
+    requestRecords,
+    volumeRecords: registers.records,
+    backupRecords,
+    repositoryNodes,
+    imageRecords,
+    records,
+    folders,
+    offsite,
+    log,
+  });
+  const check = new ClusterCheck({
+    config,
+    dataDir,
+    diskReserve,
+    engine,
+    images,
+    manager,
+    restic,
+    membership,
+    network,
+    tunnel,
+    log,
+    nodeId,
+    snapshots,
+    apps,
+    policies,
+  });
+  const loss = new NodeLoss({
+    nodeId,
+    nodeName,
+    snapshots,
+    core,
+    driver,
+    membership,
+    enrolled,
+    revocation,
+    network,
+    registers,
+    backupRecords,
+    requestRecords,
+    recordSync,
+    states,
+    locks,
+    placer,
+    offsite,
+    events,
+    restorer,
+    volumes,
+    manager,
+  });
+  return {
+    snapshots,
+    clientApis: [clientApi(LossService, {
+      methods: lossService({ check, loss }),
+      access: {
+        check: { role: "read", scope: "request" },
+        planLoss: { role: "admin" },
+        declareLost: { role: "admin", recorded: { fields: ["nodes"], isSession: true } },
+      },
+      fields: [rules(CheckRequestSchema, { application: ownApplication })],
+    })],
+    peerApis: [peerApi(LossPeerService, {
+      methods: lossPeerService({
+        config,
+        dataDir,
+        diskReserve,
+        engine,
+        images,
+        manager,
+        restic,
+        membership,
+        network,
+        tunnel,
+        log,
+        nodeId,
+        registers,
+        restorer,
+        offsite,
+        volumes,
+        recordSync,
+      }),
+      recorded: { restoreAbandoned: { fields: [] }, endMove: { fields: ["id", "isKept"] } },
+    })],
+  };
+}

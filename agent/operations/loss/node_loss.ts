@@ -1,0 +1,531 @@
+import { setTimeout } from "node:timers/promises";
+import { create } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type EndMoveRequest,
+  LossPeerService,
+  type RestoreAbandonedRequest,
+} from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { BackupRecords } from "../../storage/backups/backup_records.ts";
+import type { Restorer } from "../../storage/backups/restorer.ts";
+import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { MAX_WITNESSES } from "../../cluster/state/core/limits.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { CoreDriver } from "../../cluster/state/core_driver.ts";
+import type { RequestRecords } from "../../cluster/state/request_records.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import { promote } from "../../storage/mirrors/core/steps.ts";
+import type { Offsite } from "../offsite/offsite.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
+import type { Placer } from "../../scheduling/placement/placer.ts";
+import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { abandon, remove } from "../../storage/volumes/core/epochs.ts";
+import { isInSyncOn, isMirrored, mirrorsInSync } from "../../storage/volumes/core/mirroring.ts";
+import type { Register } from "../../storage/volumes/core/register.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import { noMajority, type Registers } from "../../storage/volumes/registers.ts";
+import { type Restore, wentBack } from "../../storage/volumes/restores.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import {
+  type GroupPlan,
+  isGone,
+  type LossPlan,
+  planLoss,
+  refusal,
+  type VolumePlan,
+} from "./core/loss_plan.ts";
+import { type ReceivedMove, resourcesOf, type Snapshot, someOf, type WorkloadInfo } from "./core/snapshot.ts";
+import type { Snapshots } from "./snapshots.ts";
+
+/** Timeout of a call that finds out whether a node is alive, milliseconds. */
+const ANSWER_MS = 4_000;
+/** Timeout of a call for a node's undecided moves, milliseconds. It waits for those that are just failing. */
+const MOVES_MS = 45_000;
+/** Maximum number of groups that are restored and started at once. */
+const MAX_GROUPS = 8;
+/** Number of attempts to start a workload. The first can come before its node has learned of the revocation or the restore. */
+const MAX_STARTS = 3;
+/** Delay before the next attempt, and interval of polls, milliseconds. */
+const RETRY_MS = 1_000;
+/** Maximum number of registers that begin a new generation, and of nodes that are asked for their moves, at once. */
+const MAX_AT_ONCE = 64;
+
+/** Options of {@linkcode NodeLoss}. */
+export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesOptions {
+  nodeName: string;
+  volumes: AbandonedVolumesOptions["volumes"] & ReceivedMovesOptions["volumes"];
+  snapshots: Snapshots;
+  core: Pick<ClusterCore, "arbiters" | "find" | "nodeName">;
+  driver: Pick<CoreDriver, "tombstone">;
+  membership: Pick<SerfMember, "participants" | "serf">;
+  enrolled: Pick<EnrolledNodes, "isEnforced" | "isMember" | "isDenied">;
+  revocation: {
+    revoke(
+      id: string,
+      options: OnBehalf,
+    ): Promise<{ missing: string[]; unconfirmed: { node: string; subject: string; suspended: boolean }[] }>;
+  };
+  network: Pick<PeerNetwork, "peer" | "client">;
+  registers: Pick<Registers, "records" | "read" | "change" | "force">;
+  backupRecords: Pick<BackupRecords, "places" | "removePlace">;
+  requestRecords: Pick<RequestRecords, "storeFor" | "remove">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  states: Pick<StateFetcher, "catchUp">;
+  locks: Pick<Locks, "take">;
+  placer: Pick<Placer, "choose" | "place">;
+  offsite: Pick<Offsite, "openBackup" | "markTarget">;
+  events: Pick<ClusterEvents, "emit">;
+}
+
+/** Options of {@linkcode NodeLoss.declare}. */
+export interface DeclareOptions extends OnBehalf {
+  /** Ids of the volumes that the operator has agreed to give up without a backup. */
+  goneIds: readonly string[];
+  /** Receives each step when it has ended. A failed one does not stop the others. */
+  report: (step: { text: string; failed?: true }) => void;
+  signal: AbortSignal;
+}
+
+type StepOptions = Omit<DeclareOptions, "goneIds">;
+
+/**
+ * Carries out an operator's decision that nodes will not return. Each step leaves in records and registers what the next one needs, so
+ * a second run completes an interrupted one, also on another node.
+ */
+export class NodeLoss {
+  readonly #options: NodeLossOptions;
+
+  constructor(options: NodeLossOptions) {
+    this.#options = options;
+  }
+
+  /** Returns what {@linkcode declare} would do. Throws like {@linkcode planLoss}, also if any node still reaches one of them. */
+  async plan(names: readonly string[], signal: AbortSignal): Promise<LossPlan> {
+    const { snapshots, recordSync, core, nodeId } = this.#options;
+    if (names.length === 0) throw new RuntimeError("invalid", "Cannot declare nodes lost: none is named");
+    const witnesses = core.arbiters("lost", MAX_WITNESSES).filter((id) => id !== nodeId);
+    // The lost nodes may have told their last changes to others only.
+    await Promise.all(witnesses.map((id) => recordSync.catchUpAll(id)));
+    const before = snapshots.take();
+    const snapshot = snapshots.take(await this.#moves(before, signal));
+    const isLive = (id: string) => snapshot.nodes.get(id)?.life === "live";
+    await snapshots.addBackups(
+      snapshot,
+      snapshot.volumes.filter(({ register }) => !isLive(register.holder)),
+      signal,
+    );
+    const plan = planLoss(snapshot, names);
+    // Nobody was asked for the moves of a node whose failure was detected only meanwhile.
+    const wasLive = plan.nodes.some(({ id }) => before.nodes.get(id)?.life === "live");
+    if (wasLive) return await this.plan(names, signal);
+    await this.#requireDead(plan, witnesses, signal);
+    return plan;
+  }
+
+  /** Declares nodes lost. Throws before the first change like {@linkcode plan}, and `precondition` if more data would be gone. */
+  async declare(names: readonly string[], options: DeclareOptions): Promise<void> {
+    const { locks, nodeName, events } = this.#options;
+    const { goneIds, report, signal, by = "an operator" } = options;
+    const lock = await locks.take("lost-nodes", nodeName);
+    if (lock.kind === "held") {
+      throw refusal(
+        "precondition",
+        someOf(names),
+        `node "${lock.holder}" is declaring nodes lost; try again`,
+      );
+    }
+    try {
+      const plan = await this.plan(names, signal);
+      const lost = someOf(plan.nodes.map(({ name }) => name));
+      const volumes = plan.groups.flatMap(({ volumes }) => volumes);
+      const unexpected = volumes.find((volume) => isGone(volume) && !goneIds.includes(volume.register.id));
+      if (unexpected !== undefined) {
+        throw refusal(
+          "precondition",
+          lost,
+          `volume "${unexpected.register.name}" would be gone too; try again`,
+        );
+      }
+      const note = (value: string) => events.emit(nodeName, { case: "note", value });
+      note(`${by} has declared ${lost} lost`);
+      await this.#replaceVoters(plan, options);
+      await this.#exclude(plan, options);
+      const groups = new Semaphore(MAX_GROUPS);
+      // Groups without volumes first: they are quick.
+      await Promise.all(
+        plan.groups.toSorted((a, b) => a.volumes.length - b.volumes.length).map((group) =>
+          groups.run(() => this.#continue(group, { report, signal, by: options.by, note }), signal)
+        ),
+      );
+    } finally {
+      await lock.release();
+    }
+  }
+
+  /** Returns the undecided moves from unreachable nodes, by the id of their receiver. Throws if one that may have any does not answer. */
+  async #moves({ nodes, workloads }: Snapshot, signal: AbortSignal): Promise<Map<string, ReceivedMove[]>> {
+    const { network, states, nodeId: selfId } = this.#options;
+    const nodeIds = [...nodes.values()].filter(({ life }) => life !== "live").map(({ id }) => id);
+    const receivers = workloads.flatMap(({ nodeId, state }) =>
+      nodeId !== undefined && state.status === "starting" && !nodeIds.includes(nodeId) ? nodeId : []
+    );
+    const ask = async (id: string): Promise<ReceivedMove[]> => {
+      if (id === selfId) return await listMoves(this.#options, nodeIds, signal);
+      const { moves } = await network.client(LossPeerService, id)
+        .listMoves({ nodeIds }, { signal, timeoutMs: MOVES_MS });
+      // A move that has failed meanwhile has removed its workload.
+      await states.catchUp(id);
+      return moves;
+    };
+    const calls = new Semaphore(MAX_AT_ONCE);
+    const answers = Array.from(
+      new Set(receivers),
+      async (id) => [id, await calls.run(() => ask(id), signal)] as const,
+    );
+    return new Map(await Promise.all(answers));
+  }
+
+  async #requireDead({ nodes }: LossPlan, witnesses: readonly string[], signal: AbortSignal): Promise<void> {
+    const { network, core } = this.#options;
+    const nodeIds = nodes.map(({ id }) => id);
+    const ask = (id: string) =>
+      network.peer(id).checkNodes({ nodeIds }, { signal, timeoutMs: ANSWER_MS }).catch(() => undefined);
+    await Promise.all([...nodeIds, ...witnesses].map(async (id) => {
+      const answer = await ask(id);
+      const alive = answer && nodes.find((node) => !answer.unreachableNodeIds.includes(node.id));
+      if (alive === undefined) return;
+      const reason = id === alive.id ? "it answers" : `node "${core.nodeName(id)}" still reaches it`;
+      throw refusal("precondition", alive.name, reason);
+    }));
+    signal.throwIfAborted();
+  }
+
+  /** Begins a new generation for the volumes that have lost most of their voters. Their holders add the next ones. */
+  async #replaceVoters({ outvoted, nodes }: LossPlan, { report, signal }: StepOptions): Promise<void> {
+    const { registers } = this.#options;
+    const changes = new Semaphore(MAX_AT_ONCE);
+    await Promise.all(outvoted.map(({ id, name, holder }) =>
+      changes.run(async () => {
+        await registers.force(registers.records.get(id)!, (current) => current);
+        if (nodes.some((node) => node.id === holder)) return;
+        report({ text: `volume "${name}" keeps its data, and has new voters` });
+      }, signal)
+    ));
+  }
+
+  /** Ends the membership of the lost nodes. */
+  async #exclude({ nodes, groups }: LossPlan, { report, signal, by }: StepOptions): Promise<void> {
+    const { enrolled, revocation, membership, requestRecords, backupRecords } = this.#options;
+    const spawned = groups.flatMap(({ workloads }) => workloads)
+      .filter(({ workload, obstacle }) => obstacle === undefined && workload.request.replica === undefined)
+      .map(({ workload }) => workload);
+    // Members forget the published workloads of a node when it is removed.
+    for (const node of nodes) {
+      await requestRecords.storeFor(
+        node,
+        spawned.filter(({ nodeId }) => nodeId === node.id),
+      );
+    }
+    for (const { id, name } of nodes) {
+      if (enrolled.isEnforced && (enrolled.isMember(id) || enrolled.isDenied(id))) {
+        const { missing, unconfirmed } = await revocation.revoke(id, { by });
+        report({ text: `revoked ${name}` });
+        const suspended = unconfirmed.filter(({ suspended }) => suspended);
+        if (suspended.length > 0) {
+          const subjects = someOf(suspended.map(({ subject }) => subject));
+          const remedy = `unless it was compromised, run "hypercore members confirm ${suspended[0].node}"`;
+          report({ text: `suspended what ${name} wrote: ${subjects}; ${remedy}` });
+        }
+        if (missing.length > 0) report({ text: `${someOf(missing)} will fetch the new keys later` });
+      } else {
+        const member = membership.participants().get(id);
+        if (member !== undefined) await membership.serf.forceLeave(member.name, { prune: true });
+        report({ text: `removed ${name}` });
+      }
+    }
+    const unmarked = await this.#options.offsite.markTarget(signal);
+    if (unmarked !== undefined) {
+      report({ text: `the offsite target is marked at the next contact: ${unmarked}` });
+    }
+    // Otherwise, the next backups would wait for these nodes.
+    for (const place of backupRecords.places()) {
+      if (nodes.some(({ id }) => id === place.nodeId)) await backupRecords.removePlace(place);
+    }
+  }
+
+  /** Restores the volumes of a group, and starts its workloads. */
+  async #continue(
+    group: GroupPlan,
+    options: StepOptions & { note: (text: string) => void },
+  ): Promise<void> {
+    const { driver, core } = this.#options;
+    const { report, note, signal } = options;
+    const fail = (error: unknown) => {
+      signal.throwIfAborted();
+      report({ text: reasonOf(error), failed: true });
+    };
+    const starting = group.workloads.flatMap(({ workload, obstacle }) =>
+      obstacle === undefined ? workload : []
+    );
+    await using locks = new AsyncDisposableStack();
+    try {
+      // The failover may be restoring the same volumes.
+      for (const { state, volumes } of starting) {
+        if (volumes.length > 0) locks.defer(await this.#lock(`restore/${state.id}`, signal));
+      }
+      for (const volume of group.volumes) {
+        if (!await this.#takeAway(volume) || !isGone(volume)) continue;
+        const text = `volume "${volume.register.name}" was given up without a backup`;
+        note(text);
+        report({ text });
+      }
+      for (const each of group.workloads) await this.#endMove(each, options);
+      await this.#restore(group, starting, options).catch(async (error) => {
+        // The controller of an application restores volumes too, and may have been faster.
+        const { registers } = this.#options;
+        const reads = group.volumes.filter((volume) => !isGone(volume)).map(({ register }) =>
+          registers.read(registers.records.get(register.id)!)
+        );
+        if ((await Promise.all(reads)).some(({ value }) => value.holder !== "" && value.copyId === "")) {
+          throw error;
+        }
+      });
+    } catch (error) {
+      return fail(error);
+    }
+    for (const { workload: { state, request }, obstacle } of group.workloads) {
+      // A replica stays a part of its application, which reports why it cannot start.
+      if (obstacle !== undefined && request.replica === undefined) {
+        driver.tombstone({ id: state.id, generation: state.generation });
+      }
+    }
+    for (const { workload, obstacle, isMoved } of group.workloads) {
+      if (isMoved) report({ text: `started ${workload.name} on ${core.nodeName(workload.nodeId!)}` });
+      else if (obstacle === undefined) await this.#start(workload, options).catch(fail);
+    }
+  }
+
+  /** Waits for a lock. Returns a function that releases it. */
+  async #lock(key: string, signal: AbortSignal): Promise<() => Promise<void>> {
+    for (;;) {
+      const lock = await this.#options.locks.take(key, "its node is being declared lost");
+      if (lock.kind === "granted") return () => lock.release();
+      await setTimeout(RETRY_MS, undefined, { signal });
+    }
+  }
+
+  /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if another node holds the volume by now. */
+  async #takeAway(volume: VolumePlan): Promise<boolean> {
+    const { registers, nodeId } = this.#options;
+    const { register, mirror } = volume;
+    const update = (current: Register) => {
+      if (current.holder !== register.holder) return undefined;
+      if (mirror !== undefined) return promote({ from: register.holder, to: mirror.nodeId })(current);
+      // The plan was made without knowing of that copy.
+      if (mirrorsInSync(current).some((copy) => !isInSyncOn(register, copy.nodeId))) return undefined;
+      if (isGone(volume)) return remove(current, nodeId)(current);
+      return current.copyId === "" ? undefined : abandon(current);
+    };
+    const known = registers.records.get(register.id);
+    // Its record is gone if it was removed meanwhile.
+    if (known === undefined) return false;
+    const after = await registers.change(known, update);
+    if (after.holder === register.holder && isMirrored(after)) {
+      throw refusal(
+        "precondition",
+        after.holderName,
+        `the copies of volume "${after.name}" have changed; try again`,
+      );
+    }
+    return after.holder === "" || after.holder === register.holder;
+  }
+
+  /** Has the receiver of a workload's undecided move complete or undo it. Its volumes are abandoned. */
+  async #endMove(
+    { workload: { move, nodeId }, isMoved = false }: GroupPlan["workloads"][number],
+    { report, signal, by }: StepOptions,
+  ): Promise<void> {
+    const { nodeId: selfId, registers: { records }, core, network, recordSync, states } = this.#options;
+    if (move === undefined || nodeId === undefined) return;
+    const request = { id: move.id, from: move.from, volumeIds: move.volumeIds, isKept: isMoved };
+    if (nodeId === selfId) await endMove(this.#options, request);
+    else {
+      await network.client(LossPeerService, nodeId)
+        .endMove(request, { signal, timeoutMs: 0, headers: onBehalfOf(by) });
+      await Promise.all([recordSync.catchUpAll(nodeId), states.catchUp(nodeId)]);
+    }
+    for (const register of isMoved ? move.volumeIds.flatMap((id) => records.get(id) ?? []) : []) {
+      if (register.restoredAtMs > 0) report({ text: `on ${core.nodeName(nodeId)}, ${wentBack(register)}` });
+    }
+  }
+
+  async #restore(
+    group: GroupPlan,
+    starting: readonly WorkloadInfo[],
+    { report, signal, by }: StepOptions,
+  ): Promise<void> {
+    const { nodeId: selfId, registers: { records }, core, network, recordSync } = this.#options;
+    const saved = group.volumes.flatMap(({ register, atMs }) =>
+      atMs === undefined ? [] : { current: records.get(register.id)!, atMs }
+    );
+    const abandoned = saved.filter(({ current }) => current.copyId === "");
+    if (abandoned.length === 0) return;
+    const taken = saved.find(({ current }) => current.copyId !== "")?.current.holder;
+    const nodeId = group.nodeId ?? taken ?? await this.#choose(starting, signal);
+    const atMs = Object.fromEntries(abandoned.map(({ current, atMs }) => [current.id, BigInt(atMs)]));
+    const offsiteIds = group.volumes.flatMap(({ register, isOffsite }) => isOffsite ? register.id : []);
+    if (nodeId === selfId) await restoreAbandoned(this.#options, { atMs, offsiteIds }, signal);
+    else {
+      const options = { signal, timeoutMs: 0, headers: onBehalfOf(by) };
+      await network.client(LossPeerService, nodeId).restoreAbandoned({ atMs, offsiteIds }, options);
+      await recordSync.catchUpAll(nodeId);
+    }
+    for (const { current: { name }, atMs } of abandoned) {
+      report({ text: `on ${core.nodeName(nodeId)}, ${wentBack({ name, restoredAtMs: atMs })}` });
+    }
+  }
+
+  /** Returns the id of a node that takes the first of these workloads, and has room for all; this node if there are none. */
+  async #choose(workloads: readonly WorkloadInfo[], signal: AbortSignal): Promise<string> {
+    const { placer, nodeId } = this.#options;
+    if (workloads.length === 0) return nodeId;
+    const { milliCpus, memoryMib: memory } = resourcesOf(workloads);
+    const request = create(VmSpawnRequestSchema, {
+      ...withoutVolumes(workloads[0].request),
+      ...(workloads.length > 1 && { cores: 0, milliCpus, memory }),
+      constraints: [...new Set(workloads.flatMap(({ request }) => request.constraints))],
+    });
+    return (await placer.choose(request, { isFollowing: true, signal })).nodeId;
+  }
+
+  async #start(workload: WorkloadInfo, { report, signal, by }: StepOptions): Promise<void> {
+    const { core, placer, states, requestRecords, nodeId: selfId } = this.#options;
+    const { name, nodeId, move, request, state: { id, generation, createdAtMs, restarts } } = workload;
+    const options = {
+      id,
+      generation: Number(generation) + 1,
+      createdAtMs: Number(createdAtMs) || undefined,
+      restarts,
+    };
+    const runningOn = () => {
+      const found = core.find(id);
+      // Neither the copy of an undone move counts, nor the one that a move has left behind.
+      const isNew = ({ isLive, workload: copy }: ListedCopy) =>
+        isLive && copy.status !== "stopping" && (move === undefined || copy.generation > generation);
+      return found.kind === "found" ? found.copies.find(isNew)?.nodeName : undefined;
+    };
+    // The failover, or the controller of its application, can be faster.
+    let node = runningOn();
+    for (let attempt = 1; node === undefined; attempt++) {
+      try {
+        const placed = await placer.place(request, { ...options, signal, by });
+        if (placed.nodeId !== selfId) await states.catchUp(placed.nodeId);
+        node = placed.response.node;
+      } catch (cause) {
+        await setTimeout(RETRY_MS, undefined, { signal });
+        node = runningOn();
+        if (node === undefined && attempt === MAX_STARTS) {
+          throw new Error(`Cannot start ${name}: ${reasonOf(cause)}`, { cause });
+        }
+      }
+    }
+    if (nodeId !== undefined) await requestRecords.remove(move?.from ?? nodeId, [id]);
+    report({ text: `started ${name} on ${node}` });
+  }
+}
+
+/** Options of {@linkcode restoreAbandoned}. */
+export interface AbandonedVolumesOptions {
+  nodeId: string;
+  registers: Pick<Registers, "records" | "read">;
+  restorer: Pick<Restorer, "open">;
+  offsite: Pick<Offsite, "openBackup">;
+  volumes: Pick<NodeVolumes, "restores">;
+}
+
+/**
+ * Restores volumes of a lost node on this one.
+ * Resolves once they can be mounted. Throws `precondition` for a volume of which a copy still counts.
+ */
+export async function restoreAbandoned(
+  { nodeId, registers, restorer, offsite, volumes }: AbandonedVolumesOptions,
+  { atMs: times, offsiteIds }: Pick<RestoreAbandonedRequest, "atMs" | "offsiteIds">,
+  signal: AbortSignal,
+): Promise<void> {
+  const planned: Restore[] = [];
+  for (const [id, atMs] of Object.entries(times)) {
+    const known = registers.records.get(id);
+    if (known === undefined) {
+      throw new RuntimeError(
+        "not-found",
+        `Cannot restore volume "${id.slice(0, 40)}": this node lacks its record`,
+      );
+    }
+    const { value: register, isCurrent } = await registers.read(known);
+    if (!isCurrent) throw noMajority(register);
+    if (register.holder === nodeId && register.copyId !== "") continue;
+    if (register.holder === "" || register.copyId !== "") {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot restore volume "${register.name}": it has changed meanwhile`,
+      );
+    }
+    const choice = { atMs: Number(atMs), signal };
+    const backup = offsiteIds.includes(id)
+      ? offsite.openBackup(register, choice)
+      : restorer.open(register, { ...choice, isExact: true });
+    planned.push({ register, ...await backup });
+  }
+  if (planned.length > 0) await volumes.restores.failOver(planned, () => {});
+}
+
+/** Options of {@linkcode listMoves} and {@linkcode endMove}. */
+export interface ReceivedMovesOptions {
+  nodeId: string;
+  manager: Pick<WorkloadManager, "undecidedMoves" | "decideMove">;
+  volumes: Pick<NodeVolumes, "handover">;
+  registers: Pick<Registers, "records">;
+}
+
+/** Returns the undecided moves from these nodes to this one that have brought named volumes. */
+export async function listMoves(
+  { manager, volumes: { handover } }: ReceivedMovesOptions,
+  nodeIds: readonly string[],
+  signal: AbortSignal,
+): Promise<ReceivedMove[]> {
+  const moves = [];
+  for (const { id, from, volumes } of await manager.undecidedMoves(nodeIds, signal)) {
+    const copies = await handover.received(volumes, from);
+    if (copies.length === 0) continue;
+    const atMs = Math.min(...copies.map(({ atMs }) => atMs));
+    moves.push({ id, from, volumeIds: copies.map(({ id }) => id), atMs });
+  }
+  return moves;
+}
+
+/**
+ * Ends a move whose volumes are abandoned. With `isKept`, they and the workload continue on this node; throws `precondition` if they
+ * cannot. Otherwise the workload is removed, and the copies are set aside.
+ */
+export async function endMove(
+  { nodeId, manager, volumes: { handover }, registers: { records } }: ReceivedMovesOptions,
+  { id, from, volumeIds, isKept }: Omit<EndMoveRequest, "$typeName">,
+): Promise<void> {
+  const known = () => volumeIds.flatMap((each) => records.get(each) ?? []);
+  await handover.acceptAbandoned(known().map(({ name }) => name), { from, isKept });
+  const missed = isKept ? known().find(({ holder }) => holder !== nodeId) : undefined;
+  if (missed !== undefined) {
+    const message =
+      `Cannot continue volume "${missed.name}" with the copy of its move: it has changed meanwhile`;
+    throw new RuntimeError("precondition", message);
+  }
+  await manager.decideMove(id);
+}

@@ -1,0 +1,247 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  ReplicaSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { isOfSlot, slotPrefix } from "../../../runtime/volumes/names.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { desiredReplicas, slotId } from "../../scheduling/apps/core/situation.ts";
+import { shareData } from "../../scheduling/apps/core/start_plan.ts";
+import type { BackupRecords } from "../../storage/backups/backup_records.ts";
+import type { RepositoryNodes } from "../../storage/backups/repository_nodes.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { completeRequest } from "../../cluster/state/core/published_workload.ts";
+import type { StoredRequests } from "../../cluster/state/core/contract.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { Offsite } from "../offsite/offsite.ts";
+import { folderUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";
+import type { FolderRecords } from "../../scheduling/placement/folder_records.ts";
+import { decidedValue } from "../../storage/volumes/core/joint_steps.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { pinnedFolders } from "../../spec/folders.ts";
+import type { Writers } from "../../cluster/records/core/writers.ts";
+import { isOfGroup } from "../../spec/service_groups.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { replicaName } from "../../spec/replica_name.ts";
+import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from "./core/snapshot.ts";
+
+/** Maximum number of nodes that are asked for their backups at once. */
+const MAX_ASKED = 32;
+
+/** Options of {@linkcode Snapshots}. */
+export interface SnapshotsOptions {
+  core: Pick<ClusterCore, "nodes" | "list" | "find" | "headcount" | "isStopped">;
+  enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
+  apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
+  requestRecords: Pick<StoredRequests, "ofNode">;
+  volumeRecords: Pick<VolumeRecords, "registers" | "get">;
+  backupRecords: Pick<BackupRecords, "places" | "key">;
+  repositoryNodes: Pick<RepositoryNodes, "catalogs">;
+  imageRecords: Pick<ImageRecords, "get">;
+  records: { writers: Pick<Writers, "suspendedKeys"> };
+  folders: Pick<FolderRecords, "uses">;
+  offsite: Pick<Offsite, "state">;
+  log: Log;
+}
+
+/** Describes the cluster from this node's records and its view of the members. */
+export class Snapshots {
+  readonly #options: SnapshotsOptions;
+
+  constructor(options: SnapshotsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the current state, without calls to other nodes. The times of backups are missing until {@linkcode addBackups}. `moves` has
+   * the undecided moves that nodes have reported, by their id.
+   */
+  take(moves: ReadonlyMap<string, readonly ReceivedMove[]> = new Map()): Snapshot {
+    const { core, volumeRecords, backupRecords } = this.#options;
+    const offsite = this.#options.offsite.state();
+    const places = Map.groupBy(backupRecords.places(), ({ volume }) => volume);
+    const registers = volumeRecords.registers().map((value) =>
+      decidedValue(value, value.joint?.volumes.flatMap((id) => volumeRecords.get(id) ?? []) ?? []) ?? value
+    );
+    const volumes = registers.filter(({ holder }) => holder !== "").map((register) => ({
+      register,
+      offsiteAtMs: offsite?.volumes.get(register.id),
+      places: (places.get(register.id) ?? []).map(({ nodeId }) => ({ nodeId })),
+    }));
+    const listed = core.list().map((copy) => {
+      // The copy that a move leaves behind must not hide the one on an unreachable node.
+      const found = copy.workload.status === "stopping" ? core.find(copy.workload.id) : undefined;
+      const others = found?.kind === "found" ? found.copies : [];
+      return others.find(({ workload }) => workload.status !== "stopping") ?? copy;
+    });
+    const nodes = this.#nodes([
+      ...volumes.map(({ register }) => ({ id: register.holder, name: register.holderName })),
+      ...[...places.values()].flat().map(({ nodeId: id, nodeName: name }) => ({ id, name })),
+      ...listed.map(({ nodeId: id, nodeName: name }) => ({ id, name })),
+    ]);
+    const describe = this.#describer(volumes);
+    const replicas = this.#replicas();
+    const workloads = listed.flatMap(({ nodeId, workload: state }) => {
+      const { id, sourceRequest, status } = state;
+      const template = replicas.get(id);
+      replicas.delete(id);
+      if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
+      if (hasEnded(state) || status === "stopping") return [];
+      if (sourceRequest.replica?.isGlobal) return [];
+      const move = moves.get(nodeId)?.find((each) => each.id === id);
+      const whole = template ?? completeRequest(state) ??
+        this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;
+      const info = describe(state, { whole, nodeId });
+      // Nothing starts a stopped workload when its node is gone, but until then its data is at risk like any other.
+      const hasData = info.volumes.length + pinnedFolders(info.request).length > 0;
+      if (status === "stopped" && (!hasData || nodes.get(nodeId)!.life !== "live")) return [];
+      if (move === undefined) return info;
+      const moved = volumes.filter(({ register }) => move.volumeIds.includes(register.id));
+      return { ...info, move, volumes: [...new Set([...info.volumes, ...moved])] };
+    });
+    for (const [id, whole] of replicas) {
+      if (core.isStopped(id)) continue;
+      workloads.push(describe(create(WorkloadStateSchema, { id, sourceRequest: whole }), { whole }));
+    }
+    const suspended = this.#options.records.writers.suspendedKeys().size;
+    return { nowMs: Date.now(), headcount: core.headcount, nodes, workloads, volumes, offsite, suspended };
+  }
+
+  /** Asks the live nodes that store backups of these volumes for their times. Rejects only if `signal` aborts. */
+  async addBackups({ nodes }: Snapshot, volumes: Iterable<VolumeInfo>, signal: AbortSignal): Promise<void> {
+    const { backupRecords, repositoryNodes, log } = this.#options;
+    const all = [...volumes].flatMap(({ register, places }) =>
+      places.map((place) => ({ id: register.id, place }))
+    );
+    const calls = new Semaphore(MAX_ASKED);
+    await Promise.all(Array.from(Map.groupBy(all, ({ place }) => place.nodeId), async ([nodeId, stored]) => {
+      if (nodes.get(nodeId)?.life !== "live") return;
+      try {
+        const catalogs = await calls.run(() => repositoryNodes.catalogs(nodeId, { signal }), signal);
+        const byRepository = new Map(catalogs.map(({ repository, backups }) => [repository, backups]));
+        for (const { id, place } of stored) {
+          const backups = byRepository.get(backupRecords.key(id)?.repository ?? "") ?? [];
+          place.timesMs = backups.map(({ atMs }) => Number(atMs));
+        }
+      } catch (error) {
+        signal.throwIfAborted();
+        log.warn("the backups of a node count as unreachable", { nodeId, reason: reasonOf(error) });
+      }
+    }));
+  }
+
+  /** Returns the nodes that gossip or the records of members know, and those of `mentioned` that neither does. */
+  #nodes(mentioned: readonly { id: string; name: string }[]): Map<string, NodeInfo> {
+    const { core, enrolled } = this.#options;
+    const nodes = new Map<string, NodeInfo>();
+    for (const { id, name } of [...mentioned, ...enrolled.everyone]) {
+      const life = enrolled.isDenied(id) ? "revoked" : "unreachable";
+      const free = { milliCpus: 0, memoryMib: 0 };
+      nodes.set(id, { id, name, life, tags: {}, version: "", isCordoned: false, free });
+    }
+    for (const { id, name, kind, life, member, header } of core.nodes()) {
+      if (kind !== "hypercore") nodes.delete(id);
+      if (kind !== "hypercore" || enrolled.isDenied(id)) continue;
+      const { milliCpus = 0, usedMilliCpus = 0, memoryBytes = 0n, usedMemoryBytes = 0n } = header?.capacity ??
+        {};
+      nodes.set(id, {
+        id,
+        name,
+        life: life === "live" ? life : life === "left" || member?.status === "left" ? "left" : "unreachable",
+        tags: { ...member?.tags, ...header?.tags },
+        version: header?.agentVersion ?? "",
+        isCordoned: header?.cordoned ?? false,
+        capabilities: header?.beacon?.nodeCapabilities,
+        free: {
+          milliCpus: milliCpus - usedMilliCpus,
+          memoryMib: Number((memoryBytes - usedMemoryBytes) >> 20n),
+        },
+      });
+    }
+    return nodes;
+  }
+
+  /** Returns the requests of the replicas that should run, by id. Omits those about which a rollout decides. */
+  #replicas(): Map<string, VmSpawnRequest> {
+    const { apps } = this.#options;
+    const requests = new Map<string, VmSpawnRequest>();
+    for (const application of apps.names) {
+      const rollout = apps.rollout(application)?.value;
+      if (rollout === undefined || apps.record(application)?.isRemoving) continue;
+      const revision = apps.revision(application, rollout.serving);
+      const isRolling = rollout.phase === "rolling";
+      for (const { id, slot, release } of desiredReplicas(revision)) {
+        const { name: service, template, sticky } = release.service!;
+        if (rollout.completedIds.includes(id) || release.service!.isGlobal) continue;
+        if (rollout.suspendedIds.includes(id)) continue;
+        if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
+        const sharers = revision!.services.map((each) => each.service!)
+          .filter((other) => other.name !== service && shareData(template!, other.template!)).map((
+            { name },
+          ) => name);
+        const place = { application, service, slot };
+        const replica = { ...place, slotId: slotId(place), sticky, revision: rollout.serving, sharers };
+        requests.set(
+          id,
+          create(VmSpawnRequestSchema, { ...template!, replica: create(ReplicaSchema, replica) }),
+        );
+      }
+    }
+    return requests;
+  }
+
+  /** Returns a function that describes a workload. `whole` is its complete request, if this node has it. */
+  #describer(
+    volumes: readonly VolumeInfo[],
+  ): (state: WorkloadState, known: { whole?: VmSpawnRequest; nodeId?: string }) => WorkloadInfo {
+    const { apps, imageRecords, folders } = this.#options;
+    const byName = Map.groupBy(volumes, ({ register }) => register.name);
+    const ofSlots = [...byName.keys()].filter(isOfSlot);
+    const uses = folders.uses();
+    const isLoaded = new Map<string, boolean>();
+    return (state, { whole, nodeId }) => {
+      const published = state.sourceRequest!;
+      const { replica, imageRef } = published;
+      const imageDigest = published.imageDigest || (whole?.imageDigest ?? "");
+      const request = { ...whole ?? published, replica, imageDigest };
+      const names = new Set([...requestedVolumes(published), ...requestedVolumes(request)]);
+      // Only the complete request of a running replica has the volumes that its image declares.
+      if (replica !== undefined && (nodeId === undefined || (names.size > 0 && state.requestIsCut))) {
+        const prefix = slotPrefix(replica.slotId);
+        for (const name of ofSlots) if (name.startsWith(prefix)) names.add(name);
+      }
+      if (!isLoaded.has(imageRef)) isLoaded.set(imageRef, imageRecords.get(imageRef) !== undefined);
+      const own = [...names].flatMap((name) => {
+        const named = byName.get(name) ?? [];
+        return named.find(({ register }) => register.holder === nodeId) ?? named.slice(0, 1);
+      });
+      const group = replica && own.length > 0 ? apps.groupOf(replica) : undefined;
+      // Also those of services that do not run, which would otherwise continue on another node, or from another moment.
+      const others = group === undefined
+        ? []
+        : volumes.filter(({ register: { name, holder } }) =>
+          holder === own[0].register.holder && !names.has(name) && isOfGroup(name, group)
+        );
+      return {
+        name: replica ? replicaName(replica) : published.name || state.id,
+        nodeId,
+        state,
+        request,
+        isComplete: whole !== undefined,
+        hasLoadedImage: imageDigest !== "" && isLoaded.get(imageRef)!,
+        volumes: [...own, ...others],
+        folderNodeId: pinnedFolders(request).length === 0
+          ? undefined
+          : nodeId ?? uses.find((use) => isSameUser(use, folderUser(request)))?.nodeId,
+      };
+    };
+  }
+}

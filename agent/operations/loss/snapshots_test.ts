@@ -1,0 +1,44 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { Snapshots, type SnapshotsOptions } from "./snapshots.ts";
+
+Deno.test("the volumes of a group share its fate also if no workload mounts them", () => {
+  const holders = { html: "n1", logs: "n1", joining: "n2", other: "n1" };
+  const registers = Object.entries(holders).map(([name, holder]) => ({ id: name, name, holder }));
+  const sourceRequest = { replica: { service: "php" }, mounts: [{ type: "volume", source: "html" }] };
+  const workload = create(WorkloadStateSchema, { status: "running", sourceRequest });
+  const { workloads } = new Snapshots({
+    core: { nodes: () => [], list: () => [{ nodeId: "n1", workload }] },
+    enrolled: { everyone: [], isDenied: () => false },
+    apps: { names: [], groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }) },
+    volumeRecords: { registers: () => registers },
+    backupRecords: { places: () => [] },
+    records: { writers: { suspendedKeys: () => new Set() } },
+    imageRecords: { get: () => undefined },
+    folders: { uses: () => [] },
+    offsite: { state: () => undefined },
+  } as unknown as SnapshotsOptions).take();
+  assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
+});
+
+Deno.test("a snapshot has the outcome of an interrupted move, and its copy on the new node", () => {
+  const next = { id: "a", name: "a", holder: "n2", priorLeaseMs: 0 };
+  const register = { ...next, holder: "n1", joint: { id: "s", volumes: ["a"], isDecided: true, next } };
+  const copies = [["n1", "stopping"], ["n2", "running"]].map(([nodeId, status]) => ({
+    nodeId,
+    workload: create(WorkloadStateSchema, { status, sourceRequest: {} }),
+  }));
+  const { workloads, volumes } = new Snapshots({
+    core: { nodes: () => [], list: () => copies.slice(0, 1), find: () => ({ kind: "found", copies }) },
+    enrolled: { everyone: [], isDenied: () => false },
+    apps: { names: [] },
+    volumeRecords: { registers: () => [register], get: () => register },
+    backupRecords: { places: () => [] },
+    imageRecords: { get: () => undefined },
+    folders: { uses: () => [] },
+    offsite: { state: () => undefined },
+    records: { writers: { suspendedKeys: () => new Set() } },
+  } as unknown as SnapshotsOptions).take();
+  assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
+});

@@ -1,0 +1,244 @@
+import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  type DashboardService,
+  type Link,
+  type NodeMetrics,
+  type NodeView,
+  NodeViewSchema,
+  type WorkloadView,
+  WorkloadViewSchema,
+} from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { EventFanout } from "../../../runtime/lib/channel.ts";
+import type { ClusterEventInit, ClusterEvents } from "../../cluster/state/cluster_events.ts";
+import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
+import { scopeOf } from "../../rpc/principal.ts";
+import { Scope } from "../../rpc/scope.ts";
+import { ClusterMetrics } from "./cluster_metrics.ts";
+
+/** Dependencies of {@linkcode dashboardService}. */
+export interface DashboardOptions extends ClusterFeedOptions {
+  metrics: ClusterMetrics;
+  createLogin: ServiceImpl<typeof DashboardService>["createLogin"];
+}
+
+/** Returns the API service for the dashboard in the browser. */
+export function dashboardService(
+  { core, events, metrics, createLogin }: DashboardOptions,
+): ServiceImpl<typeof DashboardService> {
+  const feed = new ClusterFeed({ core, events, metrics });
+  return {
+    createLogin,
+    async *watch(_request, context) {
+      const { signal } = context, limited = scopeOf(context);
+      const scope = limited && new ScopedChanges(limited);
+      for await (const all of feed.watch(signal)) {
+        const { goneNodes, goneWorkloads, ...changes } = scope?.limit(all) ?? all;
+        const gone = [...goneNodes, ...goneWorkloads].map(({ id }) => id);
+        yield {
+          nowMs: BigInt(Date.now()),
+          nodes: changes.nodes,
+          workloads: changes.workloads,
+          gone,
+          events: [...changes.events],
+          metrics: [...changes.metrics],
+          links: [...changes.links],
+        };
+      }
+    },
+    async readHistory({ ids }, context) {
+      const scope = scopeOf(context);
+      // A page requests all its histories in one call, also those of nodes and of workloads that have just ended.
+      const visible = ids.filter((id) => scope === undefined || scope.includes(id));
+      return { series: await metrics.readHistory(visible, context.signal) };
+    },
+  };
+}
+
+/** Filters changes of the cluster state by the scope of a client's token. */
+class ScopedChanges {
+  readonly #scope: Scope;
+  /** Ids of the workloads in the scope. */
+  readonly #ids = new Set<string>();
+
+  constructor(scope: Scope) {
+    this.#scope = scope;
+  }
+
+  limit(changes: ClusterChanges): ClusterChanges {
+    const isCovered = ({ application, name }: WorkloadView) => this.#scope.covers(application || name);
+    const workloads = changes.workloads.filter(isCovered);
+    const goneWorkloads = changes.goneWorkloads.filter(isCovered);
+    for (const { id } of workloads) this.#ids.add(id);
+    for (const { id } of goneWorkloads) this.#ids.delete(id);
+    const withoutOthers = (metrics: NodeMetrics): NodeMetrics => ({
+      ...metrics,
+      workloads: metrics.workloads.filter(({ id }) => this.#ids.has(id)),
+    });
+    const metrics = changes.metrics.map(withoutOthers);
+    // All events are omitted, because they can concern any workload.
+    return { ...changes, workloads, goneWorkloads, events: [], metrics };
+  }
+}
+
+/** Interval at which the cluster state is polled for changes while dashboards are open, milliseconds. */
+const COMPARE_MS = 500;
+
+/** Delta of the cluster state since the previous message to a dashboard. The first message contains the complete state. */
+interface ClusterChanges {
+  nodes: NodeView[];
+  workloads: WorkloadView[];
+  goneNodes: NodeView[];
+  goneWorkloads: WorkloadView[];
+  /** Oldest first. */
+  events: readonly ClusterEventInit[];
+  metrics: readonly NodeMetrics[];
+  links: readonly Link[];
+}
+
+/** Dependencies of {@linkcode ClusterFeed}. */
+export interface ClusterFeedOptions {
+  core: Pick<ClusterCore, "nodes" | "list">;
+  events: Pick<ClusterEvents, "after">;
+  metrics: Pick<ClusterMetrics, "start" | "stop" | "latest" | "take">;
+}
+
+/** Polls the cluster state for changes, and broadcasts them to all open dashboards. Stops polling while no dashboard is open. */
+class ClusterFeed {
+  readonly #options: ClusterFeedOptions;
+  readonly #readers = new EventFanout<ClusterChanges>();
+  readonly #nodes = new Map<string, { summary: NodeSummary; view: NodeView }>();
+  readonly #workloads = new Map<string, { copy: ListedCopy; view: WorkloadView }>();
+  #eventCount = 0;
+  #timer: ReturnType<typeof setInterval> | undefined;
+
+  constructor(options: ClusterFeedOptions) {
+    this.#options = options;
+  }
+
+  /** Yields the complete state, then deltas until the signal aborts. Throws `exhausted` if there are too many readers. */
+  async *watch(signal: AbortSignal): AsyncGenerator<ClusterChanges> {
+    this.#publish();
+    const changes = this.#readers.watch(signal);
+    this.#timer ??= setInterval(() => this.#tick(), COMPARE_MS);
+    this.#options.metrics.start();
+    yield {
+      nodes: Array.from(this.#nodes.values(), ({ view }) => view),
+      workloads: Array.from(this.#workloads.values(), ({ view }) => view),
+      goneNodes: [],
+      goneWorkloads: [],
+      events: this.#options.events.after(0).events,
+      ...this.#options.metrics.latest(),
+    };
+    yield* changes;
+  }
+
+  #tick(): void {
+    if (this.#readers.readers > 0) return this.#publish();
+    clearInterval(this.#timer);
+    this.#timer = undefined;
+    this.#nodes.clear();
+    this.#workloads.clear();
+    this.#options.metrics.stop();
+  }
+
+  #publish(): void {
+    const { events, count } = this.#options.events.after(this.#eventCount);
+    this.#eventCount = count;
+    const changes: ClusterChanges = {
+      nodes: [],
+      workloads: [],
+      goneNodes: [],
+      goneWorkloads: [],
+      events,
+      ...this.#options.metrics.take(),
+    };
+    this.#compareNodes(changes);
+    this.#compareWorkloads(changes);
+    if (Object.values(changes).some(({ length }) => length > 0)) this.#readers.publish(changes);
+  }
+
+  #compareNodes(changes: ClusterChanges): void {
+    const current = this.#options.core.nodes();
+    for (const summary of current) {
+      const known = this.#nodes.get(summary.id)?.summary;
+      if (known?.header === summary.header && known?.life === summary.life && known?.name === summary.name) {
+        continue;
+      }
+      const view = nodeView(summary);
+      this.#nodes.set(summary.id, { summary, view });
+      changes.nodes.push(view);
+    }
+    if (this.#nodes.size === current.length) return;
+    const ids = new Set(current.map(({ id }) => id));
+    for (const [id, { view }] of this.#nodes) {
+      if (ids.has(id)) continue;
+      this.#nodes.delete(id);
+      changes.goneNodes.push(view);
+    }
+  }
+
+  #compareWorkloads(changes: ClusterChanges): void {
+    const current = this.#options.core.list();
+    for (const copy of current) {
+      const known = this.#workloads.get(copy.workload.id)?.copy;
+      // Each change of a workload creates a new state object, so comparing references is sufficient.
+      if (
+        known?.workload === copy.workload && known.isLive === copy.isLive && known.nodeId === copy.nodeId
+      ) continue;
+      const view = workloadView(copy);
+      this.#workloads.set(view.id, { copy, view });
+      changes.workloads.push(view);
+    }
+    if (this.#workloads.size === current.length) return;
+    const ids = new Set(current.map(({ workload }) => workload.id));
+    for (const [id, { view }] of this.#workloads) {
+      if (ids.has(id)) continue;
+      this.#workloads.delete(id);
+      changes.goneWorkloads.push(view);
+    }
+  }
+}
+
+function nodeView({ id, name, life, isSelf, member, header }: NodeSummary): NodeView {
+  const { capacity } = header ?? {};
+  return create(NodeViewSchema, {
+    id,
+    name,
+    address: member?.address.host ?? header?.node?.ip ?? "",
+    status: life,
+    isSelf,
+    cordoned: header?.cordoned ?? false,
+    agentVersion: header?.agentVersion ?? "",
+    milliCpus: capacity?.milliCpus ?? 0,
+    usedMilliCpus: capacity?.usedMilliCpus ?? 0,
+    memoryBytes: capacity?.memoryBytes ?? 0n,
+    usedMemoryBytes: capacity?.usedMemoryBytes ?? 0n,
+  });
+}
+
+function workloadView({ nodeId, isLive, workload }: ListedCopy): WorkloadView {
+  const { id, status, health, healthReason, reason, notice, restarts, url, sourceRequest: request } =
+    workload;
+  const { application, service, slot } = request?.replica ?? {};
+  return create(WorkloadViewSchema, {
+    id,
+    name: request?.name,
+    image: request?.imageRef,
+    nodeId,
+    status: isLive ? status || "running" : UNREACHABLE,
+    health,
+    reason: reason || (health === "unhealthy" ? healthReason : notice),
+    restarts,
+    url,
+    createdAtMs: workload.createdAtMs,
+    startedAtMs: workload.startedAtMs,
+    application,
+    service,
+    slot,
+    milliCpus: request?.milliCpus || (request?.cores ?? 0) * 1000,
+    memoryBytes: workload.memoryShareBytes || BigInt(request?.memory ?? 0) << 20n,
+  });
+}

@@ -1,0 +1,33 @@
+import assert from "node:assert/strict";
+import { createContextValues, type HandlerContext } from "@connectrpc/connect";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { tokenScope } from "../../api/scope.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { CLIENT, type Principal } from "../../rpc/principal.ts";
+import { type DashboardOptions, dashboardService } from "./dashboard_service.ts";
+
+const NONE = { cpus: [0], memoryMib: [0], requests: [0], errors: [0], p95Ms: [0] };
+
+Deno.test("a token's scope omits histories of other ids, but keeps those of its workloads", async () => {
+  const names: Record<string, string> = { a1: "web", b2: "db" };
+  const view = {
+    find(id: string) {
+      if (names[id] === undefined) throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
+      return { workload: { id, sourceRequest: { name: names[id] } } };
+    },
+  } as unknown as ClusterView;
+  const metrics = { readHistory: (ids: string[]) => ids.map((id) => ({ id, ...NONE })) };
+  const service = dashboardService({ metrics } as unknown as DashboardOptions);
+  const read = async (principal: Principal) => {
+    const values = createContextValues().set(CLIENT, {
+      principal,
+      host: "",
+      scope: tokenScope(principal, view),
+    });
+    const context = { values, signal: new AbortController().signal } as HandlerContext;
+    const { series } = await service.readHistory({ ids: ["n1", "a1", "b2", "c3"] } as never, context);
+    return series!.map(({ id }) => id);
+  };
+  assert.deepEqual(await read({ name: "all", role: "read" }), ["n1", "a1", "b2", "c3"]);
+  assert.deepEqual(await read({ name: "ci", role: "read", scope: "web" }), ["a1"]);
+});

@@ -1,0 +1,44 @@
+/**
+ * What the dashboard shows: the state of the cluster as a stream of changes, and the load of nodes and workloads.
+ * Each node measures itself (local_metrics.ts), and the node with an open dashboard collects from all (cluster_metrics.ts).
+ * The program for the browser is in agent/api/dashboard.
+ */
+
+import {
+  DashboardService,
+  MetricsService,
+  ReadHistoryRequestSchema,
+} from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { type AccessRule, clientApi, peerApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { rules } from "../../rpc/scope.ts";
+import { ClusterMetrics } from "./cluster_metrics.ts";
+import { type DashboardOptions, dashboardService } from "./dashboard_service.ts";
+import { LocalMetrics, type LocalMetricsOptions } from "./local_metrics.ts";
+
+/** Options of {@linkcode openMonitoring}. */
+export interface MonitoringOptions
+  extends Omit<LocalMetricsOptions, "core">, Pick<DashboardOptions, "createLogin"> {
+  cluster: Cluster;
+  network: PeerNetwork;
+}
+
+/** Starts to measure this node's load, and opens the service for the dashboard. */
+export function openMonitoring(options: MonitoringOptions): Feature {
+  const { nodeId, manager, engine, proxy, network, createLogin, log } = options;
+  const { membership, core, events, afterLeave } = options.cluster;
+  const local = afterLeave.use(new LocalMetrics({ nodeId, manager, engine, proxy, core, log }));
+  const metrics = new ClusterMetrics({ core, network, membership, metrics: local });
+  // The service itself limits these calls to the token's scope.
+  const rule: AccessRule = { role: "read", scope: "any" };
+  return {
+    clientApis: [clientApi(DashboardService, {
+      methods: dashboardService({ core, events, metrics, createLogin }),
+      access: { createLogin: rule, readHistory: rule, watch: rule },
+      fields: [rules(ReadHistoryRequestSchema, { ids: "free" })],
+    })],
+    peerApis: [peerApi(MetricsService, { methods: local.service })],
+  };
+}

@@ -1,0 +1,464 @@
+import { setTimeout } from "node:timers/promises";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  type OffsiteProgress,
+  type SavedCluster,
+  SavedClusterSchema,
+  type SavedVolume,
+  SavedVolumeSchema,
+  type SavedWorkload,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { AppVolumes } from "../../scheduling/apps/app_volumes.ts";
+import { type Connect, runJointly } from "../../storage/backups/joint_run.ts";
+import {
+  BACKUP_RETRY_MS,
+  FIRST_BACKUP_MS,
+  MAX_MOMENT_VOLUMES,
+  PRUNE_MS,
+} from "../../storage/backups/limits.ts";
+import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { type Damage, damageText, duePart, withCheck } from "./integrity.ts";
+import { MAX_PROBLEM_LENGTH } from "./limits.ts";
+import type { OffsiteRecords, Settings } from "./offsite_records.ts";
+import { claimTarget, TargetRepository } from "./target_repository.ts";
+import { imageSnapshot, loadedVersions, type SavedImagesOptions, uploadImage } from "./saved_images.ts";
+import { savedRecords } from "./saved_records.ts";
+import {
+  backupsIn,
+  type ClusterSnapshot,
+  clusterTags,
+  expiredSnapshots,
+  type Mark,
+  newestMark,
+  nextLabel,
+  type Snapshot,
+  tagOf,
+} from "./snapshots.ts";
+import { targetError } from "./target.ts";
+import { isRecoverable, type Upload } from "./uploader.ts";
+
+/** Interval for checking whether a backup is due, milliseconds. */
+const POLL_MS = 5_000;
+/** Maximum number of nodes that upload at once. */
+const MAX_UPLOADS = 16;
+/** Maximum number of applications whose snapshots are taken at once. */
+const MAX_STAGED = 4;
+
+/** Options of {@linkcode Coordinator}. */
+export interface CoordinatorOptions extends ClusterSources {
+  /** This node's directory for offsite backups. */
+  dir: string;
+  core: ClusterSources["core"] & Pick<ClusterCore, "arbiters">;
+  offsiteRecords: OffsiteRecords;
+  recordSync: Pick<RecordSync, "isBehind">;
+  /** Clock by which backups become due, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  log: Log;
+}
+
+/** Makes the offsite backups of the cluster and removes expired ones, while this node ranks first by rendezvous hashing. */
+export class Coordinator implements AsyncDisposable {
+  readonly #options: CoordinatorOptions;
+  readonly #lock = new KeyedLock();
+  readonly #closing = new AbortController();
+  #polling: Promise<void> = Promise.resolve();
+
+  constructor(options: CoordinatorOptions) {
+    this.#options = options;
+  }
+
+  /** Id of the node that coordinates. */
+  get nodeId(): string {
+    return this.#options.core.arbiters("offsite", 1).at(0) ?? this.#options.nodeId;
+  }
+
+  /** Starts the periodic backups. */
+  start(): void {
+    this.#polling = this.#poll();
+  }
+
+  /** Makes a backup, after the one in progress. Throws `failed` if it lacks anything, although it is stored. */
+  async backUp(signal?: AbortSignal): Promise<SavedCluster> {
+    using scope = new AbortScope([signal, this.#closing.signal]);
+    return await this.#lock.run("", () => this.#attempt(scope.signal), scope);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
+    await this.#polling;
+    await this.#lock.idle();
+  }
+
+  async #poll(): Promise<void> {
+    const { offsiteRecords, recordSync, nodeId, scheduleClock, log } = this.#options;
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      let pauseMs = POLL_MS;
+      try {
+        const settings = offsiteRecords.settings();
+        if (
+          settings !== undefined && this.nodeId === nodeId && !recordSync.isBehind &&
+          !this.#lock.isBusy("") && !offsiteRecords.isSuspended &&
+          isDue(settings, { progress: offsiteRecords.progress(settings.target), nowMs: scheduleClock() })
+        ) await this.backUp();
+      } catch (error) {
+        if (!signal.aborted) log.warn("cannot make an offsite backup", { reason: reasonOf(error) });
+        // Also if the failure could not be recorded.
+        pauseMs = BACKUP_RETRY_MS;
+      }
+      await setTimeout(pauseMs, undefined, { signal }).catch(() => {}); // the agent is stopping
+    }
+  }
+
+  async #attempt(signal: AbortSignal): Promise<SavedCluster> {
+    const { dir, offsiteRecords, scheduleClock } = this.#options;
+    offsiteRecords.requireConfirmed("back up the cluster");
+    const settings = offsiteRecords.required("back up the cluster");
+    const known = offsiteRecords.progress(settings.target);
+    const beganMs = scheduleClock();
+    let progress = known;
+    try {
+      await using repository = await TargetRepository.open(settings.target, { dir, signal });
+      const part = duePart(known, beganMs);
+      const options = { repository, settings, knownLabel: known.label, part, repairs: known.isDamaged };
+      const written = await backUpCluster(this.#options, options);
+      progress = withCheck(withBackup(known, written), { damage: written.damage, part, nowMs: beganMs });
+      await offsiteRecords.putProgress(progress);
+      let problem = "";
+      try {
+        progress = await this.#expire(repository, { settings, progress });
+      } catch (error) {
+        signal.throwIfAborted();
+        // A lock of somebody who reads the repository only delays this.
+        const isLocked = error instanceof RuntimeError && error.code === "conflict";
+        if (!isLocked) problem = `expired offsite backups remain: ${reasonOf(error)}`;
+      }
+      const { problems } = written.saved;
+      if (problems.length > 0) {
+        throw new RuntimeError("failed", `Cannot complete the offsite backup: ${problems.join("; ")}`);
+      }
+      // The damaged backups may just have expired.
+      const damage = written.damage && await repository.check();
+      progress = withCheck(progress, { damage, nowMs: beganMs });
+      if (damage !== undefined) problem = damageText(damage);
+      await this.#record(known, { ...progress, attemptAtMs: BigInt(beganMs), failures: 0, problem });
+      return written.saved;
+    } catch (error) {
+      signal.throwIfAborted();
+      const problem = reasonOf(error).slice(0, MAX_PROBLEM_LENGTH);
+      await this.#record(known, {
+        ...progress,
+        attemptAtMs: BigInt(scheduleClock()),
+        failures: known.failures + 1,
+        problem,
+      });
+      throw error;
+    }
+  }
+
+  /** Removes the expired backups, and their data at most once in {@linkcode PRUNE_MS}. */
+  async #expire(
+    repository: TargetRepository,
+    { settings, progress }: { settings: Settings; progress: OffsiteProgress },
+  ): Promise<OffsiteProgress> {
+    const nowMs = this.#options.nowMs();
+    const snapshots = await repository.list();
+    if (newestMark(snapshots)?.owner !== settings.owner) return progress;
+    const expired = new Set(expiredSnapshots(snapshots, settings));
+    const backups = backupsIn(snapshots);
+    const descriptions = new Set(backups.map(({ id }) => id));
+    // The descriptions first, so that an interruption leaves no backup without its parts.
+    await repository.forget([...expired].filter((id) => descriptions.has(id)));
+    await repository.forget([...expired].filter((id) => !descriptions.has(id)));
+    // restic refuses to prune while a snapshot lacks data.
+    const isPruned = !progress.isDamaged && progress.prunedAtMs > 0n &&
+      Math.abs(nowMs - Number(progress.prunedAtMs)) >= PRUNE_MS;
+    if (isPruned) await repository.prune();
+    return {
+      ...progress,
+      prunedAtMs: isPruned || progress.prunedAtMs === 0n ? BigInt(nowMs) : progress.prunedAtMs,
+      backupsAtMs: backups.filter(({ id }) => !expired.has(id)).map(({ atMs }) => BigInt(atMs)),
+    };
+  }
+
+  async #record(before: OffsiteProgress, progress: OffsiteProgress): Promise<void> {
+    const { offsiteRecords, events, nodeName } = this.#options;
+    await offsiteRecords.putProgress(progress);
+    if (progress.problem === before.problem) return;
+    const value = progress.problem || "the offsite backups are complete again";
+    events.emit(nodeName, { case: "note", value });
+  }
+}
+
+/** Returns the progress after a backup. */
+export function withBackup(progress: OffsiteProgress, { label, saved }: WrittenBackup): OffsiteProgress {
+  const stored = saved.volumes.filter(({ snapshot }) => snapshot !== "");
+  return {
+    ...progress,
+    label,
+    backupsAtMs: [...progress.backupsAtMs, saved.atMs],
+    completeAtMs: saved.problems.length === 0 ? saved.atMs : progress.completeAtMs,
+    volumesAtMs: Object.fromEntries(stored.map(({ id, atMs }) => [id, atMs])),
+  };
+}
+
+/** Reports whether a backup is due: shortly after a change of the settings, after each interval, and with backoff after failures. */
+export function isDue(
+  { everySeconds, setAtMs }: Pick<Settings, "everySeconds" | "setAtMs">,
+  { progress, nowMs }: { progress: Pick<OffsiteProgress, "attemptAtMs" | "failures">; nowMs: number },
+): boolean {
+  const { attemptAtMs, failures } = progress;
+  const everyMs = everySeconds * 1000;
+  const [sinceMs, waitMs] = setAtMs > attemptAtMs
+    ? [setAtMs, FIRST_BACKUP_MS]
+    : [attemptAtMs, failures === 0 ? everyMs : Math.min(everyMs, BACKUP_RETRY_MS * 2 ** (failures - 1))];
+  // A time in the future comes from a clock that was ahead.
+  return Math.abs(nowMs - Number(sinceMs)) >= waitMs;
+}
+
+/** What {@linkcode backUpCluster} reads, and how it reaches the nodes. */
+export interface ClusterSources extends SavedImagesOptions {
+  core: Pick<ClusterCore, "list" | "nodes" | "hasMajority">;
+  records: Pick<Records, "list" | "open">;
+  volumeRecords: Pick<VolumeRecords, "registers" | "get">;
+  appVolumes: Pick<AppVolumes, "of">;
+  events: Pick<ClusterEvents, "emit">;
+  /** Opens the stream on which a node takes snapshots of an application's volumes. */
+  connect: Connect;
+  /** Makes a node copy its volumes to the target. */
+  upload: (nodeId: string, options: { label: string; signal: AbortSignal }) => Promise<Upload>;
+  nowMs: () => number;
+}
+
+/** Options of {@linkcode backUpCluster}. */
+export interface ClusterBackupOptions {
+  repository: TargetRepository;
+  settings: Settings;
+  /** Label of the newest backup that this node knows of; empty for none. */
+  knownLabel: string;
+  /** Part of the target's data to read back; see {@linkcode duePart}. */
+  part?: number;
+  /** Whether the target is known to be damaged. */
+  repairs: boolean;
+}
+
+/** A backup that was written. */
+export interface WrittenBackup {
+  label: string;
+  saved: SavedCluster;
+  /** Damage of the target that could not be repaired. */
+  damage?: Damage;
+}
+
+/**
+ * Backs up the cluster: the nodes upload their volumes, this one uploads new images, and then writes the description with the records.
+ * Only that makes it a backup. A volume that cannot be uploaded keeps the data of the previous one, and is named among the problems.
+ * The target is checked before that. If it is damaged, the backup starts again with a repair.
+ */
+export async function backUpCluster(
+  sources: ClusterSources,
+  options: ClusterBackupOptions,
+): Promise<WrittenBackup> {
+  const { repository, settings, knownLabel, part, repairs } = options;
+  const { core, volumeRecords, nowMs } = sources;
+  const { target: { url }, everySeconds, keep, keepDaily } = settings;
+  const { signal } = repository;
+  const before = await repository.list();
+  const previous = backupsIn(before).at(-1);
+  const mark = await claimTarget(repository, { ownership: settings, snapshots: before });
+  // Otherwise a node that is cut off would hide the backups of the others behind its old records.
+  if (
+    !core.hasMajority && previous?.label.startsWith(`${mark.generation}.`) && previous.label !== knownLabel
+  ) {
+    throw targetError("unavailable", {
+      url,
+      reason: "members that this node cannot reach have written there",
+    });
+  }
+  if (repairs) await repair(repository, { mark, snapshots: before });
+  const label = nextLabel(before, { ...mark, nowMs: nowMs() });
+  const [beganMs, records, versions] = [nowMs(), savedRecords(sources.records), loadedVersions(sources)];
+  const registers = volumeRecords.registers().filter(({ holder }) => holder !== "");
+  const standalone = core.list().filter(({ workload, workload: { sourceRequest } }) =>
+    !hasEnded(workload) && sourceRequest !== undefined && isRecoverable(sourceRequest)
+  );
+  const nodeIds = new Set([
+    ...registers.map(({ holder }) => holder),
+    ...standalone.map(({ nodeId }) => nodeId),
+  ]);
+  const problems = await stageApplications(sources, { label, signal });
+  const uploaded = await uploadAll(sources, { nodeIds, label, signal });
+  problems.push(...uploaded.problems);
+  for (const version of versions) {
+    if (!repairs && imageSnapshot(before, version.digest) !== undefined) continue;
+    const reason = await uploadImage(version, { images: sources.images, repository, label });
+    if (reason !== undefined && version.isNeeded) {
+      problems.push(`image "${version.reference}" is missing: ${reason}`);
+    }
+  }
+
+  const damage = await repository.check(part);
+  if (damage !== undefined && !repairs) {
+    const value = "the offsite target has lost or damaged files; uploading their data again";
+    sources.events.emit(sources.nodeName, { case: "note", value });
+    return await backUpCluster(sources, { ...options, repairs: true });
+  }
+  if (damage?.kind === "files") problems.unshift(damageText(damage));
+
+  const snapshots = await repository.list();
+  await claimTarget(repository, { ownership: settings, snapshots });
+  if (backupsIn(snapshots).at(-1)?.id !== previous?.id) {
+    throw targetError("conflict", { url, reason: "another node has written a backup at the same time" });
+  }
+  const fresh = copiedVolumes(uploaded.volumes, { snapshots, label });
+  // A volume that has moved meanwhile is missing too.
+  const stale = registers.filter(({ id }) => !fresh.has(id) && volumeRecords.get(id)?.holder);
+  const unasked = standalone.filter(({ nodeId }) => !uploaded.answered.has(nodeId));
+  const earlier = stale.length + unasked.length > 0 ? await readEarlier(repository, previous) : undefined;
+  const isPresent = ({ snapshot }: SavedVolume) => snapshots.some(({ id }) => id === snapshot);
+  const volumes = [
+    ...fresh.values(),
+    ...stale.map(({ id, name, generation, epoch }) =>
+      earlier?.volumes.find((each) => each.id === id && isPresent(each)) ??
+        create(SavedVolumeSchema, { id, name, generation, epoch })
+    ),
+  ];
+  if (stale.length > 0) {
+    problems.unshift(`it lacks the current data of ${stale.map(({ name }) => `"${name}"`).join(", ")}`);
+  }
+  const workloads = new Map([
+    ...earlier?.workloads.filter(({ id }) => unasked.some(({ workload }) => workload.id === id)) ?? [],
+    ...uploaded.workloads,
+  ].map((workload) => [workload.id, workload]));
+  const trusted = snapshots.filter((each) => damage === undefined || tagOf(each, "backup") === label);
+  const images = versions.flatMap(({ digest, names }) => {
+    const snapshot = imageSnapshot(trusted, digest)?.id;
+    return snapshot === undefined ? [] : { digest, names, snapshot };
+  });
+  const atMs = volumes.reduce((newestMs, each) => Math.max(newestMs, Number(each.atMs)), beganMs);
+  const content = { records, volumes, images, workloads: [...workloads.values()], problems };
+  const written = await commit({ ...content, atMs: BigInt(atMs), everySeconds, keep, keepDaily }, {
+    repository,
+    snapshots,
+    label,
+  });
+  return { ...written, damage };
+}
+
+/** Prepares a damaged target for a backup that uploads again what was lost. `mark` is the cluster's own, and the newest. */
+async function repair(
+  repository: TargetRepository,
+  { mark, snapshots }: { mark: Mark; snapshots: readonly Snapshot[] },
+): Promise<void> {
+  try {
+    await repository.repairIndex();
+    // Marks never expire, so a damaged one would fail all later checks.
+    await repository.mark(mark);
+    await repository.forget(snapshots.filter(({ tags }) => tags.includes("mark")).map(({ id }) => id));
+  } catch (cause) {
+    throw new RuntimeError("failed", `Cannot repair the damaged offsite target: ${reasonOf(cause)}`, {
+      cause,
+    });
+  }
+}
+
+/** Lets the nodes take the snapshots of each application at one moment. Returns the problems; those volumes get moments of their own. */
+async function stageApplications(
+  { core, apps, appVolumes, connect }: ClusterSources,
+  { label, signal }: { label: string; signal: AbortSignal },
+): Promise<string[]> {
+  const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+  const places = new Semaphore(MAX_STAGED);
+  const problems = await Promise.all(Array.from(apps.names, async (name) => {
+    const holders = Map.groupBy(
+      appVolumes.of(name)().filter(({ nodeId }) => live.has(nodeId)),
+      ({ nodeId }) => nodeId,
+    );
+    if (holders.values().some((volumes) => volumes.length > MAX_MOMENT_VOLUMES)) return [];
+    const tasks = new Map(Array.from(holders, ([nodeId, volumes]) => {
+      const value = { label, volumes: volumes.map(({ name }) => name) };
+      return [nodeId, { order: { case: "offsite" as const, value } }];
+    }));
+    return await places.run(() => runJointly(tasks, { connect, signal }), signal).then(
+      () => [],
+      (error) => [`the volumes of "${name}" are not of one moment: ${reasonOf(error)}`],
+    );
+  }));
+  signal.throwIfAborted();
+  return problems.flat();
+}
+
+/** Lets nodes upload. Only a full target is an error; all others become problems. */
+async function uploadAll(
+  { core, upload }: ClusterSources,
+  { nodeIds, label, signal }: { nodeIds: ReadonlySet<string>; label: string; signal: AbortSignal },
+) {
+  const all = { volumes: [] as SavedVolume[], workloads: [] as SavedWorkload[], problems: [] as string[] };
+  const answered = new Set<string>();
+  const nodes = new Map(core.nodes().map((node) => [node.id, node]));
+  const places = new Semaphore(MAX_UPLOADS);
+  let full: unknown;
+  await Promise.all(Array.from(nodeIds, async (id) => {
+    const { name = id, life, kind = "hypercore" } = nodes.get(id) ?? {};
+    if (kind !== "hypercore") return;
+    if (life !== "live") return void all.problems.push(`node "${name}" is unreachable`);
+    try {
+      const { volumes, workloads, problems } = await places.run(() => upload(id, { label, signal }), signal);
+      answered.add(id);
+      all.volumes.push(...volumes);
+      all.workloads.push(...workloads);
+      all.problems.push(...problems.map((problem) => `node "${name}": ${problem}`));
+    } catch (error) {
+      if (error instanceof RuntimeError && error.code === "exhausted") full = error;
+      all.problems.push(`node "${name}": ${reasonOf(error)}`);
+    }
+  }));
+  signal.throwIfAborted();
+  if (full !== undefined) throw full;
+  return { ...all, answered };
+}
+
+/** Returns the uploaded volumes that have arrived, by id, with the ids that their snapshots have in the target. */
+function copiedVolumes(
+  uploaded: readonly SavedVolume[],
+  { snapshots, label }: { snapshots: readonly Snapshot[]; label: string },
+): Map<string, SavedVolume> {
+  const copies = new Map(
+    snapshots.filter((each) => tagOf(each, "backup") === label).map(({ id, original }) => [original, id]),
+  );
+  // If two nodes have uploaded a volume, it has moved, and the later epoch counts.
+  const inOrder = uploaded.toSorted((a, b) => a.generation - b.generation || a.epoch - b.epoch);
+  return new Map(
+    inOrder.filter(({ snapshot }) => copies.has(snapshot))
+      .map((volume) => [volume.id, { ...volume, snapshot: copies.get(volume.snapshot)! }]),
+  );
+}
+
+async function readEarlier(repository: TargetRepository, previous?: ClusterSnapshot) {
+  return previous && await repository.readCluster(previous.id);
+}
+
+async function commit(
+  content: MessageInitShape<typeof SavedClusterSchema>,
+  { repository, snapshots, label }: {
+    repository: TargetRepository;
+    snapshots: readonly Snapshot[];
+    label: string;
+  },
+): Promise<WrittenBackup> {
+  const saved = create(SavedClusterSchema, content);
+  const parts = new Set([...saved.volumes, ...saved.images].map(({ snapshot }) => snapshot));
+  const earlier = snapshots.filter((each) => parts.has(each.id) && tagOf(each, "backup") !== label);
+  const backup = { label, atMs: Number(saved.atMs), isComplete: saved.problems.length === 0 };
+  await repository.writeCluster(saved, clusterTags(backup, earlier.map(({ id }) => id)));
+  return { label, saved };
+}

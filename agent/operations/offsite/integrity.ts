@@ -1,0 +1,66 @@
+/**
+ * What the checks of a target mean, and which part of its data is read when.
+ *
+ * restic uploads nothing that the index of the repository lists, even if the file is gone. Without a check, all later backups of
+ * that data would succeed, and none could be restored.
+ *
+ * @module
+ */
+import type { OffsiteProgress } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { READ_EVERY_MS, READ_PARTS } from "./limits.ts";
+
+/** Matches the report of `restic check` about a file that is missing or has the wrong size. */
+export const LOST_FILE = /^pack [0-9a-f]+: (does not exist|unexpected file size)/m;
+const VERDICT = /^Fatal: (repository contains errors|LoadIndex returned errors)/m;
+const UNINDEXED = /not found in (index|repository)$/;
+/** Matches the lines that name no damage by themselves. */
+const CONTEXT =
+  /^(error for tree|The repository is damaged|Fatal: |subprocess ssh: )|returned error, retrying|operation successful after/;
+const MAX_REASON_LENGTH = 200;
+
+/** What a check has found. */
+export type Damage =
+  /** Snapshots refer to data that the index does not list. A new snapshot is sound, because restic uploads such data again. */
+  | { kind: "snapshots" }
+  /** Files are missing or unreadable, and any snapshot may need them. `reason` is restic's first complaint. */
+  | { kind: "files"; reason: string };
+
+/** Returns the damage in the error output of a failed `restic check`; undefined if it has failed for another reason. */
+export function parseDamage(stderr: string): Damage | undefined {
+  if (!VERDICT.test(stderr) && !LOST_FILE.test(stderr)) return undefined;
+  const lines = stderr.split("\n").map((line) => line.trim()).filter((line) =>
+    line !== "" && !CONTEXT.test(line)
+  );
+  const reason = lines.length === 0 ? "restic names none" : lines.find((line) => !UNINDEXED.test(line));
+  return reason === undefined
+    ? { kind: "snapshots" }
+    : { kind: "files", reason: reason.slice(0, MAX_REASON_LENGTH) };
+}
+
+/** Describes damage that a repair has left, with the way out. */
+export function damageText(damage: Damage): string {
+  return damage.kind === "files"
+    ? `the target has a damaged file (${damage.reason}); move that file out of the target, or set another target`
+    : "the target has lost data of earlier backups, but the newest one is intact; " +
+      "put the lost files back, let those backups expire, or set another target";
+}
+
+/** Returns the part of the data that is due to be read, from 1 to {@linkcode READ_PARTS}; undefined if none is. */
+export function duePart({ readAtMs, readPart }: OffsiteProgress, nowMs: number): number | undefined {
+  // A time in the future comes from a clock that was ahead.
+  const isDue = readPart === 0 || Math.abs(nowMs - Number(readAtMs)) >= READ_EVERY_MS;
+  return isDue ? readPart % READ_PARTS + 1 : undefined;
+}
+
+/** Returns the progress after a check that has read `part`, if any. A part with a damaged file stays due, so that no later check hides it. */
+export function withCheck(
+  progress: OffsiteProgress,
+  { damage, part, nowMs }: { damage?: Damage; part?: number; nowMs: number },
+): OffsiteProgress {
+  const isRead = part !== undefined && damage?.kind !== "files";
+  return {
+    ...progress,
+    isDamaged: damage !== undefined,
+    ...isRead && { readPart: part, readAtMs: BigInt(nowMs) },
+  };
+}

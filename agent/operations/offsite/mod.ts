@@ -1,0 +1,180 @@
+/**
+ * Backups of the whole cluster in a restic repository outside it, and the recovery from there after the loss of all nodes.
+ * One node coordinates a backup (coordinator.ts), and each uploads its own volumes (uploader.ts).
+ * offsite.ts manages the target, and recovery.ts brings a cluster back.
+ */
+
+import { fromBinary } from "@bufbuild/protobuf";
+import {
+  OffsiteNodeService,
+  OffsiteService,
+  OffsiteSettingsSchema,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { Apps } from "../../scheduling/apps/mod.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
+import type { Images } from "../../storage/images/images.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { Placer } from "../../scheduling/placement/placer.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { newId } from "../../workloads/mod.ts";
+import { Coordinator } from "./coordinator.ts";
+import { Offsite } from "./offsite.ts";
+import { OffsiteRecords } from "./offsite_records.ts";
+import { offsiteNodeService, offsiteService } from "./offsite_service.ts";
+import { Recovery } from "./recovery.ts";
+import { Uploader } from "./uploader.ts";
+
+/** Name of the directory for offsite backups, in the data directory. */
+const OFFSITE_DIR = "offsite";
+
+/** Options of {@linkcode openOffsite}. */
+export interface NodeOffsiteOptions {
+  config: AgentConfig;
+  nodeId: string;
+  cluster: Cluster;
+  network: PeerNetwork;
+  records: RecordStore;
+  manager: WorkloadManager;
+  volumes: NodeVolumes;
+  volumeRecords: VolumeRecords;
+  images: Images;
+  imageRecords: ImageRecords;
+  schedules: ScheduleRecords;
+  apps: Apps;
+  placer: Placer;
+  scheduleClock: () => number;
+  log: Log;
+}
+
+/** Opens offsite backups. Their start removes what an earlier run of the agent has left, and begins the periodic backups. */
+export function openOffsite(
+  options: NodeOffsiteOptions,
+): Feature & { offsite: Offsite; offsiteRecords: OffsiteRecords } {
+  const { nodeId, network, records, manager, volumes, volumeRecords, images, imageRecords, schedules } =
+    options;
+  const { placer, scheduleClock, log } = options;
+  const { nodeName, dataDir, diskReserve } = options.config;
+  const { core, events, recordSync, signal } = options.cluster;
+  const { store: apps, volumes: appVolumes, urls } = options.apps;
+  const dir = `${dataDir}/${OFFSITE_DIR}`, nowMs = Date.now;
+  const client = (to: string) => network.client(OffsiteNodeService, to);
+  const offsiteRecords = new OffsiteRecords(records);
+  const offsite = new Offsite({
+    dataDir,
+    dir,
+    offsiteRecords,
+    volumes,
+    volumeRecords,
+    scheduleClock,
+    signal,
+  });
+  const uploader = new Uploader({
+    dir,
+    diskReserve,
+    manager,
+    volumes,
+    volumeRecords,
+    apps,
+    offsiteRecords,
+    nowMs,
+    log,
+  });
+  const coordinator = new Coordinator({
+    nodeId,
+    nodeName,
+    dir,
+    core,
+    records,
+    offsiteRecords,
+    volumeRecords,
+    apps,
+    appVolumes,
+    schedules,
+    imageRecords,
+    images,
+    recordSync,
+    events,
+    connect: (to, { orders, signal }) =>
+      to === nodeId ? uploader.stage(orders, signal) : client(to).stage(orders, { signal }),
+    upload: (to, { label, signal }) =>
+      to === nodeId
+        ? uploader.upload(label, signal)
+        : client(to).upload({ label }, { signal, timeoutMs: NO_TIMEOUT }),
+    scheduleClock,
+    nowMs,
+    log,
+  });
+  const recovery = new Recovery({
+    nodeId,
+    nodeName,
+    dir,
+    core,
+    records,
+    offsiteRecords,
+    volumes,
+    volumeRecords,
+    apps,
+    urls,
+    schedules,
+    imageRecords,
+    images,
+    placer,
+    newId,
+    scheduleClock,
+    nowMs,
+    signal,
+  });
+  return {
+    offsite,
+    offsiteRecords,
+    clientApis: [clientApi(OffsiteService, {
+      methods: offsiteService({
+        nodeId,
+        nodeName,
+        offsite,
+        offsiteRecords,
+        coordinator,
+        recovery,
+        network,
+        recordSync,
+      }),
+      access: {
+        // A target receives all secrets. Its address is not recorded, because a malformed one may contain a password.
+        set: { ...changes("admin"), isOverridable: true },
+        remove: { ...changes("admin"), isOverridable: true },
+        showKey: changes("admin"),
+        recover: changes("admin"),
+        status: READ,
+        backUp: changes("operate"),
+        restore: changes("operate", "volume", "newName"),
+      },
+    })],
+    peerApis: [
+      peerApi(OffsiteNodeService, { methods: offsiteNodeService({ coordinator, uploader, recordSync }) }),
+    ],
+    recordKinds: {
+      "offsite/settings": ({ value }) => ({
+        detail: fromBinary(OffsiteSettingsSchema, value).target!.url,
+        remedy: "hypercore offsite remove, and offsite set with new credentials and an empty target",
+      }),
+    },
+    async start() {
+      await uploader.start();
+      coordinator.start();
+    },
+    async [Symbol.asyncDispose]() {
+      await coordinator[Symbol.asyncDispose]();
+      await uploader[Symbol.asyncDispose]();
+    },
+  };
+}

@@ -1,0 +1,324 @@
+import type { SetOffsiteRequest } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { exists, isDirectory, isUnusedDirectory } from "../../../runtime/lib/files.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { nameWithTime } from "../../../runtime/volumes/names.ts";
+import type { BackedUpVolume } from "../../storage/backups/backup_records.ts";
+import { MAX_BACKUP_SECONDS, MAX_KEPT_BACKUPS, MIN_BACKUP_SECONDS } from "../../spec/backup_plan.ts";
+import { inRange } from "../../spec/invalid.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { Restore } from "../../storage/volumes/restores.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { DEFAULT_OFFSITE, MIN_KEY_LENGTH } from "./limits.ts";
+import { type OffsiteRecords, type Settings, SUSPENDED } from "./offsite_records.ts";
+import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_repository.ts";
+import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
+import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
+
+/** Options of {@linkcode Offsite}. */
+export interface OffsiteOptions {
+  dataDir: string;
+  /** This node's directory for offsite backups. */
+  dir: string;
+  offsiteRecords: OffsiteRecords;
+  volumes: Pick<NodeVolumes, "create">;
+  volumeRecords: Pick<VolumeRecords, "holders">;
+  /** Clock by which backups become due, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  /** Aborts when the agent stops. */
+  signal: AbortSignal;
+}
+
+/** State of the offsite backups. All times are milliseconds since the epoch. */
+export interface OffsiteState {
+  /** Address of the target, which has no credentials. */
+  target: string;
+  everyMs: number;
+  /** Time of the latest change of the settings. */
+  setAtMs: number;
+  /** Time of the newest backup that lacks nothing; absent before the first. */
+  completeAtMs?: number;
+  /** Why the latest attempt failed, or what it lacks; empty after a success. */
+  problem: string;
+  /** Whether no backup was complete for two intervals. */
+  isLate: boolean;
+  /** Time of each volume's data in the newest backup, by volume id. */
+  volumes: ReadonlyMap<string, number>;
+}
+
+/** Selects a backup of a volume: the newest one up to `atMs`, in milliseconds since the epoch. */
+export interface BackupChoice {
+  atMs?: number;
+  signal: AbortSignal;
+}
+
+/** The offsite target of the cluster: its settings, its state, and the backups of single volumes in it. */
+export class Offsite {
+  readonly #options: OffsiteOptions;
+  readonly #changes = new KeyedLock();
+
+  constructor(options: OffsiteOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the state by the records, without contacting the target; undefined if none is set. */
+  state(): OffsiteState | undefined {
+    const { offsiteRecords, scheduleClock } = this.#options;
+    const settings = offsiteRecords.settings();
+    if (settings === undefined) return undefined;
+    const { url, volumesAtMs, ...progress } = offsiteRecords.progress(settings.target);
+    const problem = offsiteRecords.isSuspended ? SUSPENDED : progress.problem;
+    const [everyMs, setAtMs] = [settings.everySeconds * 1000, Number(settings.setAtMs)];
+    const completeAtMs = Number(progress.completeAtMs) || undefined;
+    const isLate = scheduleClock() - (completeAtMs ?? setAtMs) > 2 * everyMs;
+    const volumes = new Map(Object.entries(volumesAtMs).map(([id, atMs]) => [id, Number(atMs)]));
+    return { target: url, everyMs, setAtMs, completeAtMs, problem, isLate, volumes };
+  }
+
+  /**
+   * Sets the target or changes its settings. Returns the recovery key if it is new. Throws `invalid`, the errors of the target, and
+   * `precondition` if another cluster writes there; nothing has changed then.
+   */
+  set(request: SetOffsiteRequest, signal: AbortSignal): Promise<string | undefined> {
+    return this.#changes.run("", async () => {
+      const { offsiteRecords, scheduleClock } = this.#options;
+      offsiteRecords.requireConfirmed("change the offsite backups");
+      const given = request.target?.url ? request.target : undefined;
+      const before = given
+        ? offsiteRecords.settings()
+        : offsiteRecords.required("change the offsite backups");
+      const schedule = scheduleOf(request, before ?? DEFAULT_OFFSITE);
+      const knownKey = request.target?.recoveryKey || before?.target.recoveryKey;
+      const target = {
+        ...withCredentials(request.target, before?.target),
+        recoveryKey: knownKey ?? newRecoveryKey(),
+      };
+      const isPrepared = given === undefined && !request.takeOver && isSameAccess(target, before!.target);
+      const access = isPrepared ? before! : await this.#prepare(target, {
+        before,
+        takesOver: request.takeOver,
+        isKeyGiven: Boolean(request.target?.recoveryKey),
+        signal,
+      });
+      await offsiteRecords.putSettings({ ...access, ...schedule, setAtMs: BigInt(scheduleClock()) });
+      return knownKey === undefined ? target.recoveryKey : undefined;
+    }, { signal });
+  }
+
+  /**
+   * Makes the nodes that were declared lost stop writing to the target. Call it after they were revoked, so that they never get the
+   * new settings. Returns the reason if the target cannot be marked now; the next backup marks it then.
+   */
+  markTarget(signal: AbortSignal): Promise<string | undefined> {
+    return this.#changes.run("", async () => {
+      const { dir, offsiteRecords } = this.#options;
+      const before = offsiteRecords.settings();
+      if (before === undefined) return undefined;
+      const ownership = newOwnership([before.owner, ...before.formerOwners]);
+      await offsiteRecords.putSettings({ ...before, ...ownership });
+      try {
+        await using repository = await TargetRepository.open(before.target, { dir, signal });
+        await claimTarget(repository, { ownership, snapshots: await repository.list() });
+      } catch (error) {
+        return reasonOf(error);
+      }
+    });
+  }
+
+  /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found`, and the errors of the target. */
+  async openBackup(
+    volume: BackedUpVolume,
+    { atMs, signal }: BackupChoice,
+  ): Promise<Omit<Restore, "register">> {
+    await using repository = await this.#open(volume.name, signal);
+    return await this.#openBackup(volume, { repository, snapshots: await repository.list(), atMs });
+  }
+
+  /**
+   * Creates a volume on this node from a backup. A name means the existing volume that has it, or else a removed one. Throws like
+   * {@linkcode openBackup}, and `precondition` if `newName` is taken or several volumes fit.
+   */
+  async restore(
+    nameOrId: string,
+    { newName, atMs: wantedMs, signal }: BackupChoice & { newName?: string },
+  ): Promise<{ name: string; atMs: number }> {
+    const { volumes, volumeRecords } = this.#options;
+    await using repository = await this.#open(nameOrId, signal);
+    const snapshots = await repository.list();
+    const volume = findVolume(nameOrId, { snapshots, holders: volumeRecords.holders(nameOrId) });
+    const { content, atMs } = await this.#openBackup(volume, { repository, snapshots, atMs: wantedMs });
+    const isTaken = volumeRecords.holders(volume.name).length > 0;
+    const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
+    await volumes.create(name, content);
+    return { name, atMs };
+  }
+
+  #open(volume: string, signal: AbortSignal): Promise<TargetRepository> {
+    const { dir, offsiteRecords } = this.#options;
+    const { target } = offsiteRecords.required(`restore volume "${volume.slice(0, 128)}"`);
+    return TargetRepository.open(target, { dir, signal });
+  }
+
+  async #openBackup(
+    { id, name }: BackedUpVolume,
+    { repository, snapshots, atMs = Infinity }: {
+      repository: TargetRepository;
+      snapshots: Snapshot[];
+      atMs?: number;
+    },
+  ): Promise<Omit<Restore, "register">> {
+    const own = snapshots.filter((snapshot) => tagOf(snapshot, "id") === id);
+    const backups = backupsIn(snapshots).filter((backup) => own.some((each) => isPartOf(each, backup)));
+    const read = async (backup: ClusterSnapshot | undefined) =>
+      backup &&
+      (await repository.readCluster(backup.id)).volumes.find((each) =>
+        each.id === id && each.snapshot !== "" && each.atMs <= atMs
+      );
+    // A backup has the time of its youngest data, so this volume can be old enough in the next one too.
+    const last = backups.findLastIndex((each) => each.atMs <= atMs);
+    const saved = await read(backups[last + 1]) ?? await read(backups[last]);
+    if (saved === undefined) {
+      const tooYoung = `all its offsite backups are younger; "offsite status --json" lists the times`;
+      throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);
+    }
+    const { snapshot, workload, target } = saved;
+    const fill = async (dir: string) => {
+      await using again = await TargetRepository.open(repository.target, {
+        dir: this.#options.dir,
+        signal: repository.signal,
+      });
+      await again.restore(snapshot, dir);
+    };
+    const sizeBytes = await repository.sizeOf(snapshot);
+    return { atMs: Number(saved.atMs), content: { workload, target, sizeBytes, fill } };
+  }
+
+  /** Creates the repository of a target, or checks that this cluster may write to the existing one. */
+  async #prepare(
+    target: Target,
+    { before, takesOver, isKeyGiven, signal }: {
+      before: Settings | undefined;
+      takesOver: boolean;
+      isKeyGiven: boolean;
+      signal: AbortSignal;
+    },
+  ): Promise<Pick<Settings, "target" | "owner" | "formerOwners">> {
+    const { dir, dataDir } = this.#options;
+    const { url } = target;
+    const refuse = (reason: string) => targetError("precondition", { url, reason });
+    const inUse = () =>
+      refuse(
+        'it has the backups of another cluster; "hypercore recover" brings that back, and --key-file with --take-over ' +
+          "lets this one write there instead",
+      );
+    if (parseTargetAddress(url).kind === "folder") await requireFolder(url, dataDir);
+    await using repository = await TargetRepository.open(target, { dir, signal });
+    let { owner, formerOwners } = before ?? newOwnership([]);
+    const snapshots = await repository.list().catch((error) => {
+      if (!(error instanceof RuntimeError)) throw error;
+      if (error.code === "not-found") return undefined;
+      throw error.code === "invalid" && !isKeyGiven ? inUse() : error;
+    });
+    if (snapshots === undefined) {
+      if (target.recoveryKey.length < MIN_KEY_LENGTH) {
+        throw targetError("invalid", {
+          url,
+          reason: `a new recovery key needs ${MIN_KEY_LENGTH} characters`,
+        });
+      }
+      // Not interrupted by the client, because nobody would have the key of the new repository.
+      await using creator = await TargetRepository.open(
+        { ...target, hostKey: await repository.hostKey() },
+        { dir, signal: this.#options.signal },
+      );
+      await creator.create();
+    } else {
+      const mark = newestMark(snapshots);
+      if (!mayWrite({ owner, formerOwners }, mark)) {
+        if (!takesOver) throw inUse();
+        ({ owner, formerOwners } = newOwnership([mark!.owner]));
+      }
+      await claimTarget(repository, { ownership: { owner, formerOwners }, snapshots });
+    }
+    return { target: { ...target, hostKey: await repository.hostKey() }, owner, formerOwners };
+  }
+}
+
+const NO_BACKUP = "it has no offsite backup";
+
+function notRestored(name: string, reason: string): RuntimeError {
+  return new RuntimeError("not-found", `Cannot restore volume "${name.slice(0, 128)}": ${reason}`);
+}
+
+function findVolume(
+  nameOrId: string,
+  { snapshots, holders }: { snapshots: readonly Snapshot[]; holders: readonly BackedUpVolume[] },
+): BackedUpVolume {
+  const names = new Map(snapshots.map((each) => [tagOf(each, "id"), tagOf(each, "volume")]));
+  if (names.has(nameOrId)) return { id: nameOrId, name: names.get(nameOrId)! };
+  const ids = [...names].flatMap(([id, name]) => name === nameOrId ? id! : []);
+  const meant = holders.length === 0 ? ids : ids.filter((id) => holders.some((holder) => holder.id === id));
+  if (meant.length === 1) return { id: meant[0], name: nameOrId };
+  if (meant.length > 1) {
+    const reason = `several volumes have had this name; give the id ${meant.join(" or ")}`;
+    throw new RuntimeError("precondition", `Cannot restore volume "${nameOrId}": ${reason}`);
+  }
+  const hint = ids.length === 0
+    ? ""
+    : `; for those of a removed volume with this name, give its id ${ids.join(" or ")}`;
+  throw notRestored(nameOrId, `${NO_BACKUP}${hint}`);
+}
+
+/** Returns the settings of a request, with those that it omits from `before`. Throws `invalid`. */
+function scheduleOf(
+  request: SetOffsiteRequest,
+  before: Pick<Settings, "everySeconds" | "keep" | "keepDaily">,
+) {
+  return {
+    everySeconds: inRange(request.everySeconds || before.everySeconds, {
+      field: "every_seconds",
+      min: MIN_BACKUP_SECONDS,
+      max: MAX_BACKUP_SECONDS,
+    }),
+    keep: inRange(request.keep || before.keep, { field: "keep", min: 1, max: MAX_KEPT_BACKUPS }),
+    keepDaily: inRange(request.keepDaily ?? before.keepDaily, {
+      field: "keep_daily",
+      min: 0,
+      max: MAX_KEPT_BACKUPS,
+    }),
+  };
+}
+
+/** Returns the target of a request. It keeps the credentials that the request omits, unless it has another address. */
+function withCredentials(given: Target | undefined, before: Target | undefined): Omit<Target, "recoveryKey"> {
+  const { credentials = {}, sshKey = "" } = given ?? {};
+  const url = given?.url || before!.url;
+  const same = url === before?.url ? before : undefined;
+  return {
+    url,
+    credentials: Object.keys(credentials).length > 0 ? credentials : same?.credentials ?? {},
+    sshKey: sshKey || (same?.sshKey ?? ""),
+    hostKey: given?.url ? given.hostKey : before!.hostKey,
+  };
+}
+
+function isSameAccess(a: Target, b: Target): boolean {
+  return a.sshKey === b.sshKey && a.recoveryKey === b.recoveryKey &&
+    JSON.stringify(a.credentials) === JSON.stringify(b.credentials);
+}
+
+/**
+ * Throws `precondition` unless a folder exists outside the data directory, and is empty or has a repository. A missing one is often a
+ * disk that is not mounted.
+ */
+async function requireFolder(url: string, dataDir: string): Promise<void> {
+  const path = await Deno.realPath(url).catch(() => undefined); // it does not exist
+  const reason = path === undefined || !(await Deno.stat(path)).isDirectory
+    ? "it is no folder of this node; create or mount it first"
+    : `${path}/`.startsWith(`${await Deno.realPath(dataDir)}/`)
+    ? "it is in the data directory of this node"
+    : !await isUnusedDirectory(path) && !(await exists(`${path}/config`) && await isDirectory(`${path}/keys`))
+    ? "it is neither empty nor a restic repository; create an empty folder for the backups"
+    : undefined;
+  if (reason !== undefined) throw targetError("precondition", { url, reason });
+}

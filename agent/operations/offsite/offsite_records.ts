@@ -1,0 +1,107 @@
+import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
+import {
+  type OffsiteProgress,
+  OffsiteProgressSchema,
+  type OffsiteSettings,
+  OffsiteSettingsSchema,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import type { Target } from "./target.ts";
+
+const SETTINGS = "offsite/settings";
+const PROGRESS = "offsite/progress";
+const RECOVERY = "offsite/recovery";
+
+/** Why nothing is backed up while {@linkcode OffsiteRecords.isSuspended}. */
+export const SUSPENDED =
+  'the offsite target is suspended, because a revoked node set it; see "hypercore members review"';
+
+/** The target of a cluster, and how it is used. */
+export type Settings = Omit<OffsiteSettings, "$typeName" | "$unknown" | "target"> & { target: Target };
+
+/** Typed access to the records of offsite backups, which all members store. */
+export class OffsiteRecords {
+  readonly #records: Pick<RecordStore, "table" | "writers" | "get" | "open" | "put" | "remove" | "listen">;
+
+  constructor(
+    records: Pick<RecordStore, "table" | "writers" | "get" | "open" | "put" | "remove" | "listen">,
+  ) {
+    this.#records = records;
+  }
+
+  /**
+   * Returns the settings; undefined without a target. Also returns suspended ones, with which backups can still be read.
+   * Throws `unavailable` if they cannot be decrypted.
+   */
+  settings(): Settings | undefined {
+    const record = this.#records.table.get(SETTINGS);
+    return record?.value && fromBinary(OffsiteSettingsSchema, this.#records.open(record)) as Settings;
+  }
+
+  /** Whether a revoked node wrote the settings. Nothing is backed up then: the target may be an attacker's. */
+  get isSuspended(): boolean {
+    return this.#revokedWriter !== undefined;
+  }
+
+  get #revokedWriter(): string | undefined {
+    const record = this.#records.table.get(SETTINGS);
+    return record && this.#records.writers.unconfirmedWriter(record);
+  }
+
+  /** Throws `precondition` if the settings are suspended. `action` follows "Cannot" in the message. */
+  requireConfirmed(action: string): void {
+    if (this.isSuspended) throw new RuntimeError("precondition", `Cannot ${action}: ${SUSPENDED}`);
+  }
+
+  /** Like {@linkcode settings}, but throws `not-found` without a target. `action` follows "Cannot" in the message. */
+  required(action: string): Settings {
+    const settings = this.settings();
+    if (settings !== undefined) return settings;
+    throw new RuntimeError(
+      "not-found",
+      `Cannot ${action}: no offsite target is set; "offsite set TARGET" sets one`,
+    );
+  }
+
+  /** Stores the settings. Suspended ones stay so. */
+  async putSettings(settings: Settings): Promise<void> {
+    const value = toBinary(OffsiteSettingsSchema, create(OffsiteSettingsSchema, settings));
+    await this.#records.put(SETTINGS, value, { isSecret: true, revokedWriter: this.#revokedWriter });
+  }
+
+  async removeSettings(): Promise<void> {
+    await this.#records.remove(SETTINGS);
+    await this.#records.remove(PROGRESS);
+  }
+
+  /** Calls `changed` when any member changes or removes the settings. Returns a function that removes the listener. */
+  listen(changed: () => void): () => void {
+    return this.#records.listen(SETTINGS, changed);
+  }
+
+  /** Returns what is known about the backups in a target. */
+  progress({ url }: Pick<Target, "url">): OffsiteProgress {
+    const value = this.#records.get(PROGRESS)?.value;
+    const progress = value && fromBinary(OffsiteProgressSchema, value);
+    return progress?.url === url ? progress : create(OffsiteProgressSchema, { url });
+  }
+
+  async putProgress(progress: MessageInitShape<typeof OffsiteProgressSchema>): Promise<void> {
+    await this.#records.put(
+      PROGRESS,
+      toBinary(OffsiteProgressSchema, create(OffsiteProgressSchema, progress)),
+    );
+  }
+
+  /** Id of the snapshot whose recovery has begun to change the cluster, and has not ended; undefined for none. */
+  get recovery(): string | undefined {
+    const value = this.#records.get(RECOVERY)?.value;
+    return value && new TextDecoder().decode(value);
+  }
+
+  async putRecovery(snapshot: string | undefined): Promise<void> {
+    if (snapshot === undefined) await this.#records.remove(RECOVERY);
+    else await this.#records.put(RECOVERY, new TextEncoder().encode(snapshot));
+  }
+}

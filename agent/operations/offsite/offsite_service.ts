@@ -1,0 +1,116 @@
+import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  OffsiteNodeService,
+  type OffsiteService,
+  OffsiteTargetSchema,
+  type SavedCluster,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { forwarded } from "../../rpc/principal.ts";
+import { streamProgress } from "../../rpc/progress.ts";
+import type { Coordinator } from "./coordinator.ts";
+import type { Offsite } from "./offsite.ts";
+import type { OffsiteRecords } from "./offsite_records.ts";
+import type { Recovery } from "./recovery.ts";
+import type { Uploader } from "./uploader.ts";
+
+/** Dependencies of {@linkcode offsiteService}. */
+export interface OffsiteServiceOptions {
+  nodeId: string;
+  nodeName: string;
+  offsite: Offsite;
+  offsiteRecords: OffsiteRecords;
+  coordinator: Pick<Coordinator, "nodeId" | "backUp">;
+  recovery: Pick<Recovery, "run">;
+  network: Pick<PeerNetwork, "client">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+}
+
+/**
+ * Returns the service through which other nodes let this one take part in offsite backups. Each call begins with the records of the
+ * caller, because a client may have changed the target, or anything else, just before.
+ */
+export function offsiteNodeService(
+  { coordinator, uploader, recordSync }: Pick<OffsiteServiceOptions, "coordinator" | "recordSync"> & {
+    uploader: Pick<Uploader, "stage" | "upload">;
+  },
+): ServiceImpl<typeof OffsiteNodeService> {
+  return {
+    async coordinate(_request, context) {
+      await recordSync.catchUpAll(callerOf(context).nodeId);
+      return summaryOf(await coordinator.backUp(context.signal));
+    },
+    async *stage(orders, context) {
+      await recordSync.catchUpAll(callerOf(context).nodeId);
+      yield* uploader.stage(orders, context.signal);
+    },
+    async upload({ label }, context) {
+      await recordSync.catchUpAll(callerOf(context).nodeId);
+      return await uploader.upload(label, context.signal);
+    },
+  };
+}
+
+/** Returns the service for clients. No answer has the credentials of the target. */
+export function offsiteService(options: OffsiteServiceOptions): ServiceImpl<typeof OffsiteService> {
+  const { nodeId, nodeName, offsite, offsiteRecords, coordinator, recovery, network, recordSync } = options;
+  const status = () => {
+    const [settings, state] = [offsiteRecords.settings(), offsite.state()];
+    if (settings === undefined || state === undefined) return {};
+    const { everySeconds, keep, keepDaily } = settings;
+    const { completeAtMs, backupsAtMs, readAtMs: verifiedAtMs } = offsiteRecords.progress(settings.target);
+    const { target, problem, isLate } = state;
+    return {
+      target,
+      everySeconds,
+      keep,
+      keepDaily,
+      completeAtMs,
+      backupsAtMs,
+      verifiedAtMs,
+      problem,
+      isLate,
+    };
+  };
+  return {
+    status,
+    async set(request, { signal }) {
+      const newRecoveryKey = await offsite.set(request, signal);
+      return { newRecoveryKey, status: status() };
+    },
+    async remove() {
+      const { target: { url } } = offsiteRecords.required("remove the target");
+      await offsiteRecords.removeSettings();
+      return { target: url };
+    },
+    showKey: () => ({ recoveryKey: offsiteRecords.required("show the recovery key").target.recoveryKey }),
+    async backUp(request, context) {
+      const { signal } = context;
+      const other = coordinator.nodeId;
+      if (other === nodeId) return summaryOf(await coordinator.backUp(signal));
+      // So that the status on this node has the result.
+      return await network.client(OffsiteNodeService, other).coordinate(request, forwarded(context))
+        .finally(() => recordSync.catchUpAll(other));
+    },
+    async restore({ volume, atMs, newName }, { signal }) {
+      const options = { atMs: Number(atMs) || undefined, newName: newName || undefined, signal };
+      const restored = await offsite.restore(volume, options);
+      return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
+    },
+    async *recover({ target = create(OffsiteTargetSchema), atMs, readOnly: isReadOnly }, { signal }) {
+      const options = { atMs: Number(atMs) || undefined, isReadOnly, signal };
+      for await (
+        const event of streamProgress(({ onStep }) => recovery.run(target, { ...options, onStep }))
+      ) {
+        if (event.case === "step") yield { event };
+        if (event.case === "result") yield { event: { case: "outcome", value: event.value } };
+      }
+    },
+  };
+}
+
+function summaryOf({ atMs, volumes, images }: SavedCluster) {
+  return { atMs, volumes: volumes.length, images: images.length };
+}

@@ -1,0 +1,159 @@
+import assert from "node:assert/strict";
+import { runCli } from "../../../cli/testing/run_cli.ts";
+import { backUpCluster, type ClusterBackupOptions, type ClusterSources, isDue } from "./coordinator.ts";
+import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
+import { isHopeless, mayWrite, newOwnership, resticFailure } from "./target_repository.ts";
+import {
+  backupsIn,
+  clusterTags,
+  expiredSnapshots,
+  markTags,
+  newestMark,
+  nextLabel,
+  parseSnapshots,
+  type Snapshot,
+} from "./snapshots.ts";
+import { checkTarget, parseTargetAddress } from "./target.ts";
+
+const DAY_MS = 86_400_000;
+const S3 = {
+  url: "s3:https://s3.example.com/bucket",
+  credentials: { AWS_ACCESS_KEY_ID: "the-id", AWS_SECRET_ACCESS_KEY: "the-secret" },
+  sshKey: "",
+  hostKey: "",
+  recoveryKey: "THE-KEY",
+};
+
+/** Returns the snapshots of a backup with one volume. Their ids begin with the label. */
+function backup(label: string, { atMs = 0, isComplete = true, uses = [] as string[] } = {}): Snapshot[] {
+  return [
+    { id: `${label}-volume`, tags: ["volume=db", `backup=${label}`] },
+    { id: `${label}-cluster`, tags: clusterTags({ label, atMs, isComplete }, uses) },
+  ];
+}
+
+Deno.test("a target is a folder, or an address of restic for S3, SFTP or REST", () => {
+  assert.deepEqual(
+    [
+      "/mnt/a b",
+      "s3:s3.example.com/bucket/a",
+      "s3:http://[::1]:9000/bucket",
+      "rest:https://example.com:8000/a/",
+    ]
+      .map((url) => parseTargetAddress(url).kind),
+    ["folder", "s3", "s3", "rest"],
+  );
+  assert.deepEqual(["sftp:ann@nas:backups", "sftp://ann@[::1]:2222//srv"].map(parseTargetAddress), [
+    { kind: "sftp", user: "ann", host: "nas", port: 22 },
+    { kind: "sftp", user: "ann", host: "::1", port: 2222 },
+  ]);
+  for (
+    const url of ["", "backups", "rclone:a:b", "sftp:nas:/a", "sftp:ann@-nas:/a", "s3:https://host", "/a\nb"]
+  ) {
+    assert.throws(() => parseTargetAddress(url), /it is none of/, url);
+  }
+});
+
+Deno.test("credentials are limited in size and kind, and are never repeated", async () => {
+  checkTarget(S3);
+  const refuses = (fields: object, reason: RegExp) =>
+    assert.throws(() => checkTarget({ ...S3, ...fields }), reason);
+  refuses({ credentials: {} }, /it needs --credentials FILE/);
+  refuses({ credentials: { ...S3.credentials, PATH: "/tmp" } }, /may set only AWS_ACCESS_KEY_ID/);
+  refuses({ credentials: { AWS_SESSION_TOKEN: "x".repeat(MAX_CREDENTIAL_BYTES + 1) } }, /have more than/);
+  refuses({ url: "sftp:ann@nas:/a", credentials: {} }, /it needs --ssh-key FILE/);
+  const files = { bad: "# comment\nthe-secret\n" };
+  const lines = [["rest:https://ann:the-secret@example.com/"], [S3.url, "--credentials", "bad"]];
+  const results = await Promise.all(lines.map((args) => runCli(["offsite", "set", ...args], { files })));
+  assert.deepEqual(results.map(({ code, err }) => [code, err.includes("the-secret")]), [[2, false], [
+    2,
+    false,
+  ]]);
+  assert.match(results[0].err, /its address must not contain credentials/);
+  assert.match(results[1].err, /line 2 is not NAME=VALUE/);
+  const { message } = resticFailure("Fatal: https://ann:p%40ss@host/ refuses the-id and the-secret\n", S3);
+  assert.equal(message, `Cannot use target "${S3.url}": https://host/ refuses *** and ***`);
+});
+
+Deno.test("restic is ended at once if the target is full, and after some retries otherwise", () => {
+  const retry = (file: string, reason: string) =>
+    `Save(<data/${file}>) returned error, retrying after 1.2s: ${reason}\n`;
+  const full = retry("a", "write /mnt/data/a: no space left on device");
+  assert(isHopeless(full));
+  assert.match(
+    resticFailure(full, S3).message,
+    /: it is full \(write \/mnt\/data\/a: no space left on device\)$/,
+  );
+  const reset = (file: string, times: number) => retry(file, "connection reset").repeat(times);
+  assert(!isHopeless(reset("a", MAX_TARGET_RETRIES) + reset("b", MAX_TARGET_RETRIES)));
+  assert(isHopeless(reset("a", MAX_TARGET_RETRIES + 1)));
+  assert.match(resticFailure(reset("a", 2), S3).message, /": connection reset$/);
+});
+
+Deno.test("a cluster writes only under its own mark, or one that it has succeeded", () => {
+  const mark = (generation: number, owner: string) => ({ id: owner, tags: markTags({ generation, owner }) });
+  const newest = newestMark([mark(10, "b"), mark(9, "z"), mark(10, "a")]);
+  assert.deepEqual(newest, { generation: 10, owner: "b" });
+  assert.deepEqual([["b"], ["a", "z"]].map((former) => mayWrite(newOwnership(former), newest)), [
+    true,
+    false,
+  ]);
+  assert(!mayWrite(newOwnership([...Array(MAX_FORMER_OWNERS).fill("a"), "b"]), newest));
+});
+
+Deno.test("a node without a majority does not write after a backup that it does not know", async () => {
+  const snapshots = [{ id: "mark", tags: markTags({ generation: 1, owner: "a" }) }, ...backup("1.2")];
+  const options = {
+    repository: { target: S3, list: () => Promise.resolve(snapshots) },
+    settings: { target: S3, owner: "a", formerOwners: [] },
+    knownLabel: "1.1",
+  } as unknown as ClusterBackupOptions;
+  const sources = { core: { hasMajority: false } } as ClusterSources;
+  await assert.rejects(
+    backUpCluster(sources, options),
+    /members that this node cannot reach have written there/,
+  );
+});
+
+Deno.test("backups are ordered by their labels, whatever the clocks say", () => {
+  const snapshots = [
+    ...backup("2.3", { atMs: 1 }),
+    ...backup("1.10", { atMs: 9 }),
+    ...backup("1.9", { atMs: 99 }),
+  ];
+  assert.deepEqual(backupsIn(snapshots).map(({ label }) => label), ["1.9", "1.10", "2.3"]);
+  assert.deepEqual([5, 50].map((nowMs) => nextLabel(snapshots, { generation: 2, nowMs })), ["2.11", "2.50"]);
+  const foreign = { id: "a".repeat(64), hostname: "laptop", tags: ["backup=1.1"] };
+  assert.deepEqual(parseSnapshots(JSON.stringify([foreign])), []);
+});
+
+Deno.test("retention keeps marks, daily and complete backups, and all that they use", () => {
+  const snapshots = [
+    { id: "mark", tags: markTags({ generation: 1, owner: "a" }) },
+    ...backup("1.1", { atMs: 0 }),
+    ...backup("1.2", { atMs: DAY_MS }),
+    ...backup("1.3", { atMs: DAY_MS + 1 }),
+    ...backup("1.4", { atMs: 2 * DAY_MS }),
+    ...backup("1.5", { atMs: 2 * DAY_MS + 1, isComplete: false }),
+    backup("1.6")[0],
+    ...backup("1.7", { atMs: 2 * DAY_MS + 2, isComplete: false, uses: ["1.1-volume"] }),
+    backup("1.8")[0],
+  ];
+  assert.deepEqual(expiredSnapshots(snapshots, { keep: 1, keepDaily: 2 }), [
+    "1.1-cluster",
+    "1.2-volume",
+    "1.2-cluster",
+    "1.5-volume",
+    "1.5-cluster",
+    "1.6-volume",
+  ]);
+});
+
+Deno.test("a backup is due after a change of the settings, each interval, and with backoff", () => {
+  const dueAt = (seconds: number, { setAtMs = 0n, attemptAtMs = 1n, failures = 0 }) =>
+    isDue({ everySeconds: 3600, setAtMs }, { progress: { attemptAtMs, failures }, nowMs: seconds * 1000 });
+  assert.deepEqual([59, 61].map((at) => dueAt(at, { setAtMs: 2n })), [false, true]);
+  assert.deepEqual([3599, 3601, -3601].map((at) => dueAt(at, {})), [false, true, true]);
+  assert.deepEqual([239, 241].map((at) => dueAt(at, { failures: 3 })), [false, true]);
+  assert(dueAt(3601, { failures: 2000 }));
+});

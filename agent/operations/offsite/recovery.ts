@@ -1,0 +1,294 @@
+import { setTimeout } from "node:timers/promises";
+import { create } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type RecoverOutcome,
+  RecoverOutcomeSchema,
+  type SavedCluster,
+  type SavedVolume,
+} from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { nameWithTime } from "../../../runtime/volumes/names.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import type { AppUrls } from "../../scheduling/apps/app_states.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { Placer } from "../../scheduling/placement/placer.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { pinnedFolders } from "../../spec/folders.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { RecoveredVolume } from "../../storage/volumes/restores.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { withBackup } from "./coordinator.ts";
+import type { OffsiteRecords } from "./offsite_records.ts";
+import { claimTarget, newOwnership, TargetRepository } from "./target_repository.ts";
+import { downloadImage, loadImage, type SavedImagesOptions } from "./saved_images.ts";
+import { type RecoveredRecordsOptions, recoverRecords } from "./saved_records.ts";
+import { backupsIn, type ClusterSnapshot, newestMark, type Snapshot } from "./snapshots.ts";
+import type { Target } from "./target.ts";
+
+/** Interval at which the rollouts of the recovered applications are checked, milliseconds. */
+const POLL_MS = 200;
+
+/** Options of {@linkcode Recovery}. */
+export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOptions {
+  /** This node's directory for offsite backups. */
+  dir: string;
+  apps: AppStore;
+  urls: Pick<AppUrls, "of">;
+  core: Pick<ClusterCore, "list" | "find">;
+  records: Pick<Records, "list" | "put">;
+  offsiteRecords: OffsiteRecords;
+  volumes: Pick<NodeVolumes, "restores">;
+  volumeRecords: Pick<VolumeRecords, "holders">;
+  placer: Pick<Placer, "place">;
+  /** Clock by which backups become due, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  /** Aborts when the agent stops. */
+  signal: AbortSignal;
+}
+
+/** Options of {@linkcode Recovery.run}. */
+export interface RecoverOptions {
+  /** Selects the newest backup up to this time, milliseconds since the epoch. */
+  atMs?: number;
+  /** Whether nothing is written to the target, now or later. */
+  isReadOnly: boolean;
+  onStep: (step: string) => void;
+  /** Ends the downloads, and the wait for the applications. What lies between them is not interrupted. */
+  signal: AbortSignal;
+}
+
+/** One run of a recovery. */
+interface Run extends RecoverOptions {
+  repository: TargetRepository;
+  snapshots: readonly Snapshot[];
+  backup: ClusterSnapshot;
+  saved: SavedCluster;
+  outcome: RecoverOutcome;
+}
+
+/** Brings an offsite backup back to an empty cluster, with all volumes on this node. */
+export class Recovery {
+  readonly #options: RecoveryOptions;
+  readonly #lock = new KeyedLock();
+
+  constructor(options: RecoveryOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Recovers, and waits until the applications run or have failed. Nothing changes before all data is on this node's disk. After a
+   * later error, or a crash, another call continues. Throws `precondition` if the cluster is not empty, `not-found` without a matching
+   * backup, `exhausted` if the disk is too small, and the errors of the target.
+   */
+  async run(target: Target, options: RecoverOptions): Promise<RecoverOutcome> {
+    if (this.#lock.isBusy("")) throw refusal("precondition", "another recovery is in progress");
+    const { onStep, signal } = options;
+    const { outcome, applications } = await this.#lock.run("", () => this.#recover(target, options));
+    for (const name of applications) await this.#follow(name, { outcome, onStep, signal });
+    return outcome;
+  }
+
+  async #recover(target: Target, options: RecoverOptions) {
+    const { dir, offsiteRecords, signal: stopping } = this.#options;
+    const begun = offsiteRecords.recovery;
+    if (begun === undefined) this.#requireEmpty();
+    const interrupted = new AbortController();
+    const interrupt = () => interrupted.abort(options.signal.reason);
+    options.signal.addEventListener("abort", interrupt);
+    using scope = new AbortScope([stopping, interrupted.signal]);
+    await using repository = await TargetRepository.open(target, { dir, signal: scope.signal });
+    const snapshots = await repository.list();
+    const backups = backupsIn(snapshots);
+    const resumed = backups.find(({ id }) => id === begun);
+    const requireEmpty = () => resumed ?? this.#requireEmpty();
+    requireEmpty();
+    const backup = resumed ?? chooseBackup(backups, options.atMs);
+    const saved = await repository.readCluster(backup.id);
+    const warnings = saved.problems.map((problem) => `the backup was incomplete: ${problem}`);
+    const outcome = create(RecoverOutcomeSchema, { atMs: saved.atMs, warnings });
+    const { isReadOnly, onStep, signal } = options;
+    const run = { isReadOnly, onStep, signal, repository, snapshots, backup, saved, outcome };
+    options.onStep(
+      `${resumed ? "continuing with" : "found"} the backup of ${new Date(backup.atMs).toISOString()}`,
+    );
+    for (const image of saved.images) {
+      options.onStep(`downloading image ${image.names.at(0) ?? image.digest}`);
+      await downloadImage(image, repository);
+    }
+    let hasChanged = resumed !== undefined;
+    try {
+      await this.#options.volumes.restores.recover(await this.#volumes(run), async () => {
+        scope.signal.throwIfAborted();
+        requireEmpty();
+        options.signal.removeEventListener("abort", interrupt);
+        await offsiteRecords.putRecovery(backup.id);
+        hasChanged = true;
+      });
+      return { outcome, applications: await this.#complete(run) };
+    } catch (cause) {
+      if (!hasChanged) throw cause;
+      throw refusal("failed", `${reasonOf(cause)}. Run the command again to continue`, cause);
+    }
+  }
+
+  /** Returns the volumes that are still to be recovered. */
+  async #volumes({ saved, repository, outcome, onStep }: Run): Promise<RecoveredVolume[]> {
+    const present = new Set(this.#options.volumeRecords.holders().map(({ id }) => id));
+    const volumes: RecoveredVolume[] = [];
+    for (
+      const { id, name, snapshot, generation, epoch, workload, target, ...volume } of withUniqueNames(
+        saved.volumes,
+      )
+    ) {
+      if (snapshot !== "") outcome.volumesAtMs[name] = volume.atMs;
+      else {outcome.problems.push(
+          `volume "${name}" was never backed up; "volume remove --lost" allows an empty one`,
+        );}
+      if (present.has(id)) continue;
+      const fill = (dir: string) => {
+        onStep(`downloading volume ${name}`);
+        return repository.restore(snapshot, dir);
+      };
+      const content = snapshot === ""
+        ? undefined
+        : { workload, target, sizeBytes: await repository.sizeOf(snapshot), fill };
+      volumes.push({ id, name, generation, epoch, atMs: Number(volume.atMs), content });
+    }
+    return volumes;
+  }
+
+  /** Recovers all that is no volume. Returns the names of the applications. */
+  async #complete(run: Run): Promise<string[]> {
+    const { repository, snapshots, backup, saved, outcome, isReadOnly, onStep } = run;
+    const { nodeId, nodeName, images, imageRecords, offsiteRecords, scheduleClock, signal } = this.#options;
+    const former = newestMark(snapshots)?.owner;
+    const ownership = newOwnership(former === undefined ? [] : [former]);
+    if (!isReadOnly) {
+      onStep("marking the target, so that the old cluster stops writing there");
+      // A full or locked target must not keep the applications down.
+      await claimTarget(repository, { ownership, snapshots }).catch((error) => {
+        outcome.warnings.push(
+          `the target is not marked yet, which the next backup repeats: ${reasonOf(error)}`,
+        );
+      });
+    }
+    for (const image of saved.images) {
+      onStep(`loading image ${image.names.at(0) ?? image.digest}`);
+      const problem = await loadImage(image, { nodeId, nodeName, images, imageRecords, repository, signal });
+      if (problem !== undefined) outcome.problems.push(problem);
+    }
+    const applications = await recoverRecords(saved.records, this.#options);
+    for (const { id, request } of saved.workloads) await this.#start(id, request!, run);
+    // Last, because a backup of a cluster that is half recovered would become the newest one.
+    if (!isReadOnly) {
+      const target = { ...repository.target, hostKey: await repository.hostKey() };
+      const { everySeconds, keep, keepDaily } = saved;
+      const backupsAtMs = backupsIn(snapshots).map(({ atMs }) => BigInt(atMs));
+      const progress = withBackup(offsiteRecords.progress(target), { label: backup.label, saved });
+      await offsiteRecords.putProgress({ ...progress, backupsAtMs });
+      await offsiteRecords.putSettings({
+        target,
+        everySeconds,
+        keep,
+        keepDaily,
+        ...ownership,
+        setAtMs: BigInt(scheduleClock()),
+      });
+    }
+    await offsiteRecords.putRecovery(undefined);
+    return applications;
+  }
+
+  async #start(id: string, request: VmSpawnRequest, { outcome, onStep }: Run): Promise<void> {
+    const { core, placer, signal } = this.#options;
+    const name = request.name || id;
+    onStep(`starting workload ${name}`);
+    outcome.warnings.push(...folderWarnings(name, request));
+    // The node that it names is gone. With folders, only the operator knows where their data is.
+    const node = pinnedFolders(request).length > 0 ? request.node : "";
+    try {
+      if (core.find(id).kind !== "found") await placer.place({ ...request, node }, { id, signal });
+      outcome.running.push(name);
+    } catch (error) {
+      signal.throwIfAborted();
+      outcome.problems.push(`workload "${name}": ${reasonOf(error)}`);
+    }
+  }
+
+  /** Waits for the end of an application's rollout, and adds it to the outcome. */
+  async #follow(
+    name: string,
+    { outcome, onStep, signal }: Pick<Run, "outcome" | "onStep" | "signal">,
+  ): Promise<void> {
+    const { apps, urls } = this.#options;
+    onStep(`starting application ${name}`);
+    for (;; await setTimeout(POLL_MS, undefined, { signal })) {
+      const [record, rollout] = [apps.record(name), apps.rollout(name)?.value];
+      if (record === undefined) return void outcome.problems.push(`application "${name}" does not exist`);
+      if (rollout?.revision !== record.revision || rollout.phase === "rolling") continue;
+      for (const { service } of apps.revision(name, record.revision)?.services ?? []) {
+        outcome.warnings.push(...folderWarnings(`${name}/${service!.name}`, service!.template!));
+      }
+      if (rollout.phase === "failed") {
+        const retry = `"hypercore rollback ${name} ${
+          apps.revision(name, record.revision)?.number
+        }" tries again`;
+        return void outcome.problems.push(`application "${name}": ${rollout.problem}; ${retry}`);
+      }
+      outcome.running.push(name);
+      return void outcome.urls.push(...urls.of(name));
+    }
+  }
+
+  /** Throws `precondition` if the cluster has anything that a recovery could replace, or that could be in its way. */
+  #requireEmpty(): void {
+    const { apps, core, volumeRecords, schedules, records, offsiteRecords } = this.#options;
+    const found = Object.entries({
+      applications: apps.names.size,
+      workloads: core.list().length,
+      volumes: volumeRecords.holders().length,
+      schedules: schedules.list().length,
+      secrets: records.list("secret/").length,
+      "an offsite target": offsiteRecords.settings(),
+    }).filter(([, amount]) => amount).map(([kind]) => kind);
+    if (found.length === 0) return;
+    const reason = `this cluster is not empty, it has ${
+      found.join(", ")
+    }; use a new machine, or "offsite restore" for a volume`;
+    throw refusal("precondition", reason);
+  }
+}
+
+function chooseBackup(backups: readonly ClusterSnapshot[], atMs = Infinity): ClusterSnapshot {
+  const backup = backups.findLast((each) => each.atMs <= atMs);
+  if (backup !== undefined) return backup;
+  if (backups.length === 0) throw refusal("not-found", "the target has no backup");
+  const oldest = new Date(Math.min(...backups.map((each) => each.atMs))).toISOString();
+  throw refusal("not-found", `all backups are younger; the oldest is of ${oldest}`);
+}
+
+/** Renames the volumes that have the name of another one, as after a partition. One that is in use keeps its name. */
+function withUniqueNames(volumes: readonly SavedVolume[]): SavedVolume[] {
+  const taken = new Set<string>();
+  return volumes.toSorted((a, b) => Number(b.isUsed) - Number(a.isUsed)).map((volume) => {
+    let { name } = volume;
+    for (let atMs = Number(volume.atMs); taken.has(name); atMs += 1000) {
+      name = nameWithTime(volume.name, atMs);
+    }
+    taken.add(name);
+    return { ...volume, name };
+  });
+}
+
+function folderWarnings(user: string, request: VmSpawnRequest): string[] {
+  return pinnedFolders(request).map((path) =>
+    `"${user}" uses the folder "${path}" of a node, which no backup has`
+  );
+}
+
+function refusal(code: RuntimeError["code"], reason: string, cause?: unknown): RuntimeError {
+  return new RuntimeError(code, `Cannot recover: ${reason}`, { cause });
+}

@@ -1,0 +1,127 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { SavedImage } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { ForeignTrees } from "../../../runtime/files/foreign_trees.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { removeAll } from "../../../runtime/lib/files.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { type ImageRecords, versionName } from "../../storage/images/image_records.ts";
+import type { Images } from "../../storage/images/images.ts";
+import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";
+import { compareLabels, type Snapshot, tagOf } from "./snapshots.ts";
+import type { TargetRepository } from "./target_repository.ts";
+
+const IMAGE_FILE = "image.tar";
+
+/** Dependencies of the functions of this file. */
+export interface SavedImagesOptions {
+  nodeId: string;
+  nodeName: string;
+  core: Pick<ClusterCore, "list">;
+  apps: Pick<AppStore, "names" | "revisions" | "record" | "rollout">;
+  schedules: Pick<ScheduleRecords, "list">;
+  imageRecords: Pick<ImageRecords, "get" | "list" | "put">;
+  images: Pick<Images, "save" | "load">;
+}
+
+/** A version of an image that no registry has. */
+export interface LoadedVersion extends Pick<SavedImage, "digest" | "names"> {
+  /** A name that it has, or had. */
+  reference: string;
+  /** Whether something runs it now. Others may have been deleted from all nodes. */
+  isNeeded: boolean;
+}
+
+/** Returns the images that were loaded from archives, with the earlier versions to which anything refers. */
+export function loadedVersions({ core, apps, schedules, imageRecords }: SavedImagesOptions): LoadedVersion[] {
+  const versions = new Map<string, LoadedVersion>();
+  const versionOf = (digest: string, reference: string) => {
+    if (!versions.has(digest)) versions.set(digest, { digest, reference, names: [], isNeeded: false });
+    return versions.get(digest)!;
+  };
+  // A recovery would put a suspended name in force.
+  for (const { name, digest, isSuspended } of imageRecords.list()) {
+    if (!isSuspended) versionOf(digest, name).names.push(name);
+  }
+  const use = ({ imageRef, imageDigest }: VmSpawnRequest, isNeeded: boolean) => {
+    const loaded = imageRecords.get(imageRef);
+    if (loaded === undefined) return;
+    const version = versionOf(imageDigest || loaded.digest, imageRef);
+    version.isNeeded ||= isNeeded;
+    // Several repositories can have the same version, such as those of two services with one Dockerfile.
+    const name = versionName(imageRef, version.digest);
+    const isNamed = version.digest === loaded.digest && !loaded.isSuspended;
+    if (!isNamed && !version.names.includes(name)) version.names.push(name);
+  };
+  for (const { workload, workload: { sourceRequest } } of core.list()) {
+    if (sourceRequest?.imageDigest && !hasEnded(workload)) use(sourceRequest, true);
+  }
+  for (const { request } of schedules.list()) use(request, true);
+  for (const name of apps.names) {
+    const serving = apps.rollout(name)?.value.serving;
+    for (const { key, value } of apps.revisions(name)) {
+      for (const { service } of value.services) use(service!.template!, key === serving);
+    }
+  }
+  return [...versions.values()];
+}
+
+/** Returns the newest snapshot of an image, because a repair replaces earlier ones; undefined if there is none. */
+export function imageSnapshot(snapshots: readonly Snapshot[], digest: string): Snapshot | undefined {
+  return snapshots.filter((snapshot) => tagOf(snapshot, "image") === digest)
+    .sort((a, b) => compareLabels(tagOf(a, "backup") ?? "", tagOf(b, "backup") ?? "")).at(-1);
+}
+
+/** Stores an image in a target. Returns the reason if this node cannot get it, and throws the errors of the target. */
+export async function uploadImage(
+  { digest, reference }: LoadedVersion,
+  { images, repository, label }: Pick<SavedImagesOptions, "images"> & {
+    repository: TargetRepository;
+    label: string;
+  },
+): Promise<string | undefined> {
+  const { workDir, signal } = repository;
+  const path = `${workDir}/${IMAGE_FILE}`;
+  await using cleanup = new AsyncDisposableStack();
+  cleanup.defer(() => removeAll(path));
+  try {
+    const archive = images.save!(digest, { name: versionName(reference, digest), signal });
+    await Deno.writeFile(path, ReadableStream.from(archive));
+  } catch (error) {
+    signal.throwIfAborted();
+    return reasonOf(error);
+  }
+  await repository.writeFile(IMAGE_FILE, [`image=${digest}`, `backup=${label}`]);
+}
+
+/** Downloads an image into the working directory of a repository. */
+export async function downloadImage({ snapshot }: SavedImage, repository: TargetRepository): Promise<void> {
+  await repository.restoreFile(snapshot);
+}
+
+/** Loads an image after {@linkcode downloadImage}. Returns the reason if it is for another platform, or its backup is malformed. */
+export async function loadImage(
+  { snapshot, digest, names }: SavedImage,
+  { nodeId, nodeName, images, imageRecords, repository, signal }:
+    & Omit<SavedImagesOptions, "core" | "apps" | "schedules">
+    & { repository: TargetRepository; signal: AbortSignal },
+): Promise<string | undefined> {
+  const dir = `${repository.workDir}/${snapshot}`;
+  try {
+    using trees = new ForeignTrees();
+    using restored = trees.openRoot(dir);
+    if (!(await restored.stat(IMAGE_FILE))?.isFile) return `its backup has no regular file ${IMAGE_FILE}`;
+    using archive = restored.open(IMAGE_FILE);
+    for (const name of names) {
+      const file = await Deno.open(archive.path);
+      await images.load(file.readable, { name, signal });
+      if (!name.includes("@")) await imageRecords.put({ name, digest, nodeId, nodeName });
+    }
+  } catch (error) {
+    if (error instanceof RuntimeError && error.code === "not-found") return reasonOf(error);
+    throw error;
+  } finally {
+    await removeAll(dir);
+  }
+}

@@ -1,0 +1,110 @@
+import { create, fromBinary } from "@bufbuild/protobuf";
+import {
+  AppRecordSchema,
+  AppRevisionSchema,
+  AppRolloutSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type SavedRecord, SavedRecordSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { applicationAddresses } from "../../scheduling/apps/check_application.ts";
+import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
+import type { Records } from "../../cluster/records/records.ts";
+
+const APP = "app/";
+const ROLLOUT = "app-rollout/";
+const APP_PARTS = ["content/", "app-revision/"];
+/** Prefixes of the other records that a backup has, in the order of their recovery. The rest is about nodes, which are gone then. */
+const COPIED = [
+  "secret/",
+  "registry/",
+  "sent-folder/",
+  "app-hostnames/",
+  "acme-account/",
+  "domain-certificate/",
+  "api-token/",
+  "certificate/api-key",
+  "schedule-run/",
+  "schedule/",
+];
+
+/** Dependencies of {@linkcode recoverRecords}. */
+export interface RecoveredRecordsOptions {
+  records: Pick<Records, "put">;
+  apps: Pick<AppStore, "record" | "revisions" | "rollout" | "addRevision" | "putRollout" | "putRecord">;
+  newId: () => string;
+  nowMs: () => number;
+}
+
+/** Returns the records that belong in a backup, decrypted. Throws `unavailable` if one cannot be decrypted. */
+export function savedRecords(records: Pick<Records, "list" | "open">): SavedRecord[] {
+  return [...COPIED, ...APP_PARTS, ROLLOUT, APP].flatMap((prefix) => records.list(prefix)).map((record) =>
+    create(SavedRecordSchema, { key: record.key, value: records.open(record), isSecret: record.isSealed })
+  );
+}
+
+/**
+ * Stores the records of a backup. Each application gets a new revision, whose rollout starts all its services in the order of their
+ * dependencies. Applications that exist already are left as they are. Returns the names of all.
+ */
+export async function recoverRecords(
+  saved: readonly SavedRecord[],
+  options: RecoveredRecordsOptions,
+): Promise<string[]> {
+  const copy = async (prefixes: readonly string[]) => {
+    for (const prefix of prefixes) {
+      const found = saved.filter(({ key }) => key.startsWith(prefix));
+      await Promise.all(
+        found.map(({ key, value, isSecret }) => options.records.put(key, value, { isSecret })),
+      );
+    }
+  };
+  await copy(COPIED);
+  const names: string[] = [];
+  for (const { key, value } of saved.filter(({ key }) => key.startsWith(APP))) {
+    const name = key.slice(APP.length);
+    const { isRemoving, revision } = fromBinary(AppRecordSchema, value);
+    if (isRemoving) continue;
+    names.push(name);
+    if (options.apps.record(name) !== undefined) continue;
+    await copy(APP_PARTS.map((prefix) => `${prefix}${name}/`));
+    const rollout = saved.find((each) => each.key === `${ROLLOUT}${name}`)?.value ?? new Uint8Array();
+    await rollOutAgain(name, { desired: revision, rollout }, options);
+  }
+  return names;
+}
+
+async function rollOutAgain(
+  name: string,
+  saved: { desired: string; rollout: Uint8Array },
+  { apps, newId, nowMs }: RecoveredRecordsOptions,
+): Promise<void> {
+  const { revision, phase, serving, completedIds, failures } = fromBinary(AppRolloutSchema, saved.rollout);
+  const hasFailed = phase === "failed" && revision === saved.desired;
+  const revisions = apps.revisions(name);
+  // The revision may not have reached the node that made the backup.
+  const base = [hasFailed ? serving : saved.desired, serving, saved.desired]
+    .map((wanted) => revisions.find(({ key }) => key === wanted)).find((each) => each !== undefined);
+  if (base === undefined) return;
+  const number = numberOf(revisions[0].key) + 1;
+  const key = revisionKey(number, newId());
+  const value = create(AppRevisionSchema, {
+    ...base.value,
+    number: BigInt(number),
+    createdAtMs: BigInt(nowMs()),
+    cause: "recovery",
+    previous: base.key,
+  });
+  await apps.addRevision(name, { key, value }, []);
+  // No replica serves, but completed jobs must not run again.
+  const before = create(AppRolloutSchema, { revision, phase: "done", completedIds, failures });
+  await apps.putRollout(name, before, apps.rollout(name)?.value);
+  const addresses = applicationAddresses(name, value.services.map(({ service }) => service!))
+    .map(({ kind, value }) => `${kind}/${value}`);
+  await apps.putRecord(name, {
+    revision: key,
+    isRemoving: false,
+    removesVolumes: false,
+    byMinority: false,
+    addresses,
+  });
+}

@@ -1,0 +1,148 @@
+/**
+ * What the snapshots in a target mean. Their tags are all that decisions need, so one listing suffices:
+ *
+ * | tags | content |
+ * |---|---|
+ * | `mark`, `generation=G`, `owner=ID` | none; the mark of the highest generation names the cluster that may write |
+ * | `volume=NAME`, `id=ID`, `backup=G.N` | the files of a volume |
+ * | `image=DIGEST`, `backup=G.N` | an image |
+ * | `cluster`, `backup=G.N`, `at=MS`, `uses=ID`…, `incomplete` | the description of a backup, written last; it includes the snapshots with its label, and the earlier ones that it `uses` |
+ *
+ * All but those of volumes also have `format=VERSION`.
+ *
+ * @module
+ */
+import { isSnapshot } from "../../storage/backups/repository.ts";
+
+/** Value of restic's `--host` for all snapshots. Others in the repository are left alone. */
+export const SNAPSHOT_HOST = "hypercore";
+/** Number of characters by which a tag refers to a snapshot, as in restic's listings. */
+const SHORT_ID = 8;
+const DAY_MS = 86_400_000;
+
+/** A snapshot as `restic snapshots --json` lists it. */
+export interface Snapshot {
+  id: string;
+  tags: readonly string[];
+  /** Id of the snapshot of which `restic copy` has made this one. */
+  original?: string;
+}
+
+/** The right of one cluster to write to a target. */
+export interface Mark {
+  generation: number;
+  owner: string;
+}
+
+/** A backup of the cluster. */
+export interface ClusterSnapshot {
+  /** Id of the snapshot with its description. */
+  id: string;
+  /** "GENERATION.NUMBER". Unlike their times, the labels of backups always increase. */
+  label: string;
+  /** Time of its youngest data, milliseconds since the epoch. */
+  atMs: number;
+  isComplete: boolean;
+  /** Short ids of the snapshots of earlier backups that it includes. */
+  uses: ReadonlySet<string>;
+}
+
+/** Parses the output of `restic snapshots --json`. Throws a SyntaxError for other text. */
+export function parseSnapshots(json: string): Snapshot[] {
+  const listed: (Partial<Snapshot> & { id: string; hostname?: string })[] = JSON.parse(json) ?? [];
+  return listed.filter(({ id, hostname }) => hostname === SNAPSHOT_HOST && isSnapshot(id))
+    .map(({ id, tags = [], original }) => ({ id, tags, original }));
+}
+
+/** Returns the value of a snapshot's tag `NAME=VALUE`; undefined if it has none. */
+export function tagOf({ tags }: Snapshot, name: string): string | undefined {
+  return tags.find((tag) => tag.startsWith(`${name}=`))?.slice(name.length + 1);
+}
+
+export function markTags({ generation, owner }: Mark): string[] {
+  return ["mark", `generation=${generation}`, `owner=${owner}`];
+}
+
+/** Returns the mark that counts; undefined if there is none. The owners decide between marks that were written at once. */
+export function newestMark(snapshots: readonly Snapshot[]): Mark | undefined {
+  return snapshots.filter(({ tags }) => tags.includes("mark"))
+    .map((each) => ({ generation: Number(tagOf(each, "generation")), owner: tagOf(each, "owner") ?? "" }))
+    .filter(({ generation }) => Number.isSafeInteger(generation))
+    .sort((a, b) => a.generation - b.generation || (a.owner < b.owner ? -1 : 1)).at(-1);
+}
+
+/** Returns the tags for the description of a backup. `earlier` are the ids of the snapshots of earlier backups that it includes. */
+export function clusterTags(
+  { label, atMs, isComplete }: Pick<ClusterSnapshot, "label" | "atMs" | "isComplete">,
+  earlier: readonly string[],
+): string[] {
+  const uses = earlier.map((id) => `uses=${id.slice(0, SHORT_ID)}`);
+  return ["cluster", `backup=${label}`, `at=${atMs}`, ...isComplete ? [] : ["incomplete"], ...uses];
+}
+
+/** Returns the backups, oldest first. */
+export function backupsIn(snapshots: readonly Snapshot[]): ClusterSnapshot[] {
+  return snapshots.filter(({ tags }) => tags.includes("cluster")).map((snapshot) => ({
+    id: snapshot.id,
+    label: tagOf(snapshot, "backup") ?? "",
+    atMs: Number(tagOf(snapshot, "at")),
+    isComplete: !snapshot.tags.includes("incomplete"),
+    uses: new Set(snapshot.tags.flatMap((tag) => /^uses=(.+)/.exec(tag)?.[1] ?? [])),
+  })).filter(({ label, atMs }) => isLabel(label) && Number.isSafeInteger(atMs))
+    .sort((a, b) => compareLabels(a.label, b.label) || (a.id < b.id ? -1 : 1));
+}
+
+export function isLabel(text: string): boolean {
+  return /^[0-9]{1,15}\.[0-9]{1,15}$/.test(text);
+}
+
+/**
+ * Returns the label of the next backup of a generation. It differs from those of failed attempts, whose snapshots must not become parts
+ * of it: by the time for those that are still on the nodes.
+ */
+export function nextLabel(
+  snapshots: readonly Snapshot[],
+  { generation, nowMs }: { generation: number; nowMs: number },
+): string {
+  const numbers = snapshots.map((each) => tagOf(each, "backup") ?? "").filter(isLabel)
+    .map((label) => Number(label.split(".")[1]));
+  return `${generation}.${numbers.reduce((a, b) => Math.max(a, b + 1), nowMs)}`;
+}
+
+/** Reports whether a snapshot is a part of a backup. */
+export function isPartOf(snapshot: Snapshot, { label, uses }: ClusterSnapshot): boolean {
+  return tagOf(snapshot, "backup") === label || uses.has(snapshot.id.slice(0, SHORT_ID));
+}
+
+/**
+ * Returns the ids of the snapshots that no retained backup includes. Retained are the newest `keep` backups, and the last one of each
+ * of the newest `keepDaily` days (UTC) that have any. The same goes for the complete ones alone, so that retries never evict them.
+ */
+export function expiredSnapshots(
+  snapshots: readonly Snapshot[],
+  { keep, keepDaily }: { keep: number; keepDaily: number },
+): string[] {
+  const all = backupsIn(snapshots).toReversed();
+  if (all.length === 0) return [];
+  const kept = [all, all.filter(({ isComplete }) => isComplete)].flatMap((backups) => {
+    const days = Map.groupBy(backups, ({ atMs }) => Math.floor(atMs / DAY_MS));
+    return [
+      ...backups.slice(0, Math.max(1, keep)),
+      ...[...days.values()].slice(0, keepDaily).map(([last]) => last),
+    ];
+  });
+  const labels = new Set(kept.map(({ label }) => label));
+  const used = new Set(kept.flatMap(({ uses }) => [...uses]));
+  return snapshots.filter((snapshot) => {
+    const label = tagOf(snapshot, "backup") ?? "";
+    // A later label belongs to a backup in progress.
+    return isLabel(label) && compareLabels(label, all[0].label) < 0 && !labels.has(label) &&
+      !used.has(snapshot.id.slice(0, SHORT_ID));
+  }).map(({ id }) => id);
+}
+
+/** Orders the labels of backups, oldest first. */
+export function compareLabels(a: string, b: string): number {
+  const [left, right] = [a, b].map((label) => label.split(".").map(Number));
+  return left[0] - right[0] || left[1] - right[1];
+}

@@ -1,0 +1,466 @@
+import { randomBytes } from "node:crypto";
+import { fromJsonString, toJsonString } from "@bufbuild/protobuf";
+import { type SavedCluster, SavedClusterSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { type CommandRequest, runCommand } from "../../../runtime/lib/command.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { makeDirectory, removeAll } from "../../../runtime/lib/files.ts";
+import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
+import { digHoles } from "../../../runtime/volumes/file_tools.ts";
+import type { Command } from "../../../runtime/volumes/sandbox.ts";
+import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
+import { snapshotArgument } from "../../storage/backups/repository.ts";
+import { confinedRestic, makeDataDirectory } from "../../storage/backups/restic.ts";
+import { type Damage, LOST_FILE, parseDamage } from "./integrity.ts";
+import {
+  MAX_FORMER_OWNERS,
+  MAX_QUERY_BYTES,
+  MAX_TARGET_RETRIES,
+  QUERY_TIMEOUT_MS,
+  READ_PARTS,
+} from "./limits.ts";
+import type { Settings } from "./offsite_records.ts";
+import {
+  type Mark,
+  markTags,
+  newestMark,
+  parseSnapshots,
+  type Snapshot,
+  SNAPSHOT_HOST,
+  tagOf,
+} from "./snapshots.ts";
+import { checkTarget, parseTargetAddress, type Target, targetError } from "./target.ts";
+
+const CLUSTER_FILE = "cluster.json";
+/** File for the errors of ssh. restic can exit before it has passed them on. */
+const SSH_LOG = "ssh_log";
+/** Maximum number of snapshot ids in the arguments of one process. */
+const IDS_AT_ONCE = 1_000;
+/** Number of characters at the end of restic's error output that are examined. */
+const STDERR_LENGTH = 65_536;
+/** Files of the node with which restic and ssh find a server, check its certificate, and look up their user. */
+const NETWORK_FILES = [
+  "hosts",
+  "resolv.conf",
+  "nsswitch.conf",
+  "passwd",
+  "ssl/certs",
+  "ca-certificates",
+  "pki/tls/certs",
+  "pki/ca-trust",
+]
+  .map((name) => `/etc/${name}`);
+/** SFTP has no code for a full disk: OpenSSH answers a write with the general one. */
+const FULL =
+  /no space left|quota|insufficient storage|storage ?full|minimum free|\(507\)|Write.*SSH_FX_FAILURE/i;
+const MISSING = /does not exist|no such file|not found|\(404\)/i;
+const RETRY = /^(.+?) returned error, retrying after [^:]+: /;
+const MAX_REASON_LENGTH = 300;
+
+/** Options of {@linkcode TargetRepository.open}. */
+export interface TargetRepositoryOptions {
+  /** This node's directory for offsite backups. */
+  dir: string;
+  /** Ends all operations. */
+  signal: AbortSignal;
+}
+
+type Run = Partial<Pick<CommandRequest, "env" | "stdin" | "timeoutMs">> & {
+  /** Confines restic: the only directory that it can change, besides its cache. */
+  writable?: string;
+  /** Path of a local repository that the command uses too. */
+  source?: string;
+};
+
+/**
+ * The restic repository in a target. Credentials reach restic by its environment, and ssh by files that only root can read. Methods
+ * throw the errors of {@linkcode resticFailure}.
+ */
+export class TargetRepository implements AsyncDisposable {
+  /** Working directory of restic, also for temporary files. Disposal removes it. */
+  readonly workDir: string;
+  readonly target: Target;
+  readonly signal: AbortSignal;
+  readonly #cacheDir: string;
+
+  private constructor(target: Target, { dir, signal }: TargetRepositoryOptions) {
+    this.target = target;
+    this.signal = signal;
+    this.workDir = `${dir}/tmp/${crypto.randomUUID()}`;
+    this.#cacheDir = `${dir}/cache/target`;
+  }
+
+  /** Prepares the use of a target, without contacting it. Throws `invalid`. */
+  static async open(target: Target, options: TargetRepositoryOptions): Promise<TargetRepository> {
+    checkTarget(target);
+    const repository = new TargetRepository(target, options);
+    await Deno.mkdir(repository.workDir, { recursive: true, mode: 0o700 });
+    await repository.#configureSsh();
+    return repository;
+  }
+
+  /** Removes the working directories that an earlier run of the agent has left. */
+  static async clean(dir: string): Promise<void> {
+    await removeAll(`${dir}/tmp`);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await removeAll(this.workDir);
+  }
+
+  /** Returns the key of the SFTP server after the first operation; an empty text for other targets. */
+  async hostKey(): Promise<string> {
+    const isSftp = parseTargetAddress(this.target.url).kind === "sftp";
+    return isSftp ? await Deno.readTextFile(`${this.workDir}/known_hosts`) : "";
+  }
+
+  /** Creates the repository. Fails if there is one. */
+  async create(): Promise<void> {
+    const { url } = this.target;
+    // A missing folder would be created only inside the sandbox.
+    if (parseTargetAddress(url).kind === "folder") await makeDirectory(url, { mode: 0o700 });
+    await this.#run(["init"], { timeoutMs: QUERY_TIMEOUT_MS });
+  }
+
+  /** Creates a repository at a local path that splits files as this one does, so that copies from it are deduplicated here. */
+  async createSource(path: string): Promise<void> {
+    await makeDirectory(path, { mode: 0o700 });
+    const env = { RESTIC_REPOSITORY: path, ...this.#source(this.#address()) };
+    await this.#run(["init", "--copy-chunker-params"], { env, source: path, timeoutMs: QUERY_TIMEOUT_MS });
+  }
+
+  /** Lists the snapshots, as each use of a target does first. Throws `precondition` if one has a newer format. */
+  async list(): Promise<Snapshot[]> {
+    const snapshots = parseSnapshots(
+      await this.#run(["snapshots", "--no-lock", "--json"], { timeoutMs: QUERY_TIMEOUT_MS }),
+    );
+    for (const snapshot of snapshots) {
+      const reason = formatRefusal(tagOf(snapshot, "format"), FORMATS.offsite);
+      if (reason !== undefined) throw targetError("precondition", { url: this.target.url, reason });
+    }
+    return snapshots;
+  }
+
+  async mark(mark: Mark): Promise<void> {
+    const args = ["--stdin", "--stdin-filename", "mark"];
+    await this.#backUp(args, markTags(mark), { stdin: `${mark.owner}\n`, timeoutMs: QUERY_TIMEOUT_MS });
+  }
+
+  async writeCluster(cluster: SavedCluster, tags: readonly string[]): Promise<void> {
+    const stdin = toJsonString(SavedClusterSchema, cluster, { prettySpaces: 1 });
+    await this.#backUp(["--stdin", "--stdin-filename", CLUSTER_FILE], tags, { stdin });
+  }
+
+  async readCluster(snapshot: string): Promise<SavedCluster> {
+    const json = await this.#run(["dump", "--no-lock", snapshotArgument(snapshot), CLUSTER_FILE]);
+    return fromJsonString(SavedClusterSchema, json, { ignoreUnknownFields: true });
+  }
+
+  /** Stores a file of the working directory as a snapshot. */
+  async writeFile(name: string, tags: readonly string[]): Promise<void> {
+    await this.#backUp([name], tags);
+  }
+
+  /** Copies snapshots from a repository of {@linkcode createSource}. */
+  async copyFrom(path: string, snapshots: readonly string[]): Promise<void> {
+    for (const ids of batches(snapshots)) {
+      await this.#run(["copy", ...ids], { env: this.#source(path), source: path });
+    }
+  }
+
+  /** Returns the size of a snapshot's files, bytes. */
+  async sizeOf(snapshot: string): Promise<number> {
+    return JSON.parse(await this.#run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)]))
+      .total_size;
+  }
+
+  /** Restores the directory `data` of a volume's snapshot into an empty directory. */
+  async restore(snapshot: string, dir: string): Promise<void> {
+    await this.#restore(snapshot, { dir, writable: await makeDataDirectory(dir) });
+  }
+
+  /** Restores a snapshot of {@linkcode writeFile} into the directory of the working directory that is named after it. */
+  async restoreFile(snapshot: string): Promise<void> {
+    const dir = `${this.workDir}/${snapshotArgument(snapshot)}`;
+    await Deno.mkdir(dir, { recursive: true });
+    await this.#restore(snapshot, { dir, writable: dir });
+  }
+
+  async #restore(snapshot: string, { dir, writable }: { dir: string; writable: string }): Promise<void> {
+    await this.#run(["restore", "--no-lock", "--target", dir, snapshotArgument(snapshot)], { writable })
+      .catch(
+        (error) => {
+          if (!(error instanceof RuntimeError && error.code === "exhausted")) throw error;
+          throw new RuntimeError("exhausted", "Cannot restore a backup: the disk of this node is full", {
+            cause: error,
+          });
+        },
+      );
+    await digHoles(dir, this.signal);
+  }
+
+  async forget(snapshots: readonly string[]): Promise<void> {
+    for (const ids of batches(snapshots)) await this.#run(["forget", ...ids]);
+  }
+
+  /** Deletes the data that no snapshot has. */
+  async prune(): Promise<void> {
+    await this.#run(["prune", "--cleanup-cache"]);
+  }
+
+  /**
+   * Checks that all data of all snapshots is in files that exist and have the right size. With `part`, from 1 to
+   * {@linkcode READ_PARTS}, also downloads and verifies that part of the files. Returns undefined if nothing is damaged.
+   */
+  async check(part?: number): Promise<Damage | undefined> {
+    // Without --with-cache, restic downloads all metadata into a temporary cache, which it would leave if it is killed.
+    const [flag, env] = part === undefined
+      ? ["--with-cache"]
+      : [`--read-data-subset=${part}/${READ_PARTS}`, { RESTIC_CACHE_DIR: this.workDir }];
+    const { isOk, stderr } = await this.#spawn(["check", "--no-lock", flag], { env });
+    if (isOk) return undefined;
+    const wholeLines = stderr.length < STDERR_LENGTH ? stderr : stderr.slice(stderr.indexOf("\n"));
+    const damage = parseDamage(withoutCredentials(wholeLines, this.target));
+    if (damage === undefined) throw resticFailure(stderr, this.target);
+    return damage;
+  }
+
+  /** Makes the index list the files that exist, so that later backups upload again what was lost. Deletes no data. */
+  async repairIndex(): Promise<void> {
+    // The newer name, `repair index`, needs restic 0.16.
+    await this.#run(["rebuild-index"]);
+  }
+
+  async #backUp(args: readonly string[], tags: readonly string[], run?: Run): Promise<void> {
+    const all = [...tags, `format=${FORMATS.offsite}`];
+    const options = ["--force", "--host", SNAPSHOT_HOST, ...all.flatMap((tag) => ["--tag", tag])];
+    await this.#run(["backup", ...options, ...args], run);
+  }
+
+  async #run(args: readonly string[], run: Run = {}): Promise<string> {
+    let result = await this.#spawn(args, run);
+    if (!result.isOk && resticFailure(result.stderr, this.target).code === "conflict") {
+      // Removes only the locks of processes that have ended, or have been silent for half an hour.
+      await this.#spawn(["unlock"], { timeoutMs: QUERY_TIMEOUT_MS });
+      result = await this.#spawn(args, run);
+    }
+    if (result.isOk) return result.stdout;
+    throw resticFailure(result.stderr, this.target);
+  }
+
+  async #spawn(args: readonly string[], { env, writable, source, ...run }: Run) {
+    const { url, credentials, recoveryKey } = this.target;
+    const hopeless = new AbortController();
+    using scope = new AbortScope([this.signal, hopeless.signal]);
+    const isSftp = parseTargetAddress(url).kind === "sftp";
+    const ssh = isSftp ? ["-o", `sftp.command=ssh -F ssh_config -E ${SSH_LOG} target -s sftp`] : [];
+    const command = { program: "restic", args: ["--quiet", ...ssh, ...args] };
+    const confined = await this.#confined(command, { writable, source });
+    let stderr = "";
+    try {
+      const { code, stdout } = await runCommand({
+        ...confined,
+        env: {
+          ...credentials,
+          RESTIC_REPOSITORY: this.#address(),
+          RESTIC_PASSWORD: recoveryKey,
+          RESTIC_CACHE_DIR: this.#cacheDir,
+          // Leaves CPU time to the workloads.
+          GOMAXPROCS: "2",
+          ...env,
+        },
+        cwd: this.workDir,
+        timeoutMs: Infinity,
+        idleMs: RESTIC_IDLE_MS,
+        maxOutputBytes: MAX_QUERY_BYTES,
+        signal: scope.signal,
+        onStderr(text) {
+          stderr = (stderr + text).slice(-STDERR_LENGTH);
+          if (isHopeless(stderr)) hopeless.abort();
+        },
+        ...run,
+      });
+      return { isOk: code === 0, stdout, stderr: isSftp ? stderr + await this.#takeSshLog() : stderr };
+    } catch (cause) {
+      this.signal.throwIfAborted();
+      if (hopeless.signal.aborted) return { isOk: false, stdout: "", stderr };
+      if (!(cause instanceof RuntimeError)) throw cause;
+      const reason = cause.code === "timeout"
+        ? "it does not answer in time"
+        : "restic is not installed on this node";
+      throw targetError(cause.code, { url, reason, cause });
+    }
+  }
+
+  /** Confines restores, and all commands for a folder, in which others may have left symbolic links. */
+  async #confined(
+    command: Command,
+    { writable, source }: Pick<Run, "writable" | "source">,
+  ): Promise<Command> {
+    const { url } = this.target, isFolder = parseTargetAddress(url).kind === "folder";
+    if (writable === undefined && !isFolder) return command;
+    const ofTarget: string[] = [], places = { cache: this.#cacheDir, cwd: this.workDir };
+    for (const path of isFolder ? [url] : NETWORK_FILES) {
+      if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // it may not exist
+    }
+    if (writable === undefined) {
+      return await confinedRestic(command, {
+        ...places,
+        writable: [...ofTarget, this.workDir, ...source ? [source] : []],
+      });
+    }
+    const sshFiles = [SSH_LOG, "known_hosts"].map((name) => `${this.workDir}/${name}`);
+    for (const path of sshFiles) await Deno.writeTextFile(path, "", { append: true, mode: 0o600 });
+    return await confinedRestic(command, {
+      ...places,
+      // Not writable, because later runs outside the sandbox obey the ssh_config in it.
+      readable: [...ofTarget, this.workDir],
+      writable: [writable, ...sshFiles],
+    });
+  }
+
+  /** Returns the errors of ssh since the last call, in the form in which restic would print them. */
+  async #takeSshLog(): Promise<string> {
+    const path = `${this.workDir}/${SSH_LOG}`;
+    const text = await Deno.readTextFile(path).catch(() => ""); // ssh has not started
+    await removeAll(path);
+    return text.split(/[\r\n]+/).filter(Boolean).map((line) => `\nsubprocess ssh: ${line}`).join("");
+  }
+
+  #source(repository: string): Record<string, string> {
+    return { RESTIC_FROM_REPOSITORY: repository, RESTIC_FROM_PASSWORD: this.target.recoveryKey };
+  }
+
+  /** Returns the address for restic. Before 0.16.1 it takes the credentials for REST only from there. */
+  #address(): string {
+    const { url, credentials: { RESTIC_REST_USERNAME: user, RESTIC_REST_PASSWORD: password = "" } } =
+      this.target;
+    if (user === undefined) return url;
+    return url.replace("://", () => `://${encodeURIComponent(user)}:${encodeURIComponent(password)}@`);
+  }
+
+  /** Writes the files for ssh. Their paths are relative, because restic splits its option `sftp.command` at spaces and commas. */
+  async #configureSsh(): Promise<void> {
+    const { url, sshKey, hostKey } = this.target;
+    const address = parseTargetAddress(url);
+    if (address.kind !== "sftp") return;
+    const settings = {
+      HostName: address.host,
+      Port: address.port,
+      User: address.user,
+      IdentityFile: "ssh_key",
+      IdentitiesOnly: "yes",
+      BatchMode: "yes",
+      UserKnownHostsFile: "known_hosts",
+      GlobalKnownHostsFile: "/dev/null",
+      StrictHostKeyChecking: hostKey === "" ? "accept-new" : "yes",
+      UpdateHostKeys: "no",
+      ConnectTimeout: 30,
+      ServerAliveInterval: 20,
+      LogLevel: "ERROR",
+    };
+    const files = {
+      ssh_config: Object.entries(settings).map(([name, value]) => `${name} ${value}\n`).join(""),
+      ssh_key: `${sshKey.trim()}\n`,
+      known_hosts: hostKey,
+    };
+    for (const [name, text] of Object.entries(files)) {
+      await Deno.writeTextFile(`${this.workDir}/${name}`, text, { mode: 0o600 });
+    }
+  }
+}
+
+/** The id of a cluster as a writer, and the ids whose marks it may replace. */
+export type Ownership = Pick<Settings, "owner" | "formerOwners">;
+
+/** Returns a new ownership that succeeds these ids, the latest first. */
+export function newOwnership(formerOwners: readonly string[]): Ownership {
+  return { owner: randomBytes(8).toString("hex"), formerOwners: formerOwners.slice(0, MAX_FORMER_OWNERS) };
+}
+
+/** Reports whether a cluster may write to a target with this mark, if need be after it has replaced the mark. */
+export function mayWrite({ owner, formerOwners }: Ownership, mark: Mark | undefined): boolean {
+  return mark === undefined || mark.owner === owner || formerOwners.includes(mark.owner);
+}
+
+/**
+ * Makes sure that the newest mark among the `snapshots` of a target is the cluster's own, and returns it. Throws `precondition` if
+ * another cluster has taken the target over.
+ */
+export async function claimTarget(
+  repository: TargetRepository,
+  { ownership, snapshots }: { ownership: Ownership; snapshots: readonly Snapshot[] },
+): Promise<Mark> {
+  const found = newestMark(snapshots);
+  if (!mayWrite(ownership, found)) {
+    const reason =
+      'it was taken over by "recover" or "node lost" elsewhere, so this cluster writes there no more; ' +
+      'set another target, or take it back with "offsite set --take-over"';
+    throw targetError("precondition", { url: repository.target.url, reason });
+  }
+  if (found?.owner === ownership.owner) return found;
+  const mark = { generation: (found?.generation ?? 0) + 1, owner: ownership.owner };
+  await repository.mark(mark);
+  return mark;
+}
+
+/**
+ * Returns the error for a failed restic process from its error output: `invalid` for a wrong key, `not-found` without a repository,
+ * `conflict` for a lock, `exhausted` or `unavailable`.
+ */
+export function resticFailure(stderr: string, target: Target): RuntimeError {
+  const { url } = target;
+  const lines = withoutCredentials(stderr, target).split(/[\r\n]+/).map((line) => line.trim()).filter(
+    Boolean,
+  );
+  const fail = (code: RuntimeError["code"], reason: string) =>
+    targetError(code, { url, reason: reason.slice(0, MAX_REASON_LENGTH) });
+  if (/wrong password or no key found/.test(stderr)) return fail("invalid", "the recovery key is wrong");
+  const locked = lines.find((line) => line.includes("repository is already locked"));
+  if (locked !== undefined) return fail("conflict", locked.slice(locked.indexOf("repository is")));
+  const full = lines.find((line) => FULL.test(line));
+  if (full !== undefined) {
+    return fail("exhausted", `it is full (${full.replace(RETRY, "").replace(/^Fatal: /, "")})`);
+  }
+  if (/REMOTE HOST IDENTIFICATION HAS CHANGED/.test(stderr)) {
+    return fail(
+      "unavailable",
+      'the key of its server has changed; "offsite set" with the target accepts the new one',
+    );
+  }
+  const line = lines.findLast((each) => each.startsWith("subprocess ssh: ")) ??
+    lines.find((each) => each.startsWith("Fatal: ")) ?? lines.findLast((each) => RETRY.test(each)) ??
+    lines.at(0);
+  const reason = line?.replace(/^(subprocess ssh|Fatal): /, "").replace(RETRY, "");
+  const code = /Is there a repository at/.test(stderr) && MISSING.test(line ?? "")
+    ? "not-found"
+    : "unavailable";
+  if (code === "not-found") return fail(code, `it has no repository (${reason})`);
+  return fail(code, reason ?? "restic has ended without a message");
+}
+
+/** Reports whether the error output of a running restic process shows that further retries are in vain. */
+export function isHopeless(stderr: string): boolean {
+  if (LOST_FILE.test(stderr)) return true;
+  const retries = new Map<string, number>();
+  for (const line of stderr.split("\n")) {
+    const request = RETRY.exec(line)?.[1];
+    if (request === undefined) continue;
+    retries.set(request, (retries.get(request) ?? 0) + 1);
+    if (FULL.test(line) || retries.get(request)! > MAX_TARGET_RETRIES) return true;
+  }
+  return false;
+}
+
+/** Servers can repeat credentials in their errors, and restic repeats the address, which has those for REST. */
+function withoutCredentials(text: string, { credentials, recoveryKey }: Target): string {
+  const { AWS_DEFAULT_REGION: _, RESTIC_REST_USERNAME: __, ...secret } = credentials;
+  return [...Object.values(secret), recoveryKey].filter(Boolean)
+    .reduce((rest, value) => rest.replaceAll(value, "***"), text.replace(/:\/\/[^/@\s]*:[^/@\s]*@/g, "://"));
+}
+
+function* batches(snapshots: readonly string[]): Generator<string[]> {
+  for (let at = 0; at < snapshots.length; at += IDS_AT_ONCE) {
+    yield snapshots.slice(at, at + IDS_AT_ONCE).map(snapshotArgument);
+  }
+}

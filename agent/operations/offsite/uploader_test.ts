@@ -1,0 +1,61 @@
+import assert from "node:assert/strict";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import type { PauseWork } from "../../workloads/pause.ts";
+import { newRecoveryKey } from "./target.ts";
+import { TargetRepository } from "./target_repository.ts";
+import { Uploader, type UploaderOptions } from "./uploader.ts";
+
+Deno.test("a link in a target's folder leads restic to no other folder", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const target = {
+    url: `${dir}/target`,
+    credentials: {},
+    sshKey: "",
+    hostKey: "",
+    recoveryKey: newRecoveryKey(),
+  };
+  for (const path of [target.url, `${dir}/outside`]) await Deno.mkdir(path);
+  await Deno.symlink(`${dir}/outside`, `${target.url}/keys`);
+  const repository = stack.use(
+    await TargetRepository.open(target, { dir, signal: new AbortController().signal }),
+  );
+  await assert.rejects(repository.create(), /keys/);
+  assert.deepEqual([...Deno.readDirSync(`${dir}/outside`)], []);
+});
+
+Deno.test("a volume whose data is replaced during its snapshot is not uploaded", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = await Deno.makeTempDir({ prefix: "hc-upload-" });
+  stack.defer(() => Deno.remove(dir, { recursive: true }));
+  const { signal } = new AbortController();
+  const url = `${dir}/target`;
+  const target = { url, credentials: {}, sshKey: "", hostKey: "", recoveryKey: newRecoveryKey() };
+  await stack.use(await TargetRepository.open(target, { dir, signal })).create();
+  const volume = { id: "1", name: "pg", path: `${dir}/pg/data` };
+  await Deno.mkdir(volume.path, { recursive: true });
+  const register = { copyId: "old" };
+  const uploader = stack.use(
+    new Uploader({
+      dir,
+      diskReserve: 0,
+      manager: {
+        list: () => [],
+        volumes: () => Promise.resolve([volume]),
+        usersOf: () => [{ id: "db" }],
+        // A restore in place follows the pause.
+        whilePaused: (_ids: string[], work: PauseWork) => work(signal).then(() => register.copyId = "new"),
+      },
+      volumes: { confirm: () => Promise.resolve() },
+      volumeRecords: { get: () => register },
+      offsiteRecords: { required: () => ({ target }), requireConfirmed() {} },
+      nowMs: Date.now,
+      log: silentLog,
+    } as unknown as UploaderOptions),
+  );
+
+  const { volumes, problems } = await uploader.upload("1.1", signal);
+  assert.deepEqual([volumes, problems], [[], [
+    'Cannot back up volume "pg": its data was replaced meanwhile',
+  ]]);
+});

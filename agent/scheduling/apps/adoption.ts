@@ -1,0 +1,142 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  AppRevisionSchema,
+  AppRolloutSchema,
+  ServiceSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { revisionKey } from "../../cluster/state/core/revision_key.ts";
+import type { RequestFinder } from "../placement/request_finder.ts";
+import type { OnBehalf, Principal } from "../../rpc/principal.ts";
+import { checkHostRole } from "../../spec/host_privileges.ts";
+import { parseImage } from "../../spec/mod.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppLocks } from "./app_locks.ts";
+import type { AppStore } from "./app_store.ts";
+import { applicationAddresses, checkApplication } from "./check_application.ts";
+import { usesDefaultHostname } from "./core/host_names.ts";
+
+/** Dependencies of {@linkcode Adoption}. */
+export interface AdoptionOptions {
+  store: AppStore;
+  core: Pick<ClusterCore, "hasMajority">;
+  view: Pick<ClusterView, "find">;
+  requests: Pick<RequestFinder, "find">;
+  locks: Pick<AppLocks, "take">;
+  volumeRecords: Pick<VolumeRecords, "holders">;
+  nodeId: string;
+  newId: () => string;
+  /** Returns the current time, in milliseconds since the epoch. */
+  nowMs: () => number;
+}
+
+/**
+ * Converts a standalone workload (started with `spawn`) to an application, so that it can be updated with rollouts. The application
+ * has one service with the workload's name, and the running workload becomes the service's first replica.
+ */
+export class Adoption {
+  readonly #options: AdoptionOptions;
+
+  constructor(options: AdoptionOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the application and service of a workload, so that its image can be updated to `imageRef`. If the workload is
+   * standalone, first converts it to an application. Throws `invalid` for a malformed `imageRef`, `denied` for host privileges that the
+   * client may not use, and `precondition` if the workload cannot be converted.
+   */
+  async serviceOf(
+    idOrName: string,
+    { imageRef, client, ...options }: OnBehalf & {
+      imageRef: string;
+      client?: Principal;
+      signal?: AbortSignal;
+    },
+  ): Promise<{ application: string; service: string }> {
+    parseImage(imageRef);
+    const { id, sourceRequest } = this.#options.view.find(idOrName).workload;
+    if (sourceRequest?.replica !== undefined) return sourceRequest.replica;
+    const { store, requests, locks, nodeId } = this.#options;
+    const request = (await requests.find(id))?.request;
+    const refuse = (reason: string) =>
+      new RuntimeError("precondition", `Cannot update "${idOrName}": ${reason}`);
+    if (request === undefined) throw refuse("its node does not answer");
+    checkHostRole(request, client);
+    const reason = this.#refusal(id, request);
+    if (reason !== undefined) throw refuse(reason);
+    const { name } = request;
+    const lock = await locks.take(name, { action: `update "${name}"`, ...options });
+    try {
+      const record = store.record(name);
+      // Another client may have converted the workload at the same time.
+      if (record === undefined) await this.#adopt(id, request, options.by);
+      else if (record.adoptedId !== id) throw refuse(`there is an application with the name "${name}"`);
+    } finally {
+      await lock.release(nodeId);
+    }
+    return { application: name, service: name };
+  }
+
+  #refusal(id: string, request: VmSpawnRequest): string | undefined {
+    if (request.name === "") return "its URL contains its id, which an update changes; spawn it with a name";
+    if (request.job !== undefined) return "it is a command that runs once";
+    if (this.#options.volumeRecords.holders().some(({ name }) => isAnonymous(name) && name.startsWith(id))) {
+      return "it has a volume without a name, which the new version would not get; spawn it with --volume";
+    }
+  }
+
+  /** Stores an application with the running workload as its only replica. */
+  async #adopt(id: string, request: VmSpawnRequest, by = ""): Promise<void> {
+    const { store, core, newId, nowMs } = this.#options;
+    const { name } = request;
+    const template = create(VmSpawnRequestSchema, { ...request, name: "", requestId: "", dryRun: false });
+    // If the workload publishes ports, updates stop the old replica first, because two workloads cannot publish the same port at
+    // the same time.
+    const service = create(ServiceSchema, {
+      name,
+      template,
+      declaredBackup: request.backup,
+      replicas: 1,
+      stopFirst: request.publish.length > 0,
+    });
+    checkApplication({ name, services: [service], contents: [] }, `update "${name}"`);
+    const key = revisionKey(1, newId());
+    const revision = create(AppRevisionSchema, {
+      number: 1n,
+      services: [{
+        service,
+        replicaIds: [id],
+        hostnames: usesDefaultHostname(template) ? { [id]: name } : {},
+      }],
+      createdAtMs: BigInt(nowMs()),
+      createdBy: by,
+      cause: "spawn",
+    });
+    await store.addRevision(name, { key, value: revision }, []);
+    const rollout = {
+      revision: key,
+      phase: "done",
+      serving: key,
+      servingIds: [id],
+      servingServices: [name],
+      changedAtMs: BigInt(nowMs()),
+    };
+    await store.putRollout(name, create(AppRolloutSchema, rollout), undefined);
+    await store.putRecord(name, {
+      revision: key,
+      isRemoving: false,
+      removesVolumes: false,
+      byMinority: !core.hasMajority,
+      addresses: applicationAddresses(name, [service]).map(({ kind, value }) => `${kind}/${value}`),
+      adoptedId: id,
+    });
+  }
+}

@@ -1,0 +1,199 @@
+import type { BackupRecords } from "../../storage/backups/backup_records.ts";
+import type { Backups } from "../../storage/backups/backups.ts";
+import type { InPlaceRestores } from "../../storage/backups/in_place_restores.ts";
+import { type Moment, momentsOf } from "../../storage/backups/catalog.ts";
+import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { OnBehalf } from "../../rpc/principal.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { writtenFolders } from "../../spec/folders.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { Registers } from "../../storage/volumes/registers.ts";
+import type { AppLocks } from "./app_locks.ts";
+import type { AppStore } from "./app_store.ts";
+import type { AppVolumes, UsedVolume } from "./app_volumes.ts";
+import { notFound, refusal } from "./check_application.ts";
+
+const WAY_OUT = `bring it back, or run "hypercore node lost" if it does not return`;
+
+/** Dependencies of {@linkcode AppBackups}. */
+export interface AppBackupsOptions {
+  nodeId: string;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  store: Pick<AppStore, "record" | "rollout" | "releases">;
+  appVolumes: Pick<AppVolumes, "used">;
+  locks: Pick<AppLocks, "take">;
+  core: Pick<ClusterCore, "unreachable">;
+  backups: Pick<Backups, "lead">;
+  inPlace: Pick<InPlaceRestores, "lead">;
+  repositories: Pick<VolumeRepositories, "catalogs">;
+  backupRecords: Pick<BackupRecords, "places">;
+  registers: Pick<Registers, "records" | "read">;
+  volumes: Pick<NodeVolumes, "restores">;
+}
+
+/** Result of a restore of an application. */
+export interface AppRestore {
+  /** Time of the data, milliseconds since the epoch. */
+  atMs: number;
+  /** `keptAs` is the name of the volume with the replaced data; empty if there was none. */
+  volumes: { name: string; node: string; keptAs: string }[];
+  /** Volumes and folders of nodes that the moment does not have. */
+  unchanged: string[];
+  /** Why replicas do not serve afterwards. */
+  problems: string[];
+}
+
+/** Backs up and restores all volumes of an application as of one moment. All methods throw `not-found` for an unknown application. */
+export class AppBackups {
+  readonly #options: AppBackupsOptions;
+
+  constructor(options: AppBackupsOptions) {
+    this.#options = options;
+  }
+
+  /** Makes a backup now. Returns its moment with the names of the volumes, and the folders of nodes, which no backup has. */
+  async backUp(name: string, signal: AbortSignal): Promise<Moment & { folders: string[] }> {
+    const action = `back up "${name}"`;
+    const volumes = this.#reachable(name, action);
+    const { atMs, nodes } = await this.#options.backups.lead({ volumes, isWhole: true }, { signal });
+    // The holders have written where the backups are, which the next command may ask this node.
+    const holders = new Set(volumes.map(({ nodeId }) => nodeId).filter((id) => id !== this.#options.nodeId));
+    await Promise.all(Array.from(holders, (id) => this.#options.recordSync.catchUpAll(id)));
+    return {
+      atMs,
+      nodes: nodes.sort(),
+      volumes: volumes.map(({ name }) => name),
+      folders: this.#folders(name),
+    };
+  }
+
+  /**
+   * Returns the moments that can be restored now, with the names of their volumes, oldest first. `unreachable` has a sentence for each
+   * volume of which no backup can be reached.
+   */
+  async list(name: string, signal: AbortSignal): Promise<{ moments: Moment[]; unreachable: string[] }> {
+    return await this.#moments(this.#volumes(name), signal);
+  }
+
+  /**
+   * Puts the volumes back to the newest moment up to `atMs`, in milliseconds since the epoch. Throws `not-found` if there is none,
+   * `precondition` during a rollout, and `unavailable` if a node that it needs is unreachable.
+   */
+  async restore(
+    name: string,
+    { atMs = Infinity, ...options }: OnBehalf & { atMs?: number; signal: AbortSignal },
+  ): Promise<AppRestore> {
+    const { store, locks, inPlace } = this.#options;
+    const { signal } = options;
+    const action = `restore "${name}"`;
+    const lock = await locks.take(name, { action, ...options });
+    try {
+      const all = this.#reachable(name, action);
+      const [record, rollout] = [store.record(name)!, store.rollout(name)?.value];
+      if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
+      if (rollout?.revision !== record.revision || rollout.phase === "rolling") {
+        throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has ended");
+      }
+      const { moments, unreachable } = await this.#moments(all, signal);
+      if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0]);
+      const moment = moments.findLast((each) => each.atMs <= atMs);
+      if (moment === undefined) throw refusal(action, "not-found", noMoment(name, moments.at(0)));
+      const chosen = all.filter(({ name }) => moment.volumes.includes(name));
+      const holders = Object.fromEntries(chosen.map(({ id, nodeId }) => [id, nodeId]));
+      const { keptAs, problems } = await inPlace.lead(holders, { atMs: moment.atMs, signal });
+      await this.#read(chosen);
+      return {
+        atMs: moment.atMs,
+        volumes: chosen.map(({ name, nodeName }) => ({ name, node: nodeName, keptAs: keptAs[name] })),
+        unchanged: [
+          ...all.filter((each) => !chosen.includes(each)).map(({ name }) => name),
+          ...this.#folders(name),
+        ],
+        problems,
+      };
+    } finally {
+      await lock.release();
+    }
+  }
+
+  /** Ends the announcements of restores. Returns the names of the volumes that had one. */
+  async acknowledge(name: string): Promise<string[]> {
+    const restored = (await this.#read(this.#volumes(name))).filter(({ restoredAtMs }) => restoredAtMs > 0);
+    for (const register of restored) await this.#options.volumes.restores.acknowledge(register);
+    return restored.map(({ name }) => name);
+  }
+
+  /** Returns the current values of the registers, so that this node does not show older ones until their records arrive. */
+  #read(volumes: readonly UsedVolume[]) {
+    const { registers } = this.#options;
+    const known = volumes.flatMap(({ id }) => registers.records.get(id) ?? []);
+    return Promise.all(known.map(async (register) => (await registers.read(register)).value));
+  }
+
+  async #moments(volumes: readonly UsedVolume[], signal: AbortSignal): ReturnType<AppBackups["list"]> {
+    const unreachable: string[] = [];
+    const { repositories, backupRecords } = this.#options;
+    const hasPlans = volumes.some(({ plan }) => plan !== undefined);
+    const histories = await Promise.all(volumes.map(async ({ id, name, createdAtMs, plan }) => {
+      const catalogs = await repositories.catalogs(id, signal);
+      const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+      if (catalogs.length === 0 && places !== "") {
+        unreachable.push(
+          `the backups of volume "${name}" are on ${places}, which cannot be reached; ${WAY_OUT}`,
+        );
+      }
+      const backups = catalogs.flatMap(({ place, catalog }) =>
+        catalog.backups.map(({ atMs, volumes }) => ({ atMs: Number(atMs), volumes, node: place.nodeName }))
+      );
+      return { id, createdAtMs, isRequired: plan !== undefined || !hasPlans, backups };
+    }));
+    const moments = momentsOf(histories).map((moment) => ({
+      ...moment,
+      volumes: volumes.filter(({ id }) => moment.volumes.includes(id)).map(({ name }) => name),
+    }));
+    return { moments, unreachable: unreachable.sort() };
+  }
+
+  #volumes(name: string): UsedVolume[] {
+    const { store, appVolumes } = this.#options;
+    if (store.record(name) !== undefined) return appVolumes.used(name);
+    throw notFound(name);
+  }
+
+  /** Returns the volumes of an application. Throws if it has none, or if it is not certain that each is on one reachable node. */
+  #reachable(application: string, action: string): UsedVolume[] {
+    const volumes = this.#volumes(application);
+    if (volumes.length === 0) throw refusal(action, "precondition", "it has no volumes");
+    for (const { id, name, nodeId, nodeName } of volumes) {
+      if (volumes.some((other) => other.name === name && other.id !== id)) {
+        throw refusal(
+          action,
+          "precondition",
+          `two nodes have a volume "${name}"; remove one with volume remove --node`,
+        );
+      }
+      if (this.#options.core.unreachable([nodeId]).length > 0) {
+        const reason = `node "${nodeName}" with volume "${name}" is unreachable; ${WAY_OUT}`;
+        throw refusal(action, "unavailable", reason);
+      }
+    }
+    return volumes;
+  }
+
+  #folders(name: string): string[] {
+    return [
+      ...new Set(
+        this.#options.store.releases(name).flatMap(({ service }) => writtenFolders(service!.template!)),
+      ),
+    ];
+  }
+}
+
+function noMoment(name: string, oldest: Moment | undefined): string {
+  return oldest === undefined
+    ? `it has no backup of its volumes at one moment; "hypercore backup ${name}" makes one`
+    : `its oldest backup is of ${
+      new Date(oldest.atMs).toISOString()
+    }; "hypercore backups ${name}" lists them`;
+}

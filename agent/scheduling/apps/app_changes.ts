@@ -1,0 +1,707 @@
+import { createHmac, randomBytes } from "node:crypto";
+import { create } from "@bufbuild/protobuf";
+import type { BackupPolicy } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Application,
+  type AppRevision,
+  AppRevisionSchema,
+  type AppRollout,
+  type Content,
+  type Plan,
+  PlanSchema,
+  type Service,
+  type ServiceChange,
+  type ServiceRelease,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { numberOf, revisionKey } from "../../cluster/state/core/revision_key.ts";
+import type { FolderUse } from "../placement/folder_choice.ts";
+import type { FolderRecords } from "../placement/folder_records.ts";
+import type { Lock } from "../../cluster/state/locks.ts";
+import { type Address, applicationId, type Uniqueness } from "../placement/uniqueness.ts";
+import type { OnBehalf, Principal } from "../../rpc/principal.ts";
+import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { parseBackup } from "../../spec/backup_plan.ts";
+import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
+import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppLocks } from "./app_locks.ts";
+import type { AppStore } from "./app_store.ts";
+import type { AppVolumes, Removal } from "./app_volumes.ts";
+import {
+  applicationAddresses,
+  checkApplication,
+  checkImages,
+  checkPullPolicy,
+  checkSecrets,
+  notFound,
+  notReceived,
+  refusal,
+} from "./check_application.ts";
+import type { AppsView } from "./core/apps_core.ts";
+import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
+import { MAX_APPLICATIONS } from "./core/limits.ts";
+import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
+import {
+  changesTemplate,
+  type ReleaseOptions,
+  releasesOf,
+  replicaCount,
+  startsReplicas,
+  survivorsOf,
+  withDependencies,
+} from "./core/releases.ts";
+import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
+import { desiredReplicas } from "./core/situation.ts";
+import { isSuspended, observe } from "./core/troubles.ts";
+import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
+import type { Preflight } from "./preflight.ts";
+
+/** Length of the key for the names of contents, bytes. */
+const KEY_BYTES = 32;
+
+/** Dependencies of {@linkcode AppChanges}. */
+export interface AppChangesOptions {
+  store: AppStore;
+  view: Pick<AppsView, "liveNodes">;
+  locks: Pick<AppLocks, "take">;
+  core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
+  appVolumes: Pick<AppVolumes, "of">;
+  folders: Pick<FolderRecords, "uses">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
+  uniqueness: Pick<Uniqueness, "lockAll">;
+  workloadSecrets: Pick<WorkloadSecrets, "check">;
+  imageChoice: Pick<ImageChoice, "choose" | "keep">;
+  preflight: Pick<Preflight, "check" | "checkRebuilds">;
+  nodeId: string;
+  newId: () => string;
+  /** Returns the current time, in milliseconds since the epoch. */
+  nowMs: () => number;
+}
+
+/** Options for changes of an application. A dry run returns the plan, but changes nothing. */
+export interface ChangeOptions extends OnBehalf {
+  signal?: AbortSignal;
+  isDryRun?: boolean;
+  /** Absent if the cluster acts by itself. */
+  client?: Principal;
+}
+
+/** Options of a deployment. */
+interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
+  pullPolicy?: string;
+  /** Names of the services to deploy; the others stay as they are. Empty for the whole application. */
+  only?: readonly string[];
+  /** Names of services whose replicas are replaced even if nothing has changed. */
+  recreated?: readonly string[];
+}
+
+/** Result of a change: the plan, and the key of the revision to roll out. */
+export interface Change {
+  plan: Plan;
+  revision: string;
+}
+
+/**
+ * Input for the next revision of an application: its services and file contents, the cause of the change, and which replicas can be
+ * reused.
+ */
+interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "keepsDependents"> {
+  services: readonly Service[];
+  contents?: readonly Content[];
+  cause: string;
+  /** New backup settings of the services that declare none; a zero interval removes them. */
+  backup?: BackupPolicy;
+  /** Reports whether all replicas of a service must be replaced. */
+  isRenewed?: (service: string) => boolean;
+  isUsable?: (id: string) => boolean;
+  /** Reports whether a service is to run. If it was stopped on a node that is lost, it then gets new replicas. */
+  isStarted?: (service: string) => boolean;
+  /** See `AppRevision.follows_nodes`. No replica is then replaced for having ended. */
+  followsNodes?: boolean;
+}
+
+/** An application before a change. */
+interface Current {
+  /** The desired revision. */
+  revision: AppRevision;
+  key: string;
+  rollout: AppRollout | undefined;
+  /**
+   * Revisions whose replicas can be reused for unchanged services, in order of preference:
+   * - the desired revision, unless its rollout has failed
+   * - the serving revision, whose replicas receive the requests
+   */
+  bases: readonly AppRevision[];
+  /** Services of a failed revision whose replicas still run and can be reused. */
+  survivors: readonly ServiceRelease[];
+}
+
+/**
+ * Changes applications. Each change creates a revision and stores it as the desired revision of the application. The node that
+ * controls the application then rolls it out.
+ */
+export class AppChanges {
+  readonly #options: AppChangesOptions;
+
+  constructor(options: AppChangesOptions) {
+    this.#options = options;
+  }
+
+  /** Deploys an application. Replicas of unchanged services are kept. */
+  async deploy(
+    application: Application,
+    { backup, pullPolicy = "", only = [], recreated = [], ...options }: DeployOptions = {},
+  ): Promise<Change> {
+    const { name, contents } = application;
+    const action = `deploy "${name.slice(0, 64)}"`;
+    const services = checkApplication(application, action).map((service) => ({
+      ...service,
+      declaredBackup: service.template!.backup,
+    }));
+    checkImages(application, action);
+    parseBackup(backup);
+    checkPullPolicy(pullPolicy);
+    const { workloadSecrets } = this.#options;
+    await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
+    for (const service of only) findService(services, service, action);
+    const isChosen = (service: string) => only.length === 0 || only.includes(service);
+    return await this.#change(name, { action, ...options }, (current) => {
+      const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
+      const all = [...others, ...services.filter(({ name }) => isChosen(name))];
+      if (only.length > 0) checkApplication({ name, services: all, contents: [] }, action);
+      return {
+        services: all,
+        contents,
+        backup,
+        cause: ["deploy", ...only].join(" "),
+        policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
+        isRenewed: (service) => recreated.includes(service),
+        isStarted: isChosen,
+      };
+    });
+  }
+
+  /**
+   * Rolls back to revision `number`, by creating a new revision with the same settings. If `number` is 0, rolls back to the
+   * previous revision that received requests. Throws `precondition` if that would have no effect.
+   */
+  async rollback(name: string, number: number, options: ChangeOptions & Restoring = {}): Promise<Change> {
+    const action = `roll back "${name}"`;
+    let before: Current | undefined;
+    const change = await this.#change(name, { action, ...options }, (current) => {
+      before = required(current, name);
+      const earlier = this.#earlier(before, { name, number, action });
+      const services = earlier.services.map(({ service }) => service!);
+      options.check?.(services, servicesOf(current!));
+      return { services, cause: `rollback to ${earlier.number}` };
+    });
+    if (!isNoChange(change.plan.changes)) return change;
+    const { key, rollout } = before!;
+    const reason = `revision ${numberOf(rollout?.serving ?? "")} serves already with these settings`;
+    const advice = `"hypercore apps ${name}" lists the other revisions`;
+    if (change.revision === rollout?.serving) throw refusal(action, "precondition", `${reason}; ${advice}`);
+    if (change.revision !== key) {
+      change.plan.notes.push(`${reason}, so this only drops the failed update; ${advice}`);
+    }
+    return change;
+  }
+
+  /** Changes the number of replicas of the services in `replicas`. */
+  async scale(
+    name: string,
+    replicas: Readonly<Record<string, number>>,
+    options: ChangeOptions = {},
+  ): Promise<Change> {
+    const action = `scale "${name}"`;
+    return await this.#change(name, { action, ...options }, (current) => {
+      const services = servicesOf(required(current, name));
+      for (const service of Object.keys(replicas)) findService(services, service, action);
+      const counts = new Map(Object.entries(replicas));
+      const scaled = services.map((service) => {
+        const count = counts.get(service.name);
+        return count === undefined ? service : { ...service, replicas: count, isDisabled: count === 0 };
+      });
+      checkApplication({ name, services: scaled, contents: [] }, action);
+      const text = Object.entries(replicas).map(([service, count]) => `${service}=${count}`).join(" ");
+      return { services: scaled, cause: `scale ${text}` };
+    });
+  }
+
+  /** Runs the replicas with these ids again, which have completed or failed: in new containers of the same images. */
+  async rerun(name: string, ids: readonly string[], options: ChangeOptions = {}): Promise<Change> {
+    return await this.#change(name, { action: `restart "${name}"`, ...options }, (current) => ({
+      services: servicesOf(required(current, name)),
+      cause: "restart",
+      isUsable: (id) => !ids.includes(id),
+      keepsDependents: true,
+    }));
+  }
+
+  /** Replaces the replicas that cannot start again: failed ones, and stopped ones of lost nodes. `only` is empty for all services. */
+  async revive(name: string, only: readonly string[], options: ChangeOptions = {}): Promise<Change> {
+    const action = `start "${name}"`;
+    return await this.#change(name, { action, ...options }, (current) => {
+      const services = servicesOf(required(current, name));
+      for (const service of only) findService(services, service, action);
+      const needed = withDependencies(services, only);
+      return {
+        services,
+        cause: "start",
+        isStarted: (service) => only.length === 0 || needed.includes(service),
+      };
+    });
+  }
+
+  async setImage(
+    name: string,
+    { service, imageRef }: { service: string; imageRef: string },
+    options: ChangeOptions = {},
+  ): Promise<Change> {
+    const action = `update "${name}"`;
+    return await this.#change(name, { action, ...options }, (current) => {
+      const services = servicesOf(required(current, name)).map((each) =>
+        each.name === service
+          ? ({ ...each, template: { ...each.template!, imageRef, imageDigest: "" } })
+          : each
+      );
+      checkApplication({ name, services, contents: [] }, action);
+      const policyOf = (each: Service) => each.name === service ? updatePolicy(each) : undefined;
+      return { services, policyOf, cause: `update ${service}` };
+    });
+  }
+
+  /**
+   * Replaces permanently stopped replicas of the desired revision. The replacements have new workload ids, because a stopped
+   * workload never starts again.
+   */
+  async replace(name: string, ids: readonly string[]): Promise<Change> {
+    return await this.#change(name, { action: `repair "${name}"`, isRepair: true }, (current) => ({
+      services: servicesOf(required(current, name)),
+      cause: "replacement of stopped replicas",
+      isUsable: (id) => !ids.includes(id),
+    }));
+  }
+
+  /**
+   * Adapts the global services to the nodes, and gives up the replicas with these ids. Throws `precondition` during a rollout, and if
+   * nothing changes.
+   */
+  async followNodes(name: string, ids: readonly string[]): Promise<void> {
+    const action = `adapt "${name}" to its nodes`;
+    const { plan } = await this.#change(name, { action, isRepair: true }, (current) => {
+      const { key, rollout } = required(current, name);
+      if (rollout?.revision !== key || rollout.phase === "rolling") {
+        throw refusal(action, "precondition", "it is rolling out");
+      }
+      const isUsable = (id: string) => !ids.includes(id);
+      return { services: servicesOf(current!), cause: "change of nodes", followsNodes: true, isUsable };
+    });
+    if (isNoChange(plan.changes)) throw refusal(action, "precondition", "they have changed back");
+  }
+
+  /**
+   * Marks an application for removal. The node that controls it then stops the replicas and deletes the records. Throws `unavailable`
+   * if a volume to delete is on an unreachable node.
+   */
+  async remove(
+    name: string,
+    { removesVolumes, ...options }: ChangeOptions & { removesVolumes: boolean },
+  ): Promise<Removal> {
+    const { store, locks, core, appVolumes, nodeId } = this.#options;
+    const action = `remove "${name}"`;
+    const lock = await locks.take(name, { action, ...options });
+    try {
+      const record = store.record(name);
+      if (record === undefined) throw notFound(name);
+      const volumes = appVolumes.of(name);
+      const away = volumes().find((each) =>
+        removesVolumes && each.keptFor === undefined && core.unreachable([each.nodeId]).length > 0
+      );
+      if (away !== undefined) {
+        const reason =
+          `node "${away.nodeName}" with volume "${away.name}" is unreachable; remove it without --volumes`;
+        throw refusal(action, "unavailable", reason);
+      }
+      // During a rollout, a database may have the newer version already.
+      const rollout = store.rollout(name)?.value;
+      if (rollout?.revision === record.revision && rollout.phase !== "rolling") {
+        const serving = store.revision(name, rollout.serving)?.services ?? [];
+        await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
+      }
+      await store.putHostnames(name, this.#inheritedNames(name));
+      await store.putRecord(name, {
+        ...record,
+        isRemoving: true,
+        removesVolumes,
+        byMinority: !core.hasMajority,
+      });
+      const services = store.revision(name, record.revision)?.services ?? [];
+      const revision = BigInt(numberOf(record.revision));
+      return {
+        plan: create(PlanSchema, { revision, changes: changesBetween(services, []) }),
+        removesVolumes,
+        volumes,
+      };
+    } finally {
+      await lock.release(nodeId);
+    }
+  }
+
+  async #change(
+    name: string,
+    options: ChangeOptions & { action: string; isRepair?: boolean },
+    next: (current: Current | undefined) => Next,
+  ): Promise<Change> {
+    const { store, core, folders, nodeId } = this.#options;
+    const locks = [await this.#options.locks.take(name, options)];
+    let isChanged = false;
+    try {
+      const current = this.#current(name, options.action);
+      if (current === undefined && store.names.size >= MAX_APPLICATIONS) {
+        throw refusal(options.action, "exhausted", `there are ${MAX_APPLICATIONS} applications, the limit`);
+      }
+      const wanted = next(current), before = current === undefined ? [] : servicesOf(current);
+      const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
+      const inherited = this.#inheritedNames(name);
+      const { revision, key, contents, isNew } = this.#revise(name, {
+        inherited,
+        current,
+        ...wanted,
+        services: images.services,
+      }, options);
+      const changes = changesBetween(current?.bases[0]?.services ?? [], revision.services);
+      const notes = dataNotes(revision.services.map(({ service }) => service!), {
+        changes,
+        uses: folders.uses().filter(({ owner }) => owner === name),
+        isReachable: (id) => core.unreachable([id]).length === 0,
+      });
+      const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
+      plan.warnings.push(...images.warnings);
+      if (options.isDryRun) {
+        plan.warnings.push(
+          ...await this.#options.preflight.checkRebuilds(name, { key, value: revision, changes, ...options }),
+        );
+      }
+      if (!isNew) {
+        isChanged = !options.isDryRun && await images.commit();
+        return { plan, revision: key };
+      }
+      const problem = joinProblem(revision.services.map(({ service }) => service!), {
+        application: name,
+        before,
+        nodesOf: (volume) => this.#options.volumeRecords.holders(volume).map(({ nodeName }) => nodeName),
+        declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
+      });
+      if (problem !== undefined) throw refusal(options.action, "precondition", problem);
+      const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
+      if (!options.isRepair) {
+        const { plannedNodes, volumeNodes, warnings } = await this.#options.preflight.check(name, {
+          key,
+          value: revision,
+          ...options,
+        });
+        revision.plannedNodes = plannedNodes;
+        plan.volumeNodes = volumeNodes;
+        plan.warnings.push(...warnings);
+      }
+      if (options.isDryRun) return { plan, revision: key };
+      isChanged = true;
+      await store.putHostnames(name, inherited);
+      await store.addRevision(name, { key, value: revision }, contents);
+      const byMinority = !core.hasMajority;
+      // Wakes the controller, which starts the replicas.
+      await store.putRecord(name, {
+        revision: key,
+        isRemoving: false,
+        removesVolumes: false,
+        byMinority,
+        addresses,
+      });
+      await images.commit();
+      return { plan, revision: key };
+    } finally {
+      await Promise.all(locks.map((lock) => lock.release(isChanged ? nodeId : undefined)));
+    }
+  }
+
+  /**
+   * Locks the names, domains, volumes and ports that a revision adds to an application, so that no other application or workload
+   * can take them concurrently. Returns all names, domains, volumes and ports of the revision, in the format `KIND/VALUE`. Throws
+   * `already-exists` with the current owner if one is taken.
+   */
+  async #lockAddresses(
+    name: string,
+    { services }: AppRevision,
+    { locks, action, signal }: ChangeOptions & { action: string; locks: Lock[] },
+  ): Promise<string[]> {
+    const { store, uniqueness } = this.#options;
+    let addresses: Address[];
+    try {
+      addresses = applicationAddresses(name, services.map(({ service }) => service!));
+    } catch (error) {
+      throw refusal(action, "invalid", reasonOf(error));
+    }
+    const known = store.record(name)?.addresses ?? [];
+    const added = addresses.filter(({ kind, value }) => !known.includes(`${kind}/${value}`));
+    try {
+      for await (const lock of uniqueness.lockAll(added, applicationId(name), signal)) locks.push(lock);
+    } catch (error) {
+      if (!(error instanceof RuntimeError) || error.code !== "already-exists") throw error;
+      throw refusal(action, error.code, reasonOf(error).replace(/^Cannot [^:]*: /, ""));
+    }
+    return addresses.map(({ kind, value }) => `${kind}/${value}`);
+  }
+
+  /** Returns the next revision. If the change has no effect, returns the current desired revision. */
+  #revise(
+    name: string,
+    next: Next & { current: Current | undefined; inherited: InheritedNames },
+    { by, client, isDryRun }: ChangeOptions,
+  ) {
+    const { core, newId, nowMs } = this.#options;
+    const { current, cause, isRenewed, followsNodes, keepsDependents, inherited } = next;
+    const contentKey = contentKeyAfter(current?.revision);
+    const { services: named, contents } = withKeyedNames(
+      { services: next.services, contents: next.contents ?? [] },
+      { application: name, key: contentKey },
+    );
+    const before = (current?.bases[0] ?? current?.revision)?.backup;
+    const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? before;
+    const services = withBackups(named, backup);
+    const ended = new Set(
+      core.replicas(name).filter(({ workload }) => workload.status === "failed")
+        .map(({ workload }) => workload.id),
+    );
+    const bases = current?.bases ?? [];
+    const observed = observe(core.replicas(name), current?.rollout);
+    for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
+      const isLost = isSuspended(id, observed) && !observed.copies.get(id)?.isLive;
+      if (isLost && next.isStarted?.(release.service!.name)) ended.add(id);
+    }
+    const releases = releasesOf(services, {
+      bases: [...bases, { services: current?.survivors ?? [] }],
+      isRenewed,
+      keepsDependents,
+      isUsable: (id) =>
+        (followsNodes || (!core.isStopped(id) && !ended.has(id))) && next.isUsable?.(id) !== false,
+      liveNodes: this.#options.view.liveNodes(),
+      newId,
+    });
+    const earlier = bases.flatMap((base) => base.services);
+    for (const release of releases) {
+      const template = release.service!.template!, isStarted = startsReplicas(release, earlier);
+      if (isStarted || changesTemplate(release, earlier)) checkHostRole(template, client);
+      // The placer would refuse it too, but only after the rollout has stopped other replicas.
+      if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
+    }
+    const isCurrent = current !== undefined && bases[0] === current.revision &&
+      isSameBackups(current.revision, { services, backup });
+    if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
+      return { revision: current.revision, key: current.key, contents, isNew: false };
+    }
+    const number = numberOf(current?.key ?? "") + 1;
+    const revision = create(AppRevisionSchema, {
+      number: BigInt(number),
+      services: releases.map((release) => withHostnames(release, { application: name, inherited })),
+      createdAtMs: BigInt(nowMs()),
+      createdBy: by ?? "",
+      cause,
+      backup,
+      contentKey,
+      followsNodes,
+      previous: current?.key ?? "",
+    });
+    return { revision, key: revisionKey(number, newId()), contents, isNew: true };
+  }
+
+  #inheritedNames(name: string): InheritedNames {
+    const { store, core } = this.#options;
+    // The serving revision counts most, because its replicas have written the data.
+    const releases = [store.record(name)?.revision, store.rollout(name)?.value.serving]
+      .flatMap((key) => store.revision(name, key ?? "")?.services ?? []);
+    return inheritedNames(name, { stored: store.hostnames(name), releases, copies: core.replicas(name) });
+  }
+
+  #current(name: string, action: string): Current | undefined {
+    const { store, core } = this.#options;
+    const record = store.record(name);
+    if (record === undefined) return undefined;
+    if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
+    const revision = store.revision(name, record.revision);
+    if (revision === undefined) throw notReceived(action, record.revision);
+    const rollout = store.rollout(name)?.value;
+    const hasFailed = rollout?.phase === "failed" && rollout.revision === record.revision;
+    const serving = store.revision(name, rollout?.serving ?? "");
+    const bases = [hasFailed ? undefined : revision, serving].filter((each) => each !== undefined);
+    const survivors = hasFailed ? survivorsOf(revision, rollout, core.replicas(name)) : [];
+    return { revision, key: record.revision, rollout, bases: [...new Set(bases)], survivors };
+  }
+
+  /** Returns the revision to roll back to: revision `number`, or that of {@linkcode earlierRevision} if `number` is 0. */
+  #earlier(
+    { key: desired, rollout }: Current,
+    { name, number, action }: { name: string; number: number; action: string },
+  ): AppRevision {
+    const revisions = this.#options.store.revisions(name);
+    if (number > 0) {
+      const found = revisions.find(({ value }) => Number(value.number) === number);
+      if (found !== undefined) return found.value;
+      const known = revisions.map(({ value }) => value.number).join(", ");
+      throw refusal(action, "not-found", `there is no revision ${number}, only ${known}`);
+    }
+    const before = earlierRevision(revisions, { desired, rollout });
+    if (before !== undefined) return before;
+    throw refusal(action, "precondition", "no earlier revision with other settings has received requests");
+  }
+}
+
+/** Returns the pull policy for a command that asks for the newest image. */
+function updatePolicy({ pullPolicy }: Service): string {
+  return pullPolicy === "never" ? pullPolicy : "always";
+}
+
+/**
+ * Returns the services that a change starts from. They belong to the desired revision or, if its rollout has failed, to the serving
+ * revision.
+ */
+function servicesOf({ bases, revision }: Current): Service[] {
+  return (bases[0] ?? revision).services.map(({ service }) => service!);
+}
+
+/** Throws `not-found` unless one of the services has this name. */
+export function findService(services: readonly Service[], name: string, action: string): void {
+  if (services.some((service) => service.name === name)) return;
+  const known = services.map((service) => service.name).join(", ");
+  throw refusal(action, "not-found", `it has no service "${name.slice(0, 64)}", only ${known}`);
+}
+
+function required(current: Current | undefined, name: string): Current {
+  if (current === undefined) throw notFound(name);
+  return current;
+}
+
+/** Services with the contents of their files. */
+interface Files {
+  services: readonly Service[];
+  contents: readonly Content[];
+}
+
+/** Returns the key for the names of an application's contents: that of the previous revision, or a new one. */
+export function contentKeyAfter(previous: { contentKey: Uint8Array } | undefined): Uint8Array {
+  return previous?.contentKey.length ? previous.contentKey : new Uint8Array(randomBytes(KEY_BYTES));
+}
+
+/**
+ * Replaces the digests by which a request names its contents with their HMAC-SHA-256. The names are published in the states of
+ * workloads, where a digest would let anyone test guesses of a password. See docs/decisions/content-names.md.
+ */
+export function withKeyedNames(
+  { services, contents }: Files,
+  { application, key }: { application: string; key: Uint8Array },
+): Files {
+  const keyed = (digest: string) => createHmac("sha256", key).update(digest).digest("hex").slice(0, 32);
+  const prefix = `content/${application}/`;
+  const records = new Map(contents.map(({ digest }) => [prefix + digest, prefix + keyed(digest)]));
+  return {
+    contents: contents.map((content) => ({ ...content, digest: keyed(content.digest) })),
+    services: services.map((service) => {
+      const template = service.template!;
+      const files = template.files.map((file) => ({
+        ...file,
+        record: records.get(file.record) ?? file.record,
+      }));
+      return { ...service, template: { ...template, files } };
+    }),
+  };
+}
+
+/** Options of {@linkcode dataNotes}. */
+interface DataNotesOptions {
+  changes: readonly ServiceChange[];
+  /** Nodes on which the application has used pinned folders. */
+  uses: readonly FolderUse[];
+  isReachable: (nodeId: string) => boolean;
+}
+
+/** Returns what a change means for the data of the services that it starts replicas of, as sentences for its plan. */
+function dataNotes(
+  services: readonly Service[],
+  options: DataNotesOptions,
+): Pick<Plan, "notes" | "warnings"> {
+  const actions = new Map(options.changes.map(({ service, action }) => [service, action]));
+  const changed = services.filter((service) =>
+    replicaCount(service) > 0 && !service.isGlobal &&
+    !["keep", "configure"].includes(actions.get(service.name)!)
+  );
+  return {
+    notes: [
+      ...changed.flatMap((service) =>
+        folderNote(service, { ...options, action: actions.get(service.name)! })
+      ),
+      ...changed.length > 0 ? tiedGroups(services) : [],
+    ],
+    warnings: changed.flatMap((service) => [
+      ...sharingWarning(service),
+      ...partingWarnings(service, { services, uses: options.uses }),
+    ]),
+  };
+}
+
+function folderNote(
+  { name, template }: Service,
+  { uses, isReachable, action }: DataNotesOptions & { action: string },
+): string[] {
+  const paths = pinnedFolders(template!);
+  if (paths.length === 0) return [];
+  const own = uses.filter(({ service }) => service === name);
+  const known = own.length > 0 ? own : uses.filter((use) => commonFolder(paths, use.paths) !== undefined);
+  const nodes = new Set(
+    known.map(({ nodeId, nodeName }) => isReachable(nodeId) ? nodeName : `${nodeName} (unreachable)`),
+  );
+  const folders = paths.join(", ");
+  const named = namedNode(template!);
+  const left = known.find(({ nodeId, nodeName }) => nodeId !== named && nodeName !== named);
+  const place = named !== undefined
+    ? `uses ${folders} of ${named}${
+      left === undefined ? "" : `; what it wrote on ${left.nodeName} is not copied`
+    }`
+    : nodes.size === 0
+    ? `will stay on the node on which it first uses ${folders}`
+    : `stays on ${[...nodes].join(" and ")}, where its data in ${folders} is`;
+  const stopsFirst = ["update", "recreate"].includes(action) && writtenFolders(template!).length > 0;
+  return [`${name} ${place}${stopsFirst ? "; it stops before its new version starts" : ""}`];
+}
+
+function sharingWarning(service: Service): string[] {
+  const template = service.template!;
+  const volume = template.mounts.find(({ type, readOnly }) => type === "volume" && !readOnly);
+  const [folder] = template.onePerNode ? [] : writtenFolders(template);
+  const data = folder !== undefined ? `folder ${folder}` : volume && `volume ${volume.source}`;
+  const count = replicaCount(service);
+  if (count < 2 || data === undefined) return [];
+  return [
+    `the ${count} replicas of ${service.name} run on one node and write to the same ${data}, ` +
+    "which corrupts the data of a database; give such a service 1 replica",
+  ];
+}
+
+/** Warns of services that stay on their node, while one with the same folder names another. */
+function partingWarnings(
+  { name, template }: Service,
+  { services, uses }: { services: readonly Service[]; uses: readonly FolderUse[] },
+): string[] {
+  const named = namedNode(template!);
+  if (named === undefined) return [];
+  return services.flatMap((other) => {
+    const folder = commonFolder(pinnedFolders(other.template!), pinnedFolders(template!));
+    const homes = uses.filter(({ service }) => service === other.name);
+    const isApart = homes.length > 0 &&
+      !homes.some(({ nodeId, nodeName }) => [nodeId, nodeName].includes(named));
+    if (folder === undefined || !isApart || namedNode(other.template!) !== undefined) return [];
+    return `${other.name} stays on ${
+      homes[0].nodeName
+    }, so its ${folder} is not that of ${name}; give both the same node`;
+  });
+}

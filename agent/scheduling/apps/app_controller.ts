@@ -1,0 +1,365 @@
+import type { AppRollout } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ExecStartError } from "../../../runtime/io/exec_error.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import type { ClusterConfig } from "../../config.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { ClusterMoves } from "../moves/cluster_moves.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
+import type { StandbyPlacer } from "../placement/standby_placer.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import type { OnBehalf } from "../../rpc/principal.ts";
+import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppChanges } from "./app_changes.ts";
+import type { AppStore, StoredRevision } from "./app_store.ts";
+import type { AppVolumes } from "./app_volumes.ts";
+import { type AppEffect, AppsCore, type AppsView } from "./core/apps_core.ts";
+import type { LiveNode } from "./core/global_services.ts";
+import { MAX_REVISIONS } from "./core/limits.ts";
+import type { AbsentHolder, AppStep } from "./core/situation.ts";
+
+/**
+ * Maximum interval between two calls of {@linkcode AppsCore.tick}, in milliseconds. Limits the delay until a change of the system
+ * clock is detected.
+ */
+const MAX_SLEEP_MS = 5_000;
+/** Minimum delay before a call of {@linkcode AppsCore.tick}, milliseconds. Debounces changes, which often arrive together. */
+const MIN_SLEEP_MS = 5;
+/** Maximum number of lines in the log excerpt that is stored with a failed rollout. */
+const LOG_LINES = 20;
+/** Maximum length of the log excerpt that is stored with a failed rollout, characters. */
+const MAX_LOG_LENGTH = 4_096;
+const LOG_MS = 3_000;
+
+/** Codes of non-retryable errors. */
+const FINAL: readonly RuntimeError["code"][] = ["invalid", "not-found", "unauthenticated", "denied"];
+
+/** Operations on workloads and volumes of the whole cluster. Implemented by `replicaCalls` in `agent/scheduling/apps/mod.ts`. */
+export interface WorkloadCalls {
+  /** Stops a replica permanently, wherever it runs. */
+  stopReplica(id: string, options: OnBehalf): Promise<unknown>;
+  /** Pulls an image to a node that does not have it. */
+  pullImage(
+    nodeId: string,
+    image: { imageRef: string; imageDigest: string },
+    options: OnBehalf,
+  ): Promise<unknown>;
+  /** Returns the last `tail` lines of a workload's log. */
+  logs(id: string, options: { tail: number; signal: AbortSignal }): Promise<string>;
+  removeVolume(volume: { name: string; nodeId: string }, options: OnBehalf): Promise<unknown>;
+}
+
+/** Dependencies of {@linkcode AppController}. */
+export interface AppControllerOptions {
+  nodeId: string;
+  nodeName: string;
+  store: AppStore;
+  view: AppsView;
+  changes: Pick<AppChanges, "replace" | "followNodes">;
+  garbage: Pick<AppGarbage, "collect">;
+  appVolumes: Pick<AppVolumes, "of">;
+  placer: Pick<StandbyPlacer, "place" | "standBy">;
+  moves: Pick<ClusterMoves, "evict">;
+  states: Pick<StateFetcher, "catchUp">;
+  calls: WorkloadCalls;
+  events: Pick<ClusterEvents, "emit">;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Driver of an {@linkcode AppsCore}: notifies it of changes, and performs the steps that it returns. */
+export class AppController implements Disposable {
+  readonly #options: AppControllerOptions;
+  readonly #core: AppsCore;
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #dueMs = Infinity;
+
+  constructor(options: AppControllerOptions) {
+    this.#options = options;
+    this.#core = new AppsCore({ selfId: options.nodeId, view: options.view });
+    this.#arm(MAX_SLEEP_MS);
+  }
+
+  [Symbol.dispose](): void {
+    clearTimeout(this.#timer);
+  }
+
+  /** Schedules the evaluation of an application after a change of its records or replicas. */
+  wake(application: string): void {
+    this.#core.changed(application);
+    this.#arm(MIN_SLEEP_MS);
+  }
+
+  #arm(delayMs: number): void {
+    const dueMs = performance.now() + delayMs;
+    if (dueMs >= this.#dueMs || this.#options.signal.aborted) return;
+    this.#dueMs = dueMs;
+    clearTimeout(this.#timer);
+    this.#timer = setTimeout(() => this.#tick(), delayMs);
+  }
+
+  #tick(): void {
+    this.#dueMs = Infinity;
+    if (this.#options.signal.aborted) return;
+    const nowMs = Date.now();
+    for (const effect of this.#core.tick(nowMs)) void this.#run(effect);
+    this.#arm(Math.min(MAX_SLEEP_MS, Math.max(MIN_SLEEP_MS, this.#core.nextWakeMs() - nowMs)));
+  }
+
+  async #run(effect: AppEffect): Promise<void> {
+    const { signal, log } = this.#options;
+    const { application, key, step } = effect;
+    let failure: { reason: string; isFinal: boolean } | undefined;
+    try {
+      await this.#perform(application, step);
+    } catch (error) {
+      if (signal.aborted) return;
+      const isFinal = error instanceof ExecStartError ||
+        error instanceof RuntimeError && FINAL.includes(error.code);
+      failure = { reason: reasonOf(error), isFinal };
+      log.warn("a step of a rollout failed", { application, step: key, reason: failure.reason });
+    }
+    this.#core.done(effect, Date.now(), failure);
+    this.#arm(MIN_SLEEP_MS);
+  }
+
+  async #perform(application: string, step: AppStep): Promise<void> {
+    const { store, changes, placer, moves, states, calls, nodeId, signal, log } = this.#options;
+    const by = this.#author(application);
+    switch (step.kind) {
+      case "start": {
+        const { id, request, generation, to, lostNodeId } = step;
+        log.info("starting a replica", { application, service: request.replica?.service, id });
+        const placed = await placer.place(request, { id, generation, to, lostNodeId, signal, by });
+        if (placed.nodeId !== nodeId) await states.catchUp(placed.nodeId);
+        return;
+      }
+      case "pull": {
+        const { id, nodeId: to, standby } = step;
+        await calls.pullImage(to, step, { by });
+        if (standby !== undefined) await placer.standBy(standby, { id, to, signal, by });
+        return;
+      }
+      case "stop":
+        await calls.stopReplica(step.id, { by });
+        return;
+      case "halt": {
+        const { id, nodeId: from, generation } = step;
+        await moves.evict({ id, nodeId: from }, { generation: generation + 1, signal, by });
+        if (from !== nodeId) await states.catchUp(from);
+        return;
+      }
+      case "write":
+        return await this.#write(application, step);
+      case "replace":
+        await changes.replace(application, step.ids);
+        return;
+      case "follow":
+        return await changes.followNodes(application, step.ids);
+      case "forget":
+        if (step.removesVolumes) await this.#removeVolumes(application, by);
+        await store.forget(application);
+    }
+  }
+
+  async #write(application: string, { rollout, logsOf }: AppStep & { kind: "write" }): Promise<void> {
+    const { store, garbage, nodeName, events, log } = this.#options;
+    const before = store.rollout(application)?.value;
+    const logs = logsOf === undefined ? "" : await this.#logs(logsOf);
+    // Before the rollout ends, because a rollback that follows at once compares the digests of revisions.
+    if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
+    await store.putRollout(application, { ...rollout, logs }, before);
+    if (rollout.phase === "rolling" || rollout.phase === before?.phase) return;
+    const number = numberOf(rollout.revision);
+    const result = rollout.phase === "done" ? "receives requests" : `failed: ${rollout.problem}`;
+    log.info("a rollout ended", {
+      application,
+      revision: number,
+      phase: rollout.phase,
+      reason: rollout.problem,
+    });
+    events.emit(nodeName, {
+      case: "note",
+      value: `revision ${number} of application "${application}" ${result}`,
+    });
+    await garbage.collect(application);
+  }
+
+  async #pinImages(
+    application: string,
+    { revision, servingIds }: Pick<AppRollout, "revision" | "servingIds">,
+  ) {
+    const { store, view } = this.#options;
+    const requests = view.replicas(application).filter(({ workload }) => servingIds.includes(workload.id))
+      .flatMap(({ workload: { sourceRequest } }) => sourceRequest ?? []);
+    const digests = new Map(
+      requests.map(({ replica, imageDigest }) => [replica?.service ?? "", imageDigest]),
+    );
+    await store.pinImages(application, revision, digests);
+  }
+
+  async #logs(id: string): Promise<string> {
+    try {
+      const signal = AbortSignal.any([this.#options.signal, AbortSignal.timeout(LOG_MS)]);
+      return (await this.#options.calls.logs(id, { tail: LOG_LINES, signal })).slice(-MAX_LOG_LENGTH);
+    } catch {
+      return ""; // the reason of the failure is known without them
+    }
+  }
+
+  async #removeVolumes(application: string, by: string | undefined): Promise<void> {
+    const { appVolumes, calls } = this.#options;
+    for (const volume of appVolumes.of(application)()) {
+      if (volume.keptFor === undefined) await calls.removeVolume(volume, { by });
+    }
+  }
+
+  /** Returns the client that created the desired revision, for the audit logs of other nodes. */
+  #author(application: string): string | undefined {
+    const { store } = this.#options;
+    return store.revision(application, store.record(application)?.revision ?? "")?.createdBy || undefined;
+  }
+}
+
+/** Lifetime of the cached ranking of the live nodes, in milliseconds. */
+const RANKING_MS = 1_000;
+/** Number of best-ranked live nodes that can take over an application. */
+const MAX_RANK = 3;
+
+/** Dependencies of {@linkcode LiveAppsView}. */
+export interface LiveAppsViewOptions {
+  nodeId: string;
+  config: Pick<ClusterConfig, "quorum">;
+  store: AppStore;
+  core: Pick<
+    ClusterCore,
+    "nodes" | "replicas" | "isStopped" | "unreachable" | "hasMajority" | "hasJoined" | "headcount"
+  >;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "registers" | "declaredBy">;
+  recordSync: Pick<RecordSync, "isBehind">;
+}
+
+/** Implementation of {@linkcode AppsView} that reads this node's records and its view of the cluster. */
+export class LiveAppsView implements AppsView {
+  readonly #options: LiveAppsViewOptions;
+  #ranking: { nodes: Rendezvous; atMs: number } | undefined;
+
+  constructor(options: LiveAppsViewOptions) {
+    this.#options = options;
+  }
+
+  names = () => [...this.#options.store.names];
+  record = (application: string) => this.#options.store.record(application);
+  origin = (application: string) => this.#options.store.origin(application);
+  rollout = (application: string) => this.#options.store.rollout(application);
+  revision = (application: string, key: string) => this.#options.store.revision(application, key);
+  replicas = (application: string) => this.#options.core.replicas(application);
+  isStopped = (id: string) => this.#options.core.isStopped(id);
+  declaredBy = (slotId: string) => this.#options.volumeRecords.declaredBy(slotId);
+  isLive = (nodeId: string) => this.#options.core.unreachable([nodeId]).length === 0;
+
+  isCordoned(nodeId: string): boolean {
+    return this.#options.core.nodes().find(({ id }) => id === nodeId)?.header?.cordoned === true;
+  }
+
+  liveNodes(): LiveNode[] {
+    const { core, enrolled } = this.#options;
+    return core.nodes().flatMap(({ id, name, life, kind, member, header }) => {
+      if (life !== "live" || kind !== "hypercore" || header === undefined || enrolled.isDenied(id)) return [];
+      return { id, name, tags: { ...member?.tags, ...header.tags }, cordoned: header.cordoned };
+    });
+  }
+
+  absentHolder(volumes: readonly string[]): AbsentHolder | undefined {
+    const { core, enrolled, volumeRecords } = this.#options;
+    const [nodeId] = core.unreachable(
+      volumes.flatMap((name) => volumeRecords.holders(name)).map(({ nodeId }) => nodeId),
+    );
+    if (nodeId === undefined) return undefined;
+    const life = core.nodes().find(({ id }) => id === nodeId)?.life;
+    const hasMirrors = volumes.flatMap((name) => volumeRecords.registers(name)).some(isMirrored);
+    return {
+      nodeId,
+      hasMirrors,
+      hasFailed: life === "failed" || life === "stale" || enrolled.isDenied(nodeId),
+    };
+  }
+
+  rank(application: string): number {
+    const nowMs = performance.now();
+    if (this.#ranking === undefined || nowMs - this.#ranking.atMs > RANKING_MS) {
+      const live = this.#options.core.nodes().filter(({ life, kind }) =>
+        life === "live" && kind === "hypercore"
+      );
+      this.#ranking = { nodes: new Rendezvous(live.map(({ id }) => id)), atMs: nowMs };
+    }
+    const rank = this.#ranking.nodes.position(`app/${application}`, this.#options.nodeId, { most: MAX_RANK });
+    return rank < 0 || rank >= MAX_RANK ? Infinity : rank;
+  }
+
+  get isCurrent(): boolean {
+    const { core, recordSync } = this.#options;
+    return !recordSync.isBehind && (core.hasJoined || core.headcount.alive <= 1);
+  }
+
+  get hasQuorum(): boolean {
+    return this.#options.config.quorum === "any" || this.#options.core.hasMajority;
+  }
+}
+
+/**
+ * Minimum age of orphaned records before they are deleted, in milliseconds. Records are orphaned if their application no longer
+ * exists.
+ */
+const ORPHAN_MS = 24 * 3_600_000;
+
+/**
+ * Garbage collector for the records of applications: removes old revisions, and file contents that no remaining revision refers to.
+ */
+export class AppGarbage {
+  readonly #options: { store: AppStore; locks: Pick<Locks, "take"> };
+
+  constructor(options: { store: AppStore; locks: Pick<Locks, "take"> }) {
+    this.#options = options;
+  }
+
+  /**
+   * Removes the unused records of an application, and old records of applications that no longer exist. Does nothing while the
+   * application is being changed, because the next rollout triggers another collection.
+   */
+  async collect(application: string): Promise<void> {
+    const { store, locks } = this.#options;
+    const lock = await locks.take(`app/${application}`, "the removal of old revisions");
+    if (lock.kind === "held") return;
+    try {
+      // Another node has just changed the application. The new revision may arrive here after the file contents that it refers to.
+      if (lock.changedOn !== undefined) return;
+      const revisions = store.revisions(application);
+      const needed = [store.record(application)?.revision, store.rollout(application)?.value.serving];
+      // Nodes that come and go must not push out the revisions to which one may roll back.
+      needed.push(
+        ...revisions.filter(({ value }) => !value.followsNodes).slice(0, MAX_REVISIONS).map(({ key }) => key),
+      );
+      const kept = revisions.filter(({ key }, at) => at < MAX_REVISIONS || needed.includes(key));
+      for (const { key } of revisions) {
+        if (!kept.some((each) => each.key === key)) await store.removeRevision(application, key);
+      }
+      const used = new Set(kept.flatMap(contentsOf));
+      await store.removeContents(application, (record) => used.has(record));
+      await store.removeOrphans(Date.now() - ORPHAN_MS);
+    } finally {
+      await lock.release();
+    }
+  }
+}
+
+function contentsOf({ value }: StoredRevision): string[] {
+  return value.services.flatMap(({ service }) => service!.template!.files.map(({ record }) => record));
+}

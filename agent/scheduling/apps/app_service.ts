@@ -1,0 +1,168 @@
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppService, Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
+import { CLIENT, clientName, scopeOf } from "../../rpc/principal.ts";
+import { limitRequest, Scope } from "../../rpc/scope.ts";
+import { parseImage } from "../../spec/mod.ts";
+import type { Adoption } from "./adoption.ts";
+import type { AppBackups } from "./app_backups.ts";
+import type { AppChanges, Change } from "./app_changes.ts";
+import type { AppStates } from "./app_states.ts";
+import { checkAppName } from "./check_application.ts";
+import type { ImageUpdates } from "./image_updates.ts";
+import type { Restarts } from "./restarts.ts";
+import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
+import type { ServiceJobs } from "./service_jobs.ts";
+import type { Suspensions } from "./suspensions.ts";
+
+/** Dependencies of {@linkcode appService}. */
+export interface AppServiceOptions {
+  changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "revive" | "setImage" | "remove">;
+  adoption: Pick<Adoption, "serviceOf">;
+  states: Pick<AppStates, "list">;
+  backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
+  imageUpdates: Pick<ImageUpdates, "pull">;
+  rollouts: RolloutSources;
+  suspensions: Suspensions;
+  restarts: Restarts;
+  jobs: ServiceJobs;
+}
+
+/**
+ * Returns the API service for applications. Every node can handle its calls, because records and states are replicated to all
+ * nodes.
+ */
+export function appService(options: AppServiceOptions): ServiceImpl<typeof AppService> {
+  const { changes, adoption, states, backups, rollouts, suspensions, jobs } = options;
+  const follow = (name: string, change: Change, context: HandlerContext, named?: readonly string[]) => {
+    const services = servicesToStart(change.plan, named);
+    const starts = suspensions.start(name, { ...optionsOf(context), revision: change.revision, services });
+    return followRollout(name, change, { sources: rollouts, starts, signal: context.signal });
+  };
+  return {
+    async *deploy({ application, dryRun, pullPolicy, backup, services, recreated }, context) {
+      if (application === undefined) {
+        throw new RuntimeError("invalid", "Cannot deploy: there is no application");
+      }
+      const change = await changes.deploy(application, {
+        ...optionsOf(context),
+        isDryRun: dryRun,
+        only: services,
+        recreated,
+        pullPolicy,
+        backup,
+      });
+      if (dryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
+      else yield* follow(application.name, change, context, services);
+    },
+    async *rollback({ application, revision }, context) {
+      const scope = scopeOf(context);
+      const change = await changes.rollback(application, Number(revision), {
+        ...optionsOf(context),
+        check: (restored, present) => scope && limitRollback(restored, { present, scope }),
+      });
+      yield* follow(application, change, context);
+    },
+    async *scale({ application, replicas }, context) {
+      yield* follow(application, await changes.scale(application, replicas, optionsOf(context)), context);
+    },
+    restart({ application, service, furtherServices, graceMs }, context) {
+      const services = [service, ...furtherServices].filter((name) => name !== "");
+      return options.restarts.restart(application, { ...optionsOf(context), services, graceMs });
+    },
+    stop: ({ application, services, graceMs }, context) =>
+      suspensions.stop(application, { ...optionsOf(context), services, graceMs }),
+    async *start({ application, services }, context) {
+      yield* follow(
+        application,
+        await changes.revive(application, services, optionsOf(context)),
+        context,
+        services,
+      );
+    },
+    run({ application, temporary }, context) {
+      if (application === undefined) throw new RuntimeError("invalid", "Cannot run: there is no application");
+      return jobs.run(application, { ...optionsOf(context), isTemporary: temporary });
+    },
+    async *update({ id, imageRef }, context) {
+      const options = optionsOf(context);
+      const { application, service } = await adoption.serviceOf(id, { ...options, imageRef });
+      yield* follow(
+        application,
+        await changes.setImage(application, { service, imageRef }, options),
+        context,
+      );
+    },
+    async *remove({ application, removeVolumes: removesVolumes }, context) {
+      const removal = await changes.remove(application, { ...optionsOf(context), removesVolumes });
+      await jobs.removeAll(application, optionsOf(context));
+      yield* followRemoval(application, removal, { sources: rollouts, signal: context.signal });
+    },
+    pull(request, context) {
+      checkAppName(request.application, `pull for "${request.application.slice(0, 64)}"`);
+      parseImage(request.imageRef);
+      return options.imageUpdates.pull(request, optionsOf(context));
+    },
+    async backup({ application }, { signal }) {
+      const { folders, ...moment } = await backups.backUp(application, signal);
+      return { moment: { ...moment, atMs: BigInt(moment.atMs) }, folders };
+    },
+    async listBackups({ application }, { signal }) {
+      const { moments, unreachable } = await backups.list(application, signal);
+      return { moments: moments.map((moment) => ({ ...moment, atMs: BigInt(moment.atMs) })), unreachable };
+    },
+    async restore({ application, atMs }, context) {
+      const restored = await backups.restore(application, {
+        ...optionsOf(context),
+        atMs: Number(atMs) || undefined,
+      });
+      return { ...restored, atMs: BigInt(restored.atMs) };
+    },
+    acknowledge: async ({ application }) => ({ volumes: await backups.acknowledge(application) }),
+    list({ application }) {
+      const applications = states.list(application);
+      if (application === "" || applications.length > 0) return { applications };
+      const name = application.slice(0, 64);
+      throw new RuntimeError("not-found", `Cannot find application "${name}": none has this name`);
+    },
+  };
+}
+
+/** Returns the services that run after a change even if they were stopped: the `named` ones (empty for all), or else the changed ones. */
+function servicesToStart({ changes }: Plan, named: readonly string[] | undefined): readonly string[] {
+  if (named?.length) return named;
+  return changes.filter(({ action }) => named !== undefined || action !== "keep").map(({ service }) =>
+    service
+  );
+}
+
+function optionsOf(context: HandlerContext) {
+  return { by: clientName(context), client: context.values.get(CLIENT)?.principal, signal: context.signal };
+}
+
+/**
+ * Throws `denied` if a rollback would give a service a setting that exceeds the scope and that it does not have at present. Another
+ * token may have deployed it, and withdrawn it since.
+ */
+function limitRollback(
+  restored: readonly Service[],
+  { present, scope }: { present: readonly Service[]; scope: Scope },
+): void {
+  for (const { name, template } of restored) {
+    // The digest was set by nodes, or after a build.
+    const request: VmSpawnRequest = { ...template!, imageDigest: "" };
+    const kept = present.find((each) => each.name === name)?.template;
+    limitRequest(request, {
+      schema: VmSpawnRequestSchema,
+      fields: SPAWN_FIELDS,
+      scope,
+      isNested: true,
+      present: kept,
+    });
+  }
+}

@@ -1,0 +1,239 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type AppRecord,
+  type AppRevision,
+  type AppRollout,
+  type AppState,
+  AppStateSchema,
+  type RevisionState,
+  RevisionStateSchema,
+  type ServiceRelease,
+  type ServiceState,
+  ServiceStateSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { isRunning } from "../../cluster/state/core/copies.ts";
+import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
+import { pinnedFolders } from "../../spec/folders.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { PublishedMapping } from "../../spec/ports.ts";
+import { copiesOf, mirrorState } from "../../storage/volumes/core/mirroring.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { publishedUrl } from "../../workloads/routes.ts";
+import type { AppStore, StoredRevision } from "./app_store.ts";
+import { specOf } from "./check_application.ts";
+import { changesBetween } from "./core/plan.ts";
+import { replicaCount } from "./core/releases.ts";
+import { isAvailable, isSuspended, observe, type Observed, TROUBLES, troublesOf } from "./core/troubles.ts";
+import type { ImageChoice } from "./image_choice.ts";
+
+/** Dependencies of {@linkcode AppStates}. */
+export interface AppStatesOptions {
+  store: AppStore;
+  core: Pick<ClusterCore, "replicas" | "unreachable">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "get">;
+  urls: AppUrls;
+  imageChoice: Pick<ImageChoice, "newerImage">;
+}
+
+/** Provides the state of applications for the API, based on this node's records and view of the cluster. */
+export class AppStates {
+  readonly #options: AppStatesOptions;
+
+  constructor(options: AppStatesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the application with this name and its revisions, or an empty list if it does not exist. If `application` is empty,
+   * returns all applications without their revisions, ordered by name.
+   */
+  list(application: string): AppState[] {
+    const { store } = this.#options;
+    if (application === "") return [...store.names].sort().flatMap((name) => this.#state(name) ?? []);
+    const state = this.#state(application);
+    if (state === undefined) return [];
+    return [{ ...state, revisions: this.#revisions(application) }];
+  }
+
+  #state(name: string): AppState | undefined {
+    const { store, core, urls } = this.#options;
+    const record = store.record(name);
+    if (record === undefined) return undefined;
+    const rollout = store.rollout(name)?.value;
+    const shown = store.revision(name, rollout?.serving || record.revision);
+    const observed = observe(core.replicas(name), rollout);
+    const services = (shown?.services ?? []).map((release) => ({
+      ...this.#service(release, observed),
+      newerImage: this.#options.imageChoice.newerImage(name, release.service!),
+    }));
+    // Records arrive in any order, so the end of a rollout can be here before its revision.
+    const status = statusOf(record, rollout) ?? (shown === undefined ? "rolling out" : undefined);
+    const troubles = status === undefined ? troublesOf(shown?.services ?? [], observed) : [];
+    return create(AppStateSchema, {
+      name,
+      revision: BigInt(numberOf(rollout?.serving ?? "")),
+      status: status ?? TROUBLES.find((worst) => troubles.some(({ status }) => status === worst)) ??
+        activityOf(services, observed),
+      troubles: troubles.map(({ text }) => text),
+      problem: rollout?.phase === "failed" ? rollout.problem : "",
+      services,
+      urls: urls.of(name),
+    });
+  }
+
+  #service(
+    { service, replicaIds }: ServiceRelease,
+    observed: Observed,
+  ): ServiceState {
+    const template = service!.template!, { copies } = observed;
+    // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
+    const requests = replicaIds.map((id) => copies.get(id)?.workload.sourceRequest);
+    const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
+    const holders = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));
+    const nodes = [...new Set(replicaIds.flatMap((id) => copies.get(id)?.nodeName ?? []))].join(" and ");
+    const folders = nodes === "" ? [] : pinnedFolders(template).map((path) => [path, nodes]);
+    return create(ServiceStateSchema, {
+      name: service!.name,
+      image: template.imageRef,
+      replicas: replicaIds.length,
+      ready: replicaIds.filter((id) => isAvailable(id, observed)).length,
+      stopped: replicaIds.filter((id) => isSuspended(id, observed)).length,
+      workloadIds: replicaIds,
+      volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),
+      copies: Object.fromEntries(
+        holders.map(({ id, name }) => [name, this.#copiesOf(id)]).filter(([, text]) => text !== ""),
+      ),
+      restoredAtMs: Object.fromEntries(
+        holders.filter(({ restoredAtMs }) => restoredAtMs > 0).map((
+          each,
+        ) => [each.name, BigInt(each.restoredAtMs)]),
+      ),
+    });
+  }
+
+  /** Describes the copies of a mirrored volume; empty for another one. */
+  #copiesOf(volumeId: string): string {
+    const { core, volumeRecords } = this.#options;
+    return copiesOf(volumeRecords.get(volumeId))
+      .map((copy) => `${copy.nodeName} ${mirrorState(copy, core.unreachable([copy.nodeId]).length === 0)}`)
+      .join(", ");
+  }
+
+  #revisions(name: string): RevisionState[] {
+    const { store } = this.#options;
+    const revisions = store.revisions(name);
+    const rollout = store.rollout(name)?.value;
+    const lineage = lineageOf(revisions, store.record(name)?.revision ?? "");
+    const byKey = new Map(revisions.map(({ key, value }) => [key, value]));
+    const problems = new Map(rollout?.failures.map(({ revision, problem }) => [revision, problem]));
+    return revisions.map(({ key, value }) => {
+      const problem = problems.get(key) ?? "";
+      // A failed revision was taken back, so its successor changes the one before it.
+      const previous = [...lineageOf(revisions, value.previous)].find((each) => !problems.has(each));
+      const isReplaced = lineage.has(key) || numberOf(key) < Math.min(...[...lineage].map(numberOf));
+      const earlier = problem === "" ? isReplaced ? "replaced" : "lost" : "failed";
+      return revisionState(value, {
+        before: byKey.get(previous ?? value.previous),
+        status: rollout?.serving === key
+          ? "serving"
+          : rollout?.revision === key && problem === ""
+          ? "rolling out"
+          : earlier,
+        problem,
+      });
+    });
+  }
+}
+
+/** Returns the status of an application without troubles. */
+function activityOf(services: readonly ServiceState[], observed: Observed): string {
+  if (services.every(({ stopped }) => stopped === 0)) return "running";
+  const runs = services.flatMap(({ workloadIds }) => workloadIds).some((id) => {
+    const copy = observed.copies.get(id);
+    return copy !== undefined && isRunning(copy.workload);
+  });
+  return runs ? "partly stopped" : "stopped";
+}
+
+/** Returns the status that an application has whatever its replicas do; undefined if they decide. */
+function statusOf(record: AppRecord, rollout: AppRollout | undefined): string | undefined {
+  if (record.isRemoving) return "removing";
+  if (rollout?.revision !== record.revision || rollout.phase === "rolling") return "rolling out";
+  return rollout.serving === "" ? "failed" : undefined;
+}
+
+/**
+ * Returns the keys of the desired revision and its predecessors. Revisions outside this lineage were usually deployed on the other
+ * side of a network partition.
+ */
+function lineageOf(revisions: readonly StoredRevision[], desired: string): Set<string> {
+  const lineage = new Set<string>();
+  for (let key = desired; key !== "" && !lineage.has(key);) {
+    lineage.add(key);
+    key = revisions.find((revision) => revision.key === key)?.value.previous ?? "";
+  }
+  return lineage;
+}
+
+function revisionState(
+  { number, createdAtMs, createdBy, cause, services, previous }: AppRevision,
+  { before, status, problem }: { before: AppRevision | undefined; status: string; problem: string },
+): RevisionState {
+  // If the previous revision has been garbage-collected, the changes are unknown.
+  const changes = before === undefined && previous !== ""
+    ? []
+    : changesBetween(before?.services ?? [], services).filter(({ action }) => action !== "keep");
+  return create(RevisionStateSchema, { number, createdAtMs, createdBy, cause, status, problem, changes });
+}
+
+/** Dependencies of {@linkcode AppUrls}. */
+export interface AppUrlsOptions {
+  store: AppStore;
+  manager: Pick<WorkloadManager, "url" | "domainUrl">;
+  baseUrl: string;
+}
+
+/** Provides the URLs of applications. */
+export class AppUrls {
+  readonly #options: AppUrlsOptions;
+
+  constructor(options: AppUrlsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain, and for each service one of its HTTP
+   * ports and one of its published TCP ports. If only one service has TCP ports, its host name is the application's name.
+   */
+  of(application: string): string[] {
+    const { store, manager } = this.#options;
+    const rollout = store.rollout(application)?.value;
+    const key = rollout?.serving || (rollout?.phase === "failed" ? "" : store.record(application)?.revision);
+    const services = (store.revision(application, key ?? "")?.services ?? []).map(({ service }) => service!)
+      .filter((service) => replicaCount(service) > 0).map((service) => ({
+        ...specOf(service),
+        name: service.name,
+      }))
+      .filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
+    return services.flatMap(({ name, domains, ports, ownPorts, published }) => {
+      const id = services.length === 1 ? application : serviceLabel(application, name);
+      const open = published.filter(isOpenTcp);
+      const direct = open.length === 0 ? [] : [publishedUrl(`${id}.${this.#options.baseUrl}`, open)];
+      if (ports.length === 0) return direct;
+      const spec = { ports, ownPorts };
+      return [
+        ...domains.map((domain) => manager.domainUrl(domain, spec)),
+        manager.url({ id, spec }),
+        ...direct,
+      ];
+    });
+  }
+}
+
+/** Every host name of the nodes leads to a port that is published on all addresses. */
+function isOpenTcp({ protocol, hostAddress }: PublishedMapping): boolean {
+  return protocol === "tcp" && hostAddress === undefined;
+}

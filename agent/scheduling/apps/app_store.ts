@@ -1,0 +1,400 @@
+import { isDeepStrictEqual } from "node:util";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import {
+  type Replica,
+  ReplicaSchema,
+  type VmSpawnRequest,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  AppHostnamesSchema,
+  type AppRecord,
+  AppRecordSchema,
+  type AppRevision,
+  AppRevisionSchema,
+  type AppRollout,
+  AppRolloutSchema,
+  type Content,
+  type Dependency,
+  type ServiceRelease,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { StoredRequests } from "../../cluster/state/core/contract.ts";
+import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
+import type { ServiceGroup, ServiceGroups } from "../../spec/service_groups.ts";
+import { otherMembers, type SetReplica, statefulSets } from "../../storage/volumes/stateful_sets.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { applicationAddresses } from "./check_application.ts";
+import type { Origin } from "./core/apps_core.ts";
+import type { InheritedNames } from "./core/host_names.ts";
+import { MAX_APPLICATIONS } from "./core/limits.ts";
+import { allDependencies } from "./core/releases.ts";
+import { serviceGroups } from "./core/service_groups.ts";
+import { desiredReplicas, slotId } from "./core/situation.ts";
+import { VERSIONS_PREFIX } from "./image_version_records.ts";
+
+const APP = "app/";
+const REVISION = "app-revision/";
+const ROLLOUT = "app-rollout/";
+const HOSTNAMES = "app-hostnames/";
+const CONTENT = "content/";
+
+/** Maximum number of decoded revisions in the cache. A revision can be large. */
+const MAX_CACHED = 64;
+
+/** Revision of an application. `key` is the key of its record without the prefix "app-revision/NAME/". */
+export interface StoredRevision {
+  key: string;
+  value: AppRevision;
+}
+
+/** Typed access to the records of applications, which all members store. */
+export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredRequests, "templateOf"> {
+  readonly #records: Records;
+  readonly #watchers: ((name: string) => void)[] = [];
+  readonly #names = new Set<string>();
+  readonly #decoded = new WeakMap<StoredRecord, AppRecord | AppRollout>();
+  /** Decoded revisions, least recently used first. */
+  readonly #revisions = new Map<StoredRecord, AppRevision | undefined>();
+  /** Groups by application, until one of its records changes. */
+  readonly #groups = new Map<string, ServiceGroup[]>();
+
+  constructor(records: Records) {
+    this.#records = records;
+    for (const { key } of records.list(APP)) this.#names.add(key.slice(APP.length));
+    for (const prefix of [APP, REVISION, ROLLOUT]) records.listen(prefix, (record) => this.#stored(record));
+  }
+
+  /** Calls `changed` with the name of an application after each write of one of its records, by this node or another one. */
+  watch(changed: (name: string) => void): void {
+    this.#watchers.push(changed);
+  }
+
+  /** Handles a record that is on this node's disk now, whichever member has written it. */
+  #stored({ key, value }: StoredRecord): void {
+    const [, name] = key.split("/");
+    if (key.startsWith(APP) && value === undefined) this.#names.delete(name);
+    else if (key.startsWith(APP)) this.#names.add(name);
+    this.#groups.delete(name);
+    for (const changed of this.#watchers) changed(name);
+  }
+
+  /** Names of all applications, unordered. */
+  get names(): ReadonlySet<string> {
+    return this.#names;
+  }
+
+  record(name: string): AppRecord | undefined {
+    return this.#decode(`${APP}${name}`, (value) => fromBinary(AppRecordSchema, value));
+  }
+
+  /**
+   * Returns the application that owns an address, such as a domain or port; undefined if it is free or owned by `requester`.
+   * `isEnding` is set while the application is being removed. It owns those of its desired and of its serving revision.
+   */
+  owner(wanted: Address, requester: string): { name: string; isEnding: boolean } | undefined {
+    for (const name of this.#names) {
+      const record = applicationId(name) === requester ? undefined : this.record(name);
+      if (record === undefined) continue;
+      const held = [...record.addresses, ...this.#stillServed(name, record)];
+      if (held.some((address) => conflicts(wanted, address))) return { name, isEnding: record.isRemoving };
+    }
+  }
+
+  /** Returns the addresses of an earlier revision that serves during a rollout or after its failure, as `KIND/VALUE`. */
+  #stillServed(name: string, { revision: desired }: AppRecord): string[] {
+    const serving = this.rollout(name)?.value.serving ?? desired;
+    const revision = serving === desired ? undefined : this.revision(name, serving);
+    if (revision === undefined) return [];
+    return applicationAddresses(name, revision.services.map(({ service }) => service!))
+      .map(({ kind, value }) => `${kind}/${value}`);
+  }
+
+  /**
+   * Returns the application, service and slot of a workload that was started with `spawn` and later converted to an application;
+   * undefined for any other workload.
+   */
+  adopted({ id, name }: { id: string; name?: string }): Replica | undefined {
+    if (name === undefined || this.record(name)?.adoptedId !== id) return undefined;
+    const place = { application: name, service: name, slot: 1 };
+    return create(ReplicaSchema, { ...place, slotId: slotId(place) });
+  }
+
+  /** Returns when an application's record was last changed, and by which node. */
+  origin(name: string): Origin | undefined {
+    return originOf(this.#records.get(`${APP}${name}`));
+  }
+
+  /** Returns the state of the latest rollout, and when and by which node it was stored. */
+  rollout(name: string): { value: AppRollout } & Origin | undefined {
+    const key = `${ROLLOUT}${name}`;
+    const value = this.#decode(key, (bytes) => fromBinary(AppRolloutSchema, bytes));
+    return value && { value, ...originOf(this.#records.get(key))! };
+  }
+
+  /** Returns a revision; undefined if this node does not have it, or cannot read it. */
+  revision(name: string, key: string): AppRevision | undefined {
+    const record = key === "" ? undefined : this.#records.get(`${REVISION}${name}/${key}`);
+    return record && this.#open(record);
+  }
+
+  /**
+   * Returns the direct and indirect dependencies of a service in the serving revision, or in the desired one before any serves. The
+   * conditions of an update that has not succeeded may never be met. Returns none if the revision is unknown.
+   */
+  dependenciesOf({ application, service }: { application: string; service: string }): Dependency[] {
+    const key = this.rollout(application)?.value.serving || this.record(application)?.revision;
+    const revision = this.revision(application, key ?? "");
+    return allDependencies(revision?.services.map((release) => release.service!) ?? [], service);
+  }
+
+  /** Returns the group of a replica. During a rollout it has the services of both revisions, those of the desired one first. */
+  groupOf({ application, service, slotId }: Parameters<ServiceGroups["groupOf"]>[0]): ServiceGroup {
+    if (!this.#groups.has(application)) {
+      const current = this.#current(application);
+      // A sealed revision may become readable without a change of its record.
+      if (current.length === 0) return { services: [], volumes: [], slotIds: [slotId] };
+      const all = this.revisions(application).map(({ value }) => value);
+      this.#groups.set(application, serviceGroups(application, { current, all }));
+    }
+    const group = this.#groups.get(application)!.find(({ services }) =>
+      services.some(({ name }) => name === service)
+    );
+    return group ?? { services: [], volumes: [], slotIds: [slotId] };
+  }
+
+  /** Returns the replicas that should run in the other members of the stateful sets that a replica's group is in. */
+  otherMembers(replica: Replica, volumes: Pick<VolumeRecords, "declaredBy">): SetReplica[] {
+    const { application } = replica;
+    const sets = statefulSets(
+      this.releases(application),
+      (service) => volumes.declaredBy(slotId({ application, service, slot: 1 })).length > 0,
+    );
+    const group = this.groupOf(replica).services.map(({ name }) => name);
+    const isOwn = ({ slot, release: { service } }: SetReplica) =>
+      group.includes(service!.name) || (service!.name === replica.service && slot === replica.slot);
+    const desired = this.#current(application).at(0)?.services.flatMap(({ replicaIds }) => replicaIds);
+    const wanted = new Set(desired).difference(new Set(this.rollout(application)?.value.completedIds));
+    return otherMembers(sets, isOwn).filter(({ id }) => wanted.has(id));
+  }
+
+  /** Returns the services of the revisions that count now. */
+  releases(name: string): ServiceRelease[] {
+    return this.#current(name).flatMap(({ services }) => services);
+  }
+
+  /** Returns the desired revision, unless another serves after its failure, then the serving one. */
+  #current(name: string): AppRevision[] {
+    const [desired, rollout] = [this.record(name)?.revision, this.rollout(name)?.value];
+    const hasFailed = rollout?.phase === "failed" && rollout.revision === desired && rollout.serving !== "";
+    return [...new Set([hasFailed ? "" : desired, rollout?.serving])]
+      .flatMap((key) => this.revision(name, key ?? "") ?? []);
+  }
+
+  /** Returns the template of a replica in the desired or the serving revision; undefined if it is in neither. */
+  templateOf(name: string, id: string): VmSpawnRequest | undefined {
+    return [this.record(name)?.revision, this.rollout(name)?.value.serving]
+      .flatMap((key) => desiredReplicas(this.revision(name, key ?? "")))
+      .find((replica) => replica.id === id)?.release.service?.template;
+  }
+
+  /** Returns the revisions of an application, newest first. */
+  revisions(name: string): StoredRevision[] {
+    const prefix = `${REVISION}${name}/`;
+    return this.#records.list(prefix).flatMap((record) => {
+      const value = this.#open(record);
+      return value === undefined ? [] : { key: record.key.slice(prefix.length), value };
+    }).sort((a, b) => numberOf(b.key) - numberOf(a.key) || (a.key < b.key ? 1 : -1));
+  }
+
+  /** Stores the file contents that a new revision refers to, then the revision. */
+  async addRevision(
+    name: string,
+    { key, value }: StoredRevision,
+    contents: readonly Content[],
+  ): Promise<void> {
+    await this.addContents(name, contents);
+    // Environment variables can be secrets.
+    const options = { isSecret: true, replaces: NO_VERSION };
+    await this.#records.put(`${REVISION}${name}/${key}`, toBinary(AppRevisionSchema, value), options);
+  }
+
+  /** Stores file contents. They are deleted after the next rollout unless a revision refers to them. */
+  async addContents(name: string, contents: readonly Content[]): Promise<void> {
+    // If the application was just removed, the removal of its contents may arrive here later. They are then stored again.
+    const isNew = !this.#names.has(name);
+    for (const { digest, data } of contents) {
+      const content = `${CONTENT}${name}/${digest}`;
+      if (isNew || this.#records.get(content) === undefined) {
+        await this.#records.put(content, data, { isSecret: true });
+      }
+    }
+  }
+
+  /**
+   * Pins the images of a revision to the digests with which its replicas run, so that a rollback uses the same images. The keys of
+   * `digests` are service names.
+   */
+  async pinImages(name: string, key: string, digests: ReadonlyMap<string, string>): Promise<void> {
+    const revision = this.revision(name, key);
+    if (revision === undefined) return;
+    let isChanged = false;
+    const services = revision.services.map((release) => {
+      const { template, name: service } = release.service!;
+      const imageDigest = digests.get(service);
+      if (template!.imageDigest !== "" || template!.imageRef.includes("@") || !imageDigest) return release;
+      isChanged = true;
+      return { ...release, service: { ...release.service!, template: { ...template!, imageDigest } } };
+    });
+    if (!isChanged) return;
+    const value = toBinary(AppRevisionSchema, { ...revision, services });
+    await this.#records.put(`${REVISION}${name}/${key}`, value, { isSecret: true });
+  }
+
+  /**
+   * Stores the record of an application, which names its desired revision. This begins the rollout: the write wakes the controllers of
+   * all members through {@linkcode AppStore.watch}. If `adoptedId` is absent, the stored one is kept.
+   */
+  async putRecord(
+    name: string,
+    record: Omit<AppRecord, "$typeName" | "adoptedId"> & { adoptedId?: string },
+  ): Promise<void> {
+    const { adoptedId = this.record(name)?.adoptedId } = record;
+    const value = toBinary(AppRecordSchema, create(AppRecordSchema, { ...record, adoptedId }));
+    await this.#records.put(`${APP}${name}`, value);
+  }
+
+  /**
+   * Stores the state of a rollout (compare-and-swap). `replaced` is the expected current state; throws `precondition` if another
+   * one is stored. Through {@linkcode AppStore.watch}, all members then route requests to its `servingIds`.
+   */
+  async putRollout(name: string, rollout: AppRollout, replaced: AppRollout | undefined): Promise<void> {
+    const key = `${ROLLOUT}${name}`;
+    const current = this.#records.get(key);
+    const isReplaced = current === undefined
+      ? replaced === undefined
+      : this.#decoded.get(current) === replaced;
+    const replaces = isReplaced ? current?.version ?? NO_VERSION : { counter: -1, writer: "" };
+    await this.#records.put(key, toBinary(AppRolloutSchema, rollout), { replaces });
+  }
+
+  /**
+   * Deletes all records of an application. The record "app/NAME" is deleted last, so that an interrupted removal can be resumed.
+   */
+  async forget(name: string): Promise<void> {
+    for (const prefix of [`${REVISION}${name}/`, `${CONTENT}${name}/`]) {
+      for (const { key } of this.#records.list(prefix)) await this.#records.remove(key);
+    }
+    await this.#records.remove(`${ROLLOUT}${name}`);
+    await this.#records.remove(`${APP}${name}`);
+  }
+
+  /** Returns the host names that the slots of an application have inherited, also after its removal. */
+  hostnames(name: string): InheritedNames {
+    const value = this.#records.get(`${HOSTNAMES}${name}`)?.value;
+    return value === undefined ? {} : { ...fromBinary(AppHostnamesSchema, value).names };
+  }
+
+  /** Stores them if they have changed. Keeps those of at most {@linkcode MAX_APPLICATIONS} removed applications. */
+  async putHostnames(name: string, names: InheritedNames): Promise<void> {
+    if (isDeepStrictEqual(names, this.hostnames(name))) return;
+    await this.#records.put(
+      `${HOSTNAMES}${name}`,
+      toBinary(AppHostnamesSchema, create(AppHostnamesSchema, { names })),
+    );
+    const unused = this.#records.list(HOSTNAMES).filter(({ key }) =>
+      !this.#names.has(key.slice(HOSTNAMES.length))
+    );
+    // The newest go, so that no client can displace the names from before an upgrade.
+    for (const { key } of unused.sort((a, b) => a.atMs - b.atMs).slice(MAX_APPLICATIONS)) {
+      await this.#records.remove(key);
+    }
+  }
+
+  async removeRevision(name: string, key: string): Promise<void> {
+    await this.#records.remove(`${REVISION}${name}/${key}`);
+  }
+
+  /**
+   * Deletes revisions and file contents that are older than `beforeMs` and whose application does not exist. A member that rejoins
+   * after a partition can bring such records back.
+   */
+  async removeOrphans(beforeMs: number): Promise<void> {
+    for (const { key, atMs } of [...this.#records.list(REVISION), ...this.#records.list(CONTENT)]) {
+      if (atMs < beforeMs && !this.#names.has(key.split("/")[1])) await this.#records.remove(key);
+    }
+  }
+
+  /** Deletes the unused file contents of an application. `isUsed` is called with the key of each record. */
+  async removeContents(name: string, isUsed: (record: string) => boolean): Promise<void> {
+    for (const { key } of this.#records.list(`${CONTENT}${name}/`)) {
+      if (!isUsed(key)) await this.#records.remove(key);
+    }
+  }
+
+  /** Returns the keys of an application's mutable records. */
+  keysOf(name: string): string[] {
+    return [`${APP}${name}`, `${ROLLOUT}${name}`, `${VERSIONS_PREFIX}${name}`, `${HOSTNAMES}${name}`];
+  }
+
+  /** Returns the record keys of the desired and the serving revision, without those that this node has already received. */
+  missingOf(name: string): string[] {
+    const revisions = new Set([this.record(name)?.revision, this.rollout(name)?.value.serving]);
+    return [...revisions].flatMap((key) => key ? `${REVISION}${name}/${key}` : [])
+      .filter((key) => this.#records.get(key) === undefined);
+  }
+
+  #decode<T extends AppRecord | AppRollout>(key: string, decode: (value: Uint8Array) => T): T | undefined {
+    const record = this.#records.get(key);
+    if (record === undefined) return undefined;
+    const known = this.#decoded.get(record);
+    if (known !== undefined) return known as T;
+    try {
+      const value = decode(this.#records.open(record));
+      this.#decoded.set(record, value);
+      return value;
+    } catch {
+      return undefined; // malformed
+    }
+  }
+
+  #open(record: StoredRecord): AppRevision | undefined {
+    const isKnown = this.#revisions.has(record);
+    const revision = isKnown ? this.#revisions.get(record) : this.#read(record);
+    this.#revisions.delete(record);
+    this.#revisions.set(record, revision);
+    if (this.#revisions.size > MAX_CACHED) this.#revisions.delete(this.#revisions.keys().next().value!);
+    return revision;
+  }
+
+  #read(record: StoredRecord): AppRevision | undefined {
+    try {
+      const revision = fromBinary(AppRevisionSchema, this.#records.open(record));
+      return revision.services.every(({ service }) => service?.template !== undefined) ? revision : undefined;
+    } catch {
+      return undefined; // sealed with a key that this node lacks, or malformed
+    }
+  }
+}
+
+function originOf(record: StoredRecord | undefined): Origin | undefined {
+  return record && { ...record.version, atMs: record.atMs };
+}
+
+/**
+ * Returns the event text for a lost update of an application: node `writer` stored a change during a network partition, and a
+ * concurrent change has overwritten it. Returns an empty text for rollouts, which need no event, and undefined for records of other
+ * types.
+ */
+export function lostRevision(
+  { key, value }: Pick<StoredRecord, "key" | "value">,
+  writer: string,
+): string | undefined {
+  const [kind, name] = key.split("/");
+  if (kind === "app-rollout") return "";
+  if (kind !== "app" || value === undefined) return undefined;
+  const { revision, isRemoving } = fromBinary(AppRecordSchema, value);
+  const what = isRemoving ? "the removal" : `revision ${numberOf(revision)}`;
+  return `${what} of application "${name}" by node "${writer}" was lost: it was changed elsewhere at the same time`;
+}

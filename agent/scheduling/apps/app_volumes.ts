@@ -1,0 +1,153 @@
+import type { Plan, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isOfSlot, slotPrefix } from "../../../runtime/volumes/names.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { applicationId } from "../placement/uniqueness.ts";
+import { type BackupPlan, parseBackup } from "../../spec/backup_plan.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import type { VolumeHolder, VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppStore } from "./app_store.ts";
+import { onNode } from "./core/global_services.ts";
+import { desiredReplicas, slotId, slotIdOf } from "./core/situation.ts";
+
+/** Dependencies of {@linkcode AppVolumes}. */
+export interface AppVolumesOptions {
+  store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "releases" | "owner">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot">;
+  view: Pick<ClusterView, "withVolume">;
+}
+
+/** A volume of an application. */
+export interface AppVolume extends VolumeHolder {
+  /** Why `remove --volumes` keeps it; undefined if it is deleted. */
+  keptFor: string | undefined;
+}
+
+/** A volume that an application uses now. */
+export interface UsedVolume extends VolumeHolder {
+  /** Absent if it has no periodic backups. */
+  plan?: BackupPlan;
+}
+
+/** A removal that has begun. */
+export interface Removal {
+  plan: Plan;
+  removesVolumes: boolean;
+  /** Returns the volumes of the application that exist now. */
+  volumes: () => AppVolume[];
+}
+
+const UNUSED = "no service uses it any more";
+
+/**
+ * Finds the volumes of applications, and decides which of them `remove --volumes` deletes: like `docker compose down -v`, the named
+ * and anonymous volumes of the current services, and no others.
+ */
+export class AppVolumes {
+  readonly #options: AppVolumesOptions;
+
+  constructor(options: AppVolumesOptions) {
+    this.#options = options;
+  }
+
+  /** Returns a function that lists the existing volumes of an application by name, also after its records are deleted. */
+  of(application: string): () => AppVolume[] {
+    const { store, volumeRecords } = this.#options;
+    const keys = [store.record(application)?.revision, store.rollout(application)?.value.serving];
+    const current = keys.flatMap((key) => store.revision(application, key ?? "")?.services ?? [])
+      .flatMap(variantsOf);
+    const releases = store.revisions(application).flatMap(({ value }) => value.services);
+    const all = releases.flatMap(variantsOf);
+    const [used, known] = [current, all].map(volumesOf);
+    const external = new Set(all.flatMap(({ externalVolumes }) => externalVolumes));
+    const slots = slotsOf(application, releases);
+    const reasonOf = (name: string) => {
+      if (external.has(name)) return "it is external";
+      return reasonByName(application, name) ??
+        (used.has(name) ? this.#otherUser(application, name) : UNUSED);
+    };
+    return () => {
+      const named = volumeRecords.holders().filter(({ name }) =>
+        known.has(name) || hasPrefix(application, name)
+      )
+        .map((holder) => ({ ...holder, keptFor: reasonOf(holder.name) }));
+      const declared = [...slots].flatMap(([id, service]) =>
+        volumeRecords.ofSlot(id).map((holder) => ({
+          ...holder,
+          keptFor: isOfSlot(holder.name) && current.some(({ name }) => name === service)
+            ? this.#otherUser(application, holder.name)
+            : UNUSED,
+        }))
+      );
+      return [...named, ...declared];
+    };
+  }
+
+  /** Returns the volumes of an application's services, with those that their images declare, ordered by name. */
+  used(application: string): UsedVolume[] {
+    const { store, volumeRecords } = this.#options;
+    const holders = volumeRecords.holders();
+    const slots = [
+      ...slotsOf(application, store.revisions(application).flatMap(({ value }) => value.services)),
+    ];
+    const used = new Map<string, UsedVolume>();
+    for (const release of store.releases(application)) {
+      const { service, replicaIds, nodes } = release;
+      const named = [...volumesOf(variantsOf(release))];
+      // The former slots of a service with named volumes stay with these. Others may be on any node.
+      const own = slots.filter(([, name]) => name === service!.name).map(([id]) => id);
+      const current = Array.from(
+        { length: replicaIds.length || 1 },
+        (_, i) => slotId({ application, service: service!.name, slot: nodes.at(i)?.id ?? i + 1 }),
+      );
+      const prefixes = (named.length > 0 && !service!.isGlobal ? own : current).map(slotPrefix);
+      const plan = parseBackup(service!.template!.backup);
+      for (const holder of holders) {
+        const { id, name } = holder;
+        const isOwn = named.includes(name) ||
+          (isOfSlot(name) && prefixes.some((each) => name.startsWith(each)));
+        if (isOwn && !used.has(id)) used.set(id, { ...holder, plan });
+      }
+    }
+    return [...used.values()].sort((a, b) => a.name < b.name ? -1 : 1);
+  }
+
+  #otherUser(application: string, volume: string): string | undefined {
+    const { store, view } = this.#options;
+    const owner = store.owner({ kind: "volume", value: volume }, applicationId(application));
+    if (owner !== undefined) return `${applicationId(owner.name)} uses it`;
+    const user = view.withVolume(volume)?.workload;
+    if (user === undefined || user.sourceRequest?.replica?.application === application) return undefined;
+    return `workload ${user.id} uses it`;
+  }
+}
+
+/**
+ * Returns why a volume is kept, by its name from the Compose file: `APP_NAME` for a named volume, `APP.SERVICE..PATH` for an
+ * anonymous one, and `APP.FOLDER` for a folder of the project. Application names contain neither `.` nor `_`.
+ */
+function reasonByName(application: string, volume: string): string | undefined {
+  if (!hasPrefix(application, volume)) return `its name does not begin with ${application}_`;
+  if (volume.startsWith(`${application}.`) && !volume.includes("..")) return "it is a folder of the project";
+}
+
+function hasPrefix(application: string, volume: string): boolean {
+  return volume.startsWith(`${application}_`) || volume.startsWith(`${application}.`);
+}
+
+/** Returns a service or, if it is global, its form on each of its nodes. */
+function variantsOf({ service, nodes }: ServiceRelease): Service[] {
+  return service!.isGlobal ? nodes.map((node) => onNode(service!, node)) : [service!];
+}
+
+function volumesOf(services: readonly Service[]): Set<string> {
+  return new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
+}
+
+/** Returns the services of all slots that an application has had, by slot id. */
+function slotsOf(application: string, releases: readonly ServiceRelease[]): Map<string, string> {
+  return new Map(
+    desiredReplicas({ services: releases }).map((
+      replica,
+    ) => [slotIdOf(application, replica), replica.release.service!.name]),
+  );
+}

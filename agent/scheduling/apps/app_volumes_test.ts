@@ -1,0 +1,36 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { nameWithTime, slotPrefix, slotVolumeName } from "../../../runtime/volumes/names.ts";
+import { AppVolumes, type AppVolumesOptions } from "./app_volumes.ts";
+import { slotId } from "./core/situation.ts";
+
+Deno.test("copies that were set aside are neither removed nor backed up with their application", () => {
+  const declared = slotVolumeName(slotId({ application: "shop", service: "db", slot: 1 }), "/data");
+  const own = ["shop.db..cache", "shop_pg", declared];
+  const mounts = own.slice(0, 2).map((source) => ({ type: "volume", source }));
+  const revision = create(AppRevisionSchema, {
+    services: [{ service: { name: "db", template: { mounts } }, replicaIds: ["a"] }],
+  });
+  const holders = own.flatMap((name) => [name, nameWithTime(name, 0)]).map((name) => ({ id: name, name }));
+  const volumes = new AppVolumes({
+    store: {
+      record: () => ({ revision: "r" }),
+      rollout() {},
+      revision: () => revision,
+      revisions: () => [{ value: revision }],
+      releases: () => revision.services,
+      owner() {},
+    },
+    volumeRecords: {
+      holders: () => holders,
+      ofSlot: (id: string) => holders.filter(({ name }) => name.startsWith(slotPrefix(id))),
+    },
+    view: { withVolume() {} },
+  } as unknown as AppVolumesOptions);
+
+  const all = volumes.of("shop")();
+  assert.equal(all.length, holders.length);
+  assert.deepEqual(all.filter(({ keptFor }) => keptFor === undefined).map(({ name }) => name), own);
+  assert.deepEqual(volumes.used("shop").map(({ name }) => name), own);
+});

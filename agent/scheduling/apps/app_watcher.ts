@@ -1,0 +1,88 @@
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { CoreDriver } from "../../cluster/state/core_driver.ts";
+import type { LocalNode } from "../placement/local_node.ts";
+import type { AppController } from "./app_controller.ts";
+import type { AppStore } from "./app_store.ts";
+import type { ReplicaBackups } from "./replica_backups.ts";
+
+/** Dependencies of {@linkcode AppWatcher}. */
+export interface AppWatcherOptions {
+  store: Pick<AppStore, "names" | "record" | "rollout" | "watch">;
+  controller: Pick<AppController, "wake">;
+  replicaBackups: Pick<ReplicaBackups, "adjust">;
+  core: Pick<ClusterCore, "serve">;
+  driver: Pick<CoreDriver, "input">;
+  local: Pick<LocalNode, "changed">;
+}
+
+/**
+ * Passes each change of an application to all that act on it on this node. A deploy calls no controller: it writes records, and each
+ * member that stores them arrives at {@linkcode AppWatcher.recordsChanged}.
+ */
+export class AppWatcher {
+  readonly #options: AppWatcherOptions;
+  /** Pending calls of {@linkcode next}, by application. */
+  readonly #waiting = new Map<string, Set<() => void>>();
+
+  constructor(options: AppWatcherOptions) {
+    this.#options = options;
+  }
+
+  /** Applies the stored records, and watches them from now on. */
+  start(): void {
+    const { store, replicaBackups } = this.#options;
+    store.watch((application) => this.recordsChanged(application));
+    for (const application of store.names) {
+      this.#route(application);
+      replicaBackups.adjust(application);
+    }
+  }
+
+  /** Handles a record of an application that this node or another one has written. */
+  recordsChanged(application: string): void {
+    const { store, local } = this.#options;
+    this.#route(application);
+    // This node's published state marks adopted workloads, so it must be published again.
+    if (store.record(application)?.adoptedId) local.changed();
+    this.#wake(application);
+  }
+
+  /** Handles the cluster core's effect `application`: a replica has started, stopped or become healthy, or its node has changed. */
+  replicasChanged(application: string): void {
+    this.#wake(application);
+  }
+
+  /** Resolves after the next change of an application, after a timeout in milliseconds, or when the signal aborts. */
+  async next(
+    application: string,
+    { signal, timeoutMs }: { signal: AbortSignal; timeoutMs: number },
+  ): Promise<void> {
+    const { promise, resolve } = Promise.withResolvers<void>();
+    const waiting = this.#waiting.get(application) ?? new Set();
+    this.#waiting.set(application, waiting.add(resolve));
+    const timer = setTimeout(resolve, timeoutMs);
+    const onAbort = () => resolve();
+    signal.addEventListener("abort", onAbort);
+    if (signal.aborted) resolve();
+    await promise;
+    clearTimeout(timer);
+    signal.removeEventListener("abort", onAbort);
+    waiting.delete(resolve);
+    if (waiting.size === 0 && this.#waiting.get(application) === waiting) this.#waiting.delete(application);
+  }
+
+  /** Sends the application's requests to the replicas that its rollout names. */
+  #route(application: string): void {
+    const { store, core, driver } = this.#options;
+    const rollout = store.rollout(application)?.value;
+    driver.input((nowMs) => core.serve(nowMs, application, rollout));
+  }
+
+  #wake(application: string): void {
+    const { controller, replicaBackups } = this.#options;
+    controller.wake(application);
+    replicaBackups.adjust(application);
+    for (const resolve of this.#waiting.get(application) ?? []) resolve();
+    this.#waiting.delete(application);
+  }
+}

@@ -1,0 +1,378 @@
+import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
+import { setImmediate } from "node:timers/promises";
+import { create, fromJson, type JsonValue } from "@bufbuild/protobuf";
+import {
+  ApplicationSchema,
+  AppRevisionSchema,
+  AppRolloutSchema,
+  FailedRevisionSchema,
+  type Service,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Record as RecordMessage, RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { type Address, applicationId } from "../placement/uniqueness.ts";
+import { memoryStore } from "../../cluster/records/testing.ts";
+import { toWire } from "../../cluster/records/wire.ts";
+import { AppChanges, type AppChangesOptions } from "./app_changes.ts";
+import { AppGarbage } from "./app_controller.ts";
+import { AppStates } from "./app_states.ts";
+import { AppStore } from "./app_store.ts";
+import { checkApplication } from "./check_application.ts";
+import {
+  MAX_APP_REPLICAS,
+  MAX_APPLICATIONS,
+  MAX_CONTENTS,
+  MAX_REVISIONS,
+  MAX_SERVICES,
+} from "./core/limits.ts";
+import { begin } from "./core/next_steps.ts";
+import { ImageChoice } from "./image_choice.ts";
+import { ImageVersionRecords } from "./image_version_records.ts";
+import { followRollout } from "./rollout_stream.ts";
+import { ServiceJobs } from "./service_jobs.ts";
+import { Suspensions } from "./suspensions.ts";
+
+const imageChoice = new ImageChoice(
+  {
+    versions: new ImageVersionRecords(await memoryStore()),
+    imageRecords: { get: () => undefined },
+    images: { resolve: () => Promise.resolve("") },
+    nowMs: () => 0,
+  } as never,
+);
+const template = { imageRef: "web:1" };
+const granted = () =>
+  Promise.resolve({ kind: "granted" as const, describe() {}, release: () => Promise.resolve() });
+
+function application(services: JsonValue[], name = "shop") {
+  return fromJson(ApplicationSchema, { name, services });
+}
+
+Deno.test("rule 8: the services, replicas and contents of an application are limited", () => {
+  const many = (count: number, init: Record<string, JsonValue> = {}) =>
+    application(Array.from({ length: count }, (_, i) => ({ name: `s${i}`, template, ...init })));
+  assert.equal(checkApplication(many(MAX_SERVICES), "deploy").length, MAX_SERVICES);
+  assert.throws(() => checkApplication(many(MAX_SERVICES + 1), "deploy"), /more than 128 services/);
+  assert.throws(
+    () => checkApplication(many(1, { replicas: MAX_APP_REPLICAS + 1 }), "deploy"),
+    /at most 1024/,
+  );
+  const contents = Array.from({ length: MAX_CONTENTS + 1 }, () => ({ digest: "" }));
+  const full = create(ApplicationSchema, { ...many(1), contents: contents as never });
+  assert.throws(() => checkApplication(full, "deploy"), /more than 256 configs and files/);
+});
+
+Deno.test("an invalid application is refused with the service and the reason", () => {
+  const web = { name: "web", template };
+  const cases: [JsonValue[], RegExp][] = [
+    [[], /it has no services/],
+    [[web, web], /two services have the name "web"/],
+    [[{ ...web, name: "a/b" }], /"a\/b" is no name of a service/],
+    [[{ ...web, template: { imageRef: "?" } }], /service "web": image_ref "\?"/],
+    [
+      [{ ...web, dependsOn: [{ service: "db", condition: "healthy" }] }],
+      /depends on "db", which does not exist/,
+    ],
+    [[{ ...web, dependsOn: [{ service: "web", condition: "started" }] }], /depend on each other: web → web/],
+  ];
+  for (const [services, reason] of cases) {
+    assert.throws(() => checkApplication(application(services), 'deploy "shop"'), reason);
+  }
+});
+
+Deno.test("a port that applications share cannot become the port of one of them", async () => {
+  const store = new AppStore(await memoryStore());
+  for (const name of ["shop", "blog"]) {
+    await store.putRecord(name, { revision: "1-a", addresses: ["HTTP port/80"] } as never);
+  }
+  const ownerFor = (name: string, kind: Address["kind"]) =>
+    store.owner({ kind, value: "80" }, applicationId(name))?.name;
+  assert.deepEqual([ownerFor("shop", "host port"), ownerFor("blog", "host port")], ["blog", "shop"]);
+  assert.equal(ownerFor("shop", "HTTP port"), undefined);
+});
+
+Deno.test("a revision with a service that has no template is unreadable", async () => {
+  const store = new AppStore(await memoryStore());
+  const value = create(AppRevisionSchema, { number: 1n, services: [{ replicaIds: ["a"] }] });
+  await store.addRevision("shop", { key: "1-a", value }, []);
+  assert.equal(store.revision("shop", "1-a"), undefined);
+  assert.deepEqual(store.revisions("shop"), []);
+});
+
+Deno.test("a boot follows the dependencies of the revision that serves, not of a failed update", async () => {
+  const store = new AppStore(await memoryStore());
+  for (const [key, condition] of [["1-a", "healthy"], ["2-a", "completed"]]) {
+    const { services } = application([
+      { name: "db", template },
+      { name: "web", template, dependsOn: [{ service: "db", condition }] },
+    ]);
+    const value = create(AppRevisionSchema, { services: services.map((service) => ({ service })) });
+    await store.addRevision("shop", { key, value }, []);
+  }
+  const conditions = () =>
+    store.dependenciesOf({ application: "shop", service: "web" }).map(({ condition }) => condition);
+  await store.putRecord("shop", { revision: "2-a", addresses: [] } as never);
+  assert.deepEqual(conditions(), ["completed"]);
+  const rollout = create(AppRolloutSchema, { revision: "2-a", phase: "failed", serving: "1-a" });
+  await store.putRollout("shop", rollout, undefined);
+  assert.deepEqual(conditions(), ["healthy"]);
+});
+
+Deno.test("rule 8: the number of applications is limited", async () => {
+  const names = new Set(Array.from({ length: MAX_APPLICATIONS }, (_, i) => `app-${i}`));
+  const changes = new AppChanges({
+    store: { names, record: () => undefined } as unknown as AppStore,
+    locks: { take: granted },
+
+    workloadSecrets: { check: () => Promise.resolve() },
+  } as unknown as AppChangesOptions);
+  const deploy = changes.deploy(application([{ name: "web", template }]));
+  await assert.rejects(deploy, /Cannot deploy "shop": there are 1024 applications, the limit/);
+});
+
+function changesOf(store: AppStore): AppChanges {
+  return new AppChanges({
+    view: { liveNodes: () => [] },
+    store,
+    locks: { take: granted },
+    core: { isStopped: () => false, replicas: () => [], hasMajority: true },
+    folders: { uses: () => [] },
+    volumeRecords: { declaredBy: () => [] },
+    appVolumes: { of: () => () => [] },
+    uniqueness: { lockAll: async function* () {} },
+    imageChoice,
+    workloadSecrets: { check: () => Promise.resolve() },
+    preflight: { check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }), checkRebuilds: () => [] },
+    nodeId: "n1",
+    newId: () => crypto.randomUUID().slice(0, 8),
+    nowMs: () => 0,
+  } as unknown as AppChangesOptions);
+}
+
+Deno.test("a replica of 0.1.0 is not replaced, and its successors inherit its host name", async () => {
+  const id = "0123456789ab",
+    shop = (imageRef: string) => application([{ name: "mq", template: { imageRef } }]);
+  const deployed = async (store: AppStore, imageRef: string) =>
+    store.revision("shop", (await changesOf(store).deploy(shop(imageRef))).revision)!.services[0];
+  const interludes: Record<string, (store: AppStore) => Promise<unknown>> = {
+    update: (store) => deployed(store, "mq:2"),
+    scale: (store) => changesOf(store).scale("shop", { mq: 0 }),
+    down: (store) =>
+      changesOf(store).remove("shop", { removesVolumes: false }).then(() => store.forget("shop")),
+  };
+  for (const [name, interlude] of Object.entries(interludes)) {
+    const store = new AppStore(await memoryStore());
+    const { service } = await deployed(new AppStore(await memoryStore()), "mq:1");
+    const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: [id] }] });
+    await store.addRevision("shop", { key: "1-a", value }, []);
+    await store.putRecord("shop", { revision: "1-a", addresses: [] } as never);
+    assert.equal((await changesOf(store).deploy(shop("mq:1"))).revision, "1-a");
+    await interlude(store);
+    const { replicaIds: [successor], hostnames } = await deployed(store, "mq:3");
+    assert.deepEqual([successor === id, hostnames[successor]], [false, id], name);
+  }
+});
+
+Deno.test("rule 8: the host names of removed applications are limited", async () => {
+  const records = await memoryStore(), store = new AppStore(records);
+  await Promise.all(
+    Array.from({ length: MAX_APPLICATIONS }, (_, i) => records.put(`app-hostnames/a${i}`, new Uint8Array())),
+  );
+  await store.putHostnames("shop", { slot: "name" });
+  assert.equal(records.list("app-hostnames/").length, MAX_APPLICATIONS);
+});
+
+Deno.test("names of contents depend on a secret key, and stay the same for equal data", async () => {
+  const [records, other] = [await memoryStore(), await memoryStore()];
+  const deploy = async (to: typeof records, text: string) => {
+    const digest = createHash("sha256").update(text).digest("hex").slice(0, 32);
+    const files = [{ record: `content/shop/${digest}`, target: "/a" }];
+    const contents = [{ digest, data: new TextEncoder().encode(text) }];
+    const shop = create(ApplicationSchema, {
+      name: "shop",
+      services: [{ name: "web", template: { ...template, files } }],
+      contents,
+    });
+    const store = new AppStore(to);
+    const { plan, revision } = await changesOf(store).deploy(shop);
+    const [{ record }] = store.revision("shop", revision)!.services[0].service!.template!.files;
+    assert.equal(new TextDecoder().decode(to.open(to.get(record)!)), text);
+    assert(!to.list("").some(({ key }) => key.includes(digest)));
+    return { record, action: plan.changes[0].action };
+  };
+  const { record } = await deploy(records, "marker");
+  assert.notEqual((await deploy(other, "marker")).record, record);
+  await changesOf(new AppStore(records)).scale("shop", { web: 2 });
+  await changesOf(new AppStore(records)).scale("shop", { web: 1 });
+  assert.deepEqual(await deploy(records, "marker"), { record, action: "keep" });
+  assert.equal((await deploy(records, "changed")).action, "update");
+});
+
+Deno.test("an application keeps a domain until no serving revision has it", async () => {
+  const store = new AppStore(await memoryStore());
+  const deploy = async (domain: string) => {
+    const web = { name: "web", template: { ...template, ports: { 80: 80 }, domains: [domain] } };
+    return (await changesOf(store).deploy(application([web]))).revision;
+  };
+  const end = (revision: string, phase: string, serving: string) =>
+    store.putRollout(
+      "shop",
+      create(AppRolloutSchema, { revision, phase, serving }),
+      store.rollout("shop")?.value,
+    );
+  const owner = () => store.owner({ kind: "domain", value: "a.example" }, applicationId("blog"))?.name;
+  const first = await deploy("a.example");
+  await end(first, "done", first);
+  await end(await deploy("b.example"), "failed", first);
+  assert.equal(owner(), "shop");
+  const third = await deploy("c.example");
+  await end(third, "done", third);
+  assert.equal(owner(), undefined);
+});
+
+Deno.test("a rollback returns to the last settings that have worked", async () => {
+  const store = new AppStore(await memoryStore());
+  const changes = changesOf(store);
+  const end = async (phase: string) => {
+    const { revision } = store.record("shop")!;
+    const before = store.rollout("shop")?.value;
+    const begun = begin(before, revision, 0);
+    const serving = phase === "done" ? revision : begun.serving;
+    const failures = phase === "failed"
+      ? [create(FailedRevisionSchema, { revision, problem: "exit code 1" })]
+      : begun.failures;
+    await store.putRollout("shop", create(AppRolloutSchema, { ...begun, phase, serving, failures }), before);
+  };
+  const deploy = async (imageRef: string, phase: string) => {
+    await changes.deploy(application([{ name: "web", template: { imageRef } }]));
+    await end(phase);
+  };
+  const rollback = async () => {
+    await changes.rollback("shop", 0);
+    await end("done");
+    return store.revisions("shop")[0].value.services[0].service!.template!.imageRef;
+  };
+  await deploy("web:1", "done");
+  await assert.rejects(changes.rollback("shop", 0), /no earlier revision with other settings/);
+  await deploy("web:2", "done");
+  await deploy("web:3", "failed");
+  assert.equal(await rollback(), "web:2", "after a failure");
+  await deploy("web:4", "rolling");
+  assert.equal(await rollback(), "web:2", "during a rollout");
+  await changes.deploy(application([{ name: "web", template: { imageRef: "web:2" } }]), {
+    recreated: ["web"],
+  });
+  await end("done");
+  assert.equal(await rollback(), "web:1", "past revisions with the same settings");
+  const web = { name: "web", template: { imageRef: "web:1" } };
+  await changes.deploy(application([web, { name: "db", template: { imageRef: "db:1" } }]));
+  await end("done");
+  assert.equal(await rollback(), "web:1", "to settings that only lack a service");
+});
+
+Deno.test("contents of a new application survive the late removal of the earlier one", async () => {
+  const [here, there] = [await memoryStore(), await memoryStore()];
+  const written: RecordMessage[] = [];
+  there.onWritten = (record) => written.push(create(RecordSchema, toWire(record)));
+  const add = async (records: typeof here, key: string) => {
+    const content = { digest: "d", data: new Uint8Array(1) } as never;
+    const store = new AppStore(records);
+    await store.addRevision("shop", { key, value: create(AppRevisionSchema) }, [content]);
+    await store.putRecord("shop", { revision: key } as never);
+    return store;
+  };
+  const earlier = await add(there, "1-a");
+  await here.merge(written.splice(0));
+  await earlier.forget("shop");
+  await here.merge([written.pop()!]);
+  await add(here, "1-b");
+  await here.merge(written);
+  assert.equal(here.list("content/shop/").length, 1);
+});
+
+Deno.test("rule 8: the newest revisions of an application are kept, with their contents", async () => {
+  const records = await memoryStore();
+  const store = new AppStore(records);
+  for (let number = 1; number <= MAX_REVISIONS + 2; number++) {
+    const digest = String(number).padStart(32, "0");
+    const files = [{ record: `content/shop/${digest}`, target: "/a" }];
+    const service = { name: "web", template: { ...template, files } } as unknown as Service;
+    const previous = number === 1 ? "" : `${number - 1}-a`;
+    const value = create(AppRevisionSchema, { number: BigInt(number), services: [{ service }], previous });
+    await store.addRevision("shop", { key: `${number}-a`, value }, [
+      { digest, data: new Uint8Array(1) } as never,
+    ]);
+  }
+  await store.putRecord("shop", { revision: "1-a" } as never);
+  const changed = () => granted().then((lock) => ({ ...lock, changedOn: "n2" }));
+  await new AppGarbage({ store, locks: { take: changed } }).collect("shop");
+  assert.equal(store.revisions("shop").length, MAX_REVISIONS + 2, "another node has just changed it");
+  await new AppGarbage({ store, locks: { take: granted } }).collect("shop");
+  const kept = store.revisions("shop").map(({ value }) => Number(value.number));
+  assert.deepEqual(kept, [12, 11, 10, 9, 8, 7, 6, 5, 4, 3, 1]);
+  assert.equal(records.list("content/shop/").length, kept.length);
+  const states = new AppStates(
+    { store, imageChoice, core: { replicas: () => [] }, urls: { of: () => [] } } as never,
+  );
+  const changes = states.list("shop")[0].revisions.slice(-3).map(({ changes }) =>
+    changes.map(({ action }) => action).join()
+  );
+  assert.deepEqual(changes, ["update", "", "create"], "the revision before the third is unknown");
+});
+
+Deno.test("a completed job is ready after the removal of its container", async () => {
+  const store = new AppStore(await memoryStore());
+  const service = { name: "migrate", template } as unknown as Service;
+  const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: ["a"] }] });
+  await store.addRevision("shop", { key: "1-a", value }, []);
+  await store.putRecord("shop", { revision: "1-a" } as never);
+  const done = { revision: "1-a", serving: "1-a", phase: "done", servingIds: ["a"], completedIds: ["a"] };
+  await store.putRollout("shop", create(AppRolloutSchema, done), undefined);
+  const parts = {
+    store,
+    imageChoice,
+    core: { replicas: () => [] },
+    volumeRecords: {},
+    urls: { of: () => [] },
+  };
+  const [{ status, services }] = new AppStates(parts as never).list("shop");
+  assert.deepEqual([status, services[0].ready], ["running", 1]);
+});
+
+/** Returns the parts of a node that knows the end of the first rollout of "shop", but not its revision. */
+async function afterRollout() {
+  const store = new AppStore(await memoryStore());
+  await store.putRecord("shop", { revision: "1-a" } as never);
+  const done = create(AppRolloutSchema, { revision: "1-a", serving: "1-a", phase: "done" });
+  await store.putRollout("shop", done, undefined);
+  return { store, core: { replicas: () => [] }, urls: { of: () => [] } };
+}
+
+Deno.test("an application whose revision has not arrived is not taken for one without services", async () => {
+  const parts = await afterRollout() as never, { signal } = new AbortController();
+  assert.equal(new AppStates(parts).list("shop")[0].status, "rolling out");
+  const reason = /has not received revision 1 yet/;
+  await assert.rejects(new Suspensions(parts).stop("shop", { services: ["web"], signal }).next(), reason);
+  const job = application([{ name: "web", template }]);
+  await assert.rejects(new ServiceJobs(parts).run(job, { isTemporary: true }), reason);
+});
+
+Deno.test("the end of a rollout is reported once this node routes to its replicas", async () => {
+  const seen: unknown[] = [], { signal } = new AbortController();
+  const manager = { syncRoutes: async () => seen.push(await setImmediate("routes")) };
+  const sources = { ...await afterRollout(), watcher: { next() {} }, manager } as never;
+  const change = { plan: { changes: [] }, revision: "1-a" } as never;
+  for await (const { event } of followRollout("shop", change, { sources, signal })) seen.push(event?.case);
+  assert.deepEqual(seen, ["plan", "routes", "outcome"]);
+});
+
+Deno.test("rule 8: an application remembers the versions of its latest tags", async () => {
+  const versions = new ImageVersionRecords(await memoryStore());
+  await versions.put(
+    "shop",
+    Array.from({ length: MAX_SERVICES }, (_, i) => ({ imageRef: `web:${i}` })) as never,
+  );
+  await versions.put("shop", [{ imageRef: "web:new" }] as never);
+  assert.equal(versions.list("shop").length, MAX_SERVICES);
+  assert.ok(versions.get("shop", "web:new"));
+});

@@ -1,0 +1,140 @@
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import { MAX_RETRY_MS, RETRY_MS } from "./limits.ts";
+
+/**
+ * Assumed maximum clock skew between two nodes, in milliseconds. An uptime calculated from another node's start time can be wrong
+ * by this much.
+ */
+const MAX_SKEW_MS = 60_000;
+
+/**
+ * Grace period for a started replica to appear in the cluster's state, in milliseconds. During it, the replica is not started
+ * again.
+ */
+const VISIBLE_MS = 10_000;
+
+/** Latest result of a step. `count` is the number of consecutive failures; 0 after a success. */
+export interface StartFailure {
+  reason: string;
+  count: number;
+  /** Whether the error is non-retryable. */
+  isFinal: boolean;
+  /** Earliest time of the next attempt, milliseconds since the epoch. */
+  retryMs: number;
+}
+
+/**
+ * Observations about an application, made by the node that controls it: for how long conditions have held, and which steps are
+ * running or have failed. Not persisted: a node that takes over starts without them, which only delays some steps.
+ */
+export class AppMemory {
+  readonly #first = new Map<string, number>();
+  readonly #seen = new Set<string>();
+  readonly #busy = new Set<string>();
+  readonly #failures = new Map<string, StartFailure>();
+  #wakeMs = Infinity;
+
+  /** Number of stored observations, failures and running steps, which is proportional to the number of replicas. */
+  get size(): number {
+    return this.#first.size + this.#failures.size + this.#busy.size;
+  }
+
+  /**
+   * Begins an evaluation of the application's state. Observations from earlier evaluations are discarded at {@linkcode end} unless
+   * this evaluation repeats them.
+   */
+  begin(): void {
+    this.#seen.clear();
+    this.#wakeMs = Infinity;
+  }
+
+  /**
+   * Ends an evaluation. Returns the time of the next scheduled one, in milliseconds since the epoch; `Infinity` if none is
+   * scheduled.
+   */
+  end(): number {
+    for (const key of this.#first.keys()) if (!this.#seen.has(key)) this.#first.delete(key);
+    for (const step of this.#failures.keys()) {
+      if (!this.#seen.has(step) && !this.#busy.has(step)) this.#failures.delete(step);
+    }
+    return this.#wakeMs;
+  }
+
+  /**
+   * Returns the value stored for an observation. If there is none, stores and returns `value`. An observation that is not repeated
+   * in the next evaluation is discarded.
+   */
+  first(observation: string, value: number): number {
+    this.#seen.add(observation);
+    const first = this.#first.get(observation) ?? value;
+    this.#first.set(observation, first);
+    return first;
+  }
+
+  /** Returns for how long a condition has held without interruption, milliseconds. */
+  holds(condition: string, nowMs: number): number {
+    return Math.max(0, nowMs - this.first(condition, nowMs));
+  }
+
+  /** Reports whether a condition has held for `durationMs`. If not, schedules an evaluation for the end of that period. */
+  hasHeld(condition: string, durationMs: number, nowMs: number): boolean {
+    const leftMs = durationMs - this.holds(condition, nowMs);
+    if (leftMs > 0) this.wakeAt(nowMs + leftMs);
+    return leftMs <= 0;
+  }
+
+  /** Reports whether a running replica has been up for `durationMs` since its last start. */
+  isUpFor(copy: ListedCopy, durationMs: number, nowMs: number): boolean {
+    const { id, startedAtMs, restarts, generation } = copy.workload;
+    if (startedAtMs > 0n && nowMs - Number(startedAtMs) > durationMs + MAX_SKEW_MS) return true;
+    return this.hasHeld(`up ${id} ${generation} ${restarts} ${startedAtMs}`, durationMs, nowMs);
+  }
+
+  wakeAt(ms: number): void {
+    this.#wakeMs = Math.min(this.#wakeMs, ms);
+  }
+
+  /** Marks a step as running. Returns false if it is running already. */
+  take(step: string): boolean {
+    if (this.#busy.has(step)) return false;
+    this.#busy.add(step);
+    return true;
+  }
+
+  isBusy(step: string): boolean {
+    return this.#busy.has(step);
+  }
+
+  /** Records the result of a step; `failure` is absent after a success. */
+  done(step: string, nowMs: number, failure?: { reason: string; isFinal: boolean }): void {
+    this.#busy.delete(step);
+    if (failure === undefined && !/^(pull|start) /.test(step)) return void this.#failures.delete(step);
+    if (failure === undefined) {
+      const result = { reason: "", isFinal: false, count: 0, retryMs: nowMs + VISIBLE_MS };
+      return void this.#failures.set(step, result);
+    }
+    const count = (this.#failures.get(step)?.count ?? 0) + 1;
+    const retryMs = nowMs + Math.min(MAX_RETRY_MS, RETRY_MS * 2 ** Math.min(count - 1, 16));
+    this.#failures.set(step, { ...failure, count, retryMs });
+  }
+
+  /** Reports whether a `pull` or `start` step has succeeded. */
+  hasDone(step: string): boolean {
+    return this.failureOf(step)?.count === 0;
+  }
+
+  failureOf(step: string): StartFailure | undefined {
+    this.#seen.add(step);
+    return this.#failures.get(step);
+  }
+
+  /**
+   * Reports whether a step must be delayed. A failed step is delayed until its backoff ends, a successful one until its effect is
+   * visible in the cluster's state. Schedules an evaluation for the end of the delay.
+   */
+  isBackingOff(step: string, nowMs: number): boolean {
+    const retryMs = this.failureOf(step)?.retryMs ?? 0;
+    if (retryMs > nowMs) this.wakeAt(retryMs);
+    return retryMs > nowMs;
+  }
+}

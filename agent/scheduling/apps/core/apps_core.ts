@@ -1,0 +1,205 @@
+import type { AppRecord, AppRevision, AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import { AppMemory } from "./app_memory.ts";
+import { ARRIVAL_MS, RETRY_MS, SWEEP_MS, TAKEOVER_MS, UNRECORDED_MS } from "./limits.ts";
+import { begin, nextSteps, removalSteps } from "./next_steps.ts";
+import type { AppStep, Situation } from "./situation.ts";
+
+/**
+ * Version of a record: its writer and Lamport timestamp (`counter`). `atMs` is the time of the write by the writer's clock, in
+ * milliseconds since the epoch.
+ */
+export interface Origin {
+  writer: string;
+  counter: number;
+  atMs: number;
+}
+
+/** Records of applications and state of the cluster, on which {@linkcode AppsCore} bases its decisions. */
+export interface AppsView {
+  /** Names of all applications. */
+  names(): readonly string[];
+  record(application: string): AppRecord | undefined;
+  /** Returns when an application's record was last changed, and by which node. */
+  origin(application: string): Origin | undefined;
+  /** Returns the state of the latest rollout, and when and by which node it was stored. */
+  rollout(application: string): { value: AppRollout } & Origin | undefined;
+  revision(application: string, key: string): AppRevision | undefined;
+  /**
+   * Returns one copy of each replica of an application. If a partition has led to several copies of a replica, prefers one on a
+   * live node.
+   */
+  replicas(application: string): readonly ListedCopy[];
+  isStopped(id: string): boolean;
+  isCordoned(nodeId: string): boolean;
+  isLive(nodeId: string): boolean;
+  liveNodes: Situation["liveNodes"];
+  absentHolder: Situation["absentHolder"];
+  declaredBy: Situation["declaredBy"];
+  /** Returns this node's rank among the live nodes that can control an application; 0 is the first choice. */
+  rank(application: string): number;
+  /** Whether this node is up to date with the records and states of the other members. */
+  readonly isCurrent: boolean;
+  /** Whether this node has quorum, or the cluster does not require it. */
+  readonly hasQuorum: boolean;
+}
+
+/** A step that the driver must perform for an application. */
+export interface AppEffect {
+  application: string;
+  /** Identifies the step in {@linkcode AppsCore.done}. */
+  key: string;
+  step: AppStep;
+}
+
+/**
+ * Decides the next steps for the applications that this node controls. The decisions are based on replicated state, so that another
+ * node can continue an interrupted rollout. `nowMs` is the time in milliseconds since the epoch.
+ */
+export class AppsCore {
+  readonly #selfId: string;
+  readonly #view: AppsView;
+  readonly #memories = new Map<string, AppMemory>();
+  readonly #dueMs = new Map<string, number>();
+  /** Applications that have replicas but no record. */
+  readonly #unrecorded = new Set<string>();
+  #sweepMs = 0;
+  /** Time of the next check of {@linkcode AppsView.isCurrent}, in milliseconds since the epoch; 0 if this node is up to date. */
+  #waitMs = 0;
+
+  constructor({ selfId, view }: { selfId: string; view: AppsView }) {
+    this.#selfId = selfId;
+    this.#view = view;
+  }
+
+  /** Marks an application for evaluation after a change of its records or replicas. */
+  changed(application: string): void {
+    this.#dueMs.set(application, 0);
+  }
+
+  /** Records the result of a step; `failure` is absent after a success. */
+  done({ application, key }: AppEffect, nowMs: number, failure?: { reason: string; isFinal: boolean }): void {
+    this.#memories.get(application)?.done(key, nowMs, failure);
+    this.changed(application);
+  }
+
+  /** Returns the steps that are due. */
+  tick(nowMs: number): AppEffect[] {
+    this.#waitMs = this.#view.isCurrent ? 0 : nowMs + RETRY_MS;
+    if (this.#waitMs > 0) return [];
+    if (nowMs >= this.#sweepMs || this.#sweepMs > nowMs + SWEEP_MS) this.#sweep(nowMs);
+    const effects: AppEffect[] = [];
+    for (const [application, dueMs] of [...this.#dueMs]) {
+      if (dueMs <= nowMs) effects.push(...this.#evaluate(application, nowMs));
+    }
+    return effects;
+  }
+
+  /** Returns the time of the next {@linkcode tick}. */
+  nextWakeMs(): number {
+    return Math.max(this.#waitMs, Math.min(this.#sweepMs, ...this.#dueMs.values()));
+  }
+
+  /** Marks applications for evaluation if this node has become their controller. */
+  #sweep(nowMs: number): void {
+    this.#sweepMs = nowMs + SWEEP_MS;
+    for (const application of new Set([...this.#view.names(), ...this.#unrecorded])) {
+      if (!this.#memories.has(application) && this.#isController(application, nowMs)) {
+        this.changed(application);
+      }
+    }
+  }
+
+  #evaluate(application: string, nowMs: number): AppEffect[] {
+    const view = this.#view;
+    this.#dueMs.delete(application);
+    // An application with an unreadable record is not orphaned: `record()` returns undefined for it, but `names()` lists it.
+    const isOrphaned = view.record(application) === undefined && !view.names().includes(application) &&
+      view.replicas(application).length > 0;
+    if (isOrphaned) this.#unrecorded.add(application);
+    else this.#unrecorded.delete(application);
+    if (this.#memories.get(application)?.isBusy("write")) return [];
+    if (!this.#isController(application, nowMs)) {
+      this.#memories.delete(application);
+      return [];
+    }
+    const memory = this.#memories.get(application) ?? new AppMemory();
+    this.#memories.set(application, memory);
+    memory.begin();
+    const effects = this.#steps(application, { memory, nowMs })
+      .map((step) => ({ application, key: keyOf(step), step }))
+      .filter(({ key }) => !memory.isBackingOff(key, nowMs) && memory.take(key));
+    this.#dueMs.set(application, memory.end());
+    return effects;
+  }
+
+  #steps(application: string, { memory, nowMs }: { memory: AppMemory; nowMs: number }): AppStep[] {
+    const view = this.#view;
+    const record = view.record(application);
+    const known = view.rollout(application)?.value;
+    // A node that has failed in the middle of a halt never reports its end, and the rescheduler ignores copies that are stopping.
+    const isGone = ({ isLive, workload: { id, status } }: ListedCopy) =>
+      !isLive && status === "stopping" && known?.halted.some((each) => each.id === id);
+    const present = view.replicas(application).filter((copy) => !isGone(copy));
+    const copies = new Map(present.map((copy) => [copy.workload.id, copy]));
+    const isStopped = (id: string) => view.isStopped(id);
+    if (record === undefined) {
+      // The application was removed on the other side of a partition, or its record has not arrived yet.
+      if (copies.size === 0 || !memory.hasHeld("unrecorded", UNRECORDED_MS, nowMs)) return [];
+      return removalSteps({ nowMs, copies, memory, isStopped, rollout: known, removesVolumes: false });
+    }
+    const target = view.revision(application, record.revision);
+    if (record.isRemoving) {
+      const { removesVolumes } = record;
+      return removalSteps({ nowMs, copies, memory, isStopped, target, rollout: known, removesVolumes });
+    }
+    if (target === undefined) return [];
+    const isBegun = known?.revision === record.revision;
+    const rollout = isBegun ? known : begin(known, record.revision, nowMs);
+    const steps = nextSteps({
+      nowMs,
+      application,
+      revision: record.revision,
+      target,
+      rollout,
+      serving: rollout.serving === record.revision ? target : view.revision(application, rollout.serving),
+      copies,
+      isStopped,
+      isKnown: (revision) => view.revision(application, revision) !== undefined,
+      isCordoned: (nodeId) => view.isCordoned(nodeId),
+      isLive: (nodeId) => view.isLive(nodeId),
+      liveNodes: () => view.liveNodes(),
+      absentHolder: (volumes) => view.absentHolder(volumes),
+      declaredBy: (slotId) => view.declaredBy(slotId),
+      memory,
+    });
+    return isBegun || steps.some(({ kind }) => kind === "write")
+      ? steps
+      : [{ kind: "write", rollout }, ...steps];
+  }
+
+  /**
+   * Reports whether this node controls an application. Usually, the live node with the best rank does. During a rollout, the node
+   * that stored the change is the controller, unless it fails or does not begin the rollout.
+   */
+  #isController(application: string, nowMs: number): boolean {
+    const view = this.#view;
+    const record = view.record(application);
+    const isFirst = () => view.rank(application) === 0;
+    if (record === undefined) return this.#unrecorded.has(application) && view.hasQuorum && isFirst();
+    if (!view.hasQuorum && !record.byMinority) return false;
+    const rollout = view.rollout(application);
+    const isBegun = rollout?.value.revision === record.revision;
+    if (record.isRemoving || (isBegun && rollout.value.phase !== "rolling")) return isFirst();
+    const { writer, counter, atMs } = isBegun ? rollout : view.origin(application)!;
+    // Another node may be rolling out a newer revision that this node has not received yet.
+    if (!isBegun && rollout && rollout.counter > counter && nowMs - rollout.atMs < ARRIVAL_MS) return false;
+    if (writer === this.#selfId) return true;
+    if (!view.isLive(writer)) return isFirst();
+    return !isBegun && nowMs - atMs >= (view.rank(application) + 1) * TAKEOVER_MS;
+  }
+}
+
+function keyOf(step: AppStep): string {
+  return "id" in step ? `${step.kind} ${step.id}` : step.kind;
+}

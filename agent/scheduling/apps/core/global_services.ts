@@ -1,0 +1,69 @@
+/** Global services, which have one replica on each node that meets their constraints. See docs/decisions/node-agents.md. */
+
+import { create } from "@bufbuild/protobuf";
+import {
+  type ReplicaNode,
+  ReplicaNodeSchema,
+  type Service,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { nodeSuffix } from "../../../../runtime/volumes/names.ts";
+import {
+  brokenConstraint,
+  type NodeAttributes,
+  parseConstraints,
+} from "../../../cluster/state/constraints.ts";
+import { writtenFolders } from "../../../spec/folders.ts";
+
+/** A reachable node. */
+export interface LiveNode extends NodeAttributes {
+  cordoned: boolean;
+}
+
+/**
+ * Returns the nodes that a global service should have, ordered by slot. A cordoned or unreachable node gets no replica, but stays if
+ * it `keeps` the one that it has. `before` are its nodes so far, whose slots remain.
+ */
+export function nodesFor(
+  { template, isDisabled }: Service,
+  { live, before, keeps }: {
+    live: readonly LiveNode[];
+    before: readonly ReplicaNode[];
+    keeps: (node: ReplicaNode) => boolean;
+  },
+): ReplicaNode[] {
+  if (isDisabled) return [];
+  const constraints = parseConstraints(template!.constraints);
+  const eligible = live.filter((node) => brokenConstraint(constraints, node) === undefined);
+  const open = eligible.filter(({ cordoned }) => !cordoned);
+  const has = (nodes: readonly { id: string }[], { id }: { id: string }) =>
+    nodes.some((each) => each.id === id);
+  const nodes = before.filter((node) =>
+    has(open, node) || ((has(eligible, node) || !has(live, node)) && keeps(node))
+  );
+  // The slot of a node that leaves is not free before its replica has stopped.
+  const taken = new Set(before.map(({ slot }) => slot));
+  let slot = 0;
+  for (
+    const { id, name } of open.filter((node) => !has(before, node)).sort((a, b) => a.name < b.name ? -1 : 1)
+  ) {
+    do slot++; while (taken.has(slot));
+    nodes.push(create(ReplicaNodeSchema, { id, name, slot }));
+  }
+  return nodes.sort((a, b) => a.slot - b.slot);
+}
+
+/** Returns a global service as it runs on a node: bound to it, with volumes of its own, and with folders that tie no other service. */
+export function onNode(service: Service, { id }: ReplicaNode): Service {
+  const template = service.template!;
+  const own = (volume: string) => volume + nodeSuffix(id);
+  const mounts = template.mounts.map((mount) => {
+    if (mount.type === "volume") return { ...mount, source: own(mount.source) };
+    return mount.type === "bind" ? { ...mount, pinned: false } : mount;
+  });
+  return {
+    ...service,
+    stopFirst: service.stopFirst || writtenFolders(template).length > 0,
+    externalVolumes: service.externalVolumes.map(own),
+    template: { ...template, mounts, node: id },
+  };
+}

@@ -1,0 +1,56 @@
+/** The default host names of replicas, which outlast their containers. See docs/decisions/host-names.md. */
+
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import { desiredReplicas, slotIdOf } from "./situation.ts";
+
+/** Number of digits of a slot's id that make its host name: as many as Docker's host names have. */
+const DIGITS = 12;
+
+/** Host names by slot id, for the slots whose name does not follow from that id. */
+export type InheritedNames = Readonly<Record<string, string>>;
+
+/** Reports whether a service neither sets a host name, nor shares that of its node or of another service. */
+export function usesDefaultHostname({ hostname, networkMode, hostNamespaces }: VmSpawnRequest): boolean {
+  return hostname === "" && ["", "none"].includes(networkMode) && !hostNamespaces.includes("uts");
+}
+
+/**
+ * Returns the `stored` names, updated with those that the replicas of `releases` have now. Version 0.1.0 names a replica after its
+ * workload id, and a single workload that became a replica has its own name. Of several releases of a service, the last one counts.
+ */
+export function inheritedNames(
+  application: string,
+  { stored, releases, copies }: {
+    stored: InheritedNames;
+    releases: readonly ServiceRelease[];
+    copies: readonly Pick<ListedCopy, "workload">[];
+  },
+): InheritedNames {
+  const requests = new Map(copies.map(({ workload }) => [workload.id, workload.sourceRequest]));
+  const names = { ...stored };
+  for (const replica of desiredReplicas({ services: releases })) {
+    const { id, release } = replica, request = requests.get(id);
+    if (!usesDefaultHostname(release.service!.template!)) continue;
+    // A controller of version 0.1.0 ignores the name in the revision.
+    const given = request === undefined ? release.hostnames[id] : request.hostname || request.name;
+    names[slotIdOf(application, replica)] = given || id;
+  }
+  return Object.fromEntries(
+    Object.entries(names).filter(([slotId, name]) => name !== slotId.slice(0, DIGITS)),
+  );
+}
+
+/** Returns a release with the host names of its replicas. */
+export function withHostnames(
+  release: ServiceRelease,
+  { application, inherited }: { application: string; inherited: InheritedNames },
+): ServiceRelease {
+  if (!usesDefaultHostname(release.service!.template!)) return release;
+  const entries = desiredReplicas({ services: [release] }).map((replica) => {
+    const slotId = slotIdOf(application, replica);
+    return [replica.id, inherited[slotId] ?? slotId.slice(0, DIGITS)];
+  });
+  return { ...release, hostnames: Object.fromEntries(entries) };
+}

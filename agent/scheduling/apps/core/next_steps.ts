@@ -1,0 +1,353 @@
+import { isDeepStrictEqual } from "node:util";
+import { create } from "@bufbuild/protobuf";
+import {
+  type AppRollout,
+  AppRolloutSchema,
+  FailedRevisionSchema,
+  type ReplicaNode,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { hasEnded, isServing } from "../../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
+import { nodesFor } from "./global_services.ts";
+import {
+  APART_MS,
+  ARRIVAL_MS,
+  DRAIN_MS,
+  DRAINED_MS,
+  MAX_REVISIONS,
+  MAX_STARTS,
+  MISSING_MS,
+  READY_MS,
+  SWEEP_MS,
+  UNKNOWN_MS,
+  UNREACHABLE_MS,
+} from "./limits.ts";
+import { failureOf, hasCompleted, isReady, lossOf, neverHealthy, waitOf } from "./readiness.ts";
+import { survivorsOf } from "./releases.ts";
+import {
+  type AppStep,
+  type DesiredReplica,
+  desiredReplicas,
+  replicaOn,
+  type Situation,
+} from "./situation.ts";
+import { StartPlan } from "./start_plan.ts";
+import { isSuspended } from "./troubles.ts";
+
+/** Returns the next steps for an application, depending on the phase of its rollout. */
+export function nextSteps(situation: Situation): AppStep[] {
+  switch (situation.rollout.phase) {
+    case "rolling":
+      return roll(situation);
+    case "failed":
+      return rollBack(situation);
+    default:
+      return keep(situation, desiredReplicas(situation.target));
+  }
+}
+
+/** Returns the initial state of a revision's rollout. `before` is the state of the previous rollout. */
+export function begin(before: AppRollout | undefined, revision: string, nowMs: number): AppRollout {
+  const { serving = "", servingIds = [], servingServices = [], neverHealthy = [] } = before ?? {};
+  const { halted = [], completedIds = [], failures = [] } = before ?? {};
+  const isAbandoned = before !== undefined && before.phase === "rolling" && before.revision !== revision;
+  const problem = `revision ${numberOf(revision)} replaced it during its rollout`;
+  return create(AppRolloutSchema, {
+    revision,
+    phase: "rolling",
+    serving,
+    servingIds,
+    servingServices,
+    neverHealthy,
+    halted: halted.filter(({ id }) => servingIds.includes(id)),
+    completedIds,
+    suspendedIds: before?.suspendedIds,
+    failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
+    changedAtMs: BigInt(nowMs),
+  });
+}
+
+/**
+ * Returns the next steps of a rollout. They start the replicas of the desired revision and, once all are ready, direct requests to
+ * them. If one of the replicas fails, the rollout has failed.
+ *
+ * Only replicas that no node has are started. One on a node that has failed is replaced by `agent/cluster/state/core/failover.ts`, during a
+ * rollout as at any other time. See docs/decisions/one-rescheduler.md.
+ */
+function roll(situation: Situation): AppStep[] {
+  const { rollout, copies, target, memory, nowMs } = situation;
+  const serving = new Set(rollout.servingIds);
+  const desired = desiredReplicas(target);
+  if (target.followsNodes) return [succeeded(situation, desired)];
+  const starts = new StartPlan(situation, desired);
+  for (const replica of desired) {
+    if (serving.has(replica.id)) continue;
+    const reason = failureOf(situation, replica) ?? lossOf(situation, replica);
+    if (reason !== undefined) return [failed(situation, replica, reason)];
+  }
+  const isDesired = new Set(desired.map(({ id }) => id));
+  for (const copy of copies.values()) {
+    const { id } = copy.workload;
+    // Healthy replicas of an abandoned rollout are kept until this one succeeds, because they may be receiving requests.
+    if (isDesired.has(id) || serving.has(id) || isServing(copy.workload)) continue;
+    starts.stop(copy, delayOf(situation, copy));
+  }
+  let areReady = !starts.turns.isReturning;
+  for (const replica of desired) {
+    const { id, release: { service } } = replica;
+    if (hasCompleted(situation, id)) continue;
+    if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
+    if (copies.has(id) || rollout.suspendedIds.includes(id)) continue;
+    const wait = waitOf(situation, service!);
+    if (wait === undefined) starts.start(replica);
+    else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
+      return [failed(situation, replica, `it waits: ${wait.reason}`)];
+    }
+  }
+  if (starts.refusal !== undefined) return [failed(situation, starts.refusal.replica, starts.refusal.reason)];
+  return areReady ? [succeeded(situation, desired)] : starts.finish();
+}
+
+/**
+ * Returns the next steps after a failed rollout, which keep the old replicas running.
+ *
+ * If the node with the volumes of a stopped old replica has failed, only the rescheduling of its successor restores them. The
+ * successor is therefore stopped only once it has started elsewhere, or the old replica has.
+ */
+function rollBack(situation: Situation): AppStep[] {
+  const { serving, rollout, copies } = situation;
+  const tolerated = survivors(situation);
+  const desired = desiredReplicas(serving).filter(({ id, slot, release: { service } }) => {
+    if (copies.has(id) || !rollout.halted.some((each) => each.id === id)) return true;
+    const successor = copies.values().find((
+      { isLive, workload: { sourceRequest, status, generation, mirrored } },
+    ) =>
+      sourceRequest?.replica?.service === service!.name && sourceRequest.replica.slot === slot &&
+      (mirrored || (sourceRequest.backup?.restoreAfterSeconds ?? 0) > 0) &&
+      (!isLive || (status === "starting" && generation > 1n))
+    );
+    if (successor !== undefined) tolerated.add(successor.workload.id);
+    // The start of the old replica would stop a reachable successor.
+    return successor?.isLive !== true;
+  });
+  return keep(situation, desired, tolerated);
+}
+
+/** Returns the ids of the new replicas that continue to run although their rollout has failed. */
+function survivors(situation: Situation): Set<string> {
+  const { target, serving, rollout, copies, memory } = situation;
+  // An old replica that this rollout has stopped may need the memory or ports of the new ones to start again.
+  const isBlocked = desiredReplicas(serving).some(({ id }) =>
+    !copies.has(id) && (memory.failureOf(`start ${id}`)?.count ?? 0) >= MAX_STARTS
+  );
+  if (isBlocked) return new Set();
+  const services = survivorsOf(target, rollout, copies.values());
+  const replicas = desiredReplicas({ services }).filter((replica) => {
+    const copy = copies.get(replica.id);
+    // Without a copy, `failureOf` would only keep the failed start in memory, and the next rollout would fail at once.
+    return copy !== undefined && copy.workload.status !== "completed" &&
+      failureOf(situation, replica) === undefined;
+  });
+  return new Set(replicas.map(({ id }) => id));
+}
+
+/**
+ * Returns the steps that keep the `desired` replicas running: restarts missing ones, and stops all others except the `tolerated`
+ * ones.
+ */
+function keep(
+  situation: Situation,
+  desired: readonly DesiredReplica[],
+  tolerated: ReadonlySet<string> = new Set(),
+): AppStep[] {
+  const { rollout, copies, memory, nowMs, isStopped } = situation;
+  const starts = new StartPlan(situation, desired);
+  // The replicas of the serving revision must keep running even if its record is unreadable.
+  const isDesired = new Set([
+    ...desired.map(({ id }) => id),
+    ...(rollout.phase === "failed" ? rollout.servingIds : []),
+  ]);
+  for (const copy of copies.values()) {
+    const { id } = copy.workload;
+    if (!isDesired.has(id) && !tolerated.has(id)) starts.stop(copy, delayOf(situation, copy));
+  }
+  const steps: AppStep[] = [];
+  for (const { id } of rollout.halted) {
+    if (!isDesired.has(id) && !copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
+  }
+  const stopped = partedOwners(situation, desired);
+  for (const replica of desired) {
+    const { id } = replica;
+    if (copies.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
+    const isHalted = rollout.halted.some((each) => each.id === id);
+    if (replica.node !== undefined && !isDue(situation, replica)) continue;
+    // No other node can be about to report a global replica.
+    if (!isHalted && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) {
+      continue;
+    }
+    if (isStopped(id)) stopped.push(id);
+    else starts.resume(replica);
+  }
+  steps.push(...starts.finish());
+  if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
+  else steps.push(...followNodes(situation));
+  const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
+  const observed = { copies, suspendedIds: rollout.suspendedIds };
+  const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
+  if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
+    steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
+  } else if (suspendedIds.join() !== rollout.suspendedIds.join()) {
+    steps.push({ kind: "write", rollout: { ...rollout, suspendedIds } });
+  } else if (rollout.phase === "done" && rollout.neverHealthy.length > 0) {
+    const left = neverHealthy(situation);
+    if (left.length < rollout.neverHealthy.length) {
+      steps.push({ kind: "write", rollout: { ...rollout, neverHealthy: left } });
+    }
+  }
+  return steps;
+}
+
+/** Returns a step if the global services of the serving revision should have other nodes. */
+function followNodes(situation: Situation): AppStep[] {
+  const { serving, copies, memory, nowMs } = situation;
+  const services = serving?.services.filter(({ service }) => service!.isGlobal) ?? [];
+  if (services.length === 0) return [];
+  // A change of a node is no change of the application.
+  memory.wakeAt(nowMs + SWEEP_MS);
+  const live = situation.liveNodes(), ids: string[] = [];
+  const changed = services.filter((release) => {
+    if (release.replicaIds.some((id) => situation.rollout.suspendedIds.includes(id))) return false;
+    const keeps = (node: ReplicaNode) => {
+      const id = replicaOn(release, node)!, copy = copies.get(id);
+      const isLost = !copy?.isLive && memory.hasHeld(`left ${id}`, copy ? UNREACHABLE_MS : DRAINED_MS, nowMs);
+      if (isLost) ids.push(id);
+      return !isLost;
+    };
+    const nodes = nodesFor(release.service!, { live, before: release.nodes, keeps });
+    const owner = services.find(({ service }) => service!.name === joinedService(release.service!.template!));
+    return !isDeepStrictEqual(nodes.filter((node) => !owner || replicaOn(owner, node)), release.nodes);
+  });
+  return changed.length > 0 ? [{ kind: "follow", ids }] : [];
+}
+
+/** Reports whether a missing global replica should start: its node takes workloads, and the others of its service are not all stopped. */
+function isDue({ isLive, isCordoned, copies }: Situation, { node, release }: DesiredReplica): boolean {
+  const statuses = new Set(release.replicaIds.flatMap((id) => copies.get(id)?.workload.status ?? []));
+  return isLive(node!.id) && !isCordoned(node!.id) && !(statuses.size === 1 && statuses.has("stopped"));
+}
+
+/** Returns the ids of replicas that have failed over without one that joins their network. Their successors start beside its data. */
+function partedOwners({ copies, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
+  return desired.flatMap(({ id, release }) => {
+    const own = copies.get(id), owner = copies.get(joinedWorkload(release.service!.template!) ?? "");
+    if (!own?.isLive || !owner?.isLive || hasEnded(own.workload) || own.nodeId === owner.nodeId) return [];
+    return memory.hasHeld(`apart ${id}`, APART_MS, nowMs) ? owner.workload.id : [];
+  });
+}
+
+/**
+ * Returns how long to keep an obsolete replica running, in milliseconds. After a successful rollout, all nodes first need time to
+ * switch to the new replicas. Replicas of a newer revision are probably not obsolete: this node has not yet received the record that
+ * makes the revision the desired one, or the revision itself, which can take much longer.
+ */
+function delayOf({ revision: desired, rollout, isKnown }: Situation, { workload }: ListedCopy): number {
+  const revision = workload.sourceRequest?.replica?.revision ?? "";
+  if (revision !== desired && numberOf(revision) >= numberOf(desired)) {
+    return isKnown(revision) ? ARRIVAL_MS : UNKNOWN_MS;
+  }
+  return rollout.phase === "done" ? DRAIN_MS : 0;
+}
+
+function succeeded(situation: Situation, desired: readonly DesiredReplica[]): AppStep {
+  const { rollout, revision, nowMs } = situation;
+  const servingIds = desired.map(({ id }) => id);
+  return {
+    kind: "write",
+    rollout: create(AppRolloutSchema, {
+      ...rollout,
+      phase: "done",
+      serving: revision,
+      servingIds,
+      servingServices: [...new Set(desired.map(({ release }) => release.service!.name))],
+      neverHealthy: neverHealthy(situation),
+      completedIds: servingIds.filter((id) => hasCompleted(situation, id)),
+      changedAtMs: BigInt(nowMs),
+    }),
+  };
+}
+
+function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep {
+  const { rollout, revision, copies, nowMs } = situation;
+  const name = release.service!.name;
+  const problem = `replica ${slot} of "${name}": ${reason}`;
+  const failures = withFailure(rollout.failures, revision, problem);
+  return {
+    kind: "write",
+    rollout: create(AppRolloutSchema, {
+      ...rollout,
+      phase: "failed",
+      problem,
+      failures,
+      changedAtMs: BigInt(nowMs),
+    }),
+    logsOf: copies.has(id) ? id : undefined,
+  };
+}
+
+/** Maximum length of the stored reason for a failed rollout, characters. */
+const MAX_PROBLEM = 200;
+
+function withFailure(failures: AppRollout["failures"], revision: string, problem: string) {
+  const shown = problem.length > MAX_PROBLEM ? `${problem.slice(0, MAX_PROBLEM - 1)}…` : problem;
+  const failure = create(FailedRevisionSchema, { revision, problem: shown });
+  return [failure, ...failures.filter((each) => each.revision !== revision)].slice(0, MAX_REVISIONS);
+}
+
+/**
+ * Time without replicas after which the volumes of an application are removed, in milliseconds. By then, a replica that was started
+ * at the moment of the removal is visible, and is stopped first.
+ */
+const EMPTY_MS = 2_000;
+
+/** Input of {@linkcode removalSteps}. `target` and `rollout` are absent if their records are missing or unreadable. */
+type RemovalSituation =
+  & Pick<Situation, "nowMs" | "copies" | "memory" | "isStopped">
+  & Partial<Pick<Situation, "target" | "rollout">>
+  & { removesVolumes: boolean };
+
+/** Returns the next steps for an application that is being removed. Each service stops before its dependencies. */
+export function removalSteps(situation: RemovalSituation): AppStep[] {
+  const { copies, memory, target, rollout, isStopped, removesVolumes, nowMs } = situation;
+  const steps: AppStep[] = [];
+  // Replicas without a copy are stopped too, because a node may be about to start them.
+  const ids = [...desiredReplicas(target), ...rollout?.halted ?? []].map(({ id }) => id);
+  for (const id of new Set(ids)) {
+    if (!copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
+  }
+  for (const copy of copies.values()) {
+    const { id, status } = copy.workload;
+    if (status === "stopping" || isNeeded(situation, copy) || memory.isBackingOff(`stop ${id}`, nowMs)) {
+      continue;
+    }
+    steps.push({ kind: "stop", id });
+  }
+  if (copies.size > 0 || steps.length > 0) return steps;
+  if (removesVolumes && !memory.hasHeld("empty", EMPTY_MS, nowMs)) return [];
+  return memory.isBackingOff("forget", nowMs) ? [] : [{ kind: "forget", removesVolumes }];
+}
+
+/** Reports whether live replicas of another service depend on this replica. */
+function isNeeded({ copies, target }: RemovalSituation, { workload }: ListedCopy): boolean {
+  const name = serviceOf(workload);
+  const dependents = new Set(
+    target?.services.filter(({ service }) => service!.dependsOn.some((each) => each.service === name))
+      .map(({ service }) => service!.name),
+  );
+  return copies.values().some((other) => other.isLive && dependents.has(serviceOf(other.workload) ?? ""));
+}
+
+function serviceOf({ sourceRequest }: ListedCopy["workload"]): string | undefined {
+  return sourceRequest?.replica?.service;
+}

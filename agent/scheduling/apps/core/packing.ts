@@ -1,0 +1,119 @@
+import type { Usage } from "../../../workloads/admission.ts";
+
+const RESOURCES = ["memoryBytes", "milliCpus", "workloads"] as const;
+/** Maximum number of assignments that one search tries. */
+export const MAX_PACKING_TRIES = 5_000;
+
+/** Replicas that must start on one node. */
+export interface Bundle {
+  /** Workload ids. */
+  ids: readonly string[];
+  /** Names of their services. Bundles with the same first one are spread. */
+  services: readonly string[];
+  /** Whether spreading is required, and not only preferred. */
+  isOnePerNode: boolean;
+  /** Names and digests of the images of those with volumes. Bundles with a common one are a stateful set, and spread first. */
+  images: readonly string[];
+  needs: Usage;
+  /** Nodes that would admit each of them. */
+  nodeIds: readonly string[];
+  /** Returns how much the policies prefer one of these nodes; more is better. */
+  preferenceOf: (nodeId: string) => number;
+}
+
+/** What is left on each node, by id. */
+export type Rooms = ReadonlyMap<string, Usage>;
+
+/**
+ * Returns the id of a node for each bundle, so that all fit; undefined if it finds no such assignment. Bin packing by backtracking: the
+ * first search spreads the bundles, the second fills node after node.
+ */
+export function pack(bundles: readonly Bundle[], rooms: Rooms): Map<Bundle, string> | undefined {
+  const hardestFirst = bundles.toSorted((a, b) =>
+    a.nodeIds.length - b.nodeIds.length || b.needs.memoryBytes - a.needs.memoryBytes ||
+    b.needs.milliCpus - a.needs.milliCpus
+  );
+  return search(hardestFirst, { rooms, spreads: true }) ?? search(hardestFirst, { rooms, spreads: false });
+}
+
+function search(
+  bundles: readonly Bundle[],
+  { rooms, spreads }: { rooms: Rooms; spreads: boolean },
+): Map<Bundle, string> | undefined {
+  const left = new Map(rooms), chosen = new Map<Bundle, string>();
+  let tries = 0;
+  const assign = (at: number): boolean => {
+    if (at === bundles.length) return true;
+    const bundle = bundles[at];
+    const placed = Map.groupBy(
+      chosen.keys().filter(({ services }) => services[0] === bundle.services[0]),
+      (each) => chosen.get(each),
+    );
+    const siblings = (id: string) => placed.get(id)?.length ?? 0,
+      free = (id: string) => left.get(id)!.memoryBytes;
+    const set = Map.groupBy(
+      chosen.keys().filter(({ images }) => images.some((each) => bundle.images.includes(each))),
+      (each) => chosen.get(each),
+    );
+    const members = (id: string) => set.get(id)?.length ?? 0;
+    const nodeIds = bundle.nodeIds
+      .filter((id) => fits(bundle.needs, left.get(id)!) && !(bundle.isOnePerNode && siblings(id) > 0))
+      .sort((a, b) =>
+        spreads
+          ? members(a) - members(b) || bundle.preferenceOf(b) - bundle.preferenceOf(a) ||
+            siblings(a) - siblings(b) || free(b) - free(a)
+          : free(a) - free(b)
+      );
+    for (const id of nodeIds) {
+      if (++tries > MAX_PACKING_TRIES) return false;
+      const room = left.get(id)!;
+      left.set(id, minus(room, bundle.needs));
+      chosen.set(bundle, id);
+      if (assign(at + 1)) return true;
+      left.set(id, room);
+      chosen.delete(bundle);
+    }
+    return false;
+  };
+  return assign(0) ? chosen : undefined;
+}
+
+/** Reports whether each bundle finds room wherever the others go, because they are too small to fill all of its nodes. */
+export function fitInAnyOrder(bundles: readonly Bundle[], rooms: Rooms): boolean {
+  const all = total(bundles.map(({ needs }) => needs));
+  return bundles.every(({ needs, nodeIds }) => {
+    const slacks = nodeIds.map((id) => rooms.get(id)!).filter((room) => fits(needs, room)).map((room) =>
+      minus(room, needs)
+    );
+    let filled = 0;
+    for (const resource of RESOURCES) {
+      let others = all[resource] - needs[resource];
+      for (const slack of slacks.map((each) => each[resource]).sort((a, b) => a - b)) {
+        others -= slack;
+        if (others > 0) filled++;
+      }
+    }
+    return filled < slacks.length;
+  });
+}
+
+export function fits(needs: Usage, room: Usage): boolean {
+  return RESOURCES.every((resource) => needs[resource] <= room[resource]);
+}
+
+export function total(usages: readonly Usage[]): Usage {
+  return usageBy((resource) => usages.reduce((sum, each) => sum + each[resource], 0));
+}
+
+/** Subtracts each resource, down to zero. */
+export function minus(a: Usage, b: Usage): Usage {
+  return usageBy((resource) => Math.max(0, a[resource] - b[resource]));
+}
+
+function usageBy(amount: (resource: keyof Usage) => number): Usage {
+  return {
+    memoryBytes: amount("memoryBytes"),
+    milliCpus: amount("milliCpus"),
+    workloads: amount("workloads"),
+  };
+}

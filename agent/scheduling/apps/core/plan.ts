@@ -1,0 +1,173 @@
+import { create, toJson } from "@bufbuild/protobuf";
+import type { BackupPolicy } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type AppRevision,
+  type AppRollout,
+  type FieldChange,
+  FieldChangeSchema,
+  type Service,
+  type ServiceChange,
+  ServiceChangeSchema,
+  type ServiceRelease,
+  ServiceSchema,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { publishedText } from "../../../spec/ports.ts";
+import { intervalText } from "../../../../runtime/lib/text.ts";
+import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { replicaCount } from "./releases.ts";
+
+/** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
+const MAX_TEXT = 200;
+/** Placeholder for redacted settings, which can contain secrets. */
+const HIDDEN = "***";
+
+/** Returns the change of each service between two revisions; unchanged services have the action "keep". */
+export function changesBetween(
+  before: readonly ServiceRelease[],
+  after: readonly ServiceRelease[],
+): ServiceChange[] {
+  const known = new Map(before.map((release) => [release.service!.name, release]));
+  const changes = after.map((release) => {
+    const { name } = release.service!;
+    const earlier = known.get(name);
+    known.delete(name);
+    const fields = [...fieldChanges(earlier?.service, release.service!), ...nodeChanges(earlier, release)];
+    return create(ServiceChangeSchema, { service: name, action: actionOf(earlier, release, fields), fields });
+  });
+  const removed = [...known.keys()].map((service) =>
+    create(ServiceChangeSchema, { service, action: "remove" })
+  );
+  return [...changes, ...removed];
+}
+
+function actionOf(
+  before: ServiceRelease | undefined,
+  after: ServiceRelease,
+  fields: readonly FieldChange[],
+): string {
+  if (before === undefined) return "create";
+  const others = fields.filter(({ field }) =>
+    !["backup", "nodes", "pull_policy", "pull_refresh_seconds"].includes(field)
+  );
+  if (others.length > 0) return others.every(({ field }) => field === "replicas") ? "scale" : "update";
+  const nodeIds = ({ nodes }: ServiceRelease) => nodes.map(({ id }) => id).join();
+  if (after.replicaIds.length !== before.replicaIds.length || nodeIds(after) !== nodeIds(before)) {
+    return "scale";
+  }
+  if (after.replicaIds.some((id) => !before.replicaIds.includes(id))) return "recreate";
+  return fields.length > 0 ? "configure" : "keep";
+}
+
+function nodeChanges(...releases: [ServiceRelease | undefined, ServiceRelease]): FieldChange[] {
+  const [before, after] = releases.map((release) =>
+    shown("nodes", release?.nodes.map(({ name }) => name).join(" "))
+  );
+  return before === after ? [] : [create(FieldChangeSchema, { field: "nodes", before, after })];
+}
+
+/** Returns the settings that differ. For a new service, this is only its image. */
+function fieldChanges(before: Service | undefined, after: Service): FieldChange[] {
+  const [old, new_] = [before, after].map((service) => service === undefined ? {} : settingsOf(service));
+  const names = before === undefined
+    ? ["image_ref"]
+    : [...new Set([...Object.keys(old), ...Object.keys(new_)])];
+  // A missing digest is no change: it is resolved from the tag when the first replica starts.
+  const isChanged = (field: string) =>
+    old[field] !== new_[field] && (field !== "image_digest" || new_[field] !== undefined);
+  return names.filter(isChanged).map((field) => {
+    const [left, right] = [old, new_].map((settings) => shown(field, settings[field]));
+    return create(FieldChangeSchema, { field, before: left, after: right });
+  });
+}
+
+/** Returns the settings of a service as text, by field name. */
+function settingsOf(service: Service): Record<string, string> {
+  const { template, ...rest } = toJson(ServiceSchema, service, { useProtoFieldName: true }) as Record<
+    string,
+    unknown
+  >;
+  const { env = [], files = [], ...fields } = template as Record<string, unknown> & {
+    env?: string[];
+    files?: { target: string }[];
+  };
+  const settings: Record<string, string> = {
+    replicas: String(replicaCount(service)),
+  };
+  for (const [name, value] of Object.entries({ ...rest, ...fields })) {
+    if (!["name", "replicas", "is_disabled", "declared_backup"].includes(name)) {
+      settings[name] = textOf(value);
+    }
+  }
+  if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
+  if ("publish" in settings) settings.publish = service.template!.publish.map(publishedText).join(" ");
+  for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
+  for (const file of files) settings[`file ${file.target}`] = textOf(file);
+  return settings;
+}
+
+/** Formats backup settings as `--backup` takes them. */
+function backupText({ everySeconds, stores, keep, restoreAfterSeconds }: BackupPolicy): string {
+  const parts = [
+    everySeconds > 0 && `every=${intervalText(everySeconds)}`,
+    stores > 0 && `stores=${stores}`,
+    keep > 0 && `keep=${keep}`,
+    restoreAfterSeconds > 0 && `restore-after=${intervalText(restoreAfterSeconds)}`,
+  ];
+  return parts.filter(Boolean).join(",");
+}
+
+function textOf(value: unknown): string {
+  if (typeof value !== "object" || value === null) return String(value);
+  if (Array.isArray(value)) return value.map(textOf).join(" ");
+  const entries = Object.entries(value).sort(([a], [b]) => a < b ? -1 : 1);
+  return entries.map(([key, each]) => `${key}=${textOf(each)}`).join(" ");
+}
+
+/** Returns a setting for output: redacted if it can contain secrets, otherwise truncated. */
+function shown(field: string, text = ""): string {
+  if (text === "" || !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$)/.test(field)) {
+    return text.slice(0, MAX_TEXT);
+  }
+  return HIDDEN;
+}
+
+/** Reports whether all services are unchanged. */
+export function isNoChange(changes: readonly ServiceChange[]): boolean {
+  return changes.every(({ action }) => action === "keep");
+}
+
+/** Options of a rollback. */
+export interface Restoring {
+  /** Throws if the client may not replace the present services by those of the earlier revision. */
+  check?: (restored: readonly Service[], present: readonly Service[]) => void;
+}
+
+/**
+ * Returns the revision to which a rollback without a number leads; undefined if there is none. `revisions` are ordered newest first.
+ *
+ * - the serving revision, unless it is already the desired one
+ * - otherwise the latest earlier revision that has different settings and no failed rollout
+ */
+export function earlierRevision(
+  revisions: readonly { key: string; value: AppRevision }[],
+  { desired, rollout }: { desired: string; rollout: AppRollout | undefined },
+): AppRevision | undefined {
+  const serving = revisions.find(({ key }) => key === rollout?.serving);
+  if (serving === undefined || serving.key !== desired) return serving?.value;
+  const isFailed = (key: string) => rollout?.failures.some(({ revision }) => revision === key);
+  return revisions.find(({ key, value }) =>
+    numberOf(key) < numberOf(serving.key) && !isFailed(key) &&
+    changesBetween(declared(serving.value), declared(value)).some(({ action }) =>
+      !["keep", "recreate"].includes(action)
+    )
+  )?.value;
+}
+
+/** Returns the services without the application's backup settings and the nodes, which a rollback does not change. */
+function declared({ services }: AppRevision): ServiceRelease[] {
+  return services.map((release) => {
+    const service = release.service!;
+    const template = { ...service.template!, backup: service.declaredBackup };
+    return { ...release, replicaIds: [], nodes: [], service: { ...service, template } };
+  });
+}

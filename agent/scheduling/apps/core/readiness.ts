@@ -1,0 +1,193 @@
+import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isHealthy, isRunning, servesUnchecked } from "../../../cluster/state/core/copies.ts";
+import { hasData } from "../../../spec/folders.ts";
+import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
+import {
+  FIRST_UPTIME_MS,
+  INITIAL_DATA_MS,
+  MAX_LONE_RESTARTS,
+  MAX_RESTARTS,
+  MAX_STARTS,
+  OPTIONAL_HEALTH_MS,
+  READY_MS,
+  UNREACHABLE_MS,
+} from "./limits.ts";
+import { type DesiredReplica, desiredReplicas, type Situation } from "./situation.ts";
+
+/** Reports whether a service is a job, that is, whether another service depends on its completion. */
+function isJob(situation: Situation, name: string): boolean {
+  return isAwaited(situation, { name, condition: "completed" });
+}
+
+function isAwaited({ target }: Situation, { name, condition }: { name: string; condition: string }): boolean {
+  return target.services.some(({ service }) =>
+    service!.dependsOn.some((each) => each.service === name && each.condition === condition)
+  );
+}
+
+/** Reports whether a service takes over from none that serves, not even from one with another name. */
+function replacesNothing({ target, rollout }: Situation, name: string): boolean {
+  const names = new Set(target.services.map(({ service }) => service!.name));
+  return rollout.servingServices.every((each) => each !== name && names.has(each));
+}
+
+/**
+ * Reports whether the new replicas of a service serve even if their health check fails: nothing acts on its result, and there is no
+ * version for which it has passed. See docs/decisions/first-rollout.md.
+ */
+export function isHealthOptional(situation: Situation, { name, template }: Service): boolean {
+  return template!.health?.onFailure !== "restart" && !isAwaited(situation, { name, condition: "healthy" }) &&
+    (replacesNothing(situation, name) || situation.rollout.neverHealthy.includes(name));
+}
+
+/**
+ * Reports whether a replica is ready: it has completed, or it is healthy. If it has no health check or an optional one has failed, it
+ * must have run for {@linkcode MIN_UPTIME_MS} or {@linkcode FIRST_UPTIME_MS}.
+ */
+export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
+  const { copies, memory, nowMs, rollout } = situation;
+  const copy = copies.get(id), { name, template } = release.service!;
+  if (hasCompleted(situation, id)) return true;
+  if (copy === undefined || !copy.isLive || !isRunning(copy.workload) || isJob(situation, name)) return false;
+  const { health, restarts } = copy.workload;
+  if (health === "healthy") return true;
+  if (health !== "" && !mayFailChecks(situation, copy.workload)) return false;
+  if (health === "starting") {
+    return memory.isUpFor(copy, (template!.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);
+  }
+  if (rollout.servingIds.includes(id)) return true;
+  const isFirst = restarts === 0 && replacesNothing(situation, name) &&
+    !isAwaited(situation, { name, condition: "healthy" });
+  return memory.isUpFor(copy, isFirst ? FIRST_UPTIME_MS : MIN_UPTIME_MS, nowMs);
+}
+
+/** A later revision can add a service that waits for a check that was optional. */
+function mayFailChecks(situation: Situation, workload: WorkloadState): boolean {
+  return servesUnchecked(workload) &&
+    !isAwaited(situation, { name: workload.sourceRequest!.replica!.service, condition: "healthy" });
+}
+
+/** Returns the names of the desired services whose replicas serve although none has ever passed its health check. */
+export function neverHealthy({ target, copies, rollout }: Situation): string[] {
+  return target.services.filter(({ service, replicaIds }) => {
+    const states = replicaIds.flatMap((id) => copies.get(id)?.workload ?? []);
+    return (rollout.neverHealthy.includes(service!.name) || states.some(servesUnchecked)) &&
+      !states.some((state) => state.status === "running" && isHealthy(state));
+  }).map(({ service }) => service!.name);
+}
+
+/** Reports whether a replica has completed its work. */
+export function hasCompleted({ rollout, copies }: Situation, id: string): boolean {
+  return rollout.completedIds.includes(id) || copies.get(id)?.workload.status === "completed";
+}
+
+/** Unmet dependency that blocks the start of a service. */
+export interface Wait {
+  reason: string;
+  /**
+   * Whether the rollout fails if this wait takes too long: only if the dependency is an old replica. A new one has its own time
+   * limit, and a job has none.
+   */
+  hasLimit: boolean;
+}
+
+/** Returns the first unmet dependency of a service; undefined if all dependencies meet their conditions. */
+export function waitOf(situation: Situation, { dependsOn }: Service): Wait | undefined {
+  const { target, copies, rollout } = situation;
+  for (const { service: name, condition } of dependsOn) {
+    const release = target.services.find(({ service }) => service!.name === name);
+    for (const [at, id] of (release?.replicaIds ?? []).entries()) {
+      const replica = { id, slot: at + 1, release: release! };
+      const hasLimit = rollout.servingIds.includes(id);
+      if (condition === "completed" && !hasCompleted(situation, id)) {
+        return { reason: `"${name}" has not completed`, hasLimit: false };
+      }
+      if (condition === "healthy" && !isReady(situation, replica)) {
+        return { reason: `"${name}" is not healthy`, hasLimit };
+      }
+      const copy = copies.get(id);
+      const isStarted = hasCompleted(situation, id) || (copy?.isLive && copy.workload.startedAtMs > 0n);
+      if (!isStarted) return { reason: `"${name}" has not started`, hasLimit };
+    }
+  }
+}
+
+/** Returns why a new replica has failed; undefined if it has not. */
+export function failureOf(situation: Situation, replica: DesiredReplica): string | undefined {
+  const { copies, memory, nowMs, isStopped } = situation;
+  const { id, release: { service } } = replica;
+  if (isStopped(id) || copies.get(id)?.workload.status === "stopped") return "it was stopped";
+  for (const step of [`pull ${id}`, `start ${id}`]) {
+    const failure = memory.failureOf(step);
+    if (failure !== undefined && (failure.isFinal || failure.count >= MAX_STARTS)) return failure.reason;
+  }
+  const copy = copies.get(id);
+  if (copy === undefined || isReady(situation, replica)) return undefined;
+  const { status, restarts, health, healthReason } = copy.workload;
+  if (status === "failed") return endOf(copy.workload);
+  const loneRestarts = mayNeedAnother(situation, service!.name)
+    ? 0
+    : restarts - memory.first(`alone ${id}`, restarts);
+  const hasEndedAgain = status === "backing-off" && loneRestarts >= MAX_LONE_RESTARTS;
+  if (restarts >= MAX_RESTARTS || hasEndedAgain) {
+    return `it was restarted ${restarts} times: ${endOf(copy.workload)}`;
+  }
+  if (
+    health === "unhealthy" && !mayFailChecks(situation, copy.workload) && !mayCreateData(situation, replica)
+  ) return `it is unhealthy: ${healthReason}`;
+  if (isJob(situation, service!.name)) return undefined;
+  // The limit begins with the container's start, because its image can be large.
+  if (copy.isLive && copy.workload.startedAtMs === 0n) return undefined;
+  const limitMs = READY_MS + (copy.workload.sourceRequest?.health?.startPeriodMs ?? 0);
+  if (!memory.hasHeld(`unready ${id}`, limitMs, nowMs)) return undefined;
+  return `it is not ready after ${limitMs / 60_000} minutes`;
+}
+
+/** Returns why a rollout no longer waits for a new replica on an unreachable node to return or be rescheduled; otherwise undefined. */
+export function lossOf(situation: Situation, { id }: DesiredReplica): string | undefined {
+  const { copies, memory, nowMs } = situation;
+  const copy = copies.get(id);
+  if (copy === undefined || copy.isLive || hasCompleted(situation, id)) return undefined;
+  const isLost = memory.hasHeld(`unreachable ${id}`, UNREACHABLE_MS, nowMs);
+  return isLost ? `its node "${copy.nodeName}" is unreachable` : undefined;
+}
+
+/** Reports whether another service is still starting, which can explain crashes of replicas of `service`. */
+function mayNeedAnother(situation: Situation, service: string): boolean {
+  const { target, copies, memory, nowMs, rollout } = situation;
+  return desiredReplicas(target).some((replica) => {
+    const { id, release } = replica;
+    if (release.service!.name === service) return false;
+    const copy = copies.get(id), workload = copy?.workload;
+    if (isReady(situation, replica)) {
+      if (workload?.status !== "running" || workload.health === "healthy") return false;
+      // Without a health check that passes, it can count as ready before it accepts connections.
+      return mayCreateData(situation, replica) ||
+        (!rollout.servingIds.includes(id) && !memory.isUpFor(copy!, MIN_UPTIME_MS, nowMs));
+    }
+    return memory.isBusy(`start ${id}`) || (workload?.restarts === 0 && workload.status !== "failed");
+  });
+}
+
+/**
+ * Reports whether a replica may be creating the first data of its service. During this time, a database accepts no connections, and
+ * stopping it would leave incomplete data.
+ */
+function mayCreateData(
+  { copies, memory, nowMs, rollout }: Situation,
+  { id, release }: DesiredReplica,
+): boolean {
+  const copy = copies.get(id);
+  if (copy?.workload.sourceRequest === undefined || !isRunning(copy.workload)) return false;
+  return hasData(copy.workload.sourceRequest) &&
+    !rollout.servingServices.includes(release.service!.name) && !memory.isUpFor(copy, INITIAL_DATA_MS, nowMs);
+}
+
+/** Returns how the last run of a replica has ended, as a clause. */
+export function endOf({ exitCode, exitReason, reason }: WorkloadState): string {
+  if (exitReason !== "") return exitReason;
+  // A workload with exit code 0 is restarted only with the restart policy "always".
+  if (exitCode === 0) return "it ended with exit code 0; a job needs the restart policy on-failure";
+  return exitCode === undefined ? reason || "it has ended" : `it ended with exit code ${exitCode}`;
+}

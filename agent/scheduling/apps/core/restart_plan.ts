@@ -1,0 +1,146 @@
+/** The order in which `restart` takes replicas, and when it goes on. See docs/decisions/restart-in-place.md. */
+
+import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { hasEnded, isHealthy, isServing, servesUnchecked } from "../../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
+import { FIRST_UPTIME_MS, MAX_LONE_RESTARTS, OPTIONAL_HEALTH_MS, READY_MS } from "./limits.ts";
+import { endOf } from "./readiness.ts";
+import { inOrder, inStages } from "./releases.ts";
+import { type DesiredReplica, desiredReplicas } from "./situation.ts";
+import type { Observed } from "./troubles.ts";
+
+/** A step of a restart. Each begins when the one before has ended. */
+export type RestartStep =
+  /** Runs replicas again that have completed or failed. They get new containers, because a workload's end is permanent. */
+  | { kind: "rerun"; ids: string[] }
+  /**
+   * `begin` restarts a replica, `wait` waits until it is ready, and `restart` does both. `takesOver` is set if it must then stand in for
+   * one that is restarted later.
+   */
+  | { kind: "begin" | "wait" | "restart"; replica: DesiredReplica; takesOver?: boolean };
+
+/** Input of {@linkcode restartSteps}. */
+export interface RestartRequest extends Observed {
+  /** Names of the services to restart; empty for all. */
+  services: readonly string[];
+  /** Returns the ids of the replicas in the other members of a replica's stateful set. */
+  otherMembers(replica: DesiredReplica): readonly string[];
+}
+
+/**
+ * Returns the steps that restart services, each after its dependencies. A replica that serves stops only once the other replicas of its
+ * service or stateful set do. Those that are down do not wait for each other, because they may need each other to get healthy.
+ */
+export function restartSteps(releases: readonly ServiceRelease[], request: RestartRequest): RestartStep[] {
+  const { copies, completedIds } = request;
+  const services = releases.map(({ service }) => service!),
+    names = withDependents(services, request.services);
+  const chosen = desiredReplicas({ services: releases }).filter((each) => names.has(serviceOf(each)));
+  const ended = chosen.filter(({ id }) =>
+    completedIds.includes(id) || (copies.has(id) && hasEnded(copies.get(id)!.workload))
+  );
+  const serves = ({ id }: DesiredReplica) => copies.has(id) && isServing(copies.get(id)!.workload);
+  const left = new Set(chosen).difference(new Set(ended)), begun = new Set<DesiredReplica>();
+  const steps: RestartStep[] = [];
+  const begin = (replica: DesiredReplica) => {
+    left.delete(replica);
+    begun.add(replica);
+    steps.push({ kind: "begin", replica });
+  };
+  const finish = (isDue: (replica: DesiredReplica) => boolean, { takesOver = false } = {}) => {
+    for (const replica of [...begun].filter(isDue)) {
+      begun.delete(replica);
+      steps.push({ kind: "wait", replica, takesOver });
+    }
+  };
+  for (const stage of inStages(services)) {
+    const isInStage = (each: DesiredReplica) => stage.some(({ name }) => name === serviceOf(each));
+    const ids = ended.filter(isInStage).map(({ id }) => id);
+    if (ids.length > 0) steps.push({ kind: "rerun", ids });
+    for (const replica of chosen.filter(isInStage)) {
+      if (!left.delete(replica)) continue;
+      finish((other) => waitsFor(replica, other));
+      if (!serves(replica)) {
+        begin(replica);
+        continue;
+      }
+      const members = request.otherMembers(replica);
+      const isPeer = (other: DesiredReplica) =>
+        serviceOf(other) === serviceOf(replica) || members.includes(other.id);
+      [...left].filter((other) => isPeer(other) && !serves(other)).forEach(begin);
+      finish(isPeer, { takesOver: true });
+      steps.push({ kind: "restart", replica, takesOver: left.values().some(isPeer) });
+    }
+  }
+  finish(() => true);
+  return steps;
+}
+
+/** Returns why a replica cannot be restarted or watched; undefined if it can. */
+export function absenceOf(copy: ListedCopy | undefined): string | undefined {
+  if (copy === undefined) return "no node runs it";
+  return copy.isLive ? undefined : `its node "${copy.nodeName}" is unreachable`;
+}
+
+/** Decides from successive observations of a restarted replica whether it is ready. Times are monotonic milliseconds. */
+export class RestartWatch {
+  readonly #options: { generation: bigint; takesOver?: boolean; beganMs: number };
+  #firstRestarts: number | undefined;
+  /** The run that serves, and since when. */
+  #serving: { generation: bigint; sinceMs: number } | undefined;
+
+  /** `generation` is that of the run before the restart. */
+  constructor(options: { generation: bigint; takesOver?: boolean; beganMs: number }) {
+    this.#options = options;
+  }
+
+  /** Returns the problem if the replica has failed, an empty object once it is ready, and undefined until then. */
+  observe(copy: ListedCopy | undefined, nowMs: number): { problem?: string } | undefined {
+    if (!copy?.isLive) return { problem: absenceOf(copy) };
+    const { workload } = copy, { status, health, generation, restarts } = workload;
+    const waitedMs = nowMs - this.#options.beganMs - (workload.sourceRequest?.health?.startPeriodMs ?? 0);
+    const pending = waitedMs < READY_MS
+      ? undefined
+      : { problem: `it is not ready after ${READY_MS / 60_000} minutes` };
+    if (status === "completed") return {};
+    if (status === "failed") return { problem: endOf(workload) };
+    // This node may still have the state from before the restart.
+    if (generation <= this.#options.generation) return pending;
+    if (status === "stopped") return { problem: "it was stopped" };
+    this.#firstRestarts ??= restarts;
+    if (status === "backing-off" && restarts - this.#firstRestarts >= MAX_LONE_RESTARTS) {
+      return { problem: `it keeps failing: ${endOf(workload)}` };
+    }
+    if (!isServing(workload) && !(servesUnchecked(workload) && waitedMs >= OPTIONAL_HEALTH_MS)) {
+      this.#serving = undefined;
+      return health === "unhealthy" ? { problem: `it is unhealthy: ${workload.healthReason}` } : pending;
+    }
+    if (this.#serving?.generation !== generation) this.#serving = { generation, sinceMs: nowMs };
+    const isChecked = health !== "" && isHealthy(workload);
+    // Before a healthy replica takes over, the other nodes need a moment to route to it again.
+    const [aloneMs, takeoverMs] = isChecked ? [0, FIRST_UPTIME_MS] : [FIRST_UPTIME_MS, MIN_UPTIME_MS];
+    return nowMs - this.#serving.sinceMs >= (this.#options.takesOver ? takeoverMs : aloneMs) ? {} : undefined;
+  }
+}
+
+/** Returns the named services, or all for no names, and those that follow them by `depends_on` with `restart: true`. */
+function withDependents(services: readonly Service[], named: readonly string[]): Set<string> {
+  const names = new Set(named);
+  for (const { name, dependsOn } of inOrder(services)) {
+    if (named.length === 0 || dependsOn.some(({ service, restart }) => restart && names.has(service))) {
+      names.add(name);
+    }
+  }
+  return names;
+}
+
+function waitsFor({ release }: DesiredReplica, other: DesiredReplica): boolean {
+  return release.service!.dependsOn.some(({ service, condition }) =>
+    service === serviceOf(other) && condition === "healthy"
+  );
+}
+
+function serviceOf({ release }: DesiredReplica): string {
+  return release.service!.name;
+}

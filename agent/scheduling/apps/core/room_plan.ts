@@ -1,0 +1,147 @@
+import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { commonFolder, pinnedFolders } from "../../../spec/folders.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { joinedWorkload } from "../../../spec/namespaces.ts";
+import { groupsOf } from "../../../spec/service_groups.ts";
+import { imageKeys } from "../../../storage/volumes/stateful_sets.ts";
+import type { Usage } from "../../../workloads/admission.ts";
+import { type Bundle, fitInAnyOrder, fits, minus, pack, type Rooms, total } from "./packing.ts";
+
+/** Maximum number of nodes whose room a message lists. */
+const LISTED_NODES = 5;
+
+/** A replica that a rollout would start. */
+export interface NewReplica {
+  id: string;
+  service: Service;
+  needs: Usage;
+  /** Nodes that would admit it if it were the only one. */
+  nodeIds: readonly string[];
+  /** Returns how much the policies prefer one of these nodes; more is better. */
+  preferenceOf: (nodeId: string) => number;
+}
+
+/** Where new replicas find room together. */
+export interface RoomPlan {
+  /** Node ids by workload id, to which the rollout must keep. Usually empty, because the replicas fit wherever they are placed. */
+  plannedNodes: Record<string, string>;
+  /** Node names by the names of the replicas' volumes. */
+  volumeNodes: Record<string, string>;
+}
+
+/** Returns where all new replicas find room together, or why they do not. */
+export function planRoom(
+  replicas: readonly NewReplica[],
+  { rooms, nameOf }: { rooms: Rooms; nameOf: (nodeId: string) => string },
+): { problem: string } | RoomPlan {
+  const bundles = bundlesOf(replicas);
+  const torn = bundles.find(({ nodeIds }) => nodeIds.length === 0);
+  if (torn !== undefined) {
+    return {
+      problem: `the replicas of ${
+        namesOf([torn])
+      } share data or a network, and no node takes them all; give them the same constraints`,
+    };
+  }
+  for (
+    const [service, all] of Map.groupBy(
+      bundles.filter((each) => each.isOnePerNode),
+      ({ services }) => services[0],
+    )
+  ) {
+    const { size } = new Set(all.flatMap(({ nodeIds }) => nodeIds));
+    if (size < all.length) {
+      return {
+        problem:
+          `"${service}" needs ${all.length} nodes because max_replicas_per_node is 1, and ${size} can take it`,
+      };
+    }
+  }
+  const chosen = pack(bundles, rooms);
+  if (chosen === undefined) return { problem: lackOfRoom(bundles, { rooms, nameOf }) };
+  // The first replica of a bundle could choose a node that takes it, but not the others.
+  const choices = new Map(replicas.map(({ id, nodeIds }) => [id, nodeIds.length]));
+  const canStray = ({ ids, needs, nodeIds }: Bundle) =>
+    ids.length > 1 &&
+    ids.some((id) => choices.get(id)! > nodeIds.filter((node) => fits(needs, rooms.get(node)!)).length);
+  const planned = fitInAnyOrder(bundles, rooms) ? bundles.filter(canStray) : bundles;
+  const nodesOf = (some: Bundle[]) =>
+    Object.fromEntries(some.flatMap((bundle) => bundle.ids.map((id) => [id, chosen.get(bundle)!])));
+  const nodes = nodesOf(bundles);
+  const volumes = replicas.flatMap(({ id, service }) =>
+    requestedVolumes(service.template!).map((name) => [name, nameOf(nodes[id])])
+  );
+  return { plannedNodes: nodesOf(planned), volumeNodes: Object.fromEntries(volumes) };
+}
+
+function bundlesOf(replicas: readonly NewReplica[]): Bundle[] {
+  const byService = new Map(replicas.map((replica) => [replica.service, replica]));
+  const ties = new Map(
+    Array.from(byService, ([service, replica]) => [service, tiesOf(replica, [...byService.values()])]),
+  );
+  return groupsOf(replicas, ({ id, service }) => [`replica/${id}`, ...ties.get(service)!]).map((
+    { members },
+  ) => ({
+    ids: members.map(({ id }) => id),
+    services: [...new Set(members.map(({ service }) => service.name))],
+    isOnePerNode: members.some(({ service: { template } }) =>
+      template!.onePerNode && pinnedFolders(template!).length > 0
+    ),
+    images: members.flatMap(({ service }) =>
+      requestedVolumes(service.template!).length > 0 ? imageKeys(service) : []
+    ),
+    preferenceOf: members[0].preferenceOf,
+    needs: total(members.map((member) => lastingNeeds(member, replicas))),
+    nodeIds: [...members.map(({ nodeIds }) => new Set(nodeIds)).reduce((a, b) => a.intersection(b))],
+  }));
+}
+
+/** Returns keys that replicas have in common if their data or their network keeps them on one node. */
+function tiesOf(replica: NewReplica, all: readonly NewReplica[]): string[] {
+  const foldersOf = ({ service: { template } }: NewReplica) =>
+    template!.onePerNode ? [] : pinnedFolders(template!);
+  const owner = joinedWorkload(replica.service.template!);
+  // Services that no node takes together mean different folders by the same path.
+  const sharers = all.filter((other) =>
+    commonFolder(foldersOf(replica), foldersOf(other)) !== undefined &&
+    other.nodeIds.some((id) => replica.nodeIds.includes(id))
+  );
+  return [
+    ...requestedVolumes(replica.service.template!),
+    ...owner === undefined ? [] : [`replica/${owner}`],
+    ...sharers.map(({ service }) => `folder/${service.name}`),
+  ];
+}
+
+/** A job leaves its CPU and memory to the replicas that wait for its completion. */
+function lastingNeeds({ service: { name }, needs }: NewReplica, all: readonly NewReplica[]): Usage {
+  const heirs = all.filter(({ service }) =>
+    service.dependsOn.some((each) => each.service === name && each.condition === "completed")
+  );
+  return minus(needs, { ...total(heirs.map((heir) => heir.needs)), workloads: 0 });
+}
+
+function lackOfRoom(all: readonly Bundle[], { rooms, nameOf }: Parameters<typeof planRoom>[1]): string {
+  const tooLarge = all.find((bundle) => pack([bundle], rooms) === undefined);
+  const bundles = tooLarge === undefined ? all : [tooLarge];
+  const needs = total(bundles.map((bundle) => bundle.needs));
+  const left = Array.from(new Set(bundles.flatMap(({ nodeIds }) => nodeIds)), (id) => {
+    const room = rooms.get(id)!;
+    return `${nameOf(id)} has ${amounts(room)} left${
+      room.workloads < needs.workloads ? ` for ${room.workloads} workloads` : ""
+    }`;
+  }).sort();
+  const listed = left.slice(0, LISTED_NODES).join(", ") + (left.length > LISTED_NODES ? ", …" : "");
+  return `the new replicas of ${namesOf(bundles)} need ${amounts(needs)}${
+    tooLarge ? " on one node" : ""
+  }, and do not fit beside what ` +
+    `runs (${listed}); reserve less, add a node, or let old replicas make room with deploy.update_config.order: stop-first`;
+}
+
+function namesOf(bundles: readonly Bundle[]): string {
+  return Array.from(new Set(bundles.flatMap(({ services }) => services)), (name) => `"${name}"`).join(", ");
+}
+
+function amounts({ milliCpus, memoryBytes }: Usage): string {
+  return `${milliCpus / 1000} vCPUs and ${Math.floor(memoryBytes / 2 ** 20)} MiB`;
+}

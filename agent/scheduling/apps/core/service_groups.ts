@@ -1,0 +1,154 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type BackupPolicy,
+  BackupPolicySchema,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { AppRevision, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isSamePolicy, parseBackup } from "../../../spec/backup_plan.ts";
+import { pinnedFolders } from "../../../spec/folders.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { joinedService } from "../../../spec/namespaces.ts";
+import { groupsOf, type ServiceGroup } from "../../../spec/service_groups.ts";
+import { inOrder, replicaCount } from "./releases.ts";
+import { slotId } from "./situation.ts";
+
+/** Prefix with which a shared network ties a group like a volume. */
+const NETWORK = "network/";
+
+type Revision = Pick<AppRevision, "services">;
+
+/** Returns the groups that the `current` revisions of an application form together. `all` are its revisions, for their slots. */
+export function serviceGroups(
+  application: string,
+  { current, all }: { current: readonly Revision[]; all: readonly Revision[] },
+): ServiceGroup[] {
+  const versions = Map.groupBy(
+    current.flatMap(({ services }) => inOrder(services.map(({ service }) => service!))).filter((
+      { isGlobal },
+    ) => !isGlobal),
+    ({ name }) => name,
+  );
+  const owners = new Set([...versions.values()].flat().map(({ template }) => joinedService(template!)));
+  const tiesOf = (service: Service) => {
+    const owner = joinedService(service.template!) ?? service.name;
+    return [...volumesOf(service), ...owners.has(owner) ? [`${NETWORK}${owner}`] : []];
+  };
+  return groupsOf(versions.keys(), (name) => versions.get(name)!.flatMap(tiesOf)).map(
+    ({ members, volumes: ties }) => {
+      const volumes = ties.filter((name) => !name.startsWith(NETWORK));
+      const releases = all.flatMap(({ services }) => services);
+      const slotIds = members.flatMap((service) => {
+        const own = releases.filter((release) => release.service!.name === service);
+        const length = Math.max(0, ...own.map(({ replicaIds }) => replicaIds.length));
+        return Array.from({ length }, (_, at) => slotId({ application, service, slot: at + 1 }));
+      });
+      return { services: members.map((name) => versions.get(name)![0]), volumes, slotIds };
+    },
+  );
+}
+
+/** Returns a sentence for each group of several services that cannot leave its node. */
+export function tiedGroups(services: readonly Service[]): string[] {
+  return groupsOf(services, volumesOf).flatMap(({ members }) => {
+    const tied = members.find(isTied);
+    const others = members.filter((service) => !isTied(service)).map(({ name }) => name);
+    if (tied === undefined || others.length === 0) return [];
+    return `the folder of ${tied.name} also keeps ${
+      others.join(" and ")
+    } from moving and failing over, because they share volumes`;
+  });
+}
+
+/**
+ * Returns why `services` cannot run after `before`: they join groups whose volumes are on different nodes. `nodesOf` returns the
+ * names of the nodes that have a volume, and `declaredBy` the volumes that the images of a slot's replicas have declared.
+ */
+export function joinProblem(
+  services: readonly Service[],
+  { application, before, nodesOf, declaredBy }: {
+    application: string;
+    before: readonly Service[];
+    nodesOf: (volume: string) => readonly string[];
+    declaredBy: (slotId: string) => readonly string[];
+  },
+): string | undefined {
+  const usersOf = (all: readonly Service[]) =>
+    all.flatMap((service) => {
+      const length = replicaCount(service);
+      const name = `${application}/${service.name}`;
+      const declared = Array.from({ length }, (_, at) => ({
+        name: length > 1 ? `${name}.${at + 1}` : name,
+        volumes: [
+          ...volumesOf(service),
+          ...declaredBy(slotId({ application, service: service.name, slot: at + 1 })),
+        ],
+      }));
+      return length > 0 ? declared : { name, volumes: volumesOf(service) };
+    });
+  const running = usersOf(before);
+  const known = groupsOf(running, ({ volumes }) => volumes);
+  for (const { volumes } of groupsOf(usersOf(services), ({ volumes }) => volumes)) {
+    const [first, ...others] = volumes.filter((name) => nodesOf(name).length > 0);
+    const apart = others.find((name) =>
+      !nodesOf(name).some((node) => nodesOf(first).includes(node)) &&
+      !known.some((group) => group.volumes.includes(first) && group.volumes.includes(name))
+    );
+    if (apart === undefined) continue;
+    const [[to], [from]] = [first, apart].map(nodesOf);
+    const user = running.find(({ volumes }) => volumes.includes(apart));
+    const remedy = user === undefined
+      ? `deploy them in separate services first, and bring them together with "hypercore move"`
+      : `first run "hypercore move ${user.name} --to ${to}"`;
+    return `volumes "${first}" on node "${to}" and "${apart}" on node "${from}" must be on one node for the services that share them; ${remedy}`;
+  }
+}
+
+/** Reports whether a pinned folder keeps a service, and thus its group, on its node. */
+function isTied({ template }: Service): boolean {
+  return pinnedFolders(template!).length > 0;
+}
+
+function volumesOf({ template }: Service): string[] {
+  return requestedVolumes(template!);
+}
+
+/**
+ * Returns the services with the backup settings that apply in their templates. Services that share volumes get the same: the strictest
+ * that any of them declares. Without any, they get `fallback`. If a pinned folder keeps one of them on its node, none fails over.
+ */
+export function withBackups(services: readonly Service[], fallback: BackupPolicy | undefined): Service[] {
+  const groups = groupsOf(services, ({ template }) => requestedVolumes(template!));
+  return services.map((service) => {
+    const group = groups.find(({ members }) => members.includes(service))?.members ?? [service];
+    const declared = group.flatMap(({ declaredBackup }) => declaredBackup ?? []);
+    const wanted = declared.length > 1 ? strictest(declared) : declared.at(0) ?? fallback;
+    const stays = service.isGlobal || (group.length > 1 && group.some(isTied));
+    const backup = wanted && stays ? { ...wanted, restoreAfterSeconds: 0 } : wanted;
+    return { ...service, template: { ...service.template!, backup } };
+  });
+}
+
+function strictest(policies: readonly BackupPolicy[]): BackupPolicy {
+  const plans = policies.map((policy) => parseBackup(policy)!);
+  const delays = plans.map((plan) => plan.restoreAfterSeconds).filter((seconds) => seconds > 0);
+  return create(BackupPolicySchema, {
+    everySeconds: Math.min(...plans.map(({ everySeconds }) => everySeconds)),
+    stores: Math.max(...plans.map(({ stores }) => stores)),
+    keep: Math.max(...plans.map(({ keep }) => keep)),
+    restoreAfterSeconds: delays.length === 0 ? 0 : Math.min(...delays),
+  });
+}
+
+/** Reports whether a revision declares these backup settings, for the application and for each of its services. */
+export function isSameBackups(
+  revision: AppRevision,
+  { services, backup }: { services: readonly Service[]; backup: BackupPolicy | undefined },
+): boolean {
+  return isSamePolicy(revision.backup, backup) &&
+    revision.services.every(({ service }) =>
+      isSamePolicy(
+        service!.declaredBackup,
+        services.find(({ name }) => name === service!.name)?.declaredBackup,
+      )
+    );
+}

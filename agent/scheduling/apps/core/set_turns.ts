@@ -1,0 +1,145 @@
+import { isServing } from "../../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import {
+  globalSets,
+  MEMBER_WAIT_MS,
+  type SetMember,
+  statefulSets,
+} from "../../../storage/volumes/stateful_sets.ts";
+import { READY_MS, SWEEP_MS } from "./limits.ts";
+import { hasCompleted, waitOf } from "./readiness.ts";
+import { type DesiredReplica, desiredReplicas, type Situation, slotId, slotIdOf } from "./situation.ts";
+
+/** A member of a stateful set during one evaluation. */
+interface MemberState {
+  /** Its replicas that should run. */
+  wanted: readonly DesiredReplica[];
+  /** Its replicas of other revisions. */
+  obsolete: readonly ListedCopy[];
+}
+
+/**
+ * Lets the members of stateful sets and global services stop one at a time, in updates and in rollbacks. A member that works stops only while the others
+ * work. One that does not work never waits, so that an update can repair a set whose members need each other.
+ */
+export class SetTurns {
+  readonly #situation: Situation;
+  readonly #sets: MemberState[][] = [];
+  /** Members for which the others of their set wait. */
+  readonly #awaited = new Set<MemberState>();
+
+  /** `desired` are the ids of the replicas that should run. */
+  constructor(situation: Situation, desired: ReadonlySet<string>) {
+    this.#situation = situation;
+    const { application, copies, serving, target, rollout, declaredBy } = situation;
+    const obsolete = [...copies.values()].filter(({ workload }) => !desired.has(workload.id));
+    if (serving === undefined || (obsolete.length === 0 && rollout.phase !== "rolling")) return;
+    const releases = [...serving.services, ...target.services];
+    const sets = statefulSets(
+      releases,
+      (service) => declaredBy(slotId({ application, service, slot: 1 })).length > 0,
+    );
+    const replicas = new Map(
+      [serving, target].flatMap(desiredReplicas).map((replica) => [replica.id, replica]),
+    );
+    const bySlot = Map.groupBy(obsolete, ({ workload }) => {
+      const replica = workload.sourceRequest?.replica;
+      return `${replica?.service} ${replica?.slot}`;
+    });
+    // Neither jobs nor members that are being added or removed take turns.
+    const hasServed = (member: SetMember) =>
+      member.some(({ id }) => rollout.servingIds.includes(id) && !hasCompleted(situation, id));
+    this.#sets = [...sets, ...globalSets(releases)].map((members) =>
+      members.filter(hasServed).map((member) => ({
+        wanted: member.filter(({ id }) => desired.has(id) && !hasCompleted(situation, id)).map(({ id }) =>
+          replicas.get(id)!
+        ),
+        obsolete: member.flatMap(({ slot, release }) => bySlot.get(`${release.service!.name} ${slot}`) ?? []),
+      })).filter(({ wanted }) => wanted.length > 0)
+    );
+    this.#awaited = new Set(this.#sets.flat().filter((member) => this.#isAwaited(member)));
+  }
+
+  /** Whether a member has yet to return to a replica that an abandoned rollout has stopped. */
+  get isReturning(): boolean {
+    const { copies, rollout: { halted } } = this.#situation;
+    return this.#sets.flat().some((member) =>
+      member.wanted.some(({ id }) => {
+        if (!halted.some((each) => each.id === id)) return false;
+        const copy = copies.get(id);
+        if (copy === undefined) return this.#awaited.has(member) || member.obsolete.some(works);
+        return this.#awaited.has(member) && isStarting(copy);
+      })
+    );
+  }
+
+  /** Reports whether these obsolete replicas may stop now. If so, it is their turn, and the other members of their sets wait. */
+  take(copies: readonly ListedCopy[]): boolean {
+    const working = copies.filter(works);
+    const isStopping = ({ wanted, obsolete }: MemberState) =>
+      obsolete.some((copy) => working.includes(copy)) &&
+      wanted.some(({ id }) => !this.#situation.copies.has(id));
+    const members = this.#sets.filter((set) => set.some(isStopping)).flat();
+    if (members.some((member) => this.#awaited.has(member) && !isStopping(member))) return false;
+    for (const member of members.filter(isStopping)) this.#awaited.add(member);
+    return true;
+  }
+
+  #isAwaited(member: MemberState): boolean {
+    const { copies, memory, nowMs } = this.#situation;
+    const hasOld = member.obsolete.filter((copy) => this.#isUp(copy) && !this.#isLeaving(copy)).length > 0;
+    const down = member.wanted.filter(({ id }) => copies.has(id) ? !this.#isUp(copies.get(id)!) : !hasOld);
+    // Each is evaluated, because the memory drops observations that are not repeated.
+    return down.filter((replica) => {
+      const condition = `down ${replica.id} ${copies.has(replica.id)} ${member.obsolete.length}`;
+      return !memory.hasHeld(condition, this.#waitMs(replica, member), nowMs);
+    }).length > 0;
+  }
+
+  /** Returns for how long the other members wait for a replica that is down, milliseconds. It may be their change that repairs it. */
+  #waitMs(replica: DesiredReplica, { obsolete }: MemberState): number {
+    const { id, release: { service } } = replica;
+    const situation = this.#situation;
+    const { application, copies, rollout, memory, nowMs, absentHolder, declaredBy } = situation;
+    const copy = copies.get(id);
+    if (rollout.phase === "rolling" && !rollout.servingIds.includes(id)) {
+      if (copy === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
+      // Once nothing is in the way of a new replica, it gets ready or the rollout fails.
+      return copy === undefined && obsolete.some(works) ? READY_MS : Infinity;
+    }
+    if (rollout.phase === "failed") {
+      const declared = declaredBy(slotIdOf(application, replica));
+      // Nobody has asked for this rollback, and it does not bring a node back.
+      if (copy?.isLive === false || absentHolder([...requestedVolumes(service!.template!), ...declared])) {
+        memory.wakeAt(nowMs + SWEEP_MS);
+        return Infinity;
+      }
+    }
+    const isChanging = copy === undefined
+      ? obsolete.some(({ isLive, workload }) => isLive && workload.status === "stopping")
+      : isStarting(copy);
+    return isChanging ? READY_MS + (service!.template!.health?.startPeriodMs ?? 0) : MEMBER_WAIT_MS;
+  }
+
+  #isUp(copy: ListedCopy): boolean {
+    const { memory, nowMs } = this.#situation;
+    return works(copy) && (copy.workload.health !== "" || memory.isUpFor(copy, MIN_UPTIME_MS, nowMs));
+  }
+
+  /** Reports whether the stop of a replica is decided, although its node may not have reported that yet. */
+  #isLeaving({ workload: { id, generation } }: ListedCopy): boolean {
+    const { rollout, memory, isStopped } = this.#situation;
+    return isStopped(id) || memory.isBusy(`stop ${id}`) ||
+      rollout.halted.some((each) => each.id === id && each.generation === generation);
+  }
+}
+
+function works({ isLive, workload }: ListedCopy): boolean {
+  return isLive && isServing(workload);
+}
+
+function isStarting({ isLive, workload: { status, health } }: ListedCopy): boolean {
+  return isLive && (status === "starting" || (status === "running" && health !== "unhealthy"));
+}

@@ -1,0 +1,367 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  ReplicaSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type HaltedReplica,
+  HaltedReplicaSchema,
+  type ServiceRelease,
+} from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { hasEnded } from "../../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import {
+  commonFolder,
+  hasData,
+  howToLeave,
+  namedNode,
+  pinnedFolders,
+  writtenFolders,
+} from "../../../spec/folders.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { joinedWorkload } from "../../../spec/namespaces.ts";
+import { groupWith } from "../../../spec/service_groups.ts";
+import { MISSING_MS, SWEEP_MS } from "./limits.ts";
+import { isHealthOptional } from "./readiness.ts";
+import { SetTurns } from "./set_turns.ts";
+import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
+
+/**
+ * Collects the steps that start and stop replicas. A replica starts on the node that has its data, once the old replicas that use its
+ * volumes or write to its pinned folders have stopped. Members of a stateful set stop in turns.
+ */
+export class StartPlan {
+  /**
+   * DesiredReplica that cannot start because the node with its data is cordoned, with the reason as text. Undefined if no replica is
+   * blocked.
+   */
+  refusal: { replica: DesiredReplica; reason: string } | undefined;
+  readonly turns: SetTurns;
+  readonly #steps: AppStep[] = [];
+  readonly #situation: Situation;
+  readonly #desired: ReadonlySet<string>;
+  /** Template of each replica of the desired and the serving revision, by workload id. A published request may lack mounts. */
+  readonly #templates = new Map<string, VmSpawnRequest>();
+  readonly #starting: DesiredReplica[];
+  /** Replicas that can start once `others` have stopped. */
+  readonly #blocked: { replica: DesiredReplica; others: readonly ListedCopy[] }[] = [];
+  /** Names of the services with a replica whose image or standby is not ready yet. */
+  readonly #pulling = new Set<string>();
+
+  constructor(situation: Situation, desired: readonly DesiredReplica[]) {
+    this.#situation = situation;
+    const { rollout } = situation;
+    this.#desired = new Set([
+      ...desired.map(({ id }) => id),
+      ...(rollout.phase === "failed" ? rollout.servingIds : []),
+    ]);
+    this.turns = new SetTurns(situation, this.#desired);
+    const { target, serving, memory } = situation;
+    for (const { id, release: { service } } of [...desiredReplicas(serving), ...desiredReplicas(target)]) {
+      this.#templates.set(id, service!.template!);
+    }
+    this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
+  }
+
+  /** Returns all steps. A service with `stopFirst` stops as a whole, so it waits for the pulls of all its replicas. */
+  finish(): AppStep[] {
+    for (const { replica: { release: { service } }, others } of this.#blocked.splice(0)) {
+      if (service!.stopFirst && this.#pulling.has(service!.name)) continue;
+      if (this.turns.take(others)) this.#clear(others);
+    }
+    return this.#steps;
+  }
+
+  /** Stops a replica permanently once it has been obsolete for `delayMs`. */
+  stop(copy: ListedCopy, delayMs: number): void {
+    const { id, status } = copy.workload;
+    const { memory, nowMs } = this.#situation;
+    if (status === "stopping" || !memory.hasHeld(`unwanted ${id}`, delayMs, nowMs)) return;
+    if (this.turns.take([copy]) && !memory.isBackingOff(`stop ${id}`, nowMs)) {
+      this.#steps.push({ kind: "stop", id });
+    }
+  }
+
+  /**
+   * Starts a replica of the serving revision that no node has. While the node with its volumes is unreachable, it waits. If that node
+   * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start restores them.
+   */
+  resume(replica: DesiredReplica): void {
+    const { application, nowMs, memory, copies, absentHolder, declaredBy } = this.#situation;
+    const template = replica.release.service!.template!;
+    const ownSlot = slotIdOf(application, replica);
+    const declared = declaredBy(ownSlot);
+    const holder = absentHolder([...requestedVolumes(template), ...declared]);
+    if (holder === undefined) return this.start(replica);
+    // The return of a node without replicas is no change of the application.
+    memory.wakeAt(nowMs + SWEEP_MS);
+    const afterMs = holder.hasMirrors ? 0 : (template.backup?.restoreAfterSeconds ?? 0) * 1000;
+    const isBound = template.restart === "no" || template.node !== "" || pinnedFolders(template).length > 0;
+    const isRescheduled = copies.values().some(({ nodeId, workload }) =>
+      nodeId === holder.nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
+      (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
+        requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
+    );
+    if (!holder.hasFailed || (afterMs === 0 && !holder.hasMirrors) || isBound || isRescheduled) return;
+    if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + afterMs, nowMs)) {
+      this.start(replica, holder.nodeId);
+    }
+  }
+
+  /** Starts a replica that no node has, as soon as no old one uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
+  start(replica: DesiredReplica, lostNodeId?: string): void {
+    const { nowMs, memory, rollout } = this.#situation;
+    const { id, release } = replica;
+    const step = `start ${id}`;
+    if (memory.isBusy(step) || memory.isBackingOff(step, nowMs)) return;
+    const others = this.#inTheWay(replica);
+    const reason = this.#cordonProblem(replica, others);
+    if (reason !== undefined) {
+      this.refusal = { replica, reason };
+      return;
+    }
+    if (others.length > 0) {
+      if (this.#hasImage(replica, others)) this.#blocked.push({ replica, others });
+      else this.#pulling.add(release.service!.name);
+      return;
+    }
+    if (this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
+    this.#starting.push(replica);
+    const halted = rollout.halted.find((each) => each.id === id);
+    this.#steps.push({
+      kind: "start",
+      id,
+      request: this.#request(replica),
+      generation: Number(halted?.generation ?? 0) + 1,
+      to: replica.node?.id ?? this.#nodeWithData(replica) ?? this.#plannedNode(replica),
+      lostNodeId,
+    });
+  }
+
+  /** Returns why the old replicas must not stop: a cordoned node would accept neither their successor nor them again. */
+  #cordonProblem(replica: DesiredReplica, others: readonly ListedCopy[]): string | undefined {
+    const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
+    if (closed === undefined) return undefined;
+    const request = this.#request(replica);
+    const [folder] = pinnedFolders(request);
+    if (folder === undefined || requestedVolumes(request).length > 0) {
+      return `node "${closed.nodeName}" has its volumes and is cordoned`;
+    }
+    // The only way to take a service with pinned folders off a drained node.
+    if (![undefined, closed.nodeId, closed.nodeName].includes(namedNode(request))) return undefined;
+    return `node "${closed.nodeName}" has its folder "${folder}" and is cordoned; uncordon it or, ${
+      howToLeave(request)
+    }`;
+  }
+
+  /**
+   * Returns the id of the node on which a replica, or its predecessor, has used its data. Undefined if it has none, or if the
+   * placement must find the node.
+   */
+  #nodeWithData(replica: DesiredReplica): string | undefined {
+    const template = replica.release.service!.template!;
+    const { rollout: { halted }, copies, isLive } = this.#situation;
+    const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
+    if (before === undefined) return undefined;
+    const halt = halted.find(({ id }) => id === before);
+    // The entry outlives a failed rollout. If the replica has started again since, its volumes may have moved.
+    const hasRunAgain = halt !== undefined &&
+      (copies.get(before)?.workload.generation ?? 0n) > halt.generation;
+    const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
+    // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
+    if (requestedVolumes(template).length > 0) return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
+    return followsFolders(replica, this.#templates.get(before)!)
+      ? haltedOn ?? copies.get(before)?.nodeId
+      : undefined;
+  }
+
+  /**
+   * Reports whether the old replicas can be stopped: none of them receives requests, or the new image has been pulled. Otherwise,
+   * adds a step that pulls the image and creates a standby while the old replica continues to serve.
+   */
+  #hasImage(replica: DesiredReplica, others: readonly ListedCopy[]): boolean {
+    const { application, memory, nowMs, rollout } = this.#situation;
+    const { id } = replica;
+    const all = others.filter(({ workload }) => rollout.servingIds.includes(workload.id));
+    const ownSlot = slotIdOf(application, replica);
+    const predecessor = all.find(({ workload }) => workload.sourceRequest?.replica?.slotId === ownSlot);
+    const serving = predecessor ?? all.at(0);
+    const step = `pull ${id}`;
+    if (serving === undefined || memory.hasDone(step)) return true;
+    if (!memory.isBackingOff(step, nowMs)) {
+      const request = this.#request(replica);
+      const { imageRef, imageDigest } = request;
+      // The node of an additional replica is not known yet.
+      const standby = predecessor && request;
+      this.#steps.push({ kind: "pull", id, imageRef, imageDigest, nodeId: serving.nodeId, standby });
+    }
+    return false;
+  }
+
+  #inTheWay(replica: DesiredReplica): ListedCopy[] {
+    const { application, copies } = this.#situation;
+    const others = [...copies.values()].filter(({ workload }) => !this.#desired.has(workload.id));
+    return inTheWay(replica, { application, others, templates: this.#templates });
+  }
+
+  /**
+   * Stops replicas to free their data. Replicas that receive requests are recorded first, so that a failed rollout can be rolled
+   * back.
+   */
+  #clear(copies: readonly ListedCopy[]): void {
+    const { rollout, memory } = this.#situation;
+    const unrecorded: HaltedReplica[] = [];
+    for (const { nodeId, workload: { id, status, generation } } of copies) {
+      if (status === "stopping") continue;
+      const isRecorded = rollout.halted.some((each) => each.id === id && each.generation === generation);
+      if (!rollout.servingIds.includes(id)) this.#steps.push({ kind: "stop", id });
+      else if (isRecorded) this.#steps.push({ kind: "halt", id, generation: Number(generation), nodeId });
+      else unrecorded.push(create(HaltedReplicaSchema, { id, generation, nodeId }));
+    }
+    if (unrecorded.length === 0 || memory.isBusy("write")) return;
+    const isNew = ({ id }: HaltedReplica) => !unrecorded.some((each) => each.id === id);
+    const halted = [...rollout.halted.filter(isNew), ...unrecorded];
+    this.#steps.push({ kind: "write", rollout: { ...rollout, halted } });
+  }
+
+  /**
+   * Reports whether `replica` must wait until `other` has started, for one of these reasons:
+   *
+   * - The first replica of a service resolves the image tag to the digest that all replicas use.
+   * - The first replica of a group determines the node of its volumes.
+   * - The first replica with pinned folders determines the node for the others of its application.
+   */
+  #mustWaitFor(replica: DesiredReplica, other: DesiredReplica): boolean {
+    const [own, theirs] = [replica, other].map(({ release }) => release.service!.template!);
+    const needsVersion = replica.release.service!.name === other.release.service!.name &&
+      this.#digest(replica) === "" &&
+      !own.imageRef.includes("@");
+    const needsNode = [own, theirs].every((each) => pinnedFolders(each).length > 0) &&
+      this.#nodeWithData(replica) === undefined;
+    return needsVersion || needsNode || shareData(own, theirs) || this.#isSameGroup(own, theirs);
+  }
+
+  #isSameGroup(own: VmSpawnRequest, theirs: VmSpawnRequest): boolean {
+    const volumes = requestedVolumes(own);
+    return volumes.length > 0 &&
+      groupWith(volumes, new Set(this.#templates.values()), requestedVolumes).members.includes(theirs);
+  }
+
+  /** Returns the id of the replica that this one replaces: that of the serving revision in the same slot. */
+  #predecessor({ slot, release: { service } }: DesiredReplica): string | undefined {
+    return desiredReplicas(this.#situation.serving).find((each) =>
+      each.slot === slot && each.release.service!.name === service!.name
+    )?.id;
+  }
+
+  /** Returns the image digest of a replica's service; empty until its first replica has started. */
+  #digest({ release: { service, replicaIds } }: DesiredReplica): string {
+    const { copies } = this.#situation;
+    const { imageDigest, imageRef } = service!.template!;
+    if (imageDigest !== "") return imageDigest;
+    for (const id of replicaIds) {
+      const request = copies.get(id)?.workload.sourceRequest;
+      if (request?.imageRef === imageRef && request.imageDigest !== "") return request.imageDigest;
+    }
+    return "";
+  }
+
+  #request(replica: DesiredReplica): VmSpawnRequest {
+    const { application, rollout, revision, target, serving } = this.#situation;
+    const hasFailed = rollout.phase === "failed";
+    return replicaRequest(replica, {
+      application,
+      revision: hasFailed ? rollout.serving : revision,
+      services: (hasFailed ? serving! : target).services,
+      imageDigest: this.#digest(replica),
+      healthIsOptional: isHealthOptional(this.#situation, replica.release.service!),
+    });
+  }
+
+  /** Returns the node that was planned for a new replica. After a failed start, the placement chooses. */
+  #plannedNode({ id }: DesiredReplica): string | undefined {
+    const { target, rollout, memory } = this.#situation;
+    const isFirstTry = rollout.phase === "rolling" && memory.failureOf(`start ${id}`) === undefined;
+    return isFirstTry ? target.plannedNodes[id] : undefined;
+  }
+}
+
+/** Reports whether pinned folders keep a replica on the node of its predecessor, which has the template `earlier`. */
+export function followsFolders({ slot, release }: DesiredReplica, earlier: VmSpawnRequest): boolean {
+  const template = release.service!.template!;
+  const stays = [template, earlier].every((each) => pinnedFolders(each).length > 0) &&
+    namedNode(template) === undefined;
+  // Further replicas follow the first one, or get a node of their own.
+  return stays && (slot === 1 || (template.onePerNode && earlier.onePerNode));
+}
+
+/** Returns the spawn request of a replica. `revision` is the key of the revision with these `services`. */
+export function replicaRequest(
+  replica: DesiredReplica,
+  { application, revision, services, imageDigest, healthIsOptional }: {
+    application: string;
+    revision: string;
+    services: readonly ServiceRelease[];
+    imageDigest?: string;
+    healthIsOptional?: boolean;
+  },
+): VmSpawnRequest {
+  const { slot, release } = replica, service = release.service!;
+  const declared = services.find((each) => each.service!.name === service.name)?.service ?? service;
+  const sharers = services.map((release) => release.service!)
+    .filter(({ name, template }) => name !== service.name && shareData(declared.template!, template!));
+  const hostname: string | undefined = release.hostnames[replica.id];
+  return create(VmSpawnRequestSchema, {
+    ...service.template!,
+    hostname: hostname ?? service.template!.hostname,
+    imageDigest: imageDigest ?? service.template!.imageDigest,
+    replica: create(ReplicaSchema, {
+      application,
+      service: service.name,
+      slot,
+      slotId: slotIdOf(application, replica),
+      isGlobal: service.isGlobal,
+      hasDefaultHostname: hostname !== undefined,
+      sticky: service.sticky,
+      revision,
+      sharers: sharers.map(({ name }) => name),
+      healthIsOptional,
+    }),
+  });
+}
+
+/**
+ * Returns those of the `others` that must stop before a replica starts: those that use its data and, if its service has `stopFirst`,
+ * or would listen in the same network, all of the service. For a global replica, only its node counts.
+ * `templates` has their templates by workload id, because a published request may lack mounts.
+ */
+export function inTheWay(
+  replica: DesiredReplica,
+  { application, others, templates }: {
+    application: string;
+    others: readonly ListedCopy[];
+    templates: ReadonlyMap<string, VmSpawnRequest>;
+  },
+): ListedCopy[] {
+  const ownSlot = slotIdOf(application, replica);
+  const { node, release: { service } } = replica, { networkMode } = service!.template!;
+  const sharesPorts = networkMode === "host" || joinedWorkload({ networkMode }) !== undefined;
+  return others.filter(({ isLive, nodeId, workload }) => {
+    if (!isLive || (node !== undefined && node.id !== nodeId)) return false;
+    const { sourceRequest } = workload;
+    const theirs = templates.get(workload.id) ?? sourceRequest;
+    const isReplaced = (service!.stopFirst || (sharesPorts && theirs?.networkMode === networkMode)) &&
+      sourceRequest?.replica?.service === service!.name;
+    // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
+    const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&
+      [sourceRequest, theirs!].some(hasData);
+    return isReplaced || isPredecessor || (theirs !== undefined && shareData(service!.template!, theirs));
+  });
+}
+
+/** Reports whether two workloads have a volume in common, or can write to the same files of pinned folders. */
+export function shareData(a: VmSpawnRequest, b: VmSpawnRequest): boolean {
+  return requestedVolumes(a).some((volume) => requestedVolumes(b).includes(volume)) ||
+    commonFolder(writtenFolders(a), writtenFolders(b)) !== undefined;
+}

@@ -1,0 +1,94 @@
+import type { AppRollout, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isHealthy, servesUnchecked } from "../../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import { endOf } from "./readiness.ts";
+
+/** Statuses of a service that does not run as it should, the worst first. */
+export const TROUBLES = ["down", "degraded", "unhealthy"] as const;
+
+/** What is wrong with a service now. `text` is a sentence that names it. */
+export interface Trouble {
+  status: typeof TROUBLES[number];
+  text: string;
+}
+
+/** The replicas of an application as the cluster knows them. */
+export interface Observed {
+  /** By workload id. */
+  copies: ReadonlyMap<string, ListedCopy>;
+  /** A completed job needs no container, which a later rollout or the loss of its node can remove. */
+  completedIds: readonly string[];
+  /** Replicas that were stopped when they were last seen. */
+  suspendedIds?: readonly string[];
+}
+
+/** Returns the troubles of these services, at most one of each. */
+export function troublesOf(services: readonly ServiceRelease[], observed: Observed): Trouble[] {
+  return services.flatMap(({ service, replicaIds, nodes }): Trouble | [] => {
+    const { name } = service!;
+    if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
+      return { status: "down", text: `"${name}" is down: no open node meets its constraints` };
+    }
+    const absent = replicaIds.filter((id) => !isAvailable(id, observed) && !isSuspended(id, observed));
+    if (absent.length > 0) {
+      const copy = observed.copies.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
+      const reason = node && !copy ? `node "${node.name}" has not started it` : absenceOf(copy);
+      return absent.length === replicaIds.length
+        ? { status: "down", text: `"${name}" is down: ${reason}` }
+        : {
+          status: "degraded",
+          text: `"${name}" lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`,
+        };
+    }
+    const unchecked = replicaIds.flatMap((id) => observed.copies.get(id)?.workload ?? []).find(
+      servesUnchecked,
+    );
+    if (unchecked === undefined) return [];
+    const reason = unchecked.healthReason && `: ${unchecked.healthReason}`;
+    return {
+      status: "unhealthy",
+      text: `"${name}" serves although its health check has never passed${reason}`,
+    };
+  });
+}
+
+/** Reports whether a replica can receive requests, or has completed. */
+export function isAvailable(id: string, { copies, completedIds }: Observed): boolean {
+  const copy = copies.get(id);
+  return completedIds.includes(id) || copy?.workload.status === "completed" ||
+    (copy?.isLive === true && (isHealthy(copy.workload) || servesUnchecked(copy.workload)));
+}
+
+/** Reports whether a replica meets a condition of `depends_on` now. */
+export function meets(id: string, { condition, ...observed }: Observed & { condition: string }): boolean {
+  const workload = observed.copies.get(id)?.workload;
+  if (observed.completedIds.includes(id) || workload?.status === "completed") return true;
+  if (workload === undefined || condition === "completed") return false;
+  return condition === "healthy" ? isAvailable(id, observed) : workload.startedAtMs > 0n;
+}
+
+/** Reports whether an operator has stopped a replica. */
+export function isSuspended(
+  id: string,
+  { copies, suspendedIds = [] }: Omit<Observed, "completedIds">,
+): boolean {
+  const copy = copies.get(id);
+  return copy === undefined ? suspendedIds.includes(id) : copy.workload.status === "stopped";
+}
+
+/** Returns what an application's copies and its latest rollout say about its replicas. */
+export function observe(copies: readonly ListedCopy[], rollout: AppRollout | undefined): Observed {
+  const { completedIds = [], suspendedIds } = rollout ?? {};
+  return { copies: new Map(copies.map((copy) => [copy.workload.id, copy])), completedIds, suspendedIds };
+}
+
+function absenceOf(copy: ListedCopy | undefined): string {
+  if (copy === undefined) return "no node runs it";
+  if (!copy.isLive) return `its node "${copy.nodeName}" is unreachable`;
+  const { status, health, healthReason, reason } = copy.workload;
+  if (status === "failed" || status === "backing-off") return endOf(copy.workload);
+  if (status !== "running") return `it is ${status}${reason && `: ${reason}`}`;
+  return health === "unhealthy"
+    ? `it is unhealthy: ${healthReason}`
+    : "it has not passed its health check yet";
+}

@@ -1,0 +1,365 @@
+/**
+ * Applications: which replicas of which services should exist, and how they get there.
+ * A deploy writes a record (app_changes.ts); app_watcher.ts then wakes app_controller.ts, which compares it with the cluster.
+ * core/ makes the controller's decisions, without I/O.
+ */
+
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  ApplicationSchema,
+  AppService,
+  ContentSchema,
+  DependencySchema,
+  DeployRequestSchema,
+  ListAppsRequestSchema,
+  RemoveAppRequestSchema,
+  RestartAppRequestSchema,
+  RollbackRequestSchema,
+  RunServiceRequestSchema,
+  ScaleRequestSchema,
+  ServiceSchema,
+  StartAppRequestSchema,
+  StopAppRequestSchema,
+  UpdateImageRequestSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { AppGarbage, LiveAppsView } from "./app_controller.ts";
+import { AppUrls } from "./app_states.ts";
+import type { NodeBackups } from "../../storage/backups/mod.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import type { CoreDriver } from "../../cluster/state/core_driver.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { ClusterCalls } from "../forwarding/cluster_calls.ts";
+import { SPAWN_FIELDS } from "../forwarding/spawn_scope.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
+import type { Images } from "../../storage/images/images.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { ClusterMoves } from "../moves/cluster_moves.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { Placement } from "../placement/mod.ts";
+import { StandbyPlacer } from "../placement/standby_placer.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { changes, type ClientApi, clientApi, READ } from "../../rpc/access.ts";
+import type { Feature, RecordKinds } from "../../rpc/mod.ts";
+import { onBehalfOf } from "../../rpc/principal.ts";
+import { all, ownApplication, ownWorkload, rules } from "../../rpc/scope.ts";
+import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { parseImage } from "../../spec/mod.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { Registers } from "../../storage/volumes/registers.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { newId } from "../../workloads/mod.ts";
+import { Adoption } from "./adoption.ts";
+import { AppBackups } from "./app_backups.ts";
+import { AppChanges } from "./app_changes.ts";
+import { AppController, type WorkloadCalls } from "./app_controller.ts";
+import { AppLocks } from "./app_locks.ts";
+import { appService } from "./app_service.ts";
+import { AppStates } from "./app_states.ts";
+import type { AppStore } from "./app_store.ts";
+import { AppVolumes } from "./app_volumes.ts";
+import { AppWatcher } from "./app_watcher.ts";
+import { ImageChoice } from "./image_choice.ts";
+import { IMAGE_CHECK_MS, ImageUpdates } from "./image_updates.ts";
+import { ImageVersionRecords } from "./image_version_records.ts";
+import { Preflight } from "./preflight.ts";
+import { ReplicaBackups } from "./replica_backups.ts";
+import { Restarts } from "./restarts.ts";
+import { ServiceJobs } from "./service_jobs.ts";
+import { Suspensions } from "./suspensions.ts";
+
+const CHANGE = {
+  role: "operate",
+  scope: "request",
+  recorded: { fields: ["application"], isSession: true },
+  isOverridable: true,
+} as const;
+
+/** Options of {@linkcode openApps}. */
+export interface AppsOptions {
+  config: AgentConfig;
+  identity: NodeIdentity;
+  store: AppStore;
+  cluster: Cluster;
+  network: PeerNetwork;
+  enrolled: EnrolledNodes;
+  manager: WorkloadManager;
+  images: Images;
+  imageRecords: ImageRecords;
+  workloadSecrets: WorkloadSecrets;
+  volumes: NodeVolumes;
+  registers: Registers;
+  records: RecordStore;
+  backups: NodeBackups;
+  placement: Placement;
+  moves: ClusterMoves;
+  calls: ClusterCalls;
+  log: Log;
+}
+
+/** The applications of the cluster, as this node takes part in them. */
+export interface Apps extends Feature {
+  store: AppStore;
+  /** Wakes the controller when records or replicas change. Start it once the effects of the cluster are performed. */
+  watcher: AppWatcher;
+  replicaBackups: ReplicaBackups;
+  volumes: AppVolumes;
+  urls: AppUrls;
+  states: AppStates;
+  imageUpdates: ImageUpdates;
+}
+
+/** Starts this node's application controller, and opens the service for applications. */
+export function openApps(options: AppsOptions): Apps {
+  const {
+    config,
+    identity,
+    store,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    images,
+    imageRecords,
+    workloadSecrets,
+  } = options;
+  const { volumes, registers, records, moves, calls, log } = options;
+  const { core, view, driver, states, events, recordSync, signal } = cluster;
+  const { local, placer, locks, uniqueness, folders, requests } = options.placement;
+  const { backups, inPlace, repositories, backupRecords } = options.backups;
+  const { nodeId } = identity, { nodeName } = config, volumeRecords = registers.records, nowMs = Date.now;
+  const appVolumes = new AppVolumes({ store, volumeRecords, view });
+  const appLocks = new AppLocks({ store, locks, recordSync });
+  const urls = new AppUrls({ store, manager, baseUrl: config.baseUrl });
+  const workloadCalls = replicaCalls({ nodeId, calls, driver, manager, images, network, signal });
+  const versions = new ImageVersionRecords(records);
+  const imageChoice = new ImageChoice({ versions, images, imageRecords, nowMs });
+  const imageUpdates = new ImageUpdates({
+    nodeId,
+    store,
+    versions,
+    choice: imageChoice,
+    images,
+    locks: appLocks,
+    core,
+    calls: workloadCalls,
+    nowMs,
+    log,
+  });
+  cluster.afterLeave.adopt(setInterval(() => void imageUpdates.check(signal), IMAGE_CHECK_MS), clearInterval);
+  const appStates = new AppStates({ store, core, volumeRecords, urls, imageChoice });
+  const appsView = new LiveAppsView({
+    nodeId,
+    config: config.cluster,
+    store,
+    core,
+    enrolled,
+    volumeRecords,
+    recordSync,
+  });
+  const changes = new AppChanges({
+    view: appsView,
+    store,
+    locks: appLocks,
+    core,
+    appVolumes,
+    folders,
+    volumeRecords,
+    uniqueness,
+    preflight: new Preflight({ nodeId, store, core, placer, manager, network }),
+    workloadSecrets,
+    imageChoice,
+    nodeId,
+    newId,
+    nowMs,
+  });
+  const controller = cluster.afterLeave.use(
+    new AppController({
+      nodeId,
+      nodeName,
+      store,
+      view: appsView,
+      changes,
+      garbage: new AppGarbage({ store, locks }),
+      appVolumes,
+      placer: new StandbyPlacer({ nodeId, placer, local, network, identity, records, log }),
+      moves,
+      states,
+      calls: workloadCalls,
+      events,
+      signal,
+      log,
+    }),
+  );
+  const replicaBackups = new ReplicaBackups({ nodeId, store, appVolumes, manager, core, signal, log });
+  const watcher = new AppWatcher({ store, controller, replicaBackups, core, driver, local });
+  const rollouts = { store, core, watcher, urls, manager };
+  const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
+  const service = appService({
+    changes,
+    adoption: new Adoption({
+      store,
+      core,
+      view,
+      requests,
+      locks: appLocks,
+      volumeRecords,
+      nodeId,
+      newId,
+      nowMs,
+    }),
+    states: appStates,
+    imageUpdates,
+    backups: new AppBackups({
+      nodeId,
+      recordSync,
+      store,
+      appVolumes,
+      locks: appLocks,
+      core,
+      backups,
+      inPlace,
+      repositories,
+      backupRecords,
+      registers,
+      volumes,
+    }),
+    suspensions,
+    restarts: new Restarts({ ...rollouts, changes, suspensions, locks, volumeRecords }),
+    jobs: new ServiceJobs({
+      nodeId,
+      calls: workloadCalls,
+      store,
+      core,
+      states,
+      placer,
+      imageChoice,
+      workloadSecrets,
+      newId,
+    }),
+    rollouts,
+  });
+  const describe: RecordKinds[string] = ({ name }) => ({
+    subject: `app/${name.split("/")[0]}`,
+    remedy: "change its secrets and variables, and deploy it",
+  });
+  return {
+    store,
+    watcher,
+    replicaBackups,
+    volumes: appVolumes,
+    urls,
+    states: appStates,
+    imageUpdates,
+    clientApis: [appApi(service)],
+    recordKinds: { "app": describe, "app-revision": describe, "content": describe },
+  };
+}
+
+function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
+  return clientApi(AppService, {
+    methods,
+    access: {
+      deploy: { ...CHANGE, stores: "deploy" },
+      rollback: CHANGE,
+      scale: CHANGE,
+      restart: CHANGE,
+      stop: CHANGE,
+      start: CHANGE,
+      run: { ...CHANGE, recorded: { fields: ["application"] } },
+      update: { ...CHANGE, recorded: { fields: ["id", "imageRef"], isSession: true } },
+      remove: { ...CHANGE, freesSpace: true },
+      backup: changes("operate", "application"),
+      listBackups: READ,
+      pull: { ...changes("operate", "application", "imageRef"), stores: "pull the image" },
+      restore: changes("operate", "application"),
+      acknowledge: changes("operate", "application"),
+      list: {
+        role: "read",
+        scope: "request",
+        filter: (all, scope) => ({
+          ...all,
+          applications: all.applications.filter(({ name }) => scope.covers(name)),
+        }),
+      },
+    },
+    fields: [
+      ...SPAWN_FIELDS,
+      rules(DeployRequestSchema, {
+        ...all("nested", "application backup"),
+        ...all("free", "dryRun services recreated"),
+        pullPolicy: "free",
+      }),
+      rules(ApplicationSchema, {
+        name: ({ name }, scope) => scope.requireName("use application", name),
+        ...all("nested", "services contents"),
+      }),
+      rules(ServiceSchema, {
+        ...all("free", "pullPolicy pullRefreshSeconds"),
+        ...all("nested", "template dependsOn declaredBackup"),
+        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
+      }),
+      rules(DependencySchema, all("free", "service condition restart optional")),
+      rules(ContentSchema, all("free", "digest data")),
+      rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
+      rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
+      rules(RestartAppRequestSchema, {
+        application: ownApplication,
+        ...all("free", "service furtherServices graceMs"),
+      }),
+      rules(StopAppRequestSchema, { application: ownApplication, ...all("free", "services graceMs") }),
+      rules(StartAppRequestSchema, { application: ownApplication, services: "free" }),
+      rules(RunServiceRequestSchema, { application: "nested", temporary: "free" }),
+      rules(RemoveAppRequestSchema, { application: ownApplication, removeVolumes: "free" }),
+      rules(UpdateImageRequestSchema, {
+        id: ownWorkload,
+        imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),
+      }),
+      rules(ListAppsRequestSchema, {
+        application(request, scope) {
+          if (request.application !== "") ownApplication(request, scope);
+        },
+      }),
+    ],
+  });
+}
+
+/** Returns the controller's operations on replicas, images and volumes, which call the nodes that have them. */
+function replicaCalls(
+  { nodeId: selfId, calls, driver, manager, images, network, signal }:
+    & Pick<AppsOptions, "calls" | "manager" | "images" | "network">
+    & { nodeId: string; driver: CoreDriver; signal: AbortSignal },
+): WorkloadCalls {
+  return {
+    async stopReplica(id, { by }) {
+      try {
+        await calls.stop(id, { by, isController: true });
+      } catch (error) {
+        if (!(error instanceof RuntimeError) || error.code !== "not-found") throw error;
+        // An unreachable node may still run the workload. The tombstone stops it when that node returns.
+        driver.tombstone({ id, generation: 0n });
+      }
+    },
+    async pullImage(nodeId, { imageRef, imageDigest }, { by }) {
+      if (nodeId === selfId) {
+        await images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
+      } else {
+        const options = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
+        await network.peer(nodeId).fetchImage({ imageRef, imageDigest }, options);
+      }
+    },
+    logs: (id, options) => calls.logs(id, options),
+    async removeVolume({ name, nodeId }, { by }) {
+      if (nodeId === selfId) await manager.removeVolume(name);
+      else {await network.client(VolumeService, nodeId).remove({ name }, {
+          signal,
+          timeoutMs: NO_TIMEOUT,
+          headers: onBehalfOf(by),
+        });}
+    },
+  };
+}

@@ -1,0 +1,251 @@
+import { create } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { PreviewRequestSchema, type PreviewResponse } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { parseReference } from "../../../runtime/image/reference.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { isServing } from "../../cluster/state/core/copies.ts";
+import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import { ownerOfImage } from "../../storage/images/built_images.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { couldTake } from "../placement/offer_ranking.ts";
+import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
+import type { Eligibility, Placer } from "../placement/placer.ts";
+import { allocatedBytes } from "../../spec/memory_limit.ts";
+import { joinedService } from "../../spec/namespaces.ts";
+import type { Usage } from "../../workloads/admission.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { newId } from "../../workloads/mod.ts";
+import type { AppStore, StoredRevision } from "./app_store.ts";
+import { refusal, specOf } from "./check_application.ts";
+import { type NewReplica, planRoom, type RoomPlan } from "./core/room_plan.ts";
+import { desiredReplicas } from "./core/situation.ts";
+import { followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
+
+/** Dependencies of {@linkcode Preflight}. */
+export interface PreflightOptions {
+  nodeId: string;
+  store: Pick<AppStore, "rollout" | "revision">;
+  core: Pick<ClusterCore, "nodes" | "replicas">;
+  placer: Pick<Placer, "eligibility">;
+  manager: Pick<WorkloadManager, "preview">;
+  network: Pick<PeerNetwork, "peer">;
+}
+
+/** A revision to check, and the start of error messages about it. */
+interface Subject extends Pick<StoredRevision, "key" | "value"> {
+  action: string;
+  signal?: AbortSignal;
+}
+
+/** A replica that the rollout would start. */
+interface Start {
+  id: string;
+  service: Service;
+  eligibility: Eligibility;
+}
+
+/** What a rollout would do. `ending` are those of the `replaced` copies that make room before it succeeds. */
+interface Turnover {
+  starts: Start[];
+  replaced: ListedCopy[];
+  ending: ListedCopy[];
+}
+
+/** Finds out whether the new replicas of a revision can start, before anything changes. See docs/decisions/preflight.md. */
+export class Preflight {
+  readonly #options: PreflightOptions;
+
+  constructor(options: PreflightOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns where they find room, and warnings about nodes that do not answer or cannot open a port. Throws `RuntimeError`
+   * if no node takes a replica, or if they do not fit together.
+   */
+  async check(
+    application: string,
+    subject: Subject,
+  ): Promise<RoomPlan & { warnings: string[] }> {
+    const idle = subject.value.services.find(({ service, nodes }) =>
+      service!.isGlobal && !service!.isDisabled && nodes.length === 0 &&
+      joinedService(service!.template!) === undefined
+    );
+    if (idle !== undefined) {
+      throw refusal(
+        subject.action,
+        "precondition",
+        `service "${idle.service!.name}": no open node meets its constraints`,
+      );
+    }
+    const turnover = await this.#turnover(application, subject);
+    if (turnover.starts.length === 0) return { plannedNodes: {}, volumeNodes: {}, warnings: [] };
+    const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
+    const names = new Map(nodes.map(({ id, name }) => [id, name]));
+    const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds).sort((a, b) =>
+      a.length - b.length
+    );
+    // Nodes that get no replica still open the host ports.
+    const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
+    const rooms = new Map<string, Usage>(), warned: { name: string; text: string }[] = [];
+    for (;;) {
+      await Promise.all(
+        unasked.splice(0, MAX_ASKED).map(async (nodeId) => {
+          const { room, warnings } = await this.#survey(nodeId, { ...turnover, signal: subject.signal });
+          if (room !== undefined) rooms.set(nodeId, room);
+          warned.push(...warnings.map((text) => ({ name: names.get(nodeId)!, text })));
+        }),
+      );
+      const replicas = newReplicas(turnover.starts, subject).map((each) => ({
+        ...each,
+        nodeIds: each.nodeIds.filter((id) => rooms.has(id)),
+      }));
+      const plan = planRoom(replicas, { rooms, nameOf: (id) => names.get(id)! });
+      if ("plannedNodes" in plan) return { ...plan, warnings: combined(warned) };
+      if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
+    }
+  }
+
+  /**
+   * Returns a warning if the revision would be refused once a build has changed the images of services that it keeps so far. A dry run
+   * comes before the build, and cannot know.
+   */
+  async checkRebuilds(application: string, subject: Subject & Pick<Plan, "changes">): Promise<string[]> {
+    const { value, changes } = subject;
+    const built = value.services.filter(({ service }) =>
+      ownerOfImage(parseReference(service!.template!.imageRef)) !== undefined &&
+      changes.some((change) =>
+        change.service === service!.name && !["create", "update", "recreate"].includes(change.action)
+      )
+    );
+    if (built.length === 0) return [];
+    const services = value.services.map((release) =>
+      built.includes(release) ? { ...release, replicaIds: release.replicaIds.map(() => newId()) } : release
+    );
+    try {
+      await this.check(application, { ...subject, value: { ...value, services } });
+      return [];
+    } catch (error) {
+      if (!(error instanceof RuntimeError)) throw error;
+      return [`if the build changes the images: ${error.message}`];
+    }
+  }
+
+  async #turnover(application: string, { key, value, action, signal }: Subject): Promise<Turnover> {
+    const { store, core, placer } = this.#options;
+    const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
+    const copies = core.replicas(application), desired = desiredReplicas(value);
+    const earlier = desiredReplicas(store.revision(application, serving));
+    const templates = new Map(earlier.map(({ id, release }) => [id, release.service!.template!]));
+    const known = new Set([...servingIds, ...completedIds, ...copies.map(({ workload }) => workload.id)]);
+    const replaced = copies.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
+    const ending = new Set(
+      replaced.filter(({ workload }) => !templates.has(workload.id) && !isServing(workload)),
+    );
+    const starts: Start[] = [];
+    for (const replica of desired.filter(({ id }) => !known.has(id))) {
+      const service = replica.release.service!;
+      const request = replicaRequest(replica, { application, revision: key, services: value.services });
+      for (const copy of inTheWay(replica, { application, others: replaced, templates })) ending.add(copy);
+      const before = replaced.find(({ workload: { id, sourceRequest } }) =>
+        templates.has(id) && sourceRequest?.replica?.slotId === request.replica!.slotId
+      );
+      const eligibility = await placer.eligibility(request, {
+        to: before && followsFolders(replica, templates.get(before.workload.id)!)
+          ? before.nodeId
+          : replica.node?.id,
+        // Policies do not count the workload with this id.
+        id: before && ending.has(before) ? before.workload.id : replica.id,
+        signal,
+      }).catch((error) => {
+        throw serviceError(error, { service, action });
+      });
+      starts.push({ id: replica.id, service, eligibility });
+    }
+    return { starts, replaced, ending: [...ending] };
+  }
+
+  /** Asks a node, and excludes it for the replicas that it refuses. `room` is absent if it does not answer. */
+  async #survey(
+    nodeId: string,
+    options: Turnover & { signal?: AbortSignal },
+  ): Promise<{ room?: Usage; warnings: string[] }> {
+    const { starts, signal } = options;
+    const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
+    const services = [...Map.groupBy(own, ({ service }) => service).values()];
+    const requests = services.map(([{ eligibility }]) => withoutSecrets(eligibility.request));
+    try {
+      const answer = await this.#ask(nodeId, { ...options, requests });
+      const warnings: string[] = [];
+      for (const [at, replicas] of services.entries()) {
+        const { refusal, portRefusal } = answer.verdicts[at], reason = refusal || portRefusal;
+        if (reason !== "") replicas.forEach(({ eligibility }) => eligibility.refuse(nodeId, reason));
+        if (portRefusal !== "") {
+          warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);
+        }
+      }
+      const { freeMilliCpus: milliCpus, freeMemoryBytes, freeWorkloads: workloads } = answer;
+      return { room: { milliCpus, memoryBytes: Number(freeMemoryBytes), workloads }, warnings };
+    } catch (error) {
+      signal?.throwIfAborted();
+      for (const { eligibility } of starts) eligibility.refuse(nodeId, reasonOf(error));
+      return { warnings: [`nothing was checked there: ${reasonOf(error)}`] };
+    }
+  }
+
+  #ask(
+    nodeId: string,
+    { requests, replaced, ending, signal }: Turnover & { requests: VmSpawnRequest[]; signal?: AbortSignal },
+  ): Promise<PreviewResponse> {
+    const { manager, network } = this.#options;
+    const idsOf = (copies: ListedCopy[]) =>
+      copies.filter((copy) => copy.nodeId === nodeId).map(({ workload }) => workload.id);
+    const question = create(PreviewRequestSchema, {
+      requests: requests.map((request) => {
+        const own = ending.filter(({ workload }) =>
+          workload.sourceRequest?.replica?.service === request.replica!.service
+        );
+        return { ...request, node: "", workloadId: idsOf(own).at(0) ?? "" };
+      }),
+      replacedIds: idsOf(replaced),
+      endingIds: idsOf(ending),
+    });
+    if (nodeId === this.#options.nodeId) return manager.preview(question);
+    return network.peer(nodeId).preview(question, { signal, timeoutMs: CALL_WAIT_MS });
+  }
+}
+
+/** Returns the replicas with the nodes that have not refused them so far. Throws if one has none. */
+function newReplicas(starts: readonly Start[], { action }: Subject): NewReplica[] {
+  return starts.map(({ id, service, eligibility }) => {
+    const spec = specOf(service);
+    const needs = { milliCpus: spec.milliCpus, memoryBytes: allocatedBytes(spec), workloads: 1 };
+    try {
+      return { id, service, needs, nodeIds: eligibility.nodeIds(), preferenceOf: eligibility.preferenceOf };
+    } catch (error) {
+      throw serviceError(error, { service, action });
+    }
+  });
+}
+
+/** Returns each text once, after the names of its nodes. */
+function combined(warnings: readonly { name: string; text: string }[]): string[] {
+  return Array.from(
+    Map.groupBy(warnings, ({ text }) => text),
+    ([text, all]) => `${all.map(({ name }) => name).sort().join(", ")}: ${text}`,
+  ).sort();
+}
+
+function serviceError(error: unknown, { service, action }: { service: Service; action: string }): unknown {
+  if (!(error instanceof RuntimeError)) return error;
+  return refusal(
+    action,
+    error.code,
+    `service "${service.name}": ${error.message.replace(/^Cannot place "[^"]*": /, "")}${
+      service.isGlobal ? "; or exclude the node by a placement constraint" : ""
+    }`,
+  );
+}

@@ -1,0 +1,89 @@
+import { setTimeout } from "node:timers/promises";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { BackupScope, PlannedVolume } from "../../storage/backups/backups.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { isSamePolicy } from "../../spec/backup_plan.ts";
+import { volumeNames } from "../../spec/mounts.ts";
+import { groupWith, isOfGroup } from "../../spec/service_groups.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import type { AppStore } from "./app_store.ts";
+import type { AppVolumes } from "./app_volumes.ts";
+
+/** Delay before a failed change of a replica's settings is repeated, milliseconds. */
+const RETRY_MS = 5_000;
+
+/** Dependencies of {@linkcode ReplicaBackups}. */
+export interface ReplicaBackupsOptions {
+  nodeId: string;
+  store: Pick<AppStore, "adopted" | "groupOf" | "releases">;
+  appVolumes: Pick<AppVolumes, "used">;
+  manager: Pick<WorkloadManager, "list" | "changeBackups">;
+  core: Pick<ClusterCore, "unreachable">;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Tells the backups of this node's replicas what their applications say: the settings, and which volumes belong together. */
+export class ReplicaBackups {
+  readonly #options: ReplicaBackupsOptions;
+  /** Ids of the replicas whose settings are being changed. */
+  readonly #changing = new Set<string>();
+
+  constructor(options: ReplicaBackupsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the volumes of a workload's group, and what its periodic backup includes: also the other volumes of its application that are
+   * on reachable nodes, and are backed up at least as often.
+   */
+  scopesOf(workload: Workload): { group: BackupScope; joint: BackupScope } {
+    const { nodeId, store, appVolumes, manager, core } = this.#options;
+    const { spec: { mounts, backup: plan } } = workload;
+    const active = manager.list().filter(({ record }) => record.outcome === undefined);
+    const mounted = groupWith(volumeNames(mounts), active, ({ spec }) => volumeNames(spec.mounts)).volumes;
+    const replica = this.#replicaOf(workload);
+    const all = replica === undefined ? [] : appVolumes.used(replica.application);
+    const services = replica && store.groupOf(replica);
+    const idle = all.filter((each) => each.nodeId === nodeId && isOfGroup(each.name, services!));
+    const names = new Set([...mounted, ...idle.map(({ name }) => name)]);
+    const own = Array.from(names, (name) => ({ name, nodeId, plan }));
+    const others = all.filter((each) =>
+      !names.has(each.name) && (each.plan?.everySeconds ?? Infinity) <= (plan?.everySeconds ?? 0) &&
+      core.unreachable([each.nodeId]).length === 0
+    );
+    const scope = (volumes: PlannedVolume[]) => ({
+      volumes,
+      isWhole: all.every(({ name }) => volumes.some((each) => each.name === name)),
+    });
+    return { group: scope(own), joint: scope([...own, ...others]) };
+  }
+
+  /** Gives the replicas of an application the backup settings of their revision. */
+  adjust(application: string): void {
+    const { store, manager, signal, log } = this.#options;
+    const replicas = manager.list().filter((each) => this.#replicaOf(each)?.application === application);
+    if (replicas.length === 0 || signal.aborted) return;
+    const releases = store.releases(application);
+    for (const workload of replicas) {
+      const { id, phase } = workload;
+      const template = releases.find(({ replicaIds }) => replicaIds.includes(id))?.service?.template;
+      if (template === undefined || isSamePolicy(workload.record.request.backup, template.backup)) continue;
+      if (this.#changing.has(id) || phase === "stopping" || !workload.record.isComplete) continue;
+      this.#changing.add(id);
+      manager.changeBackups(workload, template.backup).catch(async (error) => {
+        log.warn("cannot change the backup settings of a replica", { id, reason: reasonOf(error) });
+        await setTimeout(RETRY_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+      }).then(() => {
+        this.#changing.delete(id);
+        this.adjust(application);
+      });
+    }
+  }
+
+  #replicaOf({ id, spec }: Workload) {
+    return spec.replica ?? this.#options.store.adopted({ id, name: spec.name });
+  }
+}

@@ -1,0 +1,197 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import { setsLockKey } from "../moves/set_moves.ts";
+import { type Locks, patiently } from "../../cluster/state/locks.ts";
+import { checkHostRole } from "../../spec/host_privileges.ts";
+import { replicaName } from "../../spec/replica_name.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { type AppChanges, type ChangeOptions, findService } from "./app_changes.ts";
+import { notFound, notReceived, refusal } from "./check_application.ts";
+import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
+import type { DesiredReplica } from "./core/situation.ts";
+import { observe, type Observed, troublesOf } from "./core/troubles.ts";
+import { followRollout, outcomeOf, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
+import type { Suspensions } from "./suspensions.ts";
+
+/** Interval at which the uptime of a restarted replica is checked, milliseconds. */
+const POLL_MS = 250;
+
+/** Dependencies of {@linkcode Restarts}. */
+export interface RestartsOptions extends RolloutSources {
+  changes: Pick<AppChanges, "rerun">;
+  suspensions: Pick<Suspensions, "control" | "start">;
+  locks: Pick<Locks, "take">;
+  volumeRecords: Pick<VolumeRecords, "declaredBy">;
+}
+
+/** Options of {@linkcode Restarts.restart}. */
+export interface RestartOptions extends ChangeOptions {
+  /** Empty for all. */
+  services: readonly string[];
+  /** Time between stop signal and SIGKILL, milliseconds; that of each service by default. */
+  graceMs?: number;
+  /** Ends the restart after the current replica. */
+  signal: AbortSignal;
+}
+
+/** One restart of an application. */
+interface Run extends RestartOptions {
+  application: string;
+  action: string;
+  /** Generations of the restarted replicas before their restart, by workload id. */
+  generations: Map<string, bigint>;
+}
+
+type ReplicaStep = Exclude<RestartStep, { kind: "rerun" }>;
+
+/** Restarts the replicas of services in place, one at a time. See docs/decisions/restart-in-place.md. */
+export class Restarts {
+  readonly #options: RestartsOptions;
+
+  constructor(options: RestartsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Yields the progress and the outcome. Ends at the first replica that does not get ready, with its problem in the outcome. Throws
+   * `precondition` during a rollout, and, before it restarts anything, `unavailable` if a replica is on no reachable node.
+   */
+  async *restart(application: string, options: RestartOptions): AsyncGenerator<RolloutMessage> {
+    const { store, manager } = this.#options;
+    const run: Run = { ...options, application, action: `restart "${application}"`, generations: new Map() };
+    let problem: string | undefined;
+    for (const step of this.#plan(run)) {
+      run.signal.throwIfAborted();
+      problem = yield* step.kind === "rerun" ? this.#rerun(step.ids, run) : this.#perform(step, run);
+      if (problem !== undefined) break;
+    }
+    // The client may connect at once, and the rules of published ports take a moment.
+    await manager.syncRoutes();
+    const key = store.rollout(application)?.value.serving ?? "";
+    const troubles = troublesOf(store.revision(application, key)?.services ?? [], this.#observe(run));
+    const warnings = problem === undefined ? troubles.map(({ text }) => text) : [];
+    yield { event: { case: "outcome", value: { revision: BigInt(numberOf(key)), problem, warnings } } };
+  }
+
+  #plan(run: Run): RestartStep[] {
+    const { store, volumeRecords } = this.#options, { services, action } = run;
+    const releases = this.#serving(run), observed = this.#observe(run);
+    for (const name of services) findService(releases.map(({ service }) => service!), name, action);
+    const otherMembers = ({ id }: DesiredReplica) =>
+      store.otherMembers(observed.copies.get(id)!.workload.sourceRequest!.replica!, volumeRecords).map((
+        member,
+      ) => member.id);
+    const steps = restartSteps(releases, { ...observed, services, otherMembers });
+    for (const { replica } of steps.filter((step) => step.kind !== "rerun")) {
+      checkHostRole(replica.release.service!.template!, run.client);
+      const absence = absenceOf(observed.copies.get(replica.id));
+      if (absence === undefined) continue;
+      const advice = "wait until it is back, or name the other services or replicas";
+      throw refusal(action, "unavailable", `${nameOf(replica, run)}: ${absence}; ${advice}`);
+    }
+    return steps;
+  }
+
+  /** Returns the services of the serving revision. Throws if there is none, or if a rollout is about to replace it. */
+  #serving({ application, action }: Run) {
+    const { store } = this.#options, record = store.record(application);
+    if (record === undefined) throw notFound(application);
+    if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
+    if (outcomeOf(application, record.revision, store) === undefined) {
+      throw refusal(action, "precondition", "it is rolling out; wait for the end of that");
+    }
+    const key = store.rollout(application)?.value.serving;
+    if (!key) {
+      throw refusal(
+        action,
+        "precondition",
+        `no rollout has succeeded yet; "hypercore start ${application}" tries again`,
+      );
+    }
+    const revision = store.revision(application, key);
+    if (revision === undefined) throw notReceived(action, key);
+    return revision.services;
+  }
+
+  /** Returns the problem if the rollout of the new containers fails. */
+  async *#rerun(ids: readonly string[], run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
+    const { changes, suspensions } = this.#options, { application, by, client, signal } = run;
+    const services = this.#serving(run).filter(({ replicaIds }) => replicaIds.some((id) => ids.includes(id)))
+      .map(({ service }) => service!.name);
+    // An earlier rollout has replaced all failed replicas.
+    if (services.length === 0) return undefined;
+    const change = await changes.rerun(application, ids, { by, client, signal });
+    const starts = suspensions.start(application, { by, signal, revision: change.revision, services });
+    for await (
+      const { event } of followRollout(application, change, { sources: this.#options, starts, signal })
+    ) {
+      if (event?.case === "step") yield { event };
+      if (event?.case === "outcome") return event.value.problem || undefined;
+    }
+  }
+
+  /** Returns the problem if the replica does not get ready. */
+  async *#perform(step: ReplicaStep, run: Run): AsyncGenerator<RolloutMessage, string | undefined> {
+    const { kind, replica } = step, { id, slot, release } = replica;
+    // A rollout has replaced it since the plan was made.
+    if (!this.#serving(run).some(({ replicaIds }) => replicaIds.includes(id))) return undefined;
+    const progress = (state: string): RolloutMessage => {
+      const text = [state, this.#observe(run).copies.get(id)?.nodeName].filter(Boolean).join(" on ");
+      return { event: { case: "step", value: { service: release.service!.name, slot, text } } };
+    };
+    if (kind !== "wait") yield progress("restarting");
+    const problem = await this.#takeTurn(step, run);
+    if (problem !== undefined) return `${nameOf(replica, run)}: ${problem}; no further replica is restarted`;
+    if (kind !== "begin") yield progress("restarted");
+  }
+
+  /** Performs a step while no other restart, and no move of a stateful set's member, stops a replica of the application. */
+  async #takeTurn(step: ReplicaStep, run: Run): Promise<string | undefined> {
+    const { locks } = this.#options, { application, signal } = run;
+    const lock = await patiently(
+      () => locks.take(setsLockKey(application), "a replica is being restarted"),
+      signal,
+    );
+    try {
+      const problem = step.kind === "wait" ? undefined : await this.#begin(step, run);
+      return problem ?? (step.kind === "begin" ? undefined : await this.#wait(step, run));
+    } finally {
+      await lock.release(this.#observe(run).copies.get(step.replica.id)?.nodeId);
+    }
+  }
+
+  async #begin({ replica: { id } }: ReplicaStep, run: Run): Promise<string | undefined> {
+    const copy = this.#observe(run).copies.get(id);
+    if (!copy?.isLive) return absenceOf(copy);
+    // Its node refuses to restart a process that it is starting anyway.
+    if (copy.workload.status === "starting") return undefined;
+    run.generations.set(id, copy.workload.generation);
+    return await this.#options.suspensions.control(copy, { ...run, verb: "restart" }).then(
+      () => undefined,
+      reasonOf,
+    );
+  }
+
+  async #wait({ replica: { id }, takesOver }: ReplicaStep, run: Run): Promise<string | undefined> {
+    const { application, generations, signal } = run;
+    const watch = new RestartWatch({
+      generation: generations.get(id) ?? 0n,
+      takesOver,
+      beganMs: performance.now(),
+    });
+    for (;;) {
+      const end = watch.observe(this.#observe(run).copies.get(id), performance.now());
+      if (end !== undefined) return end.problem;
+      await this.#options.watcher.next(application, { signal, timeoutMs: POLL_MS });
+      signal.throwIfAborted();
+    }
+  }
+
+  #observe({ application }: Run): Observed {
+    return observe(this.#options.core.replicas(application), this.#options.store.rollout(application)?.value);
+  }
+}
+
+function nameOf({ release, slot }: DesiredReplica, { application }: Run): string {
+  return replicaName({ application, service: release.service!.name, slot });
+}

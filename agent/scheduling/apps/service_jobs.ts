@@ -1,0 +1,146 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  JobSchema,
+  type VmSpawnRequest,
+  type VmSpawnResponse,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  type Application,
+  type Service,
+  type ServiceRelease,
+  ServiceReleaseSchema,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { Placer } from "../placement/placer.ts";
+import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { commonFolder, pinnedFolders } from "../../spec/folders.ts";
+import { type ChangeOptions, contentKeyAfter, withKeyedNames } from "./app_changes.ts";
+import type { WorkloadCalls } from "./app_controller.ts";
+import type { AppStore } from "./app_store.ts";
+import {
+  checkApplication,
+  checkImages,
+  checkSecrets,
+  notFound,
+  notReceived,
+  refusal,
+} from "./check_application.ts";
+import { desiredReplicas } from "./core/situation.ts";
+import type { ImageChoice } from "./image_choice.ts";
+
+/** Dependencies of {@linkcode ServiceJobs}. */
+export interface ServiceJobsOptions {
+  nodeId: string;
+  store: AppStore;
+  core: Pick<ClusterCore, "replicas" | "list">;
+  calls: Pick<WorkloadCalls, "stopReplica">;
+  states: Pick<Cluster["states"], "catchUp">;
+  placer: Pick<Placer, "place">;
+  imageChoice: Pick<ImageChoice, "choose">;
+  workloadSecrets: Pick<WorkloadSecrets, "check">;
+  newId: () => string;
+}
+
+/** Starts the jobs of `run SERVICE`: workloads with the settings and data of a service, which are no replicas of it. */
+export class ServiceJobs {
+  readonly #options: ServiceJobsOptions;
+
+  constructor(options: ServiceJobsOptions) {
+    this.#options = options;
+  }
+
+  /** Starts a job of the only service of `application`, which is validated like a deployment. Throws `not-found` before the first one. */
+  async run(
+    application: Application,
+    { isTemporary, ...options }: ChangeOptions & { isTemporary: boolean },
+  ): Promise<VmSpawnResponse> {
+    const { store, core, states, placer, imageChoice, workloadSecrets, newId } = this.#options;
+    const { name } = application, action = `run a service of "${name.slice(0, 64)}"`;
+    if (application.services.length !== 1) throw refusal(action, "invalid", "exactly one must be given");
+    const record = store.record(name);
+    if (record === undefined || record.isRemoving) throw notFound(name);
+    const key = store.rollout(name)?.value.serving || record.revision, revision = store.revision(name, key);
+    if (revision === undefined) throw notReceived(action, key);
+    const [given] = application.services, releases = revision.services;
+    const before = releases.map(({ service }) => service!);
+    checkApplication({
+      ...application,
+      services: [...before.filter((each) => each.name !== given.name), given],
+    }, action);
+    checkImages(application, action);
+    await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
+    const keyed = withKeyedNames(application, { application: name, key: contentKeyAfter(revision) });
+    const { services: [service], warnings } = await imageChoice.choose(name, {
+      ...options,
+      action,
+      services: keyed.services,
+      before,
+      policyOf: ({ pullPolicy }) => pullPolicy,
+    });
+    await store.addContents(name, keyed.contents);
+    const id = newId();
+    const request = jobRequest(asFirstReplica(service, releases), {
+      id,
+      application: name,
+      isTemporary,
+      replicas: core.replicas(name),
+    });
+    const { nodeId, response } = await placer.place(request, { ...options, id });
+    if (nodeId !== this.#options.nodeId) await states.catchUp(nodeId);
+    return { ...response, warnings: [...warnings, ...response.warnings] };
+  }
+
+  /** Removes the jobs of an application, also those that still run. */
+  async removeAll(application: string, { by }: ChangeOptions): Promise<void> {
+    const { core, calls } = this.#options;
+    const jobs = core.list().filter(({ workload }) =>
+      workload.sourceRequest?.job?.application === application
+    );
+    await Promise.all(jobs.map(({ workload }) => calls.stopReplica(workload.id, { by })));
+  }
+}
+
+/** Returns a service with the network that its replicas join and, if it is global, with the node and volumes of the first one. */
+function asFirstReplica(service: Service, releases: readonly ServiceRelease[]): Service {
+  const { nodes } = releases.find((each) => each.service!.name === service.name) ?? {};
+  const own = create(ServiceReleaseSchema, { service, nodes, replicaIds: [""] });
+  return desiredReplicas({ services: [own, ...releases] })[0].release.service!;
+}
+
+/** Returns the request for a job of a service. It gets none of the service's requests, and runs where its folders are. */
+function jobRequest(
+  service: Service,
+  { id, application, isTemporary, replicas }: {
+    id: string;
+    application: string;
+    isTemporary: boolean;
+    replicas: readonly ListedCopy[];
+  },
+): VmSpawnRequest {
+  const template = service.template!;
+  const sharer = replicas.find(({ workload }) =>
+    commonFolder(pinnedFolders(template), pinnedFolders(workload.sourceRequest!)) !== undefined
+  );
+  return {
+    ...template,
+    name: `${`${application}-${service.name}`.slice(0, 50)}-run-${id.slice(0, 6)}`.toLowerCase().replace(
+      /[._-]+/g,
+      "-",
+    ),
+    job: create(JobSchema, { attached: true, temporary: isTemporary, application }),
+    node: template.node || (sharer?.nodeId ?? ""),
+    restart: "no",
+    ports: {},
+    ownPorts: [],
+    http2Ports: [],
+    publish: [],
+    domains: [],
+    aliases: [],
+    sleepAfterMs: 0,
+    onePerNode: false,
+    health: undefined,
+    backup: undefined,
+  };
+}

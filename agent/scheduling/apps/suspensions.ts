@@ -1,0 +1,169 @@
+import type { Dependency, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { findService } from "./app_changes.ts";
+import { notFound, notReceived, refusal } from "./check_application.ts";
+import { READY_MS } from "./core/limits.ts";
+import { inStages, withDependencies } from "./core/releases.ts";
+import { meets, observe, type Observed, troublesOf } from "./core/troubles.ts";
+import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
+
+/** Dependencies of {@linkcode Suspensions}. */
+export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "manager"> {
+  manager: Pick<WorkloadManager, Verb>;
+  network: Pick<PeerNetwork, "client">;
+  states: Pick<Cluster["states"], "catchUp">;
+}
+
+type Verb = "suspend" | "resume" | "restart";
+type Call = OnBehalf & { signal: AbortSignal };
+
+/** Stops and starts the replicas of services in place, without a revision. See docs/decisions/stopped-services.md. */
+export class Suspensions {
+  readonly #options: SuspensionsOptions;
+
+  constructor(options: SuspensionsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Stops services, or all if `services` is empty, each before those that it depends on. Yields the progress and the outcome. Throws
+   * before it stops anything if a replica could start or run nevertheless: during a rollout, or on an unreachable node.
+   */
+  async *stop(
+    name: string,
+    { services, graceMs, ...call }: Call & { services: readonly string[]; graceMs?: number },
+  ): AsyncGenerator<RolloutMessage> {
+    const { store, core } = this.#options;
+    const action = `stop "${name}"`, record = store.record(name);
+    if (record === undefined) throw notFound(name);
+    if (outcomeOf(name, record.revision, store) === undefined) {
+      throw refusal(action, "precondition", "it is rolling out; wait for the end of that, or remove it");
+    }
+    const revision = store.rollout(name)?.value.serving || record.revision;
+    const all = store.revision(name, revision)?.services.map(({ service }) => service!);
+    if (all === undefined) throw notReceived(action, revision);
+    for (const service of services) findService(all, service, action);
+    // Replicas of other revisions can run too, as after a failed rollout.
+    const copies = core.replicas(name).filter((copy) =>
+      !hasEnded(copy.workload) && !["stopped", "stopping"].includes(copy.workload.status) &&
+      (services.length === 0 || services.includes(replicaOf(copy).service))
+    );
+    const away = copies.find(({ isLive }) => !isLive);
+    if (away !== undefined) {
+      throw refusal(
+        action,
+        "unavailable",
+        `node "${away.nodeName}" of "${replicaOf(away).service}" is unreachable`,
+      );
+    }
+    const stages = inStages(all).reverse();
+    const stageOf = (copy: ListedCopy) =>
+      stages.findIndex((stage) => stage.some(({ name }) => name === replicaOf(copy).service));
+    for (const [, stage] of [...Map.groupBy(copies, stageOf)].sort(([a], [b]) => a - b)) {
+      yield* await Promise.all(
+        stage.map((copy) => this.#switch(copy, { ...call, verb: "suspend", graceMs })),
+      );
+    }
+    yield { event: { case: "outcome", value: { revision: BigInt(numberOf(revision)) } } };
+  }
+
+  /**
+   * Starts the stopped replicas that `revision` has of these services and their dependencies, each once its `depends_on` is met. Yields
+   * the progress. Ends early if the revision's rollout fails, and throws `precondition` if a dependency does not get ready.
+   */
+  async *start(
+    name: string,
+    { revision, services, ...call }: Call & { revision: string; services: readonly string[] },
+  ): AsyncGenerator<RolloutMessage> {
+    const releases = this.#options.store.revision(name, revision)?.services ?? [];
+    const active = releases.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) => service!);
+    const wanted = withDependencies(active, services);
+    for (const stage of inStages(active.filter(({ name }) => wanted.includes(name)))) {
+      const { copies } = this.#observe(name);
+      const stoppedOf = ({ replicaIds }: ServiceRelease) =>
+        replicaIds.flatMap((id) => copies.get(id) ?? []).filter(({ isLive, workload }) =>
+          isLive && workload.status === "stopped"
+        );
+      const due = releases.filter((release) =>
+        stage.includes(release.service!) && stoppedOf(release).length > 0
+      );
+      for (const dependency of due.flatMap(({ service }) => service!.dependsOn)) {
+        if (!await this.#awaitDependency(name, { ...call, revision, dependency })) return;
+      }
+      yield* await Promise.all(
+        due.flatMap(stoppedOf).map((copy) => this.#switch(copy, { ...call, verb: "resume" })),
+      );
+    }
+  }
+
+  /** Returns false if the revision's rollout has failed meanwhile. */
+  async #awaitDependency(
+    name: string,
+    { revision, dependency: { service, condition }, signal }: Call & {
+      revision: string;
+      dependency: Dependency;
+    },
+  ): Promise<boolean> {
+    const { store, watcher } = this.#options;
+    const release = store.revision(name, revision)?.services.find((each) => each.service!.name === service);
+    const endMs = performance.now() + READY_MS;
+    for (;;) {
+      const observed = this.#observe(name), outcome = outcomeOf(name, revision, store);
+      const unmet = release?.replicaIds.find((id) => !meets(id, { ...observed, condition }));
+      if (unmet === undefined) return true;
+      if (outcome?.problem !== undefined) return false;
+      const { status, health } = observed.copies.get(unmet)?.workload ?? {};
+      // A rollout has limits of its own.
+      if (
+        outcome !== undefined && (status === "failed" || health === "unhealthy" || performance.now() > endMs)
+      ) {
+        const reason = troublesOf([release!], observed).at(0)?.text ?? `"${service}" is not ${condition}`;
+        throw refusal(`start "${name}"`, "precondition", reason);
+      }
+      await watcher.next(name, { signal, timeoutMs: POLL_MS });
+      signal.throwIfAborted();
+    }
+  }
+
+  /** Lets the node of a replica stop, start or restart its process, and fetches the resulting state. Throws the errors of that node. */
+  async control(
+    copy: ListedCopy,
+    { verb, graceMs, by, signal }: Call & { verb: Verb; graceMs?: number },
+  ): Promise<void> {
+    const { manager, network, states } = this.#options;
+    const { isSelf, nodeId, workload: { id } } = copy;
+    if (isSelf) await manager[verb](id, { graceMs });
+    else {
+      const options = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
+      const request = { id, graceMs };
+      await network.client(WorkloadService, nodeId)[verb](request, options);
+      await states.catchUp(nodeId);
+    }
+  }
+
+  async #switch(
+    copy: ListedCopy,
+    call: Call & { verb: "suspend" | "resume"; graceMs?: number },
+  ): Promise<RolloutMessage> {
+    await this.control(copy, call);
+    const { service, slot } = replicaOf(copy);
+    const text = `${call.verb === "suspend" ? "stopped" : "started"} on ${copy.nodeName}`;
+    return { event: { case: "step", value: { service, slot, text } } };
+  }
+
+  #observe(name: string): Observed {
+    return observe(this.#options.core.replicas(name), this.#options.store.rollout(name)?.value);
+  }
+}
+
+function replicaOf({ workload }: ListedCopy) {
+  return workload.sourceRequest!.replica!;
+}

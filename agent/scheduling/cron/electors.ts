@@ -1,0 +1,218 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import { type RunVoteResponse, RunVoteService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { writeAtomically } from "../../../runtime/lib/files.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import { minorityReason } from "../../cluster/state/core/rank.ts";
+import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { isForeign } from "../../cluster/state/core/tags.ts";
+import type { ClusterConfig } from "../../config.ts";
+import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
+
+/**
+ * Maximum number of electors, the members that vote on the runs of a schedule. The number is even, so that two majorities still
+ * overlap if two nodes disagree about one elector.
+ */
+export const MAX_ELECTORS = 8;
+/** Timeout of a request for a vote, milliseconds. */
+const VOTE_MS = 5_000;
+/**
+ * Maximum result of {@linkcode Electors.rank}. A node with this rank never starts a run: when its turn comes, the run already
+ * counts as missed.
+ */
+const MAX_RANK = 6;
+
+/** Dependencies of {@linkcode Electors}. */
+export interface ElectorsOptions {
+  nodeId: string;
+  config: Pick<ClusterConfig, "quorum">;
+  core: Pick<ClusterCore, "nodes" | "hasMajority" | "headcount">;
+  network: Pick<PeerNetwork, "client">;
+  runVotes: Pick<RunVotes, "vote">;
+  /** Returns the current time, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  log: Pick<Log, "debug">;
+}
+
+/** Ensures by a majority vote that only one node decides about each scheduled run. Only agents vote, not other members. */
+export class Electors {
+  readonly #options: ElectorsOptions;
+
+  constructor(options: ElectorsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns this node's rank for a schedule among the live nodes. The node with rank 0 starts the runs; if it does not, the next
+   * one takes over.
+   */
+  rank(scheduleId: string): number {
+    const live = this.#options.core.nodes().filter((node) => node.life === "live" && isAgent(node));
+    const ranking = new Rendezvous(live.map(({ id }) => id));
+    return ranking.position(keyOf(scheduleId), this.#options.nodeId, { most: MAX_RANK });
+  }
+
+  /** Error message if this node lacks the quorum to start runs; otherwise undefined. No quorum is needed if `quorum` is "any". */
+  get obstacle(): string | undefined {
+    const { config, core } = this.#options;
+    if (config.quorum === "any" || core.hasMajority) return undefined;
+    return minorityReason(core.headcount);
+  }
+
+  /**
+   * Asks the electors whether this node may decide about the runs of a schedule up to a due time. Returns undefined if a quorum
+   * agrees, otherwise the objection. A quorum is more than half of the electors, or any one of them if `quorum` is "any".
+   */
+  async objection(scheduleId: string, dueMs: number): Promise<string | undefined> {
+    const { config, core } = this.#options;
+    const members = core.nodes().filter((node) =>
+      node.life !== "left" && node.member?.status !== "left" && isAgent(node)
+    );
+    const electors = new Rendezvous(members.map(({ id }) => id)).first(keyOf(scheduleId), MAX_ELECTORS);
+    const failed = new Set(members.filter(({ life }) => life !== "live").map(({ id }) => id));
+    const ask = async (id: string) => failed.has(id) ? undefined : await this.#ask(id, { scheduleId, dueMs });
+    const answers: (VoteAnswer | undefined)[] = [];
+    // All nodes ask in this order, so that the first elector breaks the tie between nodes that ask at the same time.
+    while (answers.length < electors.length && answers.at(-1)?.objection !== "") {
+      const answer = await ask(electors[answers.length]);
+      if (answer?.taken) return answer.objection;
+      answers.push(answer);
+    }
+    answers.push(...await Promise.all(electors.slice(answers.length).map(ask)));
+    const agreeing = answers.filter((answer) => answer?.objection === "").length;
+    const isTaken = answers.some((answer) => answer?.taken);
+    const isEnough = config.quorum === "any" ? agreeing > 0 && !isTaken : agreeing * 2 > electors.length;
+    if (isEnough) return undefined;
+    return answers.find((answer) => answer?.objection)?.objection ??
+      `only ${agreeing} of ${electors.length} members agree`;
+  }
+
+  /** Asks an elector for its vote. Returns undefined if the elector does not respond. */
+  async #ask(
+    id: string,
+    { scheduleId, dueMs }: { scheduleId: string; dueMs: number },
+  ): Promise<VoteAnswer | undefined> {
+    const { nodeId, network, runVotes, scheduleClock, log } = this.#options;
+    try {
+      if (id === nodeId) return await runVotes.vote(scheduleId, { dueMs, nodeId }, scheduleClock());
+      const request = { scheduleId, dueMs: BigInt(dueMs) };
+      return await network.client(RunVoteService, id).vote(request, { timeoutMs: VOTE_MS });
+    } catch (error) {
+      log.debug("a member does not vote about a scheduled run", { id, reason: reasonOf(error) });
+    }
+  }
+}
+
+function isAgent({ isSelf, member }: NodeSummary): boolean {
+  return isSelf || (member !== undefined && !isForeign(member));
+}
+
+function keyOf(scheduleId: string): string {
+  return `schedule/${scheduleId}`;
+}
+
+/**
+ * Maximum tolerated clock skew, milliseconds. An elector rejects a vote request if, by its own clock, the run is not due within
+ * this time.
+ */
+export const MAX_CLOCK_AHEAD_MS = 30_000;
+/** Maximum number of schedules with a stored vote. Beyond it, the vote with the oldest due time is evicted. */
+export const MAX_VOTES = 1_024;
+
+/** Vote that allows one node to decide about the runs of a schedule up to a due time. */
+interface Vote {
+  dueMs: number;
+  nodeId: string;
+}
+
+/**
+ * Response to a vote request. `objection` is empty if the elector agrees. `taken` is true if the elector has already voted for
+ * another node or a later run.
+ */
+export type VoteAnswer = Pick<RunVoteResponse, "objection" | "taken">;
+
+/**
+ * This node's votes on scheduled runs, at most one per schedule and due time. Each vote is persisted before it is sent, so that the
+ * node cannot vote differently after a restart.
+ */
+export class RunVotes {
+  readonly #path: string;
+  readonly #votes: Map<string, Vote>;
+  /** Latest due time for which a lost vote may exist. */
+  readonly #lostUntilMs: number;
+  #writing: Promise<void> = Promise.resolve();
+  #next: Promise<void> | undefined;
+
+  private constructor(path: string, votes: Map<string, Vote>, lostUntilMs = -Infinity) {
+    this.#lostUntilMs = lostUntilMs;
+    this.#path = path;
+    this.#votes = votes;
+  }
+
+  /**
+   * Opens the file with this node's votes. Starts without votes if the file does not exist. If it is damaged, this node abstains
+   * from the runs on which it may have voted. Throws an Error if the file cannot be read.
+   */
+  static async open(path: string, nowMs = Date.now()): Promise<RunVotes> {
+    try {
+      return new RunVotes(path, new Map(JSON.parse(await Deno.readTextFile(path))));
+    } catch (cause) {
+      if (cause instanceof Deno.errors.NotFound) return new RunVotes(path, new Map());
+      if (cause instanceof SyntaxError) return new RunVotes(path, new Map(), nowMs + MAX_CLOCK_AHEAD_MS);
+      throw new Error(`Cannot read the votes "${path}": ${cause instanceof Error ? cause.message : cause}`, {
+        cause,
+      });
+    }
+  }
+
+  /**
+   * Votes for the node `nodeId` to decide about the runs of a schedule up to `dueMs`, or returns an objection. Throws if the vote
+   * cannot be stored.
+   */
+  async vote(scheduleId: string, { dueMs, nodeId }: Vote, nowMs: number): Promise<VoteAnswer> {
+    if (dueMs > nowMs + MAX_CLOCK_AHEAD_MS) {
+      return { objection: "the clocks differ: it is not due yet", taken: false };
+    }
+    if (dueMs <= this.#lostUntilMs) return { objection: "a node has lost its votes", taken: false };
+    const latest = this.#votes.get(scheduleId);
+    // A vote for a time that is still ahead was given while this node's clock was ahead. It would block all runs until then.
+    const given = latest !== undefined && latest.dueMs > nowMs + MAX_CLOCK_AHEAD_MS ? undefined : latest;
+    if (given !== undefined && given.dueMs > dueMs) {
+      return { objection: "a later run is decided", taken: true };
+    }
+    if (given?.dueMs === dueMs && given.nodeId !== nodeId) {
+      return { objection: "another node decides about it", taken: true };
+    }
+    if (given?.dueMs !== dueMs) {
+      this.#votes.set(scheduleId, { dueMs, nodeId });
+      if (this.#votes.size > MAX_VOTES) this.#evict();
+    }
+    await this.#save();
+    return { objection: "", taken: false };
+  }
+
+  /** Returns the service through which other nodes ask for votes. */
+  service(nowMs: () => number): ServiceImpl<typeof RunVoteService> {
+    return {
+      vote: async ({ scheduleId, dueMs }, context) => {
+        const { nodeId } = callerOf(context);
+        return await this.vote(scheduleId, { dueMs: Number(dueMs), nodeId }, nowMs());
+      },
+    };
+  }
+
+  #evict(): void {
+    const [[oldest]] = [...this.#votes].sort(([, a], [, b]) => a.dueMs - b.dueMs);
+    this.#votes.delete(oldest);
+  }
+
+  /** Writes the votes to disk. Concurrent calls share one write. */
+  #save(): Promise<void> {
+    return this.#next ??= this.#writing.catch(() => {}).then(() => {
+      this.#next = undefined;
+      return this.#writing = writeAtomically(this.#path, JSON.stringify([...this.#votes]));
+    });
+  }
+}

@@ -1,0 +1,153 @@
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  ScheduleRecordSchema,
+  ScheduleRunRecordSchema,
+} from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import { CronTimes } from "./cron_times.ts";
+
+const PREFIX = "schedule/";
+const RUN_PREFIX = "schedule-run/";
+
+/** A job that runs at each due time of a cron expression. */
+export interface Schedule {
+  /** Id of the schedule: 12 hexadecimal digits, like the id of a workload. */
+  id: string;
+  times: CronTimes;
+  /** Creation time, in milliseconds since the epoch. */
+  createdAtMs: number;
+  /** Name of the client that created the schedule; empty if the client has none. */
+  createdBy: string;
+  /** Template of the spawn request for each run. Each run gets its own name. */
+  request: VmSpawnRequest;
+}
+
+/** Decision to start a scheduled run, or to record it as not started. Times are in milliseconds since the epoch. */
+export interface Decided {
+  dueMs: number;
+  /** Time up to which all runs have been decided: started, or recorded as not started. */
+  settledMs: number;
+  /** Why the run was not started; empty if it was. */
+  problem: string;
+}
+
+/** The latest decision about the runs of a schedule. */
+export interface LastRun extends Decided {
+  /** Id of the node that decided. */
+  nodeId: string;
+  /** Whether the node is still starting the run. */
+  isStarting: boolean;
+}
+
+/** Stores schedules and their last runs in records that are replicated to all members. */
+export class ScheduleRecords {
+  readonly #records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "listen">;
+  /** Cache of decoded schedules, by record. */
+  readonly #known = new WeakMap<StoredRecord, Schedule>();
+
+  constructor(records: Pick<Records, "get" | "list" | "put" | "remove" | "open" | "listen">) {
+    this.#records = records;
+  }
+
+  /** Returns all schedules, oldest first. */
+  list(): Schedule[] {
+    return this.#records.list(PREFIX).flatMap((record) => this.#decode(record) ?? [])
+      .sort((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
+  }
+
+  /** Returns a schedule by id or name. */
+  find(idOrName: string): Schedule | undefined {
+    return this.list().find(({ id, request }) => id === idOrName || request.name === idOrName);
+  }
+
+  async add({ id, times, createdAtMs, createdBy, request }: Schedule): Promise<void> {
+    const record = create(ScheduleRecordSchema, {
+      cron: times.expression,
+      timeZone: times.timeZone,
+      createdAtMs: BigInt(createdAtMs),
+      createdBy,
+      request,
+    });
+    // Environment variables can be secrets.
+    const options = { isSecret: true, replaces: NO_VERSION };
+    await this.#records.put(`${PREFIX}${id}`, toBinary(ScheduleRecordSchema, record), options);
+  }
+
+  /** Stores the digest of the image for all further runs of a schedule, unless it has been removed. */
+  async pinImage(id: string, imageDigest: string): Promise<void> {
+    const record = this.#records.get(`${PREFIX}${id}`);
+    if (record === undefined) return;
+    const value = fromBinary(ScheduleRecordSchema, this.#records.open(record));
+    value.request!.imageDigest = imageDigest;
+    const options = { isSecret: true, replaces: record.version };
+    await this.#records.put(record.key, toBinary(ScheduleRecordSchema, value), options);
+  }
+
+  async remove(id: string): Promise<void> {
+    await this.#records.remove(`${PREFIX}${id}`);
+    await this.#records.remove(`${RUN_PREFIX}${id}`);
+  }
+
+  /** Returns the latest decision about the runs of a schedule; undefined before the first. */
+  lastRun(id: string): LastRun | undefined {
+    const record = this.#records.get(`${RUN_PREFIX}${id}`);
+    return record && decodeRun(record);
+  }
+
+  /** Stores this node's decision about the runs of a schedule. */
+  async settle(id: string, run: Decided & Pick<LastRun, "isStarting">): Promise<void> {
+    const { dueMs, settledMs, problem, isStarting } = run;
+    const record = create(ScheduleRunRecordSchema, {
+      dueMs: BigInt(dueMs),
+      settledMs: BigInt(settledMs),
+      problem,
+      starting: isStarting,
+    });
+    await this.#records.put(`${RUN_PREFIX}${id}`, toBinary(ScheduleRunRecordSchema, record));
+  }
+
+  /** Calls `changed` when any member changes a schedule, and `settled` when any member decides about the runs of a schedule. */
+  listen(
+    { changed, settled }: { changed: () => void; settled: (id: string, run: LastRun) => void },
+  ): void {
+    this.#records.listen(PREFIX, changed);
+    this.#records.listen(RUN_PREFIX, (record) => {
+      if (record.value !== undefined) settled(record.key.slice(RUN_PREFIX.length), decodeRun(record));
+    });
+  }
+
+  /** Decodes a schedule. Returns undefined if this node cannot read the record. */
+  #decode(record: StoredRecord): Schedule | undefined {
+    const known = this.#known.get(record) ?? this.#read(record);
+    if (known !== undefined) this.#known.set(record, known);
+    return known;
+  }
+
+  #read(record: StoredRecord): Schedule | undefined {
+    try {
+      const value = fromBinary(ScheduleRecordSchema, this.#records.open(record));
+      return {
+        id: record.key.slice(PREFIX.length),
+        times: new CronTimes(value.cron, value.timeZone),
+        createdAtMs: Number(value.createdAtMs),
+        createdBy: value.createdBy,
+        request: value.request!,
+      };
+    } catch {
+      return undefined;
+    }
+  }
+}
+
+function decodeRun({ value, version }: StoredRecord): LastRun {
+  const { dueMs, settledMs, problem, starting } = fromBinary(ScheduleRunRecordSchema, value!);
+  return {
+    dueMs: Number(dueMs),
+    settledMs: Number(settledMs),
+    problem,
+    nodeId: version.writer,
+    isStarting: starting,
+  };
+}

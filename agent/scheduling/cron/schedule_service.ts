@@ -1,0 +1,77 @@
+import { create } from "@bufbuild/protobuf";
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { CreateScheduleRequest, ScheduleService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { CronTimes } from "./cron_times.ts";
+import type { ScheduleRecords } from "./schedule_records.ts";
+import { runRequest } from "./scheduler.ts";
+import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { invalid } from "../../spec/invalid.ts";
+import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
+import { clientName } from "../../rpc/principal.ts";
+
+/** Maximum number of schedules in the cluster. */
+export const MAX_SCHEDULES = 256;
+
+/** Dependencies of {@linkcode scheduleService}. */
+export interface ScheduleServiceOptions {
+  schedules: Pick<ScheduleRecords, "list" | "add">;
+  /** Reserves a name for a schedule until its record is stored. Throws if it is taken; see `Uniqueness.lock`. */
+  lockName: (name: string, id: string, signal: AbortSignal) => Promise<{ release(): Promise<void> }>;
+  /** Gives a request with host privileges the present digest of its image. */
+  pinIfPrivileged: (request: VmSpawnRequest, signal: AbortSignal) => Promise<VmSpawnRequest>;
+  /** Returns the current time, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  workloadSecrets: Pick<WorkloadSecrets, "check">;
+  newId: () => string;
+}
+
+export function scheduleService(options: ScheduleServiceOptions): ServiceImpl<typeof ScheduleService> {
+  return { create: (request, context) => createSchedule(options, request, context) };
+}
+
+async function createSchedule(
+  { schedules, lockName, pinIfPrivileged, scheduleClock, workloadSecrets, newId }: ScheduleServiceOptions,
+  { cron, timeZone, request: given = create(VmSpawnRequestSchema) }: CreateScheduleRequest,
+  context: HandlerContext,
+): Promise<{ id: string; nextRunMs: bigint }> {
+  const times = new CronTimes(cron, timeZone || "UTC");
+  const createdAtMs = scheduleClock();
+  const nextMs = times.next(createdAtMs);
+  if (nextMs === undefined) throw invalid("cron", cron, "it is never due");
+  const request = create(VmSpawnRequestSchema, { ...given, restart: given.restart || "no" });
+  checkRequest(request);
+  checkClientDigest(request);
+  const schedule = { id: newId(), times, createdAtMs, createdBy: clientName(context) ?? "", request };
+  const spec = parseSpawn(runRequest(schedule, nextMs), {
+    nodeName: request.node,
+    reservedPorts: new Set(),
+  });
+  await workloadSecrets.check(spec.secrets, context.signal);
+  schedule.request = await pinIfPrivileged(request, context.signal);
+  if (schedules.list().length >= MAX_SCHEDULES) {
+    throw new RuntimeError("exhausted", `Cannot create the schedule: there are ${MAX_SCHEDULES}, the limit`);
+  }
+  const lock = request.name === "" ? undefined : await lockName(request.name, schedule.id, context.signal);
+  try {
+    await schedules.add(schedule);
+  } finally {
+    await lock?.release();
+  }
+  return { id: schedule.id, nextRunMs: BigInt(nextMs) };
+}
+
+/** Throws `invalid` if a request has settings that a scheduled job cannot have, such as the restart policy `always`. */
+function checkRequest({ restart, domains, dryRun, requestId, job }: VmSpawnRequest): void {
+  if (restart === "always" || restart === "unless-stopped") {
+    throw invalid("restart", restart, "a scheduled job must end");
+  }
+  if (domains.length > 0) throw invalid("domains", domains[0], "a schedule has a new workload for each run");
+  if (dryRun || requestId !== "" || job !== undefined) {
+    throw invalid("schedule", requestId, "it has no dry run, request id or other job");
+  }
+}

@@ -1,0 +1,40 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { CreateScheduleRequestSchema } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { callContext } from "../../../tests/cluster/nodes.ts";
+import type { Schedule } from "./schedule_records.ts";
+import { MAX_SCHEDULES, scheduleService } from "./schedule_service.ts";
+
+Deno.test("rule 8: the number of schedules is limited, and requests that cannot be scheduled are refused", async () => {
+  const stored: Schedule[] = [];
+  const service = scheduleService({
+    schedules: { list: () => stored, add: (schedule) => Promise.resolve(void stored.push(schedule)) },
+    lockName: () => Promise.reject(new Error("not needed without a name")),
+    pinIfPrivileged: (request) => Promise.resolve(request),
+    scheduleClock: () => 0,
+    workloadSecrets: { check: () => Promise.resolve() },
+    newId: () => "0123456789ab",
+  });
+  const call = (cron: string, fields: object) => {
+    const request = create(VmSpawnRequestSchema, { imageRef: "a:1", ...fields });
+    const context = callContext(new AbortController().signal);
+    return Promise.resolve(service.create(create(CreateScheduleRequestSchema, { cron, request }), context));
+  };
+  for (
+    const [cron, fields, message] of [
+      ["0 0 31 2 *", {}, /never due/],
+      ["@daily", { restart: "always" }, /a scheduled job must end/],
+      ["@daily", { domains: ["a.example.org"] }, /new workload for each run/],
+      ["@daily", { requestId: "x" }, /no dry run, request id/],
+      ["@daily", { imageRef: "" }, /image_ref/],
+      ["@daily", { name: "a".repeat(51) }, /name/],
+    ] as const
+  ) {
+    await assert.rejects(async () => await call(cron, fields), { message });
+  }
+  assert.equal(stored.length, 0);
+  for (let i = 0; i < MAX_SCHEDULES; i++) await call("@daily", {});
+  assert.equal(stored[0].request.restart, "no");
+  await assert.rejects(async () => await call("@daily", {}), { code: "exhausted" });
+});

@@ -1,0 +1,315 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  JobSchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { OnBehalf } from "../../rpc/principal.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import { lacksPinnedImage } from "../../spec/host_privileges.ts";
+import type { CronTimes } from "./cron_times.ts";
+import { type Electors, MAX_CLOCK_AHEAD_MS } from "./electors.ts";
+import type { Decided, LastRun, Schedule, ScheduleRecords } from "./schedule_records.ts";
+
+/** Maximum number of ended runs that are kept per schedule. */
+export const MAX_ENDED_RUNS = 3;
+/** Delay before this node asks the electors again after an objection, in milliseconds. */
+const RETRY_MS = 5_000;
+/**
+ * Maximum interval between two checks for due runs, in milliseconds. It limits how late a run can start after a change of the
+ * system clock.
+ */
+const MAX_SLEEP_MS = 10_000;
+/**
+ * Time after which a decision about future runs is revoked, in milliseconds. Such a decision was made while the clock was ahead, for
+ * example after a boot. Earlier, this node's clock could be the wrong one, and runs would be repeated.
+ */
+export const CLOCK_WAIT_MS = 300_000;
+/**
+ * Maximum age of a missed run that is reported as an event, in milliseconds. Without this limit, a node that joins the cluster
+ * would report all old runs, because it receives their records.
+ */
+const RECENT_MS = 600_000;
+
+/** Dependencies of {@linkcode Scheduler}. */
+export interface SchedulerOptions {
+  nodeId: string;
+  nodeName: string;
+  schedules: ScheduleRecords;
+  electors: Pick<Electors, "rank" | "obstacle" | "objection">;
+  recordSync: Pick<RecordSync, "isBehind">;
+  core: Pick<ClusterCore, "list" | "unreachable">;
+  /** Starts a run on one of the nodes. */
+  spawn(request: VmSpawnRequest, options: OnBehalf & { signal: AbortSignal }): Promise<unknown>;
+  /** Stops and removes an ended run. */
+  stop(id: string): Promise<unknown>;
+  events: Pick<ClusterEvents, "emit">;
+  /** Returns the current time, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/**
+ * Starts the runs of schedules with at-most-once semantics: the decision is stored before the run is started, so that no node
+ * starts the run again after a failure. A run is skipped if the previous one is still in progress.
+ */
+export class Scheduler implements Disposable {
+  readonly #options: SchedulerOptions;
+  /** Pending decisions of this node about scheduled runs, by schedule id. */
+  readonly #busy = new Map<string, Promise<void>>();
+  /** Time at which this node asks the electors again after an objection, by schedule id. */
+  readonly #retryMs = new Map<string, number>();
+  /** Due time of the last run for which {@linkcode #blocked} has emitted an event, by schedule id. */
+  readonly #blockedMs = new Map<string, number>();
+  /** Time since which the last decision about a schedule concerns the future, by schedule id. */
+  readonly #aheadMs = new Map<string, number>();
+  #timer: ReturnType<typeof setTimeout> | undefined;
+
+  constructor(options: SchedulerOptions) {
+    this.#options = options;
+    options.schedules.listen({
+      changed: () => this.#arm(0),
+      settled: (id, run) => this.#report(id, run),
+    });
+    this.#arm(0);
+  }
+
+  /** Starts the runs that are due. Resolves once all runs that this node is responsible for have been started. */
+  async check(): Promise<void> {
+    const { schedules, recordSync, signal } = this.#options;
+    if (signal.aborted) return;
+    const all = schedules.list();
+    for (const map of [this.#retryMs, this.#blockedMs, this.#aheadMs]) {
+      for (const id of map.keys()) if (!all.some((schedule) => schedule.id === id)) map.delete(id);
+    }
+    const waits = recordSync.isBehind ? [] : all.map((schedule) => this.#decide(schedule));
+    if (all.length > 0) this.#arm(Math.min(MAX_SLEEP_MS, ...waits));
+    await Promise.all(this.#busy.values());
+  }
+
+  [Symbol.dispose](): void {
+    clearTimeout(this.#timer);
+  }
+
+  #arm(delayMs: number): void {
+    clearTimeout(this.#timer);
+    if (this.#options.signal.aborted) return;
+    this.#timer = setTimeout(() => {
+      this.check().catch((error) =>
+        this.#options.log.error("cannot check schedules", { reason: reasonOf(error) })
+      );
+    }, delayMs);
+  }
+
+  /**
+   * Starts the due run of a schedule in the background, or records it as missed. Returns the time until the next check,
+   * milliseconds.
+   */
+  #decide(schedule: Schedule): number {
+    const { schedules, electors, scheduleClock } = this.#options;
+    const { id, times, createdAtMs } = schedule;
+    const nowMs = scheduleClock();
+    const waitMs = (this.#retryMs.get(id) ?? 0) - nowMs;
+    if (this.#busy.has(id)) return MAX_SLEEP_MS;
+    if (waitMs > 0 && waitMs <= RETRY_MS) return waitMs;
+    const last = schedules.lastRun(id);
+    const { obstacle } = electors;
+    if (last !== undefined && this.#isLost(last) && obstacle === undefined && electors.rank(id) === 0) {
+      return this.#begin(id, () => this.#settleLost(id, last));
+    }
+    if (last !== undefined && last.settledMs > nowMs + MAX_CLOCK_AHEAD_MS) {
+      const sinceMs = Math.min(nowMs, this.#aheadMs.get(id) ?? nowMs);
+      this.#aheadMs.set(id, sinceMs);
+      const isDue = nowMs >= sinceMs + CLOCK_WAIT_MS && obstacle === undefined && electors.rank(id) === 0;
+      return isDue ? this.#begin(id, () => this.#revoke(id, last)) : MAX_SLEEP_MS;
+    }
+    this.#aheadMs.delete(id);
+    const settledMs = last?.settledMs ?? createdAtMs;
+    const decision = decideRun(times, { settledMs, nowMs, rank: () => electors.rank(id) });
+    if (decision.kind === "wait") return Math.max(0, decision.untilMs - nowMs);
+    if (obstacle !== undefined) {
+      this.#blocked(schedule, { dueMs: decision.dueMs, obstacle });
+      return RETRY_MS;
+    }
+    const { dueMs } = decision;
+    const run = decision.kind === "start"
+      ? { dueMs, settledMs: dueMs, problem: "" }
+      : { dueMs, settledMs: decision.untilMs, problem: "no node could start it in time" };
+    return this.#begin(id, () => this.#settle(schedule, run));
+  }
+
+  /** Runs `work` in the background to decide about a scheduled run. Returns the time until the next check, milliseconds. */
+  #begin(id: string, work: () => Promise<void>): number {
+    const { signal, log } = this.#options;
+    const done = work().catch((error) => {
+      if (!signal.aborted) log.error("cannot decide about a scheduled run", { id, reason: reasonOf(error) });
+    });
+    this.#busy.set(id, done.finally(() => this.#busy.delete(id)));
+    return RETRY_MS;
+  }
+
+  /**
+   * Stores the decision about a run if a majority agrees. Then starts the run, unless it was missed or would overlap with the
+   * previous one.
+   */
+  async #settle(schedule: Schedule, run: Decided): Promise<void> {
+    const { schedules, electors, scheduleClock, log } = this.#options;
+    const { id } = schedule;
+    const objection = await electors.objection(id, run.settledMs);
+    if (objection !== undefined) {
+      log.debug("this node does not start a scheduled run", { id, dueMs: run.dueMs, objection });
+      this.#retryMs.set(id, scheduleClock() + RETRY_MS);
+      return;
+    }
+    const problem = run.problem || this.#overlap(id);
+    await schedules.settle(id, { ...run, problem, isStarting: problem === "" });
+    if (problem === "") await this.#start(schedule, run);
+  }
+
+  /** Revokes a decision about runs that are not due yet, if a majority agrees about the time. */
+  async #revoke(id: string, last: LastRun): Promise<void> {
+    const { schedules, electors, scheduleClock } = this.#options;
+    this.#aheadMs.delete(id);
+    const nowMs = scheduleClock();
+    if (await electors.objection(id, nowMs) !== undefined) return;
+    const dueMs = last.problem === "" ? last.dueMs : 0;
+    await schedules.settle(id, { dueMs, settledMs: nowMs, problem: "", isStarting: false });
+  }
+
+  /** Returns why a run would overlap with the previous one; empty if it would not. */
+  #overlap(id: string): string {
+    const previous = this.#runs(id).find(({ isLive, workload }) => isLive && !hasEnded(workload));
+    if (previous !== undefined) return `run ${previous.workload.id} has not ended`;
+    const last = this.#options.schedules.lastRun(id);
+    return last?.isStarting && !this.#isLost(last) ? "the previous run is still being started" : "";
+  }
+
+  /** Reports whether the start of a run was interrupted, because the agent that was starting it has failed or restarted. */
+  #isLost({ isStarting, nodeId }: LastRun): boolean {
+    const { core, nodeId: selfId } = this.#options;
+    // This node handles one run of a schedule at a time. If its own previous start is still unfinished, its agent has restarted.
+    return isStarting && (nodeId === selfId || core.unreachable([nodeId]).length > 0);
+  }
+
+  async #settleLost(id: string, last: LastRun): Promise<void> {
+    const isKnown = this.#runs(id).some(({ workload }) => {
+      return Number(workload.sourceRequest?.job?.dueMs) === last.dueMs;
+    });
+    const problem = isKnown ? "" : "a node failed while it started the run";
+    await this.#options.schedules.settle(id, { ...last, problem, isStarting: false });
+  }
+
+  async #start(schedule: Schedule, run: Decided): Promise<void> {
+    const { schedules, spawn, stop, signal, log } = this.#options;
+    const { id, createdBy } = schedule;
+    log.info("starting a scheduled run", { id, due: new Date(run.dueMs).toISOString() });
+    let problem = "";
+    try {
+      const request = await this.#requestOf(schedule);
+      await spawn(runRequest({ id, request }, run.dueMs), { by: createdBy || undefined, signal });
+    } catch (error) {
+      signal.throwIfAborted();
+      problem = reasonOf(error);
+    }
+    // In the meantime, the schedule may have been removed, or another node may have decided about later runs.
+    if (schedules.find(id) !== undefined && schedules.lastRun(id)?.settledMs === run.settledMs) {
+      await schedules.settle(id, { ...run, problem, isStarting: false });
+    }
+    const ended = this.#runs(id).filter(({ workload }) => hasEnded(workload));
+    for (const { workload } of ended.slice(0, -MAX_ENDED_RUNS)) await stop(workload.id);
+  }
+
+  /** Returns a schedule's request. If version 0.1.0 has stored it with host privileges, first pins it to the image of its last run. */
+  async #requestOf({ id, request }: Schedule): Promise<VmSpawnRequest> {
+    if (!lacksPinnedImage(request)) return request;
+    // Any client can claim that a workload belongs to a schedule, but only an administrator can give it host privileges.
+    const last = this.#runs(id).findLast(({ workload }) => workload.hasHostPrivileges);
+    const imageDigest = last?.workload.sourceRequest?.imageDigest ?? "";
+    if (imageDigest !== "") await this.#options.schedules.pinImage(id, imageDigest);
+    return { ...request, imageDigest };
+  }
+
+  /** Returns the runs of a schedule that have not been removed, oldest first. */
+  #runs(scheduleId: string): ListedCopy[] {
+    return this.#options.core.list().filter(({ workload }) => {
+      return workload.sourceRequest?.job?.scheduleId === scheduleId;
+    });
+  }
+
+  /**
+   * Emits an event, once per run, when this node lacks the quorum to start the run. In a partition, the other side may still start
+   * it.
+   */
+  #blocked({ id, request }: Schedule, { dueMs, obstacle }: { dueMs: number; obstacle: string }): void {
+    if (this.#blockedMs.get(id) === dueMs) return;
+    this.#blockedMs.set(id, dueMs);
+    this.#note(`Cannot start the run of schedule "${request.name || id}" here`, { dueMs, reason: obstacle });
+  }
+
+  #report(id: string, { dueMs, settledMs, problem }: LastRun): void {
+    const { schedules, scheduleClock } = this.#options;
+    if (problem === "" || scheduleClock() - settledMs > RECENT_MS) return;
+    const name = schedules.find(id)?.request.name || id;
+    this.#note(`Schedule "${name}" missed a run`, { dueMs, reason: problem });
+  }
+
+  #note(text: string, { dueMs, reason }: { dueMs: number; reason: string }): void {
+    const { events, nodeName, log } = this.#options;
+    const due = new Date(dueMs).toISOString();
+    log.warn("a scheduled run was not started", { due, reason });
+    events.emit(nodeName, { case: "note", value: `${text}, due at ${due}: ${reason}` });
+  }
+}
+
+/** Returns the spawn request of a schedule's run. Each run has its own id and name. */
+export function runRequest({ id, request }: Pick<Schedule, "id" | "request">, dueMs: number): VmSpawnRequest {
+  const minute = new Date(dueMs).toISOString().replace(/[^0-9]/g, "").slice(0, 12);
+  return create(VmSpawnRequestSchema, {
+    ...request,
+    name: request.name && `${request.name}-${minute}`,
+    // Idempotency key: all nodes derive the same workload id from it.
+    requestId: `schedule/${id}/${dueMs}`,
+    job: create(JobSchema, { scheduleId: id, dueMs: BigInt(dueMs) }),
+  });
+}
+
+/**
+ * Maximum delay between the due time and the start of a scheduled run, in milliseconds. After that, the run counts as missed.
+ * Equals the minimum interval between the runs of a schedule.
+ */
+export const START_WINDOW_MS = 60_000;
+/** Time after which the next node in the ranking takes over a due run that has not been started, in milliseconds. */
+export const TAKEOVER_MS = 10_000;
+
+/** Decision of a node about the next run of a schedule: start it, record it as missed, or check again at `untilMs`. */
+export type Decision =
+  | { kind: "start"; dueMs: number }
+  /** All runs that were due from `dueMs` to `untilMs` were missed. */
+  | { kind: "miss"; dueMs: number; untilMs: number }
+  | { kind: "wait"; untilMs: number };
+
+/**
+ * Decides what this node does about the first run that is due after `settledMs`: start it, record it as missed, or wait. `rank`
+ * returns the node's rank for the schedule, from 0; it is called only if a run is due. All times are in milliseconds since the
+ * epoch.
+ */
+export function decideRun(
+  times: Pick<CronTimes, "next">,
+  { settledMs, nowMs, rank }: { settledMs: number; nowMs: number; rank: () => number },
+): Decision {
+  const dueMs = times.next(settledMs);
+  if (dueMs === undefined) return { kind: "wait", untilMs: Infinity };
+  if (dueMs > nowMs) return { kind: "wait", untilMs: dueMs };
+  const untilMs = nowMs - START_WINDOW_MS;
+  const isMissed = dueMs <= untilMs;
+  const actMs = dueMs + (isMissed ? START_WINDOW_MS : 0) + rank() * TAKEOVER_MS;
+  if (nowMs < actMs) return { kind: "wait", untilMs: actMs };
+  return isMissed ? { kind: "miss", dueMs, untilMs } : { kind: "start", dueMs };
+}

@@ -1,0 +1,240 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  ClusterService,
+  type Node,
+  NodeSchema,
+  type NodesStateResponse,
+  type VmSpawnRequest,
+  type VmSpawnResponse,
+  VolumeOutcomeSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ContainerEngine, CreateOptions } from "../../../runtime/engine.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { GUEST_SYNC_MS } from "../../../runtime/vm/mod.ts";
+import { isVm } from "../../spec/vm.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { isForeign } from "../../cluster/state/core/tags.ts";
+import type { CoreDriver } from "../../cluster/state/core_driver.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
+import { OriginalNodes } from "../placement/original_nodes.ts";
+import type { Placer } from "../placement/placer.ts";
+import type { ScheduleRecords } from "../cron/schedule_records.ts";
+import type { ScheduleStates } from "../cron/schedule_states.ts";
+import { DEFAULT_GRACE_MS } from "../../spec/limits.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { logOwner, type WorkloadManager } from "../../workloads/manager.ts";
+import type { LogSearch } from "./log_search.ts";
+
+/** Dependencies of {@linkcode ClusterCalls}. */
+export interface ClusterCallsOptions {
+  localCalls: LocalCalls;
+  view: Pick<ClusterView, "find" | "list">;
+  membership: Pick<SerfMember, "ask" | "members">;
+  network: Pick<PeerNetwork, "client">;
+  states: Pick<StateFetcher, "catchUp">;
+  driver: Pick<CoreDriver, "tombstone">;
+  placer: Pick<Placer, "spawn">;
+  logs: Pick<LogSearch, "locate">;
+  schedules: Pick<ScheduleRecords, "find" | "remove">;
+  scheduleStates: Pick<ScheduleStates, "addTo">;
+}
+
+/**
+ * Implements the API's `spawn`, `stop`, `list` and `logs` calls for the workloads of all nodes. The calls are compatible with the
+ * original Go implementation. They throw `RuntimeError`.
+ */
+export class ClusterCalls {
+  readonly #options: ClusterCallsOptions;
+  readonly #originals: OriginalNodes;
+
+  constructor(options: ClusterCallsOptions) {
+    this.#options = options;
+    this.#originals = new OriginalNodes(options.membership);
+  }
+
+  /** Spawns a workload. With `dry_run`, only selects a node for it, and returns that node with an empty workload id. */
+  spawn(request: VmSpawnRequest, options: CreateOptions & OnBehalf = {}): Promise<VmSpawnResponse> {
+    return this.#options.placer.spawn(request, options);
+  }
+
+  /**
+   * Stops a workload permanently, and returns its node. Only the controller of an application (`isController`) can stop the
+   * application's replicas.
+   *
+   * If the node is down, publishes a tombstone. The node stops its copy after it has rejoined the cluster. If the node is
+   * considered alive but is unreachable, publishes a tombstone and throws `unavailable`.
+   *
+   * If `idOrName` is a schedule, removes the schedule. The workloads that it has started keep running.
+   */
+  async stop(
+    idOrName: string,
+    options: StopCall & OnBehalf & { isController?: boolean } = {},
+  ): Promise<Node> {
+    const { localCalls, view, membership, network, driver, states, schedules } = this.#options;
+    const schedule = schedules.find(idOrName);
+    if (schedule !== undefined) {
+      await schedules.remove(schedule.id);
+      return create(NodeSchema);
+    }
+    const { isSelf, isLive, nodeId, nodeName, workload: { id, generation, sourceRequest } } = view.find(
+      idOrName,
+    );
+    if (sourceRequest?.replica !== undefined && !options.isController) {
+      const { application } = sourceRequest.replica;
+      throw new RuntimeError(
+        "precondition",
+        `Cannot stop workload "${id}": it belongs to application "${application}"; ` +
+          `use "hypercore stop ${application}/${sourceRequest.replica.service}" or "hypercore remove ${application}"`,
+      );
+    }
+    if (isSelf) return await localCalls.stop(id, options);
+    const { removeVolumes = false } = options;
+    if (!isLive && removeVolumes) {
+      throw new RuntimeError(
+        "unavailable",
+        `Cannot remove the volumes of workload "${id}": their node "${nodeName}" is unreachable; stop it without them`,
+      );
+    }
+    if (!isLive) {
+      driver.tombstone({ id, generation });
+      const volumes = requestedVolumes(sourceRequest ?? { mounts: [] }).map((name) => ({
+        name,
+        node: nodeName,
+      }));
+      return create(NodeSchema, { id: nodeId, name: nodeName, volumes });
+    }
+    const member = membership.members().get(nodeId);
+    if (member !== undefined && isForeign(member)) {
+      const node = await this.#originals.stop(member, id);
+      // A node that runs the Go original publishes no state after its last workload has stopped. The tombstone informs the other
+      // members instead.
+      driver.tombstone({ id, generation });
+      return node;
+    }
+    const graceMs = options.graceMs ?? sourceRequest?.stopGraceMs ?? DEFAULT_GRACE_MS;
+    const syncMs = isVm(sourceRequest ?? {}) ? GUEST_SYNC_MS : 0;
+    // To delete volumes with millions of files takes minutes.
+    const timeoutMs = removeVolumes ? NO_TIMEOUT : PEER_LIMITS.callMs + graceMs + syncMs;
+    try {
+      const request = { id, graceMs: options.graceMs, removeVolumes };
+      const node = await network.client(ClusterService, nodeId).stop(request, {
+        timeoutMs,
+        headers: onBehalfOf(options.by),
+      });
+      await states.catchUp(nodeId);
+      return node;
+    } catch (error) {
+      if (!isUnreachable(error)) throw error;
+      driver.tombstone({ id, generation });
+      throw new RuntimeError(
+        "unavailable",
+        `Cannot reach node "${nodeName}": workload "${id}" ends as soon as it can be reached`,
+        { cause: error },
+      );
+    }
+  }
+
+  list(): NodesStateResponse {
+    return this.#options.scheduleStates.addTo(this.#options.view.list());
+  }
+
+  /** Returns the newest lines of a workload's log, as many as fit into one response. */
+  async logs(idOrName: string, options: { tail?: number; signal?: AbortSignal } = {}): Promise<string> {
+    const { localCalls, logs, network } = this.#options;
+    const { id, nodeId } = await logs.locate(idOrName);
+    if (nodeId === undefined) return await localCalls.logs(id, options);
+    const { tail = 0, signal } = options;
+    return (await network.client(ClusterService, nodeId).logs({ id, tail }, { signal })).logs;
+  }
+}
+
+/** Reports whether a node did not answer a call; the node may nevertheless have processed it. */
+function isUnreachable(error: unknown): boolean {
+  return error instanceof RuntimeError && (error.code === "unavailable" || error.code === "timeout");
+}
+
+/**
+ * Maximum size of a log in a response, in bytes. Beyond it, the oldest lines are omitted. Stock gRPC clients accept messages of up
+ * to 4 MiB.
+ */
+export const MAX_LOG_RESPONSE_BYTES = 3 << 20;
+
+const NEWLINE = 0x0a;
+
+/** Dependencies of {@linkcode LocalCalls}. */
+export interface LocalCallsOptions {
+  manager: Pick<WorkloadManager, "get" | "stop" | "volumes" | "volumesOf" | "removeVolume">;
+  engine: Pick<ContainerEngine, "logs" | "findLog">;
+  membership: Pick<SerfMember, "self">;
+  driver: Pick<CoreDriver, "tombstone">;
+}
+
+/** Options for stopping a workload. */
+export interface StopCall {
+  graceMs?: number;
+  removeVolumes?: boolean;
+}
+
+/** Implements the API calls `stop` and `logs` for the workloads of this node. The methods throw `RuntimeError`. */
+export class LocalCalls {
+  readonly #options: LocalCallsOptions;
+
+  constructor(options: LocalCallsOptions) {
+    this.#options = options;
+  }
+
+  get node(): Node {
+    const { id, name, address } = this.#options.membership.self;
+    return create(NodeSchema, { id, name, ip: address.host });
+  }
+
+  /** Stops a workload permanently. Returns this node, with what became of the workload's volumes. */
+  async stop(idOrName: string, options: StopCall = {}): Promise<Node> {
+    const { manager, driver } = this.#options;
+    const workload = manager.get(idOrName);
+    const { id, record } = workload;
+    driver.tombstone({ id, generation: BigInt(record.generation) });
+    await manager.stop(id, { graceMs: options.graceMs });
+    const volumes = await manager.volumesOf(workload);
+    const { node } = this;
+    for (const { name, usedBy } of volumes.length > 0 ? await manager.volumes() : []) {
+      if (!volumes.includes(name)) continue;
+      const deleted = options.removeVolumes === true && usedBy === undefined;
+      if (deleted) await manager.removeVolume(name);
+      const reason = options.removeVolumes && !deleted ? `workload ${usedBy} uses it` : "";
+      node.volumes.push(create(VolumeOutcomeSchema, { name, node: node.name, deleted, reason }));
+    }
+    return node;
+  }
+
+  /** Returns the newest lines of a workload's log that fit {@linkcode MAX_LOG_RESPONSE_BYTES}. */
+  async logs(id: string, options: { tail?: number; signal?: AbortSignal } = {}): Promise<string> {
+    const owner = await logOwner(id, this.#options);
+    const chunks: Uint8Array[] = [];
+    let length = 0;
+    for await (const { data: chunk } of this.#options.engine.logs(owner, options)) {
+      chunks.push(chunk);
+      length += chunk.length;
+      while (length - chunks[0].length >= MAX_LOG_RESPONSE_BYTES) length -= chunks.shift()!.length;
+    }
+    return new TextDecoder().decode(newest(chunks, length));
+  }
+}
+
+/** Joins the chunks of a log. If they exceed {@linkcode MAX_LOG_RESPONSE_BYTES}, omits the oldest lines. */
+function newest(chunks: readonly Uint8Array[], length: number): Uint8Array {
+  const all = new Uint8Array(length);
+  let at = 0;
+  for (const chunk of chunks) {
+    all.set(chunk, at);
+    at += chunk.length;
+  }
+  if (length <= MAX_LOG_RESPONSE_BYTES) return all;
+  const cut = all.subarray(length - MAX_LOG_RESPONSE_BYTES);
+  return cut.subarray(cut.indexOf(NEWLINE) + 1);
+}

@@ -1,0 +1,44 @@
+import assert from "node:assert/strict";
+import type { CallOptions } from "@connectrpc/connect";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import { member, workload } from "../../cluster/state/core/testing.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import { ClusterCalls, type ClusterCallsOptions } from "./cluster_calls.ts";
+
+Deno.test("a workload is stopped for good even if its node does not answer the call", async () => {
+  for (const code of ["unavailable", "timeout"] as const) {
+    const stopped: string[] = [];
+    const copy = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
+    const calls = new ClusterCalls({
+      view: { find: () => copy as ListedCopy },
+      membership: { members: () => new Map([["b", member("b")]]) },
+      network: { client: () => ({ stop: () => Promise.reject(new RuntimeError(code, "Cannot stop it")) }) },
+      driver: { tombstone: ({ id }: { id: string }) => stopped.push(id) },
+      schedules: { find: () => undefined },
+    } as unknown as ClusterCallsOptions);
+    await assert.rejects(calls.stop("w"), {
+      code: "unavailable",
+      message: /ends as soon as it can be reached$/,
+    });
+    assert.deepEqual(stopped, ["w"], code);
+  }
+});
+
+Deno.test("a stop that removes volumes on another node takes as long as it needs", async () => {
+  const timeouts: (number | undefined)[] = [];
+  const copy = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
+  const stop = (_request: unknown, { timeoutMs }: CallOptions) => {
+    timeouts.push(timeoutMs);
+    return Promise.resolve({});
+  };
+  const calls = new ClusterCalls({
+    view: { find: () => copy as ListedCopy },
+    membership: { members: () => new Map([["b", member("b")]]) },
+    network: { client: () => ({ stop }) },
+    states: { catchUp: () => Promise.resolve() },
+    schedules: { find: () => undefined },
+  } as unknown as ClusterCallsOptions);
+  await calls.stop("w", { removeVolumes: true });
+  assert.deepEqual(timeouts, [NO_TIMEOUT]);
+});

@@ -1,0 +1,225 @@
+import { setTimeout as delay } from "node:timers/promises";
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { Query } from "../../../gossip/mod.ts";
+import {
+  type LogChunk,
+  type StreamLogsRequest,
+  WorkloadService,
+} from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import type { ContainerEngine, FoundLog } from "../../../runtime/engine.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterView, Location } from "../../cluster/state/cluster_view.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { GOSSIP, isForeign } from "../../cluster/state/core/tags.ts";
+import { AGENTS, type SerfMember } from "../../cluster/state/serf_member.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { forwarded } from "../../rpc/principal.ts";
+import { isWorkloadId } from "../../spec/mod.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+
+/** Timeout of the search for the log of a removed workload, milliseconds. The search ends earlier once all agents have responded. */
+export const LOG_SEARCH_MS = 2_000;
+
+/** Timeout for finding the node on which a followed log continues, in milliseconds. Long enough for an agent to restart. */
+const NEXT_LOG_MS = 60_000;
+const NEXT_LOG_POLL_MS = 100;
+/** Delay before reconnecting to a node after its connection was lost, milliseconds. */
+const LOST_DELAY_MS = 500;
+
+export interface LogLocation extends Location {
+  /** Set if the workload has been removed and only its log remains. */
+  isGone?: true;
+}
+
+/** Dependencies of {@linkcode LogSearch}. */
+export interface LogSearchOptions {
+  core: Pick<ClusterCore, "find" | "isStopped">;
+  view: Pick<ClusterView, "locate">;
+  membership: SerfMember;
+  engine: Pick<ContainerEngine, "findLog">;
+  states: Pick<StateFetcher, "catchUp">;
+  manager: Pick<WorkloadManager, "get">;
+}
+
+/** Locates the logs of workloads. After a workload is removed, the node that ran it last keeps the log for a day. */
+export class LogSearch {
+  readonly #options: LogSearchOptions;
+
+  constructor(options: LogSearchOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the location of a log. Throws `not-found` if no node has the log. */
+  async locate(idOrName: string): Promise<LogLocation> {
+    try {
+      return this.#options.view.locate(idOrName);
+    } catch (error) {
+      const isUnknown = error instanceof RuntimeError && error.code === "not-found";
+      const found = isUnknown ? this.#own(idOrName) ?? await this.#search(idOrName) : undefined;
+      if (found === undefined) throw error;
+      return found;
+    }
+  }
+
+  /** Searches this node's own workloads. The cluster view does not contain them yet if the agent has just started. */
+  #own(idOrName: string): LogLocation | undefined {
+    try {
+      return { id: this.#options.manager.get(idOrName).id };
+    } catch {
+      return undefined;
+    }
+  }
+
+  /**
+   * Waits until a followed log continues, and returns its new location. If the connection was lost (`isLost`), this can be the same
+   * node as before. Returns undefined on abort, or if the workload was stopped or has ended permanently. Throws `unavailable` after
+   * {@linkcode NEXT_LOG_MS}.
+   */
+  async locateNext(
+    { id, nodeId }: Location,
+    { isLost, signal }: { isLost: boolean; signal: AbortSignal },
+  ): Promise<Location | undefined> {
+    const { core, states } = this.#options;
+    if (isLost) await delay(LOST_DELAY_MS, undefined, { signal }).catch(() => {});
+    else if (nodeId !== undefined) await states.catchUp(nodeId);
+    const endMs = performance.now() + NEXT_LOG_MS;
+    while (!signal.aborted && !core.isStopped(id)) {
+      const found = core.find(id);
+      const copy = found.kind === "found" && found.id === id ? found.copies[0] : undefined;
+      if (copy !== undefined) {
+        const owner = copy.isSelf ? undefined : copy.nodeId;
+        if (copy.isLive && (isLost || owner !== nodeId) && copy.workload.status !== "stopping") {
+          return { id, nodeId: owner };
+        }
+        if (hasEnded(copy.workload)) return undefined;
+      }
+      if (performance.now() > endMs) {
+        throw new RuntimeError(
+          "unavailable",
+          isLost
+            ? `Cannot follow the log of workload "${id}": its node is unreachable, and the workload runs on no other`
+            : `Cannot follow the log of workload "${id}": it has ended on its node, and the workload runs on no other yet`,
+        );
+      }
+      await delay(NEXT_LOG_POLL_MS, undefined, { signal }).catch(() => {});
+    }
+  }
+
+  /** Answers another node's query for a log. The response is empty if this node does not have the log. */
+  async answer(query: Query): Promise<void> {
+    const { engine, membership } = this.#options;
+    const found = await engine.findLog(new TextDecoder().decode(query.payload));
+    const response = found === undefined ? "" : `${found.id} ${Math.round(found.endedMs)}`;
+    membership.answer(query, new TextEncoder().encode(response));
+  }
+
+  /**
+   * Searches all nodes for a workload's log, and returns the newest. Several nodes can have one if the workload was moved or its
+   * name was reused.
+   */
+  async #search(idOrName: string): Promise<LogLocation | undefined> {
+    const { engine, membership } = this.#options;
+    let newest: FoundLog & Location | undefined = await engine.findLog(idOrName);
+    const agents = membership.members().values().filter((each) =>
+      each.status === "alive" && !isForeign(each)
+    );
+    const pending = new Set(agents.map(({ name }) => name));
+    pending.delete(membership.serf.name);
+    if (pending.size > 0) {
+      const done = new AbortController();
+      await membership.ask(GOSSIP.findLog, {
+        payload: idOrName,
+        filters: [AGENTS],
+        timeoutMs: LOG_SEARCH_MS,
+        signal: done.signal,
+        onResponse(from, payload) {
+          const [id, time] = new TextDecoder().decode(payload).split(" ");
+          const [nodeId, endedMs] = [membership.named(from)?.id, Number(time)];
+          const isOther = nodeId !== undefined && from !== membership.serf.name;
+          const hasLog = isOther && isWorkloadId(id) && Number.isFinite(endedMs);
+          if (hasLog && (newest === undefined || endedMs > newest.endedMs)) newest = { id, nodeId, endedMs };
+          pending.delete(from);
+          // Deferred, because gossip is still processing the packet.
+          if (pending.size === 0) queueMicrotask(() => done.abort());
+        },
+      });
+    }
+    return newest && { id: newest.id, nodeId: newest.nodeId, isGone: true };
+  }
+}
+
+/**
+ * Minimum duration of a connection that counts as stable, milliseconds. The loss of a stable connection resets the
+ * reconnect timeout.
+ */
+const STABLE_MS = 30_000;
+
+/** Dependencies of {@linkcode clusterLogs}. */
+export interface ClusterLogsOptions {
+  /** Locates the log of a workload. The log remains available for a day after the workload is removed. */
+  logs: Pick<LogSearch, "locate" | "locateNext">;
+  core: Pick<ClusterCore, "nodes">;
+  network: Pick<PeerNetwork, "client">;
+  local: Pick<ServiceImpl<typeof WorkloadService>, "streamLogs">;
+}
+
+/** Log chunk from the workload's node, without protobuf's internal fields. */
+type NodeChunk = Pick<LogChunk, "data" | "position" | "writtenMs">;
+
+/**
+ * Streams the log of a workload on any node. With `follow`, the stream resumes without lost or duplicate lines after the workload
+ * has moved or the connection to its node was lost, for example because the agent there restarted.
+ */
+export async function* clusterLogs(
+  request: StreamLogsRequest,
+  context: HandlerContext,
+  { logs, core, network, local }: ClusterLogsOptions,
+): AsyncGenerator<NodeChunk> {
+  const { signal } = context;
+  const self = core.nodes().find(({ isSelf }) => isSelf)!.id;
+  let { tail } = request;
+  let [lastNode, after] = parsePosition(request.after);
+  let location: LogLocation | undefined = await logs.locate(request.id);
+  /**
+   * Start of the current outage: monotonic time of the first consecutive connection failure, in milliseconds. `Infinity` if there
+   * is no outage.
+   */
+  let failingSinceMs = Infinity;
+  while (location !== undefined) {
+    const { id, nodeId = self, isGone }: LogLocation = location;
+    // If the position is from another node, the workload has moved, so the new copy's log is read from its start.
+    if (lastNode !== undefined && lastNode !== nodeId) [after, tail] = ["", undefined];
+    const wanted = { ...request, id, tail, after };
+    const chunks = nodeId === self
+      ? local.streamLogs(wanted, context)
+      : network.client(WorkloadService, nodeId).streamLogs(wanted, forwarded(context));
+    const calledMs = performance.now();
+    let isLost = false;
+    try {
+      for await (const chunk of chunks as AsyncIterable<NodeChunk>) {
+        failingSinceMs = Infinity;
+        if (chunk.data.length > 0) [after, tail] = [chunk.position, undefined];
+        yield { ...chunk, position: `${nodeId}/${after}` };
+      }
+    } catch (error) {
+      isLost = nodeId !== self && error instanceof RuntimeError && error.code === "unavailable";
+      const nowMs = performance.now();
+      failingSinceMs = nowMs - calledMs > STABLE_MS ? nowMs : Math.min(failingSinceMs, nowMs);
+      if (!request.follow || isGone || !isLost || nowMs - failingSinceMs > NEXT_LOG_MS) throw error;
+    }
+    if (!request.follow || isGone) return;
+    lastNode = nodeId;
+    location = await logs.locateNext(location, { isLost, signal });
+  }
+}
+
+/**
+ * Splits a log position `NODE_ID/POSITION` into its parts. If there is no slash, the whole text is the position and the node id is
+ * undefined.
+ */
+function parsePosition(position: string): [nodeId: string | undefined, after: string] {
+  const slash = position.indexOf("/");
+  return slash < 0 ? [undefined, position] : [position.slice(0, slash), position.slice(slash + 1)];
+}

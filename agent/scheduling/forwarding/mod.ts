@@ -1,0 +1,305 @@
+/**
+ * Calls about workloads, which every node answers: spawn, stop, list, logs, exec, files and stats.
+ * Each service has a half for this node's workloads, which it also serves to the other members, and a half for clients, which
+ * forwards a call to the workload's node. query_answers.ts answers the gossip queries of the Go original.
+ */
+
+import type { ServiceImpl } from "@connectrpc/connect";
+import type { Registry } from "prom-client";
+import {
+  ClusterService,
+  VmLogsRequestSchema,
+  VmStopRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import {
+  FileService,
+  ReadFilesRequestSchema,
+  StatFileRequestSchema,
+  WriteFilesRequestSchema,
+  WriteFilesStartSchema,
+} from "../../../proto/gen/hypercore/v1/files_pb.ts";
+import { ReadStatsRequestSchema, StatsService } from "../../../proto/gen/hypercore/v1/stats_pb.ts";
+import { TerminalInputSchema, TerminalService } from "../../../proto/gen/hypercore/v1/terminal_pb.ts";
+import {
+  AttachRequestSchema,
+  AttachStartSchema,
+  ExecRequestSchema,
+  ExecStartSchema,
+  ForwardPortRequestSchema,
+  ForwardPortStartSchema,
+  InspectRequestSchema,
+  RestartRequestSchema,
+  ResumeRequestSchema,
+  StreamLogsRequestSchema,
+  SuspendRequestSchema,
+  WatchEventsRequestSchema,
+  WindowSizeSchema,
+  WorkloadService,
+} from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { Placement } from "../placement/mod.ts";
+import { type AccessRule, type ClientApi, clientApi, peerApi, type Recorded } from "../../rpc/access.ts";
+import type { Audit } from "../../rpc/audit_entry.ts";
+import { polledMetrics } from "../../rpc/metrics.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { clientName } from "../../rpc/principal.ts";
+import { all, ownWorkload, rules } from "../../rpc/scope.ts";
+import type { ScheduleRecords } from "../cron/schedule_records.ts";
+import { ScheduleStates } from "../cron/schedule_states.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { newId } from "../../workloads/mod.ts";
+import { ClusterCalls, LocalCalls } from "./cluster_calls.ts";
+import { clusterFiles, localFiles } from "./file_service.ts";
+import { LogSearch } from "./log_search.ts";
+import { type QueryAnswerer, QueryAnswers } from "./query_answers.ts";
+import { SPAWN_FIELDS } from "./spawn_scope.ts";
+import { clusterStats, localStats } from "./stats_service.ts";
+import { terminalService } from "./terminal_service.ts";
+import { clusterWorkloads, WorkloadApi } from "./workload_service.ts";
+
+const SPAWN: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["name"] } };
+const CHANGE: AccessRule = { role: "operate", scope: "request", recorded: { fields: ["id"] } };
+const INSPECT: AccessRule = { role: "read", scope: "request" };
+/** Logs can contain secrets. */
+const READ_CONTENT: AccessRule = { role: "operate", scope: "request" };
+const ENTER = { role: "operate", scope: "request", entersWorkload: true } as const;
+const SESSION: Recorded = { fields: ["id"], isSession: true };
+const CONNECTION: Recorded = { fields: ["id", "port"], isSession: true };
+const FILE_READ: Recorded = { fields: ["id", "path"] };
+const FILE_WRITE: Recorded = { fields: ["id", "path"], isSession: true };
+
+const SESSION_INPUT = { ...all("nested", "start resize"), ...all("free", "stdin stdinClosed signal detach") };
+const EXEC_FIELDS = [
+  rules(ExecRequestSchema, SESSION_INPUT),
+  rules(ExecStartSchema, {
+    id: ownWorkload,
+    window: "nested",
+    ...all("free", "args env workingDirectory user tty stdin"),
+  }),
+  rules(WindowSizeSchema, all("free", "columns rows")),
+];
+
+/** Options of {@linkcode openForwarding}. */
+export interface ForwardingOptions {
+  nodeName: string;
+  cluster: Cluster;
+  network: PeerNetwork;
+  enrolled: EnrolledNodes;
+  manager: WorkloadManager;
+  engine: ContainerEngine;
+  placement: Placement;
+  scheduleRecords: ScheduleRecords;
+  scheduleClock: () => number;
+  attestations: QueryAnswerer;
+  proofs: QueryAnswerer;
+  audit: Audit;
+  registry: Registry;
+  log: Log;
+}
+
+/** Operations on the workloads of all nodes. */
+export interface Forwarding extends Feature {
+  calls: ClusterCalls;
+  logs: LogSearch;
+  answers: QueryAnswers;
+}
+
+/** Opens the services for workloads. */
+export function openForwarding(options: ForwardingOptions): Forwarding {
+  const { nodeName, network, enrolled, manager, engine, scheduleRecords: schedules, scheduleClock } = options;
+  const { attestations, proofs, audit, registry, log } = options;
+  const { membership, core, driver, view, states } = options.cluster;
+  const { local, placer, policies } = options.placement;
+  const localCalls = new LocalCalls({ manager, engine, membership, driver });
+  const logs = new LogSearch({ core, view, membership, engine, states, manager });
+  const scheduleStates = new ScheduleStates({ schedules, core, scheduleClock });
+  const calls = new ClusterCalls({
+    localCalls,
+    view,
+    membership,
+    network,
+    states,
+    driver,
+    placer,
+    logs,
+    schedules,
+    scheduleStates,
+  });
+  const answers = new QueryAnswers({
+    nodeName,
+    local,
+    localCalls,
+    manager,
+    core,
+    driver,
+    membership,
+    enrolled,
+    attestations,
+    policies,
+    proofs,
+    audit,
+    newId,
+    log,
+  });
+  const { gauge, counter } = polledMetrics(registry);
+  gauge("hypercore_queries_in_work", "Queries of other nodes in progress", () => answers.inWork);
+  counter(
+    "hypercore_queries_dropped_total",
+    "Queries of other nodes dropped at the limit",
+    () => answers.dropped,
+  );
+  const workloads = new WorkloadApi({ localCalls, manager, engine }).service();
+  const forwarded = clusterWorkloads(workloads, { view, logs, core, network, placer, scheduleStates });
+  const files = localFiles({ engine });
+  const stats = localStats({ nodeName, manager, engine });
+  return {
+    calls,
+    logs,
+    answers,
+    clientApis: [
+      clusterApi(calls),
+      workloadApi(forwarded),
+      terminalApi(terminalService(forwarded.exec)),
+      fileApi(clusterFiles({ local: files, view, network })),
+      statsApi(clusterStats({ local: stats, core, view, network })),
+    ],
+    peerApis: [
+      peerApi(ClusterService, {
+        methods: {
+          stop: ({ id, graceMs, removeVolumes }) => localCalls.stop(id, { graceMs, removeVolumes }),
+          logs: async ({ id, tail }, { signal }) => ({
+            logs: await localCalls.logs(id, { tail: tail || undefined, signal }),
+          }),
+        },
+        recorded: { stop: { fields: ["id"] } },
+      }),
+      peerApi(WorkloadService, {
+        methods: workloads,
+        recorded: {
+          restart: { fields: ["id"] },
+          suspend: { fields: ["id"] },
+          resume: { fields: ["id"] },
+          forwardPort: CONNECTION,
+          exec: SESSION,
+          attach: SESSION,
+        },
+      }),
+      peerApi(FileService, { methods: files, recorded: { read: FILE_READ, write: FILE_WRITE } }),
+      peerApi(StatsService, { methods: stats }),
+    ],
+  };
+}
+
+/** Returns the service of the Go original. */
+function clusterApi(calls: ClusterCalls): ClientApi {
+  return clientApi(ClusterService, {
+    methods: {
+      spawn: (request, context) => calls.spawn(request, { signal: context.signal, by: clientName(context) }),
+      stop: ({ id, graceMs, removeVolumes }, context) =>
+        calls.stop(id, { graceMs, removeVolumes, by: clientName(context) }),
+      list: () => calls.list(),
+      logs: async ({ id, tail }, { signal }) => ({
+        logs: await calls.logs(id, { tail: tail || undefined, signal }),
+      }),
+    },
+    access: {
+      spawn: { ...SPAWN, isOverridable: true },
+      stop: { ...CHANGE, isOverridable: true },
+      list: { role: "read", scope: "any", filter: (all, scope) => scope.list(all) },
+      logs: READ_CONTENT,
+    },
+    fields: [
+      ...SPAWN_FIELDS,
+      rules(VmStopRequestSchema, { id: ownWorkload, ...all("free", "graceMs removeVolumes") }),
+      rules(VmLogsRequestSchema, { id: ownWorkload, tail: "free" }),
+    ],
+  });
+}
+
+function workloadApi(methods: ServiceImpl<typeof WorkloadService>): ClientApi {
+  return clientApi(WorkloadService, {
+    methods,
+    access: {
+      spawn: { ...SPAWN, isOverridable: true },
+      inspect: INSPECT,
+      restart: CHANGE,
+      suspend: CHANGE,
+      resume: CHANGE,
+      forwardPort: { ...ENTER, recorded: CONNECTION },
+      streamLogs: READ_CONTENT,
+      exec: { ...ENTER, recorded: SESSION },
+      attach: { ...ENTER, recorded: SESSION },
+      watchEvents: INSPECT,
+    },
+    fields: [
+      ...SPAWN_FIELDS,
+      rules(InspectRequestSchema, { id: ownWorkload }),
+      rules(RestartRequestSchema, { id: ownWorkload, graceMs: "free" }),
+      rules(SuspendRequestSchema, { id: ownWorkload, graceMs: "free" }),
+      rules(ResumeRequestSchema, { id: ownWorkload }),
+      rules(ForwardPortRequestSchema, { start: "nested", data: "free" }),
+      rules(ForwardPortStartSchema, { id: ownWorkload, port: "free" }),
+      rules(StreamLogsRequestSchema, {
+        id: ownWorkload,
+        ...all("free", "follow tail after sinceMs untilMs timestamps"),
+      }),
+      rules(WatchEventsRequestSchema, { id: ownWorkload }),
+      ...EXEC_FIELDS,
+      rules(AttachRequestSchema, SESSION_INPUT),
+      rules(AttachStartSchema, { id: ownWorkload, window: "nested", ...all("free", "stdin tail") }),
+    ],
+  });
+}
+
+function terminalApi(methods: ServiceImpl<typeof TerminalService>): ClientApi {
+  return clientApi(TerminalService, {
+    methods,
+    access: {
+      open: { ...ENTER, recorded: SESSION },
+      // The service accepts only the token that has opened the terminal.
+      send: { role: "operate", scope: "any" },
+    },
+    fields: [...EXEC_FIELDS, rules(TerminalInputSchema, { terminal: "free", message: "nested" })],
+  });
+}
+
+function fileApi(methods: ServiceImpl<typeof FileService>): ClientApi {
+  return clientApi(FileService, {
+    methods,
+    access: {
+      stat: ENTER,
+      read: { ...ENTER, recorded: FILE_READ },
+      write: { ...ENTER, recorded: FILE_WRITE },
+    },
+    fields: [
+      rules(StatFileRequestSchema, { id: ownWorkload, path: "free" }),
+      rules(ReadFilesRequestSchema, { id: ownWorkload, path: "free" }),
+      rules(WriteFilesRequestSchema, { start: "nested", data: "free" }),
+      rules(WriteFilesStartSchema, { id: ownWorkload, path: "free" }),
+    ],
+  });
+}
+
+function statsApi(methods: ServiceImpl<typeof StatsService>): ClientApi {
+  return clientApi(StatsService, {
+    methods,
+    access: {
+      read: {
+        ...INSPECT,
+        filter: (all, scope) => ({
+          ...all,
+          workloads: all.workloads.filter(({ name }) => scope.covers(name.split("/")[0])),
+        }),
+      },
+    },
+    fields: [rules(ReadStatsRequestSchema, {
+      ids(request, scope) {
+        request.ids = request.ids.map((id) => scope.workload(id));
+      },
+    })],
+  });
+}

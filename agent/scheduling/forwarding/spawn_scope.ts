@@ -1,0 +1,126 @@
+import * as api from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { PolicyFile } from "../../trust/policy/convert.ts";
+import { all, denied, type FieldRules, type Rules, rules } from "../../rpc/scope.ts";
+import { isVm } from "../../spec/vm.ts";
+import { type Privileges, weakerContainment } from "../../spec/weaker_containment.ts";
+
+/** Rules for the fields of a spawn request and of the messages in it, for tokens with a scope. */
+export const SPAWN_FIELDS: FieldRules = [
+  rules(api.VmSpawnRequestSchema, {
+    name({ name }, scope, isTemplate) {
+      if (!isTemplate || name !== "") scope.requireName("spawn workload", name);
+    },
+    // The prefix prevents collisions with the request ids of other scopes, and of schedules.
+    requestId(request, scope) {
+      if (request.requestId !== "") request.requestId = `scope/${scope.name}/${request.requestId}`;
+    },
+    imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),
+    domains: (request, scope) => scope.requireDomains(request),
+    ports({ ports }, scope) {
+      for (const port of Object.keys(ports)) scope.requirePort(Number(port), { isShared: true });
+    },
+    ownPorts: ({ ownPorts }, scope) =>
+      ownPorts.forEach((port) => scope.requirePort(port, { isShared: false })),
+    networks: ({ networks }, scope) => networks.forEach((name) => scope.requireResource("network", name)),
+    secretEnv({ secretEnv }, scope) {
+      for (const name of Object.values(secretEnv)) scope.requireResource("secret", name);
+    },
+    devices({ devices }) {
+      if (devices.length > 0) throw denied("use device", devices[0], "no devices can be used");
+    },
+    ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
+    ...contained("privileged", "networkMode", "hostNamespaces", "unconfinedPaths"),
+    ...all("nested", "health mounts publish job backup files"),
+    ...all("free", "volumeCopies"),
+    // Set by nodes, and after builds.
+    ...all("refused", "imageDigest workloadId replica"),
+    ...all("free", "cores memory milliCpus pidsLimit shmSizeBytes connectionsLimit openFilesLimit"),
+    ...all(
+      "free",
+      "diskBytes diskBytesPerSecond memoryReservationBytes exceedsDefaults logMaxBytes logMaxFiles",
+    ),
+    ...all("free", "env args entrypoint user workingDir init tty stdin stopSignal stopGraceMs restart"),
+    ...all("free", "dryRun node constraints spread onePerNode labels"),
+    ...all("free", "responseTimeoutMs idleTimeoutMs sleepAfterMs http2Ports internal"),
+    policyJson({ policyJson }) {
+      const key = policyJson === "" ? undefined : keyAboutOthers(policyJson);
+      if (key !== undefined) {
+        throw denied("use policy key", key, "a policy can have no rules about other workloads");
+      }
+    },
+    // These only restrict the workload further.
+    ...all("free", "policy capDrop readOnly"),
+    // These apply within its own namespaces and private networks.
+    ...all("free", "sysctls hostname extraHosts aliases"),
+  }),
+  rules(api.MountSchema, {
+    source({ type, source }, scope) {
+      if (type === "volume") scope.requireResource("volume", source);
+      else if (type !== "tmpfs") throw denied("mount", source, "no directories of a node can be used");
+    },
+    ...all(
+      "free",
+      "type target readOnly sizeBytes pinned subpath noCopy createSource propagation tmpfsOptions",
+    ),
+  }),
+  rules(api.PublishedPortSchema, {
+    hostPort: ({ hostPort }, scope) => scope.requirePort(hostPort, { isShared: false }),
+    count({ hostPort, count }, scope) {
+      for (let index = 1; index < count; index++) scope.requirePort(hostPort + index, { isShared: false });
+    },
+    ...all("free", "port protocol hostAddress proxyProtocol"),
+  }),
+  rules(api.ContentFileSchema, {
+    record: ({ record }, scope) => scope.requireResource("secret", record.split("/")[1] ?? ""),
+    ...all("free", "target uid gid mode isDirectory"),
+  }),
+  // A job with the id of a schedule would count as one of its runs.
+  rules(api.JobSchema, {
+    ...all("refused", "scheduleId dueMs application"),
+    ...all("free", "attached temporary"),
+  }),
+  rules(api.BackupPolicySchema, all("free", "everySeconds stores keep restoreAfterSeconds")),
+  rules(api.HealthCheckSchema, {
+    ...all("free", "test httpPath intervalMs timeoutMs retries startPeriodMs startIntervalMs onFailure"),
+  }),
+  rules(api.UlimitSchema, all("free", "name soft hard")),
+  rules(api.RuntimeSelectionSchema, {
+    name: "free",
+    // Other options than the provider select files of the node, such as a kernel.
+    options(runtime) {
+      const keys = Object.keys(runtime.options);
+      if (!isVm({ runtime }) && keys.length > 0) throw denied("set field", "options", "it must be empty");
+      const key = keys.find((each) => each !== "provider");
+      if (key !== undefined) throw denied("use runtime option", key, "only the provider can be chosen");
+    },
+  }),
+];
+
+/** Returns rules that refuse values which weaken the containment of a workload, from which it could then reach others. */
+function contained(...fields: (keyof Privileges)[]): Rules<Privileges> {
+  return Object.fromEntries(fields.map((field) => [field, (request: Privileges) => {
+    const option = weakerContainment({ [field]: request[field] });
+    if (option === undefined) return;
+    throw new RuntimeError(
+      "denied",
+      `Cannot use ${option}: with this token workloads must keep their containment; use a token without a scope`,
+    );
+  }]));
+}
+
+/**
+ * Returns the first key of a policy whose evaluation tells the names, images, labels or resources of other workloads. Throws `invalid`
+ * if the text is no JSON.
+ */
+function keyAboutOthers(policyJson: string): string | undefined {
+  let file: Partial<PolicyFile> | null;
+  try {
+    file = JSON.parse(policyJson);
+  } catch (cause) {
+    throw new RuntimeError("invalid", "Cannot accept policy_json: it is no JSON", { cause });
+  }
+  const keys = ["beside", "not_beside", "prefer_beside", "prefer_not_beside", "spread"] as const;
+  return keys.find((key) => file?.rules?.[key] !== undefined) ??
+    (file?.permissions?.quotas === undefined ? undefined : "quotas");
+}

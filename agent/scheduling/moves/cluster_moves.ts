@@ -1,0 +1,510 @@
+import { setTimeout } from "node:timers/promises";
+import type {
+  Replica,
+  VmSpawnRequest,
+  WorkloadState,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { CreateOptions } from "../../../runtime/engine.ts";
+import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import { signCommand } from "../../trust/beacon/signed_command.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded, isServing } from "../../cluster/state/core/copies.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
+import { evictLocal } from "../placement/eviction.ts";
+import type { Companion, LocalNode } from "../placement/local_node.ts";
+import type { Lock, LockConflict, Locks } from "../../cluster/state/locks.ts";
+import type { Placer } from "../placement/placer.ts";
+import { howToLeave, pinnedFolders } from "../../spec/folders.ts";
+import { MAX_GRACE_MS } from "../../spec/limits.ts";
+import { replicaName } from "../../spec/replica_name.ts";
+import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+
+/** Maximum wait for the first successful health check of a moved workload, milliseconds. */
+const MAX_HEALTH_WAIT_MS = 600_000;
+/** Interval at which the published health of a moved workload is polled, milliseconds. */
+const HEALTH_POLL_MS = 100;
+/**
+ * Time for all nodes to learn that a new copy is healthy, milliseconds. The states of two nodes arrive in any order, and a node that
+ * learned first that the old copy stops would have no route.
+ */
+const SPREAD_MS = 2_000;
+/**
+ * Number of attempts to move a workload back, and the delay between them in milliseconds. An attempt fails if the workload is just
+ * being restarted.
+ */
+const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
+/** Number of restarts after which a workload of a moved group counts as unhealthy. */
+const MAX_GROUP_RESTARTS = 3;
+/** Timeout of a call that stops a workload's copy on another node, milliseconds; longer than any grace period. */
+const EVICT_MS = MAX_GRACE_MS + 60_000;
+
+/** Dependencies of {@linkcode ClusterMoves}. */
+export interface ClusterMovesOptions {
+  nodeId: string;
+  manager: WorkloadManager;
+  core: ClusterCore;
+  view: ClusterView;
+  placer: Placer;
+  network: Pick<PeerNetwork, "peer" | "client">;
+  locks: Locks;
+  apps: ServiceGroups;
+  local: Pick<LocalNode, "setCordoned">;
+  states: Pick<StateFetcher, "catchUp">;
+  identity: NodeIdentity;
+}
+
+/** A workload that is being moved, with the properties that its new copy needs. */
+export interface Movable {
+  id: string;
+  nodeId: string;
+  nodeName: string;
+  generation: number;
+  createdAtMs: number;
+  restarts: number;
+  /** Same for all workloads of a group; see `groupKey`. */
+  groupKey: string;
+  /** Absent unless it belongs to an application. */
+  replica?: Replica;
+}
+
+/** A workload of a group that is being moved. */
+export interface Member extends Movable {
+  /** Name for messages. */
+  name: string;
+  /** Ids of the members that must be healthy before it starts. */
+  awaitedIds: readonly string[];
+}
+
+/** A member of a group, with its complete request. */
+export interface Moved extends Member {
+  request: VmSpawnRequest;
+}
+
+/** A node to which a workload may move. `refusal` is the reason why it accepts no workloads, if any. */
+export interface TargetNode {
+  id: string;
+  name: string;
+  refusal?: string;
+}
+
+/** The node on which a move has started a new copy. */
+export interface Target {
+  id: string;
+  name: string;
+  /** Whether the node has taken over the workload's volumes. The old copy has then stopped for good. */
+  tookVolumes: boolean;
+}
+
+/** Options of a move. */
+export interface MoveOptions extends OnBehalf {
+  signal: AbortSignal;
+  /** Time that a workload without a health check must run on the new node, milliseconds; `MIN_UPTIME_MS` by default. */
+  minUptimeMs?: number;
+  /** Called if the move is canceled while its new copy is not healthy yet. Reports whether that copy stays; by default it does not. */
+  keepsNewCopy?: () => boolean;
+  /** Whether a member of a stateful set moves only while the other members are healthy. */
+  needsHealthySet?: boolean;
+}
+
+/** Options for watching the new copy on the node `nodeId`. */
+export interface WatchOptions {
+  nodeId: string;
+  minUptimeMs: number;
+  signal: AbortSignal;
+}
+
+/** Options of {@linkcode ClusterMoves.place}. */
+export interface PlaceMoved extends MoveOptions {
+  workload: Movable;
+  /** The other workloads of its group. The node must have room for them, and takes their volumes too. */
+  companions?: readonly Moved[];
+  /** Whether it belongs to a stateful set. The node then takes it over before it is healthy. */
+  isSetMember?: boolean;
+  /** Id of the target node; undefined if any node is allowed. */
+  to: string | undefined;
+  onTry: (nodeName: string) => void;
+  onPull?: CreateOptions["onPull"];
+}
+
+type PutBack = MoveOptions & Pick<PlaceMoved, "workload" | "companions" | "isSetMember">;
+
+/** The operations on the cluster of which moves consist: finds and places workloads, and calls the nodes involved. */
+export class ClusterMoves {
+  readonly #options: ClusterMovesOptions;
+
+  constructor(options: ClusterMovesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Locks a workload with its group, to prevent concurrent moves. `holder` describes this move; other callers receive it with their refusal.
+   */
+  lock(groupKey: string, holder: string): Promise<Lock | LockConflict> {
+    return this.#options.locks.take(`workload/${groupKey}`, holder);
+  }
+
+  /** Reports whether a workload was stopped permanently. */
+  isStopped(id: string): boolean {
+    return this.#options.core.isStopped(id);
+  }
+
+  /** Returns a workload by id or name. Throws if it does not exist or cannot be moved. */
+  find(idOrName: string): Movable {
+    const copy = this.#options.view.find(idOrName);
+    const reason = obstacleOf(copy);
+    if (reason !== undefined) throw refusal(copy.workload.id, "precondition", reason);
+    return this.#movable(copy);
+  }
+
+  /**
+   * Returns the workloads of a workload's group on its node, dependencies first; none if it has no group. Throws if one of
+   * them cannot be moved.
+   */
+  members({ id, nodeId }: Movable, { replica }: VmSpawnRequest): Member[] {
+    if (replica === undefined) return [];
+    const { apps, core } = this.#options;
+    const here = core.list().filter(({ workload, ...copy }) =>
+      copy.nodeId === nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
+      workload.sourceRequest?.replica?.application === replica.application
+    );
+    const replicasOf = (service: string) =>
+      here.filter(({ workload }) => workload.sourceRequest!.replica!.service === service);
+    const group = apps.groupOf(replica);
+    return group.services.flatMap(({ name: service, dependsOn }) => {
+      const awaitedIds = dependsOn.filter(({ condition }) => condition === "healthy")
+        .flatMap(({ service }) => replicasOf(service)).map(({ workload }) => workload.id);
+      return replicasOf(service).map((copy) => {
+        const name = replicaName(copy.workload.sourceRequest!.replica!);
+        const reason = obstacleOf(copy);
+        if (reason !== undefined) {
+          throw refusal(
+            id,
+            "precondition",
+            `${name} shares its ${group.volumes.length > 0 ? "volumes" : "network"}, and ${reason}`,
+          );
+        }
+        return { ...this.#movable(copy), name, awaitedIds };
+      });
+    });
+  }
+
+  #movable({ nodeId, nodeName, isLive, workload }: ListedCopy): Movable {
+    const { id, generation, createdAtMs, restarts, sourceRequest } = workload;
+    if (!isLive) throw refusal(id, "unavailable", `its node "${nodeName}" is unreachable`);
+    if (hasEnded(workload)) throw refusal(id, "precondition", `it has ${workload.status}`);
+    return {
+      id,
+      nodeId,
+      nodeName,
+      generation: Number(generation),
+      createdAtMs: Number(createdAtMs),
+      restarts,
+      groupKey: groupKey(id, sourceRequest?.replica, this.#options.apps),
+      replica: sourceRequest?.replica,
+    };
+  }
+
+  /** Returns a node by name or id. Throws `not-found` if the node is unknown. */
+  node(node: string): TargetNode {
+    const { id, name, life, kind } = this.#options.view.node(node);
+    if (life !== "live") return { id, name, refusal: "is unreachable" };
+    return kind === "hypercore" ? { id, name } : { id, name, refusal: "takes no workloads with an id" };
+  }
+
+  /** Returns the generation of a workload's copy on its node; undefined if that copy has ended or is being stopped. */
+  generation({ id, nodeId }: Pick<Movable, "id" | "nodeId">): number | undefined {
+    const workload = this.#copy(id, nodeId)?.workload;
+    return workload === undefined || workload.status === "stopping" ? undefined : Number(workload.generation);
+  }
+
+  /** Returns the workloads of a node. */
+  on(nodeId: string): Movable[] {
+    const copies = this.#options.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
+    return copies.filter(({ workload }) => !hasEnded(workload)).map((copy) => this.#movable(copy));
+  }
+
+  /** Returns the volumes whose data a node holds, each with the id of a workload that has it, if any. */
+  async volumesOn(nodeId: string, signal: AbortSignal): Promise<{ name: string; usedBy?: string }[]> {
+    const { nodeId: selfId, manager, network } = this.#options;
+    if (nodeId === selfId) return (await manager.volumes()).filter(({ path, mirror }) => path ?? mirror);
+    const { volumes } = await network.client(VolumeService, nodeId).list({}, { signal });
+    return volumes.filter(({ path, copies }) => path !== "" || copies.length > 0);
+  }
+
+  /** Returns the complete spawn request of a workload, including secrets. */
+  async request({ id, nodeId }: Movable, { signal, by }: MoveOptions): Promise<VmSpawnRequest> {
+    const { nodeId: selfId, manager, network } = this.#options;
+    if (nodeId === selfId) return manager.get(id).record.request;
+    const { request } = await network.peer(nodeId).fetchRequest({ id }, {
+      signal,
+      headers: onBehalfOf(by),
+    });
+    if (request === undefined) {
+      throw new RuntimeError("not-found", `Cannot move workload "${id}": it has no request`);
+    }
+    return request;
+  }
+
+  /**
+   * Transfers the volumes of a workload to another node, and starts a new copy there. `onTry` receives the name of each node that
+   * is tried.
+   */
+  async place(
+    request: VmSpawnRequest,
+    { workload, companions, isSetMember, to, onTry, onPull, minUptimeMs, signal, by }: PlaceMoved,
+  ): Promise<Target> {
+    const { placer, view } = this.#options;
+    const { id, generation, createdAtMs, restarts, nodeId } = workload;
+    const involved = new Set([nodeId]);
+    // The request may be bound to the old node.
+    const { nodeId: placedOn, response } = await placer.place({ ...request, node: "" }, {
+      id,
+      generation: generation + 1,
+      createdAtMs,
+      restarts,
+      exclude: new Set([nodeId]),
+      to,
+      dataFrom: nodeId,
+      isSetMember,
+      companions: companionsOf(companions),
+      companionRequests: companions?.map(({ request }) => request),
+      minUptimeMs,
+      onPull,
+      onTry(tried) {
+        involved.add(tried);
+        onTry(view.nodeName(tried));
+      },
+      signal,
+      by,
+    }).catch(async (error) => {
+      // Gossip may not have told yet that the new copy is gone, or that the workload was stopped.
+      if (!signal.aborted) await Promise.all(involved.values().map((each) => this.#catchUp(each)));
+      throw error;
+    });
+    await this.#catchUp(placedOn);
+    return { id: placedOn, name: response.node, tookVolumes: response.tookVolumes };
+  }
+
+  /** Moves a workload with its volumes back to `workload.nodeId`, even if that node is cordoned. The `companions` that run beside it stop with it. */
+  async putBack(
+    request: VmSpawnRequest,
+    { workload: { id, nodeId: to }, companions, isSetMember, signal, by }: PutBack,
+  ): Promise<void> {
+    for (let attempt = 1;; attempt++) {
+      const { nodeId: dataFrom, generation, createdAtMs, restarts } = this.find(id);
+      const start = { id, to, dataFrom, generation: generation + 1, createdAtMs, restarts, signal, by };
+      // Their application can start members of the group there at any time.
+      const there = companions?.filter(({ id }) => this.on(dataFrom).some((each) => each.id === id));
+      try {
+        await this.#options.placer.putBack(request, {
+          ...start,
+          isSetMember,
+          companions: companionsOf(there),
+        });
+        return await this.#catchUp(to);
+      } catch (error) {
+        const isRefused = error instanceof RuntimeError && error.code === "precondition";
+        if (!isRefused || attempt === RETURNS) throw error;
+        await setTimeout(RETURN_AGAIN_MS, undefined, { signal });
+      }
+    }
+  }
+
+  /** Starts a workload on the node to which its volumes have moved with its group, unless it runs there already. */
+  async follow(
+    { id, request, generation, createdAtMs, restarts }: Moved,
+    { nodeId: to, signal, by }: MoveOptions & { nodeId: string },
+  ): Promise<void> {
+    // After a long wait, its application has started it.
+    if (this.isStopped(id) || this.generation({ id, nodeId: to }) !== undefined) return;
+    const found = this.#options.core.find(id);
+    const known = found.kind === "found"
+      ? found.copies.map(({ workload }) => Number(workload.generation))
+      : [];
+    const start = {
+      id,
+      to,
+      generation: Math.max(generation, ...known) + 1,
+      createdAtMs,
+      restarts,
+      signal,
+      by,
+    };
+    await this.#options.placer.putBack(request, start);
+    await this.#catchUp(to);
+  }
+
+  /**
+   * Waits until the new copies of a group's workloads are healthy or, without a health check, have run for `minUptimeMs`. Returns the
+   * reason if one does not. A few restarts are tolerated, because a workload may start before another one that it needs.
+   */
+  async groupHealthFailure(
+    members: readonly Member[],
+    { nodeId, minUptimeMs, signal }: WatchOptions,
+  ): Promise<string | undefined> {
+    const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
+    /** Times at which the runs were first seen, by id and generation. */
+    const seenMs = new Map<string, number>();
+    const firstRestarts = new Map<string, number>();
+    for (;;) {
+      if (this.#options.core.unreachable([nodeId]).length > 0) return "the node is unreachable";
+      let pending: string | undefined;
+      for (const { id, name } of members.filter(({ id }) => !this.isStopped(id))) {
+        const workload = this.#copy(id, nodeId)?.workload;
+        if (workload === undefined && firstRestarts.has(id)) return `${name}: it was stopped`;
+        if (workload === undefined) {
+          pending = name;
+          continue;
+        }
+        if (workload.health === "unhealthy" && !isServing(workload)) {
+          return `${name}: ${workload.healthReason}`;
+        }
+        if (!firstRestarts.has(id)) firstRestarts.set(id, workload.restarts);
+        const isCrashing = workload.restarts - firstRestarts.get(id)! >= MAX_GROUP_RESTARTS;
+        if (workload.status === "failed" || isCrashing) return `${name}: ${endOf(workload)}`;
+        const run = `${id}/${workload.generation}`;
+        if (isServing(workload) && !seenMs.has(run)) seenMs.set(run, performance.now());
+        const isUp = isServing(workload) &&
+          (workload.health !== "" || performance.now() - seenMs.get(run)! >= minUptimeMs);
+        if (!isUp && workload.status !== "completed") pending = name;
+      }
+      if (pending === undefined) return undefined;
+      if (performance.now() > endMs) return `${pending}: no health check has passed in time`;
+      await setTimeout(HEALTH_POLL_MS, undefined, { signal });
+    }
+  }
+
+  /** Gives all nodes the time to route to a new copy that has just become healthy. */
+  async awaitRoutes(): Promise<void> {
+    await setTimeout(SPREAD_MS);
+  }
+
+  /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
+  async healthFailure(
+    id: string,
+    { nodeId, minUptimeMs, signal }: WatchOptions,
+  ): Promise<string | undefined> {
+    const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
+    let wasSeen = false;
+    while (performance.now() < endMs) {
+      const copy = this.#copy(id, nodeId);
+      if (copy !== undefined) {
+        const { workload, isLive } = copy;
+        if (!isLive) return "the node is unreachable";
+        if (workload.health === "unhealthy" && !isServing(workload)) return workload.healthReason;
+        // A job can complete before its first health check.
+        if (isServing(workload) || workload.status === "completed") return undefined;
+        if (workload.status !== "starting" && workload.status !== "running") return endOf(workload);
+        wasSeen = true;
+      } else if (wasSeen || this.isStopped(id)) return "it was stopped";
+      await setTimeout(HEALTH_POLL_MS, undefined, { signal });
+    }
+    return "no health check has passed in time";
+  }
+
+  /**
+   * Watches a new copy for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
+   * otherwise undefined.
+   */
+  async crash(
+    { id, restarts }: Movable,
+    { nodeId, minUptimeMs, signal }: WatchOptions,
+  ): Promise<string | undefined> {
+    const endMs = performance.now() + minUptimeMs;
+    while (performance.now() < endMs) {
+      if (this.isStopped(id)) return "it was stopped";
+      const { workload, isLive } = this.#copy(id, nodeId) ?? {};
+      if (workload !== undefined) {
+        if (!isLive) return "the node is unreachable";
+        // A health check has passed before the volumes were handed over.
+        if (workload.health !== "" || workload.status === "completed") return undefined;
+        const hasExited = workload.status === "backing-off" || workload.status === "failed";
+        if (hasExited || workload.restarts > restarts) return endOf(workload);
+      }
+      await setTimeout(Math.min(HEALTH_POLL_MS, minUptimeMs), undefined, { signal });
+    }
+  }
+
+  #copy(id: string, nodeId: string): ListedCopy | undefined {
+    const found = this.#options.core.find(id);
+    return found.kind === "found" ? found.copies.find((copy) => copy.nodeId === nodeId) : undefined;
+  }
+
+  async #catchUp(nodeId: string): Promise<void> {
+    if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
+  }
+
+  /**
+   * Stops a node's copy of a workload, as {@linkcode evictLocal} does there. Returns whether the workload itself was
+   * stopped permanently in the meantime.
+   */
+  async evict(
+    { id, nodeId }: Pick<Movable, "id" | "nodeId">,
+    { generation, remainingNodeId = "", signal, by }: MoveOptions & {
+      generation: number;
+      remainingNodeId?: string;
+    },
+  ): Promise<boolean> {
+    const { nodeId: selfId, core, network, identity } = this.#options;
+    const request = { id, generation: BigInt(generation), remainingNodeId };
+    if (nodeId !== selfId) {
+      const command = { call: "PeerService/Evict", id, generation, to: nodeId } as const;
+      const { stopped } = await network.peer(nodeId).evict(request, {
+        signal,
+        timeoutMs: EVICT_MS,
+        headers: { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) },
+      });
+      return stopped || core.isStopped(id);
+    }
+    await evictLocal(this.#options, request);
+    return core.isStopped(id);
+  }
+
+  async cordon(node: string, cordoned: boolean, { by }: OnBehalf): Promise<void> {
+    const { nodeId: selfId, view, local, network, states } = this.#options;
+    const nodeId = view.nodeId(node);
+    if (nodeId === selfId) await local.setCordoned(cordoned);
+    else {
+      await network.peer(nodeId).cordon({ cordoned }, { headers: onBehalfOf(by) });
+      // A drain must know the workloads that have just started there.
+      await states.catchUp(nodeId);
+    }
+  }
+}
+
+/** Returns why a workload cannot leave its node; undefined if it can. */
+function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedCopy): string | undefined {
+  if (status === "stopped") return `it is stopped; "hypercore start" it first`;
+  if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
+  if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";
+  const [folder] = sourceRequest ? pinnedFolders(sourceRequest) : [];
+  return folder &&
+    `its data is in the folder "${folder}" of node "${nodeName}"; ${howToLeave(sourceRequest!)}`;
+}
+
+function companionsOf(companions: readonly Moved[] = []): Companion[] {
+  return companions.map(({ id, request: { imageRef, imageDigest } }) => ({ id, imageRef, imageDigest }));
+}
+
+/** Returns why the process of a copy has ended. */
+function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string {
+  return reason || exitReason ||
+    (exitCode === undefined ? `it is ${status}` : `it ended with exit code ${exitCode}`);
+}
+
+/** Returns the error of a move that has failed. */
+export function refusal(
+  id: string,
+  code: RuntimeErrorCode,
+  reason: string,
+  options?: ErrorOptions,
+): RuntimeError {
+  return new RuntimeError(code, `Cannot move workload "${id}": ${reason}`, options);
+}

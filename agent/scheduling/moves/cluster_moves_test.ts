@@ -1,0 +1,85 @@
+import assert from "node:assert/strict";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  VmSpawnRequestSchema,
+  WorkloadStateSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { ClusterMoves, type ClusterMovesOptions, type Member, type Moved } from "./cluster_moves.ts";
+
+type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
+
+const WATCH = { nodeId: "b", minUptimeMs: 0, signal: new AbortController().signal };
+
+function healthFailure(...states: State[]): Promise<string | undefined> {
+  return movesWith(states).healthFailure("web", WATCH);
+}
+
+/** Returns the moves of a cluster in which the node of a moved workload publishes these states, one per poll. */
+function movesWith(states: State[]): ClusterMoves {
+  const find = () => {
+    const state = states.length > 1 ? states.shift() : states[0];
+    if (state === "gone") return { kind: "none" };
+    const isLive = state !== "unreachable";
+    const workload = create(WorkloadStateSchema, isLive ? state : {});
+    return { kind: "found", copies: [{ nodeId: "b", isLive, workload }] };
+  };
+  return new ClusterMoves(
+    { core: { find, isStopped: () => false, unreachable: () => [] } } as unknown as ClusterMovesOptions,
+  );
+}
+
+Deno.test("a moved workload is healthy only after its health check has passed", async () => {
+  const starting = { status: "starting" };
+  const checked = { status: "running", health: "starting" };
+  assert.equal(await healthFailure(starting, checked, { status: "running", health: "healthy" }), undefined);
+  assert.equal(await healthFailure(checked, { status: "completed", reason: "exit code 0" }), undefined);
+  const unhealthy = { status: "running", health: "unhealthy", healthReason: "exit code 1" };
+  assert.equal(await healthFailure(starting, unhealthy), "exit code 1");
+  assert.equal(
+    await healthFailure(checked, { status: "backing-off", reason: "ended: exit code 2" }),
+    "ended: exit code 2",
+  );
+});
+
+Deno.test("the wait for a moved workload ends if its copy or its node is lost", async () => {
+  const checked = { status: "running", health: "starting" };
+  assert.equal(await healthFailure("gone", checked, "gone"), "it was stopped");
+  assert.equal(await healthFailure(checked, "unreachable"), "the node is unreachable");
+});
+
+Deno.test("a workload of a moved group may be restarted twice before it is healthy", async () => {
+  const web = { id: "web", name: "shop/web.1" } as Member;
+  const after = (restarts: number) =>
+    movesWith([{ status: "backing-off", restarts: 5 }, {
+      status: "running",
+      restarts: 5 + restarts,
+      exitCode: 1,
+    }])
+      .groupHealthFailure([web], WATCH);
+  assert.equal(await after(2), undefined);
+  assert.equal(await after(3), "shop/web.1: it ended with exit code 1");
+});
+
+Deno.test("a group that moves back takes along a member that has started meanwhile", async () => {
+  const started = ["db"], attempts: string[][] = [];
+  const request = create(VmSpawnRequestSchema);
+  const copyOf = (id: string) => ({
+    nodeId: "b",
+    isLive: true,
+    workload: create(WorkloadStateSchema, { id, status: "running", sourceRequest: request }),
+  });
+  const [core, view] = [{ list: () => started.map(copyOf) }, { find: copyOf }];
+  const putBack = (_request: unknown, { companions }: { companions: { id: string }[] }) => {
+    attempts.push(companions.map(({ id }) => id));
+    if (attempts.length > 1) return Promise.reject(new Error("seen enough"));
+    started.push("backup");
+    return Promise.reject(new RuntimeError("precondition", "backup is running with its volumes"));
+  };
+  const moves = new ClusterMoves({ core, view, placer: { putBack } } as unknown as ClusterMovesOptions);
+  const [workload, ...companions] = ["db", "app", "backup"].map((id) =>
+    ({ id, nodeId: "a", request }) as Moved
+  );
+  await assert.rejects(moves.putBack(request, { workload, companions, signal: WATCH.signal }), /seen enough/);
+  assert.deepEqual(attempts, [[], ["backup"]]);
+});

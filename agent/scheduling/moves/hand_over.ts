@@ -1,0 +1,107 @@
+import { setTimeout } from "node:timers/promises";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { Adopters, LocalNode } from "../placement/local_node.ts";
+import { couldTake } from "../placement/offer_ranking.ts";
+import { isPortable } from "../../spec/folders.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Mover } from "./mover.ts";
+
+/** Maximum time by which a hand-over delays the shutdown of a machine, milliseconds. */
+export const MAX_HAND_OVER_MS = 60_000;
+/** Interval at which a hand-over checks whether other nodes still accept workloads, milliseconds. */
+const POLL_MS = 100;
+/** Maximum wait for canceled moves, milliseconds. The other nodes remove the new copies also if this one does not wait. */
+const CANCEL_MS = 1_000;
+
+/** Dependencies of {@linkcode handOver}. */
+export interface HandOverOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes">;
+  membership: Pick<SerfMember, "self">;
+  manager: Pick<WorkloadManager, "list" | "isMirrored">;
+  apps: Adopters;
+  local: Pick<LocalNode, "close">;
+  mover: Pick<Mover, "moveAll">;
+  /** Time limit of the hand-over; {@linkcode MAX_HAND_OVER_MS} by default. */
+  maxMs?: number;
+  log: Log;
+}
+
+/**
+ * Moves the workloads that can run elsewhere to other nodes, because this machine shuts down. From now on this node accepts no
+ * workloads. Ends at the time limit, or as soon as no other node accepts workloads, as in a shutdown of all machines. Never throws:
+ * workloads that have not moved stop with the machine.
+ */
+export async function handOver(options: HandOverOptions): Promise<void> {
+  const { local, log, maxMs = MAX_HAND_OVER_MS } = options;
+  local.close();
+  if (openNodes(options).length === 0) return;
+  const endMs = performance.now() + maxMs;
+  const isLate = () => performance.now() >= endMs;
+  const cancel = new AbortController();
+  // A new copy that is not healthy in time is kept, because it will be the only one.
+  const moved = moveAll(options, { signal: cancel.signal, keepsNewCopy: isLate });
+  while (!await endsWithin(moved, POLL_MS)) {
+    if (!isLate() && openNodes(options).length > 0) continue;
+    const reason = isLate() ? "the time is up" : "no other node accepts workloads";
+    log.warn("the hand-over of workloads ends early", { reason });
+    cancel.abort(new Error(`Cannot hand over the workload: ${reason}`));
+    await endsWithin(moved, CANCEL_MS);
+    return;
+  }
+}
+
+/** Moves the workloads. Tries those that are left again if a node has stopped accepting workloads meanwhile. Never throws. */
+async function moveAll(
+  options: HandOverOptions,
+  moving: { signal: AbortSignal; keepsNewCopy: () => boolean },
+): Promise<void> {
+  const { nodeId, mover, log } = options;
+  try {
+    let targets: string[];
+    do {
+      targets = openNodes(options);
+      const only = new Set(leavingIds(options));
+      for await (const { id, step, node, detail } of mover.moveAll(nodeId, { ...moving, only })) {
+        if (step === "moved") log.info("workload handed over", { id, node });
+        if (step === "failed") log.warn("cannot hand over a workload", { id, reason: detail });
+      }
+    } while (!moving.signal.aborted && !new Set(openNodes(options)).isSupersetOf(new Set(targets)));
+  } catch (error) {
+    if (!moving.signal.aborted) log.error("cannot hand over workloads", { reason: reasonOf(error) });
+  }
+}
+
+/** Returns the ids of this node's workloads that would start elsewhere after its failure. Those of a group have the same settings. */
+function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
+  const isRespawning = membership.self.tags[TAG.respawn] !== undefined;
+  return manager.list().filter(({ id, spec, record: { request, isSuspended } }) => {
+    if (isSuspended) return false;
+    if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
+    const isReplica = (request.replica ?? apps.adopted({ id, name: spec.name })) !== undefined;
+    const isRestored = (request.backup?.restoreAfterSeconds ?? 0) > 0;
+    return (requestedVolumes(request).length === 0 || isRestored || manager.isMirrored({ spec })) &&
+      (isReplica || isRespawning);
+  }).map(({ id }) => id);
+}
+
+/** Returns the ids of the other nodes that accept workloads. */
+function openNodes({ core }: HandOverOptions): string[] {
+  return core.nodes().filter((node) =>
+    !node.isSelf && node.kind === "hypercore" && couldTake(node) && !node.header?.cordoned
+  ).map(({ id }) => id);
+}
+
+async function endsWithin(work: Promise<void>, ms: number): Promise<boolean> {
+  const timer = new AbortController();
+  try {
+    return await Promise.race([work.then(() => true), setTimeout(ms, false, { signal: timer.signal })]);
+  } finally {
+    timer.abort();
+  }
+}

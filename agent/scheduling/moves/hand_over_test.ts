@@ -1,0 +1,83 @@
+import assert from "node:assert/strict";
+import { once } from "node:events";
+import { create } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { handOver, type HandOverOptions } from "./hand_over.ts";
+import type { Mover } from "./mover.ts";
+
+type Options = Parameters<Mover["moveAll"]>[1];
+
+const REQUESTS = {
+  replica: { replica: {} },
+  adopted: {},
+  spawned: {},
+  volume: { replica: {}, mounts: [{ type: "volume", source: "pg" }] },
+  folder: { replica: {}, mounts: [{ type: "bind", source: "/srv" }] },
+  named: { node: "n1" },
+  constrained: { replica: {}, constraints: ["node.name=n1"] },
+  once: { replica: {}, restart: "no" },
+  job: { job: {} },
+  restored: { replica: {}, mounts: [{ type: "volume" }], backup: { restoreAfterSeconds: 60 } },
+};
+
+/** Hands over the workloads of n1. `move` receives the options of each attempt, and the states of the other nodes. */
+async function scene(
+  move: (options: Options, others: { cordoned: boolean }[]) => unknown,
+  { others = 2, tags = {}, maxMs = 3_600_000 } = {},
+) {
+  const headers = Array.from({ length: others }, () => ({ cordoned: false }));
+  const attempts: Options[] = [];
+  let isClosed = false;
+  await handOver({
+    nodeId: "n1",
+    core: { nodes: () => headers.map((header, id) => ({ id, header, kind: "hypercore", life: "live" })) },
+    membership: { self: { tags } },
+    manager: {
+      isMirrored: () => false,
+      list: () =>
+        Object.entries(REQUESTS).map(([id, request]) => (
+          { id, spec: {}, record: { request: create(VmSpawnRequestSchema, request) } }
+        )),
+    },
+    apps: { adopted: ({ id }: { id: string }) => id === "adopted" ? {} : undefined },
+    local: { close: () => isClosed = true },
+    mover: {
+      async *moveAll(_nodeId: string, options: Options) {
+        attempts.push(options);
+        await move(options, headers);
+        yield { step: "failed" };
+      },
+    },
+    maxMs,
+    log: silentLog,
+  } as unknown as HandOverOptions);
+  assert(isClosed);
+  return attempts;
+}
+
+Deno.test("a hand-over moves only workloads that would fail over", async () => {
+  const moved = async (tags: Record<string, string>) =>
+    (await scene(() => {}, { tags })).map(({ only }) => [...only!]);
+  assert.deepEqual(await moved({}), [["replica", "adopted", "restored"]]);
+  assert.deepEqual(await moved({ [TAG.respawn]: "1" }), [["replica", "adopted", "spawned", "restored"]]);
+  assert.deepEqual(await scene(() => {}, { others: 0 }), []);
+});
+
+Deno.test("a hand-over ends at its time limit and keeps the new copies", async () => {
+  const [{ signal, keepsNewCopy }] = await scene(() => new Promise(() => {}), { maxMs: 1 });
+  assert.deepEqual([signal.aborted, keepsNewCopy!()], [true, true]);
+});
+
+Deno.test("a hand-over is undone once all other nodes shut down too", async () => {
+  const attempts = await scene(({ signal }, others) => {
+    for (const other of others) other.cordoned = true;
+    return once(signal, "abort");
+  });
+  assert.deepEqual(attempts.map(({ keepsNewCopy }) => keepsNewCopy!()), [false]);
+});
+
+Deno.test("a hand-over is tried again after one of the other nodes has shut down", async () => {
+  assert.equal((await scene((_options, [first]) => first.cordoned = true)).length, 2);
+});

@@ -1,0 +1,131 @@
+/**
+ * Moves of workloads to other nodes, with their volumes: move, drain, and the hand-over at a shutdown.
+ * mover.ts leads a move; volume_receiver.ts on the new node fetches the volumes from transfer_service.ts on the old one.
+ * Transfers open before placement, which starts workloads with them, and moves after it.
+ */
+
+import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { Adopters } from "../placement/local_node.ts";
+import type { Placement } from "../placement/mod.ts";
+import { peerApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { ClusterMoves } from "./cluster_moves.ts";
+import { handOver } from "./hand_over.ts";
+import { Mover } from "./mover.ts";
+import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
+import { transferService } from "./transfer_service.ts";
+import { TransferCalls, VolumeReceiver, type VolumeReceiverOptions } from "./volume_receiver.ts";
+
+/** Options of {@linkcode openTransfers}. */
+export interface TransfersOptions extends VolumeReceiverOptions {
+  core: ClusterCore;
+  network: PeerNetwork;
+  manager: WorkloadManager;
+  volumes: NodeVolumes;
+  apps: ServiceGroups;
+  signedCalls: SignedCalls;
+}
+
+/** Both ends of the transfer of volumes. */
+export interface Transfers extends Feature {
+  receiver: VolumeReceiver;
+  /** Client with which the two nodes of a move settle which of them has the workload. */
+  calls: TransferCalls;
+}
+
+/** Lets this node send and receive the volumes of workloads that move. */
+export function openTransfers(options: TransfersOptions): Transfers {
+  const {
+    core,
+    network,
+    identity,
+    manager,
+    images,
+    volumes,
+    restic,
+    custody,
+    takeovers,
+    apps,
+    signedCalls,
+    log,
+  } = options;
+  return {
+    receiver: new VolumeReceiver({
+      network,
+      identity,
+      manager,
+      images,
+      volumes,
+      restic,
+      custody,
+      takeovers,
+      log,
+    }),
+    calls: new TransferCalls({ core, network, identity }),
+    peerApis: [peerApi(TransferService, {
+      methods: transferService({ manager, volumes, apps, network, signedCalls }),
+      recorded: {
+        read: { fields: ["id", "volume"], isSession: true },
+        hold: { fields: ["id"] },
+        give: { fields: ["id"] },
+      },
+    })],
+  };
+}
+
+/** Options of {@linkcode openMoves}. */
+export interface MovesOptions {
+  identity: NodeIdentity;
+  cluster: Cluster;
+  network: PeerNetwork;
+  manager: WorkloadManager;
+  placement: Placement;
+  apps: ServiceGroups & Adopters;
+  otherMembers: SetMovesOptions["otherMembers"];
+  log: Log;
+}
+
+/** Moves the workloads of any node. */
+export interface Moves {
+  operations: ClusterMoves;
+  mover: Mover;
+  /** Moves workloads to other nodes because this machine shuts down; see {@linkcode handOver}. */
+  handOver(): Promise<void>;
+}
+
+/** Opens moves, drains and the hand-over. */
+export function openMoves(
+  { identity, cluster, network, manager, placement, apps, otherMembers, log }: MovesOptions,
+): Moves {
+  const { nodeId } = identity;
+  const { membership, core, view, states } = cluster;
+  const { local, placer, locks } = placement;
+  const operations = new ClusterMoves({
+    nodeId,
+    manager,
+    core,
+    view,
+    placer,
+    network,
+    locks,
+    apps,
+    local,
+    states,
+    identity,
+  });
+  const mover = new Mover(operations, new SetMoves({ core, locks, otherMembers }));
+  return {
+    operations,
+    mover,
+    handOver: () => handOver({ nodeId, core, membership, manager, apps, local, mover, log }),
+  };
+}

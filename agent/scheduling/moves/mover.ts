@@ -1,0 +1,441 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { MoveEventSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { nodeSuffix } from "../../../runtime/volumes/names.ts";
+import { type Lock, patiently } from "../../cluster/state/locks.ts";
+import type { OnBehalf } from "../../rpc/principal.ts";
+import { streamProgress } from "../../rpc/progress.ts";
+import { MIN_UPTIME_MS } from "../../spec/limits.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { replicaName } from "../../spec/replica_name.ts";
+import {
+  type ClusterMoves,
+  type Member,
+  type Movable,
+  type Moved,
+  type MoveOptions,
+  type PlaceMoved,
+  refusal,
+  type Target,
+  type TargetNode,
+} from "./cluster_moves.ts";
+import type { SetMoves } from "./set_moves.ts";
+
+/** Maximum number of moves of a drain that copy data or start a container at the same time. */
+export const MOVES_AT_ONCE = 4;
+/** Maximum value of {@linkcode MoveOptions.minUptimeMs}. */
+export const LONGEST_UPTIME_MS = 3_600_000;
+
+/** The public methods of {@linkcode ClusterMoves}. */
+export type MoveOperations = Pick<ClusterMoves, keyof ClusterMoves>;
+
+/** Event that reports a step of a move. */
+export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
+
+/**
+ * Moves workloads between live nodes: starts a new copy, waits until it is healthy, switches the routes, and stops the old copy.
+ * The workload keeps its id and URL. Workloads that share volumes move together, see {@linkcode GroupMove}. The members of a
+ * stateful set move one at a time.
+ */
+export class Mover {
+  readonly #cluster: MoveOperations;
+  readonly #sets: SetMoves;
+
+  constructor(cluster: MoveOperations, sets: SetMoves) {
+    this.#sets = sets;
+    this.#cluster = cluster;
+  }
+
+  /** Moves a workload and yields each step. Throws if it cannot be moved; the old copy then keeps running. */
+  async *move(idOrName: string, options: MoveOptions & { to: string }): AsyncGenerator<MoveStep> {
+    checkUptime(options);
+    const { id, groupKey } = this.#cluster.find(idOrName);
+    const to = options.to === "" ? undefined : this.#cluster.node(options.to);
+    const lock = await this.#cluster.lock(groupKey, movingTo(to?.name));
+    if (lock.kind === "held") {
+      throw refusal(id, "precondition", `${lock.holder} already`);
+    }
+    yield* this.#locked(lock, id, { ...options, to });
+  }
+
+  /**
+   * Moves a workload whose lock was granted, then releases the lock. Yields no steps if the workload is no longer on the node
+   * `from`.
+   */
+  async *#locked(
+    lock: Lock,
+    id: string,
+    options: MoveOptions & { to?: TargetNode; from?: string },
+  ): AsyncGenerator<MoveStep> {
+    const { to, from, signal, by, minUptimeMs = MIN_UPTIME_MS } = options;
+    let changed: string | undefined;
+    let turn: Lock | undefined;
+    try {
+      turn = await this.#sets.lock(this.#cluster.find(id), signal);
+      if (options.needsHealthySet) yield* this.#awaitSet(id, options);
+      // Another move may have ended just before.
+      const workload = this.#cluster.find(id);
+      if (from !== undefined && workload.nodeId !== from) return;
+      const { nodeName } = workload;
+      if (to?.id === workload.nodeId) {
+        throw refusal(id, "precondition", `it is on node "${nodeName}" already`);
+      }
+      if (to?.refusal !== undefined) throw refusal(id, "unavailable", `node "${to.name}" ${to.refusal}`);
+      yield { id, step: "placing", node: to?.name };
+      const request = await this.#cluster.request(workload, { signal, by });
+      const onTry = (name: string) => to?.name === name || lock.describe(movingTo(name));
+      const placing = { workload, to: to?.id, onTry, minUptimeMs, signal, by };
+      const members = this.#cluster.members(workload, request);
+      const isSetMember = turn !== undefined && requestedVolumes(request).length > 0;
+      // The volumes that an image declares make no group.
+      if (isSetMember && members.length === 0) {
+        members.push({ ...workload, name: replicaName(workload.replica!), awaitedIds: [] });
+      }
+      if (members.length > 1 || isSetMember) {
+        const move = new GroupMove(this.#cluster, { ...placing, members, isSetMember });
+        try {
+          return yield* move.run();
+        } finally {
+          changed = move.nodeId;
+        }
+      }
+      const node = yield* withCopySteps(
+        id,
+        (report) => this.#cluster.place(request, { ...placing, ...report }),
+      );
+      changed = node.id;
+      if (!node.tookVolumes) {
+        yield* this.#awaitHealth(workload, node, options);
+        await this.#cluster.awaitRoutes();
+      }
+      yield { id, step: "stopping", node: nodeName };
+      // With volumes, the old copy has stopped first.
+      if (node.tookVolumes) yield { id, step: "started", node: node.name };
+      // The old copy may have restarted during the wait. After a transfer of volumes it does not.
+      const latest = node.tookVolumes ? undefined : this.#cluster.generation(workload);
+      const generation = (latest ?? workload.generation) + 1;
+      const isStopped = await this.#cluster.evict(workload, { generation, signal, by });
+      if (isStopped) throw refusal(id, "not-found", STOPPED);
+      const crash = node.tookVolumes
+        ? await this.#cluster.crash(workload, { nodeId: node.id, minUptimeMs, signal })
+        : undefined;
+      if (crash !== undefined) {
+        const outcome = await this.#cluster.putBack(request, { workload, signal, by }).then(
+          () => {
+            changed = workload.nodeId;
+            return `it runs on node "${nodeName}" again`;
+          },
+          (error) =>
+            `its data stays there, because it cannot return to node "${nodeName}": ${reasonOf(error)}`,
+        );
+        throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${crash}; ${outcome}`);
+      }
+      yield { id, step: "moved", node: node.name };
+    } catch (cause) {
+      const isExplained = cause instanceof RuntimeError && cause.code === "not-found";
+      if (signal.aborted || isExplained || !this.#cluster.isStopped(id)) throw cause;
+      throw refusal(id, "not-found", STOPPED, { cause });
+    } finally {
+      await Promise.all([lock.release(changed), turn?.release(changed)]);
+    }
+  }
+
+  /** Waits until the other members of a workload's stateful set are healthy, if it is still on the node `from`. Throws if one is not. */
+  async *#awaitSet(id: string, { from, signal }: MoveOptions & { from?: string }): AsyncGenerator<MoveStep> {
+    const workload = this.#cluster.find(id);
+    const awaited = this.#sets.unhealthy(workload);
+    if (awaited === undefined || workload.nodeId !== from) return;
+    yield { id, step: "waiting", detail: `${awaited} is not healthy` };
+    const name = await this.#sets.awaitOthers(workload, signal);
+    if (name === undefined) return;
+    const remedy = `repair it, or run "hypercore move ${id}" to have both down`;
+    throw refusal(id, "precondition", `${name} of its stateful set is not healthy; ${remedy}`);
+  }
+
+  /**
+   * Reports the start of the new copy, and waits until it is healthy. If it does not become healthy or the move is canceled, stops
+   * it and throws the reason; the old copy is kept.
+   */
+  async *#awaitHealth(workload: Movable, node: Target, options: MoveOptions): AsyncGenerator<MoveStep> {
+    const { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewCopy } = options;
+    const { id } = workload;
+    let reason: string | undefined = "the move was canceled";
+    try {
+      yield { id, step: "started", node: node.name };
+      reason = await this.#cluster.healthFailure(id, { nodeId: node.id, minUptimeMs, signal });
+    } finally {
+      // Also reached if the caller stops reading the steps.
+      const isKept = reason === undefined || (signal.aborted && keepsNewCopy?.());
+      // Without the old copy, the new one is all that is left of the workload.
+      if (!isKept && this.#cluster.generation(workload) !== undefined) {
+        // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
+        const all = {
+          generation: Number.MAX_SAFE_INTEGER,
+          remainingNodeId: workload.nodeId,
+          signal: new AbortController().signal,
+          by,
+        };
+        await this.#cluster.evict({ ...workload, nodeId: node.id }, all).catch((error) => {
+          reason += `; the copy there may be left: ${reasonOf(error)}`;
+        });
+      }
+    }
+    if (reason !== undefined) {
+      throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${reason}`);
+    }
+  }
+
+  /** Cordons or uncordons a node. Throws `not-found` if the node is unknown. */
+  async cordon(node: string, cordoned: boolean, options: OnBehalf): Promise<void> {
+    await this.#cluster.cordon(node, cordoned, options);
+  }
+
+  /**
+   * Cordons a node and moves all its workloads. Workloads that cannot be moved stay and are reported as "failed", and so are
+   * volumes without a workload (docs/decisions/unused-volumes.md). Replicas of global services stop last, because the others may need them.
+   */
+  async *drain(node: string, options: MoveOptions): AsyncGenerator<MoveStep> {
+    checkUptime(options);
+    const nodeId = this.#cluster.node(node).id;
+    await this.#cluster.cordon(nodeId, true, options);
+    yield* this.moveAll(nodeId, { ...options, needsHealthySet: true });
+    yield* this.#unusedVolumes(nodeId, options);
+    for (const workload of this.#cluster.on(nodeId).filter(({ replica }) => replica?.isGlobal)) {
+      const { id, nodeName: node } = workload;
+      yield await this.#cluster.evict(workload, { ...options, generation: Number.MAX_SAFE_INTEGER }).then(
+        () => ({ id, step: "stopped", node }),
+        (error) => ({ id, step: "failed", detail: reasonOf(error) }),
+      );
+    }
+  }
+
+  /** Yields a failure for each volume that is left on a node without a workload. Those of global services belong to their node. */
+  async *#unusedVolumes(nodeId: string, { signal }: MoveOptions): AsyncGenerator<MoveStep> {
+    const volumes = await this.#cluster.volumesOn(nodeId, signal);
+    const remaining = new Set(this.#cluster.on(nodeId).map(({ id }) => id));
+    for (const { name, usedBy = "" } of volumes) {
+      if (remaining.has(usedBy) || name.endsWith(nodeSuffix(nodeId))) continue;
+      yield { id: name, step: "failed", detail: UNUSED };
+    }
+  }
+
+  /** Like {@linkcode drain}, for a node that accepts no workloads already. With `only`, moves only the workloads with these ids. */
+  async *moveAll(
+    nodeId: string,
+    options: MoveOptions & { only?: ReadonlySet<string> },
+  ): AsyncGenerator<MoveStep> {
+    const found = new Set<string>();
+    // The workloads of a group move as one.
+    const waiting: Movable[][] = [];
+    const look = () => {
+      const others = this.#cluster.on(nodeId).filter(({ id, replica }) =>
+        !replica?.isGlobal && !found.has(id) && (options.only?.has(id) ?? true)
+      );
+      for (const { id } of others) found.add(id);
+      waiting.push(...Map.groupBy(others, ({ groupKey }) => groupKey).values());
+    };
+    look();
+    const running = new Map<AsyncGenerator<MoveStep>, Promise<NextStep>>();
+    // Moves that only wait for the health of their new copy do not hold up others.
+    const placing = new Set<AsyncGenerator<MoveStep>>();
+    const advance = (move: AsyncGenerator<MoveStep>) => {
+      running.set(move, move.next().then((result) => ({ move, result })));
+    };
+    try {
+      while (waiting.length > 0 || running.size > 0) {
+        options.signal.throwIfAborted();
+        while (placing.size < MOVES_AT_ONCE && waiting.length > 0) {
+          const move = this.#moveOff(nodeId, waiting.shift()!, options);
+          placing.add(move);
+          advance(move);
+        }
+        const { move, result } = await Promise.race(running.values());
+        if (result.done || result.value.step === "started") placing.delete(move);
+        if (result.done) {
+          running.delete(move);
+          // Workloads whose start was in progress when the node was cordoned appear later.
+          if (running.size === 0 && waiting.length === 0) look();
+          continue;
+        }
+        // The move continues while the caller processes the step.
+        advance(move);
+        yield result.value;
+      }
+    } finally {
+      await Promise.all([...running.keys()].map((move) => move.return(undefined)));
+    }
+  }
+
+  /**
+   * Moves one workload, or those of one group, away from a drained node. First waits for the end of any concurrent move of them.
+   * Never throws: a failure is yielded as "failed" steps.
+   */
+  async *#moveOff(nodeId: string, group: readonly Movable[], options: MoveOptions): AsyncGenerator<MoveStep> {
+    // A workload that was stopped in the meantime needs no move.
+    const left = () => group.filter(({ id }) => !this.#cluster.isStopped(id));
+    try {
+      const lock = await patiently(
+        () => this.#cluster.lock(group[0].groupKey, movingTo(undefined)),
+        options.signal,
+      );
+      yield* this.#locked(lock, (left().at(0) ?? group[0]).id, { ...options, from: nodeId });
+    } catch (error) {
+      for (const { id } of left()) yield { id, step: "failed", detail: reasonOf(error) };
+    }
+  }
+}
+
+/** Result that a drain receives from one of its concurrent moves: the next step, or the completion of the move. */
+interface NextStep {
+  move: AsyncGenerator<MoveStep>;
+  result: IteratorResult<MoveStep>;
+}
+
+const STOPPED = "it was stopped meanwhile";
+const UNUSED =
+  "this volume stays, because no workload runs with it; uncordon the node, start its workload and drain again, " +
+  'or use "hypercore volume export" and "volume remove"';
+
+function checkUptime({ minUptimeMs = 0 }: MoveOptions): void {
+  if (minUptimeMs <= LONGEST_UPTIME_MS) return;
+  const reason = `a minimum uptime of ${minUptimeMs} ms is more than ${LONGEST_UPTIME_MS} ms`;
+  throw new RuntimeError("invalid", `Cannot move workloads: ${reason}`);
+}
+
+function movingTo(nodeName: string | undefined): string {
+  return nodeName === undefined ? "it is being moved" : `it is being moved to ${nodeName}`;
+}
+
+/** Options of {@linkcode GroupMove}. `workload` is the member that was asked for. */
+interface GroupMoveOptions extends PlaceMoved {
+  /** All workloads of the group, dependencies first. */
+  members: readonly Member[];
+  minUptimeMs: number;
+}
+
+/**
+ * The move of workloads that share volumes. The first one moves like a single workload, but all stop with it and it takes all volumes
+ * along, in one step. The others then start where their data is. If this node fails in between, their application starts them there.
+ *
+ * A member of a stateful set moves like this too: what it confirms to the others before it is healthy must return with it.
+ */
+class GroupMove {
+  /** Id of the node to which the volumes have gone last; undefined if they have not moved. */
+  nodeId: string | undefined;
+  readonly #cluster: MoveOperations;
+  readonly #options: GroupMoveOptions;
+
+  constructor(cluster: MoveOperations, options: GroupMoveOptions) {
+    this.#cluster = cluster;
+    this.#options = options;
+  }
+
+  /** Moves the group and yields each step. If a member is unhealthy on the new node, moves all back and throws the reason. */
+  async *run(): AsyncGenerator<MoveStep> {
+    const { workload: { id, nodeName }, members, minUptimeMs, signal, by } = this.#options;
+    const all = await Promise.all(
+      members.map(async (member) => ({
+        ...member,
+        request: await this.#cluster.request(member, { signal, by }),
+      })),
+    );
+    const [first, ...companions] = all;
+    const placing = { ...this.#options, workload: first, companions };
+    // The starts are part of this call, so that they do not depend on a caller that reads the steps.
+    const { node, failure } = yield* withCopySteps(id, async (report) => {
+      const node = await this.#cluster.place(first.request, { ...placing, ...report });
+      this.nodeId = node.id;
+      return { node, failure: await this.#follow(companions, node.id) };
+    });
+    yield { id, step: "stopping", node: nodeName };
+    if (failure === undefined) { for (const { id } of all) yield { id, step: "started", node: node.name }; }
+    await Promise.all(all.map((each) => this.#evict(each, each.nodeId)));
+    const reason = failure ??
+      await this.#cluster.groupHealthFailure(all, { nodeId: node.id, minUptimeMs, signal });
+    if (reason !== undefined) {
+      const [subject, again] = all.length > 1 ? ["its group", "the group"] : ["it", "it"];
+      const outcome = await this.#moveBack(all, node).then(
+        () => `${again} runs on node "${nodeName}" again`,
+        (error) => `${again} cannot run on node "${nodeName}" again: ${reasonOf(error)}`,
+      );
+      throw refusal(
+        id,
+        "precondition",
+        `${subject} is unhealthy on node "${node.name}": ${reason}; ${outcome}`,
+      );
+    }
+    for (const { id } of all) yield { id, step: "moved", node: node.name };
+  }
+
+  /** Starts the companions, each once those that it awaits are healthy. Returns the reason if one cannot start. */
+  async #follow(companions: readonly Moved[], nodeId: string): Promise<string | undefined> {
+    const { members, by } = this.#options;
+    // They have stopped for good on the old node, so this goes on if the move is canceled.
+    const { signal } = new AbortController();
+    for (const companion of companions) {
+      const awaited = members.filter(({ id }) => companion.awaitedIds.includes(id));
+      const reason = await this.#cluster.groupHealthFailure(awaited, { nodeId, minUptimeMs: 0, signal }) ??
+        await this.#cluster.follow(companion, { nodeId, signal, by }).then(
+          () => undefined,
+          (error) => `${companion.name}: ${reasonOf(error)}`,
+        );
+      if (reason !== undefined) return reason;
+    }
+  }
+
+  /** Moves the members that have started on `node` back with the volumes, and starts the others on the old node too. */
+  async #moveBack(all: readonly Moved[], node: Target): Promise<void> {
+    const { workload: { nodeId }, isSetMember, by } = this.#options;
+    const { signal } = new AbortController();
+    const there = new Set(this.#cluster.on(node.id).map(({ id }) => id));
+    const first = all.find(({ id }) => there.has(id));
+    if (first === undefined) {
+      throw new Error(`none of its workloads can be reached on node "${node.name}", which has its data`);
+    }
+    const others = all.filter((each) => each !== first);
+    await this.#cluster.putBack(first.request, {
+      workload: first,
+      companions: others,
+      isSetMember,
+      signal,
+      by,
+    });
+    this.nodeId = nodeId;
+    // A copy that has failed for good is still there, and would count as the replica.
+    await Promise.all(others.map((each) => this.#evict(each, node.id)));
+    const failure = await this.#follow(others, nodeId);
+    if (failure !== undefined) throw new Error(failure);
+  }
+
+  /** Waits until a node has removed its copy of a member. */
+  async #evict({ id }: Member, nodeId: string): Promise<void> {
+    const { signal } = new AbortController();
+    await this.#cluster.evict({ id, nodeId }, {
+      generation: Number.MAX_SAFE_INTEGER,
+      signal,
+      by: this.#options.by,
+    });
+  }
+}
+
+/** Runs the placement of a workload, and yields the progress of the copies of its volumes. Returns its result. */
+async function* withCopySteps<T>(
+  id: string,
+  place: Parameters<typeof streamProgress<T>>[0],
+): AsyncGenerator<MoveStep, T> {
+  let result!: T;
+  for await (const event of streamProgress(place)) {
+    if (event.case === "result") result = event.value;
+    if (event.case !== "pull" || event.value.status !== "copying") continue;
+    const { digest, bytes, totalBytes, bytesPerSecond } = event.value;
+    yield {
+      id,
+      step: "copying",
+      detail: digest,
+      bytes: BigInt(bytes),
+      totalBytes: BigInt(totalBytes),
+      bytesPerSecond: BigInt(Math.round(bytesPerSecond)),
+    };
+  }
+  return result;
+}

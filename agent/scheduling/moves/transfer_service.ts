@@ -1,0 +1,151 @@
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isDirectory } from "../../../runtime/lib/files.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { requireRsync, sendFiles } from "../../../runtime/volumes/rsync.ts";
+import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
+import type { Command } from "../../trust/beacon/signed_command.ts";
+import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
+import { listedName } from "../../spec/replica_name.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Successor } from "../../workloads/workload.ts";
+
+/** Maximum number of volumes that this node sends to other nodes concurrently. */
+export const MAX_SENT_VOLUMES = 16;
+/**
+ * Maximum duration of the lease that keeps a workload stopped during a move (see `WorkloadManager.hold`), in milliseconds. The
+ * workload restarts if the lease expires.
+ */
+const MAX_LEASE_MS = 60_000;
+
+/** Dependencies of {@linkcode transferService}. */
+export interface TransferServiceOptions {
+  signedCalls: Pick<SignedCalls, "require">;
+  manager: Pick<
+    WorkloadManager,
+    "get" | "find" | "volumes" | "volumesOf" | "usersOf" | "hold" | "renewHold" | "give"
+  >;
+  volumes: Pick<NodeVolumes, "handover">;
+  apps: ServiceGroups;
+  network: Pick<PeerNetwork, "streams">;
+}
+
+/** Returns the service from which other nodes fetch the volumes of workloads that move to them. */
+export function transferService(options: TransferServiceOptions): ServiceImpl<typeof TransferService> {
+  const { manager, volumes, network, signedCalls } = options;
+  const slots = new Slots("volume transfers", MAX_SENT_VOLUMES);
+  return {
+    async describe({ id, companionIds }, { signal }) {
+      const names = await movedVolumes(options, { id, companionIds });
+      if (names.length === 0) return {};
+      const other = names.flatMap((name) => manager.usersOf(name)).find((each) =>
+        each.id !== id && !companionIds.includes(each.id)
+      );
+      if (other !== undefined) {
+        throw groupChanged(id, `${listedName(other.spec) ?? other.id} is ${other.phase} with its volumes`);
+      }
+      await requireRsync();
+      const found = await pathsOf(manager, names);
+      return {
+        volumes: await Promise.all(found.map(async ({ path, ...volume }) => ({
+          ...volume,
+          ...await volumes.handover.describe(volume.name, signal),
+          sizeBytes: BigInt(path === undefined ? 0 : await volumeSize(path, signal)),
+          isMirrored: path === undefined,
+        }))),
+      };
+    },
+    async *read({ id, companionIds, volume, sinceMs }, { signal }) {
+      using _slot = slots.take();
+      const names = await movedVolumes(options, { id, companionIds });
+      if (!names.includes(volume)) throw refusal(volume, `workload "${id}" does not have it`);
+      const [{ path }] = await pathsOf(manager, [volume]);
+      if (path === undefined) throw refusal(volume, "it has become mirrored; try again");
+      const startedAtMs = BigInt(Date.now());
+      using expected = network.streams.expect(signal);
+      const { ticket, certificate, opened } = expected;
+      yield { startedAtMs, ticket, certificate };
+      const stream = await opened;
+      await sendFiles(path, stream, { sinceMs: Number(sinceMs), signal });
+      await stream.end();
+    },
+    async hold({ id, generation, leaseMs, companionIds, volumes: copied }, context) {
+      const successor = successorOf({ call: "TransferService/Hold", id, generation }, {
+        signedCalls,
+        context,
+      });
+      const lease = { ...successor, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) };
+      const names = await movedVolumes(options, { id, companionIds });
+      if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
+        throw groupChanged(id, "its group has other volumes now");
+      }
+      return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
+    },
+    renew({ id, generation, leaseMs }, context) {
+      const successor = { nodeId: callerOf(context).nodeId, generation: Number(generation) };
+      manager.renewHold(id, { ...successor, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) });
+      return {};
+    },
+    async give({ id, generation }, context) {
+      const successor = successorOf({ call: "TransferService/Give", id, generation }, {
+        signedCalls,
+        context,
+      });
+      return { given: await manager.give(id, successor) };
+    },
+    async accept({ names }, context) {
+      return { names: await volumes.handover.accept(names, callerOf(context).nodeId) };
+    },
+  };
+}
+
+/**
+ * Returns the copy that replaces the local one after a move: the calling node's id and the generation of its copy. Throws `denied`
+ * unless the caller has signed the command.
+ */
+function successorOf(
+  { generation, ...command }: { call: Command["call"]; id: string; generation: bigint },
+  { signedCalls, context }: Pick<TransferServiceOptions, "signedCalls"> & { context: HandlerContext },
+): Successor {
+  signedCalls.require({ ...command, generation: Number(generation) }, context);
+  return { nodeId: callerOf(context).nodeId, generation: Number(generation) };
+}
+
+/** Returns the names of the volumes that leave this node with a workload: also those of services of its group that do not run. */
+async function movedVolumes(
+  { manager, apps }: TransferServiceOptions,
+  { id, companionIds }: { id: string; companionIds: readonly string[] },
+): Promise<string[]> {
+  // The caller may not know yet that a companion has ended.
+  const members = [manager.get(id), ...companionIds.flatMap((each) => manager.find(each) ?? [])];
+  const mounted = await Promise.all(members.map((each) => manager.volumesOf(each)));
+  const { replica } = members[0].spec;
+  const group = replica && apps.groupOf(replica);
+  const others = group === undefined
+    ? []
+    : (await manager.volumes()).filter(({ name }) => isOfGroup(name, group));
+  return [...new Set([...mounted.flat(), ...others.map(({ name }) => name)])];
+}
+
+function groupChanged(id: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot move workload "${id}": ${reason}; try again`);
+}
+
+/** Describes volumes of this node. A mirrored one has no `path`, because it is not read. */
+async function pathsOf(manager: Pick<WorkloadManager, "volumes">, names: readonly string[]) {
+  const all = await manager.volumes();
+  return await Promise.all(names.map(async (name) => {
+    const { path, workload = "", target = "", isMirrored } = all.find((volume) => volume.name === name) ?? {};
+    if (isMirrored) return { name, path: undefined, workload, target };
+    if (path === undefined || !await isDirectory(path)) throw refusal(name, "its data is missing");
+    return { name, path, workload, target };
+  }));
+}
+
+function refusal(name: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot send volume "${name.slice(0, 128)}": ${reason}`);
+}

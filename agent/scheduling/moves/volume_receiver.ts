@@ -1,0 +1,348 @@
+import { setTimeout } from "node:timers/promises";
+import type { Client } from "@connectrpc/connect";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
+import type { CreateOptions } from "../../../runtime/engine.ts";
+import type { PullProgress } from "../../../runtime/image/mod.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { FileReceiver, requireRsync } from "../../../runtime/volumes/rsync.ts";
+import type { BackupCustody } from "../../storage/backups/backup_custody.ts";
+import type { Restic } from "../../storage/backups/restic.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import { signCommand } from "../../trust/beacon/signed_command.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { Companion, IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
+import { withoutVolumes } from "../placement/volume_nodes.ts";
+import { MAX_GRACE_MS } from "../../spec/limits.ts";
+import { nextCopy } from "../../storage/volumes/core/epochs.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import { randomId } from "../../storage/volumes/vote_store.ts";
+import type { TransferPeers } from "../../workloads/context.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+
+/** Maximum number of copy passes before the workload is stopped for the final pass. */
+const MAX_LIVE_PASSES = 3;
+/**
+ * Duration below which a copy pass counts as short, milliseconds. After a short pass little is left to copy, so the workload is
+ * stopped for the final pass.
+ */
+const SHORT_PASS_MS = 2_000;
+/**
+ * Duration of the lease that keeps a workload stopped on the source node during its move, milliseconds. When the lease expires, the
+ * source node restarts the workload. This node stops its own copy earlier, after {@linkcode SILENCE_MS}, so that two copies never
+ * run at once.
+ */
+const LEASE_MS = 30_000;
+/**
+ * Interval between lease renewals, and time without a successful renewal after which this node stops its own copy, milliseconds.
+ */
+const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
+/**
+ * Timeout of a `Hold` call, milliseconds. The call waits until the workload has stopped, so the timeout exceeds any grace period.
+ */
+const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
+
+/** Dependencies of {@linkcode VolumeReceiver}. */
+export interface VolumeReceiverOptions {
+  network: Pick<PeerNetwork, "client" | "streams">;
+  identity: Pick<NodeIdentity, "nodeId" | "sign">;
+  manager: Pick<WorkloadManager, "dryRun" | "standBy" | "removeStandby">;
+  images: {
+    ensure(
+      ref: string,
+      options: { digest?: string; signal?: AbortSignal; onProgress?: CreateOptions["onPull"] },
+    ): Promise<unknown>;
+  };
+  volumes: Pick<NodeVolumes, "taken" | "requireRoom">;
+  /** Backup program (restic). A node must have it to run workloads with backups. */
+  restic: Pick<Restic, "require">;
+  custody: Pick<BackupCustody, "share">;
+  takeovers: Pick<Takeovers, "prepare" | "switchOver" | "isInUse" | "switchBack">;
+  log: Log;
+}
+
+/**
+ * Transfers the volumes of workloads that move to this node: copies them while the workload runs, creates its standby, then
+ * stops it and copies the changes. After a failure the workload stays on the source node, and the next attempt resumes the transfer.
+ * Mirrored volumes are switched to their copies on this node instead.
+ */
+export class VolumeReceiver implements IncomingVolumes {
+  readonly #options: VolumeReceiverOptions;
+  /** Names of the volumes that are being copied. */
+  readonly #receiving = new Set<string>();
+
+  constructor(options: VolumeReceiverOptions) {
+    this.#options = options;
+  }
+
+  async receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined> {
+    const { id, from, companions, signal } = options;
+    const source = this.#options.network.client(TransferService, from);
+    const { volumes } = await source.describe({ id, companionIds: idsOf(companions) }, {
+      signal,
+      timeoutMs: 0,
+    });
+    if (volumes.length === 0) return undefined;
+    if (volumes.some(({ name }) => this.#receiving.has(name))) {
+      throw refusal(id, "its volumes are being copied to this node already");
+    }
+    for (const { name } of volumes) this.#receiving.add(name);
+    try {
+      return await this.#receive(request, { ...options, source, volumes });
+    } finally {
+      for (const { name } of volumes) this.#receiving.delete(name);
+    }
+  }
+
+  async #receive(
+    request: VmSpawnRequest,
+    options: ReceiveOptions & { source: Client<typeof TransferService>; volumes: TransferredVolume[] },
+  ): Promise<SourceLease> {
+    const { manager, images, restic, takeovers, volumes: own } = this.#options;
+    const { id, from, signal, onPull: onProgress } = options;
+    const volumes = options.volumes.filter(({ isMirrored }) => !isMirrored);
+    const names = options.volumes.filter(({ isMirrored }) => isMirrored).map(({ name }) => name);
+    const switched = names.length > 0 ? { names, from } : undefined;
+    // Their registers could not change in one step.
+    const plain = switched && volumes.find((volume) => volume.id !== "");
+    if (plain !== undefined) {
+      throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others of its group`);
+    }
+    const check = () => manager.dryRun(withoutVolumes(request));
+    // The checks and the image pull come first, so that their failure does not interrupt the workload.
+    await requireRsync();
+    if (request.backup !== undefined) await restic.require();
+    await check();
+    await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
+    for (const { imageRef, imageDigest } of [request, ...options.companions ?? []]) {
+      await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
+    }
+    // The move continues if no node has room for the backups, because it may be what frees a full disk.
+    for (const volume of options.volumes) await this.#options.custody.share(volume.id, signal);
+    const copiers = await Promise.all(volumes.map((volume) => this.#copier(volume, options)));
+    for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
+      const startMs = performance.now();
+      for (const copy of copiers) await copy({ isFinal: false, signal });
+      if (switched) await takeovers.prepare(switched, signal);
+      if (performance.now() - startMs < SHORT_PASS_MS) break;
+    }
+    await check();
+    // The last pass changes files in place, so the container can already mount the copies.
+    if (!switched) await manager.standBy(request, { id, isIncoming: true, signal });
+    const onEnd = () => manager.removeStandby(id);
+    const beforeEnd = () => switched && takeovers.switchBack(switched);
+    const hold = new SourceHold(options.source, {
+      ...options,
+      identity: this.#options.identity,
+      isSettled: () => switched !== undefined && takeovers.isInUse(switched),
+      beforeEnd,
+      onEnd,
+    });
+    try {
+      await hold.begin();
+      for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });
+      for (const { name, workload, target, ...epoch } of volumes) {
+        const copy = epoch.id === "" ? undefined : nextCopy(epoch, randomId());
+        await own.taken.complete({ name, copy, workload, target, createdAtMs: Date.now() }, options.from);
+      }
+      if (switched) await takeovers.switchOver(switched, hold.signal);
+      hold.signal.throwIfAborted();
+      return hold;
+    } catch (error) {
+      await hold[Symbol.asyncDispose]();
+      throw error;
+    }
+  }
+
+  /** Returns a function that runs one copy pass for a volume: it transfers the files that changed since the previous pass. */
+  async #copier(
+    { name, sizeBytes }: TransferredVolume,
+    { id, companions, from, source, onPull }: ReceiveOptions & { source: Client<typeof TransferService> },
+  ): Promise<(pass: { isFinal: boolean; signal?: AbortSignal }) => Promise<void>> {
+    const { network, volumes: { taken } } = this.#options;
+    const receiver = new FileReceiver(await taken.begin(name), async function* (sinceMs, signal) {
+      const progress = new CopyProgress({ name, totalBytes: Number(sizeBytes), report: onPull });
+      const request = { id, companionIds: idsOf(companions), volume: name, sinceMs: BigInt(sinceMs) };
+      for await (const { startedAtMs, ...ticket } of source.read(request, { signal, timeoutMs: 0 })) {
+        using stream = await network.streams.open(from, ticket, signal);
+        const data = async function* () {
+          for await (const part of stream.data()) {
+            progress.add(part.length);
+            yield part;
+          }
+        };
+        yield { stream: { data, send: (output) => stream.send(output) }, startedAtMs: Number(startedAtMs) };
+      }
+    });
+    return async ({ isFinal, signal = new AbortController().signal }) => {
+      try {
+        await receiver.receive({ isFinal, signal });
+      } catch (cause) {
+        signal.throwIfAborted();
+        const code = cause instanceof RuntimeError ? cause.code : "failed";
+        throw new RuntimeError(code, `Cannot copy volume "${name}": ${reasonOf(cause)}`, { cause });
+      }
+    };
+  }
+}
+
+interface HoldOptions extends ReceiveOptions {
+  volumes: readonly TransferredVolume[];
+  identity: VolumeReceiverOptions["identity"];
+  /** Reports whether the workload stays on this node. The source node then keeps its copy stopped until the move removes it. */
+  isSettled(): boolean;
+  /** Called at disposal, while the lease lasts, unless the move is settled. */
+  beforeEnd(): Promise<void> | undefined;
+  /** Called at disposal, after the lease has ended. */
+  onEnd(): Promise<void>;
+}
+
+/** Lease that keeps a workload stopped on its source node. It is renewed until disposal. */
+class SourceHold implements SourceLease {
+  generation: number;
+  readonly #source: Client<typeof TransferService>;
+  readonly #options: HoldOptions;
+  readonly #lost = new AbortController();
+  readonly #scope: AbortScope;
+
+  constructor(
+    source: Client<typeof TransferService>,
+    options: HoldOptions,
+  ) {
+    this.generation = options.generation;
+    this.#source = source;
+    this.#options = options;
+    this.#scope = new AbortScope([options.signal, this.#lost.signal]);
+  }
+
+  get volumes(): string[] {
+    return this.#options.volumes.map(({ name }) => name);
+  }
+
+  get signal(): AbortSignal {
+    return this.#scope.signal;
+  }
+
+  async begin(): Promise<void> {
+    const { id, companions, generation, from, identity } = this.#options;
+    const { signal } = this;
+    const command = { call: "TransferService/Hold", id, generation, to: from } as const;
+    const headers = signCommand(identity, command, Date.now());
+    const group = { companionIds: idsOf(companions), volumes: this.volumes };
+    const held = await this.#source.hold({ ...this.#lease(LEASE_MS), ...group }, {
+      signal,
+      timeoutMs: HOLD_TIMEOUT_MS,
+      headers,
+    });
+    this.generation = Number(held.generation);
+    void this.#renew();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    const isSettled = this.#options.isSettled();
+    if (!isSettled) await this.#options.beforeEnd();
+    this.#lost.abort(refusal(this.#options.id, "the move has ended"));
+    this.#scope[Symbol.dispose]();
+    // Ends the lease immediately. If this call fails, the lease ends when it expires.
+    if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
+    await this.#options.onEnd();
+  }
+
+  async #renew(): Promise<void> {
+    const { signal } = this.#lost;
+    let renewedMs = performance.now();
+    for (;;) {
+      await setTimeout(RENEW_MS, undefined, { signal }).catch(() => {}); // the hold has ended
+      if (signal.aborted) return;
+      const sentMs = performance.now();
+      try {
+        await this.#source.renew(this.#lease(LEASE_MS), { signal, timeoutMs: RENEW_MS });
+        renewedMs = sentMs;
+      } catch (error) {
+        const isRefused = error instanceof RuntimeError && ["precondition", "not-found"].includes(error.code);
+        if (isRefused || performance.now() - renewedMs > SILENCE_MS - RENEW_MS) this.#lost.abort(error);
+      }
+    }
+  }
+
+  #lease(leaseMs: number) {
+    return { id: this.#options.id, generation: BigInt(this.generation), leaseMs };
+  }
+}
+
+function idsOf(companions: readonly Companion[] = []): string[] {
+  return companions.map(({ id }) => id);
+}
+
+function refusal(id: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot move workload "${id}" to this node: ${reason}`);
+}
+
+/** Minimum interval between progress reports, milliseconds. */
+const REPORT_MS = 1_000;
+
+/** Reports the progress of a volume transfer, at most once per second. */
+class CopyProgress {
+  readonly #options: { name: string; totalBytes: number; report?: (progress: PullProgress) => void };
+  #bytes = 0;
+  #reported = { bytes: 0, atMs: performance.now() };
+
+  constructor(options: { name: string; totalBytes: number; report?: (progress: PullProgress) => void }) {
+    this.#options = options;
+  }
+
+  add(bytes: number): void {
+    this.#bytes += bytes;
+    const { name: digest, totalBytes, report } = this.#options;
+    const nowMs = performance.now();
+    const elapsedMs = nowMs - this.#reported.atMs;
+    if (elapsedMs < REPORT_MS) return;
+    const bytesPerSecond = (this.#bytes - this.#reported.bytes) / elapsedMs * 1_000;
+    this.#reported = { bytes: this.#bytes, atMs: nowMs };
+    report?.({ digest, status: "copying", bytes: this.#bytes, totalBytes, bytesPerSecond });
+  }
+}
+
+/**
+ * Timeout of a `Give` call, milliseconds. The call transfers the ownership of a moved workload to this node. Two attempts must fit
+ * into the lease that keeps the workload stopped on the source node.
+ */
+const ANSWER_MS = 5_000;
+
+/** Dependencies of {@linkcode TransferCalls}. */
+export interface TransferCallsOptions {
+  core: Pick<ClusterCore, "nodes">;
+  network: Pick<PeerNetwork, "client">;
+  identity: Pick<NodeIdentity, "nodeId" | "sign">;
+}
+
+/** Implements {@linkcode TransferPeers} with calls to nodes. */
+export class TransferCalls implements TransferPeers {
+  readonly #options: TransferCallsOptions;
+
+  constructor(options: TransferCallsOptions) {
+    this.#options = options;
+  }
+
+  async isGiven(nodeId: string, { id, generation }: { id: string; generation: number }): Promise<boolean> {
+    const { network, identity } = this.#options;
+    const headers = signCommand(
+      identity,
+      { call: "TransferService/Give", id, generation, to: nodeId },
+      Date.now(),
+    );
+    const request = { id, generation: BigInt(generation) };
+    return (await network.client(TransferService, nodeId).give(request, { headers, timeoutMs: ANSWER_MS }))
+      .given;
+  }
+
+  async accept(nodeId: string, volumes: readonly string[]): Promise<string[]> {
+    const { core, network } = this.#options;
+    if (!core.nodes().some(({ id }) => id === nodeId)) return [];
+    return (await network.client(TransferService, nodeId).accept({ names: [...volumes] })).names;
+  }
+}

@@ -1,0 +1,199 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type ClusterMessage,
+  type NodeStateResponse,
+  NodeStateResponseSchema,
+  PolicyQuerySchema,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type WorkloadState,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
+import {
+  type Candidate,
+  placedState,
+  type PlacedWorkload,
+  type PlacementRequest,
+  remoteCandidate,
+} from "../../trust/policy/candidates.ts";
+import { evaluate, judgements } from "../../trust/policy/evaluate.ts";
+import type { PolicyGate } from "../../trust/policy/gate.ts";
+import { answerPolicyQuery } from "../../trust/policy/query.ts";
+import { packMessage, unwrap } from "../../rpc/cluster_messages.ts";
+import { parseSpawn } from "../../spec/mod.ts";
+import { couldTake, type PlacementPolicy } from "./offer_ranking.ts";
+import type { RequestFinder } from "./request_finder.ts";
+
+/** Dependencies of {@linkcode ClusterPolicies}. */
+export interface ClusterPoliciesOptions {
+  nodeId: string;
+  nodeName: string;
+  gate: Pick<PolicyGate, "choose" | "effective" | "rank">;
+  nodes: Pick<PolicyNodes, "list">;
+  requests: Pick<RequestFinder, "find">;
+  log: Log;
+}
+
+/** A spawn request after the evaluation of its placement policy. */
+export interface JudgedRequest {
+  /** The request with its policy embedded as JSON. Other nodes may not have the policy that the original request names. */
+  request: VmSpawnRequest;
+  /**
+   * Result of the evaluation for each node. Absent if no policy is in force, or if the evaluation failed and `on_failure` is
+   * `permissive`.
+   */
+  policy?: PlacementPolicy;
+  /** Logs the permissive policies that the selected node violates. */
+  chosen?(nodeId: string): void;
+}
+
+/** Returns why a policy refuses a node; undefined if it does not. */
+export type Refusals = (nodeId: string) => string | undefined;
+
+/** Applies this node's policies to the whole cluster: evaluates placements and answers policy queries. */
+export class ClusterPolicies {
+  readonly #options: ClusterPoliciesOptions;
+
+  constructor(options: ClusterPoliciesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Evaluates the placement policy of a request for all nodes. Throws if the policy is invalid, or if the request itself violates a
+   * rule.
+   */
+  async judge(request: VmSpawnRequest, options: { id?: string }): Promise<JudgedRequest> {
+    const { gate, nodes } = this.#options;
+    const { own, policyJson } = await gate.choose(request);
+    const kept = policyJson === ""
+      ? request
+      : create(VmSpawnRequestSchema, { ...request, policy: "", policyJson });
+    const ranking = gate.rank(own, { ...parse(request), id: options.id }, nodes.list(request));
+    if (ranking === undefined) return { request: kept };
+    return {
+      request: kept,
+      policy: { judge: (_request, { id }) => ranking.judge(id) },
+      chosen: ranking.chosen,
+    };
+  }
+
+  /**
+   * Returns a function that prepares a forecast of a request's placement on the nodes as they are now, without metrics or logged verdicts. It
+   * resolves to undefined if no policy is in force. Otherwise, its result evaluates the policy, and tells why a node is refused.
+   */
+  judges(): (request: VmSpawnRequest, id: string) => Promise<(() => Refusals) | undefined> {
+    const { gate, log } = this.#options;
+    let nodes: Candidate[] | undefined;
+    return async (request, id) => {
+      const chosen = await gate.choose(request).catch((error) =>
+        void log.warn("a forecast ignores the policy of a workload", { id, reason: reasonOf(error) })
+      );
+      const policy = gate.effective(chosen?.own);
+      return policy && (() => {
+        nodes ??= this.candidates().map((node) => ({ ...node, capacity: undefined, cordoned: false }));
+        try {
+          const judge = judgements(evaluate(policy, { ...parse(request), id }, nodes));
+          return (nodeId) => {
+            const judgement = judge(nodeId);
+            return "refused" in judgement ? judgement.refused : undefined;
+          };
+        } catch (error) {
+          return () => reasonOf(error);
+        }
+      });
+    };
+  }
+
+  /** Returns all nodes as candidates, this one first. */
+  candidates(): readonly Candidate[] {
+    return this.#options.nodes.list();
+  }
+
+  /** Answers a gossip query about policies (POLICY_QUERY). Returns undefined for other queries. */
+  async answer(message: ClusterMessage): Promise<Uint8Array | undefined> {
+    const query = unwrap(message, PolicyQuerySchema);
+    if (query === undefined) return undefined;
+    const { nodeId, nodeName, gate, requests } = this.#options;
+    const answer = await answerPolicyQuery(query, {
+      node: { id: nodeId, name: nodeName },
+      find: (idOrName) => requests.find(idOrName),
+      parse,
+      policyOf: async (request) => gate.effective((await gate.choose(request)).own),
+      judge: (policy, request) =>
+        evaluate(policy, request, this.candidates(), { only: ({ id }) => id === nodeId }),
+    });
+    return packMessage(answer);
+  }
+}
+
+/** Parses a request without its `node` field, because {@linkcode parseSpawn} rejects requests for other nodes. */
+function parse(request: VmSpawnRequest): PlacementRequest {
+  return parseSpawn({ ...request, node: "" }, { nodeName: "", reservedPorts: new Set() });
+}
+
+/** Dependencies of {@linkcode PolicyNodes}. */
+export interface PolicyNodesOptions {
+  core: { nodes(): NodeSummary[]; list(): ListedCopy[] };
+  /** Returns this node as a candidate. */
+  selfCandidate(): Candidate;
+  beacon: Pick<NodeBeacon, "measured">;
+}
+
+/**
+ * Provides all nodes of the cluster as candidates for policies. Combines the published state of each node with this node's own
+ * measurements, such as the latency.
+ */
+export class PolicyNodes {
+  readonly #options: PolicyNodesOptions;
+  /**
+   * Cache of the workloads' properties for the evaluation of policies. The key is the workload's published state, which is
+   * immutable.
+   */
+  readonly #placed = new WeakMap<WorkloadState, PlacedWorkload>();
+
+  constructor(options: PolicyNodesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the candidates for a placement, this node first. Counts a workload on one node only, even if several have a copy of it.
+   * Stock Serf agents run no workloads and are included only if `wanted` names them.
+   */
+  list(wanted?: Pick<VmSpawnRequest, "node">): Candidate[] {
+    const { core, selfCandidate, beacon } = this.#options;
+    const byNode = new Map<string, PlacedWorkload[]>();
+    for (const { nodeId, isLive, isSelf, workload } of core.list()) {
+      if (!isLive || isSelf || hasEnded(workload)) continue;
+      const workloads = byNode.get(nodeId);
+      if (workloads === undefined) byNode.set(nodeId, [this.#placedOf(workload)]);
+      else workloads.push(this.#placedOf(workload));
+    }
+    const candidates = [selfCandidate()];
+    for (const node of core.nodes()) {
+      if (node.isSelf || !couldTake(node, wanted?.node)) continue;
+      const { id, name, header, member } = node;
+      const state = header ?? NO_STATE;
+      const remote = remoteCandidate(state, {
+        name,
+        isVerified: node.isVerified,
+        measured: beacon.measured(node),
+        workloads: byNode.get(id) ?? [],
+      });
+      const isForeign = node.kind !== "hypercore";
+      candidates.push({ ...remote, id, isForeign, tags: { ...member?.tags, ...state.tags } });
+    }
+    return candidates;
+  }
+
+  #placedOf(workload: WorkloadState): PlacedWorkload {
+    let placed = this.#placed.get(workload);
+    if (placed === undefined) this.#placed.set(workload, placed = placedState(workload));
+    return placed;
+  }
+}
+
+const NO_STATE: NodeStateResponse = create(NodeStateResponseSchema);

@@ -1,0 +1,48 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isSystemPath } from "../../../runtime/volumes/names.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { askNodes } from "../../rpc/ask_nodes.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { CALL_WAIT_MS } from "./offers.ts";
+
+/** Dependencies of {@linkcode nodesWithSources}. */
+export interface SurveyContext {
+  core: Pick<ClusterCore, "nodes">;
+  manager: Pick<WorkloadManager, "findSources">;
+  network: Pick<PeerNetwork, "peer">;
+}
+
+/** Returns the paths that a node would create for a workload if it lacked them. */
+export function creatableSources({ mounts }: VmSpawnRequest): string[] {
+  return mounts.filter(({ createSource, source }) => createSource && !isSystemPath(source)).map((
+    { source },
+  ) => source);
+}
+
+/**
+ * Returns those of `nodeIds` that have the most of these paths, so that no workload starts on a new, empty folder while another node
+ * has the files. A node that does not answer counts as having none.
+ */
+export async function nodesWithSources(
+  { core, manager, network }: SurveyContext,
+  { paths, nodeIds, signal = new AbortController().signal }: {
+    paths: string[];
+    nodeIds: readonly string[];
+    signal?: AbortSignal;
+  },
+): Promise<string[]> {
+  const counts = new Map(nodeIds.map((id) => [id, 0]));
+  await askNodes(core, {
+    isWanted: ({ id }) => counts.has(id),
+    async ask({ id, isSelf }) {
+      const found = isSelf
+        ? await manager.findSources(paths)
+        : (await network.peer(id).findSources({ paths }, { signal, timeoutMs: CALL_WAIT_MS })).paths;
+      counts.set(id, found.length);
+    },
+    signal,
+  });
+  const most = Math.max(...counts.values());
+  return nodeIds.filter((id) => counts.get(id) === most);
+}

@@ -1,0 +1,357 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type Offer,
+  OfferSchema,
+  type PolicyContext,
+  type Replica,
+  type VmSpawnRequest,
+  type VmSpawnResponse,
+  VmSpawnResponseSchema,
+  type WorkloadState,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { CreateOptions } from "../../../runtime/engine.ts";
+import { isInRepository, parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { LostVolumes } from "../../storage/backups/lost_volumes.ts";
+import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
+import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { LocalState } from "../../cluster/state/core/contract.ts";
+import { cordonNote } from "../../cluster/state/core/state_tracker.ts";
+import type { CoreDriver } from "../../cluster/state/core_driver.ts";
+import type { DurableState } from "../../cluster/state/durable.ts";
+import type { Images } from "../../storage/images/images.ts";
+import { hasData, namedNode } from "../../spec/folders.ts";
+import { workloadState } from "../../workloads/convert.ts";
+import type { WorkloadRecord } from "../../workloads/labels.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { spawnWarnings, type WorkloadStart } from "../../workloads/spawner.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import type { SiblingLimit } from "./spreading.ts";
+
+/** Dependencies of {@linkcode LocalNode}. */
+export interface LocalNodeOptions {
+  nodeId: string;
+  nodeName: string;
+  manager: WorkloadManager;
+  images: Pick<Images, "names">;
+  config: { tags: Readonly<Record<string, string>> };
+  core: Pick<ClusterCore, "isStopped" | "localChanged">;
+  driver: Pick<CoreDriver, "input">;
+  durable: Pick<DurableState, "isCordoned" | "setCordoned">;
+  events: Pick<ClusterEvents, "emit">;
+  /** Returns the policy fields of this node's published state. */
+  policyContext: () => PolicyContext;
+  beacon: Pick<NodeBeacon, "metadata" | "observations">;
+  receiver: IncomingVolumes;
+  /** Restores the volumes of failed nodes from backups. */
+  lostVolumes: Pick<LostVolumes, "restore">;
+  apps: Adopters;
+}
+
+/** Looks up workloads that applications have adopted as replicas. */
+export interface Adopters {
+  /** Returns the replica for a workload that an application has adopted; undefined for other workloads. */
+  adopted(workload: { id: string; name?: string }): Replica | undefined;
+}
+
+/** Options of {@linkcode LocalNode.start}. */
+export interface LocalStart extends CreateOptions, WorkloadStart {
+  id: string;
+  /** In a move: id of the node from which the workload's volumes are transferred. */
+  dataFrom?: string;
+  /** In a reschedule: id of the failed node whose volumes are restored from backups. */
+  lostNodeId?: string;
+  /** Whether the workload returns to its node after a failed move. The node takes it even if it is cordoned. */
+  isReturning?: boolean;
+  siblings?: SiblingLimit;
+  /** In a move: whether it belongs to a stateful set. */
+  isSetMember?: boolean;
+  /** In a move: the other workloads of its group. */
+  companions?: readonly Companion[];
+}
+
+/** Transfers the volumes of workloads that move to this node. */
+export interface IncomingVolumes {
+  /** Transfers a workload's volumes. Returns undefined if it has none: the new copy can then start while the old one runs. */
+  receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined>;
+}
+
+/** Options of {@linkcode IncomingVolumes.receive}. */
+export interface ReceiveOptions extends CreateOptions {
+  id: string;
+  /** Generation of this node's copy. */
+  generation: number;
+  /** Id of the node that has the volumes. */
+  from: string;
+  /** The other workloads of its group. They stop with it, and their volumes and images are fetched too. */
+  companions?: readonly Companion[];
+}
+
+/** A workload that moves with another one. */
+export interface Companion {
+  id: string;
+  imageRef: string;
+  imageDigest: string;
+}
+
+/**
+ * Lease that keeps a workload stopped on the source node after its volumes were transferred to this node. The lease ends when it is
+ * disposed, or when this node takes over the workload.
+ */
+export interface SourceLease extends AsyncDisposable {
+  /** Generation of this node's copy, higher than that of the source node's copy. */
+  generation: number;
+  /** Aborts when the lease is lost. The source node may then restart the workload. */
+  signal: AbortSignal;
+  /** Names of all volumes that were transferred. */
+  volumes: readonly string[];
+}
+
+/** This node's role in the placement of workloads: makes offers, starts workloads and publishes the node's state. */
+export class LocalNode {
+  readonly #options: LocalNodeOptions;
+  /** Cache of the workload states that this node publishes. An entry is reused until its workload changes. */
+  readonly #states = new WeakMap<
+    Workload,
+    {
+      version: number;
+      record: WorkloadRecord;
+      proof: Workload["proof"];
+      isAdopted: boolean;
+      notice: string;
+      state: WorkloadState;
+    }
+  >();
+
+  /** Starts in progress. Their workloads may be unknown to the manager yet. */
+  readonly #starting = new Set<LocalStart>();
+  #isChangeDue = false;
+  #isClosed = false;
+
+  constructor(options: LocalNodeOptions) {
+    this.#options = options;
+  }
+
+  get isCordoned(): boolean {
+    return this.#isClosed || this.#options.durable.isCordoned;
+  }
+
+  /** Cordons this node until its agent ends, because the machine shuts down. */
+  close(): void {
+    this.#isClosed = true;
+    this.changed();
+  }
+
+  /** Publishes this node's state after a change. Calls within the same task are coalesced. */
+  changed(): void {
+    if (this.#isChangeDue) return;
+    this.#isChangeDue = true;
+    queueMicrotask(() => {
+      this.#isChangeDue = false;
+      this.#options.driver.input((nowMs) => this.#options.core.localChanged(nowMs, this.state()));
+    });
+  }
+
+  /** Cordons or uncordons this node; persists across restarts. */
+  async setCordoned(cordoned: boolean): Promise<void> {
+    const { nodeName, durable, events } = this.#options;
+    if (cordoned === durable.isCordoned) return;
+    await durable.setCordoned(cordoned);
+    events.emit(nodeName, { case: "note", value: cordonNote(nodeName, cordoned) });
+    this.changed();
+  }
+
+  /** Returns this node's offer to run a workload. Throws the reason if the node refuses. */
+  async offer(request: VmSpawnRequest): Promise<VmSpawnResponse> {
+    const { nodeName, manager } = this.#options;
+    this.#checkOpen();
+    await manager.dryRun(this.#addressed(request));
+    return create(VmSpawnResponseSchema, { node: nodeName, offer: await this.#offer(request) });
+  }
+
+  /**
+   * Starts a workload on this node. Idempotent: if there is already a copy of the same or a later generation, returns that copy.
+   * Throws the errors of a spawn, `precondition` for a permanently stopped workload, and `conflict` if it exceeds `siblings`.
+   */
+  async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
+    this.#checkSiblings(options);
+    this.#starting.add(options);
+    try {
+      return await this.#start(request, options);
+    } finally {
+      this.#starting.delete(options);
+    }
+  }
+
+  #checkSiblings({ id, siblings }: LocalStart): void {
+    if (siblings === undefined) return;
+    const active = this.#options.manager.list().filter(({ phase, record }) =>
+      phase !== "stopping" && record.outcome === undefined
+    );
+    const here = new Set([...active, ...this.#starting].map((each) => each.id));
+    if (here.has(id) || siblings.ids.filter((other) => here.has(other)).length <= siblings.max) return;
+    throw new RuntimeError("conflict", "Cannot take the workload: another replica has just started here");
+  }
+
+  async #start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
+    const { manager, core } = this.#options;
+    const { id, generation = 1, dataFrom, lostNodeId } = options;
+    const present = manager.list().find((each) => each.id === id);
+    if (present === undefined || present.record.generation < generation) {
+      this.#checkOpen(options);
+      if (core.isStopped(id)) {
+        throw new RuntimeError("precondition", `Cannot start workload "${id}": it was stopped for good`);
+      }
+    }
+    if (present !== undefined) {
+      if (present.record.takenFrom !== undefined && present.record.generation >= generation) {
+        throw new RuntimeError(
+          "precondition",
+          `Cannot start workload "${id}": it is moving to this node already`,
+        );
+      }
+      if (present.record.generation >= generation && present.phase !== "stopping") return this.#answer(id);
+      // An older copy that was replaced while this node was down, or one that is being stopped.
+      await manager.stop(id, { replaced: "a newer copy starts here" });
+    }
+    const ending = manager.list().find(({ phase, spec }) =>
+      phase === "stopping" && spec.name === request.name
+    );
+    if (ending !== undefined) await manager.stop(ending.id);
+    const wanted = { ...this.#addressed(request), dryRun: false };
+    await using lease = dataFrom === undefined
+      ? undefined
+      : await this.#options.receiver.receive(wanted, { ...options, generation, from: dataFrom });
+    await using restored = lostNodeId === undefined
+      ? undefined
+      : await this.#options.lostVolumes.restore(request, { lostNodeId, signal: options.signal });
+    // A drain that ended during the transfer did not find the workload here.
+    if (lease !== undefined || restored !== undefined) this.#checkOpen(options);
+    await manager.spawn(wanted, lease === undefined ? options : { ...options, ...startOf(lease, options) });
+    restored?.keep();
+    return { ...this.#answer(id), tookVolumes: lease !== undefined };
+  }
+
+  /**
+   * Creates the standby of a replica whose predecessor on this node must stop first. Returns whether it has one. Throws `precondition`
+   * if this node could start neither of them afterwards, unless the request names another node.
+   */
+  async standBy(request: VmSpawnRequest, options: { id: string; signal?: AbortSignal }): Promise<boolean> {
+    const { manager, core, nodeId, nodeName } = this.#options;
+    if (this.isCordoned || core.isStopped(options.id)) return false;
+    if ([undefined, nodeId, nodeName].includes(namedNode(request))) {
+      // Without data, the successor can go to a node that has its runtime.
+      await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
+        const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
+        throw new RuntimeError("precondition", message, { cause });
+      });
+    }
+    return await manager.standBy(this.#addressed(request), options);
+  }
+
+  /** Returns the published state of this node. */
+  state(): LocalState {
+    const { manager, config, policyContext, beacon } = this.#options;
+    const { capacity, usage } = manager;
+    return {
+      workloads: manager.list().map((workload) => this.#state(workload)),
+      capacity: {
+        $typeName: "cluster.services.api.Capacity",
+        milliCpus: capacity.milliCpus,
+        memoryBytes: BigInt(capacity.memoryBytes),
+        usedMilliCpus: usage.milliCpus,
+        usedMemoryBytes: BigInt(usage.memoryBytes),
+      },
+      cordoned: this.isCordoned,
+      tags: { ...config.tags },
+      policy: policyContext(),
+      beacon: beacon.metadata(),
+      observations: beacon.observations(),
+    };
+  }
+
+  #state(workload: Workload): WorkloadState {
+    const { version, record, proof } = workload;
+    const cached = this.#states.get(workload);
+    const replica = this.#options.apps.adopted({ id: workload.id, name: workload.spec.name });
+    const isAdopted = replica !== undefined;
+    const notice = this.#options.manager.restoreNotice(workload);
+    const mirrored = this.#options.manager.isMirrored(workload);
+    const isCurrent = cached?.version === version && cached.record === record && cached.proof === proof &&
+      cached.isAdopted === isAdopted && cached.notice === notice && cached.state.mirrored === mirrored;
+    if (isCurrent) return cached.state;
+    const state = workloadState(workload, this.#options.manager.url(workload), notice);
+    state.mirrored = mirrored;
+    // The workload's name now belongs to the service.
+    if (isAdopted) Object.assign(state.sourceRequest!, { replica, name: "" });
+    this.#states.set(workload, { version, record, proof, isAdopted, notice, state });
+    return state;
+  }
+
+  #answer(id: string): VmSpawnResponse {
+    const { manager, nodeName } = this.#options;
+    const workload = manager.get(id);
+    return create(VmSpawnResponseSchema, {
+      id,
+      url: manager.url(workload),
+      node: nodeName,
+      // They are about moves, and a job does not move.
+      warnings: workload.spec.job ? [] : spawnWarnings(workload),
+      hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
+    });
+  }
+
+  #checkOpen({ isReturning }: Pick<LocalStart, "isReturning"> = {}): void {
+    if (this.isCordoned && !isReturning) {
+      throw new RuntimeError("precondition", "Cannot take the workload: the node is cordoned");
+    }
+  }
+
+  /** Replaces this node's id in a request by the node's name, because the workload manager expects a name. */
+  #addressed(request: VmSpawnRequest): VmSpawnRequest {
+    const { nodeId, nodeName } = this.#options;
+    return request.node === nodeId ? { ...request, node: nodeName } : request;
+  }
+
+  async #offer({ imageRef, imageDigest }: VmSpawnRequest): Promise<Offer> {
+    const { nodeId, manager, images } = this.#options;
+    const { capacity, usage } = manager;
+    const present = await images.names().catch(() => []); // the offer is valid without this field
+    return create(OfferSchema, {
+      nodeId,
+      freeMilliCpus: Math.max(0, capacity.milliCpus - usage.milliCpus),
+      freeMemoryBytes: BigInt(Math.max(0, capacity.memoryBytes - usage.memoryBytes)),
+      workloads: usage.workloads,
+      imagePresent: present.some(({ name, digest }) => {
+        if (imageDigest === "") return isSameImage(name, imageRef);
+        return digest === imageDigest && isInRepository(name, repositoryOf(parseReference(imageRef)));
+      }),
+      sameImage: manager.list().filter(({ spec, record }) =>
+        spec.image === imageRef && record.outcome === undefined
+      ).length,
+    });
+  }
+}
+
+function startOf(
+  { generation, signal, volumes }: SourceLease,
+  { dataFrom, companions = [], isSetMember }: LocalStart,
+) {
+  return {
+    generation,
+    signal,
+    takenFrom: dataFrom,
+    groupVolumes: volumes,
+    needsOthers: companions.length > 0 || isSetMember,
+  };
+}
+
+/**
+ * Reports whether a stored image is the requested one. Names of stored images are fully qualified: `docker.io/library/nginx:1`
+ * matches `nginx:1`.
+ */
+function isSameImage(stored: string, asked: string): boolean {
+  const tagged = /[:@][^/]*$/.test(asked) ? asked : `${asked}:latest`;
+  return stored === tagged || stored.endsWith(`/${tagged}`);
+}

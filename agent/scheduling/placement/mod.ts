@@ -1,0 +1,186 @@
+/**
+ * On which node does a workload run? placer.ts locks its name, evaluates the policies, collects offers, and asks the best node.
+ * That node starts it in local_node.ts, which other nodes call through peer_service.ts.
+ * locks.ts has the distributed lock that other features use too.
+ */
+
+import { systemRandom } from "../../../gossip/random.ts";
+import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { LostVolumes } from "../../storage/backups/lost_volumes.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
+import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
+import type { DurableState } from "../../cluster/state/durable.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { ImageRecords } from "../../storage/images/image_records.ts";
+import type { Images } from "../../storage/images/images.ts";
+import type { ClusterKeyring } from "../../cluster/members/cluster_keyring.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { PolicyNodes } from "./cluster_policies.ts";
+import { type Candidate, localCandidate } from "../../trust/policy/candidates.ts";
+import type { Policies } from "../../trust/policy/mod.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { peerApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { ScheduleRecords } from "../cron/schedule_records.ts";
+import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { newId } from "../../workloads/mod.ts";
+import { ClusterPolicies } from "./cluster_policies.ts";
+import { FolderRecords } from "./folder_records.ts";
+import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
+import { Locks } from "../../cluster/state/locks.ts";
+import { peerService } from "./peer_service.ts";
+import { Placer } from "./placer.ts";
+import { RequestFinder } from "./request_finder.ts";
+import { Spreading, type SpreadingOptions } from "./spreading.ts";
+import { type AddressOwners, Uniqueness } from "./uniqueness.ts";
+import { VolumeNodes } from "./volume_nodes.ts";
+
+/** Options of {@linkcode openPlacement}. */
+export interface PlacementOptions {
+  config: AgentConfig;
+  identity: NodeIdentity;
+  cluster: Cluster;
+  durable: DurableState;
+  network: PeerNetwork;
+  keyring: ClusterKeyring | undefined;
+  signedCalls: SignedCalls;
+  records: RecordStore;
+  imageRecords: ImageRecords;
+  volumeRecords: VolumeRecords;
+  schedules: ScheduleRecords;
+  apps: ServiceGroups & Adopters & AddressOwners & SpreadingOptions["apps"] & { names: ReadonlySet<string> };
+  manager: WorkloadManager;
+  images: Images;
+  workloadSecrets: WorkloadSecrets;
+  beacon: NodeBeacon;
+  policies: Policies;
+  receiver: LocalNodeOptions["receiver"];
+  lostVolumes: Pick<LostVolumes, "restore">;
+  log: Log;
+}
+
+/** Selects nodes for workloads, and starts the workloads there. */
+export interface Placement extends Feature {
+  local: LocalNode;
+  placer: Placer;
+  locks: Locks;
+  uniqueness: Uniqueness;
+  policies: ClusterPolicies;
+  folders: FolderRecords;
+  requests: RequestFinder;
+}
+
+/** Opens the placement of workloads, and the service through which other nodes place them here. */
+export function openPlacement(options: PlacementOptions): Placement {
+  const { config, identity, durable, network, keyring, signedCalls, records, imageRecords, volumeRecords } =
+    options;
+  const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, lostVolumes, log } = options;
+  const { membership, core, driver, view, states, events, recordSync } = options.cluster;
+  const { gate, context: policyContext } = options.policies;
+  const { nodeId } = identity, { nodeName, baseUrl } = config;
+  const local = new LocalNode({
+    nodeId,
+    nodeName,
+    manager,
+    images,
+    config: config.cluster,
+    core,
+    driver,
+    durable,
+    events,
+    policyContext,
+    beacon,
+    receiver,
+    lostVolumes,
+    apps,
+  });
+  const locks = new Locks({ nodeId, core, network, states });
+  const requests = new RequestFinder({ manager, view, network });
+  const selfCandidate = () => ownCandidate({ config, nodeId, manager, beacon, isCordoned: local.isCordoned });
+  const nodes = new PolicyNodes({ core, selfCandidate, beacon });
+  const policies = new ClusterPolicies({ nodeId, nodeName, gate, nodes, requests, log });
+  const uniqueness = new Uniqueness({ locks, core, view, states, schedules, apps, baseUrl });
+  const exists = (owner: string) =>
+    owner !== "" && (apps.names.has(owner) || (core.named(owner) ?? schedules.find(owner)) !== undefined);
+  const folders = new FolderRecords({ nodeId, records, recordSync, locks, exists });
+  const placer = new Placer({
+    manager,
+    nodeId,
+    identity,
+    local,
+    core,
+    membership,
+    network,
+    states,
+    uniqueness,
+    policies,
+    imageRecords,
+    images,
+    records,
+    workloadSecrets,
+    spreading: new Spreading({ core, apps }),
+    volumes: new VolumeNodes({ volumeRecords, view, apps }),
+    apps,
+    folders,
+    beacon,
+    random: systemRandom(),
+    newId,
+  });
+  return {
+    local,
+    placer,
+    locks,
+    uniqueness,
+    policies,
+    folders,
+    requests,
+    peerApis: [peerApi(PeerService, {
+      methods: peerService({
+        core,
+        driver: options.cluster.driver,
+        states,
+        local,
+        manager,
+        images,
+        locks,
+        records,
+        recordSync,
+        keyring,
+        signedCalls,
+      }),
+      recorded: {
+        place: { fields: ["id"] },
+        standBy: { fields: ["id"] },
+        fetchImage: { fields: ["imageRef"] },
+        evict: { fields: ["id"] },
+        fetchRequest: { fields: ["id"] },
+        cordon: { fields: ["cordoned"] },
+        installKeys: { fields: [] },
+      },
+    })],
+  };
+}
+
+/** Returns this node as a placement candidate, with the properties that policies evaluate. */
+export function ownCandidate(
+  { config, nodeId, manager, beacon, isCordoned }:
+    & Pick<PlacementOptions, "config" | "manager" | "beacon">
+    & { nodeId: string; isCordoned: boolean },
+): Candidate {
+  return localCandidate({
+    id: nodeId,
+    name: config.nodeName,
+    tags: config.cluster.tags,
+    workloads: manager.list().filter(({ record }) => record.outcome === undefined),
+    capacity: manager.capacity,
+    usage: manager.usage,
+    cordoned: isCordoned,
+    info: beacon.localNodeInfo(),
+  });
+}

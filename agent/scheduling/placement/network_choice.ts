@@ -1,0 +1,55 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { namedNode, pinnedFolders } from "../../spec/folders.ts";
+import { joinedService, joinedWorkload } from "../../spec/namespaces.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { FolderRecords } from "./folder_records.ts";
+
+/** What tells where the workloads that share a network are. */
+interface Sources {
+  core: Pick<ClusterCore, "find">;
+  apps: ServiceGroups;
+  folders: Pick<FolderRecords, "uses">;
+}
+
+/**
+ * Returns the candidates on which a workload can share a network: the node of the workload whose network it joins, or that with the
+ * pinned folders of the services that join its own. Returns all if there is none yet. Throws `precondition` if it is no candidate.
+ */
+export function chooseByNetwork<N extends { id: string }>(
+  request: VmSpawnRequest,
+  { candidates, core, apps, folders }: Sources & { candidates: readonly N[] },
+): readonly N[] {
+  const { replica } = request, owner = networkOwner(request, core);
+  const group = replica && namedNode(request) === undefined ? apps.groupOf(replica).services : [];
+  const homes = owner ? [owner] : group
+    .filter(({ template }) =>
+      joinedService(template!) === replica!.service && pinnedFolders(template!).length > 0
+    )
+    .flatMap(({ name }) =>
+      folders.uses().filter((use) => use.owner === replica!.application && use.service === name)
+    );
+  if (homes.length === 0) return candidates;
+  const left = candidates.filter(({ id }) => homes.some(({ nodeId }) => nodeId === id));
+  if (left.length > 0) return left;
+  throw new RuntimeError(
+    "precondition",
+    `Cannot choose another node than "${homes[0].nodeName}": it shares a network there`,
+  );
+}
+
+/** Returns a request that names the workload whose network it joins by its id. Throws `precondition` if no reachable node has that. */
+export function withNetworkOwner(request: VmSpawnRequest, core: Sources["core"]): VmSpawnRequest {
+  const name = joinedWorkload(request);
+  if (name === undefined) return request;
+  const owner = networkOwner(request, core);
+  if (owner !== undefined) return { ...request, networkMode: `container:${owner.workload.id}` };
+  throw new RuntimeError("precondition", `Cannot join the network of "${name}": no reachable node runs it`);
+}
+
+function networkOwner(request: VmSpawnRequest, core: Sources["core"]) {
+  const name = joinedWorkload(request);
+  const found = name === undefined ? undefined : core.find(name);
+  return found?.kind === "found" ? found.copies.find(({ isLive }) => isLive) : undefined;
+}

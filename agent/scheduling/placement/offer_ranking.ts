@@ -1,0 +1,413 @@
+import { isFieldSet } from "@bufbuild/protobuf";
+import type { Random } from "../../../gossip/random.ts";
+import {
+  type Capacity,
+  type Offer,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { MAX_ASKED, MAX_REASONS } from "../../cluster/state/core/limits.ts";
+import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { Judgement } from "../../trust/policy/evaluate.ts";
+import { allocatedMib } from "../../spec/memory_limit.ts";
+import { isVm } from "../../spec/vm.ts";
+import {
+  brokenConstraint,
+  type Constraint,
+  type NodeAttributes,
+  parseConstraints,
+} from "../../cluster/state/constraints.ts";
+
+/** Properties of a placement candidate, as known by gossip. */
+export interface PlacementCandidate extends NodeAttributes {
+  cordoned: boolean;
+  /** CPU and memory of the node; absent for nodes that run the original Go implementation. */
+  capacity?: Capacity;
+  /** Number of workloads on the node that run the requested image. */
+  sameImage: number;
+}
+
+/** Evaluates nodes for a request according to the policies. */
+export interface PlacementPolicy {
+  /** Evaluates one node. `offer` is absent before the node has responded, and for nodes that run the original Go implementation. */
+  judge(request: VmSpawnRequest, candidate: PlacementCandidate, offer: Offer | undefined): Judgement;
+}
+
+/** Options of {@linkcode OfferRanking}. */
+export interface OfferRankingOptions {
+  request: VmSpawnRequest;
+  candidates: readonly PlacementCandidate[];
+  policy?: PlacementPolicy;
+  /** Id of the node with the workload's standby. */
+  standbyOn?: string;
+  /** For a replica: returns the current number of its siblings on each node, by node id; see `Spread.counts`. */
+  siblings?: () => ReadonlyMap<string, number>;
+  random: Random;
+}
+
+/** Weights of the ranking criteria. `spread` and `policy` decide first, then the number of siblings, and then the others. */
+export const WEIGHT = {
+  /** Weight of the policy score. */
+  policy: 1_000,
+  /** Penalty for each replica of the same service on the node, when the nodes to ask are selected in a large cluster. */
+  sibling: -8,
+  /** Weight of the fraction of memory that stays free once the workload runs. */
+  freeMemory: 4,
+  /** Weight of the workload's standby on the node. */
+  standby: 1.5,
+  /** Weight of the image's presence on the node. */
+  imagePresent: 1,
+  /**
+   * Penalty for workloads with the same image on the node. Among the nodes with an offer, the one with the most such workloads gets
+   * the full penalty, and the others a proportional part.
+   */
+  sameImage: -1,
+  /**
+   * Penalty for each workload with the same image in the node's spread group. A spread group consists of all nodes with the same
+   * value of the spread tag, such as the same zone. Applies only if spreading is requested.
+   */
+  spread: -10_000,
+} as const;
+
+/** Idle timeout for further responses once enough nodes have responded, milliseconds. */
+export const LATECOMER_MS = 100;
+
+/** Rounding increment for policy scores, so that measurement noise does not affect the order of the nodes. */
+export const POLICY_STEP = 0.02;
+
+/**
+ * Rounding increment for the fraction of free memory, so that a node that already has the image is preferred to one with slightly
+ * more free memory.
+ */
+const MEMORY_STEP = 0.05;
+/**
+ * Number of nodes that are queried at random if the cluster is too large to query all. The other queried nodes are selected by
+ * gossip data, which may be outdated.
+ */
+const ASKED_BY_CHANCE = 8;
+const MEBIBYTE = 1_048_576;
+
+interface Offered {
+  candidate: PlacementCandidate;
+  offer: Offer | undefined;
+  /** Policy score; 0 without a policy. */
+  policyScore: number;
+}
+
+/**
+ * Ranks the nodes for the placement of one workload. Selects the nodes to {@linkcode ask} for an offer, collects their responses,
+ * and reports when enough have arrived. Then returns the nodes to try, in order of preference.
+ */
+export class OfferRanking {
+  readonly #options: OfferRankingOptions;
+  readonly #fit: PlacementCandidate[];
+  readonly #byId = new Map<string, PlacementCandidate>();
+  readonly #asked = new Set<string>();
+  readonly #offers = new Map<string, Offered>();
+  /** Reason of each refusal, by node id. */
+  readonly #refusals = new Map<string, string>();
+  readonly #tried = new Set<string>();
+
+  /** Throws `Error` for an invalid constraint. */
+  constructor(options: OfferRankingOptions) {
+    this.#options = options;
+    const constraints = parseConstraints(options.request.constraints);
+    this.#fit = options.candidates.filter((candidate) => {
+      this.#byId.set(candidate.id, candidate);
+      const refusal = this.#refusalBefore(candidate, constraints);
+      if (refusal !== undefined) this.#refusals.set(candidate.id, refusal);
+      return refusal === undefined;
+    });
+  }
+
+  /**
+   * Returns the nodes to query for an offer, and records them as queried. These are all eligible nodes or, in a large cluster, the
+   * best ones. If none of them accepts the workload, another call returns further nodes. Returns an empty array once all eligible
+   * nodes have been queried.
+   */
+  ask(): string[] {
+    const left = this.#fit.filter(({ id }) => !this.#asked.has(id) && !this.#refusals.has(id));
+    const chosen = left.length <= MAX_ASKED ? left : this.#preselect(left);
+    for (const { id } of chosen) this.#asked.add(id);
+    return chosen.map(({ id }) => id);
+  }
+
+  /** Returns the nodes that meet the request's constraints and policies, and have not refused it. */
+  eligible(): string[] {
+    return this.#fit.map(({ id }) => id).filter((id) => !this.#refusals.has(id));
+  }
+
+  /** Returns how much the policies prefer a candidate; more is better. */
+  preferenceOf(nodeId: string): number {
+    return this.#preference(this.#byId.get(nodeId)!);
+  }
+
+  /** Returns the nodes that were queried and have not responded. */
+  silent(): string[] {
+    return [...this.#asked].filter((id) => !this.#offers.has(id) && !this.#refusals.has(id));
+  }
+
+  /** Returns the nodes that have not responded, and that would get a replica because they have fewer of its siblings. */
+  silentWithFewerSiblings(): string[] {
+    const siblings = this.#options.siblings?.();
+    const [best] = siblings === undefined ? [] : this.order();
+    if (siblings === undefined || best === undefined) return [];
+    const points = policyPoints(this.#offers.get(best)!.policyScore);
+    return this.silent().filter((id) =>
+      (siblings.get(id) ?? 0) < (siblings.get(best) ?? 0) && this.#preference(this.#byId.get(id)!) >= points
+    );
+  }
+
+  /** Records a node's offer, even if the node was not queried. Ignores offers of ineligible nodes. */
+  offered(nodeId: string, offer: Offer | undefined): void {
+    const candidate = this.#byId.get(nodeId);
+    if (candidate === undefined || this.#offers.has(nodeId) || this.#refusals.has(nodeId)) return;
+    const judgement = this.#options.policy?.judge(this.#options.request, candidate, offer) ?? { score: 0 };
+    if ("refused" in judgement) this.#refusals.set(nodeId, judgement.refused);
+    else this.#offers.set(nodeId, { candidate, offer, policyScore: judgement.score });
+  }
+
+  /** Records that a node refuses the workload, or failed to start it. */
+  refused(nodeId: string, reason: string): void {
+    if (!this.#byId.has(nodeId)) return;
+    this.#offers.delete(nodeId);
+    this.#refusals.set(nodeId, reason);
+  }
+
+  /** Whether all queried nodes have responded. */
+  get isSettled(): boolean {
+    return this.silent().length === 0;
+  }
+
+  /**
+   * Whether to stop waiting for slow or unreachable nodes. Requires:
+   *
+   * - responses from at least half of the queried nodes
+   * - at least one offer
+   * - no pending node with a higher policy score than the best offer, or with the same score and the standby or fewer siblings
+   */
+  get isGoodEnough(): boolean {
+    if (this.#offers.size === 0 || this.silentWithFewerSiblings().length > 0) return false;
+    let answered = 0;
+    const best = Math.max(
+      ...Array.from(this.#offers.values(), ({ policyScore }) => policyPoints(policyScore)),
+    );
+    for (const id of this.#asked) {
+      if (this.#offers.has(id) || this.#refusals.has(id)) answered++;
+      else if (this.#preference(this.#byId.get(id)!) > best) return false;
+    }
+    return answered * 2 >= this.#asked.size;
+  }
+
+  /** Returns the best untried node with an offer, and records it as tried. Returns undefined if there is none. */
+  next(): string | undefined {
+    const id = this.order().find((each) => !this.#tried.has(each));
+    if (id !== undefined) this.#tried.add(id);
+    return id;
+  }
+
+  /** Lets {@linkcode next} return a node again. */
+  reconsider(nodeId: string): void {
+    this.#tried.delete(nodeId);
+  }
+
+  /** Returns the nodes with a valid offer, best first. */
+  order(): string[] {
+    const offers = [...this.#offers.values()];
+    const counts = this.#options.siblings?.();
+    const ranked = offers.map((offered) => ({
+      id: offered.candidate.id,
+      required: policyPoints(offered.policyScore) + this.#spreadPoints(offered.candidate),
+      siblings: counts?.get(offered.candidate.id) ?? 0,
+      score: this.#score(offered, offers),
+    }));
+    // Sorting is stable: of equal offers the first response wins.
+    return ranked.sort((a, b) => b.required - a.required || a.siblings - b.siblings || b.score - a.score).map(
+      ({ id }) => id,
+    );
+  }
+
+  /** Returns the error for a failed placement. It contains the reasons of all nodes; equal reasons are combined. */
+  error(): Error {
+    const { request, candidates } = this.#options;
+    const what = `Cannot place "${request.name || request.imageRef}"`;
+    if (request.node !== "" && !candidates.some((each) => isCalled(each, request.node))) {
+      return new Error(`${what}: there is no node "${request.node}"`);
+    }
+    if (candidates.length === 0) return new Error(`${what}: there is no node`);
+    const byReason = new Map<string, string[]>();
+    for (const { id, name } of candidates.toSorted((a, b) => a.name < b.name ? -1 : 1)) {
+      const isSilent = this.#asked.has(id) && !this.#offers.has(id);
+      const reason = this.#refusals.get(id) ?? (isSilent ? "did not answer" : "was not asked");
+      byReason.set(reason, [...byReason.get(reason) ?? [], name]);
+    }
+    let listed = 0;
+    const parts: string[] = [];
+    for (const [reason, names] of byReason) {
+      const shown = names.slice(0, Math.max(1, MAX_REASONS - listed));
+      listed += shown.length;
+      const more = names.length - shown.length;
+      parts.push(`${shown.join(", ")}${more > 0 ? ` and ${more} more` : ""}: ${reason}`);
+    }
+    return new Error(`${what}: no node takes it (${parts.join("; ")})`);
+  }
+
+  /**
+   * Checks whether a node is eligible, without querying it. Returns the reason if the node cannot run the workload, otherwise
+   * undefined.
+   */
+  #refusalBefore(candidate: PlacementCandidate, constraints: readonly Constraint[]): string | undefined {
+    const { request, policy } = this.#options;
+    if (request.node !== "" && !isCalled(candidate, request.node)) {
+      return `only node "${request.node}" may have it`;
+    }
+    if (candidate.cordoned) return "it is cordoned";
+    const broken = brokenConstraint(constraints, candidate);
+    if (broken !== undefined) return `constraint "${broken}" does not hold`;
+    const judgement = policy?.judge(request, candidate, undefined);
+    return judgement !== undefined && "refused" in judgement ? judgement.refused : undefined;
+  }
+
+  /** Selects the best nodes according to gossip, and some at random. */
+  #preselect(left: readonly PlacementCandidate[]): PlacementCandidate[] {
+    const { random } = this.#options;
+    const siblings = this.#options.siblings?.();
+    const ranked = left.map((candidate) => ({
+      candidate,
+      promise: this.#promise(candidate) + WEIGHT.sibling * (siblings?.get(candidate.id) ?? 0) +
+        random.float() * 0.01,
+    }))
+      .sort((a, b) => b.promise - a.promise).map(({ candidate }) => candidate);
+    const chosen = ranked.slice(0, MAX_ASKED - ASKED_BY_CHANCE);
+    const rest = ranked.slice(chosen.length);
+    while (chosen.length < MAX_ASKED && rest.length > 0) {
+      chosen.push(...rest.splice(random.int(rest.length), 1));
+    }
+    return chosen;
+  }
+
+  #promise(candidate: PlacementCandidate): number {
+    const { capacity } = candidate;
+    const group = this.#preference(candidate) + this.#spreadPoints(candidate);
+    if (capacity === undefined) return group;
+    const freeMilliCpus = capacity.milliCpus - capacity.usedMilliCpus;
+    const free = Number(capacity.memoryBytes - capacity.usedMemoryBytes) - this.#wantedBytes();
+    if (free < 0 || freeMilliCpus < this.#wantedMilliCpus()) return group + WEIGHT.spread / 2;
+    return group + WEIGHT.freeMemory * (free / Number(capacity.memoryBytes));
+  }
+
+  #spreadPoints(candidate: PlacementCandidate): number {
+    return this.#options.request.spread === "" ? 0 : WEIGHT.spread * this.#groupSize(candidate);
+  }
+
+  #standbyPoints({ id }: PlacementCandidate): number {
+    return id === this.#options.standbyOn ? WEIGHT.standby : 0;
+  }
+
+  /** Returns the weighted policy score of a node that has not made an offer yet, with the points for a standby. */
+  #preference(candidate: PlacementCandidate): number {
+    const { request, policy } = this.#options;
+    const judgement = policy?.judge(request, candidate, undefined);
+    const points = judgement !== undefined && "score" in judgement ? policyPoints(judgement.score) : 0;
+    return points + this.#standbyPoints(candidate);
+  }
+
+  #score(offered: Offered, offers: readonly Offered[]): number {
+    const sameImage = (each: Offered) => each.offer?.sameImage ?? each.candidate.sameImage;
+    const most = Math.max(1, ...offers.map(sameImage));
+    const { candidate, offer } = offered;
+    const share = this.#freeShare(offered, offers);
+    let score = WEIGHT.freeMemory * Math.round(share / MEMORY_STEP) * MEMORY_STEP;
+    score += WEIGHT.sameImage * (sameImage(offered) / most);
+    if (offer?.imagePresent) score += WEIGHT.imagePresent;
+    return score + this.#standbyPoints(candidate);
+  }
+
+  /**
+   * Returns the fraction of a node's memory that stays free once the workload runs. If the node's total memory is unknown, the
+   * fraction is relative to the largest amount of free memory in any offer.
+   */
+  #freeShare({ candidate, offer }: Offered, offers: readonly Offered[]): number {
+    if (offer === undefined) return 0;
+    const total = candidate.capacity === undefined
+      ? Math.max(1, ...offers.map((each) => Number(each.offer?.freeMemoryBytes ?? 0n)))
+      : Number(candidate.capacity.memoryBytes);
+    return Math.min(1, Math.max(0, (Number(offer.freeMemoryBytes) - this.#wantedBytes()) / total));
+  }
+
+  /**
+   * Returns the number of workloads with the requested image in the candidate's spread group. The group consists of all nodes with
+   * the same value of the spread tag.
+   */
+  #groupSize(candidate: PlacementCandidate): number {
+    const { request: { spread }, candidates } = this.#options;
+    const sameImage = (each: PlacementCandidate) =>
+      this.#offers.get(each.id)?.offer?.sameImage ?? each.sameImage;
+    if (spread === "node") return sameImage(candidate);
+    const value = candidate.tags[spread];
+    let sum = 0;
+    for (const other of candidates) if (other.tags[spread] === value) sum += sameImage(other);
+    return sum;
+  }
+
+  #wantedBytes(): number {
+    return allocatedMib(this.#options.request) * MEBIBYTE;
+  }
+
+  #wantedMilliCpus(): number {
+    const { milliCpus, cores } = this.#options.request;
+    return milliCpus || (cores || 1) * 1_000;
+  }
+}
+
+function policyPoints(score: number): number {
+  return WEIGHT.policy * Math.round(score / POLICY_STEP) * POLICY_STEP;
+}
+
+function isCalled({ id, name }: PlacementCandidate, text: string): boolean {
+  return id === text || name === text;
+}
+
+/**
+ * Lowest Protobuf field number of the spawn request fields that only Hypercore supports. The original Go implementation would
+ * ignore these fields and start the workload without them.
+ */
+const FIRST_NEW_FIELD = 150;
+
+/** Returns the candidates for a workload's placement, with their properties as known by gossip. */
+export function placementCandidates(
+  core: { nodes(): NodeSummary[]; list(): ListedCopy[] },
+  request: VmSpawnRequest,
+): PlacementCandidate[] {
+  const { imageRef, node } = request;
+  const isNew = isVm(request) ||
+    VmSpawnRequestSchema.fields.some((field) =>
+      field.number >= FIRST_NEW_FIELD && isFieldSet(request, field)
+    );
+  const sameImage = new Map<string, number>();
+  for (const { nodeId, isLive, workload } of core.list()) {
+    if (!isLive || hasEnded(workload) || workload.sourceRequest?.imageRef !== imageRef) continue;
+    sameImage.set(nodeId, (sameImage.get(nodeId) ?? 0) + 1);
+  }
+  return core.nodes()
+    .filter((each) => couldTake(each, node) && (!isNew || each.kind === "hypercore"))
+    .map(({ id, name, member, header }) => ({
+      id,
+      name,
+      tags: { ...member?.tags, ...header?.tags },
+      cordoned: header?.cordoned ?? false,
+      capacity: header?.capacity,
+      sameImage: sameImage.get(id) ?? 0,
+    }));
+}
+
+/**
+ * Reports whether a node is a placement candidate. A member that does not run Hypercore and has published no state may be a stock
+ * Serf agent, which runs no workloads. Such a member is a candidate only if `wanted` is its name or id.
+ */
+export function couldTake({ id, name, isSelf, life, kind, header }: NodeSummary, wanted = ""): boolean {
+  if (isSelf) return true;
+  if (life !== "live") return false;
+  return kind === "hypercore" || header !== undefined || wanted === name || wanted === id;
+}

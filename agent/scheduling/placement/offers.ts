@@ -1,0 +1,192 @@
+import { create, toBinary } from "@bufbuild/protobuf";
+import {
+  ClusterEvent,
+  ErrorResponseSchema,
+  type Offer,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type VmSpawnResponse,
+  VmSpawnResponseSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { ClusterMember } from "../../cluster/state/core/contract.ts";
+import { GOSSIP, isForeign } from "../../cluster/state/core/tags.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
+import { LATECOMER_MS } from "./offer_ranking.ts";
+
+/** Timeout of a call that requests an offer from one node, milliseconds, including the connection setup. */
+export const CALL_WAIT_MS = 5_000;
+/** Maximum size of a spawn request that fits into a gossip query, bytes. */
+const REQUEST_ROOM_BYTES = 700;
+/**
+ * Maximum total size of a gossip query's payload and of the names of its receivers, in bytes. Serf limits the whole query to 1 KiB.
+ */
+const QUERY_ROOM_BYTES = 800;
+/** Size of the encoding of a receiver's name in addition to its characters, bytes. */
+const NAME_OVERHEAD_BYTES = 3;
+
+/** A member's response to a request for an offer. */
+export type OfferAnswer =
+  | { kind: "offer"; member: ClusterMember; offer?: Offer }
+  | { kind: "refusal"; member: ClusterMember; reason: string };
+
+/**
+ * Whether to wait for further responses:
+ *
+ * - `settled`: stop waiting
+ * - `enough`: stop unless another response arrives within {@linkcode LATECOMER_MS}
+ * - `open`: keep waiting
+ */
+export type Wait = "settled" | "enough" | "open";
+
+/** Options of {@linkcode askForOffers}. */
+export interface AskForOffers {
+  /** Members from which to request offers, excluding this node. */
+  members: readonly ClusterMember[];
+  /** Timeout of the responses, milliseconds. */
+  timeoutMs: number;
+  signal?: AbortSignal;
+  /** Calls one Hypercore agent to request an offer. Used if the request does not fit into a gossip query. */
+  call(member: ClusterMember, request: VmSpawnRequest, signal: AbortSignal): Promise<VmSpawnResponse>;
+  /** Called for each response. Returns whether to wait for further ones. */
+  onAnswer(answer: OfferAnswer): Wait;
+}
+
+/**
+ * Requests offers from members with one gossip query, which the original Go implementation supports as well. If the request does
+ * not fit into a query, calls each Hypercore agent instead. Resolves once all members have responded, `onAnswer` has ended the
+ * wait, or `timeoutMs` has passed.
+ */
+export async function askForOffers(
+  membership: Pick<SerfMember, "ask" | "members">,
+  request: VmSpawnRequest,
+  options: AskForOffers,
+): Promise<void> {
+  const { members, timeoutMs } = options;
+  if (members.length === 0) return;
+  const enough = new AbortController();
+  const signal = options.signal ? AbortSignal.any([enough.signal, options.signal]) : enough.signal;
+  const waiting = new Set(members.map(({ id }) => id));
+  let latecomers: ReturnType<typeof setTimeout> | undefined;
+  const answered = (answer: OfferAnswer) => {
+    if (!waiting.delete(answer.member.id) || enough.signal.aborted) return;
+    const wait = options.onAnswer(answer);
+    if (wait === "settled" || waiting.size === 0) queueMicrotask(() => enough.abort());
+    clearTimeout(latecomers);
+    if (wait === "enough") latecomers = setTimeout(() => enough.abort(), LATECOMER_MS);
+  };
+  const { question, isCut } = questionFor(request);
+  const asking = members.filter((member) => isCut && !isForeign(member));
+  const calls = asking.map((member) => callFor(member, { ...options, request, signal, answered }));
+  const others = members.filter((each) => !asking.includes(each));
+  try {
+    await Promise.all([
+      ...calls,
+      others.length > 0 && askAll(membership, question, { members: others, timeoutMs, signal, answered }),
+    ]);
+  } finally {
+    clearTimeout(latecomers);
+  }
+  options.signal?.throwIfAborted();
+}
+
+/** Asks members for offers by gossip: all members with one query, or some of them with as many as their names need. */
+async function askAll(
+  membership: Pick<SerfMember, "ask" | "members">,
+  question: VmSpawnRequest,
+  options: {
+    members: readonly ClusterMember[];
+    timeoutMs: number;
+    signal: AbortSignal;
+    answered: (answer: OfferAnswer) => void;
+  },
+): Promise<void> {
+  const { members, timeoutMs, signal, answered } = options;
+  const byName = new Map(members.map((member) => [member.name, member]));
+  const isEveryone = byName.size >= [...membership.members().values()].filter(isAlive).length - 1;
+  const payload = encodeClusterMessage(ClusterEvent.SPAWN, VmSpawnRequestSchema, question);
+  const receivers = isEveryone ? [undefined] : batches([...byName.keys()], QUERY_ROOM_BYTES - payload.length);
+  await Promise.all(receivers.map((nodes) =>
+    membership.ask(GOSSIP.query, {
+      payload,
+      filters: nodes === undefined ? [] : [{ kind: "nodes", nodes }],
+      timeoutMs,
+      signal,
+      onResponse(from, payload) {
+        const member = byName.get(from);
+        if (member !== undefined) answered(readAnswer(member, payload));
+      },
+    })
+  ));
+}
+
+/** Splits node names into batches of at most `maxBytes`, but at least one name. */
+function batches(names: readonly string[], maxBytes: number): string[][] {
+  const all: string[][] = [];
+  let bytes = Infinity;
+  for (const name of names) {
+    const size = new TextEncoder().encode(name).length + NAME_OVERHEAD_BYTES;
+    bytes += size;
+    if (bytes > maxBytes) {
+      all.push([]);
+      bytes = size;
+    }
+    all.at(-1)!.push(name);
+  }
+  return all;
+}
+
+/** Calls one member to request an offer. A timeout counts as no response, as in a gossip query. */
+async function callFor(
+  member: ClusterMember,
+  options: AskForOffers & {
+    request: VmSpawnRequest;
+    signal: AbortSignal;
+    answered: (answer: OfferAnswer) => void;
+  },
+): Promise<void> {
+  const { request, answered } = options;
+  using scope = new AbortScope([options.signal], { timeoutMs: CALL_WAIT_MS });
+  try {
+    const { offer } = await options.call(member, withoutSecrets(request), scope.signal);
+    answered({ kind: "offer", member, offer });
+  } catch (error) {
+    if (scope.signal.aborted) return;
+    answered({ kind: "refusal", member, reason: reasonOf(error) });
+  }
+}
+
+/** Returns a request for a dry run, without its commands. They may contain secrets, and offers do not depend on them. */
+function withoutCommands(request: VmSpawnRequest): VmSpawnRequest {
+  return { ...request, dryRun: true, entrypoint: [], args: [], health: undefined };
+}
+
+/** Removes the commands and the values of environment variables from a request. */
+export function withoutSecrets(request: VmSpawnRequest): VmSpawnRequest {
+  const env = request.env.map((entry) => `${entry.split("=", 1)[0]}=`);
+  return create(VmSpawnRequestSchema, { ...withoutCommands(request), env });
+}
+
+/** Shortens a request so that it fits into a gossip query. `isCut` is true if an omitted field could change the response. */
+function questionFor(request: VmSpawnRequest): { question: VmSpawnRequest; isCut: boolean } {
+  const bare = create(VmSpawnRequestSchema, { ...withoutCommands(request), env: [], policyJson: "" });
+  if (toBinary(VmSpawnRequestSchema, bare).length <= REQUEST_ROOM_BYTES) {
+    return { question: bare, isCut: request.policyJson !== "" };
+  }
+  return { question: create(VmSpawnRequestSchema, { ...bare, labels: {}, constraints: [] }), isCut: true };
+}
+
+function readAnswer(member: ClusterMember, payload: Uint8Array): OfferAnswer {
+  const message = decodeClusterMessage(payload);
+  if (message instanceof Error) return { kind: "refusal", member, reason: "its answer cannot be read" };
+  const response = message.event === ClusterEvent.SPAWN ? unwrap(message, VmSpawnResponseSchema) : undefined;
+  if (response !== undefined) return { kind: "offer", member, offer: response.offer };
+  const refusal = message.event === ClusterEvent.ERROR ? unwrap(message, ErrorResponseSchema) : undefined;
+  return { kind: "refusal", member, reason: refusal?.error || "its answer cannot be read" };
+}
+
+function isAlive({ status }: ClusterMember): boolean {
+  return status === "alive";
+}

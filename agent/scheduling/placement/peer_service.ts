@@ -1,0 +1,150 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import type { PeerService, PlaceRequest } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { SpawnEventSchema } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
+import type { CoreDriver } from "../../cluster/state/core_driver.ts";
+import type { Images } from "../../storage/images/images.ts";
+import type { ClusterKeyring } from "../../cluster/members/cluster_keyring.ts";
+import { callerOf } from "../../cluster/peer/mod.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { streamProgress } from "../../rpc/progress.ts";
+import { parseImage } from "../../spec/mod.ts";
+import { pullProgress } from "../../workloads/convert.ts";
+import { type EvictionOptions, evictLocal } from "./eviction.ts";
+import type { LocalNode } from "./local_node.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
+
+const ID = /^[0-9a-f]{12}$/;
+/**
+ * Maximum length of a text field in a distributed lock, characters. Large enough for a key that contains the longest domain
+ * name.
+ */
+const MAX_LOCK_TEXT = 512;
+/** Maximum lease time of a distributed lock, milliseconds. */
+const MAX_LEASE_MS = 60_000;
+
+/** Dependencies of {@linkcode peerService}. */
+export interface PeerServiceOptions extends EvictionOptions {
+  driver: Pick<CoreDriver, "input">;
+  signedCalls: Pick<SignedCalls, "require">;
+  local: LocalNode;
+  images: Pick<Images, "ensure">;
+  locks: Pick<Locks, "handle">;
+  records: Pick<RecordStore, "merge">;
+  recordSync: Pick<RecordSync, "require">;
+  /** Absent in a cluster without enrolment. */
+  keyring: ClusterKeyring | undefined;
+}
+
+/** Returns the service for calls from authenticated members. It never forwards a call to a third node. */
+export function peerService(options: PeerServiceOptions): ServiceImpl<typeof PeerService> {
+  const { core, local, manager, signedCalls } = options;
+  return {
+    fetchState: ({ incarnation, version }) => {
+      options.driver.input((nowMs) => core.knownAs(nowMs, incarnation));
+      return core.ownUpdate(incarnation === 0n ? undefined : { incarnation, version });
+    },
+    async *fetchStates() {
+      yield* core.updates();
+    },
+    offer: (request) => local.offer(request),
+    preview: (request) => manager.preview(request),
+    async *place(request, context) {
+      const { id, generation, records } = request;
+      signedCalls.require({ call: "PeerService/Place", id, generation: Number(generation) }, context);
+      await options.recordSync.require(callerOf(context).nodeId, records, context.signal);
+      yield* place(local, request, context.signal);
+    },
+    async standBy({ request, id, records }, context) {
+      const { signal } = context;
+      signedCalls.require({ call: "PeerService/StandBy", id, generation: 0 }, context);
+      if (request === undefined || !ID.test(id)) {
+        throw new RuntimeError("invalid", `Cannot create standby "${id.slice(0, 40)}": no request, or no id`);
+      }
+      await options.recordSync.require(callerOf(context).nodeId, records, signal);
+      return { created: await local.standBy(request, { id, signal }) };
+    },
+    async fetchImage({ imageRef, imageDigest }, { signal }) {
+      await options.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });
+      return {};
+    },
+    async evict(request, context) {
+      const { id, generation } = request;
+      signedCalls.require({ call: "PeerService/Evict", id, generation: Number(generation) }, context);
+      await evictLocal(options, request);
+      return { stopped: core.isStopped(id) };
+    },
+    async fetchRequest({ id }) {
+      const request = manager.list().find((each) => each.id === id)?.record.request;
+      if (request === undefined) {
+        throw new RuntimeError(
+          "not-found",
+          `Cannot find the request of workload "${id.slice(0, 40)}" on this node`,
+        );
+      }
+      return await Promise.resolve({ request });
+    },
+    async installKeys({ keys, records }) {
+      if (options.keyring === undefined || keys === undefined) {
+        throw new RuntimeError("precondition", "Cannot install keys: this node runs without enrolment");
+      }
+      await options.records.merge(records, { isVouched: true });
+      await options.keyring.install(keys);
+      // A revoked node may know them.
+      if (options.keyring.supersedes(keys)) {
+        throw new RuntimeError("precondition", "Cannot install keys: this node has later ones");
+      }
+      return {};
+    },
+    findSources: async ({ paths }) => ({ paths: await manager.findSources(paths) }),
+    checkNodes: ({ nodeIds }) => ({ unreachableNodeIds: core.unreachable(nodeIds) }),
+    async cordon({ cordoned }) {
+      await local.setCordoned(cordoned);
+      return {};
+    },
+    lock({ key, token, holder, leaseMs, nodeId }) {
+      if ([key, token, holder, nodeId].some((text) => text.length > MAX_LOCK_TEXT)) {
+        throw new RuntimeError("invalid", `Cannot grant lock "${key.slice(0, 40)}": a field is too long`);
+      }
+      const request = { key, token, holder, leaseMs: Math.min(leaseMs, MAX_LEASE_MS), nodeId };
+      return options.locks.handle(request);
+    },
+  };
+}
+
+/** Starts a workload on this node, and yields its progress. */
+async function* place(
+  local: Pick<LocalNode, "start">,
+  { request, id, generation, createdAtMs, restarts, ...options }: PlaceRequest,
+  signal: AbortSignal,
+): AsyncGenerator<MessageInitShape<typeof SpawnEventSchema>> {
+  const { dataFrom, lostNodeId, minUptimeMs, returning, siblings, companions } = options;
+  if (request === undefined || !ID.test(id)) {
+    throw new RuntimeError("invalid", `Cannot place workload "${id.slice(0, 40)}": no request, or no id`);
+  }
+  const placed = streamProgress((report) =>
+    local.start(request, {
+      id,
+      generation: Number(generation),
+      createdAtMs: Number(createdAtMs) || undefined,
+      restarts,
+      dataFrom: dataFrom === "" ? undefined : dataFrom,
+      lostNodeId: lostNodeId || undefined,
+      minUptimeMs,
+      isReturning: returning,
+      isSetMember: options.setMember,
+      siblings,
+      companions,
+      signal,
+      ...report,
+    })
+  );
+  for await (const event of placed) {
+    yield event.case === "pull"
+      ? { event: { case: event.case, value: pullProgress(event.value) } }
+      : { event };
+  }
+}

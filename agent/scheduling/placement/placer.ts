@@ -1,0 +1,444 @@
+import { createHash } from "node:crypto";
+import { create } from "@bufbuild/protobuf";
+import type { Random } from "../../../gossip/mod.ts";
+import {
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+  type VmSpawnResponse,
+  VmSpawnResponseSchema,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type PlaceRequest, PlaceRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
+import type { CreateOptions } from "../../../runtime/engine.ts";
+import type { PullProgress } from "../../../runtime/image/mod.ts";
+import { ExecStartError } from "../../../runtime/io/exec_error.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { NodeIdentity } from "../../trust/beacon/identity.ts";
+import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
+import { signCommand } from "../../trust/beacon/signed_command.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { isForeign } from "../../cluster/state/core/tags.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import { type ImageNames, pinIfPrivileged } from "../../storage/images/privileged_images.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { requiredRecords } from "../../cluster/secrets/requested_secrets.ts";
+import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
+import { pinnedFolders } from "../../spec/folders.ts";
+import { checkPinnedImage } from "../../spec/host_privileges.ts";
+import { invalid } from "../../spec/invalid.ts";
+import { checkClientDigest, parseSpawn } from "../../spec/mod.ts";
+import { joinedWorkload } from "../../spec/namespaces.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { ClusterPolicies } from "./cluster_policies.ts";
+import { chooseByFolders } from "./folder_choice.ts";
+import type { FolderRecords } from "./folder_records.ts";
+import { creatableSources, nodesWithSources, type SurveyContext } from "./folder_survey.ts";
+import type { LocalNode, LocalStart } from "./local_node.ts";
+import type { Lock } from "../../cluster/state/locks.ts";
+import { chooseByNetwork, withNetworkOwner } from "./network_choice.ts";
+import { type PlacementCandidate, placementCandidates } from "./offer_ranking.ts";
+import { OriginalNodes } from "./original_nodes.ts";
+import { GroupRoom, NO_IMAGE, plannedCompanions, Round, type RoundOptions } from "./round.ts";
+import type { Spreading } from "./spreading.ts";
+import { addressesOf, type Uniqueness } from "./uniqueness.ts";
+import type { VolumeNodes } from "./volume_nodes.ts";
+
+/** Codes of non-retryable errors: they would occur on any node. */
+const FINAL: readonly RuntimeError["code"][] = [
+  "invalid",
+  "not-found",
+  "unauthenticated",
+  "canceled",
+  "already-exists",
+];
+
+/** Dependencies of {@linkcode Placer}. */
+export interface PlacerOptions {
+  nodeId: string;
+  local: Pick<LocalNode, "offer" | "start">;
+  manager: SurveyContext["manager"];
+  core: Pick<ClusterCore, "nodes" | "list" | "find">;
+  membership: Pick<SerfMember, "ask" | "members">;
+  network: Pick<PeerNetwork, "peer">;
+  states: Pick<StateFetcher, "catchUp">;
+  /** Keeps request ids, names, domains, volumes and ports unique in the cluster. */
+  uniqueness: Uniqueness;
+  policies: Pick<ClusterPolicies, "judge">;
+  imageRecords: ImageNames["imageRecords"];
+  images: ImageNames["images"];
+  records: Pick<Records, "get">;
+  workloadSecrets: Pick<WorkloadSecrets, "check">;
+  spreading: Pick<Spreading, "begin">;
+  volumes: Pick<VolumeNodes, "withData" | "afterFailure" | "withCopies">;
+  apps: ServiceGroups;
+  folders: Pick<FolderRecords, "uses" | "lock" | "add">;
+  /** Records in a node's reputation whether the node started the workload that it had offered to run. */
+  beacon: Pick<NodeBeacon, "note">;
+  random: Random;
+  /** Signs the commands to other nodes. */
+  identity: Pick<NodeIdentity, "nodeId" | "sign">;
+  newId(): string;
+}
+
+/** Options of {@linkcode Placer.place}. */
+export interface PlaceOptions extends LocalStart, OnBehalf {
+  /** Ids of excluded nodes. */
+  exclude?: ReadonlySet<string>;
+  /** Id of the target node; by default, any node is allowed. */
+  to?: string;
+  /** Id of the node with the workload's standby, which is preferred to otherwise similar nodes. */
+  standbyOn?: string;
+  /** Called with the id of each node before the node receives the request to start the workload. */
+  onTry?: (nodeId: string) => void;
+  /** In a move: requests of the `companions`. The node must have room for them too. */
+  companionRequests?: readonly VmSpawnRequest[];
+}
+
+/** Result of a placement: the selected node, and the response for the client. */
+export interface Placed {
+  nodeId: string;
+  response: VmSpawnResponse;
+}
+
+/** The nodes on which a workload may start. */
+export interface Eligibility {
+  /** The request as nodes receive it, with its policy. */
+  request: VmSpawnRequest;
+  /** Excludes a node. */
+  refuse(nodeId: string, reason: string): void;
+  /** Returns the nodes that are left. If there is none, throws the error of a failed placement. */
+  nodeIds(): string[];
+  /** Returns how much the policies prefer one of them; more is better. */
+  preferenceOf: (nodeId: string) => number;
+}
+
+/**
+ * Places workloads: collects offers from all nodes, ranks them, and tries the nodes in order of preference until one starts the
+ * workload.
+ */
+export class Placer {
+  readonly #options: PlacerOptions;
+
+  constructor(options: PlacerOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Handles a client's spawn request. The request id is an idempotency key: a repeated request returns the result of the first one.
+   * `isScheduled` marks the run of a schedule, which has its digest from the agent. Throws `RuntimeError`.
+   */
+  async spawn(
+    given: VmSpawnRequest,
+    { isScheduled, ...options }: CreateOptions & OnBehalf & { isScheduled?: boolean } = {},
+  ): Promise<VmSpawnResponse> {
+    const { uniqueness, images, imageRecords, newId } = this.#options;
+    const { requestId, dryRun } = given;
+    if (given.replica !== undefined) throw invalid("replica", "", "only applications have replicas");
+    if (given.job?.application) {
+      throw invalid("job", given.job.application, "only AppService.Run sets its application");
+    }
+    // Errors of the request itself are reported immediately.
+    const spec = parseSpawn(given, { nodeName: given.node, reservedPorts: new Set() });
+    if (isScheduled) checkPinnedImage(given);
+    else checkClientDigest(given);
+    await this.#options.workloadSecrets.check(spec.secrets, options.signal);
+    const request = withNetworkOwner(this.#withLoadedImage(given), this.#options.core);
+    if (dryRun) {
+      await uniqueness.check(spec);
+      return (await this.choose(request, options)).response;
+    }
+    const id = requestId === "" ? newId() : idOf(requestId);
+    const locks: Lock[] = [];
+    try {
+      if (requestId !== "") {
+        const lock = await uniqueness.request(id, options.signal);
+        if (!("kind" in lock)) return lock;
+        locks.push(lock);
+      }
+      for await (const lock of uniqueness.lockAll(addressesOf(spec), id, options.signal)) locks.push(lock);
+      const pinned = await pinIfPrivileged(request, { images, imageRecords, signal: options.signal });
+      const { nodeId, response } = await this.place(pinned, { ...options, id });
+      if (nodeId !== this.#options.nodeId) await this.#options.states.catchUp(nodeId);
+      // Not awaited, because a late release is harmless: until then, the lock still prevents conflicting spawns.
+      for (const lock of locks) void lock.release(nodeId);
+      return response;
+    } catch (error) {
+      await Promise.all(locks.map((lock) => lock.release()));
+      throw error;
+    }
+  }
+
+  /** Pins the request to the image's digest if the image was loaded onto a node instead of pulled from a registry. */
+  #withLoadedImage(request: VmSpawnRequest): VmSpawnRequest {
+    if (request.imageDigest !== "" || request.imageRef.includes("@")) return request;
+    const imageDigest = this.#options.imageRecords.resolve(request.imageRef);
+    return imageDigest === undefined ? request : create(VmSpawnRequestSchema, { ...request, imageDigest });
+  }
+
+  /** Selects a node for the workload, but does not start the workload. */
+  async choose(
+    request: VmSpawnRequest,
+    options: Pick<RoundOptions, "signal" | "exclude" | "to" | "isFollowing"> = {},
+  ): Promise<Placed> {
+    const { nodes, reason } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes });
+    const nodeId = await round.next().catch((error) => {
+      throw withReason(error, reason);
+    });
+    return {
+      nodeId,
+      response: create(VmSpawnResponseSchema, {
+        node: round.nameOf(nodeId),
+        offer: round.offers.get(nodeId),
+      }),
+    };
+  }
+
+  /** Returns the nodes that a workload's data, constraints and policies allow. Throws if its data allows none. */
+  async eligibility(
+    request: VmSpawnRequest,
+    options: Pick<RoundOptions, "signal" | "to" | "id">,
+  ): Promise<Eligibility> {
+    const { nodes, reason } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes });
+    return {
+      request: round.request,
+      refuse: (nodeId, refusal) => round.failed(nodeId, new Error(refusal)),
+      preferenceOf: (nodeId) => round.preferenceOf(nodeId),
+      nodeIds() {
+        try {
+          return round.eligible();
+        } catch (error) {
+          throw withReason(error, reason);
+        }
+      },
+    };
+  }
+
+  /** Starts the workload on the best node that accepts it. If no node does, throws an error with the reasons of all nodes. */
+  async place(given: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
+    checkPinnedImage(given);
+    const request = withNetworkOwner(given, this.#options.core);
+    await using folderLock = pinnedFolders(request).length === 0
+      ? undefined
+      : await this.#options.folders.lock(request, options.signal);
+    // Pinned folders, global services and joined networks determine the nodes of their replicas.
+    const isFree = folderLock === undefined && !request.replica?.isGlobal &&
+      joinedWorkload(request) === undefined;
+    using spread = isFree ? this.#options.spreading.begin(request, options.id) : undefined;
+    const { nodes, reason } = await this.#candidates(request, options);
+    const round = await this.#round(request, { ...options, nodes, spread, isSure: true });
+    const { companionRequests, to, signal } = options;
+    const hasChoice = nodes.length > 1 && to === undefined;
+    const room = new GroupRoom(round, {
+      companions: companionRequests ?? (hasChoice ? plannedCompanions(request, this.#options.apps) : []),
+      isRequired: companionRequests !== undefined,
+      offer: async (each, to) => (await this.choose(each, { to, isFollowing: true, signal })).response.offer,
+      signal,
+    });
+    try {
+      return await this.#tryNodes(round, { ...options, room, folderLock });
+    } catch (error) {
+      options.signal?.throwIfAborted();
+      throw withReason(error, reason);
+    }
+  }
+
+  async #tryNodes(
+    round: Round,
+    { room, folderLock, ...options }: PlaceOptions & { room: GroupRoom; folderLock?: AsyncDisposable },
+  ): Promise<Placed> {
+    const { request } = round;
+    for (;;) {
+      const nodeId = await room.next();
+      options.onTry?.(nodeId);
+      const use = folderLock === undefined
+        ? undefined
+        : await this.#options.folders.add(request, { id: nodeId, name: round.nameOf(nodeId) });
+      // The start can take minutes, and others find the node in the record now.
+      await folderLock?.[Symbol.asyncDispose]();
+      let response: VmSpawnResponse;
+      try {
+        response = await this.#start(nodeId, request, { ...options, siblings: round.siblings });
+      } catch (error) {
+        options.signal?.throwIfAborted();
+        if (round.wasCrowded(nodeId, error)) continue;
+        // The node may have started the workload. A job must not run twice, and pinned folders may have data now.
+        const isOnce = request.job !== undefined || use !== undefined;
+        if (isOnce && nodeId !== this.#options.nodeId && isUncertain(error)) throw error;
+        await use?.undo();
+        if (round.isAlone || (isFinal(error) && !await round.onlyWithImage(error))) throw error;
+        // An offer neither reserves resources nor guarantees that the image can be pulled, so these failures do not reduce the
+        // node's reputation.
+        const isExcused = error instanceof RuntimeError && ["exhausted", ...NO_IMAGE].includes(error.code);
+        if (!isExcused) this.#options.beacon.note(nodeId, "spawn-broken");
+        round.failed(nodeId, error);
+        continue;
+      }
+      round.chosen(nodeId);
+      this.#options.beacon.note(nodeId, "spawn-kept");
+      await use?.confirm();
+      return { nodeId, response };
+    }
+  }
+
+  /** Returns the nodes on which a workload finds its data. `reason` says why its pinned folders allow only one. */
+  async #candidates(
+    request: VmSpawnRequest,
+    options: RoundOptions,
+  ): Promise<{ nodes: readonly PlacementCandidate[]; reason?: string }> {
+    const { core, apps, volumes, folders } = this.#options;
+    const candidates = placementCandidates(core, request).filter(({ id }) => !options.exclude?.has(id));
+    const others = options.isFollowing
+      ? candidates
+      : chooseByNetwork(request, { candidates, core, apps, folders });
+    const all = options.isFollowing || options.dataFrom !== undefined
+      ? others
+      : options.lostNodeId !== undefined
+      ? volumes.afterFailure(request, others)
+      : volumes.withData(request, others);
+    const choice = pinnedFolders(request).length > 0
+      ? chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to })
+      : {
+        allowed: all,
+        preferred: options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
+        reason: undefined,
+      };
+    const { reason } = choice;
+    const allowed = await this.#withSources(request, { ...options, nodes: choice.allowed });
+    const preferred = choice.preferred.filter((node) => allowed.includes(node));
+    if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
+      return { nodes: allowed, reason };
+    }
+    const probe = await this.#round(request, { ...options, nodes: preferred });
+    const hasOffer = await probe.next().then(() => true, () => false);
+    return { nodes: hasOffer ? preferred : allowed };
+  }
+
+  /** Leaves out the nodes that would create a folder which another eligible one has. */
+  async #withSources(
+    request: VmSpawnRequest,
+    options: RoundOptions & { nodes: readonly PlacementCandidate[] },
+  ): Promise<readonly PlacementCandidate[]> {
+    const { nodes, to, signal } = options, paths = creatableSources(request);
+    if (paths.length === 0 || nodes.length < 2 || to !== undefined || request.onePerNode) return nodes;
+    const nodeIds = (await this.#round(request, options)).eligible();
+    const best = await nodesWithSources(this.#options, { paths, nodeIds, signal });
+    return nodes.filter(({ id }) => best.includes(id) || !nodeIds.includes(id));
+  }
+
+  async #round(
+    request: VmSpawnRequest,
+    { nodes: all, ...options }: RoundOptions & { nodes: readonly PlacementCandidate[] },
+  ): Promise<Round> {
+    const { nodeId, local, membership, network, random, policies } = this.#options;
+    const isAlone = all.length === 1 && all[0].id === nodeId;
+    const candidates = options.to === undefined ? all : all.filter(({ id }) => id === options.to);
+    // If this node is the only candidate, it evaluates the policy at admission.
+    const judged = isAlone ? { request } : await policies.judge(request, { id: options.id });
+    const context = { nodeId, local, membership, network, random };
+    return new Round(context, judged, { ...options, candidates, isAlone });
+  }
+
+  /**
+   * Starts a workload on a node even if that is cordoned: the one from which a failed move has taken it, or the one to which its
+   * volumes have moved with its group.
+   */
+  async putBack(request: VmSpawnRequest, options: PlaceOptions & { to: string }): Promise<void> {
+    await this.#start(options.to, request, { ...options, isReturning: true });
+  }
+
+  #start(nodeId: string, request: VmSpawnRequest, options: PlaceOptions): Promise<VmSpawnResponse> {
+    const { local, membership } = this.#options;
+    if (nodeId === this.#options.nodeId) return local.start(request, options);
+    const member = membership.members().get(nodeId);
+    if (member === undefined) {
+      throw new RuntimeError("unavailable", `Cannot reach node "${nodeId}": it is no member any more`);
+    }
+    if (isForeign(member)) return new OriginalNodes(membership).spawn(member, request, options.signal);
+    return this.#startByCall(nodeId, request, options);
+  }
+
+  async #startByCall(
+    nodeId: string,
+    request: VmSpawnRequest,
+    options: PlaceOptions,
+  ): Promise<VmSpawnResponse> {
+    const { network, identity, records } = this.#options;
+    const { id, generation = 1 } = options;
+    const command = { call: "PeerService/Place", id, generation, to: nodeId } as const;
+    const given = placeRequest(request, { ...options, records: requiredRecords(request, records) });
+    // Connect leaves its listener on the signal of a stream that is not read to its end.
+    using scope = new AbortScope([options.signal]);
+    const stream = network.peer(nodeId).place(given, {
+      signal: scope.signal,
+      timeoutMs: 0,
+      headers: { ...onBehalfOf(options.by), ...signCommand(identity, command, Date.now()) },
+    });
+    for await (const { event } of stream) {
+      if (event.case === "pull") options.onPull?.(progress(event.value));
+      if (event.case === "step") options.onStep?.(event.value);
+      if (event.case === "result") return event.value;
+    }
+    throw new RuntimeError(
+      "unavailable",
+      `Cannot start workload "${options.id}": the node's answer broke off`,
+    );
+  }
+}
+
+/** Reports whether the outcome of a failed call is unknown: the node may have started the workload. */
+function isUncertain(error: unknown): boolean {
+  return !(error instanceof RuntimeError) || ["unavailable", "timeout", "canceled"].includes(error.code);
+}
+
+/** Adds to an error of a placement why no other node was tried, unless the error would occur on any node. */
+function withReason(error: unknown, reason: string | undefined): unknown {
+  if (reason === undefined || !(error instanceof RuntimeError) || isFinal(error)) return error;
+  return new RuntimeError(error.code, `${error.message}; ${reason}`, { cause: error });
+}
+
+function isFinal(error: unknown): boolean {
+  return error instanceof ExecStartError || (error instanceof RuntimeError && FINAL.includes(error.code));
+}
+
+/** Derives a workload's id from a request id. The result is the same on every node. */
+function idOf(requestId: string): string {
+  return createHash("sha256").update(`hypercore request\n${requestId}`).digest("hex").slice(0, 12);
+}
+
+function placeRequest(
+  request: VmSpawnRequest,
+  options: PlaceOptions & Pick<PlaceRequest, "records">,
+): PlaceRequest {
+  return create(PlaceRequestSchema, {
+    request,
+    id: options.id,
+    generation: BigInt(options.generation ?? 1),
+    createdAtMs: BigInt(options.createdAtMs ?? 0),
+    restarts: options.restarts ?? 0,
+    dataFrom: options.dataFrom ?? "",
+    lostNodeId: options.lostNodeId,
+    records: options.records,
+    minUptimeMs: options.minUptimeMs,
+    returning: options.isReturning,
+    setMember: options.isSetMember,
+    siblings: options.siblings,
+    companions: [...options.companions ?? []],
+  });
+}
+
+function progress(
+  value: { digest: string; status: string; bytes: bigint; totalBytes: bigint; bytesPerSecond: bigint },
+) {
+  return {
+    digest: value.digest,
+    status: value.status as PullProgress["status"],
+    bytes: Number(value.bytes),
+    totalBytes: Number(value.totalBytes),
+    bytesPerSecond: Number(value.bytesPerSecond),
+  };
+}

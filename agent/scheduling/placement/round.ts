@@ -1,0 +1,326 @@
+import type { Random } from "../../../gossip/mod.ts";
+import type { Offer, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { allocatedBytes } from "../../spec/memory_limit.ts";
+import { parseSpawn } from "../../spec/mod.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { JudgedRequest } from "./cluster_policies.ts";
+import type { LocalNode } from "./local_node.ts";
+import { OfferRanking, type PlacementCandidate } from "./offer_ranking.ts";
+import { askForOffers } from "./offers.ts";
+import type { SiblingLimit, Spread } from "./spreading.ts";
+import { withoutVolumes } from "./volume_nodes.ts";
+
+/** Timeout for the nodes' offers, milliseconds. The wait ends earlier once enough nodes have responded. */
+export const OFFER_WAIT_MS = 400;
+/**
+ * Timeouts of the retries for nodes that sent no offer in time, milliseconds. Retries happen only if no other node accepts the
+ * workload, or if only nodes with more replicas of its service do.
+ */
+export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
+
+/** Codes of errors with which a registry rejects a pull. Nodes that already have the image are still tried. */
+export const NO_IMAGE: readonly RuntimeError["code"][] = ["not-found", "unauthenticated"];
+
+/** Dependencies of {@linkcode Round}. */
+interface RoundContext {
+  nodeId: string;
+  local: Pick<LocalNode, "offer">;
+  membership: Pick<SerfMember, "ask" | "members">;
+  network: Pick<PeerNetwork, "peer">;
+  random: Random;
+}
+
+/** Options of {@linkcode Round}. */
+export interface RoundOptions {
+  signal?: AbortSignal;
+  exclude?: ReadonlySet<string>;
+  to?: string;
+  standbyOn?: string;
+  dataFrom?: string;
+  lostNodeId?: string;
+  /** Whether the workload will follow its volumes, which are yet to be brought to the node. */
+  isFollowing?: boolean;
+  isSure?: boolean;
+  spread?: Spread;
+  /** Id of the workload; absent if it will not be started. */
+  id?: string;
+}
+
+/** Placement of one workload: collects offers and returns the nodes to try, in order of preference. */
+export class Round {
+  readonly offers = new Map<string, Offer | undefined>();
+  readonly isAlone: boolean;
+  /** Condition for the start on the node that {@linkcode next} has returned last; absent if there is none. */
+  siblings: SiblingLimit | undefined;
+  readonly #spread: Spread | undefined;
+  readonly #context: RoundContext;
+  readonly #judged: JudgedRequest;
+  /**
+   * Spawn request that is sent to nodes to request their offers. If the placement has a target node, the `node` field contains its
+   * id.
+   */
+  readonly #question: VmSpawnRequest;
+  readonly #signal: AbortSignal | undefined;
+  readonly #ranking: OfferRanking;
+  readonly #names: ReadonlyMap<string, string>;
+  /**
+   * Whether the workload will be started on the selected node; false for a dry run. If this node is the only candidate, an offer is
+   * requested only for a dry run.
+   */
+  readonly #isSure: boolean;
+  /** Error with which this node refused the workload; thrown unchanged if there is no other candidate. */
+  #ownRefusal: unknown;
+  readonly #tried = new Set<string>();
+  /** Number of retries so far for nodes that did not respond. */
+  #timesAgain = 0;
+
+  constructor(
+    context: RoundContext,
+    judged: JudgedRequest,
+    options: RoundOptions & { candidates: readonly PlacementCandidate[]; isAlone: boolean },
+  ) {
+    const { candidates, isAlone, to, standbyOn } = options;
+    const { request, policy } = judged;
+    this.isAlone = isAlone;
+    this.#isSure = options.isSure ?? false;
+    this.#context = context;
+    this.#spread = options.spread;
+    this.#judged = judged;
+    const isElsewhere = options.isFollowing || (options.dataFrom ?? options.lostNodeId) !== undefined;
+    const checked = isElsewhere ? withoutVolumes(request) : request;
+    const question = options.id === undefined ? checked : { ...checked, workloadId: options.id };
+    this.#question = to === undefined ? question : { ...question, node: to };
+    this.#signal = options.signal;
+    this.#names = new Map(candidates.map(({ id, name }) => [id, name]));
+    try {
+      const { random } = context;
+      const ranking = { candidates, policy, standbyOn, siblings: options.spread?.counts, random };
+      this.#ranking = new OfferRanking({ ...ranking, request: this.#question });
+    } catch (error) {
+      throw new RuntimeError("invalid", reasonOf(error), { cause: error });
+    }
+  }
+
+  /** Spawn request to send to the selected node. */
+  get request(): VmSpawnRequest {
+    return this.#judged.request;
+  }
+
+  /** Logs the permissive policies that the selected node violates. */
+  chosen(nodeId: string): void {
+    this.#judged.chosen?.(nodeId);
+  }
+
+  nameOf(nodeId: string): string {
+    return this.#names.get(nodeId) ?? nodeId;
+  }
+
+  /**
+   * Handles a failed start. If the registry rejected the pull, excludes all nodes without the image, because their pulls would be
+   * rejected as well. Returns false for other errors, or if no untried node has the image.
+   */
+  async onlyWithImage(error: unknown): Promise<boolean> {
+    if (!(error instanceof RuntimeError && NO_IMAGE.includes(error.code))) return false;
+    const untried = () => [...this.offers].filter(([nodeId]) => !this.#tried.has(nodeId));
+    while (!untried().some(([, offer]) => offer?.imagePresent)) {
+      const silent = this.#ranking.silent();
+      if (!this.#mayAskAgain(silent)) return false;
+      await this.#askAgain(silent);
+    }
+    for (const [nodeId, offer] of untried()) if (!offer?.imagePresent) this.failed(nodeId, error);
+    return true;
+  }
+
+  /** Handles a start that a node has refused because of its siblings: ranks the node anew. Returns false for other errors. */
+  wasCrowded(nodeId: string, error: unknown): boolean {
+    if (!(error instanceof RuntimeError && error.code === "conflict")) return false;
+    if (this.siblings === undefined || !this.#spread!.exceeded(nodeId, this.siblings)) return false;
+    this.#tried.delete(nodeId);
+    this.#ranking.reconsider(nodeId);
+    return true;
+  }
+
+  failed(nodeId: string, error: unknown): void {
+    this.#ranking.refused(nodeId, reasonOf(error));
+  }
+
+  /** Returns the nodes that may get the workload and have not refused it, without asking any. Throws like {@linkcode next} for none. */
+  eligible(): string[] {
+    const ids = this.#ranking.eligible();
+    if (ids.length === 0) throw new RuntimeError("exhausted", this.#ranking.error().message);
+    return ids;
+  }
+
+  /** See {@linkcode OfferRanking.preferenceOf}. */
+  preferenceOf(nodeId: string): number {
+    return this.#ranking.preferenceOf(nodeId);
+  }
+
+  /** Returns the next node to try. Throws if there is none left. */
+  async next(): Promise<string> {
+    for (;;) {
+      if (this.#spread !== undefined && this.offers.size > 0) await this.#spread.turn;
+      const better = this.#ranking.silentWithFewerSiblings();
+      if (this.#mayAskAgain(better)) {
+        await this.#askAgain(better);
+        continue;
+      }
+      const nodeId = this.#ranking.next();
+      if (nodeId !== undefined) {
+        this.#tried.add(nodeId);
+        this.siblings = this.#spread?.choose(nodeId);
+        return nodeId;
+      }
+      const asked = this.#ranking.ask();
+      const silent = asked.length === 0 ? this.#ranking.silent() : [];
+      if (this.#mayAskAgain(silent)) {
+        await this.#askAgain(silent);
+        continue;
+      }
+      if (asked.length === 0) {
+        if (this.isAlone && this.#ownRefusal !== undefined) throw this.#ownRefusal;
+        throw new RuntimeError("exhausted", this.#ranking.error().message);
+      }
+      if (this.isAlone && this.#isSure) {
+        this.#spread?.choose(asked[0]);
+        return asked[0];
+      }
+      await this.#ask(new Set(asked), OFFER_WAIT_MS);
+    }
+  }
+
+  #mayAskAgain(silent: readonly string[]): boolean {
+    return silent.length > 0 && this.#timesAgain < ASK_AGAIN_MS.length;
+  }
+
+  #askAgain(silent: readonly string[]): Promise<void> {
+    return this.#ask(new Set(silent), ASK_AGAIN_MS[this.#timesAgain++]);
+  }
+
+  async #ask(asked: ReadonlySet<string>, timeoutMs: number): Promise<void> {
+    const { nodeId: selfId, local, membership, network } = this.#context;
+    const ranking = this.#ranking;
+    const own = asked.has(selfId)
+      ? local.offer(this.#question).then(
+        ({ offer }) => this.#offered(selfId, offer),
+        (error) => {
+          this.#ownRefusal = error;
+          this.failed(selfId, error);
+        },
+      )
+      : Promise.resolve();
+    const members = [...membership.members().values()].filter(({ id, status }) => {
+      return id !== selfId && status === "alive" && asked.has(id);
+    });
+    await Promise.all([
+      own,
+      askForOffers(membership, this.#question, {
+        members,
+        timeoutMs,
+        signal: this.#signal,
+        call: ({ id }, request, signal) => network.peer(id).offer(request, { signal }),
+        onAnswer: (answer) => {
+          if (answer.kind === "offer") this.#offered(answer.member.id, answer.offer);
+          else ranking.refused(answer.member.id, answer.reason);
+          if (ranking.isSettled) return "settled";
+          return ranking.isGoodEnough ? "enough" : "open";
+        },
+      }),
+    ]);
+    this.#signal?.throwIfAborted();
+  }
+
+  #offered(nodeId: string, offer: Offer | undefined): void {
+    this.offers.set(nodeId, offer);
+    this.#ranking.offered(nodeId, offer);
+  }
+}
+
+/** Options of {@linkcode GroupRoom}. */
+export interface GroupRoomOptions {
+  /** Requests of the other workloads of the group. */
+  companions: readonly VmSpawnRequest[];
+  /** Whether nodes without room for all are refused. Otherwise they come last. */
+  isRequired: boolean;
+  /** Returns a node's offer for a workload whose volumes it does not have yet. Throws if it would refuse the workload. */
+  offer(request: VmSpawnRequest, nodeId: string): Promise<Offer | undefined>;
+  signal?: AbortSignal;
+}
+
+/** Chooses the node for the first workload of a group, which the others have to follow. */
+export class GroupRoom {
+  readonly #round: Round;
+  readonly #options: GroupRoomOptions;
+  readonly #postponed: string[] = [];
+
+  constructor(round: Round, options: GroupRoomOptions) {
+    this.#round = round;
+    this.#options = options;
+  }
+
+  /** Like {@linkcode Round.next}, for nodes that would accept the companions too. */
+  async next(): Promise<string> {
+    const round = this.#round;
+    const { isRequired, signal } = this.#options;
+    for (;;) {
+      let nodeId: string;
+      try {
+        nodeId = await round.next();
+      } catch (error) {
+        if (signal?.aborted || this.#postponed.length === 0) throw error;
+        round.siblings = undefined;
+        return this.#postponed.shift()!;
+      }
+      try {
+        await this.#requireRoom(nodeId);
+        return nodeId;
+      } catch (error) {
+        signal?.throwIfAborted();
+        if (round.isAlone && isRequired) throw error;
+        if (round.isAlone) return nodeId;
+        round.failed(nodeId, error);
+        if (!isRequired) this.#postponed.push(nodeId);
+      }
+    }
+  }
+
+  async #requireRoom(nodeId: string): Promise<void> {
+    const { companions, offer } = this.#options;
+    const services = new Map(companions.map((request) => [request.replica?.service, request]));
+    const [room] = await Promise.all(
+      Array.from(services, ([service, request]) =>
+        offer(request, nodeId).catch((cause) => {
+          throw refusal(`service "${service}" shares its volumes: ${reasonOf(cause)}`);
+        })),
+    );
+    if (room === undefined) return;
+    const specs = [this.#round.request, ...companions].map((request) =>
+      parseSpawn(request, { nodeName: request.node, reservedPorts: new Set() })
+    );
+    const milliCpus = specs.reduce((sum, spec) => sum + spec.milliCpus, 0);
+    const memoryBytes = specs.reduce((sum, spec) => sum + allocatedBytes(spec), 0);
+    if (milliCpus <= room.freeMilliCpus && memoryBytes <= room.freeMemoryBytes) return;
+    const amounts = (cpu: number, bytes: number) =>
+      `${cpu / 1000} vCPUs and ${Math.floor(bytes / 2 ** 20)} MiB`;
+    const left = amounts(room.freeMilliCpus, Number(room.freeMemoryBytes));
+    throw refusal(
+      `the services that share volumes need ${amounts(milliCpus, memoryBytes)}, ${left} are left`,
+    );
+  }
+}
+
+/** Returns requests for the other replicas that a replica's group should have. They include jobs that may have completed. */
+export function plannedCompanions({ replica }: VmSpawnRequest, groups: ServiceGroups): VmSpawnRequest[] {
+  if (replica === undefined) return [];
+  return groups.groupOf(replica).services.flatMap(({ name: service, template, replicas, isDisabled }) => {
+    const length = isDisabled ? 0 : (replicas || 1) - Number(service === replica.service);
+    return Array.from({ length }, () => ({ ...template!, replica: { ...replica, service } }));
+  });
+}
+
+function refusal(reason: string): RuntimeError {
+  return new RuntimeError("exhausted", `Cannot take the group: ${reason}`);
+}

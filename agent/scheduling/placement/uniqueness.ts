@@ -1,0 +1,274 @@
+import type { VmSpawnResponse } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import type { ScheduleRecords } from "../cron/schedule_records.ts";
+import { coversDomain, domainsOverlap, withoutWww } from "../../spec/domain.ts";
+import type { WorkloadSpec } from "../../spec/mod.ts";
+import { volumeNames } from "../../spec/mounts.ts";
+import { compete, hasWebPort, hostPortsText, parseHostPorts, tcpPort } from "../../spec/ports.ts";
+import type { Lock, Locks } from "../../cluster/state/locks.ts";
+
+/** Maximum wait for another spawn with the same request id, milliseconds. It is long, because that spawn may pull a large image. */
+const SAME_REQUEST_MS = 15 * 60_000;
+/**
+ * Maximum wait for a conflicting workload that is being stopped, milliseconds. Workloads conflict if they have the same name,
+ * domain, volume or port.
+ */
+export const STOP_WAIT_MS = 60_000;
+/** Maximum wait for a concurrent spawn with the same name, milliseconds. If that spawn fails, the name becomes free. */
+export const SAME_NAME_MS = 1_000;
+const POLL_MS = 100;
+
+/** Dependencies of {@linkcode Uniqueness}. */
+export interface UniquenessOptions {
+  locks: Pick<Locks, "take">;
+  core: Pick<ClusterCore, "isStopped" | "named">;
+  view: Pick<ClusterView, "atDomain" | "atPort" | "spawned" | "withVolume">;
+  states: Pick<StateFetcher, "catchUp">;
+  schedules: Pick<ScheduleRecords, "find">;
+  apps: AddressOwners;
+  /** Base domain of the URLs of workloads. */
+  baseUrl: string;
+}
+
+/**
+ * Looks up which application owns a name, domain, port or volume. An application keeps its ownership even while none of its
+ * replicas runs.
+ */
+export interface AddressOwners {
+  /**
+   * Returns the application that owns a name, domain, volume or port, if any. Ignores the application whose
+   * {@linkcode applicationId} is `requester`.
+   */
+  owner(address: Address, requester: string): { name: string; isEnding: boolean } | undefined;
+}
+
+/** Keeps names, domains, volumes, published ports and request ids unique among all reachable nodes. */
+export class Uniqueness {
+  readonly #options: UniquenessOptions;
+
+  constructor(options: UniquenessOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Locks the workload id that was derived from a request id. If there is an earlier spawn with the same request id, waits for it
+   * if necessary and returns its response instead.
+   */
+  async request(id: string, signal?: AbortSignal): Promise<Lock | VmSpawnResponse> {
+    const { locks, view } = this.#options;
+    const endMs = performance.now() + SAME_REQUEST_MS;
+    for (;;) {
+      const before = view.spawned(id);
+      if (before !== undefined) return before;
+      const lock = await locks.take(`workload/${id}`, "it is being started");
+      if (lock.kind === "granted") {
+        const made = view.spawned(id);
+        if (made === undefined) return lock;
+        await lock.release();
+        return made;
+      }
+      const reason = `Cannot spawn workload "${id}": ${lock.holder} by the same request`;
+      await pause(endMs, new RuntimeError("unavailable", reason), signal);
+    }
+  }
+
+  /**
+   * Locks names, domains, ports and volumes for a workload or an application (see {@linkcode applicationId}), and yields each
+   * lock as it is granted. HTTP ports are only checked, because workloads can share them. Throws like
+   * {@linkcode Uniqueness.lock}.
+   */
+  async *lockAll(addresses: readonly Address[], id: string, signal?: AbortSignal): AsyncGenerator<Lock> {
+    this.#checkDomains(addresses);
+    await this.#check(addresses.filter(({ kind }) => kind.endsWith("port")), id);
+    const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
+    // Domains with the same key have the same conflicts, and all ports were checked above.
+    for (const [address] of Map.groupBy(exclusive, lockKey).values()) {
+      yield await this.lock(address, id, signal);
+    }
+  }
+
+  /** Throws `already-exists` if the name, a domain, a volume or a port belongs to another workload, schedule or application. */
+  async check(spec: Addressed): Promise<void> {
+    const addresses = addressesOf(spec);
+    this.#checkDomains(addresses);
+    await this.#check(addresses, "");
+  }
+
+  /**
+   * Locks a name, domain, port or volume for a workload. Waits while the current owner is being stopped. Throws `already-exists`
+   * if it belongs to another workload, schedule or application, or if a concurrent spawn has locked it.
+   */
+  async lock(address: Address, id: string, signal?: AbortSignal): Promise<Lock> {
+    const { locks, core } = this.#options;
+    const endMs = performance.now() + STOP_WAIT_MS;
+    let rival: { id: string; waitedMs: number } | undefined;
+    for (;;) {
+      const holder = await this.#holder(address, id);
+      if (holder !== undefined) {
+        if (!holder.isEnding) throw taken(address, holder.id + holder.where);
+        await pause(endMs, taken(address, `${holder.id}, which is being stopped`), signal);
+        rival = undefined;
+        continue;
+      }
+      const lock = await locks.take(lockKey(address), id);
+      if (lock.kind === "held") {
+        // The wait starts again for each holder, because a spawn that will be refused also holds the lock for a moment.
+        if (rival?.id !== lock.holder) rival = { id: lock.holder, waitedMs: 0 };
+        const error = taken(address, `${rival.id}, which is being started`);
+        if (rival.waitedMs > SAME_NAME_MS && !core.isStopped(rival.id)) throw error;
+        await pause(endMs, error, signal);
+        rival.waitedMs += POLL_MS; // without stalls of this process
+        continue;
+      }
+      // Checks again, because the lock may have fetched newer state from a node that uses the name.
+      if (await this.#holder(address, id) === undefined) return lock;
+      await lock.release();
+    }
+  }
+
+  /** Throws `already-exists` for the base domain and the names directly below it, which lead to workloads by their names. */
+  #checkDomains(addresses: readonly Address[]): void {
+    const { baseUrl } = this.#options;
+    for (const { kind, value } of addresses) {
+      if (kind !== "domain" || !(value === baseUrl || coversDomain(`*.${baseUrl}`, value))) continue;
+      throw new RuntimeError(
+        "already-exists",
+        `Cannot admit the workload: the domain "${value}" belongs to the cluster, whose workloads answer at ` +
+          `<name>.${baseUrl}; use a name instead, or another --cluster-base-url`,
+      );
+    }
+  }
+
+  async #check(addresses: readonly Address[], id: string): Promise<void> {
+    for (const address of addresses) {
+      const holder = await this.#holder(address, id);
+      if (holder !== undefined && !holder.isEnding) throw taken(address, holder.id + holder.where);
+    }
+  }
+
+  /**
+   * Returns the owner of a name, domain, volume or port, if any: a workload, a schedule or an application. Ignores the requester,
+   * whose id is `id`. If the owner is a workload on another node, first fetches that node's state, because gossip may not have
+   * reported a stop yet.
+   */
+  async #holder(address: Address, id: string): Promise<Holder | undefined> {
+    const { core, states, schedules, apps } = this.#options;
+    const app = apps.owner(address, id);
+    if (app !== undefined) return { id: applicationId(app.name), isEnding: app.isEnding, where: "" };
+    const schedule = address.kind === "name" ? schedules.find(address.value) : undefined;
+    if (schedule !== undefined) return { id: `schedule ${schedule.id}`, isEnding: false, where: "" };
+    const known = this.#owner(address);
+    // The names, domains, volumes and ports of replicas belong to their application.
+    if (known === undefined || known.workload.id === id || known.workload.sourceRequest?.replica) {
+      return undefined;
+    }
+    if (known.isLive && !known.isSelf) await states.catchUp(known.nodeId);
+    const now = this.#owner(address);
+    if (now === undefined || now.workload.id === id) return undefined;
+    return {
+      id: now.workload.id,
+      isEnding: now.workload.status === "stopping" || core.isStopped(now.workload.id),
+      where: now.isLive
+        ? ""
+        : ` on node "${now.nodeName}", which does not answer: stop it to free the ${address.kind}`,
+    };
+  }
+
+  /** Returns the workload with this name, domain, volume or port, if any. */
+  #owner({ kind, value }: Address): ListedCopy | undefined {
+    const { core, view } = this.#options;
+    switch (kind) {
+      case "name":
+        return core.named(value);
+      case "domain":
+        return view.atDomain(value);
+      case "volume":
+        return view.withVolume(value);
+      case "host port":
+        return view.atPort(parseHostPorts(value), { isPublished: false });
+      case "HTTP port":
+        return view.atPort(parseHostPorts(value), { isPublished: true });
+    }
+  }
+}
+
+/**
+ * A name, domain, port or volume that must be unique among workloads and applications. Exception: several workloads can share an
+ * `HTTP port`, as long as no workload has it as a `host port`.
+ */
+export interface Address {
+  kind: "name" | "domain" | "volume" | "host port" | "HTTP port";
+  /** For ports, see {@linkcode hostPortsText}. */
+  value: string;
+}
+
+type Addressed = Pick<WorkloadSpec, "name" | "domains" | "mounts" | "ports" | "ownPorts" | "published">;
+
+/** Reports whether an address cannot be given to anyone while another owner has `held`, which has the form `KIND/VALUE`. */
+export function conflicts({ kind, value }: Address, held: string): boolean {
+  const [heldKind, heldValue] = held.split(/\/(.*)/);
+  if (kind === "host port" || kind === "HTTP port") {
+    return (heldKind === "host port" || heldKind === "HTTP port" && kind === "host port") &&
+      compete(parseHostPorts(value), parseHostPorts(heldValue));
+  }
+  return kind === heldKind && (kind === "domain" ? domainsOverlap(value, heldValue) : value === heldValue);
+}
+
+/** Returns the key of the lease that serializes concurrent locks of an address. */
+function lockKey({ kind, value }: Address): string {
+  if (kind === "domain") return `${kind}/${withoutWww(value)}`;
+  if (kind !== "host port") return `${kind}/${value}`;
+  const ports = parseHostPorts(value);
+  return `${kind}/${hasWebPort(ports) ? "web" : ports.hostPort}/${ports.protocol}`;
+}
+
+/** Returns the id with which an application locks its names, domains, volumes and ports. */
+export function applicationId(name: string): string {
+  return `application "${name}"`;
+}
+
+/** Returns the name, domains, volumes and ports of a workload, in the order in which they are locked. */
+export function addressesOf(
+  { name, domains, mounts, published, ports: httpPorts, ownPorts }: Addressed,
+): Address[] {
+  const ports = [...published, ...ownPorts.map(tcpPort)].sort((a, b) => a.hostPort - b.hostPort);
+  const shared = httpPorts.map(({ hostPort }) => hostPort).filter((port) => !ownPorts.includes(port));
+  const addresses = [
+    ...domains.toSorted().map((value): Address => ({ kind: "domain", value })),
+    ...volumeNames(mounts).sort().map((value): Address => ({ kind: "volume", value })),
+    ...ports.map((port): Address => ({ kind: "host port", value: hostPortsText(port) })),
+    ...shared.map((port): Address => ({ kind: "HTTP port", value: String(port) })),
+  ];
+  return name === undefined ? addresses : [{ kind: "name", value: name }, ...addresses];
+}
+
+function taken({ kind, value }: Address, holder: string): RuntimeError {
+  const rule = kind === "domain"
+    ? " (a domain includes its www name, and a wildcard the names below it)"
+    : kind.endsWith("port") && hasWebPort(parseHostPorts(value))
+    ? " (80 and 443 count as one port)"
+    : "";
+  return new RuntimeError(
+    "already-exists",
+    `Cannot admit the workload: the ${kind} "${value}" belongs to ${holder}${rule}`,
+  );
+}
+
+interface Holder {
+  id: string;
+  /** Whether the owner is being stopped, so that the name will be available soon. */
+  isEnding: boolean;
+  /** Suffix of the error message if the owner's node is unreachable; otherwise empty. */
+  where: string;
+}
+
+/** Waits for one poll interval. Throws `error` if `endMs` has passed. */
+async function pause(endMs: number, error: RuntimeError, signal?: AbortSignal): Promise<void> {
+  signal?.throwIfAborted();
+  if (performance.now() > endMs) throw error;
+  await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+}

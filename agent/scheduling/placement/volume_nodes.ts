@@ -1,0 +1,140 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isOfSlot } from "../../../runtime/volumes/names.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
+import { namedNode, nodeSetting } from "../../spec/folders.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
+import type { Register } from "../../storage/volumes/core/register.ts";
+import { dataIsOn } from "../../storage/volumes/node_volumes.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+
+/** Dependencies of {@linkcode VolumeNodes}. */
+export interface VolumeNodesOptions {
+  volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers">;
+  view: Pick<ClusterView, "nodeName" | "withVolume">;
+  apps: ServiceGroups;
+}
+
+/** Restricts placement to the nodes that have the data of a workload's volumes. */
+export class VolumeNodes {
+  readonly #options: VolumeNodesOptions;
+
+  constructor(options: VolumeNodesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the candidate that has the data of a workload's volumes or, if these are new, the data of its group; all candidates if
+   * there is none. If no candidate has the data, or several have it, throws `precondition` with the location of the data.
+   */
+  withData<N extends { id: string; name: string }>(
+    request: VmSpawnRequest,
+    candidates: readonly N[],
+  ): readonly N[] {
+    const wanted = candidates.filter(({ id, name }) => [undefined, id, name].includes(namedNode(request)));
+    let left = wanted;
+    for (const volume of this.#own(request)) {
+      const holders = this.#holders(volume);
+      if (holders.length === 0) continue;
+      left = having(left, holders);
+      if (left.length === 0) throw refusal(`Cannot use volume "${volume}" on another node`, holders);
+      if (left.length > 1) {
+        throw refusal(`Cannot choose a node for volume "${volume}" without ${nodeSetting(request)}`, holders);
+      }
+    }
+    if (left !== wanted) return left;
+    const others = this.#ofGroup(request);
+    if (others.length === 0) return candidates;
+    left = having(wanted, others.flatMap((volume) => this.#holders(volume)));
+    if (left.length > 0) return left;
+    throw refusal(`Cannot start apart from volume "${others[0]}" of its group`, this.#holders(others[0]));
+  }
+
+  /**
+   * Returns the candidate to which the volumes of a failed node's workload have gone with its group; otherwise all that have copies in
+   * sync of those that are mirrored. Throws `precondition` if none has.
+   */
+  afterFailure<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
+    const left = having(
+      candidates,
+      this.#own(request).flatMap((name) => this.#options.volumeRecords.holders(name)),
+    );
+    if (left.length > 0) return left;
+    const mirrored = this.#mirrored(request);
+    const inSync = inSyncWith(candidates, mirrored);
+    if (inSync.length > 0 || mirrored.length === 0) return inSync;
+    const { name, holderName } = mirrored.find((each) => inSyncWith(candidates, [each]).length === 0) ??
+      mirrored[0];
+    const reason = `no node that could run it has a copy in sync, so it waits for node "${holderName}"`;
+    throw new RuntimeError("precondition", `Cannot take over volume "${name}": ${reason}`);
+  }
+
+  /** Returns the candidates to which a workload's mirrored volumes can be switched without copying; none if it has no such volumes. */
+  withCopies<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
+    const mirrored = this.#mirrored(request);
+    return mirrored.length === 0 ? [] : inSyncWith(candidates, mirrored);
+  }
+
+  #mirrored(request: VmSpawnRequest): Register[] {
+    return this.#own(request).flatMap((name) => this.#options.volumeRecords.registers(name)).filter(
+      isMirrored,
+    );
+  }
+
+  #own(request: VmSpawnRequest): string[] {
+    const ofSlot = request.replica === undefined
+      ? []
+      : this.#options.volumeRecords.ofSlot(request.replica.slotId);
+    return [...new Set([...requestedVolumes(request), ...ofSlot.map(({ name }) => name).filter(isOfSlot)])];
+  }
+
+  /** Returns the existing volumes of a replica's group. */
+  #ofGroup({ replica }: VmSpawnRequest): string[] {
+    const { apps, volumeRecords } = this.#options;
+    const group = replica && apps.groupOf(replica);
+    if (group === undefined || group.volumes.length + group.services.length === 0) return [];
+    const recorded = volumeRecords.holders().map(({ name }) => name).filter((name) => isOfGroup(name, group));
+    return [...new Set([...group.volumes.filter((name) => this.#holders(name).length > 0), ...recorded])];
+  }
+
+  #holders(volume: string): { nodeId: string; nodeName: string }[] {
+    const { volumeRecords, view } = this.#options;
+    const recorded = volumeRecords.holders(volume);
+    // The record of a new volume may arrive later than the state of the workload that uses it.
+    const listed = recorded.length === 0 ? view.withVolume(volume) : undefined;
+    // The workload of a lost node is still listed after its volume was given up.
+    const user = listed?.isLive === false && volumeRecords.registers(volume).length > 0 ? undefined : listed;
+    return (user === undefined ? recorded : [user]).map((holder) => ({
+      ...holder,
+      nodeName: nameOf(view, holder),
+    }));
+  }
+}
+
+/** Returns a request without volumes and backups, for the dry run on a node that does not have the volumes yet. */
+export function withoutVolumes(request: VmSpawnRequest): VmSpawnRequest {
+  return { ...request, mounts: request.mounts.filter(({ type }) => type !== "volume"), backup: undefined };
+}
+
+function inSyncWith<N extends { id: string }>(nodes: readonly N[], registers: readonly Register[]): N[] {
+  return nodes.filter(({ id }) => registers.every((register) => isInSyncOn(register, id)));
+}
+
+function having<N extends { id: string }>(nodes: readonly N[], holders: readonly { nodeId: string }[]): N[] {
+  return nodes.filter(({ id }) => holders.some(({ nodeId }) => nodeId === id));
+}
+
+/** Returns the current name of a volume's node or, if it is unknown, the name recorded at the volume's creation. */
+function nameOf(
+  view: VolumeNodesOptions["view"],
+  { nodeId, nodeName }: { nodeId: string; nodeName: string },
+): string {
+  const known = view.nodeName(nodeId);
+  return known === nodeId ? nodeName : known;
+}
+
+function refusal(what: string, holders: Parameters<typeof dataIsOn>[0]): RuntimeError {
+  return new RuntimeError("precondition", `${what}: ${dataIsOn(holders)}`);
+}

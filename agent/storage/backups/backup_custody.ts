@@ -1,0 +1,107 @@
+import { setTimeout } from "node:timers/promises";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { BackupRecords } from "./backup_records.ts";
+import type { RepositoryNodes } from "./repository_nodes.ts";
+
+/** Interval for checking whether this node alone has the backups of one of its volumes, milliseconds. */
+const POLL_MS = 2_000;
+/** Delay of the next check after no node has taken such backups, milliseconds. */
+const RETRY_MS = 60_000;
+/** Maximum number of nodes that are asked to take the backups of a volume. */
+const CONSIDERED = 4;
+
+/** Options of {@linkcode BackupCustody}. */
+export interface BackupCustodyOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "arbiters" | "nodes">;
+  backupRecords: Pick<BackupRecords, "key" | "places" | "addPlace">;
+  volumeRecords: Pick<VolumeRecords, "get">;
+  repositoryNodes: Pick<RepositoryNodes, "mirror">;
+  log: Log;
+}
+
+/**
+ * Makes sure that the backups of a volume are not only on its holder, where one failure would destroy both. That would happen when the
+ * volume moves to the node that stores them, or is restored there.
+ */
+export class BackupCustody implements AsyncDisposable {
+  readonly #options: BackupCustodyOptions;
+  readonly #lock = new KeyedLock();
+  readonly #closing = new AbortController();
+  #polling: Promise<void> = Promise.resolve();
+
+  constructor(options: BackupCustodyOptions) {
+    this.#options = options;
+  }
+
+  /** Starts to check the volumes of this node periodically. */
+  start(): void {
+    this.#polling = this.#poll();
+  }
+
+  /**
+   * Copies the backups of a volume, given by its id, to another node, if no reachable node but this one has any. Reports false, and logs
+   * the reasons, if no node takes them. Throws only if `signal` aborts.
+   */
+  share(volume: string, signal = this.#closing.signal): Promise<boolean> {
+    return this.#lock.run(volume, () => this.#share(volume, signal), { signal });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#polling;
+  }
+
+  async #poll(): Promise<void> {
+    const { nodeId, backupRecords, volumeRecords, log } = this.#options;
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      let isDone = true;
+      try {
+        for (const { volume, nodeId: place } of backupRecords.places()) {
+          if (place !== nodeId || volumeRecords.get(volume)?.holder !== nodeId) continue;
+          if (!await this.share(volume)) isDone = false;
+        }
+      } catch (error) {
+        if (!signal.aborted) log.warn("cannot check where backups are", { reason: reasonOf(error) });
+        isDone = false;
+      }
+      await setTimeout(isDone ? POLL_MS : RETRY_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+    }
+  }
+
+  async #share(volume: string, signal: AbortSignal): Promise<boolean> {
+    const { nodeId, core, backupRecords, repositoryNodes, log } = this.#options;
+    const places = backupRecords.places(volume).map((place) => place.nodeId);
+    if (!places.includes(nodeId)) return true;
+    const others = new Map(
+      core.nodes().filter(({ isSelf, life }) => !isSelf && life === "live").map((node) => [node.id, node]),
+    );
+    if (places.some((id) => others.has(id))) return true;
+    // A cordoned node may be about to leave.
+    const isCordoned = (id: string) => Number(others.get(id)!.header?.cordoned ?? false);
+    const candidates = core.arbiters(`backup/${volume}`, CONSIDERED + 1).filter((id) => others.has(id));
+    for (const id of candidates.sort((a, b) => isCordoned(a) - isCordoned(b))) {
+      const nodeName = others.get(id)!.name;
+      try {
+        const key = backupRecords.key(volume);
+        if (key === undefined) return true;
+        await repositoryNodes.mirror(id, { repository: key.repository, from: nodeId }, { signal });
+        await backupRecords.addPlace({ volume, nodeId: id, nodeName });
+        return true;
+      } catch (error) {
+        signal.throwIfAborted();
+        log.warn("cannot copy backups off the node of their volume", {
+          volume,
+          nodeName,
+          reason: reasonOf(error),
+        });
+      }
+    }
+    return candidates.length === 0;
+  }
+}

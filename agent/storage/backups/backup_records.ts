@@ -1,0 +1,121 @@
+import { createHash, randomBytes } from "node:crypto";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { BackupKeySchema, BackupPlaceSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+
+const KEY_PREFIX = "backup-key/";
+const PLACE_PREFIX = "backup/";
+const PASSWORD_BYTES = 32;
+
+/** Name and password of a volume's backup repository. They are the same on all nodes that store the repository. */
+export interface RepositoryKey {
+  repository: string;
+  password: string;
+}
+
+/** A node that stores backups of a volume. */
+export interface BackupPlace {
+  /** Id of the volume. */
+  volume: string;
+  nodeId: string;
+  nodeName: string;
+}
+
+/**
+ * Records about backups: `backup/VOLUME@NODE_ID` for each node that stores backups of a volume, and `backup-key/VOLUME`
+ * with the password that decrypts them. The password is not derived from the cluster's keys, so backups remain readable
+ * after a key rotation. Volumes are given by their id, so the backups of a removed one never pass to a new one with its name.
+ */
+export class BackupRecords {
+  readonly #records: Pick<Records, "get" | "list" | "open" | "put" | "remove">;
+
+  constructor(records: Pick<Records, "get" | "list" | "open" | "put" | "remove">) {
+    this.#records = records;
+  }
+
+  /**
+   * Returns the name and password of a volume's repository; undefined if the volume has no backups. Throws `unavailable` if the
+   * password cannot be decrypted.
+   */
+  key(volume: string): RepositoryKey | undefined {
+    const record = this.#records.get(`${KEY_PREFIX}${volume}`);
+    if (record === undefined) return undefined;
+    const { password } = fromBinary(BackupKeySchema, this.#records.open(record));
+    const keyId = createHash("sha256").update(password).digest("hex").slice(0, 16);
+    return { repository: `${volume}@${keyId}`, password };
+  }
+
+  hasKey(volume: string): boolean {
+    return this.#records.get(`${KEY_PREFIX}${volume}`) !== undefined;
+  }
+
+  /** Creates the password for the backups of a volume. Throws `precondition` if another member has created one in the meantime. */
+  async createKey(volume: string): Promise<void> {
+    const key = create(BackupKeySchema, { password: randomBytes(PASSWORD_BYTES).toString("hex") });
+    const options = { isSecret: true, replaces: NO_VERSION };
+    await this.#records.put(`${KEY_PREFIX}${volume}`, toBinary(BackupKeySchema, key), options);
+  }
+
+  async removeKey(volume: string): Promise<void> {
+    await this.#records.remove(`${KEY_PREFIX}${volume}`);
+  }
+
+  /** Returns the nodes that store backups of `volume`, or of any volume if `volume` is absent. */
+  places(volume?: string): BackupPlace[] {
+    const prefix = volume === undefined ? PLACE_PREFIX : `${PLACE_PREFIX}${volume}@`;
+    return this.#records.list(prefix).map(({ key, value }) => {
+      const at = key.lastIndexOf("@");
+      const { nodeName } = fromBinary(BackupPlaceSchema, value!);
+      return { volume: key.slice(PLACE_PREFIX.length, at), nodeId: key.slice(at + 1), nodeName };
+    });
+  }
+
+  async addPlace({ volume, nodeId, nodeName }: BackupPlace): Promise<void> {
+    const key = `${PLACE_PREFIX}${volume}@${nodeId}`;
+    if (this.#records.get(key) !== undefined) return;
+    await this.#records.put(key, toBinary(BackupPlaceSchema, create(BackupPlaceSchema, { nodeName })));
+  }
+
+  async removePlace({ volume, nodeId }: Pick<BackupPlace, "volume" | "nodeId">): Promise<void> {
+    await this.#records.remove(`${PLACE_PREFIX}${volume}@${nodeId}`);
+  }
+}
+
+/** A volume to which backups belong. */
+export interface BackedUpVolume {
+  id: string;
+  name: string;
+}
+
+/**
+ * Finds the volume whose backups an operator means by a name or an id. A name means the existing volume that has it, or else a
+ * removed one. Throws `not-found` if that has no backups, and `precondition` if several volumes fit. `action` is the start of the
+ * error's message after "Cannot".
+ */
+export function findBackedUp(
+  nameOrId: string,
+  { volumeRecords, backupRecords, action }: {
+    volumeRecords: Pick<VolumeRecords, "get" | "registers">;
+    backupRecords: Pick<BackupRecords, "hasKey">;
+    action: string;
+  },
+): BackedUpVolume {
+  const refuse = (code: "not-found" | "precondition", reason: string) =>
+    new RuntimeError(code, `Cannot ${action} volume "${nameOrId.slice(0, 128)}": ${reason}`);
+  const named = volumeRecords.registers(nameOrId);
+  if (named.length === 0 && backupRecords.hasKey(nameOrId)) {
+    return { id: nameOrId, name: volumeRecords.get(nameOrId)?.name ?? nameOrId };
+  }
+  const backedUp = named.filter(({ id }) => backupRecords.hasKey(id));
+  const exists = named.some(({ holder }) => holder !== "");
+  const meant = backedUp.filter(({ holder }) => !exists || holder !== "");
+  if (meant.length === 1) return meant[0];
+  const ids = backedUp.map(({ id }) => id).join(" or ");
+  if (meant.length > 1) {
+    throw refuse("precondition", `several volumes have had this name; give the id ${ids}`);
+  }
+  const hint = ids === "" ? "" : `; for those of a removed volume with this name, give its id ${ids}`;
+  throw refuse("not-found", `it has no backups${hint}`);
+}

@@ -1,0 +1,86 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { findBackedUp } from "./backup_records.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { forwarded } from "../../rpc/principal.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { BackupRecords } from "./backup_records.ts";
+import type { Backups } from "./backups.ts";
+import type { Restorer } from "./restorer.ts";
+import type { VolumeRepositories } from "./volume_repositories.ts";
+
+/** Dependencies of {@linkcode localBackups}. */
+export interface LocalBackupsOptions {
+  nodeName: string;
+  backups: Pick<Backups, "backUp">;
+  restorer: Pick<Restorer, "restore">;
+  repositories: Pick<VolumeRepositories, "removeAll">;
+  backupRecords: Pick<BackupRecords, "hasKey">;
+  registers: Pick<Registers, "records" | "publish">;
+}
+
+/** Returns the backup service for calls from other nodes. It covers only this node's volumes. */
+export function localBackups(
+  { nodeName, backups, restorer, repositories, backupRecords, registers }: LocalBackupsOptions,
+): ServiceImpl<typeof BackupService> {
+  return {
+    async create({ volume }, { signal }) {
+      const { atMs, nodes } = await backups.backUp(volume, signal);
+      return { atMs: BigInt(atMs), nodes };
+    },
+    async restore({ volume, atMs, newName }, { signal }) {
+      const options = { atMs: Number(atMs) || undefined, newName: newName || undefined, signal };
+      const restored = await restorer.restore(volume, options);
+      return { volume: restored.name, node: nodeName, atMs: BigInt(restored.atMs) };
+    },
+    async removeAll({ volume }) {
+      const action = "delete the backups of";
+      const found = findBackedUp(volume, { volumeRecords: registers.records, backupRecords, action });
+      await repositories.removeAll(found);
+      await registers.publish(found.id);
+      return {};
+    },
+  };
+}
+
+/** Dependencies of {@linkcode clusterBackups}. */
+export interface ClusterBackupsOptions {
+  local: ServiceImpl<typeof BackupService>;
+  volumeRecords: Pick<VolumeRecords, "holders">;
+  nodeId: string;
+  view: Pick<ClusterView, "nodeId">;
+  network: Pick<PeerNetwork, "client">;
+}
+
+/** Returns the backup service for clients. It forwards each call to the volume's node. */
+export function clusterBackups(
+  { local, nodeId: selfId, volumeRecords, view, network }: ClusterBackupsOptions,
+): ServiceImpl<typeof BackupService> {
+  return {
+    async create(request, context) {
+      const { volume, node } = request;
+      const holders = volumeRecords.holders(volume);
+      if (holders.length > 1 && node === "") {
+        const names = holders.map(({ nodeName }) => nodeName).join(" and ");
+        throw refusal("precondition", volume, `${names} have one each; choose with --node`);
+      }
+      const nodeId = node === "" ? holders.at(0)?.nodeId : view.nodeId(node);
+      if (nodeId === undefined) throw refusal("not-found", volume, "no node has it");
+      if (nodeId === selfId) return await local.create(request, context);
+      return await network.client(BackupService, nodeId).create(request, forwarded(context));
+    },
+    async restore(request, context) {
+      const nodeId = request.node === "" ? selfId : view.nodeId(request.node);
+      if (nodeId === selfId) return await local.restore(request, context);
+      return await network.client(BackupService, nodeId).restore(request, forwarded(context));
+    },
+    removeAll: local.removeAll,
+  };
+}
+
+function refusal(code: "not-found" | "precondition", volume: string, reason: string): RuntimeError {
+  return new RuntimeError(code, `Cannot back up volume "${volume.slice(0, 128)}": ${reason}`);
+}

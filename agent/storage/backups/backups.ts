@@ -1,0 +1,453 @@
+import { setTimeout } from "node:timers/promises";
+import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
+import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import { type BackupPlan, DEFAULT_BACKUPS, MAX_KEPT_BACKUPS } from "../../spec/backup_plan.ts";
+import { volumeNames } from "../../spec/mounts.ts";
+import { isReplaced } from "../volumes/core/epochs.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import type { BackupPlace, BackupRecords } from "./backup_records.ts";
+import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
+import { type Connect, type Party, type Report, runJointly } from "./joint_run.ts";
+import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
+import { commonTimes } from "./catalog.ts";
+import type { VolumeRepositories } from "./volume_repositories.ts";
+
+/** Interval for checking which backups are due, milliseconds. */
+const POLL_MS = 5_000;
+
+/** A volume that is to be backed up. */
+export interface PlannedVolume {
+  name: string;
+  /** Id of its holder. */
+  nodeId: string;
+  /** Absent if it has no periodic backups. */
+  plan?: BackupPlan;
+}
+
+/** Volumes that are backed up at one moment. */
+export interface BackupScope {
+  volumes: readonly PlannedVolume[];
+  /** Whether they are all volumes of their application or workload. */
+  isWhole: boolean;
+}
+
+/** Options of {@linkcode Backups}. */
+export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
+  manager: BackupRunsOptions["manager"] & Pick<WorkloadManager, "list" | "find" | "backedUp">;
+  repositories: VolumeRepositories;
+  backupRecords: Pick<BackupRecords, "key" | "places">;
+  /** Returns the volumes of a workload's group, and those of its application that are due with them. */
+  scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
+  connect: Connect;
+  log: Log;
+}
+
+type ScheduledWorkload = Scheduled & { workload: Workload };
+
+/** Leads backups, periodically for this node's workloads and on request, and does this node's part of those that any node leads. */
+export class Backups implements AsyncDisposable {
+  readonly counters = { completed: 0, failed: 0 };
+  readonly #options: BackupsOptions;
+  readonly #runs: BackupRuns;
+  readonly #lostPlaces: LostPlaces;
+  readonly #schedule = new BackupSchedule();
+  readonly #running = new Set<Promise<void>>();
+  readonly #lock = new KeyedLock();
+  /** Names of the volumes whose newest backup has data that a restore has replaced, or may be gone with its node. */
+  readonly #urgent = new Set<string>();
+  readonly #closing = new AbortController();
+  #polling: Promise<void> = Promise.resolve();
+
+  constructor(options: BackupsOptions) {
+    const {
+      nodeId,
+      core,
+      enrolled,
+      manager,
+      repositories,
+      backupRecords,
+      restic,
+      volumes,
+      volumeRecords,
+      nowMs,
+    } = this.#options = options;
+    this.#runs = new BackupRuns({
+      manager,
+      repositories,
+      backupRecords,
+      restic,
+      volumes,
+      volumeRecords,
+      nowMs,
+    });
+    this.#lostPlaces = new LostPlaces({ nodeId, core, enrolled, backupRecords, volumeRecords });
+  }
+
+  /** Starts the periodic backups. */
+  start(): void {
+    this.#polling = this.#poll();
+  }
+
+  /**
+   * Maximum time since the latest backup of a workload, in seconds. Covers all active workloads with periodic backups; zero if
+   * there are none. For a workload without a backup, the time since its creation counts.
+   */
+  get oldestAgeSeconds(): number {
+    const ages = this.#scheduled().map(({ workload: { backup, record } }) => {
+      return this.#options.nowMs() - (backup?.atMs ?? record.createdAtMs);
+    });
+    return Math.max(0, ...ages) / 1000;
+  }
+
+  /**
+   * Backs up a volume of this node now. If its workload has periodic backups, all volumes of the workload's group are backed up. Throws
+   * `not-found` if this node has no data of the volume.
+   */
+  async backUp(name: string, signal: AbortSignal): Promise<CompletedBackup> {
+    const { nodeId, manager, scopesOf } = this.#options;
+    const workload = manager.usersOf(name).find(({ spec }) => spec.backup !== undefined);
+    if (workload === undefined) {
+      return await this.lead({ volumes: [{ name, nodeId }], isWhole: false }, { signal });
+    }
+    return await this.lead(scopesOf(workload).group, { signal }).catch((error) => {
+      if (!signal.aborted) manager.backedUp(workload.id, { problem: reasonOf(error) });
+      throw error;
+    });
+  }
+
+  /**
+   * Backs up volumes of any nodes as of one moment. `onLocked` is called once no other backup of them runs, and can throw to end this
+   * one. Throws the first error of a node.
+   */
+  async lead(
+    scope: BackupScope,
+    { onLocked, ...options }: { onLocked?: () => void; signal: AbortSignal },
+  ): Promise<CompletedBackup> {
+    const { connect } = this.#options;
+    using both = new AbortScope([options.signal, this.#closing.signal]);
+    const { signal } = both;
+    try {
+      const onRound = (round: number) => round === 1 && onLocked?.();
+      const reports = await runJointly(tasksOf(scope), { connect, onRound, signal });
+      this.counters.completed++;
+      const nodes = [...new Set(reports.flatMap(({ nodes }) => nodes))];
+      return { atMs: Number(reports[0].atMs), clockMs: Number(reports[0].clockMs), nodes };
+    } catch (error) {
+      if (!signal.aborted && !(error instanceof Superseded)) this.counters.failed++;
+      throw error;
+    }
+  }
+
+  /** Does this node's part of a backup. */
+  async takePart(task: BackupTask, party: Party): Promise<Report> {
+    const { manager } = this.#options;
+    using both = new AbortScope([party.signal, this.#closing.signal]);
+    const { signal } = both;
+    const meet = (report?: Report) => untilAborted(party.meet(report), signal);
+    const names = Object.keys(task.copies);
+    return await this.whileLocked(names, {
+      signal,
+      work: async () => {
+        const { atMs, clockMs, nodes } = await this.#runs.run(task, { meet, signal });
+        for (const name of names) this.#urgent.delete(name);
+        for (
+          const { id, spec: { backup, mounts } } of new Set(names.flatMap((name) => manager.usersOf(name)))
+        ) {
+          if (backup === undefined || !volumeNames(mounts).every((name) => names.includes(name))) continue;
+          manager.backedUp(id, { atMs: clockMs, problem: "" });
+          this.#schedule.included({ id, everyMs: backup.everySeconds * 1000 }, clockMs);
+        }
+        return { atMs: BigInt(atMs), clockMs: BigInt(clockMs), nodes };
+      },
+    });
+  }
+
+  /** Runs `work` while no backup of these volumes runs. Concurrent ones would delete each other's files in the repository. */
+  whileLocked<T>(
+    names: readonly string[],
+    { work, signal }: { work: () => Promise<T>; signal: AbortSignal },
+  ): Promise<T> {
+    // The order of the locks is always the same, which prevents deadlocks.
+    return names.toSorted().reduce((inner, name) => () => this.#lock.run(name, inner, { signal }), work)();
+  }
+
+  /** Makes the next backup of restored volumes due. Until then, a failover would go back to the restored moment. */
+  restored(names: readonly string[]): void {
+    this.#expedite(names);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort(new RuntimeError("canceled", "Cannot go on with the backup: the agent is stopping"));
+    await this.#polling;
+    await Promise.all(this.#running);
+    await this.#lock.idle();
+  }
+
+  #expedite(names: readonly string[]): void {
+    for (const name of names) {
+      this.#urgent.add(name);
+      for (const { id } of this.#options.manager.usersOf(name)) this.#schedule.forget(id);
+    }
+  }
+
+  async #poll(): Promise<void> {
+    const { signal } = this.#closing;
+    await this.#cleanCache();
+    while (!signal.aborted) {
+      const { nowMs, log } = this.#options;
+      try {
+        this.#expedite(this.#lostPlaces.take());
+        const all = this.#scheduled();
+        for (const each of all) if (!this.#schedule.has(each.id)) await this.#learn(each);
+        for (const each of this.#schedule.due(all, nowMs())) {
+          const work = this.#backUpDue(each).finally(() => this.#running.delete(work));
+          this.#running.add(work);
+        }
+      } catch (error) {
+        if (!signal.aborted) log.warn("cannot plan backups", { reason: reasonOf(error) });
+      }
+      await setTimeout(POLL_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+    }
+  }
+
+  /** Removes restic's caches for volumes that are not on this node any more. */
+  async #cleanCache(): Promise<void> {
+    const { manager, backupRecords, restic, log } = this.#options;
+    try {
+      const volumes = await manager.volumes();
+      await restic.cleanCache(
+        new Set(volumes.flatMap(({ id }) => backupRecords.key(id)?.repository ?? [])),
+      );
+    } catch (error) {
+      log.warn("cannot clean the cache of backups", { reason: reasonOf(error) });
+    }
+  }
+
+  #urgentOf({ spec }: Workload): string[] {
+    return volumeNames(spec.mounts).filter((name) => this.#urgent.has(name));
+  }
+
+  #scheduled(): ScheduledWorkload[] {
+    return this.#options.manager.list().flatMap((workload) => {
+      const { id, spec: { backup: plan, mounts }, record, phase } = workload;
+      if (plan === undefined || record.outcome !== undefined || volumeNames(mounts).length === 0) return [];
+      if (!["running", "sleeping", "stopped"].includes(phase)) return [];
+      // Until a move has ended, this node does not hold the volumes, and would find no earlier backups.
+      if (record.takenFrom !== undefined) return [];
+      return [{ id, everyMs: plan.everySeconds * 1000, workload }];
+    });
+  }
+
+  /**
+   * Adds a workload to the backup schedule. The next backup is scheduled relative to the newest moment of its group, which may come from
+   * another node or an earlier run of the agent. It is due at once if a volume was restored, has lost a node with its backups, or
+   * has moved to one.
+   */
+  async #learn(scheduled: ScheduledWorkload): Promise<void> {
+    const { nodeId, repositories, volumeRecords, manager, scopesOf, nowMs, log } = this.#options;
+    const { id, workload } = scheduled;
+    let newestMs: number | undefined;
+    let isUrgent = false;
+    try {
+      const held = await manager.volumes();
+      const times: number[][] = [];
+      for (const { name } of scopesOf(workload).group.volumes) {
+        const volume = held.find((each) => each.name === name);
+        const catalogs = volume === undefined
+          ? []
+          : await repositories.catalogs(volume.id, this.#closing.signal);
+        const remote = catalogs.filter(({ place }) => place.nodeId !== nodeId);
+        isUrgent ||= remote.length < catalogs.length || this.#urgent.has(name);
+        const own = remote.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs)));
+        const register = volume && volumeRecords.get(volume.id);
+        isUrgent ||= register !== undefined && isReplaced(register, Math.max(...own));
+        times.push(own);
+      }
+      newestMs = commonTimes(times).at(-1);
+    } catch (error) {
+      log.debug("cannot find earlier backups", { id, reason: reasonOf(error) });
+    }
+    // A backup has ended meanwhile.
+    if (this.#schedule.has(id)) return;
+    isUrgent ||= this.#urgentOf(workload).length > 0;
+    this.#schedule.start(scheduled, { newestMs, isUrgent, nowMs: nowMs() });
+    manager.backedUp(id, { atMs: newestMs, problem: "" });
+  }
+
+  async #backUpDue(scheduled: ScheduledWorkload): Promise<void> {
+    const { manager, nowMs, log } = this.#options;
+    const { id, workload } = scheduled;
+    const beganMs = nowMs();
+    let ok = true;
+    try {
+      await this.#backUpWithOthers(workload);
+    } catch (error) {
+      ok = error instanceof Superseded;
+      // A workload that has moved is backed up by its new node.
+      if (!ok && !this.#closing.signal.aborted && workload.phase !== "stopping") {
+        log.warn("cannot back up a workload", { id, reason: reasonOf(error) });
+        manager.backedUp(id, { problem: reasonOf(error) });
+      }
+    }
+    this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
+    // A restore or a revocation has come after the backup that counted.
+    if (ok && this.#urgentOf(workload).length > 0) this.#schedule.forget(id);
+  }
+
+  /** Backs up a workload with the rest of its application. If that fails, backs up its group alone, and throws all the same. */
+  async #backUpWithOthers(workload: Workload): Promise<void> {
+    const { signal } = this.#closing;
+    const { group, joint } = this.#options.scopesOf(workload);
+    const before = workload.backup?.atMs;
+    const onLocked = () => {
+      if (workload.backup?.atMs !== before) throw new Superseded();
+    };
+    try {
+      await this.lead(joint, { onLocked, signal });
+    } catch (error) {
+      if (error instanceof Superseded || signal.aborted || joint.volumes.length === group.volumes.length) {
+        throw error;
+      }
+      await this.lead(group, { onLocked, signal });
+      const message = `Its volumes were backed up without the others of its application: ${reasonOf(error)}`;
+      throw new RuntimeError("failed", message, { cause: error });
+    }
+  }
+}
+
+/** Ends a periodic backup because one that another workload or an operator began has included its volumes. */
+class Superseded extends Error {}
+
+/** A workload with periodic backups. */
+export interface Scheduled {
+  id: string;
+  everyMs: number;
+}
+
+/** Decides when workloads are backed up. All times are milliseconds since the epoch. */
+export class BackupSchedule {
+  readonly #running = new Set<string>();
+  readonly #next = new Map<string, { atMs: number; failures: number }>();
+
+  /**
+   * Returns the workloads whose backups are due, the most overdue first. Their backups count as running until {@linkcode done} is
+   * called; at most {@linkcode MAX_CONCURRENT_BACKUPS} run at the same time. Workloads that are missing in `workloads` are removed
+   * from the schedule.
+   */
+  due<W extends Scheduled>(workloads: readonly W[], nowMs: number): W[] {
+    const known = new Set(workloads.map(({ id }) => id));
+    for (const id of this.#next.keys()) if (!known.has(id)) this.#next.delete(id);
+    const atMs = ({ id, everyMs }: W) => {
+      const next = this.#next.get(id);
+      if (next === undefined || this.#running.has(id)) return Infinity;
+      // Later than an interval from now only if the clock was set back since the newest backup.
+      return next.atMs > nowMs + everyMs ? nowMs : next.atMs;
+    };
+    const due = workloads.filter((each) => atMs(each) <= nowMs).sort((a, b) => atMs(a) - atMs(b))
+      .slice(0, Math.max(0, MAX_CONCURRENT_BACKUPS - this.#running.size));
+    for (const { id } of due) this.#running.add(id);
+    return due;
+  }
+
+  has(id: string): boolean {
+    return this.#next.has(id);
+  }
+
+  /** Adds a workload. `newestMs` is the time of its newest backup; absent if it has none. With `isUrgent`, the next is due now. */
+  start(
+    { id, everyMs }: Scheduled,
+    { newestMs, isUrgent, nowMs }: { newestMs?: number; isUrgent?: boolean; nowMs: number },
+  ): void {
+    const atMs = Math.max(nowMs, newestMs === undefined ? nowMs + FIRST_BACKUP_MS : newestMs + everyMs);
+    this.#next.set(id, { atMs: isUrgent ? nowMs : atMs, failures: 0 });
+  }
+
+  /** Removes a workload, so that it is added again. */
+  forget(id: string): void {
+    this.#next.delete(id);
+  }
+
+  /** Schedules the next backup of a workload after one that began elsewhere has included its volumes at `atMs`. */
+  included({ id, everyMs }: Scheduled, atMs: number): void {
+    if (!this.#running.has(id)) this.#next.set(id, { atMs: atMs + everyMs, failures: 0 });
+  }
+
+  /**
+   * Records the end of a backup that began at `beganMs`, and schedules the next one. Failed backups are retried with exponential
+   * backoff.
+   */
+  done(
+    { id, everyMs }: Scheduled,
+    { ok, beganMs, nowMs }: { ok: boolean; beganMs: number; nowMs: number },
+  ): void {
+    this.#running.delete(id);
+    const failures = ok ? 0 : (this.#next.get(id)?.failures ?? 0) + 1;
+    const retryMs = Math.min(everyMs, BACKUP_RETRY_MS * 2 ** Math.min(failures - 1, 16));
+    this.#next.set(id, { atMs: ok ? Math.max(nowMs, beganMs + everyMs) : nowMs + retryMs, failures });
+  }
+}
+
+/** Options of {@linkcode LostPlaces}. */
+export interface LostPlacesOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes">;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  backupRecords: Pick<BackupRecords, "places">;
+  volumeRecords: Pick<VolumeRecords, "get">;
+}
+
+/** Notices when a node with backups of this node's volumes is revoked or declared lost. It may have had the only recent ones. */
+export class LostPlaces {
+  readonly #options: LostPlacesOptions;
+  #known = new Map<string, BackupPlace & { isRevoked: boolean }>();
+
+  constructor(options: LostPlacesOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the names of the volumes that have lost such a node since the last call. */
+  take(): string[] {
+    const { nodeId: selfId, core, enrolled, backupRecords, volumeRecords } = this.#options;
+    const isHeld = ({ volume }: BackupPlace) => volumeRecords.get(volume)?.holder === selfId;
+    const before = this.#known;
+    this.#known = new Map(
+      backupRecords.places().filter(isHeld).map((place) => [
+        `${place.volume}@${place.nodeId}`,
+        { ...place, isRevoked: enrolled.isDenied(place.nodeId) },
+      ]),
+    );
+    const revoked = [...this.#known].filter(([key, { isRevoked }]) =>
+      isRevoked && !before.get(key)?.isRevoked
+    );
+    // A live node has only given up backups that others have.
+    const isLive = (nodeId: string) => core.nodes().some(({ id, life }) => id === nodeId && life === "live");
+    const removed = [...before].filter(([key, place]) =>
+      !this.#known.has(key) && !place.isRevoked && isHeld(place) && !isLive(place.nodeId)
+    );
+    return [...new Set([...revoked, ...removed].map(([, { volume }]) => volumeRecords.get(volume)!.name))];
+  }
+}
+
+/**
+ * Returns the first orders of a backup, by the id of the holder. The largest `keep` applies to all volumes, so that they retain the same
+ * moments. If none has periodic backups, all earlier backups are kept, on as many nodes as before.
+ */
+function tasksOf({ volumes, isWhole }: BackupScope) {
+  const plans = volumes.flatMap(({ plan }) => plan ?? []);
+  const [first = { ...DEFAULT_BACKUPS, keep: MAX_KEPT_BACKUPS }] = plans;
+  const keep = Math.max(first.keep, ...plans.map(({ keep }) => keep));
+  const retrySeconds = Math.min(first.everySeconds, ...plans.map(({ everySeconds }) => everySeconds));
+  const holders = Map.groupBy(volumes, ({ nodeId }) => nodeId);
+  return new Map(Array.from(holders, ([nodeId, own]) => {
+    const copies = Object.fromEntries(own.map(({ name, plan }) => [name, plan?.stores ?? 0]));
+    const value = { copies, keep, retrySeconds, isWhole, hasOthers: holders.size > 1 };
+    return [nodeId, { order: { case: "backup" as const, value } }];
+  }));
+}

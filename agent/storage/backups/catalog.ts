@@ -1,0 +1,121 @@
+/**
+ * What the catalogs of repositories say, and what they retain. Volumes that are backed up together get the same time there: a moment.
+ * Times are milliseconds since the epoch.
+ *
+ * @module
+ */
+import type { Backup, BackupCatalog } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+
+/** Latest time that a Date can have, milliseconds since the epoch. */
+export const MAX_DATE_MS = 8_640_000_000_000_000;
+
+/** Returns the newest backup of a catalog that was made at `atMs` or before; undefined if there is none. */
+export function newestBackup(
+  { backups }: Pick<BackupCatalog, "backups">,
+  atMs: number = Infinity,
+): Backup | undefined {
+  return backups.filter((backup) => Number(backup.atMs) <= atMs).reduce<Backup | undefined>(
+    (best, each) => best === undefined || each.atMs >= best.atMs ? each : best,
+    undefined,
+  );
+}
+
+/** Returns the ids of the snapshots to remove after a new backup of a volume. Only the newest backups are retained, up to `keep`. */
+export function expiredBackups({ backups }: Pick<BackupCatalog, "backups">, keep: number): string[] {
+  const newestFirst = backups.toSorted((a, b) => Number(b.atMs - a.atMs));
+  return newestFirst.slice(Math.max(1, keep)).map(({ snapshot }) => snapshot);
+}
+
+/**
+ * Reports whether the catalog `other` has backups that are still to be retained and are missing in `catalog`. This happens if a
+ * node with backups was replaced while it was unreachable: its successor could not copy them.
+ */
+export function hasMoreBackups(
+  other: Pick<BackupCatalog, "backups">,
+  catalog: Pick<BackupCatalog, "backups">,
+  keep: number,
+): boolean {
+  const more = other.backups.filter(({ snapshot }) => {
+    return !catalog.backups.some((each) => each.snapshot === snapshot);
+  });
+  const expired = expiredBackups({ backups: [...catalog.backups, ...more] }, keep);
+  return more.some(({ snapshot }) => !expired.includes(snapshot));
+}
+
+/**
+ * Reports whether the repositories of two catalogs were created separately, and a mirror of `catalog` would delete backups in `other`
+ * that are still to be retained. This happens if all nodes with backups were replaced while they were unreachable.
+ */
+export function wouldLoseBackups(
+  other: Pick<BackupCatalog, "backups">,
+  catalog: Pick<BackupCatalog, "backups">,
+  keep: number,
+): boolean {
+  const known = new Set(catalog.backups.map(({ snapshot }) => snapshot));
+  return !other.backups.some(({ snapshot }) => known.has(snapshot)) &&
+    hasMoreBackups(other, catalog, keep);
+}
+
+/** Returns the times that are in all lists, oldest first. */
+export function commonTimes([first = [], ...others]: readonly (readonly number[])[]): number[] {
+  const sets = others.map((times) => new Set(times));
+  return [...new Set(first)].filter((atMs) => sets.every((set) => set.has(atMs))).sort((a, b) => a - b);
+}
+
+/** A volume of an application, with its backups on all nodes. */
+export interface VolumeHistory {
+  id: string;
+  createdAtMs: number;
+  /** Whether a moment must have it, unless it was created later. */
+  isRequired: boolean;
+  /** `volumes` are the ids of all that were backed up with it, and `node` is the name of the node that stores the backup. */
+  backups: readonly { atMs: number; volumes: readonly string[]; node: string }[];
+}
+
+/** A time to which an application can be restored. */
+export interface Moment {
+  atMs: number;
+  /** Ids of the volumes that have a backup of it. */
+  volumes: string[];
+  /** Names of the nodes that store these. */
+  nodes: string[];
+}
+
+/** Returns the moments of an application, oldest first. Omits those whose backup was interrupted, or has only a part of it. */
+export function momentsOf(histories: readonly VolumeHistory[]): Moment[] {
+  const all = histories.flatMap(({ id, backups }) => backups.map((backup) => ({ id, ...backup })));
+  return Array.from(Map.groupBy(all, ({ atMs }) => atMs)).flatMap(([atMs, backups]) => {
+    const found = new Set(backups.map(({ id }) => id));
+    const named = new Set(backups.flatMap(({ volumes }) => volumes));
+    const isWhole = histories.every(({ id, createdAtMs, isRequired }) =>
+      found.has(id) || !(named.has(id) || (isRequired && createdAtMs <= atMs))
+    );
+    const nodes = [...new Set(backups.map(({ node }) => node))].sort();
+    return isWhole ? { atMs, volumes: [...found], nodes } : [];
+  }).sort((a, b) => a.atMs - b.atMs);
+}
+
+/** What a new backup of several volumes retains. */
+export interface Retention {
+  /** Ids of these volumes. */
+  volumes: readonly string[];
+  /** Whether they are all volumes of their application or workload. */
+  isWhole: boolean;
+  /** Times of which all of them have a backup, oldest first. */
+  times: readonly number[];
+  keep: number;
+}
+
+/**
+ * Returns the snapshots of one of the volumes that are older than the newest `keep` moments. All of them lose the same moments. A moment
+ * that includes other volumes remains until a backup that includes those too.
+ */
+export function expiredSnapshots(
+  backups: readonly Pick<Backup, "snapshot" | "atMs" | "volumes">[],
+  { volumes, isWhole, times, keep }: Retention,
+): string[] {
+  const oldestMs = times.at(-Math.max(1, keep)) ?? 0;
+  return backups.filter((backup) =>
+    backup.atMs < oldestMs && (isWhole || backup.volumes.every((id) => volumes.includes(id)))
+  ).map(({ snapshot }) => snapshot);
+}

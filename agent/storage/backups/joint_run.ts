@@ -1,0 +1,99 @@
+/**
+ * Work that several nodes do in step. One node leads: it has a stream to each party, and gives all of them the reports of a round once
+ * it has every one. If a party fails or a stream breaks, the signals of all parties abort.
+ *
+ * @module
+ */
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import {
+  type JointOrder,
+  JointOrderSchema,
+  type JointReport,
+  JointReportSchema,
+} from "../../../proto/gen/hypercore/v1/joint_pb.ts";
+import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Channel } from "../../../runtime/lib/channel.ts";
+
+/** What a party tells the others. */
+export type Report = MessageInitShape<typeof JointReportSchema>;
+
+/** A party's side of a run. */
+export interface Party {
+  /** Waits until all parties have come to this point. Returns their reports. Throws if the run has ended. */
+  meet(report?: Report): Promise<JointReport[]>;
+  signal: AbortSignal;
+}
+
+/** Opens the stream to the party on a node. */
+export type Connect = (
+  nodeId: string,
+  call: { orders: AsyncIterable<JointOrder>; signal: AbortSignal },
+) => AsyncIterable<JointReport>;
+
+/**
+ * Leads a run, and returns the last report of each party. `tasks` has their first orders, by node id. The parties make their first report
+ * one after the other, always in the same order, so they can take locks before it without a deadlock. `onRound` is called with the
+ * number of each round, from 1, before the parties continue; it can throw to end the run. Throws the first error of a party.
+ */
+export async function runJointly(
+  tasks: ReadonlyMap<string, MessageInitShape<typeof JointOrderSchema>>,
+  { connect, onRound, ...options }: {
+    connect: Connect;
+    onRound?: (round: number) => void;
+    signal: AbortSignal;
+  },
+): Promise<JointReport[]> {
+  const ended = new AbortController();
+  using scope = new AbortScope([options.signal, ended.signal]);
+  const { signal } = scope;
+  const parties: { orders: Channel<JointOrder>; answers: AsyncIterator<JointReport> }[] = [];
+  let reports: JointReport[] = [];
+  try {
+    for (const nodeId of [...tasks.keys()].sort()) {
+      const orders = new Channel<JointOrder>("orders");
+      orders.push(create(JointOrderSchema, tasks.get(nodeId)));
+      const answers = connect(nodeId, { orders: orders.read(signal), signal })[Symbol.asyncIterator]();
+      parties.push({ orders, answers });
+      reports.push(await nextOf(answers, signal));
+    }
+    for (let round = 1; reports.some(({ isLast }) => !isLast); round++) {
+      onRound?.(round);
+      const order = create(JointOrderSchema, { order: { case: "round", value: { reports } } });
+      for (const { orders } of parties) orders.push(order);
+      reports = await Promise.all(parties.map(({ answers }) => nextOf(answers, signal)));
+    }
+    return reports;
+  } finally {
+    ended.abort(new RuntimeError("canceled", "Cannot go on: another node has ended its part"));
+    // Reads each stream to its end, which releases it.
+    for (const { answers } of parties) answers.next().catch(() => {});
+  }
+}
+
+/** Does a node's part of a run, and yields its reports. `work` gets the first order, and returns the last report. */
+export async function* takePart(
+  orders: AsyncIterable<JointOrder>,
+  { work, signal }: { work: (task: JointOrder, party: Party) => Promise<Report>; signal: AbortSignal },
+): AsyncGenerator<JointReport> {
+  const received = orders[Symbol.asyncIterator]();
+  const reports = new Channel<JointReport>("reports");
+  const meet = async (report: Report = {}) => {
+    reports.push(create(JointReportSchema, report));
+    const { order } = await nextOf(received, signal);
+    if (order.case === "round") return order.value.reports;
+    throw new RuntimeError("invalid", "Cannot go on: the order of the leading node is malformed");
+  };
+  work(await nextOf(received, signal), { meet, signal }).then((last) => {
+    reports.push({ ...create(JointReportSchema, last), isLast: true });
+    reports.end();
+  }, (error) => reports.end(error));
+  yield* reports.read(signal);
+}
+
+async function nextOf<T>(messages: AsyncIterator<T>, signal: AbortSignal): Promise<T> {
+  const next = await untilAborted(messages.next(), signal);
+  if (!next.done) return next.value;
+  signal.throwIfAborted();
+  throw new RuntimeError("unavailable", "Cannot go on: another node has ended its part");
+}

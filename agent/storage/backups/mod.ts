@@ -1,0 +1,230 @@
+/**
+ * Backups of volumes in restic repositories on other nodes, and restores from them.
+ * backups.ts decides when this node's volumes are due; restorer.ts, lost_volumes.ts and in_place_restores.ts bring them back.
+ * This node also stores the repositories of others (repository_store.ts).
+ */
+
+import type { Registry } from "prom-client";
+import { BackupService, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { type JointOrder, JointService } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { RestoreState } from "./in_place_restores.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { changes, clientApi, peerApi } from "../../rpc/access.ts";
+import { polledMetrics } from "../../rpc/metrics.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import { BackupCustody } from "./backup_custody.ts";
+import type { BackupRecords } from "./backup_records.ts";
+import { clusterBackups, localBackups } from "./backup_service.ts";
+import { Backups, type BackupScope } from "./backups.ts";
+import { InPlaceRestores } from "./in_place_restores.ts";
+import { type Connect, type Party, takePart } from "./joint_run.ts";
+import { LostVolumes } from "./lost_volumes.ts";
+import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_nodes.ts";
+import { repositoryService } from "./repository_service.ts";
+import { BACKUPS_DIR, RepositoryStore } from "./repository_store.ts";
+import { Restic } from "./restic.ts";
+import { Restorer } from "./restorer.ts";
+import { VolumeRepositories } from "./volume_repositories.ts";
+
+/** Name of the directory with restic's cache, in the data directory. */
+const CACHE_DIR = "backup-cache";
+
+/** What backups need on this machine, also before it has joined its cluster. */
+export interface BackupStorage {
+  restic: Restic;
+  /** Repositories on this node, with the backups of other nodes' volumes. */
+  repositoryStore: RepositoryStore;
+}
+
+/** Opens the repositories on this node, and removes what an interrupted upload has left there. */
+export async function openBackupStorage({ dataDir, diskReserve }: AgentConfig): Promise<BackupStorage> {
+  const repositoryStore = new RepositoryStore(`${dataDir}/${BACKUPS_DIR}`, { reserve: diskReserve });
+  await repositoryStore.clean();
+  return { restic: new Restic(`${dataDir}/${CACHE_DIR}`), repositoryStore };
+}
+
+/** Options of {@linkcode openBackups}. */
+export interface NodeBackupsOptions {
+  nodeId: string;
+  nodeName: string;
+  storage: BackupStorage;
+  backupRecords: BackupRecords;
+  cluster: Cluster;
+  network: PeerNetwork;
+  enrolled: EnrolledNodes;
+  manager: WorkloadManager;
+  volumes: NodeVolumes;
+  registers: Registers;
+  apps: ServiceGroups;
+  /** Returns the volumes that are backed up together with those of a workload. */
+  scopesOf: (workload: Workload) => { group: BackupScope; joint: BackupScope };
+  registry: Registry;
+  log: Log;
+}
+
+/** Backs up this node's volumes, and restores volumes. */
+export interface NodeBackups extends Feature {
+  backupRecords: BackupRecords;
+  repositoryNodes: RepositoryNodes;
+  repositories: VolumeRepositories;
+  backups: Backups;
+  custody: BackupCustody;
+  restorer: Restorer;
+  lostVolumes: LostVolumes;
+  inPlace: InPlaceRestores;
+  /** Returns the backups of one volume or of all; see {@linkcode listBackups}. */
+  list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>>;
+}
+
+/** Opens backups and restores. */
+export function openBackups(options: NodeBackupsOptions): NodeBackups {
+  const {
+    nodeId,
+    nodeName,
+    backupRecords,
+    network,
+    enrolled,
+    manager,
+    volumes,
+    registers,
+    apps,
+    scopesOf,
+    log,
+  } = options;
+  const { restic, repositoryStore } = options.storage;
+  const { core, view } = options.cluster;
+  const volumeRecords = registers.records, nowMs = Date.now;
+  const repositoryNodes = new RepositoryNodes({ nodeId, repositoryStore, network });
+  const custody = new BackupCustody({ nodeId, core, backupRecords, volumeRecords, repositoryNodes, log });
+  const repositories = new VolumeRepositories({
+    nodeId,
+    core,
+    enrolled,
+    repositoryNodes,
+    backupRecords,
+    restic,
+    nowMs,
+    log,
+  });
+  const restorer = new Restorer({ repositories, backupRecords, registers, volumes, repositoryNodes, restic });
+  const lostVolumes = new LostVolumes({
+    nodeId,
+    restorer,
+    restores: volumes.restores,
+    registers,
+    manager,
+    apps,
+    core,
+    view,
+  });
+  const work = ({ order }: JointOrder, party: Party) => {
+    if (order.case === "backup") return backups.takePart(order.value, party);
+    if (order.case === "restore") return inPlace.takePart(order.value, party);
+    throw new RuntimeError("invalid", "Cannot take part: the first order is no task");
+  };
+  const connect: Connect = (to, { orders, signal }) =>
+    to === nodeId
+      ? takePart(orders, { work, signal })
+      : network.client(JointService, to).takePart(orders, { signal });
+  const backups: Backups = new Backups({
+    core,
+    enrolled,
+    nodeId,
+    manager,
+    repositories,
+    backupRecords,
+    restic,
+    volumes,
+    volumeRecords,
+    scopesOf,
+    connect,
+    nowMs,
+    log,
+  });
+  const inPlace: InPlaceRestores = new InPlaceRestores({
+    nodeId,
+    manager,
+    replacements: volumes.replacements,
+    volumeRecords,
+    restorer,
+    backups,
+    connect,
+    askState: async (to, { id, signal }) =>
+      (await network.client(JointService, to).readRestore({ id }, { signal })).state as RestoreState,
+    isRevoked: (id) => enrolled.isDenied(id),
+    log,
+  });
+  addMetrics(options.registry, backups);
+  const local = localBackups({ nodeName, backups, restorer, repositories, backupRecords, registers });
+  return {
+    backupRecords,
+    repositoryNodes,
+    repositories,
+    backups,
+    custody,
+    restorer,
+    lostVolumes,
+    inPlace,
+    list: (wanted) => listBackups({ core, repositoryNodes, backupRecords }, wanted),
+    clientApis: [clientApi(BackupService, {
+      methods: clusterBackups({ local, nodeId, volumeRecords, view, network }),
+      access: {
+        create: changes("operate", "volume", "node"),
+        restore: changes("operate", "volume", "newName", "node"),
+        removeAll: { ...changes("operate", "volume"), freesSpace: true },
+      },
+    })],
+    peerApis: [
+      peerApi(BackupService, {
+        methods: local,
+        recorded: {
+          create: { fields: ["volume"] },
+          restore: { fields: ["volume", "newName"] },
+          removeAll: { fields: ["volume"] },
+        },
+      }),
+      peerApi(JointService, {
+        methods: {
+          takePart: (orders, { signal }) => takePart(orders, { work, signal }),
+          readRestore: async ({ id }, { signal }) => ({ state: await inPlace.stateOf(id, signal) }),
+        },
+        recorded: { takePart: { fields: [], isSession: true } },
+      }),
+      peerApi(RepositoryService, {
+        methods: repositoryService(repositoryStore, network),
+        recorded: { removeRepository: { fields: ["repository"] } },
+      }),
+    ],
+    start() {
+      backups.start();
+      custody.start();
+    },
+    async [Symbol.asyncDispose]() {
+      await inPlace[Symbol.asyncDispose]();
+      await backups[Symbol.asyncDispose]();
+      await custody[Symbol.asyncDispose]();
+    },
+  };
+}
+
+function addMetrics(registry: Registry, backups: Backups): void {
+  const { gauge, counter } = polledMetrics(registry);
+  const { counters } = backups;
+  counter("hypercore_backups_total", "Complete backups of this node's volumes", () => counters.completed);
+  counter("hypercore_backups_failed_total", "Failed backups of this node's volumes", () => counters.failed);
+  gauge(
+    "hypercore_backup_age_seconds",
+    "Age of the newest backup of the workload for which it is oldest",
+    () => backups.oldestAgeSeconds,
+  );
+}

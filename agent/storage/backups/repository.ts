@@ -1,0 +1,74 @@
+import { isVolumeName } from "../../../runtime/volumes/names.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+
+/** File types of a restic repository, in the order in which they must be copied: a file refers only to files of earlier types. */
+export const FILE_TYPES = ["config", "keys", "data", "index", "snapshots", "locks"] as const;
+
+/** Type of a file in a restic repository, and name of the directory that contains it. */
+export type FileType = typeof FILE_TYPES[number];
+
+/** Type and name of a file in a repository. */
+export interface FileName {
+  type: FileType;
+  /** SHA-256 of the content, 64 hexadecimal digits; empty for `config`. */
+  name: string;
+}
+
+export interface ByteRange {
+  offset: number;
+  /** Number of bytes; absent to read until the end of the file. */
+  length?: number;
+}
+
+/**
+ * Access to the files of a repository on this or another node. All methods throw `RuntimeError`, with the code `not-found` for a
+ * missing file.
+ */
+export interface RepositoryFiles {
+  list(type: FileType, signal?: AbortSignal): AsyncIterable<FileName & { size: number }>;
+  read(file: FileName, range: ByteRange, signal?: AbortSignal): AsyncIterable<Uint8Array>;
+  /** Writes a file atomically: it does not exist until it is complete. */
+  write(
+    file: FileName & { size: number },
+    content: AsyncIterable<Uint8Array>,
+    signal?: AbortSignal,
+  ): Promise<void>;
+  /** Removes a file, if it exists. */
+  remove(file: FileName, signal?: AbortSignal): Promise<void>;
+}
+
+const HASH = /^[0-9a-f]{64}$/;
+const KEY_ID = /^[0-9a-f]{16}$/;
+
+/** Validates an untrusted file name, which restic or another node has sent. Throws `invalid`. */
+export function parseFileName({ type, name }: { type: string; name: string }): FileName {
+  const known = FILE_TYPES.find((each) => each === type);
+  if (known !== undefined && (known === "config" ? name === "" : HASH.test(name))) {
+    return { type: known, name };
+  }
+  throw new RuntimeError(
+    "invalid",
+    `Cannot use "${`${type}/${name}`.slice(0, 100)}": it is no repository file`,
+  );
+}
+
+/** Reports whether a text has the format of a snapshot id. */
+export function isSnapshot(text: string): boolean {
+  return HASH.test(text);
+}
+
+/** Returns the id of a snapshot as an argument of restic. Throws `invalid` for other text, which restic could take for an option. */
+export function snapshotArgument(snapshot: string): string {
+  if (isSnapshot(snapshot)) return snapshot;
+  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": it is no id`);
+}
+
+/** Extracts the volume's id from a repository name of the form `VOLUME@KEY`. Throws `invalid` for other names. */
+export function volumeOf(repository: string): string {
+  const [volume, keyId, ...more] = repository.split("@");
+  if (isVolumeName(volume) && KEY_ID.test(keyId ?? "") && more.length === 0) return volume;
+  throw new RuntimeError(
+    "invalid",
+    `Cannot use repository "${repository.slice(0, 160)}": it is no VOLUME@KEY`,
+  );
+}

@@ -1,0 +1,139 @@
+import { type BackupCatalog, RepositoryService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { BackupRecords } from "./backup_records.ts";
+import { MAX_DATE_MS } from "./catalog.ts";
+import { isSnapshot, type RepositoryFiles } from "./repository.ts";
+import { remoteFiles } from "./repository_service.ts";
+import type { CatalogChange, RepositoryStore } from "./repository_store.ts";
+
+/** Maximum number of nodes that are asked for their backups at once. Must be lower than the number of connections that a node can have. */
+const MAX_ASKED = 32;
+
+/** Options of calls to a node. */
+interface CallOptions {
+  signal?: AbortSignal;
+}
+
+/** Access to the backup repositories on this and other nodes. */
+export class RepositoryNodes {
+  readonly #options: {
+    nodeId: string;
+    repositoryStore: RepositoryStore;
+    network: Pick<PeerNetwork, "client">;
+  };
+
+  constructor(
+    options: { nodeId: string; repositoryStore: RepositoryStore; network: Pick<PeerNetwork, "client"> },
+  ) {
+    this.#options = options;
+  }
+
+  /** Returns the catalogs of the repositories on a node. If `volume` is set, returns only the catalogs of that volume. */
+  async catalogs(
+    nodeId: string,
+    { volume, signal }: CallOptions & { volume?: string },
+  ): Promise<BackupCatalog[]> {
+    if (this.#isSelf(nodeId)) return (await this.#options.repositoryStore.catalogs(volume)).map(checked);
+    return (await this.#client(nodeId).listCatalogs({ volume }, { signal })).catalogs.map(checked);
+  }
+
+  files(nodeId: string, repository: string): RepositoryFiles {
+    if (this.#isSelf(nodeId)) return this.#options.repositoryStore.files(repository);
+    return remoteFiles(this.#options.network, nodeId, repository);
+  }
+
+  /** Changes the catalog of a repository on another node. Returns the new catalog. */
+  async change(
+    nodeId: string,
+    { repository, added, removed = [], prunedAtMs = 0 }: CatalogChange & { repository: string },
+    { signal }: CallOptions,
+  ): Promise<BackupCatalog> {
+    const change = { repository, added, removed: [...removed], prunedAtMs: BigInt(prunedAtMs) };
+    return checked((await this.#client(nodeId).changeCatalog(change, { signal })).catalog!);
+  }
+
+  /** Mirrors a repository from one node (`from`) to another (`nodeId`). */
+  async mirror(
+    nodeId: string,
+    { repository, from }: { repository: string; from: string },
+    { signal }: CallOptions,
+  ): Promise<void> {
+    await this.#client(nodeId).mirror({ repository, fromNodeId: from }, { signal, timeoutMs: 0 });
+  }
+
+  /** Deletes a repository on a node. */
+  async remove(nodeId: string, repository: string): Promise<void> {
+    if (this.#isSelf(nodeId)) return await this.#options.repositoryStore.remove(repository);
+    await this.#client(nodeId).removeRepository({ repository }, { timeoutMs: 0 });
+  }
+
+  #isSelf(nodeId: string): boolean {
+    return nodeId === this.#options.nodeId;
+  }
+
+  #client(nodeId: string) {
+    return this.#options.network.client(RepositoryService, nodeId);
+  }
+}
+
+/** A backup of a volume. */
+export interface ListedBackup {
+  /** Time of the snapshot, milliseconds since the epoch. */
+  atMs: bigint;
+  /** Names of the nodes that store the backup. */
+  nodes: string[];
+}
+
+/** Options of {@linkcode listBackups}. */
+export interface BackupListOptions {
+  core: Pick<ClusterCore, "nodes">;
+  repositoryNodes: Pick<RepositoryNodes, "catalogs">;
+  backupRecords: BackupRecords;
+}
+
+/**
+ * Returns the backups of one volume or of all volumes, grouped by volume id and ordered from oldest to newest. Omits backups on
+ * nodes that do not respond.
+ */
+export async function listBackups(
+  { core, repositoryNodes, backupRecords }: BackupListOptions,
+  { volume, signal }: { volume?: string; signal: AbortSignal },
+): Promise<Map<string, ListedBackup[]>> {
+  const places = backupRecords.places(volume);
+  const live = core.nodes().filter(({ id, life }) =>
+    life === "live" && places.some(({ nodeId }) => nodeId === id)
+  );
+  const listed = new Map<string, Map<bigint, string[]>>();
+  const calls = new Semaphore(MAX_ASKED);
+  await Promise.all(live.map(async ({ id, name }) => {
+    const catalogs = await calls.run(() => repositoryNodes.catalogs(id, { volume, signal }), signal).catch(
+      () => [],
+    );
+    for (const { repository, backups } of catalogs) {
+      const of = repository.slice(0, repository.lastIndexOf("@"));
+      // Skips orphaned repositories, to which no record refers.
+      if (!places.some((place) => place.nodeId === id && place.volume === of)) continue;
+      const times = listed.get(of) ?? new Map<bigint, string[]>();
+      listed.set(of, times);
+      for (const { atMs } of backups) times.set(atMs, [...times.get(atMs) ?? [], name]);
+    }
+  }));
+  signal.throwIfAborted();
+  return new Map(Array.from(listed, ([name, times]) => {
+    const backups = Array.from(times, ([atMs, nodes]) => ({ atMs, nodes: nodes.sort() }));
+    return [name, backups.sort((a, b) => Number(a.atMs - b.atMs))];
+  }));
+}
+
+/**
+ * Omits the backups with an invalid snapshot id or time. Other nodes write all catalogs, also those that this node stores.
+ */
+function checked(catalog: BackupCatalog): BackupCatalog {
+  const isTime = (ms: bigint) => ms > 0n && ms <= MAX_DATE_MS;
+  return {
+    ...catalog,
+    backups: catalog.backups.filter(({ snapshot, atMs }) => isSnapshot(snapshot) && isTime(atMs)),
+  };
+}

@@ -1,0 +1,135 @@
+import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  ListFilesResponseSchema,
+  type RepositoryFile,
+  RepositoryFileSchema,
+  RepositoryService,
+  type WriteFileRequest,
+} from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { type FileName, parseFileName, type RepositoryFiles } from "./repository.ts";
+import { mirrorRepository, type RepositoryStore } from "./repository_store.ts";
+
+/** Maximum number of files per response message of `listFiles`. */
+const LISTED_AT_ONCE = 1_000;
+
+/** Returns the RPC service through which other nodes read and write the backup repositories on this node. */
+export function repositoryService(
+  store: RepositoryStore,
+  network: Pick<PeerNetwork, "client">,
+): ServiceImpl<typeof RepositoryService> {
+  return {
+    listCatalogs: async ({ volume }) => ({ catalogs: await store.catalogs(volume) }),
+    async changeCatalog({ repository, added, removed, prunedAtMs }) {
+      const change = { added, removed, ...(prunedAtMs !== 0n && { prunedAtMs: Number(prunedAtMs) }) };
+      return { catalog: await store.change(repository, change) };
+    },
+    async *listFiles({ repository, type }, { signal }) {
+      let files: RepositoryFile[] = [];
+      for await (
+        const file of store.files(repository).list(parseFileName({ type, name: anyName(type) }).type)
+      ) {
+        signal.throwIfAborted();
+        files.push(fileMessage(file));
+        if (files.length < LISTED_AT_ONCE) continue;
+        yield create(ListFilesResponseSchema, { files });
+        files = [];
+      }
+      yield create(ListFilesResponseSchema, { files });
+    },
+    async *readFile({ repository, file, offset, length }, { signal }) {
+      const range = { offset: Number(offset), ...(length !== 0n && { length: Number(length) }) };
+      for await (const data of store.files(repository).read(fileOf(file), range, signal)) {
+        signal.throwIfAborted();
+        yield { data: data as Uint8Array<ArrayBuffer> };
+      }
+    },
+    async writeFile(requests, { signal }) {
+      const messages = requests[Symbol.asyncIterator]();
+      const first = await messages.next();
+      if (first.done) throw new RuntimeError("invalid", "Cannot store a file: no name was given");
+      const { repository, file } = first.value;
+      const size = Number(file?.size ?? 0);
+      await store.files(repository).write({ ...fileOf(file), size }, dataOf(first.value, messages), signal);
+      return {};
+    },
+    async removeFile({ repository, file }) {
+      await store.files(repository).remove(fileOf(file));
+      return {};
+    },
+    async mirror({ repository, fromNodeId }, { signal }) {
+      const { catalogs } = await network.client(RepositoryService, fromNodeId).listCatalogs({}, { signal });
+      const catalog = catalogs.find((each) => each.repository === repository);
+      if (catalog === undefined) {
+        throw new RuntimeError(
+          "not-found",
+          `Cannot mirror repository "${repository}": the node does not have it`,
+        );
+      }
+      await mirrorRepository(store, { catalog, files: remoteFiles(network, fromNodeId, repository) }, signal);
+      return {};
+    },
+    async removeRepository({ repository }) {
+      await store.remove(repository);
+      return {};
+    },
+  };
+}
+
+/** Returns access to the files of a repository on another node. */
+export function remoteFiles(
+  network: Pick<PeerNetwork, "client">,
+  nodeId: string,
+  repository: string,
+): RepositoryFiles {
+  const client = network.client(RepositoryService, nodeId);
+  return {
+    async *list(type, signal) {
+      for await (const { files } of client.listFiles({ repository, type }, { signal })) {
+        for (const { name, size } of files) yield { type, name, size: Number(size) };
+      }
+    },
+    async *read(file, { offset, length = 0 }, signal) {
+      const request = { repository, file, offset: BigInt(offset), length: BigInt(length) };
+      for await (const { data } of client.readFile(request, { signal })) yield data;
+    },
+    async write(file, content, signal) {
+      await client.writeFile(writeRequests(repository, file, content), { signal, timeoutMs: 0 });
+    },
+    async remove(file, signal) {
+      await client.removeFile({ repository, file }, { signal });
+    },
+  };
+}
+
+async function* writeRequests(
+  repository: string,
+  file: FileName & { size: number },
+  content: AsyncIterable<Uint8Array>,
+) {
+  yield { repository, file: fileMessage(file) };
+  for await (const data of content) yield { data: data as Uint8Array<ArrayBuffer> };
+}
+
+async function* dataOf(
+  first: WriteFileRequest,
+  messages: AsyncIterator<WriteFileRequest>,
+): AsyncGenerator<Uint8Array> {
+  yield first.data;
+  for (let next = await messages.next(); !next.done; next = await messages.next()) yield next.value.data;
+}
+
+function fileMessage({ type, name, size }: FileName & { size: number }): RepositoryFile {
+  return create(RepositoryFileSchema, { type, name, size: BigInt(size) });
+}
+
+function fileOf(file: RepositoryFile | undefined): FileName {
+  return parseFileName({ type: file?.type ?? "", name: file?.name ?? "" });
+}
+
+/** Returns a placeholder name for a file of this type. With it, `parseFileName` validates only the type. */
+function anyName(type: string): string {
+  return type === "config" ? "" : "0".repeat(64);
+}

@@ -1,0 +1,277 @@
+import { createHash } from "node:crypto";
+import { statfs } from "node:fs/promises";
+import { dirname } from "node:path";
+import { create, fromJsonString, toJsonString } from "@bufbuild/protobuf";
+import {
+  type Backup,
+  type BackupCatalog,
+  BackupCatalogSchema,
+} from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import {
+  ignoreMissing,
+  makeDirectory,
+  removeAll,
+  syncDirectory,
+  writeAtomically,
+} from "../../../runtime/lib/files.ts";
+import { MAX_REPOSITORY_FILE_BYTES } from "./limits.ts";
+import {
+  type ByteRange,
+  FILE_TYPES,
+  type FileName,
+  type FileType,
+  parseFileName,
+  type RepositoryFiles,
+  volumeOf,
+} from "./repository.ts";
+
+/** Directory of the repositories in the agent's data directory. */
+export const BACKUPS_DIR = "backups";
+
+/** End of the error message of a node without free disk space. Other nodes compare it, so it must not change. */
+const DISK_FULL = "the disk of the node is nearly full";
+const CATALOG = "catalog.json";
+/** Directory of incomplete files in a repository. */
+const DRAFTS = "drafts";
+const CHUNK_BYTES = 262_144;
+
+/** Change to a repository's catalog: a new backup, ids of removed snapshots, and the time of a pruning. */
+export interface CatalogChange {
+  added?: Backup;
+  removed?: readonly string[];
+  prunedAtMs?: number;
+}
+
+/**
+ * Backup repositories on this node, which contain backups of other nodes' volumes. Each is a directory in restic's layout, with a
+ * catalog of its complete backups.
+ */
+export class RepositoryStore {
+  readonly #reserve: number;
+  readonly #lock = new KeyedLock();
+
+  /** `dir` is an absolute path. `reserve` is the fraction of the disk that must stay free. */
+  constructor(readonly dir: string, { reserve }: { reserve: number }) {
+    this.#reserve = reserve;
+  }
+
+  /** Removes incomplete files that an earlier run of the agent has left. */
+  async clean(): Promise<void> {
+    for (const repository of await namesIn(this.dir)) await removeAll(`${this.dir}/${repository}/${DRAFTS}`);
+  }
+
+  /** Returns the catalogs of all repositories. If `volume` is set, returns only the catalogs of that volume. */
+  async catalogs(volume = ""): Promise<BackupCatalog[]> {
+    const names = (await namesIn(this.dir)).filter((name) => {
+      return volume === "" ? name.includes("@") : name.startsWith(`${volume}@`);
+    });
+    return await Promise.all(names.map((name) => this.catalog(name)));
+  }
+
+  /** Returns the catalog of a repository. If the repository does not exist, the catalog is empty. */
+  async catalog(repository: string): Promise<BackupCatalog> {
+    const text = await Deno.readTextFile(`${this.#path(repository)}/${CATALOG}`).catch(ignoreMissing);
+    if (text === undefined) return create(BackupCatalogSchema, { repository });
+    return fromJsonString(BackupCatalogSchema, text, { ignoreUnknownFields: true });
+  }
+
+  /**
+   * Adds a backup to the catalog of a repository, and removes the backups in `removed` with their snapshots. Throws `precondition`
+   * if the snapshot of the added backup is missing.
+   */
+  async change(
+    repository: string,
+    { added, removed = [], prunedAtMs }: CatalogChange,
+  ): Promise<BackupCatalog> {
+    for (const name of removed) parseFileName({ type: "snapshots", name });
+    return await this.#lock.run(repository, async () => {
+      const catalog = await this.catalog(repository);
+      const left = catalog.backups.filter(({ snapshot }) => {
+        return !removed.includes(snapshot) && snapshot !== added?.snapshot;
+      });
+      if (added !== undefined) {
+        const snapshot = this.#filePath(repository, { type: "snapshots", name: added.snapshot });
+        if (await Deno.stat(snapshot).catch(ignoreMissing) === undefined) {
+          throw new RuntimeError(
+            "precondition",
+            `Cannot add a backup to "${repository}": its snapshot is missing`,
+          );
+        }
+        left.push(added);
+      }
+      const changed = create(BackupCatalogSchema, {
+        ...catalog,
+        backups: left,
+        prunedAtMs: prunedAtMs === undefined ? catalog.prunedAtMs : BigInt(prunedAtMs),
+      });
+      await this.replace(changed);
+      for (const name of removed) await this.files(repository).remove({ type: "snapshots", name });
+      return changed;
+    });
+  }
+
+  async replace(catalog: BackupCatalog): Promise<void> {
+    const path = this.#path(catalog.repository);
+    await makeDirectory(path, { mode: 0o700 });
+    await writeAtomically(`${path}/${CATALOG}`, toJsonString(BackupCatalogSchema, catalog));
+  }
+
+  /** Deletes a repository with all its backups, if it exists. */
+  async remove(repository: string): Promise<void> {
+    await this.#lock.run(repository, async () => {
+      const path = this.#path(repository);
+      // First the catalog, so that an interrupted removal leaves no backup that looks complete.
+      await removeAll(`${path}/${CATALOG}`);
+      await syncDirectory(path).catch(ignoreMissing);
+      await removeAll(path);
+    });
+  }
+
+  /** Returns access to the files of a repository, which need not exist yet. */
+  files(repository: string): RepositoryFiles {
+    const root = this.#path(repository);
+    return {
+      list: (type) => listFiles(root, type),
+      read: (file, range) => readFile(this.#filePath(repository, file), range),
+      write: (file, content, signal) => this.#write(repository, file, { content, signal }),
+      remove: (file) => removeAll(this.#filePath(repository, file)),
+    };
+  }
+
+  async #write(
+    repository: string,
+    file: FileName & { size: number },
+    { content, signal }: { content: AsyncIterable<Uint8Array>; signal?: AbortSignal },
+  ): Promise<void> {
+    const refuse = (code: "invalid" | "exhausted", reason: string) =>
+      new RuntimeError(code, `Cannot store "${file.type}/${file.name}" in "${repository}": ${reason}`);
+    if (file.size > MAX_REPOSITORY_FILE_BYTES) {
+      throw refuse("exhausted", `it has more than ${MAX_REPOSITORY_FILE_BYTES} bytes`);
+    }
+    const drafts = `${this.#path(repository)}/${DRAFTS}`;
+    await makeDirectory(drafts, { mode: 0o700 });
+    const { bavail, blocks, bsize } = await statfs(drafts);
+    if (bavail * bsize - file.size < blocks * bsize * this.#reserve) {
+      throw refuse("exhausted", DISK_FULL);
+    }
+    const path = this.#filePath(repository, file);
+    const draft = `${drafts}/${crypto.randomUUID()}`;
+    try {
+      const { size, hash } = await writeDraft(draft, content, { maxBytes: file.size, signal });
+      if (size !== file.size) throw refuse("invalid", `${size} of ${file.size} bytes arrived`);
+      if (file.type !== "config" && hash !== file.name) {
+        throw refuse("invalid", "its content was damaged on the way");
+      }
+      await makeDirectory(dirname(path), { mode: 0o700 });
+      await Deno.rename(draft, path);
+      await syncDirectory(dirname(path));
+    } finally {
+      await removeAll(draft);
+    }
+  }
+
+  #path(repository: string): string {
+    volumeOf(repository);
+    return `${this.dir}/${repository}`;
+  }
+
+  /** Returns the path of a file. Throws `invalid` for an invalid name, which prevents path traversal by other nodes. */
+  #filePath(repository: string, file: FileName): string {
+    const root = this.#path(repository);
+    const { type, name } = parseFileName(file);
+    if (type === "config") return `${root}/config`;
+    return type === "data" ? `${root}/data/${name.slice(0, 2)}/${name}` : `${root}/${type}/${name}`;
+  }
+}
+
+/**
+ * Mirrors another node's repository into the store. The catalog is replaced only after all files are copied, so it never lists an
+ * incomplete backup.
+ */
+export async function mirrorRepository(
+  store: RepositoryStore,
+  { catalog, files }: { catalog: BackupCatalog; files: RepositoryFiles },
+  signal: AbortSignal,
+): Promise<void> {
+  const { repository } = catalog;
+  const own = store.files(repository);
+  const extra: FileName[] = [];
+  for (const type of FILE_TYPES.filter((each) => each !== "locks")) {
+    const wanted = new Map<string, number>();
+    for await (const { name, size } of files.list(type, signal)) wanted.set(name, size);
+    for await (const { name, size } of own.list(type)) {
+      // Names are digests of the content, except that of `config`, whose size is always the same.
+      if (type !== "config" && wanted.get(name) === size) wanted.delete(name);
+      else if (!wanted.has(name)) extra.push({ type, name });
+    }
+    for (const [name, size] of wanted) {
+      await own.write({ type, name, size }, files.read({ type, name }, { offset: 0 }, signal), signal);
+    }
+  }
+  await store.replace(catalog);
+  for (const file of extra.reverse()) await own.remove(file);
+}
+
+/** Reports whether a write to this or another node's repositories failed for lack of disk space, and not because of another limit. */
+export function isDiskFull(error: unknown): boolean {
+  return error instanceof RuntimeError && error.code === "exhausted" && error.message.endsWith(DISK_FULL);
+}
+
+async function writeDraft(
+  path: string,
+  content: AsyncIterable<Uint8Array>,
+  { maxBytes, signal }: { maxBytes: number; signal?: AbortSignal },
+): Promise<{ size: number; hash: string }> {
+  using file = await Deno.open(path, { write: true, createNew: true, mode: 0o600 });
+  const hash = createHash("sha256");
+  let size = 0;
+  for await (const chunk of content) {
+    signal?.throwIfAborted();
+    size += chunk.length;
+    if (size > maxBytes) break;
+    hash.update(chunk);
+    for (let at = 0; at < chunk.length;) at += await file.write(chunk.subarray(at));
+  }
+  await file.sync();
+  return { size, hash: hash.digest("hex") };
+}
+
+async function* listFiles(root: string, type: FileType): AsyncGenerator<FileName & { size: number }> {
+  const stat = (path: string) => Deno.stat(path).catch(ignoreMissing);
+  if (type === "config") {
+    const config = await stat(`${root}/config`);
+    if (config !== undefined) yield { type, name: "", size: config.size };
+    return;
+  }
+  const dirs = type === "data" ? (await namesIn(`${root}/data`)).map((name) => `data/${name}`) : [type];
+  for (const dir of dirs) {
+    for (const name of await namesIn(`${root}/${dir}`)) {
+      const info = await stat(`${root}/${dir}/${name}`);
+      if (info !== undefined) yield { type, name, size: info.size };
+    }
+  }
+}
+
+async function* readFile(path: string, { offset, length = Infinity }: ByteRange): AsyncGenerator<Uint8Array> {
+  const file = await Deno.open(path).catch(ignoreMissing);
+  if (file === undefined) throw new RuntimeError("not-found", `Cannot read "${path}": it does not exist`);
+  using _open = file;
+  await file.seek(offset, Deno.SeekMode.Start);
+  for (let left = length; left > 0;) {
+    const chunk = new Uint8Array(Math.min(CHUNK_BYTES, left));
+    const count = await file.read(chunk);
+    if (count === null) return;
+    left -= count;
+    yield chunk.subarray(0, count);
+  }
+}
+
+async function namesIn(dir: string): Promise<string[]> {
+  try {
+    return (await Array.fromAsync(Deno.readDir(dir), ({ name }) => name)).sort();
+  } catch (error) {
+    return ignoreMissing(error) ?? [];
+  }
+}

@@ -1,0 +1,311 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
+import { isDiskFull, reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { ignoreMissing, removeAll } from "../../../runtime/lib/files.ts";
+import { digHoles } from "../../../runtime/volumes/file_tools.ts";
+import { type Access, type Command, sandboxed } from "../../../runtime/volumes/sandbox.ts";
+import { RESTIC_IDLE_MS } from "./limits.ts";
+import {
+  FILE_TYPES,
+  type FileName,
+  parseFileName,
+  type RepositoryFiles,
+  snapshotArgument,
+  volumeOf,
+} from "./repository.ts";
+
+/** Timeout of `restic version`, milliseconds. */
+const VERSION_TIMEOUT_MS = 10_000;
+/** Exit code of `restic backup` if some files could not be read. */
+const EXIT_INCOMPLETE = 3;
+const LIST_TYPE = "application/vnd.x.restic.rest.v2";
+/** Codes of transient errors, after which restic may retry. */
+const TRANSIENT: readonly RuntimeError["code"][] = ["unavailable", "timeout"];
+/** Maximum duration of a series of transient errors, in milliseconds. After that, the errors count as permanent. */
+const OUTAGE_MS = 30_000;
+const STATUS: Partial<Record<RuntimeError["code"], number>> = {
+  "not-found": 404,
+  invalid: 400,
+  exhausted: 507,
+};
+
+/** Options of {@linkcode Restic.run}. */
+export interface ResticRun extends ResticGatewayOptions {
+  /** Name of the repository. Each repository has its own cache directory. */
+  repository: string;
+  password: string;
+  /** Working directory of the process. */
+  cwd?: string;
+  /** The only files that restic can reach, besides its cache. */
+  access?: Access;
+  signal?: AbortSignal;
+}
+
+/** Result of {@linkcode Restic.run}. */
+export interface ResticResult {
+  /** Whether restic could read all files. */
+  isComplete: boolean;
+  /** Ids of the snapshots that this run has written. */
+  snapshots: readonly string[];
+  /** Standard output of restic. */
+  output: string;
+}
+
+/** Runs the backup program restic (Debian's package), which encrypts, deduplicates and compresses backups. */
+export class Restic {
+  readonly #cacheDir: string;
+  readonly #run: RunCommand;
+  #isInstalled = false;
+
+  /** `cacheDir` is the directory of restic's cache, which can be deleted at any time. */
+  constructor(cacheDir: string, run: RunCommand = runCommand) {
+    this.#cacheDir = cacheDir;
+    this.#run = run;
+  }
+
+  /** Throws `precondition` if restic is not installed on this node. */
+  async require(): Promise<void> {
+    if (this.#isInstalled) return;
+    try {
+      await this.#run({ program: "restic", args: ["version"], timeoutMs: VERSION_TIMEOUT_MS });
+    } catch (cause) {
+      if (!(cause instanceof RuntimeError && cause.code === "precondition")) throw cause;
+      throw new RuntimeError("precondition", "Cannot back up volumes: restic is not installed on this node", {
+        cause,
+      });
+    }
+    this.#isInstalled = true;
+  }
+
+  /** Returns the size of a snapshot's files, bytes. */
+  async sizeOf(snapshot: string, options: ResticRun): Promise<number> {
+    const { output } = await this.run(["stats", "--no-lock", "--json", snapshotArgument(snapshot)], options);
+    return JSON.parse(output).total_size;
+  }
+
+  /** Restores the directory `data` of a snapshot into `target`, which must be empty: restic does not separate the hard links of existing files. */
+  async restore(snapshot: string, { target, ...options }: ResticRun & { target: string }): Promise<void> {
+    const access = { writable: [await makeDataDirectory(target)] };
+    // Without a lock, because a stale lock of a failed node would block the restore.
+    await this.run(["restore", "--no-lock", "--target", target, snapshotArgument(snapshot)], {
+      ...options,
+      access,
+    });
+    await digHoles(target, options.signal);
+  }
+
+  /** Runs a restic command on a repository. Throws `failed` with the error message of restic. */
+  async run(args: readonly string[], options: ResticRun): Promise<ResticResult> {
+    const { access, cwd } = options;
+    const cache = this.#cacheOf(options.repository);
+    const command = { program: "restic", args: ["--quiet", ...args] };
+    const confined = await confinedRestic(command, { ...access, cwd, cache });
+    await using gateway = new ResticGateway(options);
+    using scope = new AbortScope([options.signal, gateway.broken]);
+    const { code, stdout: output, stderr } = await this.#run({
+      ...confined,
+      env: {
+        RESTIC_REPOSITORY: gateway.url,
+        RESTIC_PASSWORD: options.password,
+        RESTIC_CACHE_DIR: cache,
+        // Leaves CPU time to the workloads.
+        GOMAXPROCS: "2",
+      },
+      cwd,
+      timeoutMs: Infinity,
+      idleMs: RESTIC_IDLE_MS,
+      signal: scope.signal,
+    }).catch((error) => {
+      throw gateway.broken.aborted ? failure(args, reasonOf(gateway.broken.reason)) : error;
+    });
+    const isComplete = code === 0;
+    if (!isComplete && (code !== EXIT_INCOMPLETE || args[0] !== "backup")) {
+      throw failure(args, lastLine(stderr));
+    }
+    return { isComplete, snapshots: gateway.snapshots, output };
+  }
+
+  /** Removes the cached snapshots of a repository, so that restic reads them from the repository again. */
+  async forgetSnapshots(repository: string): Promise<void> {
+    const cache = this.#cacheOf(repository);
+    // There are several directories if the repository was created again, after the loss of its node.
+    for (const { name, isDirectory } of await entriesOf(cache)) {
+      if (isDirectory) await removeAll(`${cache}/${name}/snapshots`);
+    }
+  }
+
+  /** Removes the caches of all repositories except those in `needed`. */
+  async cleanCache(needed: ReadonlySet<string>): Promise<void> {
+    for (const { name } of await entriesOf(this.#cacheDir)) {
+      if (!needed.has(name)) await removeAll(`${this.#cacheDir}/${name}`);
+    }
+  }
+
+  /** Returns the directory of a repository's cache. Throws `invalid` for a malformed name, which may come from another node's record. */
+  #cacheOf(repository: string): string {
+    volumeOf(repository);
+    return `${this.#cacheDir}/${repository}`;
+  }
+}
+
+/** Returns a command that runs restic with only its cache and the files of `access`. */
+export async function confinedRestic(
+  command: Command,
+  { cache, readable, writable = [], cwd }: Access & { cache: string },
+): Promise<Command> {
+  // On a full disk, restic gets a cache in the sandbox's memory.
+  const caches = await Deno.mkdir(cache, { recursive: true, mode: 0o700 }).then(() => [cache], (error) => {
+    if (!isDiskFull(error)) throw error;
+    return [];
+  });
+  return sandboxed(command, { readable, writable: [...writable, ...caches], cwd, isOnNetwork: true });
+}
+
+/**
+ * Creates the directory for the files of a volume that is restored into `dir`, and returns its path. If restic can write only there, no
+ * snapshot can replace it by a symbolic link, or add to the volume's description.
+ */
+export async function makeDataDirectory(dir: string): Promise<string> {
+  await Deno.mkdir(`${dir}/data`, { recursive: true, mode: 0o700 });
+  return `${dir}/data`;
+}
+
+/** Options of {@linkcode ResticGateway}. */
+interface ResticGatewayOptions {
+  files: RepositoryFiles;
+  /** Called when restic requests a snapshot. The response is delayed until the returned promise resolves. */
+  onSnapshotRead?: (name: string) => Promise<void>;
+}
+
+/**
+ * Serves one repository to one restic process over HTTP on loopback, with restic's REST protocol. The path in the URL is secret,
+ * because other users of the host can connect to loopback too.
+ */
+class ResticGateway implements AsyncDisposable {
+  /** Value of restic's option `--repo`. */
+  readonly url: string;
+  /** Ids of the snapshots that restic has written, in this order. */
+  readonly snapshots: string[] = [];
+  readonly #options: ResticGatewayOptions;
+  readonly #path = `/${crypto.randomUUID()}/`;
+  readonly #finished: Promise<void>;
+  readonly #closing = new AbortController();
+  readonly #broken = new AbortController();
+  /** Monotonic time of the first error since the last successful request, in milliseconds; undefined if there was none. */
+  #failingSinceMs: number | undefined;
+
+  constructor(options: ResticGatewayOptions) {
+    this.#options = options;
+    const server = Deno.serve(
+      { hostname: "127.0.0.1", port: 0, signal: this.#closing.signal, onListen: () => {} },
+      (request) => this.#respond(request),
+    );
+    this.url = `rest:http://127.0.0.1:${server.addr.port}${this.#path}`;
+    // The server fails if it cannot accept a connection, for example without free file descriptors.
+    this.#finished = server.finished.catch((error) => this.#broken.abort(error));
+  }
+
+  /**
+   * Signal to stop the restic process, which would otherwise retry for 15 minutes. Aborts after a server failure, after a permanent
+   * error of the repository, or after transient errors for {@linkcode OUTAGE_MS}.
+   */
+  get broken(): AbortSignal {
+    return this.#broken.signal;
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#finished;
+  }
+
+  async #respond(request: Request): Promise<Response> {
+    const { pathname, searchParams } = new URL(request.url);
+    if (!pathname.startsWith(this.#path)) return new Response(null, { status: 404 });
+    const path = pathname.slice(this.#path.length);
+    try {
+      // Creating a repository requires no action: its directories are created with the first files.
+      if (path === "" && searchParams.has("create")) return new Response();
+      const type = FILE_TYPES.find((each) => path === `${each}/`);
+      if (type !== undefined) return await this.#list(type);
+      const [kind, name = ""] = path.split("/");
+      const response = await this.#file(request, parseFileName({ type: kind, name }));
+      this.#failingSinceMs = undefined;
+      return response;
+    } catch (error) {
+      const code = error instanceof RuntimeError ? error.code : "failed";
+      const isLost = request.method === "GET" && /^(data|index|snapshots)\//.test(path);
+      if (code !== "not-found" || isLost) this.#failed(code, error);
+      return new Response(reasonOf(error), { status: STATUS[code] ?? 500 });
+    }
+  }
+
+  #failed(code: RuntimeError["code"], error: unknown): void {
+    const nowMs = performance.now();
+    this.#failingSinceMs ??= nowMs;
+    if (TRANSIENT.includes(code) && nowMs - this.#failingSinceMs < OUTAGE_MS) return;
+    this.#broken.abort(error);
+  }
+
+  async #list(type: FileName["type"]): Promise<Response> {
+    const files = await Array.fromAsync(this.#options.files.list(type), ({ name, size }) => ({ name, size }));
+    return new Response(JSON.stringify(files), { headers: { "content-type": LIST_TYPE } });
+  }
+
+  async #file(request: Request, file: FileName): Promise<Response> {
+    const { files, onSnapshotRead } = this.#options;
+    const { signal } = request;
+    switch (request.method) {
+      case "HEAD": {
+        for await (const each of files.list(file.type, signal)) {
+          if (each.name !== file.name) continue;
+          return new Response(null, { headers: { "content-length": String(each.size) } });
+        }
+        return new Response(null, { status: 404 });
+      }
+      case "GET": {
+        if (file.type === "snapshots") await onSnapshotRead?.(file.name);
+        const [, from, to] = /^bytes=([0-9]+)-([0-9]*)$/.exec(request.headers.get("range") ?? "") ?? [];
+        const offset = Number(from ?? 0);
+        const range = { offset, ...(to && { length: Number(to) - offset + 1 }) };
+        const chunks = files.read(file, range, signal)[Symbol.asyncIterator]();
+        // Reads the first chunk before responding, because the status is 404 if the file is missing.
+        const first = await chunks.next();
+        const body = first.done ? null : ReadableStream.from(startingWith(first.value, chunks));
+        return new Response(body, { status: from === undefined ? 200 : 206 });
+      }
+      case "POST": {
+        const size = Number(request.headers.get("content-length") ?? NaN);
+        if (!Number.isSafeInteger(size)) return new Response(null, { status: 411 });
+        await files.write({ ...file, size }, request.body ?? ReadableStream.from([]), signal);
+        if (file.type === "snapshots") this.snapshots.push(file.name);
+        return new Response();
+      }
+      case "DELETE":
+        await files.remove(file, signal);
+        return new Response();
+      default:
+        return new Response(null, { status: 405 });
+    }
+  }
+}
+
+async function* startingWith<T>(first: T, rest: AsyncIterator<T>): AsyncGenerator<T> {
+  try {
+    yield first;
+    for (let next = await rest.next(); !next.done; next = await rest.next()) yield next.value;
+  } finally {
+    await rest.return?.();
+  }
+}
+
+async function entriesOf(dir: string): Promise<Deno.DirEntry[]> {
+  return await Array.fromAsync(Deno.readDir(dir)).catch(ignoreMissing) ?? [];
+}
+
+function failure([command]: readonly string[], reason: string): RuntimeError {
+  return new RuntimeError("failed", `Cannot run "restic ${command}": ${reason}`);
+}
+
+function lastLine(text: string): string {
+  return text.trim().split("\n").at(-1) || "it has ended without a message";
+}

@@ -1,0 +1,146 @@
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { nameWithTime } from "../../../runtime/volumes/names.ts";
+import { isReplaced } from "../volumes/core/epochs.ts";
+import type { Register } from "../volumes/core/register.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { Restore } from "../volumes/restores.ts";
+import { type BackedUpVolume, type BackupRecords, findBackedUp } from "./backup_records.ts";
+import { commonTimes, newestBackup } from "./catalog.ts";
+import type { RepositoryNodes } from "./repository_nodes.ts";
+import type { Restic } from "./restic.ts";
+import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
+
+/** Options of {@linkcode Restorer}. */
+export interface RestorerOptions {
+  repositories: Pick<VolumeRepositories, "catalogs">;
+  backupRecords: BackupRecords;
+  registers: Pick<Registers, "records" | "read">;
+  volumes: Pick<NodeVolumes, "create" | "restores">;
+  repositoryNodes: Pick<RepositoryNodes, "files">;
+  restic: Restic;
+}
+
+/** Options of {@linkcode Restorer.restore}. */
+export interface RestoreOptions {
+  /**
+   * Point in time to restore, in milliseconds since the epoch: the newest backup made at or before this time is used. By default,
+   * the newest backup.
+   */
+  atMs?: number;
+  /** Whether only a backup of `atMs` will do. An older one may have replaced data, or not fit the other volumes of its moment. */
+  isExact?: boolean;
+  /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
+  newName?: string;
+  signal: AbortSignal;
+}
+
+/** A volume that was created from a backup. */
+export interface RestoredVolume {
+  name: string;
+  /** Time of the backup, milliseconds since the epoch. */
+  atMs: number;
+}
+
+/** Creates volumes of this node from backups. It never changes an existing volume. */
+export class Restorer {
+  readonly #options: RestorerOptions;
+
+  constructor(options: RestorerOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Restores a volume, given by name or id. A removed volume that gets its name back continues with its id and its backups; any other
+   * name makes a new volume. Throws `not-found` if there is no matching backup, and `precondition` if the name is taken.
+   */
+  async restore(nameOrId: string, { newName, ...options }: RestoreOptions): Promise<RestoredVolume> {
+    const { registers, registers: { records }, backupRecords, volumes } = this.#options;
+    const volume = findBackedUp(nameOrId, { volumeRecords: records, backupRecords, action: "restore" });
+    const { content, atMs, newestMs } = await this.open(volume, options);
+    const known = records.get(volume.id);
+    // Another node may have given the volume up a moment ago.
+    const register = known && (await registers.read(known)).value;
+    const isTaken = register === undefined || records.holders(volume.name).length > 0;
+    const name = newName ?? (isTaken ? nameWithTime(volume.name, atMs) : volume.name);
+    if (register?.holder === "" && name === volume.name) {
+      await volumes.restores.revive({ register, content, atMs, newestMs });
+    } else await volumes.create(name, content);
+    return { name, atMs };
+  }
+
+  /**
+   * Returns the newest moment of which all these volumes have a backup on a reachable node, in milliseconds since the epoch. Backups
+   * of data that a restore has replaced do not count. Throws `not-found` if there is none.
+   */
+  async newestMoment(volumes: readonly Register[], signal: AbortSignal): Promise<number> {
+    const times = await Promise.all(volumes.map(async (register) => {
+      const { id, name } = register;
+      const catalogs = await this.#options.repositories.catalogs(id, signal);
+      const all = timesIn(catalogs);
+      const own = all.filter((atMs) => !isReplaced(register, atMs));
+      if (own.length > 0) return own;
+      const reason = all.length === 0
+        ? "no backup of it can be reached"
+        : "the backups that can be reached have data that a restore has replaced; see `node lost`";
+      throw new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
+    }));
+    const atMs = commonTimes(times).at(-1);
+    if (atMs !== undefined) return atMs;
+    const names = volumes.map(({ name }) => `"${name}"`).join(" and ");
+    throw new RuntimeError(
+      "not-found",
+      `Cannot restore volumes ${names}: they have no backups of one moment`,
+    );
+  }
+
+  /** Finds the backup of a volume. Returns its time, and how to write its data. Throws `not-found` if there is none. */
+  async open(
+    volume: BackedUpVolume,
+    { atMs, isExact, signal }: Omit<RestoreOptions, "newName">,
+  ): Promise<Omit<Restore, "register">> {
+    const { restic, repositoryNodes } = this.#options;
+    await restic.require();
+    const { place, backup: { snapshot, workload, target, ...backup }, key, newestMs } = await this.#find(
+      volume,
+      {
+        atMs,
+        signal,
+      },
+    );
+    if (isExact && Number(backup.atMs) !== atMs) {
+      throw new RuntimeError("not-found", `Cannot restore volume "${volume.name}": that backup is gone`);
+    }
+    const run = { ...key, files: repositoryNodes.files(place.nodeId, key.repository), signal };
+    const sizeBytes = await restic.sizeOf(snapshot, run);
+    const fill = (dir: string) => restic.restore(snapshot, { ...run, target: dir });
+    return { atMs: Number(backup.atMs), newestMs, content: { workload, target, sizeBytes, fill } };
+  }
+
+  async #find({ id, name }: BackedUpVolume, { atMs = Infinity, signal }: Omit<RestoreOptions, "newName">) {
+    const { repositories, backupRecords } = this.#options;
+    const refuse = (reason: string) =>
+      new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
+    const key = backupRecords.key(id);
+    if (key === undefined) throw refuse("it has no backups");
+    const catalogs = await repositories.catalogs(id, signal);
+    const newestOf = ({ catalog }: StoredCatalog) => newestBackup(catalog, atMs);
+    const [newest] = catalogs.toSorted((a, b) =>
+      Number((newestOf(b)?.atMs ?? 0n) - (newestOf(a)?.atMs ?? 0n))
+    );
+    const backup = newest && newestOf(newest);
+    const newestMs = Math.max(...timesIn(catalogs));
+    if (backup !== undefined) return { place: newest.place, backup, key, newestMs };
+    if (catalogs.some(({ catalog }) => catalog.backups.length > 0)) {
+      throw refuse("all its backups are younger");
+    }
+    const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+    throw refuse(
+      places === "" ? "it has no backups" : `its backups are on ${places}, which cannot be reached`,
+    );
+  }
+}
+
+function timesIn(catalogs: readonly StoredCatalog[]): number[] {
+  return catalogs.flatMap(({ catalog }) => catalog.backups.map(({ atMs }) => Number(atMs)));
+}

@@ -1,0 +1,358 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type BackupCatalog,
+  BackupCatalogSchema,
+  BackupSchema,
+} from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { BackupPlan } from "../../spec/backup_plan.ts";
+import type { ListedVolume } from "../volumes/node_volumes.ts";
+import type { BackedUpVolume, BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
+import { hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";
+import { PRUNE_MS, REPLACE_PLACE_MS } from "./limits.ts";
+import type { RepositoryFiles } from "./repository.ts";
+import type { RepositoryNodes } from "./repository_nodes.ts";
+import { isDiskFull } from "./repository_store.ts";
+import type { Restic } from "./restic.ts";
+
+/** Maximum number of candidate nodes for the backups of a volume. */
+const CONSIDERED = 16;
+
+/** Time for which a node without free disk space gets no backups if others are available, milliseconds. */
+const FULL_MS = 3_600_000;
+/** Why a node that is alone cannot back up its volumes, and the way out. */
+const NO_OTHER_NODE = `no other node can be reached; a single machine needs "hypercore offsite set TARGET"`;
+
+/** Options of {@linkcode VolumeRepositories}. */
+export interface VolumeRepositoriesOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "arbiters" | "nodes">;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+  repositoryNodes: RepositoryNodes;
+  backupRecords: BackupRecords;
+  restic: Pick<Restic, "run">;
+  nowMs: () => number;
+  log: Log;
+}
+
+/** Backup catalog of a volume, and the node that stores it. */
+export interface StoredCatalog {
+  place: BackupPlace;
+  catalog: BackupCatalog;
+}
+
+/** The repository for the next backup of a volume. */
+export interface OpenRepository extends RepositoryKey {
+  volume: ListedVolume;
+  files: RepositoryFiles;
+  /** Nodes that will store the backup. Restic writes to the first node, and the others mirror its repository. */
+  places: BackupPlace[];
+  /** Ids of other nodes with backups. They are removed there once `places` have all that are still to be retained. */
+  surplus: string[];
+  catalog: BackupCatalog;
+}
+
+/** Manages the repositories in which other nodes store the backups of this node's volumes. */
+export class VolumeRepositories {
+  readonly #options: VolumeRepositoriesOptions;
+  /** Times at which nodes with backups became unreachable, by node id, milliseconds since the epoch. */
+  readonly #unreachable = new Map<string, number>();
+  /** Times at which nodes refused a backup because their disk was nearly full, by node id, milliseconds since the epoch. */
+  readonly #full = new Map<string, number>();
+
+  constructor(options: VolumeRepositoriesOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the backup catalogs of the volume with this id from all reachable nodes that store its backups. */
+  async catalogs(volume: string, signal: AbortSignal): Promise<StoredCatalog[]> {
+    const { repositoryNodes, backupRecords } = this.#options;
+    const key = backupRecords.key(volume);
+    if (key === undefined) return [];
+    const live = this.#liveNodes();
+    const places = backupRecords.places(volume).filter(({ nodeId }) => live.has(nodeId));
+    const found = await Promise.all(places.map(async (place) => {
+      // A node that does not respond must not prevent the use of the others.
+      const catalogs = await repositoryNodes.catalogs(place.nodeId, { volume, signal }).catch(() => []);
+      const catalog = catalogs.find(({ repository }) => repository === key.repository);
+      return catalog === undefined ? [] : { place, catalog };
+    }));
+    signal.throwIfAborted();
+    return found.flat();
+  }
+
+  /** Chooses the nodes for the next backup and prepares their repository. Throws `unavailable` if no node can store the backup. */
+  async open(
+    volume: ListedVolume,
+    { stores, keep }: Pick<BackupPlan, "stores" | "keep">,
+    signal: AbortSignal,
+  ): Promise<OpenRepository> {
+    const { core, enrolled, repositoryNodes, backupRecords, nodeId, nowMs, restic } = this.#options;
+    const { id: volumeId, name } = volume;
+    if (backupRecords.key(volumeId) === undefined) {
+      if (this.#liveNodes().size < 2) {
+        throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${NO_OTHER_NODE}`);
+      }
+      await backupRecords.createKey(volumeId);
+    }
+    const key = backupRecords.key(volumeId)!;
+    // A revoked node never returns, so it must not be awaited like an unreachable one.
+    for (const place of backupRecords.places(volumeId)) {
+      if (enrolled.isDenied(place.nodeId)) await backupRecords.removePlace(place);
+    }
+    const catalogs = await this.catalogs(volumeId, signal);
+    const known = backupRecords.places(volumeId);
+    const newestMs = ({ catalog }: StoredCatalog) => Number(newestBackup(catalog)?.atMs ?? 0);
+    const [other] = catalogs.filter(newestMs).sort((a, b) => newestMs(b) - newestMs(a));
+    const catalogOn = (id: string) => catalogs.find(({ place }) => place.nodeId === id)?.catalog;
+    const chosen = choosePlaces({
+      places: known.filter((place) => place.nodeId !== nodeId).map((place) => {
+        const stored = catalogOn(place.nodeId);
+        const newest = stored && newestBackup(stored);
+        return { ...place, ...this.#reachability(place.nodeId), newestMs: Number(newest?.atMs ?? 0) };
+      }),
+      others: core.arbiters(`backup/${key.repository}`, CONSIDERED).filter((id) => id !== nodeId),
+      full: new Set([...this.#full].filter(([, sinceMs]) => nowMs() - sinceMs < FULL_MS).map(([id]) => id)),
+      isMirror(id, first) {
+        const [own, mirrored] = [catalogOn(id), catalogOn(first) ?? other?.catalog];
+        return own === undefined || mirrored === undefined || !wouldLoseBackups(own, mirrored, keep);
+      },
+      stores,
+      nowMs: nowMs(),
+    });
+    if ("reason" in chosen) {
+      throw new RuntimeError("unavailable", `Cannot back up volume "${name}": ${chosen.reason}`);
+    }
+    const names = new Map(core.nodes().map((node) => [node.id, node.name]));
+    const places = chosen.used.map((id) => ({ volume: volumeId, nodeId: id, nodeName: names.get(id) ?? id }));
+    const [first] = places;
+    const remote = repositoryNodes.files(first.nodeId, key.repository);
+    const files: RepositoryFiles = {
+      ...remote,
+      write: (...file) => this.#noteFull(first.nodeId, remote.write(...file)),
+    };
+    const run = { ...key, files, signal };
+    const isNew = (await Array.fromAsync(files.list("config", signal))).length === 0;
+    if (isNew && other) {
+      // Mirrors the earlier backups, so that the next one is incremental.
+      const from = other.place.nodeId;
+      await this.#mirror(first.nodeId, { repository: key.repository, from }, signal);
+    } else if (isNew) await restic.run(["init"], run);
+    // Removes stale locks of killed runs; locks of active runs remain.
+    else if ((await Array.fromAsync(files.list("locks", signal))).length > 0) {
+      await restic.run(["unlock"], run);
+    }
+    const catalog = catalogOn(first.nodeId) ??
+      (isNew ? other?.catalog : undefined) ?? create(BackupCatalogSchema, { repository: key.repository });
+    // After a restore, this node may store backups of its own volume. They are surplus, because a failure of this node would
+    // destroy both.
+    const own = known.filter((place) => place.nodeId === nodeId).map((place) => place.nodeId);
+    return { ...key, volume, files, places, surplus: [...chosen.surplus, ...own], catalog };
+  }
+
+  /** Adds a new backup to the catalog. `volumes` are the ids of all volumes of its moment. {@linkcode complete} must follow. */
+  async add(
+    open: OpenRepository,
+    { snapshot, atMs, volumes, signal }: {
+      snapshot: string;
+      atMs: number;
+      volumes: readonly string[];
+      signal: AbortSignal;
+    },
+  ): Promise<void> {
+    const { repositoryNodes, backupRecords } = this.#options;
+    const { repository, volume, places: [first] } = open;
+    const added = create(BackupSchema, {
+      snapshot,
+      atMs: BigInt(atMs),
+      volumes: [...volumes],
+      workload: volume.workload,
+      target: volume.target,
+    });
+    open.catalog = await repositoryNodes.change(first.nodeId, { repository, added }, { signal });
+    await backupRecords.addPlace(first);
+  }
+
+  /**
+   * Completes a new backup: mirrors the repository to the other nodes, and removes the snapshots `removed` and surplus
+   * backups.
+   */
+  async complete(
+    open: OpenRepository,
+    { keep, removed, signal }: { keep: number; removed: readonly string[]; signal: AbortSignal },
+  ): Promise<void> {
+    const { repositoryNodes, backupRecords } = this.#options;
+    const { repository, volume, places: [first, ...others] } = open;
+    const catalog = await repositoryNodes.change(first.nodeId, { repository, removed }, { signal });
+    await this.#prune(open, catalog, signal);
+    const catalogOn = async (nodeId: string) => {
+      const catalogs = await repositoryNodes.catalogs(nodeId, { volume: volume.id, signal });
+      return catalogs.find((each) => each.repository === repository);
+    };
+    for (const place of others) {
+      // Checked again, because a node that has just returned may not have sent its catalog when the nodes were chosen.
+      const own = await catalogOn(place.nodeId);
+      if (own !== undefined && wouldLoseBackups(own, open.catalog, keep)) {
+        throw new RuntimeError(
+          "unavailable",
+          `Cannot copy the backup of volume "${volume.name}": node "${place.nodeName}" has other backups`,
+        );
+      }
+      await this.#mirror(place.nodeId, { repository, from: first.nodeId }, signal);
+      await backupRecords.addPlace(place);
+    }
+    for (const nodeId of open.surplus) {
+      const old = await catalogOn(nodeId);
+      if (old !== undefined && hasMoreBackups(old, catalog, keep)) continue;
+      await this.remove({ volume: volume.id, nodeId }, repository);
+    }
+  }
+
+  /** Deletes the backups of a volume on one node. */
+  async remove(place: Pick<BackupPlace, "volume" | "nodeId">, repository: string): Promise<void> {
+    const { repositoryNodes, backupRecords } = this.#options;
+    await repositoryNodes.remove(place.nodeId, repository);
+    await backupRecords.removePlace(place);
+  }
+
+  /**
+   * Deletes all backups of a volume. If a node that stores some of them is unreachable, throws `unavailable` and deletes nothing.
+   */
+  async removeAll({ id: volume, name }: BackedUpVolume): Promise<void> {
+    const { core, backupRecords } = this.#options;
+    const refuse = (code: "not-found" | "unavailable", reason: string) =>
+      new RuntimeError(code, `Cannot delete the backups of volume "${name}": ${reason}`);
+    const key = backupRecords.key(volume);
+    if (key === undefined) throw refuse("not-found", "it has none");
+    const nodes = new Map(core.nodes().map(({ id, life }) => [id, life]));
+    const places = backupRecords.places(volume);
+    const lost = places.find(({ nodeId }) => ["stale", "failed"].includes(nodes.get(nodeId) ?? ""));
+    if (lost !== undefined) {
+      throw refuse("unavailable", `node "${lost.nodeName}", which stores them, is unreachable`);
+    }
+    for (const place of places) {
+      if (nodes.get(place.nodeId) === "live") await this.remove(place, key.repository);
+      else await backupRecords.removePlace(place); // it has left the cluster
+    }
+    await backupRecords.removeKey(volume);
+  }
+
+  /**
+   * Prunes the repository: deletes the data of removed backups. Runs at most once per {@linkcode PRUNE_MS}, because pruning
+   * rewrites files. Failures are logged, not thrown.
+   */
+  async #prune(
+    { places: [{ nodeId }], ...open }: OpenRepository,
+    { backups, prunedAtMs }: BackupCatalog,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { repositoryNodes, restic, nowMs, log } = this.#options;
+    const { repository, files } = open;
+    if (nowMs() - Number(prunedAtMs) < PRUNE_MS) return;
+    try {
+      if (prunedAtMs !== 0n) {
+        // Snapshots of interrupted backups.
+        for await (const file of files.list("snapshots", signal)) {
+          if (!backups.some(({ snapshot }) => snapshot === file.name)) await files.remove(file, signal);
+        }
+        await restic.run(["prune"], { ...open, signal }).catch(async (error) => {
+          // Pruning fails if a file is lost. While the index lists that file, no backup would store its data again.
+          await restic.run(["rebuild-index"], { ...open, signal });
+          throw error;
+        });
+      }
+      await repositoryNodes.change(nodeId, { repository, prunedAtMs: nowMs() }, { signal });
+    } catch (error) {
+      log.warn("cannot remove unused data of backups", { repository, reason: reasonOf(error) });
+    }
+  }
+
+  #mirror(nodeId: string, from: { repository: string; from: string }, signal: AbortSignal): Promise<void> {
+    return this.#noteFull(nodeId, this.#options.repositoryNodes.mirror(nodeId, from, { signal }));
+  }
+
+  /** Waits for a write to a node. If it fails for lack of disk space, the next backup uses another node. */
+  async #noteFull(nodeId: string, written: Promise<void>): Promise<void> {
+    try {
+      await written;
+    } catch (error) {
+      if (isDiskFull(error)) this.#full.set(nodeId, this.#options.nowMs());
+      throw error;
+    }
+  }
+
+  #reachability(nodeId: string): { unreachableSinceMs?: number } {
+    if (this.#liveNodes().has(nodeId)) {
+      this.#unreachable.delete(nodeId);
+      return {};
+    }
+    const unreachableSinceMs = this.#unreachable.get(nodeId) ?? this.#options.nowMs();
+    this.#unreachable.set(nodeId, unreachableSinceMs);
+    return { unreachableSinceMs };
+  }
+
+  #liveNodes(): ReadonlySet<string> {
+    return new Set(this.#options.core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+  }
+}
+
+/** A node that stores backups of a volume, as seen by the volume's node. */
+export interface KnownPlace {
+  nodeId: string;
+  nodeName: string;
+  /** Time at which the node became unreachable, in milliseconds since the epoch; absent if it is reachable. */
+  unreachableSinceMs?: number;
+  /** Time of the newest backup on the node, milliseconds since the epoch; zero if it has none. */
+  newestMs: number;
+}
+
+/** Nodes for the next backup of a volume. */
+export interface ChosenPlaces {
+  /** Ids of the nodes that will store the backup. The node with the newest earlier backup comes first. */
+  used: string[];
+  /** Ids of other reachable nodes with backups. */
+  surplus: string[];
+}
+
+/**
+ * Chooses the nodes that store the next backup. Prefers nodes with earlier backups, because the new backup is incremental there. An
+ * unreachable node is replaced only after {@linkcode REPLACE_PLACE_MS}, and a node without free disk space (`full`) immediately, if
+ * another one is available. `others` are further candidates in order of preference. `isMirror` reports whether a node can become a
+ * mirror of the first one; by default, every node can. Returns a reason if no node can be chosen.
+ */
+export function choosePlaces(
+  { places, others, full = new Set(), isMirror = () => true, stores, nowMs }: {
+    places: readonly KnownPlace[];
+    others: readonly string[];
+    full?: ReadonlySet<string>;
+    isMirror?: (nodeId: string, first: string) => boolean;
+    stores: number;
+    nowMs: number;
+  },
+): ChosenPlaces | { reason: string } {
+  const reachable = places.filter(({ unreachableSinceMs }) => unreachableSinceMs === undefined)
+    .sort((a, b) => b.newestMs - a.newestMs).map(({ nodeId }) => nodeId);
+  const awaited = places.filter(({ unreachableSinceMs }) => {
+    return unreachableSinceMs !== undefined && nowMs - unreachableSinceMs < REPLACE_PLACE_MS;
+  });
+  const isFull = (id: string) => full.has(id);
+  const isFree = (id: string) => !isFull(id);
+  const unused = others.filter((id) => !places.some(({ nodeId }) => nodeId === id));
+  const free = reachable.filter(isFree);
+  const candidates = [...unused.filter(isFree), ...reachable.filter(isFull), ...unused.filter(isFull)];
+  const [first] = [...free, ...candidates];
+  const isUsable = (id: string) => id === first || isMirror(id, first);
+  const kept = free.filter(isUsable).slice(0, stores);
+  // A full node is replaced now, so no unreachable one is awaited in its place.
+  const awaitedStores = Math.min(awaited.length, Math.max(0, stores - reachable.length));
+  const missing = Math.max(0, stores - kept.length - awaitedStores);
+  const used = [...kept, ...candidates.filter(isUsable).slice(0, missing)];
+  if (used.length > 0) return { used, surplus: reachable.filter((id) => !used.includes(id)) };
+  const names = awaited.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+  return {
+    reason: names === "" ? NO_OTHER_NODE : `its backups are on ${names}, which cannot be reached`,
+  };
+}

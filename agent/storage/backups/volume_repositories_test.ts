@@ -1,0 +1,147 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { create } from "@bufbuild/protobuf";
+import { type Backup, BackupCatalogSchema, BackupSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
+import { PRUNE_MS } from "./limits.ts";
+import type { RepositoryFiles } from "./repository.ts";
+import { type CatalogChange, RepositoryStore } from "./repository_store.ts";
+import { Restic } from "./restic.ts";
+import {
+  type OpenRepository,
+  VolumeRepositories,
+  type VolumeRepositoriesOptions,
+} from "./volume_repositories.ts";
+
+const REPOSITORY = "pg@0123456789abcdef";
+
+Deno.test("a node loses its backups to another one only if its disk is full", async () => {
+  const dir = await Deno.makeTempDir({ prefix: "hc-repository-" });
+  try {
+    const { signal } = new AbortController();
+    const volume = { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" };
+    const full = new RepositoryStore(dir, { reserve: 1 });
+    let files: Pick<RepositoryFiles, "list" | "write"> = {
+      list: async function* () {},
+      write: () => Promise.reject(new RuntimeError("exhausted", "Cannot reach node: too many calls")),
+    };
+    const repositories = new VolumeRepositories({
+      nodeId: "n1",
+      core: {
+        arbiters: () => ["n2", "n3"],
+        nodes: () => ["n1", "n2", "n3"].map((id) => ({ id, name: id, life: "live" })),
+      },
+      repositoryNodes: { files: () => files, catalogs: () => Promise.resolve([]) },
+      backupRecords: { key: () => ({ repository: REPOSITORY, password: "" }), places: () => [] },
+      restic: { run: () => Promise.resolve({ isComplete: true, snapshots: [] }) },
+      nowMs: () => 10,
+      log: silentLog,
+    } as unknown as VolumeRepositoriesOptions);
+    const open = () => repositories.open(volume, DEFAULT_BACKUPS, signal);
+    const fail = async () => {
+      const { files, places: [{ nodeId }] } = await open();
+      const config = { type: "config", name: "", size: 1 } as const;
+      await assert.rejects(files.write(config, ReadableStream.from([new Uint8Array(1)])), /^RuntimeError/);
+      return nodeId;
+    };
+    assert.equal(await fail(), "n2");
+    files = full.files(REPOSITORY);
+    assert.equal(await fail(), "n2");
+    assert.equal(await fail(), "n3");
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
+Deno.test("the next backup waits for an unreachable node, but not for a revoked one", async () => {
+  const places = new Set(["n2"]);
+  let isRevoked = false;
+  const repositories = new VolumeRepositories({
+    nodeId: "n1",
+    core: { arbiters: () => ["n3"], nodes: () => ["n1", "n3"].map((id) => ({ id, name: id, life: "live" })) },
+    enrolled: { isDenied: () => isRevoked },
+    repositoryNodes: { files: () => ({ list: async function* () {} }) },
+    backupRecords: {
+      key: () => ({ repository: REPOSITORY, password: "" }),
+      places: () => Array.from(places, (nodeId) => ({ volume: "pg", nodeId, nodeName: nodeId })),
+      removePlace: ({ nodeId }: { nodeId: string }) => Promise.resolve(void places.delete(nodeId)),
+    },
+    restic: { run: () => Promise.resolve({ isComplete: true, snapshots: [] }) },
+    nowMs: () => 10,
+    log: silentLog,
+  } as unknown as VolumeRepositoriesOptions);
+  const volume = { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" };
+  const open = () => repositories.open(volume, DEFAULT_BACKUPS, new AbortController().signal);
+  await assert.rejects(open(), /its backups are on "n2", which cannot be reached/);
+  isRevoked = true;
+  assert.deepEqual((await open()).places.map(({ nodeId }) => nodeId), ["n3"]);
+});
+
+Deno.test("backups on a node that was replaced while it was away are kept until they expire", async () => {
+  const backup = (atMs: number) => {
+    return create(BackupSchema, { snapshot: `${atMs}`, atMs: BigInt(atMs) });
+  };
+  const catalogOf = (backups: Backup[]) =>
+    create(BackupCatalogSchema, { repository: REPOSITORY, backups, prunedAtMs: 1n });
+  const stored = new Map([["n2", catalogOf([backup(1), backup(2)])], ["n3", catalogOf([backup(3)])]]);
+  const repositories = new VolumeRepositories({
+    repositoryNodes: {
+      catalogs: (nodeId: string) => Promise.resolve([stored.get(nodeId)]),
+      change(nodeId: string, { added, removed }: CatalogChange) {
+        const kept = stored.get(nodeId)!.backups.filter(({ snapshot }) => !removed?.includes(snapshot));
+        stored.set(nodeId, catalogOf([...kept, added ?? []].flat()));
+        return Promise.resolve(stored.get(nodeId));
+      },
+      remove: (nodeId: string) => Promise.resolve(void stored.delete(nodeId)),
+    },
+    backupRecords: { addPlace: () => Promise.resolve(), removePlace: () => Promise.resolve() },
+    nowMs: () => 10,
+    log: silentLog,
+  } as unknown as VolumeRepositoriesOptions);
+  for (const atMs of [4, 5]) {
+    assert.deepEqual([...stored.keys()], ["n2", "n3"]);
+    const open = {
+      repository: REPOSITORY,
+      volume: { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" },
+      places: [{ volume: "pg", nodeId: "n3", nodeName: "n3" }],
+      surplus: ["n2"],
+      catalog: stored.get("n3"),
+    } as unknown as OpenRepository;
+    const { signal } = new AbortController();
+    await repositories.add(open, { snapshot: `${atMs}`, atMs, volumes: ["pg"], signal });
+    await repositories.complete(open, { keep: 3, removed: [], signal });
+  }
+  assert.deepEqual([...stored.keys()], ["n3"]);
+});
+
+Deno.test("after the daily pruning, a backup stores the data of a lost file again", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const restic = new Restic(`${dir}/cache`), { signal } = new AbortController();
+  const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
+  const run = {
+    repository: REPOSITORY,
+    password: "password",
+    files,
+    cwd: dir,
+    access: { readable: [`${dir}/file`] },
+  };
+  const content = randomBytes(10_000).toString("hex");
+  await Deno.writeTextFile(`${dir}/file`, content);
+  await restic.run(["init"], run);
+  const { snapshots: [snapshot] } = await restic.run(["backup", "file"], run);
+  await files.remove((await Array.fromAsync(files.list("data"))).sort((a, b) => b.size - a.size)[0]);
+  const catalog = create(BackupCatalogSchema, { backups: [{ snapshot }], prunedAtMs: 1n });
+  const repositories = new VolumeRepositories({
+    repositoryNodes: { change: () => Promise.resolve(catalog) },
+    restic,
+    nowMs: () => 1 + PRUNE_MS,
+    log: silentLog,
+  } as unknown as VolumeRepositoriesOptions);
+  const open = { ...run, places: [{ nodeId: "n2" }], surplus: [] } as unknown as OpenRepository;
+  await repositories.complete(open, { keep: 1, removed: [], signal });
+  await restic.run(["backup", "--parent", snapshot, "file"], run);
+  assert.equal((await restic.run(["dump", "latest", "file"], run)).output, content);
+});

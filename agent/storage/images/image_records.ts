@@ -1,0 +1,90 @@
+import { createHash } from "node:crypto";
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { type ImageRecord, ImageRecordSchema } from "../../../proto/gen/hypercore/v1/image_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+
+const IMAGE_PREFIX = "image/";
+/** Maximum number of records for images that were loaded from archives. Beyond it, the oldest records are evicted. */
+export const MAX_LOADED_IMAGES = 1_000;
+
+/** Record of an image that was loaded from an archive: its name, its digest, and the node on which it was loaded. */
+export type LoadedImage = Omit<ImageRecord, "$typeName">;
+
+/** A {@linkcode LoadedImage} with the state of its name. */
+export interface NamedImage extends LoadedImage {
+  /** Whether a revoked node wrote the record. The name then starts nothing, but the image is kept for those that have its digest. */
+  isSuspended: boolean;
+}
+
+/**
+ * Names and digests of images that were loaded from archives, stored as records by all members. The methods also accept short
+ * references, such as `nginx` for `docker.io/library/nginx:latest`.
+ */
+export class ImageRecords {
+  readonly #records: Pick<RecordStore, "table" | "get" | "list" | "put" | "remove">;
+
+  constructor(records: Pick<RecordStore, "table" | "get" | "list" | "put" | "remove">) {
+    this.#records = records;
+  }
+
+  /** Returns the image that was last loaded under this name on any node, also if the name is suspended. */
+  get(reference: string): NamedImage | undefined {
+    const record = this.#records.table.get(imageKeyOf(reference));
+    return record && this.#decode(record);
+  }
+
+  /** Returns the digest that a name stands for; undefined if no image was loaded under it. Throws `precondition` if it is suspended. */
+  resolve(reference: string): string | undefined {
+    const image = this.get(reference);
+    if (!image?.isSuspended) return image?.digest;
+    throw new RuntimeError(
+      "precondition",
+      `Cannot use image "${reference}": its name is suspended, because a revoked node set it; load it again, or see "hypercore members review"`,
+    );
+  }
+
+  /** Returns all images that were last loaded under their names, like {@linkcode get}. */
+  list(): NamedImage[] {
+    return this.#records.table.withPrefix(IMAGE_PREFIX).sort((a, b) => a.key < b.key ? -1 : 1)
+      .flatMap((record) => this.#decode(record) ?? []);
+  }
+
+  /** Returns the digests of the images of {@linkcode list}. */
+  digests(): Set<string> {
+    return new Set(this.list().map(({ digest }) => digest));
+  }
+
+  async put(image: LoadedImage): Promise<void> {
+    const key = imageKeyOf(image.name);
+    await this.#records.put(key, toBinary(ImageRecordSchema, create(ImageRecordSchema, image)));
+    const others = this.#records.list(IMAGE_PREFIX).filter((record) => record.key !== key);
+    const oldestFirst = others.sort((a, b) => a.atMs - b.atMs);
+    for (const old of oldestFirst.slice(0, Math.max(0, others.length + 1 - MAX_LOADED_IMAGES))) {
+      await this.#records.remove(old.key);
+    }
+  }
+
+  async remove(reference: string): Promise<void> {
+    await this.#records.remove(imageKeyOf(reference));
+  }
+
+  #decode({ key, value }: StoredRecord): NamedImage | undefined {
+    return value &&
+      { ...fromBinary(ImageRecordSchema, value), isSuspended: this.#records.get(key) === undefined };
+  }
+}
+
+/** Returns the name of a version of an image, `REPOSITORY@DIGEST`. A digest alone names nothing: it counts only for its repository. */
+export function versionName(reference: string, digest: string): string {
+  return `${repositoryOf(parseReference(reference))}@${digest}`;
+}
+
+/**
+ * Returns the record key for an image. It contains a hash of the name, because image names can exceed the maximum length of a key.
+ */
+export function imageKeyOf(reference: string): string {
+  return `${IMAGE_PREFIX}${createHash("sha256").update(parseReference(reference).name).digest("hex")}`;
+}

@@ -1,0 +1,88 @@
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import { callName } from "../../rpc/access.ts";
+import { type Audit, NAMED, NOBODY } from "../../rpc/audit_entry.ts";
+import { CLIENT, slotHolder } from "../../rpc/principal.ts";
+import { streamProgress } from "../../rpc/progress.ts";
+import { parseImage } from "../../spec/mod.ts";
+import { imageMessage, pullProgress } from "../../workloads/convert.ts";
+import type { SharedImages } from "./shared_images.ts";
+
+/** Maximum number of concurrent image transfers by clients. */
+export const MAX_IMAGE_TRANSFERS = 16;
+
+/** Image operations for clients. */
+export type ClientImages = Pick<SharedImages, "pull" | "load" | "findBlobs" | "list" | "remove">;
+
+/** Returns the service with which clients pull, load, list and remove images. It records which digest each name gets. */
+export function imageService(
+  images: ClientImages,
+  audit: Pick<Audit, "record">,
+): ServiceImpl<typeof ImageService> {
+  const transfers = new Slots("image transfers", MAX_IMAGE_TRANSFERS);
+  const recordName = (
+    { name, digest }: { name: string; digest: string },
+    { values, method }: HandlerContext,
+  ) => {
+    const client = values.get(CLIENT), who = client?.principal.name ?? NOBODY;
+    // The digest stands first, because a long text is truncated.
+    audit.record({
+      who,
+      from: client?.host ?? "",
+      call: callName(method),
+      object: `${digest} ${name}`,
+      result: NAMED,
+    });
+  };
+  return {
+    async *pull({ imageRef }, context: HandlerContext) {
+      using _slot = transfers.take(slotHolder(context));
+      const { signal } = context;
+      const ref = parseImage(imageRef);
+      const events = streamProgress(async ({ onPull }) => {
+        const image = await images.pull(ref, { signal, onProgress: onPull });
+        recordName(image, context);
+        return image;
+      });
+      for await (const event of events) {
+        if (event.case === "pull") yield { event: { case: "progress", value: pullProgress(event.value) } };
+        if (event.case === "result") yield { event: { case: "image", value: imageMessage(event.value) } };
+      }
+    },
+    async load(requests, context) {
+      using _slot = transfers.take(slotHolder(context));
+      const { signal } = context;
+      const messages = requests[Symbol.asyncIterator]();
+      const first = await messages.next();
+      const name = first.done || first.value.name === "" ? undefined : parseImage(first.value.name);
+      const loaded = await images.load(archive(first, messages), {
+        name,
+        signal,
+        onName: (image) => recordName(image, context),
+      });
+      return { images: loaded.map(imageMessage) };
+    },
+    async findBlobs({ digests }, { signal }) {
+      return { digests: await images.findBlobs(digests, signal) };
+    },
+    async listImages(_request, { signal }) {
+      return { images: (await images.list(signal)).map(imageMessage) };
+    },
+    async removeImage({ imageRef }, { signal }) {
+      await images.remove(parseImage(imageRef), signal);
+      return {};
+    },
+  };
+}
+
+async function* archive<T extends { data: Uint8Array }>(
+  first: IteratorResult<T>,
+  messages: AsyncIterator<T>,
+): AsyncGenerator<Uint8Array> {
+  try {
+    for (let next = first; !next.done; next = await messages.next()) yield next.value.data;
+  } finally {
+    await messages.return?.();
+  }
+}

@@ -1,0 +1,59 @@
+import type {
+  Credentials,
+  Image,
+  ImageMembers,
+  LoadOptions,
+  LocalBlobs,
+  MakeRoom,
+  PullProgress,
+  RemoveUnusedOptions,
+} from "../../../runtime/image/mod.ts";
+
+/** Image store of a node. All errors are `RuntimeError`s. */
+export interface Images {
+  /**
+   * Pulls an image from its registry and tags it with `ref`. Pulls the version with this `digest` if it is set, otherwise the
+   * version to which `ref` currently refers.
+   */
+  pull(
+    ref: string,
+    options: { digest?: string; signal: AbortSignal; onProgress: (progress: PullProgress) => void },
+  ): Promise<Image>;
+  load(
+    archive: AsyncIterable<Uint8Array>,
+    options: LoadOptions & { signal: AbortSignal },
+  ): Promise<Image[]>;
+  /** Yields the image with this digest as an archive, in which it has `name`. Throws `not-found` if no node has it. */
+  save?(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array>;
+  /** Pulls an image unless this node already has it. `digest` selects a version of the image. */
+  ensure(
+    ref: string,
+    options: { digest?: string; signal?: AbortSignal; onProgress?: (progress: PullProgress) => void },
+  ): Promise<unknown>;
+  /** Returns the digest that a tag refers to in its registry. */
+  resolve(ref: string, signal?: AbortSignal): Promise<string>;
+  list(signal?: AbortSignal): Promise<Image[]>;
+  /** Like {@linkcode list}, but much cheaper on a node with many images. */
+  names(): Promise<Pick<Image, "name" | "digest">[]>;
+  remove(ref: string, signal?: AbortSignal): Promise<void>;
+  /** Deletes unused images as long as the disk is full. Returns their names. */
+  removeUnused?(options: RemoveUnusedOptions): Promise<string[]>;
+  /** Sets the function that is called if the disk has no space for an image, before the pull fails. */
+  whenFull?(makeRoom: MakeRoom): void;
+  /**
+   * Returns the subset of `digests` whose blobs exist on at least one node. A client can omit these blobs from an archive that it
+   * uploads.
+   */
+  findBlobs?(digests: readonly string[], signal?: AbortSignal): Promise<string[]>;
+  /** Image blobs that other nodes can download; absent if the store does not share them. */
+  readonly blobs?: Pick<LocalBlobs, "present" | "open">;
+  /** Makes the other nodes available as sources of images, in addition to registries. */
+  joinMembers?(members: ImageMembers): void;
+  /**
+   * Sets the function that returns the cluster-wide credentials for a registry. They take precedence over this node's own
+   * credentials.
+   */
+  shareLogins?(find: (registry: string) => Credentials | undefined): void;
+  /** Checks credentials for a registry. Throws if the registry rejects them or does not respond. */
+  checkLogin?(registry: string, credentials: Credentials, signal?: AbortSignal): Promise<void>;
+}

@@ -1,0 +1,116 @@
+/**
+ * Images in the cluster: which nodes have one, and how it gets from there to here.
+ * Nodes pull from each other (member_images.ts, blob_service.ts), keep spare copies of loaded images (spare_images.ts), and delete
+ * the unused ones (image_garbage.ts).
+ */
+
+import { fromBinary } from "@bufbuild/protobuf";
+import { BlobService } from "../../../proto/gen/hypercore/v1/blob_pb.ts";
+import { ImageRecordSchema, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
+import type { Audit } from "../../rpc/audit_entry.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { RegistryLogins } from "../../cluster/secrets/registry_logins.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { blobService, Fetchers } from "./blob_service.ts";
+import { ImageGarbage, type RequiredImages } from "./image_garbage.ts";
+import { imageKeyOf, type ImageRecords } from "./image_records.ts";
+import { imageService } from "./image_service.ts";
+import type { Images } from "./images.ts";
+import { MemberImages } from "./member_images.ts";
+import { SharedImages } from "./shared_images.ts";
+import { SPARE_INTERVAL_MS, SpareImages, type SpareImagesOptions } from "./spare_images.ts";
+
+/** Options of {@linkcode shareImages}. */
+export interface ShareImagesOptions {
+  config: AgentConfig;
+  nodeId: string;
+  images: Images;
+  imageRecords: ImageRecords;
+  registryLogins: RegistryLogins;
+  cluster: Cluster;
+  network: PeerNetwork;
+  engine: ContainerEngine;
+  manager: WorkloadManager;
+  schedules: SpareImagesOptions["schedules"];
+  /** Returns the images that the cluster needs. */
+  required: () => RequiredImages;
+  audit: Audit;
+  log: Log;
+}
+
+/**
+ * Shares images and registry credentials among members. This node serves its images to the other members, and can pull images from
+ * them. It also keeps its share of the spare copies of loaded images.
+ */
+export function shareImages(options: ShareImagesOptions): Feature & { garbage: ImageGarbage } {
+  const { nodeId, images, imageRecords, registryLogins, network, engine, manager, schedules, required, log } =
+    options;
+  const { nodeName, imageDiskLimit } = options.config;
+  const { core, view, events, signal, afterLeave } = options.cluster;
+  const garbage = new ImageGarbage({
+    nodeName,
+    images,
+    imageRecords,
+    engine,
+    manager,
+    events,
+    imageDiskLimit,
+    required,
+    nowMs: Date.now,
+    signal,
+    log,
+  });
+  images.whenFull?.((bytes) => garbage.collect(bytes));
+  images.shareLogins?.((registry) => registryLogins.find(registry));
+  const peerApis = [];
+  if (images.blobs !== undefined) {
+    const fetchers = new Fetchers();
+    peerApis.push(peerApi(BlobService, { methods: blobService({ blobs: images.blobs, fetchers, network }) }));
+    images.joinMembers?.(new MemberImages({ nodeId, core, network, fetchers, log }));
+    const spares = new SpareImages({
+      nodeId,
+      core,
+      schedules,
+      images,
+      imageRecords,
+      steadyMs: () => performance.now(),
+      signal,
+      log,
+    });
+    afterLeave.adopt(setInterval(() => void spares.fetch(), SPARE_INTERVAL_MS), clearInterval);
+  }
+  const shared = new SharedImages({
+    images,
+    imageRecords,
+    node: { id: nodeId, name: nodeName },
+    usersOf: (digest) => view.usersOf(digest),
+  });
+  return {
+    garbage,
+    peerApis,
+    clientApis: [clientApi(ImageService, {
+      methods: imageService(shared, options.audit),
+      access: {
+        pull: { ...changes("operate", "imageRef"), stores: "pull the image" },
+        load: { ...changes("operate", "name"), isOverridable: true, stores: "load the image" },
+        findBlobs: { role: "operate" },
+        listImages: READ,
+        removeImage: { ...changes("operate", "imageRef"), freesSpace: true },
+      },
+    })],
+    recordKinds: {
+      image({ key, value }) {
+        const { name, digest } = fromBinary(ImageRecordSchema, value);
+        // The key decides which name it applies to.
+        if (imageKeyOf(name) !== key) throw new Error("it names another image than its key");
+        return { subject: `image/${name}`, detail: digest };
+      },
+    },
+  };
+}

@@ -1,0 +1,39 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { parseReference } from "../../../runtime/image/reference.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { lacksPinnedImage } from "../../spec/host_privileges.ts";
+import type { ImageRecords } from "./image_records.ts";
+import type { Images } from "./images.ts";
+
+/** What tells the digest that an image's name stands for. */
+export interface ImageNames {
+  images: Pick<Images, "resolve" | "names">;
+  imageRecords: Pick<ImageRecords, "resolve">;
+}
+
+/**
+ * Gives a request with host privileges the digest that its image's name has now: that of a loaded image, of this node's image, or
+ * the registry's. Returns other requests unchanged. Throws `RuntimeError` if the name cannot be resolved.
+ *
+ * Call it only within the call that chooses the image, because the role `operate` can change what a name means at any later time.
+ */
+export async function pinIfPrivileged(
+  request: VmSpawnRequest,
+  { images, imageRecords, signal }: ImageNames & { signal?: AbortSignal },
+): Promise<VmSpawnRequest> {
+  if (!lacksPinnedImage(request)) return request;
+  const { imageRef } = request, { name } = parseReference(imageRef);
+  const known = imageRecords.resolve(imageRef) ??
+    (await images.names()).find((image) => image.name === name)?.digest;
+  try {
+    return { ...request, imageDigest: known ?? await images.resolve(imageRef, signal) };
+  } catch (cause) {
+    if (signal?.aborted || !(cause instanceof RuntimeError)) throw cause;
+    throw new RuntimeError(
+      cause.code,
+      `Cannot find the digest of image "${imageRef}", which host privileges need: ${reasonOf(cause)}; ` +
+        "load the image, or give it as NAME@DIGEST",
+      { cause },
+    );
+  }
+}

@@ -1,0 +1,102 @@
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { type Image, isDigest } from "../../../runtime/image/mod.ts";
+import { MAX_ASKED_BLOBS } from "./blob_service.ts";
+import type { ImageRecords } from "./image_records.ts";
+import type { Images } from "./images.ts";
+
+/** Maximum number of workloads to list in the error message for an image in use. */
+const MAX_USERS_SHOWN = 16;
+
+/** Dependencies of {@linkcode SharedImages}. */
+export interface SharedImagesOptions {
+  /** Images of this node. */
+  images: Images;
+  imageRecords: Pick<ImageRecords, "get" | "resolve" | "put" | "remove">;
+  node: { id: string; name: string };
+  /** Returns the names of the cluster's workloads that run an image with this digest. */
+  usersOf: (digest: string) => string[];
+}
+
+/**
+ * Image operations for clients. When an image is loaded from an archive, its name and digest are also published as a record, so
+ * that all members can pull it. The record is removed together with the image, or when a client pulls the registry's version.
+ */
+export class SharedImages implements Pick<Images, "pull" | "load" | "list" | "remove"> {
+  readonly #options: SharedImagesOptions;
+
+  constructor(options: SharedImagesOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Pulls the registry's version of an image. If that fails, pulls the version that was last loaded from an archive on any node.
+   */
+  async pull(reference: string, options: Parameters<Images["pull"]>[1]): Promise<Image> {
+    const { images, imageRecords } = this.#options;
+    const loaded = imageRecords.get(reference);
+    try {
+      const image = await images.pull(reference, options);
+      if (loaded !== undefined) await imageRecords.remove(reference);
+      return image;
+    } catch (error) {
+      if (loaded === undefined || options.signal.aborted || !(error instanceof RuntimeError)) throw error;
+      return await images.pull(reference, { ...options, digest: imageRecords.resolve(reference) }).catch(
+        () => {
+          throw error;
+        },
+      );
+    }
+  }
+
+  async load(archive: AsyncIterable<Uint8Array>, options: Parameters<Images["load"]>[1]): Promise<Image[]> {
+    const { images, imageRecords, node } = this.#options;
+    const loaded = await images.load(archive, options);
+    for (const { name, digest } of loaded) {
+      if (name.includes("@")) continue; // a name with a digest needs no record
+      await imageRecords.put({ name, digest, nodeId: node.id, nodeName: node.name });
+    }
+    return loaded;
+  }
+
+  /**
+   * Returns the subset of `digests` whose blobs exist on at least one node. A client can omit these blobs from an archive that it
+   * uploads.
+   */
+  async findBlobs(digests: readonly string[], signal?: AbortSignal): Promise<string[]> {
+    if (digests.length > MAX_ASKED_BLOBS) {
+      throw new RuntimeError("invalid", `Cannot find blobs: more than ${MAX_ASKED_BLOBS} are asked for`);
+    }
+    return await this.#options.images.findBlobs?.(digests.filter(isDigest), signal) ?? [];
+  }
+
+  list(signal?: AbortSignal): Promise<Image[]> {
+    return this.#options.images.list(signal);
+  }
+
+  /**
+   * Removes an image from this node. Also removes the image's record from the cluster if the image was loaded on this node, or if
+   * this node does not have the image.
+   *
+   * Throws `precondition` if the image was loaded on this node and is used by workloads, because other nodes could no longer pull
+   * it.
+   */
+  async remove(reference: string, signal?: AbortSignal): Promise<void> {
+    const { images, imageRecords, node, usersOf } = this.#options;
+    const loaded = imageRecords.get(reference);
+    const users = loaded?.nodeId === node.id ? usersOf(loaded.digest) : [];
+    if (users.length > 0) {
+      const names = users.slice(0, MAX_USERS_SHOWN).join(", ");
+      throw new RuntimeError(
+        "precondition",
+        `Cannot remove image "${reference}": it was loaded here from an archive, and is used by ${names}`,
+      );
+    }
+    try {
+      await images.remove(reference, signal);
+      if (loaded?.nodeId !== node.id) return;
+    } catch (error) {
+      if (loaded === undefined || !(error instanceof RuntimeError) || error.code !== "not-found") throw error;
+    }
+    await imageRecords.remove(reference);
+  }
+}

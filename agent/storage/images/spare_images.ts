@@ -1,0 +1,153 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { hasEnded } from "../../cluster/state/core/copies.ts";
+import type { NodeSummary } from "../../cluster/state/core/reads.ts";
+import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { isPortable } from "../../spec/folders.ts";
+import { type ImageRecords, versionName } from "./image_records.ts";
+import type { Images } from "./images.ts";
+
+/** Number of nodes that keep an image which no registry has. */
+export const IMAGE_HOLDERS = 3;
+/** Interval at which a node looks for images that it must keep, milliseconds. */
+export const SPARE_INTERVAL_MS = 3_000;
+/** Interval at which a node checks that it still has such an image, and maximum backoff after failed downloads, milliseconds. */
+export const SPARE_AGAIN_MS = 300_000;
+
+/** Dependencies of {@linkcode SpareImages}. */
+export interface SpareImagesOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "list" | "nodes">;
+  schedules: { list(): readonly { request: VmSpawnRequest }[] };
+  images: Pick<Images, "ensure">;
+  imageRecords: Pick<ImageRecords, "get" | "list">;
+  /** Returns the time of a monotonic clock, milliseconds. */
+  steadyMs: () => number;
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** An image that must survive the loss of a node. */
+interface Needed {
+  imageRef: string;
+  digest: string;
+  /** Id of a node that can run it. */
+  nodeId: string;
+}
+
+/**
+ * Keeps spare copies of loaded images, which no registry has, so that workloads and schedules can start after the node with their
+ * image has failed. The live nodes that rank highest for an image by rendezvous hashing download it. They are among the nodes that
+ * any other one asks for this image.
+ */
+export class SpareImages {
+  readonly #options: SpareImagesOptions;
+  /** Time of the next check of each image that this node keeps, and the number of failed downloads in a row, by `versionName`. */
+  readonly #kept = new Map<string, { dueMs: number; failures: number }>();
+  #isFetching = false;
+
+  constructor(options: SpareImagesOptions) {
+    this.#options = options;
+  }
+
+  /** Downloads the images that this node must keep, one at a time. Call it every {@linkcode SPARE_INTERVAL_MS}. Never throws. */
+  async fetch(): Promise<void> {
+    if (this.#isFetching) return;
+    this.#isFetching = true;
+    try {
+      const own = this.#own();
+      for (const version of this.#kept.keys()) if (!own.has(version)) this.#kept.delete(version);
+      for (const [version, image] of own) await this.#keep(version, image);
+    } catch (error) {
+      const { signal, log } = this.#options;
+      if (!signal.aborted) log.warn("cannot keep spare images", { reason: reasonOf(error) });
+    } finally {
+      this.#isFetching = false;
+    }
+  }
+
+  async #keep(version: string, { imageRef, digest }: Needed): Promise<void> {
+    const { images, steadyMs, signal, log } = this.#options;
+    const { dueMs = -Infinity, failures = 0 } = this.#kept.get(version) ?? {};
+    if (steadyMs() < dueMs) return;
+    try {
+      await images.ensure(imageRef, { digest, signal });
+      this.#kept.set(version, { dueMs: steadyMs() + SPARE_AGAIN_MS, failures: 0 });
+    } catch (error) {
+      signal.throwIfAborted();
+      const delayMs = Math.min(SPARE_INTERVAL_MS * 2 ** failures, SPARE_AGAIN_MS);
+      this.#kept.set(version, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
+      log.warn("cannot keep a spare copy of an image", { image: imageRef, digest, reason: reasonOf(error) });
+    }
+  }
+
+  /** Returns the images that this node must keep, by `versionName`. Only nodes with the architecture of an image can store it. */
+  #own(): Map<string, Needed> {
+    const { nodeId: selfId, core } = this.#options;
+    const needed = this.#needed();
+    if (needed.size === 0) return needed;
+    const nodes = core.nodes().filter(({ kind }) => kind === "hypercore");
+    const architectures = new Map(nodes.map((node) => [node.id, architectureOf(node)]));
+    const own = architectures.get(selfId);
+    const holders = new Rendezvous(
+      nodes.filter((node) => node.life === "live" && architectureOf(node) === own).map(({ id }) => id),
+    );
+    return new Map(
+      [...needed].filter(([, { digest, nodeId }]) =>
+        (architectures.get(nodeId) ?? own) === own &&
+        holders.first(`image/${digest}`, IMAGE_HOLDERS).includes(selfId)
+      ),
+    );
+  }
+
+  /** Returns the loaded images of all workloads and schedules that can start without their node, by `versionName`. */
+  #needed(): Map<string, Needed> {
+    const { core, schedules, imageRecords } = this.#options;
+    const needed = new Map<string, Needed>();
+    const latest = new Set(imageRecords.list().map(({ name, digest }) => versionName(name, digest)));
+    if (latest.size === 0) return needed;
+    const isRespawning = core.nodes().some(({ member }) => member?.tags[TAG.respawn] !== undefined);
+    const seen = new Set<string>();
+    for (const { nodeId, workload } of core.list()) {
+      const request = workload.sourceRequest;
+      if (
+        request === undefined || hasEnded(workload) ||
+        !canFailOver(request, { isRespawning, isMirrored: workload.mirrored })
+      ) continue;
+      const { imageRef, imageDigest } = request;
+      if (imageDigest === "" || seen.has(`${imageRef} ${imageDigest}`)) continue;
+      seen.add(`${imageRef} ${imageDigest}`);
+      const version = versionName(imageRef, imageDigest);
+      // A workload keeps its version of an image, also after a later one was loaded under the same name.
+      if (latest.has(version) || imageRecords.get(imageRef)) {
+        needed.set(version, { imageRef, digest: imageDigest, nodeId });
+      }
+    }
+    for (const { request } of schedules.list()) {
+      const { imageRef, imageDigest } = request;
+      const loaded = isPortable(request) ? imageRecords.get(imageRef) : undefined;
+      if (loaded === undefined) continue;
+      const digest = imageDigest || loaded.digest;
+      needed.set(versionName(imageRef, digest), { imageRef, digest, nodeId: loaded.nodeId });
+    }
+    return needed;
+  }
+}
+
+/** Reports whether a workload can start elsewhere after its node has failed: by itself, or when its volumes are restored. */
+function canFailOver(
+  request: VmSpawnRequest,
+  { isRespawning, isMirrored }: { isRespawning: boolean; isMirrored: boolean },
+): boolean {
+  if (!isPortable(request) || request.restart === "no") return false;
+  if (requestedVolumes(request).length > 0) return isMirrored || request.backup !== undefined;
+  return request.replica !== undefined || isRespawning;
+}
+
+function architectureOf({ member }: NodeSummary): string | undefined {
+  return member?.tags[TAG.arch];
+}

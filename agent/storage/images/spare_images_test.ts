@@ -1,0 +1,117 @@
+import assert from "node:assert/strict";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { memoryStore } from "../../cluster/records/testing.ts";
+import { ImageRecords } from "./image_records.ts";
+import {
+  IMAGE_HOLDERS,
+  SPARE_AGAIN_MS,
+  SPARE_INTERVAL_MS,
+  SpareImages,
+  type SpareImagesOptions,
+} from "./spare_images.ts";
+
+type Request = MessageInitShape<typeof VmSpawnRequestSchema>;
+
+const REPLICA = { imageRef: "web:1", imageDigest: "loaded", replica: { application: "shop" } };
+
+/** Creates nodes, on the first of which `web:1` was loaded and the workloads run. */
+async function scene(size: number, workloads: Request[], schedules: Request[] = []) {
+  const imageRecords = new ImageRecords(await memoryStore());
+  await imageRecords.put({ name: "web:1", digest: "loaded", nodeId: "n0", nodeName: "n0" });
+  const nodes = Array.from({ length: size }, (_, i) => ({
+    id: `n${i}`,
+    kind: "hypercore",
+    life: "live",
+    member: { tags: { [TAG.arch]: "amd64" } as Record<string, string> },
+  }));
+  const state = { nowMs: 0, isFailing: false, names: [] as string[] };
+  const fetched: string[] = [];
+  const whole = (request: Request) => create(VmSpawnRequestSchema, request);
+  const spares = nodes.map(({ id }) =>
+    new SpareImages({
+      nodeId: id,
+      core: {
+        nodes: () => nodes,
+        list: () => workloads.map((each) => ({ nodeId: "n0", workload: { sourceRequest: whole(each) } })),
+      },
+      schedules: { list: () => schedules.map((each) => ({ request: whole(each) })) },
+      images: {
+        ensure(ref: string, { digest }: { digest: string }) {
+          state.names.push(ref);
+          fetched.push(`${id} ${digest}`);
+          return state.isFailing ? Promise.reject(new Error("the disk is full")) : Promise.resolve();
+        },
+      },
+      imageRecords,
+      steadyMs: () => state.nowMs,
+      signal: new AbortController().signal,
+      log: silentLog,
+    } as unknown as SpareImagesOptions)
+  );
+  /** Lets time pass. Returns the downloads of the live nodes. */
+  const after = async (ms: number) => {
+    state.nowMs += ms;
+    for (const [i, each] of spares.entries()) if (nodes[i].life === "live") await each.fetch();
+    return fetched.splice(0);
+  };
+  return { nodes, imageRecords, state, after };
+}
+
+Deno.test("a few nodes keep a loaded image, and another one replaces a failed keeper", async () => {
+  const { nodes, after } = await scene(8, [REPLICA, REPLICA]);
+  const keepers = await after(0);
+  assert.equal(new Set(keepers).size, IMAGE_HOLDERS);
+  assert.deepEqual(await after(SPARE_INTERVAL_MS), []);
+  nodes.find(({ id }) => keepers[0].startsWith(id))!.life = "dead";
+  const successors = await after(SPARE_INTERVAL_MS);
+  assert.equal(successors.length, 1);
+  assert.deepEqual(await after(SPARE_AGAIN_MS), [...keepers.slice(1), ...successors].sort());
+});
+
+Deno.test("only nodes with the architecture of an image keep it", async () => {
+  const { nodes, after } = await scene(8, [REPLICA]);
+  for (const { member } of nodes.slice(2)) member.tags[TAG.arch] = "arm64";
+  assert.deepEqual(await after(0), ["n0 loaded", "n1 loaded"]);
+});
+
+Deno.test("spare copies exist only of loaded images that can start without their node", async () => {
+  const kept = async (workload: Request, tags = {}) => {
+    const { nodes, after } = await scene(1, [workload]);
+    Object.assign(nodes[0].member.tags, tags);
+    return (await after(0)).join();
+  };
+  const volume = { mounts: [{ type: "volume", source: "pg" }] };
+  assert.equal(await kept({ ...REPLICA, imageDigest: "earlier" }), "n0 earlier");
+  assert.equal(await kept({ ...REPLICA, ...volume, backup: {} }), "n0 loaded");
+  assert.equal(await kept({ ...REPLICA, replica: undefined }, { [TAG.respawn]: "1" }), "n0 loaded");
+  const others = [
+    { imageRef: "nginx", imageDigest: "pulled" },
+    { replica: undefined },
+    { node: "n0" },
+    { restart: "no" },
+    { mounts: [{ type: "bind", source: "/srv" }] },
+    volume,
+  ];
+  for (const other of others) assert.equal(await kept({ ...REPLICA, ...other }), "", JSON.stringify(other));
+  const { after } = await scene(1, [], [{ imageRef: "web:1" }, { imageRef: "nginx" }]);
+  assert.deepEqual(await after(0), ["n0 loaded"]);
+});
+
+Deno.test("a failed download of a spare image is retried with exponential backoff", async () => {
+  const { state, after } = await scene(1, [REPLICA]);
+  state.isFailing = true;
+  const attempts = [];
+  for (let i = 0; i < 8; i++) attempts.push((await after(SPARE_INTERVAL_MS)).length);
+  assert.deepEqual(attempts, [1, 1, 0, 1, 0, 0, 0, 1]);
+});
+
+Deno.test("spare copies of a digest are kept for each repository into which it was loaded", async () => {
+  const requests = ["other:1", "web:1", "worker:1"].map((imageRef) => ({ ...REPLICA, imageRef }));
+  const { imageRecords, state, after } = await scene(1, requests);
+  await imageRecords.put({ name: "worker:1", digest: "loaded", nodeId: "n0", nodeName: "n0" });
+  await after(0);
+  assert.deepEqual(state.names, ["web:1", "worker:1"]);
+});

@@ -1,0 +1,42 @@
+import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { Registers } from "../volumes/registers.ts";
+import type { VolumeCopies } from "../volumes/volume_copies.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { CopyFiles } from "./copy_files.ts";
+import type { CopyNodes } from "./copy_nodes.ts";
+import type { VolumeGroups } from "./volume_groups.ts";
+
+/** What the parts of this folder share. */
+export interface MirrorContext {
+  nodeId: string;
+  store: VolumeStore;
+  /** The directories of the volumes that this node holds. */
+  directories: VolumeCopies;
+  registers: Registers;
+  files: CopyFiles;
+  nodes: CopyNodes;
+  groups: VolumeGroups;
+  manager: Pick<
+    WorkloadManager,
+    "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers" | "removeStandbys"
+  >;
+  /** Moves a workload with its group to another node. */
+  moveAway: (id: string) => Promise<void>;
+  /** Ends the agent at once, without using a disk, so that the other nodes take this one for failed. */
+  crash: () => void;
+  /** Tells the operator something, as an event. */
+  note: (text: string) => void;
+  /** Aborts when the agent stops. */
+  signal: AbortSignal;
+  log: Log;
+}
+
+/** Returns the error `Cannot ACTION volume "NAME": REASON`. */
+export function refusal(
+  name: string,
+  { action, reason, code = "precondition" }: { action: string; reason: string; code?: RuntimeErrorCode },
+): RuntimeError {
+  return new RuntimeError(code, `Cannot ${action} volume "${name.slice(0, 128)}": ${reason}`);
+}

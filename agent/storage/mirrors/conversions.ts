@@ -1,0 +1,197 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { exists, makeDirectory } from "../../../runtime/lib/files.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { nextCopy } from "../volumes/core/epochs.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { beginMirroring, endMirroring } from "./core/steps.ts";
+import type { VolumeMount } from "./volume_mount.ts";
+
+/** Runs `work` while no process has the volume. */
+type Pause = (work: () => Promise<void>) => Promise<void>;
+
+/**
+ * Gives a volume the form and size that its register asks for. Files are copied while the workloads run, and the changes while they are
+ * stopped. One step of the register then decides which form counts.
+ */
+export class Conversions {
+  readonly #context: MirrorContext;
+  readonly #mount: VolumeMount;
+  readonly #turn = new Semaphore(1);
+  /** Number of calls that may stop the workloads, and so wait for those that are starting. */
+  #interrupting = 0;
+  #failedGrowth: Error | undefined;
+
+  constructor(context: MirrorContext, mount: VolumeMount) {
+    this.#context = context;
+    this.#mount = mount;
+  }
+
+  /** Reports whether the volume has another form or size than it should. */
+  async isDue(): Promise<boolean> {
+    const mount = this.#mount, { value } = mount;
+    const { wanted = 1, sizeBytes = 0 } = value.mirroring ?? {};
+    if (isMirrored(value) !== wanted > 1) return true;
+    if (!mount.isOpen) return false;
+    // The file grows first, so its size does not show that a growth is complete.
+    const state = await mount.copy.holder.fileSystem();
+    return state !== undefined && !state.isDamaged && state.filledBytes < sizeBytes;
+  }
+
+  /** Like {@linkcode convert}, but does not restart the workloads again for a growth that has failed: it throws that error. */
+  async convertIfDue(): Promise<void> {
+    if (!await this.isDue()) return;
+    if (this.#failedGrowth !== undefined) throw this.#failedGrowth;
+    await this.convert();
+  }
+
+  /** Converts a volume that may be in use. Its workloads restart. */
+  async convert(): Promise<void> {
+    this.#interrupting++;
+    try {
+      await this.#turn.run(() => this.#convert((work) => this.#withoutUsers(work)));
+    } finally {
+      this.#interrupting--;
+    }
+  }
+
+  /** Converts a volume for the start of its only workload, unless {@linkcode convert} is at it. */
+  async convertUnused(): Promise<void> {
+    if (this.#interrupting === 0) await this.#turn.run(() => this.#convert((work) => work()));
+  }
+
+  /** Resolves once no {@linkcode convertUnused} is in progress, during which no process may start. */
+  async settled(): Promise<void> {
+    if (this.#interrupting === 0) await this.idle();
+  }
+
+  /** Resolves once the conversions that have begun are over. */
+  idle(signal?: AbortSignal): Promise<void> {
+    return this.#turn.run(() => Promise.resolve(), signal);
+  }
+
+  /** Makes a plain directory of a volume that no process has, whatever it should be. */
+  flatten(): Promise<void> {
+    return this.#turn.run(async () => {
+      await this.#mount.open();
+      if (this.#mount.isOpen) await this.#toDirectory((work) => work());
+    });
+  }
+
+  async #convert(pause: Pause): Promise<void> {
+    const mount = this.#mount;
+    this.#failedGrowth = undefined;
+    await mount.open();
+    if (!await this.isDue()) return;
+    if (!isMirrored(mount.value)) await this.#toCopy(pause);
+    else if (mount.value.mirroring!.wanted === 1) await this.#toDirectory(pause);
+    else await this.#grow(pause);
+  }
+
+  async #grow(pause: Pause): Promise<void> {
+    const mount = this.#mount, { sizeBytes } = mount.value.mirroring!;
+    const failure = (reason: string) => refusal(mount.name, { action: "resize", reason });
+    const isGrown = await mount.grow().catch((error) => {
+      throw failure(`${reasonOf(error)}; its node keeps trying`);
+    });
+    if (!isGrown) await pause(() => this.#remount());
+    if (((await mount.copy.holder.fileSystem())?.filledBytes ?? 0) >= sizeBytes) return;
+    this.#failedGrowth = failure(
+      `its file system has not grown; the log of node "${mount.value.holderName}" has the reason`,
+    );
+    throw this.#failedGrowth;
+  }
+
+  async #toCopy(pause: Pause): Promise<void> {
+    const { files, store, directories, signal } = this.#context;
+    const mount = this.#mount, { name, directory, tenure } = mount;
+    const { register } = await directories.require(name);
+    const dir = directory.data;
+    const copyFiles = async (isFinal: boolean) => {
+      if (await exists(dir)) {
+        const { holder } = mount.copy;
+        if (await holder.fileSystem() === undefined) await holder.mount([]);
+        await holder.copyFiles("in", { dir, isFinal, signal });
+        if (isFinal && !await holder.unmount()) {
+          throw refusal(name, { action: "convert", reason: "its copy cannot be written" });
+        }
+      } else if ((await store.get(name))?.workload !== "") {
+        throw refusal(name, { action: "convert", reason: "its data is missing" });
+      }
+    };
+    // What an interrupted conversion has left.
+    await files.remove(tenure.copyId);
+    const reason = await files.refusal(0);
+    if (reason !== undefined) {
+      throw refusal(name, { action: "convert", reason: `its node takes no copy: ${reason}` });
+    }
+    await files.create(nextCopy(register, tenure.copyId), { sizeBytes: register.mirroring!.sizeBytes });
+    let isProposed = false;
+    try {
+      await copyFiles(false);
+      await pause(async () => {
+        await copyFiles(true);
+        await this.#remount(async () => {
+          const volume = await store.get(name);
+          if (volume?.copy?.id !== tenure.copyId || volume.isReleased) {
+            throw refusal(name, { action: "convert", reason: "it was moved or replaced" });
+          }
+          isProposed = true;
+          await directory.mark();
+          await mount.change(beginMirroring(tenure, Date.now()));
+        });
+      });
+    } finally {
+      if (!isProposed) await files.remove(tenure.copyId);
+    }
+  }
+
+  async #toDirectory(pause: Pause): Promise<void> {
+    const mount = this.#mount, { directory, tenure } = mount;
+    using scope = mount.whileOpen();
+    const pass = { dir: directory.plain, signal: scope.signal };
+    let isProposed = false;
+    try {
+      await makeDirectory(pass.dir);
+      await mount.copy.holder.copyFiles("out", { ...pass, isFinal: false });
+      await pause(async () => {
+        await mount.copy.holder.copyFiles("out", { ...pass, isFinal: true });
+        pass.signal.throwIfAborted();
+        isProposed = true;
+        await this.#remount(async () => {
+          // A new mount in between has deleted them.
+          if (!await exists(pass.dir)) {
+            throw refusal(mount.name, { action: "convert", reason: "it was interrupted" });
+          }
+          await mount.change(endMirroring(tenure));
+        });
+      });
+    } finally {
+      if (!isProposed) await directory.dropPlain();
+    }
+  }
+
+  async #remount(between?: () => Promise<unknown>): Promise<void> {
+    await this.#context.manager.removeStandbys();
+    await this.#mount.flush();
+    await this.#mount.close({ next: between });
+    await this.#mount.open();
+  }
+
+  async #withoutUsers(work: () => Promise<void>): Promise<void> {
+    const { directories, directories: { reserved }, manager } = this.#context;
+    const { name } = this.#mount;
+    await this.#mount.flush();
+    if (reserved.has(name)) throw refusal(name, { action: "convert", reason: reserved.get(name)! });
+    reserved.set(name, "it is being converted");
+    try {
+      await manager.suspendUsers([name], `its volume "${name}" is being converted`);
+      await work();
+    } finally {
+      reserved.delete(name);
+      directories.settleSoon(name);
+      // A move keeps the workloads that it has stopped.
+      if (manager.usersOf(name).every(({ hold }) => hold === undefined)) await manager.resumeUsers([name]);
+    }
+  }
+}

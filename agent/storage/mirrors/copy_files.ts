@@ -1,0 +1,144 @@
+import { readdir } from "node:fs/promises";
+import { diskLevelOf, formatSize } from "../../../runtime/disk_level.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { exists, makeDirectory, removeAll, syncDirectory } from "../../../runtime/lib/files.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { BlockCopy, BlockStore } from "../../../runtime/mirror/contract.ts";
+import type { VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+
+/** Directory of the files, beside the volumes. No valid name of a volume begins with a dot. */
+const DIR = ".mirrors";
+/** Name of a file: the ids of the volume and the copy, and the generation and epoch for which it was made. */
+const FILE = /^([0-9a-f]{16})-([0-9a-f]{16})-(\d+)-(\d+)\.img$/;
+
+/** Options of {@linkcode CopyFiles}. */
+export interface CopyFilesOptions {
+  blocks: BlockStore;
+  store: VolumeStore;
+  /** Whether the operator keeps copies away from this node. */
+  isExcluded: boolean;
+  /** Fraction of the disk that must stay free. */
+  diskReserve: number;
+}
+
+/** The files of this node's copies. A file stays where it is when its node becomes the holder, or a mirror. */
+export class CopyFiles {
+  /** Makes the check of a caller one step with its access to a copy, by the id of that. */
+  readonly lock = new KeyedLock();
+  /** Whether no export may be opened any more. */
+  isShutDown = false;
+  readonly #options: CopyFilesOptions;
+  readonly #dir: string;
+  readonly #files = new Map<string, VolumeCopy>();
+
+  private constructor(options: CopyFilesOptions) {
+    this.#options = options;
+    this.#dir = `${options.store.dir}/${DIR}`;
+  }
+
+  /** Finds the files on the disk. */
+  static async open(options: CopyFilesOptions): Promise<CopyFiles> {
+    const files = new CopyFiles(options);
+    for (const name of await exists(files.#dir) ? await readdir(files.#dir) : []) {
+      const [, volumeId, id, generation, epoch] = FILE.exec(name) ?? [];
+      if (id !== undefined) {
+        files.#files.set(id, { id, volumeId, generation: Number(generation), epoch: Number(epoch) });
+      }
+    }
+    return files;
+  }
+
+  list(): VolumeCopy[] {
+    return [...this.#files.values()];
+  }
+
+  /** Reports whether a copy's file is on the disk. */
+  async has(id: string): Promise<boolean> {
+    const file = this.#files.get(id);
+    return file !== undefined && await exists(this.#path(file));
+  }
+
+  /** Returns a copy. Throws `not-found`. */
+  get(id: string): BlockCopy {
+    const file = this.#files.get(id);
+    if (file === undefined) throw missingFile(id);
+    return this.#options.blocks.copy(id, this.#path(file));
+  }
+
+  /** Returns why this node takes no new copy with this much data, and the way out; undefined if it does. */
+  async refusal(neededBytes: number): Promise<string | undefined> {
+    const { blocks, isExcluded } = this.#options;
+    if (isExcluded) return "it has the tag copies=no";
+    const freeBytes = await this.freeBytes();
+    if (neededBytes >= freeBytes) {
+      return `${formatSize(neededBytes)} are needed, ${formatSize(freeBytes)} are free`;
+    }
+    return await blocks.lacks();
+  }
+
+  /** Returns the free space of the disk beyond its reserve. */
+  async freeBytes(): Promise<number> {
+    const { store, diskReserve } = this.#options;
+    await makeDirectory(store.dir, { mode: 0o700 });
+    const { free, total } = await diskLevelOf(store.dir);
+    return Math.max(0, free.bytes - diskReserve * total.bytes);
+  }
+
+  /** Creates a copy. Throws `already-exists`. */
+  async create(file: VolumeCopy, options: Parameters<BlockCopy["create"]>[0]): Promise<BlockCopy> {
+    if (this.#files.has(file.id)) {
+      throw new RuntimeError("already-exists", `Cannot create copy "${file.id}": it exists`);
+    }
+    await makeDirectory(this.#dir, { mode: 0o700 });
+    await this.#options.blocks.copy(file.id, this.#path(file)).create(options);
+    this.#files.set(file.id, file);
+    return this.get(file.id);
+  }
+
+  /** Ends the export of a copy, after any call that was admitted before. */
+  closeExport(id: string): Promise<void> {
+    return this.lock.run(id, () => this.get(id).mirror.close());
+  }
+
+  /** Ends all exports for good, because the machine shuts down. */
+  async shutDown(): Promise<void> {
+    this.isShutDown = true;
+    await allDone(this.list().map(({ id }) => this.closeExport(id)));
+  }
+
+  /** Gives the file of a copy a second name, under which it outlasts {@linkcode remove}. */
+  async link(file: VolumeCopy, path: string): Promise<void> {
+    await this.#options.blocks.abort(file.id);
+    await Deno.link(this.#path(file), path);
+  }
+
+  /** Ends the daemons of a copy and deletes it, if it exists. */
+  remove(id: string): Promise<void> {
+    return this.lock.run(id, async () => {
+      const file = this.#files.get(id);
+      if (file === undefined) return;
+      await this.#options.blocks.abort(id);
+      await removeAll(this.#path(file));
+      await syncDirectory(this.#dir);
+      this.#files.delete(id);
+    });
+  }
+
+  /** Ends the mount of a copy at once, if it has one. Writes that wait then fail. */
+  async abortMount(id: string): Promise<void> {
+    if (this.#files.has(id)) await this.get(id).holder.abort();
+    else await this.#options.blocks.abort(id);
+  }
+
+  #path({ volumeId, id, generation, epoch }: VolumeCopy): string {
+    const name = `${volumeId}-${id}-${generation}-${epoch}.img`;
+    if (FILE.test(name)) return `${this.#dir}/${name}`;
+    throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": it is no id`);
+  }
+}
+
+/** Returns the error for a copy that this node should have. */
+export function missingFile(id: string): RuntimeError {
+  return new RuntimeError("not-found", `Cannot use copy "${id}": its file is missing`);
+}

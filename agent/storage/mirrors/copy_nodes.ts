@@ -1,0 +1,120 @@
+import { type Client, Code, ConnectError } from "@connectrpc/connect";
+import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Peer } from "../../../runtime/mirror/contract.ts";
+import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { brokenConstraint, parseConstraints } from "../../cluster/state/constraints.ts";
+import type { MirrorCopy, Register } from "../volumes/core/register.ts";
+import type { Site } from "./core/copy_plan.ts";
+
+/** Maximum number of nodes whose refusals a message names. */
+const MAX_REASONS = 3;
+
+/** Dependencies of {@linkcode CopyNodes}. */
+export interface CopyNodesOptions {
+  core: Pick<ClusterCore, "nodes">;
+  membership: Pick<SerfMember, "locate">;
+  network: Pick<PeerNetwork, "client">;
+  enrolled: Pick<EnrolledNodes, "isDenied">;
+}
+
+/** The nodes of the cluster as places for copies. */
+export class CopyNodes {
+  readonly #options: CopyNodesOptions;
+
+  constructor(options: CopyNodesOptions) {
+    this.#options = options;
+  }
+
+  isRevoked(nodeId: string): boolean {
+    return this.#options.enrolled.isDenied(nodeId);
+  }
+
+  isLive(nodeId: string): boolean {
+    return this.#live().some(({ id }) => id === nodeId);
+  }
+
+  client(nodeId: string): Client<typeof CopyService> {
+    return this.#options.network.client(CopyService, nodeId);
+  }
+
+  /** Returns the live nodes in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Site.hasGroup}. */
+  sites(
+    key: string,
+    { constraints = [], groupNodes = [] }: { constraints?: string[]; groupNodes?: string[] } = {},
+  ): Site[] {
+    const live = new Map(this.#live().map((node) => [node.id, node]));
+    const parsed = constraints.flatMap((each) => parseConstraints([each]));
+    return new Rendezvous(live.keys()).first(key, live.size).map((id) => {
+      const { name, header, member } = live.get(id)!;
+      const tags = { ...member?.tags, ...header?.tags };
+      const isEligible = !header?.cordoned && brokenConstraint(parsed, { id, name, tags }) === undefined;
+      return { id, name, zone: tags.zone, isEligible, hasGroup: groupNodes.includes(id) };
+    });
+  }
+
+  /** Returns the first `count` of these other nodes that take a copy with this much data. Throws `precondition` if too few do. */
+  async choose(
+    sites: readonly Site[],
+    { count, neededBytes }: { count: number; neededBytes: number },
+  ): Promise<Site[]> {
+    const chosen: Site[] = [], reasons: string[] = [];
+    for (const site of sites) {
+      if (chosen.length >= count) break;
+      const reason = await this.client(site.id).probe({ neededBytes }).then(
+        ({ refusal }) => refusal,
+        reasonOf,
+      );
+      if (reason === "") chosen.push(site);
+      else reasons.push(`${site.name}: ${reason}`);
+    }
+    if (chosen.length >= count) return chosen;
+    const why = reasons.length === 0 ? "; add a node" : ` (${reasons.slice(0, MAX_REASONS).join("; ")})`;
+    throw new RuntimeError("precondition", `too few other nodes take a copy${why}`);
+  }
+
+  /** Returns a mirror as the data path calls it. `register` is a chosen value in which this node is the holder. */
+  peer({ id, nodeId, nodeName }: MirrorCopy, register: Register): Peer {
+    const copy = { id, register };
+    const client = () => {
+      if (!this.isRevoked(nodeId)) return this.client(nodeId);
+      throw new RuntimeError("denied", `Cannot call node "${nodeName}": it is revoked`);
+    };
+    return {
+      id,
+      open: async (request, signal) => {
+        const { port } = await client().open({ copy, ...request }, { signal });
+        const host = this.#options.membership.locate(nodeId)?.host;
+        if (host !== undefined) return { host, port };
+        throw new RuntimeError("unavailable", `Cannot reach node "${nodeName}": it is no member`);
+      },
+      checksums: async (range, signal) =>
+        (await client().checksums({ copy, ...range }, { signal })).checksums,
+      inspect: async (signal) => {
+        try {
+          const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });
+          return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes };
+        } catch (error) {
+          // A node of version 0.1.0 cannot tell its stamp.
+          if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) throw error;
+          return { isUninterrupted: false, sizeBytes: 0 };
+        }
+      },
+      read: async (request, signal) => (await client().read({ copy, ...request }, { signal })).data,
+      write: async ({ data, ...request }, signal) => {
+        await client().write({ copy, ...request, data: data as Uint8Array<ArrayBuffer> }, { signal });
+      },
+    };
+  }
+
+  #live() {
+    return this.#options.core.nodes().filter(({ id, life, kind }) =>
+      life === "live" && kind === "hypercore" && !this.isRevoked(id)
+    );
+  }
+}

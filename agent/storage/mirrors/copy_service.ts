@@ -1,0 +1,112 @@
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import type { CopyReference, CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Mirror } from "../../../runtime/mirror/contract.ts";
+import { encodeStamp } from "../../../runtime/mirror/stamp.ts";
+import { callerOf } from "../../cluster/peer/mod.ts";
+import { nextCopy } from "../volumes/core/epochs.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import { isRegister, plain } from "../volumes/volume_records.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { missingFile } from "./copy_files.ts";
+import { hasDiverged } from "./core/lineage.ts";
+import { admits } from "./core/steps.ts";
+import type { HeldVolumes } from "./held_volumes.ts";
+
+/** Returns the service for the other nodes that have copies. Exports listen on the IP address that `host` returns. */
+export function copyService(
+  { registers, files, manager }: MirrorContext,
+  { held, host }: { held: HeldVolumes; host: () => string },
+): ServiceImpl<typeof CopyService> {
+  /** Stores the caller's value, so that no earlier holder is admitted again, also after a restart. Returns the latest known one. */
+  const learn = async (copy: CopyReference | undefined): Promise<Register> => {
+    const base = copy?.register && plain(copy.register);
+    if (!isRegister(base)) throw new RuntimeError("invalid", "Cannot use a copy: its register is malformed");
+    await registers.vote({ base });
+    return registers.records.get(base.id)!;
+  };
+  const outdated = ({ name }: Register) =>
+    refusal(name, { action: "mirror", reason: "the caller does not hold it, or has given this copy up" });
+  const withMirror = <T>(
+    copy: CopyReference | undefined,
+    call: HandlerContext,
+    work: (mirror: Mirror, value: Register) => Promise<T>,
+  ) => {
+    const copyId = copy?.id ?? "";
+    return files.lock.run(copyId, async () => {
+      const value = await learn(copy);
+      if (!admits(value, { caller: callerOf(call).nodeId, copyId })) throw outdated(value);
+      if (files.isShutDown) throw refusal(value.name, { action: "mirror", reason: "this node shuts down" });
+      const isOfVolume = files.list().some(({ id, volumeId }) => id === copyId && volumeId === value.id);
+      if (!isOfVolume || !await files.has(copyId)) throw missingFile(copyId);
+      return await work(files.get(copyId).mirror, value);
+    }, { signal: call.signal });
+  };
+  /** Throws unless all workloads of the volumes are stopped for a move to the node `to`. */
+  const requireHold = (names: readonly string[], to: string) => {
+    const holds = names.flatMap((name) => manager.usersOf(name)).map(({ hold }) => hold);
+    const isHeld = (name: string) =>
+      holds.length > 0 && holds.every((hold) => hold?.nodeId === to && hold.volumes.includes(name));
+    const used = names.find((name) => !isHeld(name));
+    if (used !== undefined) {
+      throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });
+    }
+  };
+  return {
+    probe: async ({ neededBytes }) => ({ refusal: await files.refusal(neededBytes) }),
+    async create(copy, call) {
+      const value = await learn(copy);
+      if (value.holder !== callerOf(call).nodeId || !isMirrored(value)) throw outdated(value);
+      const reason = await files.refusal(0);
+      if (reason !== undefined) throw refusal(value.name, { action: "mirror", reason });
+      await files.create(nextCopy(value, copy.id), { sizeBytes: value.mirroring!.sizeBytes, isBlank: true });
+      return {};
+    },
+    open: async ({ copy, ...request }, call) => ({
+      port: await withMirror(copy, call, async (mirror, value) => {
+        if (!request.isContinued) await refuseDiverged(mirror, value);
+        return await mirror.open(request, { host: host(), holderHost: callerOf(call).host });
+      }),
+    }),
+    checksums: async ({ copy, ...range }, call) => ({
+      checksums: await withMirror(copy, call, (mirror) => mirror.checksums(range)) as Uint8Array<ArrayBuffer>,
+    }),
+    async inspect(copy, call) {
+      const { stamp, ...report } = await withMirror(copy, call, (mirror) => mirror.inspect());
+      return { ...report, stamp: stamp && encodeStamp(stamp) };
+    },
+    read: async ({ copy, ...request }, call) => ({
+      data: await withMirror(copy, call, (mirror) => mirror.read(request)) as Uint8Array<ArrayBuffer>,
+    }),
+    async write({ copy, ...request }, call) {
+      await withMirror(copy, call, (mirror) => mirror.write(request));
+      return {};
+    },
+    async prepare({ names }, call) {
+      const guest = callerOf(call).nodeId;
+      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(guest, call.signal)));
+      return {};
+    },
+    async release({ names }, call) {
+      const guest = callerOf(call).nodeId;
+      const check = () => requireHold(names, guest);
+      check();
+      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(guest, call.signal)));
+      await manager.removeStandbys();
+      // The hold can end during the flush, and the workloads then run again.
+      await allDone(names.map((name) => held.require(name).mount.close({ check })));
+      return {};
+    },
+  };
+}
+
+/** Throws `precondition` for a copy that must not be overwritten. `file_upkeep.ts` sets it aside, and the holder then asks for a new one. */
+async function refuseDiverged(mirror: Mirror, value: Register): Promise<void> {
+  if (!hasDiverged((await mirror.inspect()).stamp, value)) return;
+  throw refusal(value.name, {
+    action: "mirror",
+    reason: "this copy may have writes that the volume lacks, and is being set aside",
+  });
+}

@@ -1,0 +1,94 @@
+/**
+ * Which nodes have the copies of a volume, and which copy is wrong if they differ.
+ *
+ * @module
+ */
+import { MAX_COPIES } from "../../../spec/mounts.ts";
+import { copiesOf } from "../../volumes/core/mirroring.ts";
+import type { Register } from "../../volumes/core/register.ts";
+
+/** Maximum number of copies that a register lists, with those that are being replaced. */
+export const MAX_LISTED_COPIES = MAX_COPIES + 2;
+
+/** A live node. */
+export interface Site {
+  id: string;
+  name: string;
+  /** Its tag `zone`. */
+  zone?: string;
+  /** Whether the volume's workloads could run there: it meets their constraints, and is not cordoned. */
+  isEligible: boolean;
+  /** Whether it has a copy of the first volume of the group, which can only fail over to a node that has all. */
+  hasGroup: boolean;
+}
+
+/** What the holder knows besides the register. */
+export interface Surroundings {
+  /** In an order that is the same for all volumes of a group. */
+  sites: readonly Site[];
+  /** Ids of the copies that cannot return: their node was revoked, or has lost the file. */
+  gone: readonly string[];
+  /** Ids of the copies that have failed to catch up for a long time. */
+  overdue: readonly string[];
+  /** Id of a node that needs a copy for a move. */
+  guest?: string;
+}
+
+/** A change of the list of copies. The first of `sites` that agrees gets the new one. */
+export type CopyChange = { kind: "add"; sites: Site[] } | { kind: "remove"; id: string };
+
+/** Returns the next change of a volume's copies; undefined if none is due. A copy that may return stays until its successor is in sync. */
+export function nextChange(
+  value: Register,
+  { sites, gone, overdue, guest }: Surroundings,
+): CopyChange | undefined {
+  const { wanted, copies } = value.mirroring!;
+  const mirrors = copies.filter(({ id }) => id !== value.copyId);
+  const lost = mirrors.find(({ id }) =>
+    gone.includes(id) || (copies.length >= MAX_LISTED_COPIES && overdue.includes(id))
+  );
+  if (lost !== undefined) return { kind: "remove", id: lost.id };
+  const free = sites.filter(({ id }) => !copies.some(({ nodeId }) => nodeId === id));
+  const useful = copies.filter(({ id }) => !overdue.includes(id));
+  const merit = (nodeId: string) => {
+    const site = sites.find(({ id }) => id === nodeId);
+    if (site === undefined) return -1;
+    const sharesZone = site.zone !== undefined &&
+      sites.some(({ id, zone }) =>
+        id !== nodeId && zone === site.zone && useful.some((copy) => copy.nodeId === id)
+      );
+    return 4 * Number(site.hasGroup) + 2 * Number(site.isEligible) + Number(!sharesZone);
+  };
+  const ranked = sites.toSorted((a, b) => merit(b.id) - merit(a.id));
+  if (copies.length < MAX_LISTED_COPIES) {
+    if (useful.length < wanted) {
+      const order = ranked.toSorted((a, b) => Number(b.id === guest) - Number(a.id === guest));
+      return { kind: "add", sites: order.filter((site) => free.includes(site)) };
+    }
+    const needed = free.filter(({ id, hasGroup }) => guest === undefined ? hasGroup : id === guest);
+    if (needed.length > 0) return { kind: "add", sites: needed };
+    if (guest !== undefined) return undefined;
+  }
+  const isNeeded = (nodeId: string) =>
+    nodeId === guest || sites.some(({ id, hasGroup }) => id === nodeId && hasGroup);
+  const rank = (nodeId: string) => ranked.toReversed().findIndex(({ id }) => id === nodeId);
+  const [worst] = mirrors.filter(({ nodeId }) => !isNeeded(nodeId))
+    .sort((a, b) => Number(a.isInSync) - Number(b.isInSync) || rank(a.nodeId) - rank(b.nodeId));
+  const left = copiesOf(value).filter((copy) => copy.isInSync && copy !== worst);
+  return worst !== undefined && left.length >= wanted ? { kind: "remove", id: worst.id } : undefined;
+}
+
+/**
+ * Judges a comparison. `differences` has the blocks in which each mirror differs from the holder, by its id. A mirror is `outvoted` if
+ * another one agrees with the holder in all these blocks. The other blocks are `undecided`.
+ */
+export function verdictOf(
+  differences: ReadonlyMap<string, readonly number[]>,
+): { outvoted: string[]; undecided: number } {
+  const all = Array.from(differences, ([id, blocks]) => ({ id, blocks: new Set(blocks) }));
+  const outvoted = all.filter(({ blocks }) =>
+    blocks.size > 0 && all.some((other) => other.blocks.isDisjointFrom(blocks))
+  );
+  const open = all.filter((each) => !outvoted.includes(each)).flatMap(({ blocks }) => [...blocks]);
+  return { outvoted: outvoted.map(({ id }) => id), undecided: new Set(open).size };
+}

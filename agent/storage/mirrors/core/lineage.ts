@@ -1,0 +1,74 @@
+/**
+ * What the stamps of copies mean, compared with each other and with the lineage in the register: which copy has returned from a snapshot, and
+ * which has writes that the volume lacks. See docs/decisions/mirror-stamps.md.
+ *
+ * Copies in sync can be one step apart, because a holder may end while it writes a stamp.
+ *
+ * @module
+ */
+import { type CopyAge, isSameStamp, type Stamp } from "../../../../runtime/mirror/stamp.ts";
+import type { Lineage, Register } from "../../volumes/core/register.ts";
+
+/** Number of mounts that a register remembers. A copy of an earlier one counts as diverged. */
+export const MAX_LINEAGE_MOUNTS = 32;
+
+/** Returns the lineage of a volume that continues from a stamp with the mount `mountId`; that is empty after a clean unmount. */
+export function continueLineage(
+  { epoch, mirroring }: Register,
+  { from, mountId }: { from: Stamp | undefined; mountId: string },
+): Lineage {
+  const { sinceEpoch = from?.epoch ?? epoch, ends = [] } = mirroring?.lineage ?? {};
+  const kept = from === undefined ? [] : [...ends.filter((end) => end.epoch < from.epoch), from];
+  return { sinceEpoch, mountId, ends: kept.slice(-MAX_LINEAGE_MOUNTS) };
+}
+
+/** Reports whether a copy may have confirmed writes that the volume lacks, so that it must be neither overwritten nor deleted. */
+export function hasDiverged(stamp: Stamp | undefined, { mirroring }: Register): boolean {
+  const lineage = mirroring?.lineage;
+  if (lineage === undefined || stamp === undefined || stamp.counter === 0) return false;
+  if (stamp.epoch < lineage.sinceEpoch || stamp.mountId === lineage.mountId) return false;
+  const end = lineage.ends.findLast(({ epoch }) => epoch <= stamp.epoch);
+  const steps = stamp.counter - (end?.counter ?? 0);
+  // An unknown mount is harmless only if it has ended at its first stamp.
+  return stamp.mountId === end?.mountId ? steps > 1 : steps !== 1;
+}
+
+/** Reports whether the register proves that a copy lacks confirmed writes, even if it lists that copy as in sync. */
+export function isOutdated(stamp: Stamp | undefined, value: Register): boolean {
+  if (stamp?.isIncomplete || hasDiverged(stamp, value)) return true;
+  const end = value.mirroring?.lineage?.ends.at(-1);
+  if (end === undefined || end.counter === 0) return false;
+  return stamp === undefined || stamp.epoch < end.epoch || stamp.counter < end.counter;
+}
+
+/** Reports whether a copy is older than another one, by more than copies in sync can be. */
+export function isFarBehind(stamp: Stamp | undefined, other: Stamp | undefined): boolean {
+  return counterOf(other) - counterOf(stamp) > 1;
+}
+
+/** Reports whether a volume was unmounted cleanly, and a copy is as that has left it. */
+export function isAsUnmounted(stamp: Stamp | undefined, { mirroring }: Register): boolean {
+  const { isClean, lineage } = mirroring!;
+  return isClean && lineage?.mountId === "" && isSameStamp(stamp, lineage.ends.at(-1));
+}
+
+/** Reports whether a copy that is listed as in sync certainly has all confirmed writes. */
+export function isProven({ stamp, isUninterrupted }: CopyAge, value: Register): boolean {
+  return isAsUnmounted(stamp, value) || (isUninterrupted && !isOutdated(stamp, value));
+}
+
+/** Returns the newest of the copies that are listed as in sync, the first of equals; undefined if all are incomplete. */
+export function newestCopy<T extends CopyAge>(copies: readonly T[], value: Register): T | undefined {
+  const complete = copies.filter(({ stamp }) => !stamp?.isIncomplete);
+  const recent = complete.filter(({ stamp }) => !isOutdated(stamp, value));
+  const [highest] = (recent.length > 0 ? recent : complete)
+    .filter(({ stamp }) => !hasDiverged(stamp, value))
+    .sort((a, b) => counterOf(b.stamp) - counterOf(a.stamp));
+  // Equal stamps do not tell which copy has the writes since.
+  return recent.find((copy) => isProven(copy, value) && !isFarBehind(copy.stamp, highest.stamp)) ??
+    highest ?? complete.at(0);
+}
+
+function counterOf(stamp: Stamp | undefined): number {
+  return stamp?.counter ?? 0;
+}

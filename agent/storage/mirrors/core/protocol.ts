@@ -1,0 +1,160 @@
+/**
+ * The order in which a holder changes its register and its data path, as in Vertical Paxos (Lamport, Malkhi and Zhou, 2009).
+ *
+ * The invariant: the mirrors that must confirm a write include all that are in sync by any value that is chosen, or can still be. So a
+ * mirror leaves the register before it leaves the data path, and joins the data path before it joins the register.
+ *
+ * @module
+ */
+import type { CopyAge, MountIdentity } from "../../../../runtime/mirror/stamp.ts";
+import { mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import type { MirrorCopy, Register, Update } from "../../volumes/core/register.ts";
+import { hasDiverged, isAsUnmounted, isFarBehind, isOutdated, isProven, newestCopy } from "./lineage.ts";
+import { amend, beginMount, endMount, keepInSync, markInSync, type Tenure } from "./steps.ts";
+
+/** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */
+export type Effect =
+  /** A compare-and-set. The driver abandons the procedure without a majority, or if the tenure has ended. */
+  | { kind: "change"; update: Update }
+  | { kind: "close-export" }
+  | { kind: "inspect-own" }
+  /** With `isPatient`, the mirrors get more time, because the holder's own copy may be a snapshot. */
+  | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; isPatient: boolean }
+  /** Makes the unmounted copy equal to a mirror. */
+  | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
+  /** Makes a mirror equal to the unmounted copy. */
+  | { kind: "equalize"; mirror: MirrorCopy }
+  | { kind: "mount"; mirrors: MirrorCopy[]; identity: MountIdentity }
+  | { kind: "serve"; mirrors: MirrorCopy[] }
+  | { kind: "unmount" };
+
+/** Result of an {@linkcode Effect}. */
+export interface Result {
+  /** After `change`: the current value. */
+  value?: Register;
+  /** Id of the mirror at which the effect has failed. */
+  failedId?: string;
+  /** After `unmount`: whether all mirrors have all writes. */
+  isClean?: boolean;
+  /** After `inspect-own`. */
+  own?: CopyAge;
+  /** After `inspect-mirrors`, in their order. */
+  ages?: MirrorAge[];
+}
+
+/** A mirror's answer. One that is `gone` will never give any: its node is revoked, or has lost the file. */
+export type MirrorAge = CopyAge | "silent" | "gone";
+
+/** A procedure of a holder. Only one runs at a time, and it can be abandoned at any point. */
+export type Procedure<T = void> = Generator<Effect, T, Result>;
+
+/** Options of {@linkcode mount}. */
+export interface MountOptions {
+  /** Reports whether a mirror's node seems to be up. */
+  isUsable: (mirror: MirrorCopy) => boolean;
+  /** Returns a random id. */
+  newId: () => string;
+}
+
+/**
+ * Mounts the volume with the data of the newest copy in sync. Drops the mirrors that fail, or have gone back in time. Returns the reason
+ * if the volume must wait; undefined once it is mounted.
+ */
+export function* mount(tenure: Tenure, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
+  // From here on a former holder confirms nothing, and this copy no longer changes.
+  yield { kind: "close-export" };
+  for (let value = yield* change(amend(tenure, {}));;) {
+    const ids = yield* reconcile(value, isUsable);
+    if (typeof ids === "string") return ids;
+    const mountId = newId(), from = (yield* ownAge()).stamp;
+    value = yield* change(beginMount(tenure, { ids, from, mountId }));
+    const mirrors = mirrorsInSync(value);
+    const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
+    if (failedId === undefined) return undefined;
+    // The attempt may have written to only some of the others.
+    value = yield* change(keepInSync(tenure, idsWithout(mirrors, failedId)));
+  }
+}
+
+/** Continues with those of the mirrors `ids` that are in sync and answer. */
+export function* narrow(tenure: Tenure, ids: readonly string[]): Procedure {
+  for (;;) {
+    const mirrors = mirrorsInSync(yield* change(keepInSync(tenure, ids)));
+    const { failedId } = yield { kind: "serve", mirrors };
+    if (failedId === undefined) return;
+    ids = idsWithout(mirrors, failedId);
+  }
+}
+
+/** Adds a mirror that has just caught up to those in sync. Returns whether that has succeeded. */
+export function* join(tenure: Tenure, mirror: MirrorCopy): Procedure<boolean> {
+  const others = mirrorsInSync(yield* change(amend(tenure, {}))).filter(({ id }) => id !== mirror.id);
+  const { failedId } = yield { kind: "serve", mirrors: [...others, mirror] };
+  if (failedId === undefined) yield* change(markInSync(tenure, mirror.id));
+  else yield* narrow(tenure, idsWithout(others, failedId));
+  return failedId === undefined;
+}
+
+/** Unmounts the volume. After a clean end, the next mount on any node needs no comparison. */
+export function* unmount(tenure: Tenure): Procedure {
+  if ((yield { kind: "unmount" }).isClean) yield* change(endMount(tenure, (yield* ownAge()).stamp));
+}
+
+/** Returns the mirrors to which a holder must {@linkcode narrow} its data path; undefined if that works and agrees with the register. */
+export function mirrorsToKeep(
+  value: Register,
+  { served, failed }: { served: readonly string[]; failed: readonly string[] },
+): string[] | undefined {
+  const inSync = mirrorsInSync(value).map(({ id }) => id);
+  const kept = served.filter((id) => inSync.includes(id) && !failed.includes(id));
+  return kept.length === served.length && kept.length === inSync.length ? undefined : kept;
+}
+
+/** Makes the copies in sync equal to the newest of them. Returns the ids of the mirrors that are, or the reason why the volume must wait. */
+function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Procedure<string[] | string> {
+  const own = yield* ownAge(), isPatient = !isProven(own, value);
+  const mirrors = mirrorsInSync(value).filter((mirror) => isPatient || isUsable(mirror));
+  const ages = (yield { kind: "inspect-mirrors", mirrors, isPatient }).ages!;
+  const answers = ages.flatMap((age, index) =>
+    typeof age === "string" ? [] : { ...age, mirror: mirrors[index] }
+  );
+  const stamped = answers.filter(({ stamp }) => stamp !== undefined && !hasDiverged(stamp, value));
+  const newest = newestCopy<CopyAge & { mirror?: MirrorCopy }>([own, ...stamped], value);
+  if (newest === undefined || isOutdated(newest.stamp, value)) {
+    const awaited = mirrors.find((_, index) => ages[index] === "silent")?.nodeName;
+    if (awaited !== undefined) {
+      return `its copy on node "${value.holderName}" has gone back in time, and node "${awaited}" does not answer; ` +
+        `start that node, or run "hypercore node lost ${awaited}"`;
+    }
+  }
+  if (newest === undefined) {
+    return `its copy on node "${value.holderName}" is incomplete, and no other is in sync; ` +
+      `to continue with a backup, stop that node and run "hypercore node lost ${value.holderName}"`;
+  }
+  const lacksWrites = ({ stamp }: CopyAge) => isOutdated(stamp, value) || isFarBehind(stamp, newest.stamp);
+  if (newest.mirror !== undefined) {
+    const { failedId } = yield { kind: "fetch", mirror: newest.mirror, isOutdated: lacksWrites(own) };
+    if (failedId !== undefined) return `its newest copy, on node "${newest.mirror.nodeName}", cannot be read`;
+  }
+  const equal: string[] = [];
+  for (const answer of answers) {
+    const { mirror, stamp } = answer;
+    const isEqual = answer === newest || [stamp, newest.stamp].every((each) => isAsUnmounted(each, value));
+    // It must leave the set before it is overwritten, because it is unusable meanwhile.
+    if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
+    if (isEqual || (yield { kind: "equalize", mirror }).failedId === undefined) equal.push(mirror.id);
+  }
+  return equal;
+}
+
+function* ownAge(): Procedure<CopyAge> {
+  return (yield { kind: "inspect-own" }).own!;
+}
+
+function* change(update: Update): Procedure<Register> {
+  return (yield { kind: "change", update }).value!;
+}
+
+function idsWithout(mirrors: readonly MirrorCopy[], id: string): string[] {
+  return mirrors.map((mirror) => mirror.id).filter((other) => other !== id);
+}

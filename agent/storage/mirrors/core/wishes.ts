@@ -1,0 +1,78 @@
+/**
+ * How many copies a volume should have, and how large it should be.
+ *
+ * @module
+ */
+import { formatSize } from "../../../../runtime/disk_level.ts";
+import type { Mirroring } from "../../volumes/core/register.ts";
+
+/** Size of a mirrored volume for which none is given, unless its data needs more. */
+export const DEFAULT_SIZE_BYTES = 10 * 2 ** 30;
+/** Share of a new file system that files can take. The rest is for its journal and its tables. */
+const USABLE_SHARE = 0.85;
+const MIB = 2 ** 20;
+
+/** The settings of a volume. A size of zero is yet to be chosen. */
+export type Wish = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
+
+/** A volume of a group. */
+export interface GroupVolume {
+  name: string;
+  /** Absent if nothing was ever set. */
+  settings?: Wish;
+  /** Whether no workload has mounted it yet. */
+  isNew: boolean;
+  /** Whether it belongs to another application, and is in the group only because some workload mounts volumes of both. */
+  isForeign?: boolean;
+  /** Size that the workload asks for; zero for none. */
+  sizeBytes: number;
+}
+
+/**
+ * Returns the settings that change when a workload starts with a group of volumes, by name. They fail over together, so all get the same
+ * number of copies: `requested` if that is a new request, else what the group has, else the cluster's default for a new group. A request
+ * is ignored if it would take copies from a foreign volume, which a token with a scope must not do.
+ */
+export function changedWishes(
+  group: readonly GroupVolume[],
+  { requested: asked, byDefault }: { requested: number; byDefault: number },
+): Map<string, Wish> {
+  const harmsOthers = group.some(({ isForeign, settings }) => isForeign && (settings?.wanted ?? 1) > asked);
+  const requested = harmsOthers ? 0 : asked;
+  const known = group.flatMap(({ settings }) => settings ?? []);
+  const isNewRequest = requested > 0 && !known.some((each) => each.requested === requested);
+  const otherwise = known.length === 0 && group.every(({ isNew }) => isNew) ? byDefault : 1;
+  const wanted = isNewRequest ? requested : Math.max(otherwise, ...known.map((each) => each.wanted));
+  const changed = new Map<string, Wish>();
+  for (const { name, settings, sizeBytes } of group) {
+    if (settings === undefined && wanted === 1) continue;
+    const wish = {
+      wanted,
+      requested: requested || (settings?.requested ?? 0),
+      sizeBytes: Math.max(wholeSize(sizeBytes), settings?.sizeBytes ?? 0),
+    };
+    const isSame = wanted === settings?.wanted && wish.requested === settings.requested &&
+      wish.sizeBytes === settings.sizeBytes;
+    if (!isSame) changed.set(name, wish);
+  }
+  return changed;
+}
+
+/** Rounds a size up to whole MiB. */
+export function wholeSize(bytes: number): number {
+  return Math.ceil(bytes / MIB) * MIB;
+}
+
+/** Returns the size of a volume with this much data for which none is given. */
+export function defaultSize(dataBytes: number): number {
+  return Math.max(DEFAULT_SIZE_BYTES, wholeSize(2 * dataBytes));
+}
+
+/** Returns why files do not fit into a new volume of this size; undefined if they do. */
+export function sizeProblem(sizeBytes: number, dataBytes: number): string | undefined {
+  if (dataBytes <= sizeBytes * USABLE_SHARE) return undefined;
+  const least = wholeSize(dataBytes / USABLE_SHARE) / MIB;
+  return `its ${formatSize(dataBytes)} of data do not fit into ${
+    formatSize(sizeBytes)
+  }; give it a size of at least ${least}m`;
+}

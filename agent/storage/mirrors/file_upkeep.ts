@@ -1,0 +1,89 @@
+import { setTimeout } from "node:timers/promises";
+import { formatSize } from "../../../runtime/disk_level.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { VolumeCopy } from "../../../runtime/volumes/mod.ts";
+import { divergedName, nameWithTime } from "../../../runtime/volumes/names.ts";
+import { copiesOf, divergence, KEPT_FILE } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import type { MirrorContext } from "./context.ts";
+import { hasDiverged } from "./core/lineage.ts";
+import { fateOfFile } from "./core/steps.ts";
+
+const UPKEEP_MS = 2_000;
+/** Free space of the disk, beyond its reserve, below which a node with copies warns. */
+const LOW_DISK_BYTES = 2 ** 30;
+
+/** Keeps the files of this node's copies in line with their registers, and warns before they fill the disk. Ends with the agent. */
+export async function keepFiles(context: MirrorContext, follow: (value: Register) => void): Promise<void> {
+  const { files, registers, note, signal, log } = context;
+  let wasLow = false;
+  const checkDisk = async () => {
+    const freeBytes = files.list().length > 0 ? await files.freeBytes() : Infinity;
+    const isLow = freeBytes < (wasLow ? 2 : 1) * LOW_DISK_BYTES;
+    if (isLow && !wasLow) {
+      note(`the disk with this node's copies of volumes has only ${formatSize(freeBytes)} left`);
+    }
+    wasLow = isLow;
+  };
+  const report = (error: unknown) =>
+    log.warn("cannot look after the copies of volumes", { reason: reasonOf(error) });
+  while (await setTimeout(UPKEEP_MS, true, { signal }).catch(() => false)) {
+    for (const file of files.list()) {
+      const value = registers.records.get(file.volumeId);
+      if (value === undefined) continue;
+      follow(value);
+      await settle(context, { file, value }).catch(report);
+    }
+    await checkDisk().catch(report);
+  }
+}
+
+async function settle(
+  context: MirrorContext,
+  { file, value }: { file: VolumeCopy; value: Register },
+): Promise<void> {
+  const { files, nodes, store, directories, note } = context;
+  // The holder's own file may be that of a conversion in progress.
+  if (value.copyId === file.id) return;
+  if (nodes.isRevoked(value.holder)) await files.closeExport(file.id);
+  const fate = await fateOf(context, { file, value });
+  if (fate === "keep") return;
+  if (fate !== "delete" && await files.has(file.id)) {
+    const createdAtMs = Date.now();
+    const name = (fate === "diverged" ? divergedName : nameWithTime)(value.name, createdAtMs);
+    const volume = { name, createdAtMs, workload: "", target: "" };
+    const fill = async (dir: string) => {
+      await Deno.mkdir(`${dir}/data`);
+      await files.link(file, `${dir}/data/${KEPT_FILE}`);
+    };
+    await directories.lock.run(
+      volume.name,
+      () => directories.register(volume, (copy) => store.create({ ...volume, copy }, fill)),
+    );
+    const alarm = divergence(name);
+    note(
+      alarm
+        ? `volume "${name}": ${alarm.text}; ${alarm.remedy}`
+        : `volume "${value.name}" does not continue this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
+    );
+  }
+  await files.remove(file.id);
+}
+
+/** Like {@linkcode fateOfFile}, but also asks the copy's stamp. */
+async function fateOf(
+  { files, registers }: MirrorContext,
+  { file, value }: { file: VolumeCopy; value: Register },
+): Promise<ReturnType<typeof fateOfFile> | "diverged"> {
+  const fate = fateOfFile(file, value);
+  const isInSync = (value: Register) =>
+    copiesOf(value).some(({ id, isInSync }) => id === file.id && isInSync);
+  if (fate === "set-aside" || value.holder === "" || isInSync(value) || !await files.has(file.id)) {
+    return fate;
+  }
+  const { stamp } = await files.get(file.id).mirror.inspect();
+  if (!hasDiverged(stamp, value)) return fate;
+  // The stamp may be newer than the value.
+  const { value: latest, isCurrent } = await registers.read(value);
+  return isCurrent && !isInSync(latest) && hasDiverged(stamp, latest) ? "diverged" : "keep";
+}

@@ -1,0 +1,293 @@
+import { setTimeout } from "node:timers/promises";
+import type { DiskLevel } from "../../../runtime/disk_level.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
+import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import { LEASE_MS } from "../volumes/leases.ts";
+import type { MirrorStatus } from "../volumes/mirrored_volumes.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { Conversions } from "./conversions.ts";
+import { amend, holds } from "./core/steps.ts";
+import { Repairs } from "./repairs.ts";
+import { VolumeMount } from "./volume_mount.ts";
+
+/** Intervals of the checks of the data path, of the copies, and of form and space; milliseconds. */
+const [WATCH_MS, REPAIR_MS, UPKEEP_MS] = [500, 500, 5_000];
+/** Delay after a conversion, comparison or move that has failed, milliseconds. */
+const RETRY_MS = 60_000;
+/** Interval of comparisons, milliseconds. */
+const COMPARE_MS = 7 * 86_400_000;
+/** Time after which waiting writes fail, milliseconds. Until then their processes cannot be killed, nor the machine shut down. */
+const MAX_WAIT_MS = LEASE_MS;
+/** Free share of a volume below which it is reported as nearly full. */
+const LOW_SHARE = 0.1;
+
+/** Supervises a volume with mirror settings during one tenure of this node. It stays mounted, also without a workload. */
+export class HeldVolume {
+  readonly mount: VolumeMount;
+  readonly repairs: Repairs;
+  readonly conversions: Conversions;
+  /** Result of the latest measurement. */
+  usage: CopyUsage | undefined;
+  readonly #context: MirrorContext;
+  readonly #ended = new AbortController();
+  /** Why the latest turn of a loop has failed, by the name of the loop. */
+  readonly #failures = new Map<string, string>();
+  /** Why the volume must not be mounted now. */
+  #blocked: string | undefined;
+  /** Times of a monotonic clock, milliseconds. */
+  #servedMs = performance.now();
+  #nextMoveMs = 0;
+
+  constructor(context: MirrorContext, value: Register) {
+    this.#context = context;
+    this.mount = new VolumeMount(context, value);
+    this.repairs = new Repairs(context, this.mount);
+    this.conversions = new Conversions(context, this.mount);
+  }
+
+  /** Whether the tenure lasts, as far as this node knows. */
+  get isHeld(): boolean {
+    return !this.#ended.signal.aborted && holds(this.mount.tenure, this.mount.value);
+  }
+
+  /** Whether the workloads of its group are stopped for a move to another node. */
+  get isLeaving(): boolean {
+    return this.#context.manager.list().some(({ hold }) => hold?.volumes.includes(this.mount.name));
+  }
+
+  get status(): MirrorStatus {
+    const { mount, repairs } = this;
+    const unmounted = isMirrored(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
+    const warnings = [repairs.problem, this.#failures.get("upkeep"), this.#failures.get("compare")];
+    return {
+      problem: this.#blocked ?? this.#failures.get("watch") ?? unmounted,
+      warnings: warnings.filter((each) => each !== undefined),
+      progress: repairs.progress,
+    };
+  }
+
+  /** Works until {@linkcode end}, or the agent's stop. Never throws. */
+  async run(): Promise<void> {
+    const { mount, repairs } = this;
+    const slow = { everyMs: UPKEEP_MS, retryMs: RETRY_MS };
+    await Promise.all([
+      this.#repeat("watch", { everyMs: WATCH_MS, work: () => this.#watch() }),
+      this.#repeat("repair", { everyMs: REPAIR_MS, work: () => mount.isOpen ? repairs.run() : undefined }),
+      this.#repeat("upkeep", { ...slow, work: () => this.#keepUp() }),
+      this.#repeat("compare", { ...slow, work: () => this.#compareIfDue() }),
+    ]);
+  }
+
+  /** Ends the supervision. The mount stays as it is. */
+  end(): void {
+    this.#ended.abort();
+  }
+
+  /** Unmounts the volume for a shutdown of the machine, and ends the supervision. Uses force if the flush stalls, or at the `deadline`. */
+  async shutDown(deadline: AbortSignal): Promise<void> {
+    const { mount } = this;
+    try {
+      // Until then, the supervision drops the mirrors that fail.
+      await mount.flush(deadline).finally(() => this.end());
+    } catch (error) {
+      this.#context.note(
+        `volume "${mount.name}" ${FORCED_UNMOUNT}, because its node shuts down: ${reasonOf(error)}`,
+      );
+      return await mount.abort();
+    }
+    await mount.close().catch(async (error) => {
+      await mount.abort();
+      throw error;
+    });
+  }
+
+  /** Makes the files appear in the volume's directory. Throws `unavailable` if that is not possible now. */
+  async open(): Promise<void> {
+    const { mount } = this;
+    await this.conversions.settled();
+    await this.#makeDirectory();
+    await mount.open(() => this.#blocked === undefined && this.isHeld);
+    if (this.#blocked === undefined && (mount.isOpen || !await mount.directory.isMarked())) return;
+    throw refusal(mount.name, {
+      action: "use",
+      reason: this.#blocked ?? "it is not mounted",
+      code: "unavailable",
+    });
+  }
+
+  async #repeat(
+    loop: string,
+    { everyMs, retryMs = everyMs, work }: {
+      everyMs: number;
+      retryMs?: number;
+      work: () => Promise<void> | undefined;
+    },
+  ): Promise<void> {
+    const { signal } = this.#ended;
+    while (
+      await setTimeout(this.#failures.has(loop) ? retryMs : everyMs, true, { signal }).catch(() => false)
+    ) {
+      try {
+        if (this.isHeld) await work();
+        this.#failures.delete(loop);
+      } catch (error) {
+        const reason = reasonOf(error);
+        if (this.isHeld && reason !== this.#failures.get(loop)) {
+          this.#context.log.warn("a mirrored volume has a problem", {
+            volume: this.mount.name,
+            loop,
+            reason,
+          });
+        }
+        this.#failures.set(loop, reason);
+      }
+    }
+  }
+
+  async #watch(): Promise<void> {
+    const { mount } = this;
+    if (!mount.isOpen) return await this.#reopen();
+    try {
+      const state = await mount.mend();
+      if (state?.kind === "broken" || state?.kind === "unmounted") await this.#restart("its mount has ended");
+      if (state?.kind === "read-only") {
+        await this.#restart("its file system has turned read-only after an error, and is checked");
+      }
+      if (state?.kind === "disk-hangs") {
+        if (this.#canLeave()) this.#crash();
+        throw new Error("the disk of its node hangs");
+      }
+      if (state?.kind === "disk-failed") {
+        const reason = `the disk of its node fails: ${state.reason}`;
+        if (this.#canLeave()) return await this.#restart(reason, () => this.#leave());
+        if (state.isFull) await mount.retryWrites();
+        throw new Error(reason);
+      }
+      this.#servedMs = performance.now();
+    } catch (cause) {
+      const reason = `its writes wait: ${reasonOf(cause)}`;
+      const hasWaited = this.#failures.has("watch") && performance.now() - this.#servedMs > MAX_WAIT_MS;
+      if (hasWaited && this.isHeld) await this.#restart(reason);
+      throw new Error(reason, { cause });
+    }
+  }
+
+  async #reopen(): Promise<void> {
+    const { directories, files } = this.#context;
+    const { mount, mount: { name } } = this;
+    try {
+      if (await mount.isBroken()) await this.#restart("its mount has ended");
+      await this.#makeDirectory();
+      await mount.open(() => this.isHeld && !this.isLeaving && !directories.lock.isBusy(name));
+    } catch (error) {
+      const isUnusable = !await files.has(mount.tenure.copyId) || await files.refusal(0) !== undefined;
+      if (isUnusable && this.#canLeave()) await this.#leave();
+      throw error;
+    } finally {
+      this.#servedMs = performance.now();
+    }
+  }
+
+  /** Ends the mount and the processes that have it. They start again after `meanwhile`, once the volume can be mounted. */
+  async #restart(reason: string, meanwhile?: () => Promise<void>): Promise<void> {
+    const { manager, note } = this.#context;
+    const { name } = this.mount;
+    note(`the workloads of volume "${name}" are interrupted, because ${reason}; it ${FORCED_UNMOUNT}`);
+    this.#blocked = reason;
+    try {
+      // Together, because a process that waits for a write ends only with the mount.
+      await allDone([
+        ...manager.usersOf(name).map(({ id }) =>
+          manager.interrupt(id, { reason: `volume "${name}": ${reason}`, graceMs: 0, wakes: true })
+        ),
+        this.mount.abort(),
+      ]);
+      await meanwhile?.();
+    } finally {
+      this.#blocked = undefined;
+    }
+  }
+
+  #canLeave(): boolean {
+    const { manager, nodes } = this.#context;
+    const { name, value } = this.mount;
+    return performance.now() >= this.#nextMoveMs && manager.usersOf(name).length > 0 &&
+      mirrorsInSync(value).some(({ nodeId }) => nodes.isLive(nodeId));
+  }
+
+  /** Lets a mirror take over, because this node cannot use its copy. */
+  async #leave(): Promise<void> {
+    const { manager, moveAway } = this.#context;
+    this.#nextMoveMs = performance.now() + RETRY_MS;
+    const [user] = manager.usersOf(this.mount.name);
+    if (user !== undefined) await moveAway(user.id);
+  }
+
+  /** Lets a mirror take over from a hanging disk. A move would have to write to it. */
+  #crash(): void {
+    const { log, crash } = this.#context;
+    log.error("the agent ends, because its disk hangs and a mirror can take over", {
+      volume: this.mount.name,
+    });
+    crash();
+  }
+
+  /** Creates the directory of a volume that this node has taken over. */
+  async #makeDirectory(): Promise<void> {
+    const { store, directories } = this.#context;
+    const { mount, mount: { name } } = this;
+    if (mount.isOpen || !isMirrored(mount.value)) return;
+    await directories.lock.run(name, async () => {
+      const present = await store.get(name);
+      if (!this.isHeld || present?.copy?.id === mount.tenure.copyId) return;
+      if (present !== undefined) {
+        throw refusal(name, {
+          action: "use",
+          reason: "another copy has its name on this node",
+          code: "unavailable",
+        });
+      }
+      const { id: volumeId, copyId: id, generation, epoch, createdAtMs } = mount.value;
+      const volume = {
+        name,
+        createdAtMs,
+        workload: "",
+        target: "",
+        copy: { id, volumeId, generation, epoch },
+      };
+      await store.create(volume, (dir) => Deno.writeFile(`${dir}/mirrored`, new Uint8Array()));
+    });
+  }
+
+  async #keepUp(): Promise<void> {
+    const { directories, manager } = this.#context;
+    const { mount, mount: { name }, conversions } = this;
+    this.usage = mount.isOpen ? await mount.copy.usage() : undefined;
+    const isNearlyFull = this.usage?.level && isLow(this.usage.level);
+    if (isNearlyFull !== undefined && isNearlyFull !== mount.value.mirroring!.isNearlyFull) {
+      await mount.change(amend(mount.tenure, { isNearlyFull }));
+    }
+    const isDamaged = mount.isOpen ? (await mount.copy.holder.fileSystem())?.isDamaged : undefined;
+    if (isDamaged !== undefined && isDamaged !== mount.value.mirroring!.isDamaged) {
+      await mount.change(amend(mount.tenure, { isDamaged }));
+    }
+    const isBusy = this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
+      manager.usersOf(name).some(({ phase, record }) =>
+        phase === "starting" || record.takenFrom !== undefined
+      );
+    if (!isBusy) await conversions.convertIfDue();
+  }
+
+  async #compareIfDue(): Promise<void> {
+    const { isOpen, value } = this.mount;
+    if (!isOpen || mirrorsInSync(value).length === 0) return;
+    if (Math.abs(Date.now() - value.mirroring!.comparedAtMs) > COMPARE_MS) await this.repairs.compare();
+  }
+}
+
+function isLow({ free, total }: DiskLevel): boolean {
+  return free.bytes < LOW_SHARE * total.bytes || free.inodes < LOW_SHARE * total.inodes;
+}

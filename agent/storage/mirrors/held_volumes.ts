@@ -1,0 +1,118 @@
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { FORCED_UNMOUNT, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { HeldVolume } from "./held_volume.ts";
+import { VolumeDirectory } from "./volume_directory.ts";
+
+/** The volumes with mirror settings that this node holds. */
+export class HeldVolumes implements AsyncDisposable {
+  readonly #context: MirrorContext;
+  /** By name. One whose tenure has ended stays until its mount has. */
+  readonly #volumes = new Map<string, HeldVolume>();
+  readonly #running = new Set<Promise<void>>();
+  #isClosed = false;
+
+  constructor(context: MirrorContext) {
+    this.#context = context;
+  }
+
+  list(): HeldVolume[] {
+    return [...this.#volumes.values()].filter(({ isHeld }) => isHeld);
+  }
+
+  /** Returns a volume, whose supervision begins if necessary; undefined if this node does not hold it, or it has no settings. */
+  find(name: string): HeldVolume | undefined {
+    const known = this.#volumes.get(name);
+    if (known?.isHeld) return known;
+    const { groups, directories } = this.#context;
+    const value = groups.own(name);
+    if (value?.mirroring === undefined || value.copyId === "" || this.#isClosed || !directories.hasJoined) {
+      return undefined;
+    }
+    known?.end();
+    const volume = new HeldVolume(this.#context, value);
+    this.#volumes.set(name, volume);
+    const running = volume.run().finally(() => this.#running.delete(running));
+    this.#running.add(running);
+    return volume;
+  }
+
+  /** Like {@linkcode find}, but throws `precondition` unless this node holds the volume and it is mirrored. */
+  require(name: string): HeldVolume {
+    const volume = this.find(name);
+    if (volume !== undefined && isMirrored(volume.mount.value)) return volume;
+    throw refusal(name, {
+      action: "use the copies of",
+      reason: 'it is not mirrored, or has just changed its node; see "hypercore volume list"',
+    });
+  }
+
+  /** Begins or ends the supervision of a volume after a change of its register. */
+  follow({ name, mirroring }: Register): void {
+    if (mirroring === undefined || this.find(name) !== undefined) return;
+    const known = this.#volumes.get(name);
+    if (known !== undefined && !known.mount.isOpen && !known.isLeaving) this.#forget(known);
+  }
+
+  /** See `MirroredVolumes.close`. */
+  async close(name: string): Promise<void> {
+    await this.#context.manager.removeStandbys();
+    await this.find(name)?.mount.abort();
+  }
+
+  /** See `MirroredVolumes.vacate`. */
+  async vacate(name: string): Promise<void> {
+    const { store, files, directories, note } = this.#context;
+    const known = this.#volumes.get(name);
+    if (known?.isLeaving && !known.mount.isOpen) {
+      throw refusal(name, { action: "give up", reason: "its move has not ended", code: "unavailable" });
+    }
+    await directories.lock.run(name, async () => {
+      const volume = await store.get(name);
+      if (volume === undefined || directories.stateOf(volume) === "current") return;
+      if (known !== undefined && !known.isHeld) {
+        if (known.mount.isOpen) {
+          note(`volume "${name}" ${FORCED_UNMOUNT}, because another node has taken it over`);
+        }
+        await known.mount.abort();
+        this.#forget(known);
+      } else if (volume.copy !== undefined) await files.abortMount(volume.copy.id);
+      const directory = new VolumeDirectory(name, this.#context);
+      await directory.dropMountPoint();
+      // An interrupted conversion has left them. They are set aside like any outdated directory.
+      if (await directory.hasPlainFiles()) await directory.unmark();
+    });
+  }
+
+  /** Unmounts all volumes, after their workloads have stopped, because the machine shuts down. Never throws. */
+  async shutDown(): Promise<void> {
+    this.#isClosed = true;
+    const deadline = AbortSignal.timeout(SHUTDOWN_FLUSH_MS);
+    await Promise.all(
+      Array.from(
+        this.#volumes.values(),
+        (volume) =>
+          volume.shutDown(deadline).catch((error) =>
+            this.#context.log.warn("cannot record the clean end of a volume", {
+              volume: volume.mount.name,
+              reason: reasonOf(error),
+            })
+          ),
+      ),
+    );
+  }
+
+  /** Ends the supervision. The mounts stay for the next agent. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#isClosed = true;
+    for (const volume of this.#volumes.values()) volume.end();
+    await Promise.all(this.#running);
+  }
+
+  #forget(volume: HeldVolume): void {
+    volume.end();
+    if (this.#volumes.get(volume.mount.name) === volume) this.#volumes.delete(volume.mount.name);
+  }
+}

@@ -1,0 +1,35 @@
+import { setTimeout } from "node:timers/promises";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { MirrorCopy, Register } from "../volumes/core/register.ts";
+import type { MirrorContext } from "./context.ts";
+import type { MirrorAge } from "./core/protocol.ts";
+
+/** Time that a mirror has for its answer, milliseconds. */
+const ANSWER_MS = 4_000;
+/** The same for a holder that cannot trust its own copy. It has just booted, and may not have found the other nodes yet. */
+const PATIENT_MS = 15_000;
+const RETRY_MS = 250;
+
+/** Asks a mirror how recent its copy is. With `isPatient`, failed calls are repeated. Throws only if the agent stops. */
+export async function askAge(
+  { nodes, signal, log }: MirrorContext,
+  { mirror, value, isPatient }: { mirror: MirrorCopy; value: Register; isPatient: boolean },
+): Promise<MirrorAge> {
+  using scope = new AbortScope([signal], {
+    timeoutMs: isPatient ? PATIENT_MS : ANSWER_MS,
+    ignoresStalls: true,
+  });
+  for (; !nodes.isRevoked(mirror.nodeId); await setTimeout(RETRY_MS, undefined, { signal })) {
+    try {
+      return await nodes.peer(mirror, value).inspect(scope.signal);
+    } catch (error) {
+      signal.throwIfAborted();
+      if (error instanceof RuntimeError && error.code === "not-found") break;
+      if (isPatient && !scope.signal.aborted) continue;
+      log.warn("a mirror has failed", { volume: value.name, reason: reasonOf(error) });
+      return "silent";
+    }
+  }
+  return "gone";
+}

@@ -1,0 +1,61 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { forwarded } from "../../rpc/principal.ts";
+import { checkCopies, checkVolumeSize } from "../../spec/mounts.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import type { HeldVolumes } from "./held_volumes.ts";
+import type { Settings } from "./settings.ts";
+
+type Methods = ServiceImpl<typeof MirrorService>;
+
+/** Returns the service for calls from other nodes. It covers only the volumes that this node holds. */
+export function localMirrors(settings: Settings, held: HeldVolumes): Methods {
+  return {
+    async set({ name, copies, sizeBytes }, { signal }) {
+      checkCopies(copies);
+      checkVolumeSize(sizeBytes);
+      return { names: await settings.set(name, { copies, sizeBytes: Number(sizeBytes), signal }) };
+    },
+    compare: async ({ name }, { signal }) => ({
+      differingBlocks: await held.require(name).repairs.compare(signal),
+    }),
+    getDefault: () => ({ copies: settings.byDefault }),
+    async setDefault({ copies }) {
+      checkCopies(copies);
+      await settings.setDefault(copies || 1);
+      return { copies: settings.byDefault };
+    },
+  };
+}
+
+/** Returns the service for clients, which passes each call about a volume to its holder. */
+export function clusterMirrors(
+  local: Methods,
+  { nodeId, registers, nodes, network }: MirrorContext & { network: Pick<PeerNetwork, "client"> },
+): Methods {
+  /** Returns the client for a volume's holder; undefined if that is this node. */
+  const holderOf = (name: string, action: string) => {
+    const [holder, other] = registers.records.holders(name);
+    if (holder === undefined) {
+      throw refusal(name, { action, reason: "no named volume has this name", code: "not-found" });
+    }
+    if (other !== undefined) {
+      throw refusal(name, {
+        action,
+        reason: `${holder.nodeName} and ${other.nodeName} have one each; remove one`,
+      });
+    }
+    if (!nodes.isLive(holder.nodeId)) {
+      throw refusal(name, { action, reason: `node "${holder.nodeName}" is unreachable` });
+    }
+    return holder.nodeId === nodeId ? undefined : network.client(MirrorService, holder.nodeId);
+  };
+  return {
+    ...local,
+    set: (request, call) =>
+      holderOf(request.name, "change")?.set(request, forwarded(call)) ?? local.set(request, call),
+    compare: (request, call) =>
+      holderOf(request.name, "compare")?.compare(request, forwarded(call)) ?? local.compare(request, call),
+  };
+}

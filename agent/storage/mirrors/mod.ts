@@ -1,0 +1,190 @@
+/**
+ * Mirrored volumes: which nodes have copies, which of them are in sync, and which one takes over. The data path is runtime/mirror.
+ * core/ has the rules; held_volume.ts supervises a volume on its holder, and copy_service.ts serves that on the other nodes.
+ * settings.ts applies what workloads and operators ask for, and takeovers.ts changes the holder.
+ */
+
+import type { Registry } from "prom-client";
+import { CopyService, MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { BlockStore } from "../../../runtime/mirror/contract.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import { mirrorHost } from "../../network/ports/agent_ports.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
+import { compareValues } from "../volumes/core/register.ts";
+import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
+import type { NodeVolumes } from "../volumes/node_volumes.ts";
+import type { ServiceGroups } from "../../spec/service_groups.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { CopyFiles } from "./copy_files.ts";
+import { CopyNodes, type CopyNodesOptions } from "./copy_nodes.ts";
+import { copyService } from "./copy_service.ts";
+import { eventsBetween } from "./core/events.ts";
+import { keepFiles } from "./file_upkeep.ts";
+import { HeldVolumes } from "./held_volumes.ts";
+import { registerMetrics } from "./metrics.ts";
+import { clusterMirrors, localMirrors } from "./mirror_service.ts";
+import { DEFAULT_KEY, Settings } from "./settings.ts";
+import { Takeovers } from "./takeovers.ts";
+import { VolumeGroups } from "./volume_groups.ts";
+
+/** Finds the copies on this node's disk. */
+export function openCopyFiles(
+  config: AgentConfig,
+  { blocks, volumes }: { blocks: BlockStore; volumes: NodeVolumes },
+): Promise<CopyFiles> {
+  const { diskReserve, cluster: { tags } } = config;
+  return CopyFiles.open({ blocks, store: volumes.store, diskReserve, isExcluded: tags.copies === "no" });
+}
+
+/** Options of {@linkcode openMirrors}. */
+export interface MirrorsOptions
+  extends
+    Pick<MirrorContext, "nodeId" | "registers" | "files" | "manager" | "crash" | "log">,
+    Pick<CopyNodesOptions, "network" | "enrolled"> {
+  config: AgentConfig;
+  cluster: Cluster;
+  records: Pick<Records, "get" | "put">;
+  volumes: NodeVolumes;
+  apps: ServiceGroups;
+  /** Moves a workload with its group to any other node, and yields the steps. */
+  move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
+  registry: Registry;
+}
+
+/** The mirrored volumes of a node. */
+export interface Mirrors extends Feature {
+  takeovers: Takeovers;
+  /** Ends all mounts and exports after the workloads have stopped, because the machine shuts down. Never throws. */
+  shutDown(): Promise<void>;
+}
+
+/** Lets this node hold mirrored volumes, and keep copies for other nodes. */
+export function openMirrors(options: MirrorsOptions): Mirrors {
+  const { config, network, records, registers, files, volumes, registry, log } = options;
+  const closing = new AbortController();
+  const context = contextOf(options, closing.signal);
+  const held = new HeldVolumes(context);
+  const settings = new Settings(context, { held, records });
+  const local = localMirrors(settings, held);
+  volumes.copies.mirrors = mirroredVolumes(context, { held, settings });
+  registerMetrics(registry, held);
+  let upkeep: Promise<void> | undefined;
+  return {
+    takeovers: new Takeovers(context, held),
+    clientApis: [clientApi(MirrorService, {
+      methods: clusterMirrors(local, { ...context, network }),
+      access: {
+        set: changes("operate", "name", "copies", "sizeBytes"),
+        compare: changes("operate", "name"),
+        getDefault: READ,
+        setDefault: changes("admin", "copies"),
+      },
+    })],
+    peerApis: [
+      peerApi(MirrorService, {
+        methods: local,
+        recorded: {
+          set: { fields: ["name"] },
+          compare: { fields: ["name"] },
+          setDefault: { fields: ["copies"] },
+        },
+      }),
+      peerApi(CopyService, {
+        methods: copyService(context, {
+          held,
+          host: () =>
+            mirrorHost({
+              bound: config.cluster.bind.host,
+              announced: options.cluster.membership.self.address.host,
+            }, Deno.networkInterfaces()),
+        }),
+        recorded: { prepare: { fields: ["names"] }, release: { fields: ["names"] } },
+      }),
+    ],
+    recordKinds: { [DEFAULT_KEY]: ({ value }) => ({ detail: `new volumes get ${value[0]} copies` }) },
+    start() {
+      const follow = held.follow.bind(held);
+      registers.records.registers().forEach(follow);
+      closing.signal.addEventListener("abort", registers.records.listen(follow));
+      reportChanges(context);
+      upkeep = keepFiles(context, follow);
+    },
+    async shutDown() {
+      await held.shutDown();
+      await files.shutDown().catch((error) =>
+        log.warn("cannot close the copies of volumes", { reason: reasonOf(error) })
+      );
+    },
+    async [Symbol.asyncDispose]() {
+      closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+      await Promise.all([held[Symbol.asyncDispose](), upkeep]);
+    },
+  };
+}
+
+function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext {
+  const { config, nodeId, network, enrolled, registers, files, manager, volumes, apps, move, log } = options;
+  const { core, membership, events } = options.cluster;
+  return {
+    nodeId,
+    store: volumes.store,
+    directories: volumes.copies,
+    registers,
+    files,
+    nodes: new CopyNodes({ core, membership, network, enrolled }),
+    groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
+    manager,
+    moveAway: async (id) => void await Array.fromAsync(move(id, signal)),
+    crash: options.crash,
+    note(text) {
+      log.info("mirrors", { note: text });
+      events.emit(config.nodeName, { case: "note", value: text });
+    },
+    signal,
+    log,
+  };
+}
+
+/** Emits the events of all mirrored volumes of the cluster, until the agent stops. */
+function reportChanges({ registers: { records }, note, signal }: MirrorContext): void {
+  const reported = new Map(records.registers().filter(isMirrored).map((value) => [value.id, value]));
+  const stop = records.listen((value) => {
+    const before = reported.get(value.id) ?? value;
+    if (compareValues(value, before) < 0) return;
+    for (const text of eventsBetween(before, value)) note(text);
+    if (isMirrored(value)) reported.set(value.id, value);
+    else reported.delete(value.id);
+  });
+  signal.addEventListener("abort", stop);
+}
+
+function mirroredVolumes(
+  { store }: MirrorContext,
+  { held, settings }: { held: HeldVolumes; settings: Settings },
+): MirroredVolumes {
+  return {
+    check: (request) => settings.check(request),
+    configure: (request, signal) => settings.configure(request, signal),
+    async open(name) {
+      const volume = held.find(name);
+      if (volume !== undefined) return await volume.open();
+      if ((await store.get(name))?.isMirrored) {
+        throw refusal(name, {
+          action: "use",
+          reason: "this node does not hold its copies",
+          code: "unavailable",
+        });
+      }
+    },
+    close: (name) => held.close(name),
+    vacate: (name) => held.vacate(name),
+    flatten: async (name) => await held.find(name)?.conversions.flatten(),
+    status: (name) =>
+      held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
+  };
+}

@@ -1,0 +1,193 @@
+import { setTimeout } from "node:timers/promises";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { PeerError } from "../../../runtime/mirror/contract.ts";
+import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import type { MirrorCopy } from "../volumes/core/register.ts";
+import { randomId } from "../volumes/vote_store.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { nextChange, type Site, type Surroundings, verdictOf } from "./core/copy_plan.ts";
+import { addCopy, amend, removeCopy } from "./core/steps.ts";
+import type { VolumeMount } from "./volume_mount.ts";
+
+/** Limit of what is sent to a copy that catches up, and of what a comparison reads. */
+const BYTES_PER_SECOND = 64 << 20;
+/** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
+const REPLACE_MS = 600_000;
+/** Time for which the other node of a move keeps a copy that is one too many, milliseconds. */
+const GUEST_MS = 120_000;
+/** First and longest delay after a failed repair, milliseconds. */
+const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
+/** Number of failed repairs after which a caller stops waiting. */
+const MAX_FAILURES = 3;
+const POLL_MS = 100;
+
+/** Keeps the wanted number of a mounted volume's copies in sync: adds copies, lets them catch up, compares and removes them. */
+export class Repairs {
+  /** Progress of the copies that catch up, from 0 to 1, by their id. */
+  readonly progress = new Map<string, number>();
+  readonly #context: MirrorContext;
+  readonly #mount: VolumeMount;
+  /** Times since which copies are not in sync, by their id. All times are of a monotonic clock, in milliseconds. */
+  readonly #behindMs = new Map<string, number>();
+  /** Ids of the copies whose nodes have lost the file. */
+  readonly #missing = new Set<string>();
+  #guest: { nodeId: string; untilMs: number } | undefined;
+  #failure: { reason: string; count: number; retryMs: number } | undefined;
+
+  constructor(context: MirrorContext, mount: VolumeMount) {
+    this.#context = context;
+    this.#mount = mount;
+  }
+
+  /** Why the latest repair has failed; undefined if it has not. */
+  get problem(): string | undefined {
+    return this.#failure?.reason;
+  }
+
+  /** Gives the other node of a move a copy for a while, or lets it keep one. */
+  invite(nodeId: string): void {
+    this.#guest = { nodeId, untilMs: performance.now() + GUEST_MS };
+  }
+
+  /** Resolves once the node `guest` has a copy in sync with all that was written so far, synced or not. Throws if that stalls. */
+  async prepareMove(guest: string, signal: AbortSignal): Promise<void> {
+    this.#guest = { nodeId: guest, untilMs: Infinity };
+    await this.#mount.flush(signal).finally(() => this.invite(guest));
+    await this.complete({ guest, signal });
+  }
+
+  /** Resolves once the node `guest` has a copy in sync or, without one, the wanted number are. Throws if the repairs keep failing. */
+  async complete({ guest, signal }: { guest?: string; signal?: AbortSignal }): Promise<void> {
+    this.#failure &&= { ...this.#failure, count: 0, retryMs: 0 };
+    for (;;) {
+      const { value, name } = this.#mount;
+      if (guest !== undefined) this.invite(guest);
+      const reachable = copiesOf(value).filter(({ nodeId }) => this.#context.nodes.isLive(nodeId));
+      const { wanted, copies } = value.mirroring!;
+      if (guest === undefined ? mirrorsInSync(value).length + 1 >= wanted : isInSyncOn(value, guest)) return;
+      const isAwaiting = guest === undefined && copies.length >= wanted && reachable.length < wanted;
+      if (isAwaiting || (this.#failure?.count ?? 0) >= MAX_FAILURES) {
+        const reason = isAwaiting ? "the node of a copy is unreachable" : this.problem;
+        throw refusal(name, { action: "complete the copies of", reason: `${reason}; its node keeps trying` });
+      }
+      using scope = this.#mount.whileOpen(signal);
+      await setTimeout(POLL_MS, undefined, { signal: scope.signal });
+    }
+  }
+
+  /** Does the repairs that are due. Calls must not overlap. Never throws. */
+  async run(): Promise<void> {
+    const { nodes, log } = this.#context;
+    if (performance.now() < (this.#failure?.retryMs ?? 0)) return;
+    const reasons: string[] = [];
+    await this.#changeCopies().catch((error) => reasons.push(reasonOf(error)));
+    for (const copy of copiesOf(this.#mount.value)) {
+      if (copy.isInSync || !nodes.isLive(copy.nodeId)) continue;
+      await this.#catchUp(copy).catch((error) => reasons.push(`${copy.nodeName}: ${reasonOf(error)}`));
+    }
+    if (reasons.length === 0) return this.#failure = undefined;
+    const reason = reasons.join("; "), count = this.#failure?.count ?? 0;
+    if (reason !== this.problem) log.warn("cannot repair a volume yet", { volume: this.#mount.name, reason });
+    const retryMs = performance.now() + Math.min(RETRY_MS * 2 ** count, MAX_RETRY_MS);
+    this.#failure = { reason, count: count + 1, retryMs };
+  }
+
+  /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
+  async compare(signal?: AbortSignal): Promise<Record<string, number>> {
+    const mount = this.#mount, { name, tenure } = mount;
+    const mirrors = mirrorsInSync(mount.value);
+    if (mirrors.length === 0) throw refusal(name, { action: "compare", reason: "no other copy is in sync" });
+    using scope = mount.whileOpen(signal);
+    const pass = { bytesPerSecond: BYTES_PER_SECOND, signal: scope.signal };
+    const differences = new Map<string, number[]>();
+    for (const mirror of mirrors) {
+      differences.set(mirror.id, await mount.copy.holder.compare(mount.peer(mirror), pass));
+    }
+    const { outvoted, undecided } = verdictOf(differences);
+    for (const { id, nodeName } of mirrors.filter(({ id }) => differences.get(id)!.length > 0)) {
+      if (outvoted.includes(id)) await mount.change(removeCopy(tenure, id));
+      const outcome = outvoted.includes(id)
+        ? "the others agree, so it is replaced"
+        : "it is unknown which one is right";
+      this.#context.note(
+        `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
+      );
+    }
+    await mount.change(amend(tenure, { comparedAtMs: Date.now(), differingBlocks: undecided }));
+    return Object.fromEntries(mirrors.map(({ id, nodeName }) => [nodeName, differences.get(id)!.length]));
+  }
+
+  async #changeCopies(): Promise<void> {
+    const mount = this.#mount;
+    const change = nextChange(mount.value, this.#surroundings());
+    if (change?.kind === "add") await this.#add(change.sites);
+    if (change?.kind === "remove") {
+      await mount.change(removeCopy(mount.tenure, change.id));
+      this.#missing.delete(change.id);
+    }
+  }
+
+  #surroundings(): Surroundings {
+    const { nodes, groups, manager } = this.#context;
+    const { name, value } = this.#mount;
+    const nowMs = performance.now();
+    const behind = copiesOf(value).filter(({ isInSync }) => !isInSync).map(({ id }) => id);
+    for (const id of this.#behindMs.keys()) if (!behind.includes(id)) this.#behindMs.delete(id);
+    for (const id of behind) if (!this.#behindMs.has(id)) this.#behindMs.set(id, nowMs);
+    const group = groups.around([name]), [first] = group;
+    const constraints = group.flatMap((each) => manager.usersOf(each)).flatMap(({ record }) =>
+      record.request.constraints
+    );
+    const groupNodes = first === name ? [] : copiesOf(groups.own(first)).map(({ nodeId }) => nodeId);
+    return {
+      sites: nodes.sites(first, { constraints, groupNodes }),
+      gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
+        { id },
+      ) => id),
+      overdue: behind.filter((id) => nowMs - this.#behindMs.get(id)! > REPLACE_MS),
+      guest: nowMs < (this.#guest?.untilMs ?? 0) ? this.#guest!.nodeId : this.#otherNodeOfMove(),
+    };
+  }
+
+  /** Returns the id of the node for which the workloads are stopped, or to which they return unless they become healthy. */
+  #otherNodeOfMove(): string | undefined {
+    const { groups, manager } = this.#context;
+    return groups.around([this.#mount.name]).flatMap((name) => manager.usersOf(name))
+      .flatMap(({ hold, record }) => hold?.nodeId ?? record.takenFrom ?? []).at(0);
+  }
+
+  async #add(sites: readonly Site[]): Promise<void> {
+    const { nodes, signal } = this.#context;
+    const mount = this.#mount;
+    const { allocatedBytes: neededBytes } = await mount.copy.usage();
+    const [{ id: nodeId, name: nodeName }] = await nodes.choose(sites, { count: 1, neededBytes });
+    // Without a majority, each attempt would leave a file behind.
+    const register = await mount.change(amend(mount.tenure, {}));
+    if (copiesOf(register).length === 0 || copiesOf(register).some((copy) => copy.nodeId === nodeId)) return;
+    const id = randomId();
+    await nodes.client(nodeId).create({ id, register }, { signal });
+    await mount.change(addCopy(register, { id, nodeId, nodeName }));
+  }
+
+  async #catchUp(copy: MirrorCopy): Promise<void> {
+    const mount = this.#mount;
+    using scope = mount.whileOpen();
+    // The data path may still have the copy, after a change of the register that was interrupted.
+    await mount.mend();
+    try {
+      await mount.copy.holder.catchUp(mount.peer(copy), {
+        bytesPerSecond: BYTES_PER_SECOND,
+        onProgress: ({ doneBytes, totalBytes }) =>
+          this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes)),
+        signal: scope.signal,
+      });
+      await mount.join(copy, scope.signal);
+    } catch (error) {
+      const cause = error instanceof PeerError ? error.cause : undefined;
+      if (cause instanceof RuntimeError && cause.code === "not-found") this.#missing.add(copy.id);
+      throw error;
+    } finally {
+      this.progress.delete(copy.id);
+    }
+  }
+}

@@ -1,0 +1,230 @@
+import { formatSize } from "../../../runtime/disk_level.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { exists } from "../../../runtime/lib/files.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { ownerByName } from "../../../runtime/volumes/names.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { MAX_COPIES, volumeNames } from "../../spec/mounts.ts";
+import { copiesOf, DAMAGE_WARNING, isMirrored } from "../volumes/core/mirroring.ts";
+import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { amend } from "./core/steps.ts";
+import { changedWishes, defaultSize, sizeProblem, wholeSize, type Wish } from "./core/wishes.ts";
+import type { HeldVolumes } from "./held_volumes.ts";
+
+/** Key of the record whose only byte is the number of copies of new volumes. */
+export const DEFAULT_KEY = "volume-default/copies";
+/** Number of nodes of which a majority is left after the loss of any one. */
+const MIN_NODES = 3;
+
+/** Checks and applies what workloads and operators ask of the volumes that this node holds. */
+export class Settings {
+  readonly #context: MirrorContext;
+  readonly #held: HeldVolumes;
+  readonly #records: Pick<Records, "get" | "put">;
+  /** Makes the workloads that start together with a new volume wait for its copies. */
+  readonly #starts = new KeyedLock();
+
+  constructor(
+    context: MirrorContext,
+    { held, records }: { held: HeldVolumes; records: Pick<Records, "get" | "put"> },
+  ) {
+    this.#context = context;
+    this.#held = held;
+    this.#records = records;
+  }
+
+  /** Number of copies of new volumes whose workloads ask for none. */
+  get byDefault(): number {
+    return Math.min(this.#records.get(DEFAULT_KEY)?.value?.[0] || 1, MAX_COPIES);
+  }
+
+  /** Sets {@linkcode byDefault} for the cluster. Throws `precondition` if it has too few nodes for that. */
+  async setDefault(copies: number): Promise<void> {
+    const isOwnUsable = await this.#context.files.refusal(0) === undefined;
+    const reason = copies === 1
+      ? undefined
+      : await this.#lackOfNodes({ count: copies - Number(isOwnUsable) });
+    if (reason !== undefined) {
+      throw new RuntimeError("precondition", `Cannot keep ${copies} copies of new volumes: ${reason}`);
+    }
+    await this.#records.put(DEFAULT_KEY, Uint8Array.of(copies));
+  }
+
+  /** See `MirroredVolumes.check`. */
+  async check(request: MirrorRequest): Promise<void> {
+    await this.#checked(await this.#wishesOf(request));
+  }
+
+  /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
+  async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
+    const { manager } = this.#context;
+    const wishes = await this.#checked(await this.#wishesOf(request));
+    await this.#apply(wishes, async () => {
+      for (const name of volumeNames(request.mounts)) {
+        await this.#starts.run(name, async () => {
+          const volume = this.#held.find(name);
+          if (volume === undefined || !await volume.conversions.isDue()) return;
+          const isNew = await this.#isNew(name);
+          if (isNew || (wishes.has(name) && manager.usersOf(name).length === 1)) {
+            await volume.conversions.convertUnused();
+          }
+          // Even its first write must survive this node.
+          if (isNew && volume.mount.isOpen) await volume.repairs.complete({ signal });
+        }, { signal });
+      }
+    });
+  }
+
+  /**
+   * Sets the number of copies of a volume's group, and the size of the volume; zero leaves either. Resolves with the names of the
+   * group when the copies are in sync. Throws `precondition` and changes nothing if that is not possible.
+   */
+  async set(
+    name: string,
+    { copies, sizeBytes, signal }: { copies: number; sizeBytes: number; signal: AbortSignal },
+  ): Promise<string[]> {
+    const { groups, directories, files } = this.#context;
+    // This node may just be completing an earlier attempt.
+    await this.#held.find(name)?.conversions.idle(signal);
+    const { register } = await directories.require(name, { signal });
+    const wanted = copies || (register.mirroring?.wanted ?? 1);
+    if (sizeBytes > 0 && wanted === 1) {
+      throw refusal(name, { action: "resize", reason: "only a mirrored volume has a size; add --copies 2" });
+    }
+    if (sizeBytes > 0 && isMirrored(register) && wholeSize(sizeBytes) < register.mirroring!.sizeBytes) {
+      const reason = `it has ${
+        formatSize(register.mirroring!.sizeBytes)
+      } and can only grow; to shrink it, set --copies 1 first`;
+      throw refusal(name, { action: "resize", reason });
+    }
+    if (
+      sizeBytes > 0 && isMirrored(register) &&
+      (await files.get(register.copyId).holder.fileSystem())?.isDamaged
+    ) {
+      throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
+    }
+    const names = groups.around([name]);
+    const wishes = await this.#checked(
+      new Map(names.map((each) => {
+        const before = this.#wishOf(each);
+        return [each, {
+          ...before,
+          wanted,
+          ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
+        }];
+      })),
+    );
+    await this.#apply(wishes, async () => {
+      for (const each of names) await this.#held.find(each)?.conversions.convert();
+    });
+    if (wanted > 1) {
+      await Promise.all(names.map((each) => this.#held.require(each).repairs.complete({ signal })));
+    }
+    return names;
+  }
+
+  /** Stores settings, and runs `convert`. If that fails, the volumes that it has not converted get their former settings. */
+  async #apply(wishes: ReadonlyMap<string, Wish>, convert: () => Promise<void>): Promise<void> {
+    const { groups, registers, log } = this.#context;
+    const before = Array.from(wishes.keys(), (name) => ({ name, wish: this.#wishOf(name) }));
+    const store = async (name: string, wish: Wish) => {
+      const known = groups.own(name);
+      if (known !== undefined) this.#held.follow(await registers.change(known, amend(known, wish)));
+    };
+    try {
+      for (const [name, wish] of wishes) await store(name, wish);
+      await convert();
+    } catch (error) {
+      for (const { name, wish } of before) {
+        if (isMirrored(groups.own(name)) === wishes.get(name)!.wanted > 1) continue;
+        await store(name, wish).catch((cause) =>
+          log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) })
+        );
+      }
+      throw error;
+    }
+  }
+
+  #wishOf(name: string): Wish {
+    const { wanted = 1, requested = 0, sizeBytes = 0 } = this.#context.groups.own(name)?.mirroring ?? {};
+    return { wanted, requested, sizeBytes };
+  }
+
+  async #isNew(name: string): Promise<boolean> {
+    const { groups, store } = this.#context;
+    return !isMirrored(groups.own(name)) && !await exists(store.dataPath(name));
+  }
+
+  async #wishesOf({ mounts, copies }: MirrorRequest): Promise<Map<string, Wish>> {
+    const { groups } = this.#context;
+    const sizes = new Map(
+      mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
+    );
+    const owners = [undefined, ...sizes.keys().map(ownerByName)];
+    const group = await Promise.all(
+      groups.around([...sizes.keys()]).map(async (name) => ({
+        name,
+        settings: groups.own(name)?.mirroring,
+        isNew: await this.#isNew(name),
+        isForeign: !owners.includes(ownerByName(name)),
+        sizeBytes: sizes.get(name) ?? 0,
+      })),
+    );
+    return changedWishes(group, { requested: copies, byDefault: this.byDefault });
+  }
+
+  /** Returns the settings with the sizes that apply. Throws `precondition` if the nodes cannot fulfil one. */
+  async #checked(wishes: ReadonlyMap<string, Wish>): Promise<Map<string, Wish>> {
+    const checked = new Map<string, Wish>();
+    for (const [name, wish] of wishes) {
+      const neededBytes = await this.#dataBytes(name);
+      const sized = {
+        ...wish,
+        sizeBytes: wish.wanted === 1 ? 0 : wish.sizeBytes || defaultSize(neededBytes),
+      };
+      const reason = await this.#obstacle(name, { ...sized, neededBytes });
+      const action = wish.wanted === 1 ? "convert" : `keep ${wish.wanted} copies of`;
+      if (reason !== undefined) throw refusal(name, { action, reason });
+      checked.set(name, sized);
+    }
+    return checked;
+  }
+
+  async #dataBytes(name: string): Promise<number> {
+    const { groups, files, store, signal } = this.#context;
+    const value = groups.own(name);
+    if (isMirrored(value)) return (await files.get(value!.copyId).usage()).allocatedBytes;
+    return await this.#isNew(name) ? 0 : await volumeSize(store.dataPath(name), signal);
+  }
+
+  async #obstacle(
+    name: string,
+    { wanted, sizeBytes, neededBytes }: Wish & { neededBytes: number },
+  ): Promise<string | undefined> {
+    const { groups, files } = this.#context;
+    const having = copiesOf(groups.own(name)).map(({ nodeId }) => nodeId);
+    if (having.length > 0 !== wanted > 1) {
+      const own = await files.refusal(neededBytes);
+      if (own !== undefined) return `its node takes no copy: ${own}`;
+      const problem = wanted > 1 ? sizeProblem(sizeBytes, neededBytes) : undefined;
+      if (problem !== undefined) return problem;
+    }
+    if (wanted <= this.#wishOf(name).wanted) return undefined;
+    return await this.#lackOfNodes({ count: wanted - Math.max(1, having.length), having, neededBytes });
+  }
+
+  /** Returns why the cluster cannot make `count` copies on other nodes than this one and those `having` one; undefined if it can. */
+  async #lackOfNodes(
+    { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },
+  ): Promise<string | undefined> {
+    const { nodes, nodeId } = this.#context;
+    const sites = nodes.sites(nodeId);
+    if (sites.length < MIN_NODES) {
+      return `that takes ${MIN_NODES} reachable nodes, and the cluster has ${sites.length}; add nodes, of which one may be small and only vote`;
+    }
+    const others = sites.filter(({ id }) => id !== nodeId && !having.includes(id));
+    return await nodes.choose(others, { count, neededBytes }).then(() => undefined, reasonOf);
+  }
+}

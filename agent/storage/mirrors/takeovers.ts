@@ -1,0 +1,121 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { allDone } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { copiesOf, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import { noMajority } from "../volumes/registers.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import { isOutdated } from "./core/lineage.ts";
+import { promote } from "./core/steps.ts";
+import type { HeldVolumes } from "./held_volumes.ts";
+
+/** The mirrored volumes of a move to this node. */
+export interface Switch {
+  names: string[];
+  /** Id of their holder. */
+  from: string;
+}
+
+/** Makes this node the holder of volumes of which it has copies in sync: after the failure of their holder, or in a move. */
+export class Takeovers {
+  readonly #context: MirrorContext;
+  readonly #held: HeldVolumes;
+
+  constructor(context: MirrorContext, held: HeldVolumes) {
+    this.#context = context;
+    this.#held = held;
+  }
+
+  /**
+   * Takes the volumes of a failed node's workload and of its group, all or none. Does nothing if none is mirrored. Throws `precondition`
+   * if that would lose writes or their holder is reachable, and `unavailable` without a majority.
+   */
+  async failOver(request: Pick<VmSpawnRequest, "mounts" | "replica">): Promise<void> {
+    const { groups, nodes, nodeId } = this.#context;
+    const known = groups.ofWorkload(requestedVolumes(request), request.replica);
+    if (!known.some(isMirrored)) return;
+    const lost = (await this.#read(known)).filter(({ holder }) => holder !== nodeId);
+    const kept = lost.find(({ holder }) => nodes.isLive(holder));
+    if (kept !== undefined) {
+      throw refusal(kept.name, {
+        action: "take over",
+        reason: `node "${kept.holderName}" has it, and is reachable`,
+      });
+    }
+    await this.take(lost);
+  }
+
+  /** Resolves once this node has copies in sync, and the holder has flushed the volumes. */
+  async prepare({ names, from }: Switch, signal?: AbortSignal): Promise<void> {
+    await this.#context.nodes.client(from).prepare({ names }, { signal, timeoutMs: NO_TIMEOUT });
+  }
+
+  /** Takes the volumes from a holder that has stopped their workloads for this node. */
+  async switchOver({ names, from }: Switch, signal: AbortSignal): Promise<void> {
+    const { nodes, groups } = this.#context;
+    await nodes.client(from).release({ names }, { signal, timeoutMs: NO_TIMEOUT });
+    const values = (await this.#read(groups.ofWorkload(names))).filter(({ holder }) => holder === from);
+    signal.throwIfAborted();
+    await this.take(values);
+    for (const name of names) this.#held.require(name).repairs.invite(from);
+  }
+
+  /** Reports whether a workload has started with the volumes on this node, so that they stay here. */
+  isInUse({ names }: Switch): boolean {
+    return names.flatMap((name) => this.#context.manager.usersOf(name)).some(({ phase }) =>
+      phase !== "stopping"
+    );
+  }
+
+  /** Gives back volumes that are not {@linkcode isInUse}, with all writes. Never throws. */
+  async switchBack({ names, from }: Switch): Promise<void> {
+    const { manager, directories, registers, nodeId, log } = this.#context;
+    const users = names.flatMap((name) => manager.usersOf(name));
+    try {
+      await Promise.all(users.map(({ stopping }) => stopping));
+      // The locks keep the volumes from being mounted again.
+      await directories.lockAll(names, async () => {
+        const mounts = names.flatMap((name) => this.#held.find(name)?.mount ?? []);
+        await allDone(mounts.map((mount) => mount.flush().then(() => mount.close())));
+        await registers.changeAll(
+          mounts.map(({ value }) => ({ known: value, update: promote({ from: nodeId, to: from }) })),
+        );
+      });
+    } catch (error) {
+      log.warn("cannot give back the volumes of a failed move", { names, reason: reasonOf(error) });
+    }
+  }
+
+  /** Takes volumes from the holders in these values, all or none, and mounts them. Throws like {@linkcode failOver}. */
+  async take(values: readonly Register[]): Promise<void> {
+    const { nodeId, files, registers, directories } = this.#context;
+    const lacking = (name: string) =>
+      refusal(name, { action: "take over", reason: "this node has no copy in sync" });
+    for (const value of values) {
+      const own = copiesOf(value).find((copy) => copy.nodeId === nodeId);
+      if (!isInSyncOn(value, nodeId) || !await files.has(own!.id)) throw lacking(value.name);
+      if (isOutdated((await files.get(own!.id).mirror.inspect()).stamp, value)) {
+        throw refusal(value.name, { action: "take over", reason: "this node's copy has gone back in time" });
+      }
+      // This node may still have the directory and the workloads of an earlier tenure.
+      await directories.settle(value.name);
+    }
+    await registers.changeAll(
+      values.map((known) => ({ known, update: promote({ from: known.holder, to: nodeId }) })),
+    );
+    for (const { id, name } of values) {
+      if (registers.records.get(id)?.holder !== nodeId) throw lacking(name);
+    }
+    await allDone(values.map(({ name }) => this.#held.require(name).open()));
+  }
+
+  #read(known: readonly Register[]): Promise<Register[]> {
+    return Promise.all(known.map(async (each) => {
+      const { value, isCurrent } = await this.#context.registers.read(each);
+      if (!isCurrent) throw noMajority(value);
+      return value;
+    }));
+  }
+}

@@ -1,0 +1,71 @@
+import { readdir } from "node:fs/promises";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { exists, ignoreMissing, syncDirectory } from "../../../runtime/lib/files.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
+
+/**
+ * The directory of a mirrored volume on its holder. `data` exists only as a mount point, so that nothing takes an empty directory for the
+ * volume. While a conversion is undecided, the files are both in the copy and in `plain`, and the register says which of them count.
+ */
+export class VolumeDirectory {
+  readonly data: string;
+  readonly plain: string;
+  readonly #store: VolumeStore;
+  readonly #log: Log;
+
+  constructor(readonly name: string, { store, log }: { store: VolumeStore; log: Log }) {
+    this.data = store.dataPath(name);
+    this.plain = `${store.path(name)}/plain`;
+    this.#store = store;
+    this.#log = log;
+  }
+
+  /** Reports whether the register must be asked before the directory is used. */
+  async isMarked(): Promise<boolean> {
+    return (await this.#store.get(this.name))?.isMirrored === true;
+  }
+
+  /** Reports whether the directory is that of the copy `copyId`, with plain files in use. */
+  async isPlain(copyId: string): Promise<boolean> {
+    const volume = await this.#store.get(this.name);
+    return volume?.copy?.id === copyId && !volume.isMirrored;
+  }
+
+  /** Takes the plain files out of use. */
+  async mark(): Promise<void> {
+    await this.#store.mark(this.name, "mirrored", true);
+    await Deno.rename(this.data, this.plain).catch(ignoreMissing);
+    await syncDirectory(this.#store.path(this.name));
+  }
+
+  /** Puts the plain files into use. Nothing may be mounted. */
+  async unmark(): Promise<void> {
+    await Deno.rename(this.plain, this.data).catch(ignoreMissing);
+    await syncDirectory(this.#store.path(this.name));
+    await this.#store.mark(this.name, "mirrored", false);
+  }
+
+  /** Deletes the plain files, in the background. */
+  async dropPlain(): Promise<void> {
+    const deleteData = await this.#store.hideDirectory(this.plain);
+    deleteData().catch((error) =>
+      this.#log.error("cannot delete the files of a converted volume", {
+        name: this.name,
+        reason: reasonOf(error),
+      })
+    );
+  }
+
+  /** Removes the mount point after an unmount. Keeps the files of a conversion that was interrupted. */
+  async dropMountPoint(): Promise<void> {
+    if (await exists(this.data) && (await readdir(this.data)).length === 0) {
+      await Deno.remove(this.data).catch(ignoreMissing);
+    }
+  }
+
+  /** Reports whether there are plain files, after {@linkcode dropMountPoint}. */
+  async hasPlainFiles(): Promise<boolean> {
+    return await exists(this.plain) || await exists(this.data);
+  }
+}

@@ -1,0 +1,53 @@
+import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { volumeNames } from "../../spec/mounts.ts";
+import type { Register } from "../volumes/core/register.ts";
+import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+
+/** Dependencies of {@linkcode VolumeGroups}. */
+export interface VolumeGroupsOptions {
+  nodeId: string;
+  records: Pick<VolumeRecords, "registers" | "declaredBy">;
+  manager: Pick<WorkloadManager, "usersOf">;
+  apps: ServiceGroups;
+}
+
+/** Finds the volumes that fail over together. */
+export class VolumeGroups {
+  readonly #options: VolumeGroupsOptions;
+
+  constructor(options: VolumeGroupsOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the register of a volume that this node holds; undefined if it does not. */
+  own(name: string): Register | undefined {
+    const { records, nodeId } = this.#options;
+    return records.registers(name).find(({ holder }) => holder === nodeId);
+  }
+
+  /** Returns these names, and those of the volumes that this node's workloads use with them, sorted. Omits anonymous volumes. */
+  around(names: readonly string[]): string[] {
+    const { manager, nodeId } = this.#options;
+    const others = names.flatMap((name) => manager.usersOf(name))
+      .flatMap(({ spec }) => this.ofWorkload(volumeNames(spec.mounts), spec.replica))
+      .filter(({ holder }) => holder === nodeId);
+    return [...new Set([...names, ...others.map(({ name }) => name)])].filter((name) => !isAnonymous(name))
+      .sort();
+  }
+
+  /** Returns the registers of the existing volumes that a workload mounts, and of the others of its group, on any node. */
+  ofWorkload(
+    mounted: readonly string[],
+    replica?: Pick<Replica, "application" | "service" | "slotId">,
+  ): Register[] {
+    const { records, apps } = this.#options;
+    const group = replica && apps.groupOf(replica);
+    const own = [...mounted, ...replica ? records.declaredBy(replica.slotId) : []];
+    return records.registers().filter(({ name, holder }) =>
+      holder !== "" && (own.includes(name) || (group !== undefined && isOfGroup(name, group)))
+    );
+  }
+}

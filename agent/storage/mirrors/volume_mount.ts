@@ -1,0 +1,297 @@
+import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../../runtime/mirror/contract.ts";
+import { copiesOf, isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
+import { wentBack } from "../volumes/restores.ts";
+import { randomId } from "../volumes/vote_store.ts";
+import { type MirrorContext, refusal } from "./context.ts";
+import {
+  type Effect,
+  join,
+  mirrorsToKeep,
+  mount,
+  narrow,
+  type Procedure,
+  type Result,
+  unmount,
+} from "./core/protocol.ts";
+import { amend, holds, type Tenure } from "./core/steps.ts";
+import { askAge } from "./mirror_ages.ts";
+import { VolumeDirectory } from "./volume_directory.ts";
+
+/** Time without an answer after which a mirror is dropped, milliseconds. */
+const STALL_MS = 2_500;
+/** Time for which a mount after an unclean end waits for the comparison with a mirror, which otherwise catches up later; milliseconds. */
+const EQUALIZE_MS = 5_000;
+/** Data above which that comparison would not end in time, so that the mount does not wait for it; bytes. */
+const EQUALIZE_BYTES = 4 * 2 ** 30;
+
+/** The mount of a volume during one tenure of this node: the driver of `core/protocol.ts`. */
+export class VolumeMount {
+  readonly name: string;
+  readonly tenure: Tenure;
+  readonly directory: VolumeDirectory;
+  readonly #context: MirrorContext;
+  readonly #first: Register;
+  readonly #turn = new Semaphore(1);
+  /** Exists while the files are in the directory. */
+  #mounted: AbortController | undefined;
+  /** Whether a procedure was abandoned, so that the data path may wait for the next one. */
+  #isUnfinished = false;
+  /** Whether this process has seen the copy in the data path, so that it cannot be a snapshot. */
+  #isUninterrupted = false;
+  /** Ends the fetch of a mirror's data, for which an unmount would otherwise wait. */
+  #fetching: AbortController | undefined;
+
+  constructor(context: MirrorContext, value: Register) {
+    this.#context = context;
+    this.#first = value;
+    this.name = value.name;
+    this.tenure = { holder: value.holder, copyId: value.copyId };
+    this.directory = new VolumeDirectory(value.name, context);
+  }
+
+  /** Latest known value of the register. */
+  get value(): Register {
+    return this.#context.registers.records.get(this.#first.id) ?? this.#first;
+  }
+
+  /** This node's copy. Throws `not-found`. */
+  get copy(): BlockCopy {
+    return this.#context.files.get(this.tenure.copyId);
+  }
+
+  get isOpen(): boolean {
+    return this.#mounted !== undefined;
+  }
+
+  /** Returns a scope that aborts when the present mount ends, or the agent stops. Throws `unavailable` without a mount. */
+  whileOpen(signal?: AbortSignal): AbortScope {
+    if (this.#mounted === undefined) throw this.#unavailable("it is not mounted");
+    return new AbortScope([this.#mounted.signal, this.#context.signal, signal]);
+  }
+
+  peer(mirror: MirrorCopy): Peer {
+    return this.#context.nodes.peer(mirror, this.value);
+  }
+
+  /** Changes the register. Throws `unavailable` without a majority, or if the tenure has ended. */
+  async change(update: Update): Promise<Register> {
+    const value = await this.#context.registers.change(this.value, update);
+    if (!holds(this.tenure, value)) throw this.#unavailable("this node no longer holds it");
+    return value;
+  }
+
+  /**
+   * Makes the files appear in the directory, if that `isWanted` when its turn comes: adopts or makes the mount, or ends a conversion that
+   * leaves a plain directory.
+   */
+  async open(isWanted = () => true): Promise<void> {
+    const { files, manager } = this.#context;
+    const { directory, tenure } = this;
+    if (this.isOpen) return;
+    await this.#turn.run(async () => {
+      if (this.isOpen || !isWanted()) return;
+      // A snapshot from before the conversion has brought the plain files back.
+      if (isMirrored(this.value) && holds(tenure, this.value) && await directory.isPlain(tenure.copyId)) {
+        await directory.mark();
+      }
+      if (!await directory.isMarked()) return;
+      const found = await this.#find();
+      if (found === "broken") throw this.#unavailable("its mount has ended");
+      if (found === "unmounted") {
+        await directory.dropMountPoint();
+        if (!isMirrored(await this.change(amend(tenure, {})))) {
+          await directory.unmark();
+          return await files.remove(tenure.copyId);
+        }
+        if (await files.has(tenure.copyId)) await directory.dropPlain();
+        // A standby has mounted what was in the directory before.
+        await manager.removeStandbys();
+        await this.#mount();
+      }
+      this.#isUninterrupted = true;
+      await this.copy.holder.bind(directory.data);
+      this.#mounted = new AbortController();
+    });
+  }
+
+  /** Reports whether an earlier agent has left parts of a mount, which cannot be adopted. {@linkcode abort} removes them. */
+  isBroken(): Promise<boolean> {
+    return this.#turn.run(async () => await this.directory.isMarked() && await this.#find() === "broken");
+  }
+
+  /** Writes what the kernel has cached to all copies in sync, for as long as that makes progress. Throws `unavailable` otherwise. */
+  async flush(signal?: AbortSignal): Promise<void> {
+    if (!this.isOpen) return;
+    using scope = this.whileOpen(signal);
+    await this.copy.holder.flush(scope.signal).catch((error) => {
+      throw refusal(this.name, { action: "flush", reason: reasonOf(error), code: "unavailable" });
+    });
+  }
+
+  /**
+   * Unmounts a volume that no process has, and runs `next` before anything can mount it again. Throws rather than lose a write. Call
+   * {@linkcode flush} first, because no mirror that fails can be dropped meanwhile. `check` can throw to refuse when the turn has come.
+   */
+  close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
+    this.#fetching?.abort(this.#unavailable("it was unmounted"));
+    return this.#turn.run(async () => {
+      // An earlier agent, or an unmount that has failed, leaves a mount that is not open.
+      const isMounted = this.isOpen ||
+        (await this.directory.isMarked() && await this.#find() !== "unmounted");
+      check?.();
+      if (isMounted) await this.#run(unmount(this.tenure));
+      await next?.();
+    });
+  }
+
+  /** Ends the mount by force. Processes that have it get I/O errors. */
+  abort(): Promise<void> {
+    this.#fetching?.abort(this.#unavailable("it was unmounted"));
+    return this.#turn.run(async () => {
+      this.#endMount();
+      await this.#context.files.abortMount(this.tenure.copyId);
+      if (await this.directory.isMarked()) await this.directory.dropMountPoint();
+    });
+  }
+
+  /**
+   * Checks the data path, and continues without the mirrors that have failed. Returns the state that it has found; undefined if the
+   * volume is not open. Throws if writes still wait.
+   */
+  mend(): Promise<HolderState | undefined> {
+    return this.#turn.run(async () => {
+      if (!this.isOpen) return undefined;
+      const state = await this.copy.holder.check(STALL_MS);
+      if (state.kind !== "serving" && state.kind !== "no-back-end") return state;
+      const revoked = copiesOf(this.value).filter(({ nodeId }) => this.#context.nodes.isRevoked(nodeId));
+      const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
+      const kept = mirrorsToKeep(this.value, { served: state.peers, failed });
+      if (kept !== undefined || state.kind === "no-back-end" || this.#isUnfinished) {
+        await this.#run(narrow(this.tenure, kept ?? state.peers));
+      }
+      return state;
+    });
+  }
+
+  /** Repeats the writes that have found this node's disk full. */
+  retryWrites(): Promise<void> {
+    return this.#turn.run(() =>
+      this.#run(narrow(this.tenure, mirrorsInSync(this.value).map(({ id }) => id)))
+    );
+  }
+
+  /** Adds a mirror that has caught up to those in sync. `signal` is of the {@linkcode whileOpen} in which it did. */
+  join(mirror: MirrorCopy, signal: AbortSignal): Promise<void> {
+    return this.#turn.run(async () => {
+      signal.throwIfAborted();
+      if (!await this.#run(join(this.tenure, mirror))) throw this.#unavailable("a mirror has failed");
+    });
+  }
+
+  /** Enlarges the copies to the size in the register. Returns false if the file system follows only at the next mount. */
+  grow(): Promise<boolean> {
+    return this.#turn.run(() => {
+      const { value } = this;
+      return this.copy.holder.grow(
+        value.mirroring!.sizeBytes,
+        mirrorsInSync(value).map((each) => this.peer(each)),
+      );
+    });
+  }
+
+  async #mount(): Promise<void> {
+    const { nodes, note } = this.#context, { restoredAtMs } = this.value;
+    const reason = await this.#run(
+      mount(this.tenure, { isUsable: ({ nodeId }) => nodes.isLive(nodeId), newId: randomId }),
+    );
+    if (reason !== undefined) throw this.#unavailable(reason);
+    if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(wentBack(this.value));
+  }
+
+  async #fetch({ mirror, isOutdated }: Effect & { kind: "fetch" }): Promise<void> {
+    const { note, signal } = this.#context;
+    if (this.#fetching === undefined) {
+      const why = isOutdated ? "has gone back in time" : "may lack the latest writes";
+      note(
+        `this node's copy of volume "${this.name}" ${why}, and gets the data of node "${mirror.nodeName}"`,
+      );
+    }
+    this.#fetching = new AbortController();
+    using scope = new AbortScope([signal, this.#fetching.signal]);
+    await this.copy.holder.fetch(this.peer(mirror), { isOutdated, signal: scope.signal });
+    this.#isUninterrupted = true;
+  }
+
+  async #find(): Promise<HolderState["kind"]> {
+    const hasFile = await this.#context.files.has(this.tenure.copyId);
+    return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
+  }
+
+  async #run<T>(procedure: Procedure<T>): Promise<T> {
+    let step = procedure.next();
+    while (!step.done) {
+      const result = await this.#perform(step.value).catch((error) => {
+        if (!(error instanceof PeerError)) throw error;
+        this.#context.log.warn("a mirror has failed", { volume: this.name, reason: reasonOf(error) });
+        return { failedId: error.peerId };
+      });
+      step = procedure.next(result ?? {});
+    }
+    this.#isUnfinished = false;
+    return step.value;
+  }
+
+  async #perform(effect: Effect): Promise<Result | void> {
+    switch (effect.kind) {
+      case "change":
+        return { value: await this.change(effect.update) };
+      case "inspect-own":
+        return { own: { ...await this.copy.mirror.inspect(), isUninterrupted: this.#isUninterrupted } };
+      case "inspect-mirrors": {
+        const options = { value: this.value, isPatient: effect.isPatient };
+        return {
+          ages: await allDone(effect.mirrors.map((mirror) => askAge(this.#context, { mirror, ...options }))),
+        };
+      }
+      case "fetch":
+        return await this.#fetch(effect);
+      case "close-export":
+        this.#isUninterrupted ||= (await this.copy.mirror.inspect()).isUninterrupted;
+        return await this.#context.files.closeExport(this.tenure.copyId);
+      case "equalize": {
+        if ((await this.copy.usage()).allocatedBytes > EQUALIZE_BYTES) return { failedId: effect.mirror.id };
+        using scope = new AbortScope([], { timeoutMs: EQUALIZE_MS });
+        const { signal } = scope;
+        return await this.copy.holder.catchUp(this.peer(effect.mirror), { bytesPerSecond: Infinity, signal })
+          .catch((error) => {
+            throw signal.aborted ? new PeerError(effect.mirror.id, error) : error;
+          });
+      }
+      case "mount":
+        this.#isUnfinished = this.#isUninterrupted = true;
+        return await this.copy.holder.mount(effect.mirrors.map((each) => this.peer(each)), effect.identity);
+      case "serve":
+        this.#isUnfinished = true;
+        return await this.copy.holder.serve(effect.mirrors.map((each) => this.peer(each)));
+      case "unmount": {
+        this.#endMount();
+        const isClean = await this.copy.holder.unmount();
+        await this.directory.dropMountPoint();
+        return { isClean };
+      }
+    }
+  }
+
+  #endMount(): void {
+    this.#mounted?.abort(this.#unavailable("it was unmounted"));
+    this.#mounted = undefined;
+  }
+
+  #unavailable(reason: string): Error {
+    return refusal(this.name, { action: "use", reason, code: "unavailable" });
+  }
+}

@@ -1,0 +1,82 @@
+/**
+ * What a register says about the mirrors of its volume. The steps that change it are in agent/storage/mirrors/core.
+ *
+ * @module
+ */
+import { divergedFrom } from "../../../../runtime/volumes/names.ts";
+import type { MirrorCopy, Register } from "./register.ts";
+
+/** Name of the file in the volume as which a copy is set aside. */
+export const KEPT_FILE = "ext4.img";
+
+/** Returns the copies of a volume; none for a plain directory. */
+export function copiesOf(register: Register | undefined): MirrorCopy[] {
+  return register?.mirroring?.copies ?? [];
+}
+
+/** Reports whether a volume's data is in mirrored copies, of which there may be only one at the moment. */
+export function isMirrored(register: Register | undefined): boolean {
+  return copiesOf(register).length > 0;
+}
+
+/** Returns the copies in sync besides the holder's. */
+export function mirrorsInSync(register: Register): MirrorCopy[] {
+  return copiesOf(register).filter(({ id, isInSync }) => isInSync && id !== register.copyId);
+}
+
+/** Reports whether a node has every confirmed write of a mirrored volume. */
+export function isInSyncOn(register: Register, nodeId: string): boolean {
+  return copiesOf(register).some((copy) => copy.isInSync && copy.nodeId === nodeId);
+}
+
+/** State of a copy for operators. */
+export type MirrorState = "in sync" | "catching up" | "missing";
+
+/** Returns the state of a copy whose node is reachable or not. */
+export function mirrorState({ isInSync }: MirrorCopy, isReachable: boolean): MirrorState {
+  return !isReachable ? "missing" : isInSync ? "in sync" : "catching up";
+}
+
+/** Returns a sentence if a volume has fewer good copies than it should. */
+export function mirrorProblem(
+  { mirroring }: Register,
+  isLive: (nodeId: string) => boolean,
+): string | undefined {
+  if (mirroring === undefined || mirroring.wanted === 1) return undefined;
+  const { wanted, copies } = mirroring;
+  if (copies.length === 0) return "it is not mirrored yet";
+  const others = copies.flatMap((copy) => {
+    const state = mirrorState(copy, isLive(copy.nodeId));
+    return state === "in sync" ? [] : `, ${copy.nodeName} is ${state}`;
+  });
+  const good = copies.length - others.length;
+  return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
+}
+
+/** Warning about a volume whose file system cannot be repaired unattended. */
+export const DAMAGE_WARNING =
+  "its file system is damaged, and mounted read-only; docs/mirrors.md has the repair";
+
+/** Returns a sentence for each trouble of a mirrored volume that only an operator can end. */
+export function mirrorWarnings(register: Register): string[] {
+  if (!isMirrored(register)) return [];
+  const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
+  return [
+    ...isDamaged ? [DAMAGE_WARNING] : [],
+    ...differingBlocks > 0
+      ? [`its copies differ in ${differingBlocks} blocks; docs/mirrors.md has the repair`]
+      : [],
+    ...isNearlyFull ? [`it is nearly full; run "hypercore volume set ${register.name} --size SIZE"`] : [],
+  ];
+}
+
+/** Returns the alarm for the volume with this name if it keeps a diverged copy of another. The alarm lasts until that volume is removed. */
+export function divergence(name: string): { text: string; remedy: string } | undefined {
+  const origin = divergedFrom(name);
+  return origin === undefined ? undefined : {
+    text:
+      `it is a copy of volume "${origin}" that may have writes which that lacks, because a machine went back to a snapshot`,
+    remedy:
+      `take what you need from its ${KEPT_FILE} (docs/mirrors.md shows how), then run "hypercore volume remove ${name}"`,
+  };
+}

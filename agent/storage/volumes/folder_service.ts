@@ -1,0 +1,186 @@
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  FolderService,
+  type FolderSummary,
+  FolderSummarySchema,
+  type UpdateFolderRequest,
+  type UpdateFolderStart,
+} from "../../../proto/gen/hypercore/v1/folder_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { syncFileSystem } from "../../../runtime/lib/files.ts";
+import { KeyedLock, Slots } from "../../../runtime/lib/locks.ts";
+import {
+  applyReceived,
+  discardReceived,
+  hashFiles,
+  listFiles,
+  receiveFiles,
+} from "../../../runtime/volumes/file_edits.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { withFirst } from "../../rpc/first_message.ts";
+import { forwarded, slotHolder } from "../../rpc/principal.ts";
+import { digestOfFiles } from "./core/folder_files.ts";
+import type { NodeVolumes } from "./node_volumes.ts";
+import {
+  type ClusterVolumesOptions,
+  MAX_ARCHIVES,
+  notFound,
+  refusal,
+  type UsedVolumes,
+  withRoom,
+} from "./volume_service.ts";
+
+const SUMMARY_PREFIX = "sent-folder/";
+/** Age from which the summary of a volume that no longer exists is removed, milliseconds. */
+const ORPHAN_MS = 24 * 3_600_000;
+const FILES_PER_MESSAGE = 100;
+
+type Folders = ServiceImpl<typeof FolderService>;
+type Messages = AsyncIterator<UpdateFolderRequest>;
+
+/** Dependencies of the services for the folders of projects. */
+export interface FoldersOptions extends Pick<ClusterVolumesOptions, "core" | "network" | "volumeRecords"> {
+  records: Records;
+  volumes: Pick<NodeVolumes, "confirm" | "requireRoom">;
+  manager: Pick<UsedVolumes, "volumes"> & {
+    whilePaused(id: string, work: (signal: AbortSignal) => Promise<unknown>): Promise<void>;
+  };
+}
+
+/** Returns the service for clients, which passes each call to the node with the volume. */
+export function clusterFolders(local: Folders, { core, network, volumeRecords }: FoldersOptions): Folders {
+  const holderOf = (name: string, nodeName = "") => {
+    const [holder] = volumeRecords.holders(name);
+    const node = core.nodes().find(({ id, name, life }) =>
+      life === "live" && (nodeName === "" ? id === holder?.nodeId : name === nodeName)
+    );
+    return node && !node.isSelf ? network.client(FolderService, node.id) : undefined;
+  };
+  return {
+    getSummary: (request, context) =>
+      holderOf(request.volume)?.getSummary(request, forwarded(context)) ?? local.getSummary(request, context),
+    listFiles: (request, context) =>
+      holderOf(request.volume)?.listFiles(request, forwarded(context)) ?? local.listFiles(request, context),
+    async update(requests, context) {
+      const { first, start, rest } = await takeStart(requests);
+      const all = withFirst(first, rest);
+      return await (holderOf(start.volume, start.node)?.update(all, forwarded(context)) ??
+        local.update(all, context));
+    },
+  };
+}
+
+/** Returns the service for this node's volumes. */
+export function localFolders(options: FoldersOptions): Folders {
+  const { records, volumeRecords } = options;
+  const slots = new Slots("folder transfers", MAX_ARCHIVES), updates = new KeyedLock();
+  return {
+    getSummary({ volume }) {
+      const [holder] = volumeRecords.holders(volume);
+      const record = holder && records.get(SUMMARY_PREFIX + holder.id);
+      return record === undefined ? {} : fromBinary(FolderSummarySchema, records.open(record));
+    },
+    async *listFiles({ volume, paths }, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { path } = await ownVolume(volume, options);
+      const selection = { paths: paths.map(checkPath), signal: context.signal };
+      // In this order, so that a write in between fails the comparison of the stamps.
+      const files = await listFiles(path, selection), hashes = await hashFiles(path, selection);
+      for (const file of files) file.content = hashes.get(file.path) ?? file.content;
+      for (let at = 0; at < files.length; at += FILES_PER_MESSAGE) {
+        yield { files: files.slice(at, at + FILES_PER_MESSAGE) };
+      }
+    },
+    async update(requests, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { start, rest } = await takeStart(requests), { signal } = context;
+      const { volume, paths, summary = create(FolderSummarySchema) } = start;
+      paths.forEach(checkPath);
+      await updates.run(volume, async () => {
+        const { id, path } = await ownVolume(volume, options);
+        if (paths.length > 0) await replaceFiles({ start, rest, path, signal }, options);
+        await storeSummary({ id, summary }, options);
+      }, { signal });
+      return {};
+    },
+  };
+}
+
+/** Receives the files while the workloads run. Pauses them to verify that they have not written to these paths, and to replace them. */
+async function replaceFiles(
+  { start: { volume, paths, stamp }, rest, path, signal }: {
+    start: UpdateFolderStart;
+    rest: Messages;
+    path: string;
+    signal: AbortSignal;
+  },
+  options: FoldersOptions,
+): Promise<void> {
+  const { manager, volumes } = options;
+  const removed: string[] = [];
+  let isComplete = false;
+  async function* data() {
+    for (let next = await rest.next(); !next.done; next = await rest.next()) {
+      const { request } = next.value;
+      if (request.case === "removed") removed.push(checkPath(request.value));
+      if (request.case === "data") yield request.value;
+      isComplete = request.case === "end";
+    }
+  }
+  const apply = async (signal: AbortSignal) => {
+    if (digestOfFiles(await listFiles(path, { paths, signal }), "stamp") !== stamp) {
+      throw new Error("a service has just written to the edited files; deploy again");
+    }
+    await applyReceived(path, { paths: removed, signal });
+  };
+  try {
+    await receiveFiles(path, { archive: withRoom(data(), () => volumes.requireRoom([])), signal });
+    if (!isComplete) throw new Error("the archive is incomplete");
+    await syncFileSystem(path);
+    const { usedBy } = await ownVolume(volume, options);
+    await (usedBy === undefined ? apply(signal) : manager.whilePaused(usedBy, apply));
+    await syncFileSystem(path);
+    await volumes.confirm(volume, signal);
+  } catch (error) {
+    throw refusal("update", volume, reasonOf(error));
+  } finally {
+    await discardReceived(path);
+  }
+}
+
+async function storeSummary(
+  { id, summary }: { id: string; summary: FolderSummary },
+  { records, volumeRecords }: FoldersOptions,
+): Promise<void> {
+  // Sealed, because a digest lets anyone test guesses of a password.
+  const { atMs: nowMs } = await records.put(SUMMARY_PREFIX + id, toBinary(FolderSummarySchema, summary), {
+    isSecret: true,
+  });
+  for (const { key, atMs } of records.list(SUMMARY_PREFIX)) {
+    const exists = Boolean(volumeRecords.get(key.slice(SUMMARY_PREFIX.length))?.holder);
+    if (!exists && nowMs - atMs > ORPHAN_MS) await records.remove(key);
+  }
+}
+
+async function ownVolume(name: string, { manager }: FoldersOptions) {
+  const volume = (await manager.volumes()).find((each) => each.name === name);
+  if (volume?.path === undefined) throw notFound(name);
+  return { ...volume, path: volume.path };
+}
+
+async function takeStart(requests: AsyncIterable<UpdateFolderRequest>) {
+  const rest = requests[Symbol.asyncIterator](), first = await rest.next();
+  if (!first.done && first.value.request.case === "start") {
+    return { first: first.value, start: first.value.request.value, rest };
+  }
+  throw new RuntimeError("invalid", "Cannot update a volume: no name was given");
+}
+
+function checkPath(path: string): string {
+  if (path === "." || !/\0|(^|\/)\.{0,2}(\/|$)/.test(path)) return path;
+  throw new RuntimeError(
+    "invalid",
+    `Cannot accept path "${path.slice(0, 128)}": it must lie within the volume`,
+  );
+}

@@ -1,0 +1,164 @@
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import type { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { type Epoch, handOver, rewind, takeOver } from "./core/epochs.ts";
+import type { Register, Update } from "./core/register.ts";
+import { wentBack } from "./restores.ts";
+import type { VolumeCopies } from "./volume_copies.ts";
+
+/** Options of {@linkcode Handover}. */
+export interface HandoverOptions {
+  store: VolumeStore;
+  taken: TakenVolumes;
+  copies: VolumeCopies;
+  nowMs: () => number;
+}
+
+/**
+ * Both sides of the step by which a move gives volumes to another node. The holder stores that it releases its copy; then the new node
+ * begins the next epoch. Anonymous volumes have no register, and follow their workload.
+ */
+export class Handover {
+  readonly #options: HandoverOptions;
+
+  constructor(options: HandoverOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the id and epoch of a volume that is about to leave this node; undefined for an anonymous one. Throws `unavailable` if its
+   * voters cannot store a change, so that the move fails before it interrupts the workload.
+   */
+  async describe(name: string, signal: AbortSignal): Promise<(Epoch & { id: string }) | undefined> {
+    const { copies } = this.#options;
+    if (isAnonymous(name)) return undefined;
+    const { register } = await copies.require(name, { signal });
+    await copies.cluster.registers.change(register, (current) => current);
+    const { id, generation, epoch } = (await copies.require(name, { signal })).register;
+    return { id, generation, epoch };
+  }
+
+  /** Stores that this node gives up its copies. It mounts them again only after it has begun the next epoch itself. */
+  async release(names: readonly string[]): Promise<void> {
+    const { store, copies } = this.#options;
+    await Promise.all(
+      names.filter((name) => !isAnonymous(name)).map((name) =>
+        copies.lock.run(name, () => store.mark(name, "released", true))
+      ),
+    );
+  }
+
+  /** Deletes a released copy after its new holder has confirmed that it has the volume. */
+  async discard(name: string): Promise<void> {
+    const { store, copies } = this.#options;
+    await copies.lock.run(name, async () => {
+      const volume = await store.get(name);
+      if (isAnonymous(name) || volume?.isReleased) await copies.discard(name);
+    });
+  }
+
+  /**
+   * Takes the volumes that node `from` has sent and released, all or none. Returns the names of those that this node now holds. Throws
+   * `unavailable` while that is undecided. Idempotent.
+   */
+  accept(names: readonly string[], from: string): Promise<string[]> {
+    const { copies } = this.#options;
+    return this.#accept(names, { from, step: (copy) => handOver(copy, { from, to: copies.holding(copy) }) });
+  }
+
+  /**
+   * Ends a move whose sender `from` was declared lost, and whose volumes are abandoned. With `isKept`, they continue with the copies that
+   * this node has received, all or none; the sender may have written more since, so that is announced like a restore. Copies that do not
+   * count afterwards are set aside. Throws `unavailable` while it is undecided. Idempotent.
+   */
+  async acceptAbandoned(
+    names: readonly string[],
+    { from, isKept }: { from: string; isKept: boolean },
+  ): Promise<void> {
+    const { copies, nowMs } = this.#options;
+    const step = (copy: VolumeCopy, atMs: number): Update => (current) =>
+      isKept && current.holder === from && current.copyId === ""
+        ? takeOver(current, { ...copies.holding(copy), ...rewind(current, { atMs, untilMs: nowMs() }) })(
+          current,
+        )
+        : undefined;
+    for (const name of await this.#accept(names, { from, step })) {
+      const restoredAtMs = copies.restoredAtMs(name);
+      if (restoredAtMs > 0) copies.cluster.note(wentBack({ name, restoredAtMs }));
+    }
+    for (const name of names) await copies.settle(name);
+  }
+
+  /** Returns the volumes among these of which node `from` has sent a complete copy, with the time of its data in milliseconds since 1970. */
+  async received(names: readonly string[], from: string): Promise<{ id: string; atMs: number }[]> {
+    const volumes = await Promise.all(names.map((name) => this.#options.taken.received(name, from)));
+    return volumes.flatMap((each) => each?.copy ? { id: each.copy.volumeId, atMs: each.createdAtMs } : []);
+  }
+
+  /** Makes received copies unavailable to workloads; see {@linkcode TakenVolumes.withdraw}. */
+  withdraw(names: readonly string[], options: { isRefused: boolean }): Promise<void> {
+    const { taken, copies } = this.#options;
+    return copies.lockAll(names, async () => {
+      for (const name of names) await taken.withdraw(name, options);
+    });
+  }
+
+  /** Reports whether this node has accepted all of these volumes. */
+  async areOwn(names: readonly string[]): Promise<boolean> {
+    const volumes = await Promise.all(names.map((name) => this.#options.store.get(name)));
+    return names.length > 0 && volumes.every((volume) => this.#isOwn(volume));
+  }
+
+  /**
+   * Reports whether the registers show the outcome of a move without its sender `from`, because that no longer holds one of the volumes.
+   * {@linkcode accept} then changes no register.
+   */
+  async areDecided(names: readonly string[], from: string): Promise<boolean> {
+    const { store, taken, copies } = this.#options;
+    if (!copies.hasJoined) return false;
+    const volumes = await Promise.all(
+      names.map(async (name) => await taken.received(name, from) ?? await store.get(name)),
+    );
+    return volumes.some((volume) => {
+      const register = volume?.copy && copies.cluster.registers.records.get(volume.copy.volumeId);
+      return register !== undefined && register.holder !== from && copies.stateOf(volume!) !== "pending";
+    });
+  }
+
+  /** `step` returns the update for a copy with the data of `atMs`. */
+  #accept(
+    names: readonly string[],
+    { from, step }: { from: string; step: (copy: VolumeCopy, atMs: number) => Update },
+  ): Promise<string[]> {
+    const { store, taken, copies } = this.#options;
+    return copies.lockAll(names, async () => {
+      const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
+        volume !== undefined
+      );
+      // Otherwise an earlier call has got the decision.
+      if (received.length === names.length) {
+        const changes = received.flatMap(({ name, copy, createdAtMs }) =>
+          copy === undefined ? [] : { known: this.#registerOf(name, copy), update: step(copy, createdAtMs) }
+        );
+        if (changes.length > 0) await copies.cluster.registers.changeAll(changes);
+      }
+      // If another step came first, the copies are outdated and will be set aside: they may have the newest data.
+      for (const { name } of received) await taken.accept(name, from);
+      for (const name of names) copies.settleSoon(name);
+      const volumes = await Promise.all(names.map((name) => store.get(name)));
+      return names.filter((_, i) => this.#isOwn(volumes[i]));
+    });
+  }
+
+  #registerOf(name: string, { volumeId }: VolumeCopy): Register {
+    const known = this.#options.copies.cluster.registers.records.get(volumeId);
+    if (known !== undefined) return known;
+    throw new RuntimeError("unavailable", `Cannot take volume "${name}": this node lacks its record`);
+  }
+
+  #isOwn(volume: StoredVolume | undefined): boolean {
+    if (volume === undefined || volume.takenFrom !== undefined) return false;
+    return isAnonymous(volume.name) || this.#options.copies.stateOf(volume) === "current";
+  }
+}

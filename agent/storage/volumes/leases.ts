@@ -1,0 +1,337 @@
+import { setTimeout } from "node:timers/promises";
+import { isDeepStrictEqual } from "node:util";
+import type { Fence } from "../../../runtime/container/fence.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { canFailOver, isConfirmed, leaseEndMs } from "./core/lease.ts";
+import { majorityOf, type Register, type Voter } from "./core/register.ts";
+import type { VolumeCopies } from "./volume_copies.ts";
+
+/** Duration of a lease, milliseconds. An agent that was killed must be back before it ends. */
+export const LEASE_MS = 25_000;
+/** Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. */
+const RESTART_LEASE_MS = 120_000;
+/** Number of attempts to get that lease. Each voter must write it to its disk, which can be slow for a moment. */
+const EXTEND_ATTEMPTS = 3;
+/** Interval of renewals, and the time before the end of a lease at which the agent stops its workloads, as fractions of the lease. */
+const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
+/** Interval at which deadlines are checked and failed renewals are repeated, milliseconds. */
+const TICK_MS = 500;
+
+/** A workload of this node that has volumes. */
+export interface VolumeUser {
+  id: string;
+  volumes: readonly string[];
+  /** Reports whether a volume belongs to its group, even if no workload mounts it; absent if the group has only `volumes`. */
+  isOfGroup?: (name: string) => boolean;
+  /** Whether another node restores its volumes if this one fails. */
+  mayFailOver: boolean;
+  /** Whether it has a process. */
+  isRunning: boolean;
+}
+
+/** Options of {@linkcode Leases}. */
+export interface LeasesOptions {
+  nodeId: string;
+  store: VolumeStore;
+  fence: Fence;
+  /** Duration of a lease, milliseconds. */
+  leaseMs: number;
+  users: () => VolumeUser[];
+  /** Stops the process of a workload within `graceMs`. It starts again once its volumes allow that. */
+  interrupt: (id: string, options: { reason: string; graceMs: number }) => Promise<void>;
+  log: Log;
+}
+
+/** A volume in use that is leased, or should be. */
+interface Tenancy {
+  name: string;
+  copy: VolumeCopy;
+  /** Whether the register may say that the volume is leased. */
+  isLeased: boolean;
+  /** End of the lease by the fence's clock; absent until this agent has renewed it. */
+  endMs?: number;
+  /** Whether workloads of the previous agent may run with it. */
+  isAdopted?: boolean;
+}
+
+/**
+ * Holds the volumes that may fail over under leases (see `core/lease.ts`), and has their workloads ended before a lease does. One call
+ * to a voter renews all leases of this node.
+ */
+export class Leases implements AsyncDisposable {
+  readonly #options: LeasesOptions;
+  readonly #copies: VolumeCopies;
+  readonly #tenancies = new Map<string, Tenancy>();
+  readonly #lock = new KeyedLock();
+  readonly #closing = new AbortController();
+  readonly #joined = Promise.withResolvers<void>();
+  /** Ids of the voters whose last answer to a renewal was missing. */
+  readonly #silent = new Set<string>();
+  readonly #interrupted = new Set<string>();
+  /** Deadlines that the previous agent has set, by workload id. */
+  #inherited: ReadonlyMap<string, number> = new Map();
+  #deadlines: ReadonlyMap<string, number> = new Map();
+  #running: Promise<unknown> | undefined;
+
+  constructor(options: LeasesOptions, copies: VolumeCopies) {
+    this.#options = options;
+    this.#copies = copies;
+  }
+
+  /** Takes over the leases of running workloads. Until then, their deadlines stay as the previous agent has set them. */
+  async join(): Promise<void> {
+    const { store, fence } = this.#options;
+    this.#inherited = this.#deadlines = await fence.read();
+    for (const volume of await store.list()) if (volume.takenFrom === undefined) this.#track(volume);
+    for (const tenancy of this.#tenancies.values()) tenancy.isAdopted = true;
+    this.#joined.resolve();
+    this.#running = Promise.all([this.#keepRenewing(), this.#keepWatching()]);
+  }
+
+  /** Resolves once a workload may start with a current copy: it needs no lease, or the fence has its end. Throws `unavailable`. */
+  async require(volume: StoredVolume): Promise<void> {
+    const { fence, leaseMs } = this.#options;
+    await this.#joined.promise;
+    const tenancy = this.#track(volume);
+    // The workload may have had a deadline for another copy.
+    if (tenancy === undefined) return await this.#setFence();
+    const isValid = () =>
+      !tenancy.isLeased || (tenancy.endMs ?? 0) - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
+    if (!isValid()) await this.#renewOne(tenancy);
+    if (isValid()) await this.#adjust(tenancy);
+    if (!isValid()) {
+      const reason = "it may fail over, and no majority of its voters confirms that this node still holds it";
+      throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
+    }
+    await this.#setFence();
+  }
+
+  /** Forgets the lease of a copy that has left, before a workload tries a new copy with its name. */
+  async forget(name: string): Promise<void> {
+    if (this.#tenancies.delete(name)) await this.#setFence();
+  }
+
+  /** Extends the leases of running workloads for a restart of the agent. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    const { users, log } = this.#options;
+    if (this.#closing.signal.aborted) return;
+    this.#closing.abort();
+    if (this.#running === undefined) return;
+    await this.#running;
+    const used = new Set(users().filter(({ isRunning }) => isRunning).flatMap(({ volumes }) => volumes));
+    const leased = [...this.#tenancies.values()].filter(({ name, isLeased }) => isLeased && used.has(name));
+    await Promise.all(leased.map((tenancy) => this.#lock.run(tenancy.name, () => this.#extend(tenancy))));
+    await this.#setFence().catch((error) => log.error("cannot extend leases", { reason: reasonOf(error) }));
+  }
+
+  /** Takes the long lease for a restart of the agent, and gives the fence its end. Never throws. */
+  async #extend(tenancy: Tenancy): Promise<void> {
+    const { fence, log } = this.#options;
+    for (let attempt = 1; attempt <= EXTEND_ATTEMPTS; attempt++) {
+      if (attempt > 1) await setTimeout(TICK_MS);
+      try {
+        const askedMs = fence.nowMs();
+        const value = await this.#setLease(tenancy, RESTART_LEASE_MS);
+        this.#renewed(tenancy, value, { askedMs, leaseMs: RESTART_LEASE_MS });
+        return await this.#setFence();
+      } catch (error) {
+        log.warn("cannot extend a lease", { volume: tenancy.name, attempt, reason: reasonOf(error) });
+      }
+    }
+  }
+
+  /** Returns the tenancy of a volume, and begins it if necessary; undefined if the volume needs no lease. */
+  #track({ name, copy, isLeased: isMarked = false }: StoredVolume): Tenancy | undefined {
+    const known = this.#tenancies.get(name);
+    if (copy === undefined) return undefined;
+    if (known?.copy.id === copy.id) return known;
+    const isLeased = isMarked || (this.#valueOf({ copy })?.leaseMs ?? 0) > 0;
+    if (!isLeased && !this.#mayFailOver(name)) return void this.#tenancies.delete(name);
+    const tenancy = { name, copy, isLeased };
+    this.#tenancies.set(name, tenancy);
+    return tenancy;
+  }
+
+  async #keepRenewing(): Promise<void> {
+    const { users, leaseMs, log } = this.#options;
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      let isRenewed = false;
+      try {
+        const isUsed = usedBy(users());
+        for (const name of this.#tenancies.keys()) if (!isUsed(name)) this.#tenancies.delete(name);
+        const all = [...this.#tenancies.values()];
+        isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
+        await this.#setFence();
+        const mayFailOver = usedBy(users().filter(({ mayFailOver }) => mayFailOver));
+        const changed = all.filter((tenancy) =>
+          this.#wantedMs(tenancy, mayFailOver(tenancy.name)) !== undefined
+        );
+        for (const tenancy of changed) if (!this.#lock.isBusy(tenancy.name)) void this.#adjust(tenancy);
+      } catch (error) {
+        log.error("cannot renew leases", { reason: reasonOf(error) });
+      }
+      await setTimeout(isRenewed ? RENEW_SHARE * leaseMs : TICK_MS, undefined, { signal }).catch(() => {}); // closing
+    }
+    await this.#lock.idle();
+  }
+
+  /** Stops workloads shortly before the fence would kill them. */
+  async #keepWatching(): Promise<void> {
+    const { users, interrupt, fence, leaseMs, log } = this.#options;
+    const { signal } = this.#closing;
+    const earlyMs = STOP_SHARE * leaseMs;
+    while (
+      await setTimeout(this.#deadlines.size > 0 ? TICK_MS : earlyMs, true, { signal }).catch(() => false)
+    ) {
+      if (this.#deadlines.size === 0) continue;
+      const soonMs = fence.nowMs() + earlyMs;
+      if (this.#deadlines.values().every((atMs) => atMs > soonMs)) continue;
+      for (const { id, isRunning } of users()) {
+        if (!isRunning || (this.#deadlines.get(id) ?? Infinity) > soonMs || this.#interrupted.has(id)) {
+          continue;
+        }
+        this.#interrupted.add(id);
+        interrupt(id, { reason: "the lease of its volume ends", graceMs: earlyMs / 3 })
+          .catch((error) =>
+            log.warn("cannot stop a workload without a lease", { id, reason: reasonOf(error) })
+          )
+          .finally(() => this.#interrupted.delete(id));
+      }
+    }
+  }
+
+  /** Renews leases with as few calls as possible: first it asks a bare majority of the voters. Reports whether all are renewed. */
+  async #renewAll(tenancies: readonly Tenancy[]): Promise<boolean> {
+    const { fence, leaseMs } = this.#options;
+    const { registers } = this.#copies.cluster;
+    let open = tenancies.map((tenancy) => ({ tenancy, value: this.#valueOf(tenancy)! }))
+      .filter(({ tenancy, value }) => this.#holds(tenancy, value));
+    if (open.length === 0) return true;
+    const askedMs = fence.nowMs();
+    const answers = new Map<string, ReadonlySet<string>>();
+    const rank = ({ id }: Voter) => id === registers.voter.id ? 0 : this.#silent.has(id) ? 2 : 1;
+    for (const isBare of [true, false]) {
+      const voters = open.flatMap(({ value }) =>
+        value.voters.toSorted((a, b) => rank(a) - rank(b)).slice(0, isBare ? majorityOf(value) : undefined)
+      );
+      const asked = new Map(voters.filter(({ id }) => !answers.has(id)).map((voter) => [voter.id, voter]));
+      await Promise.all(Array.from(asked.values(), async (voter) => {
+        const stamps = await registers.confirmed(voter);
+        if (stamps === undefined) return void this.#silent.add(voter.id);
+        this.#silent.delete(voter.id);
+        answers.set(voter.id, stamps);
+      }));
+      open = open.filter(({ tenancy, value }) => {
+        if (!isConfirmed(value, answers)) return true;
+        this.#renewed(tenancy, value, { askedMs, leaseMs });
+      });
+      // Before the wait for voters that only other volumes need.
+      if (open.length > 0) await this.#setFence();
+    }
+    // The voters answer, but know another value. A read settles that.
+    const disputed = open.filter(({ value }) =>
+      value.voters.filter(({ id }) => answers.has(id)).length >= majorityOf(value)
+    );
+    await Promise.all(disputed.map(({ tenancy }) => this.#renewOne(tenancy)));
+    return open.length === 0;
+  }
+
+  async #renewOne(tenancy: Tenancy): Promise<void> {
+    const { fence, leaseMs } = this.#options;
+    const askedMs = fence.nowMs();
+    const { value, isCurrent } = await this.#copies.cluster.registers.read(this.#valueOf(tenancy)!);
+    if (isCurrent) this.#renewed(tenancy, value, { askedMs, leaseMs });
+  }
+
+  #renewed(tenancy: Tenancy, value: Register, lease: { askedMs: number; leaseMs: number }): void {
+    if (this.#holds(tenancy, value)) tenancy.endMs = leaseEndMs(value, lease);
+  }
+
+  /** Returns the duration of leases that a register should have, zero for none; undefined if it has it. */
+  #wantedMs(tenancy: Tenancy, mayFailOver: boolean): number | undefined {
+    const value = this.#valueOf(tenancy);
+    if (value === undefined || !this.#holds(tenancy, value)) return undefined;
+    if (!mayFailOver || !canFailOver(value)) return tenancy.isLeased ? 0 : undefined;
+    return value.leaseMs === this.#options.leaseMs ? undefined : this.#options.leaseMs;
+  }
+
+  /** Begins, shortens or ends the lease of a volume in its register, as its workloads need. Never throws: it is repeated. */
+  #adjust(tenancy: Tenancy): Promise<void> {
+    const { store, log } = this.#options;
+    const { name } = tenancy;
+    return this.#lock.run(name, async () => {
+      const wantedMs = this.#wantedMs(tenancy, this.#mayFailOver(name));
+      if (wantedMs === undefined || this.#closing.signal.aborted) return;
+      if (wantedMs > 0) {
+        if (!tenancy.isLeased) {
+          tenancy.endMs = undefined;
+          await this.#renewOne(tenancy);
+        }
+        if (tenancy.endMs === undefined) return;
+        // The disk and the fence know of the lease before any voter does.
+        tenancy.isLeased = true;
+        await store.mark(name, "leased", true);
+        await this.#setFence();
+      }
+      const value = await this.#setLease(tenancy, wantedMs);
+      if (wantedMs > 0 || !this.#holds(tenancy, value)) return;
+      await store.mark(name, "leased", false);
+      tenancy.isLeased = false;
+      await this.#setFence();
+    }).catch((error) => log.debug("cannot change a lease yet", { volume: name, reason: reasonOf(error) }));
+  }
+
+  /** Always writes, so that no earlier proposal for another duration can be chosen afterwards. */
+  #setLease(tenancy: Tenancy, leaseMs: number): Promise<Register> {
+    return this.#copies.cluster.registers.change(
+      this.#valueOf(tenancy)!,
+      (current) => this.#holds(tenancy, current) ? { ...current, leaseMs } : undefined,
+    );
+  }
+
+  /** Gives the fence the end of the first lease of each workload. */
+  #setFence(): Promise<void> {
+    const { users, fence } = this.#options;
+    // No volume has this name.
+    return this.#lock.run("", async () => {
+      const deadlines = new Map<string, number>();
+      for (const { id, volumes } of this.#tenancies.size > 0 ? users() : []) {
+        const leased = volumes.flatMap((name) => this.#tenancies.get(name) ?? []).filter(({ isLeased }) =>
+          isLeased
+        );
+        const ends = leased.flatMap(({ endMs, isAdopted }) =>
+          endMs ?? (isAdopted ? this.#inherited.get(id) ?? 0 : [])
+        );
+        if (ends.length > 0) deadlines.set(id, Math.min(...ends));
+      }
+      if (isDeepStrictEqual(deadlines, this.#deadlines)) return;
+      await fence.set(deadlines);
+      this.#deadlines = deadlines;
+    });
+  }
+
+  #mayFailOver(name: string): boolean {
+    return this.#options.users().some(({ volumes, isOfGroup, mayFailOver }) =>
+      mayFailOver && (volumes.includes(name) || isOfGroup?.(name))
+    );
+  }
+
+  #valueOf({ copy }: Pick<Tenancy, "copy">): Register | undefined {
+    return this.#copies.cluster.registers.records.get(copy.volumeId);
+  }
+
+  #holds({ copy }: Tenancy, value: Register | undefined): boolean {
+    return value?.holder === this.#options.nodeId && value.copyId === copy.id && value.priorLeaseMs === 0;
+  }
+}
+
+/** Returns a function that reports whether a volume belongs to one of these workloads, or to its group. */
+function usedBy(users: readonly VolumeUser[]): (name: string) => boolean {
+  const mounted = new Set(users.flatMap(({ volumes }) => volumes));
+  const groups = users.flatMap(({ isOfGroup }) => isOfGroup ?? []);
+  return (name) => mounted.has(name) || groups.some((isOfGroup) => isOfGroup(name));
+}

@@ -1,0 +1,35 @@
+import type { ContainerMount } from "../../../runtime/engine.ts";
+
+/** What a workload asks of its volumes. */
+export interface MirrorRequest {
+  mounts: readonly ContainerMount[];
+  /** Number of copies; zero for no change. */
+  copies: number;
+}
+
+/** What only the holder knows about a mirrored volume. */
+export interface MirrorStatus {
+  /** Why it is not mounted, or its writes wait. */
+  problem?: string;
+  /** Sentences about repairs, conversions and comparisons that fail. */
+  warnings: string[];
+  /** Progress of the copies that catch up, from 0 to 1, by their id. */
+  progress: ReadonlyMap<string, number>;
+}
+
+/** What the volumes of a node need from agent/storage/mirrors. Volumes are given by their names. */
+export interface MirroredVolumes {
+  /** Throws the reason if {@linkcode configure} would refuse. Changes nothing. */
+  check(request: MirrorRequest): Promise<void>;
+  /** Applies the request of a workload that is about to be created. This node holds its volumes. */
+  configure(request: MirrorRequest, signal?: AbortSignal): Promise<void>;
+  /** Makes the files of a volume that this node holds appear in its directory. Throws `unavailable` without a majority. */
+  open(name: string): Promise<void>;
+  /** Unmounts a volume that is being removed. The caller has the lock of the name. */
+  close(name: string): Promise<void>;
+  /** Ends the mount of a volume that this node has lost. Throws `unavailable` while a move may still bring it back. */
+  vacate(name: string): Promise<void>;
+  /** Makes a plain directory of a reserved volume that no process has. It is mirrored again after the reservation. */
+  flatten(name: string): Promise<void>;
+  status(name: string): MirrorStatus;
+}

@@ -1,0 +1,142 @@
+/**
+ * Volumes: which copy of one counts, and whether this node may mount it.
+ * node_volumes.ts has this node's copies. The members agree on a register for each volume (registers.ts, with the rules in core/),
+ * and leases.ts ends workloads whose node has lost a volume. Moves and backups have their own folders.
+ */
+
+import { FolderService } from "../../../proto/gen/hypercore/v1/folder_pb.ts";
+import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { VOLUMES_DIR, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import { RecordFile } from "../../cluster/records/record_file.ts";
+import type { RecordStore } from "../../cluster/records/records.ts";
+import { type AccessRule, changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { LEASE_MS } from "./leases.ts";
+import { clusterFolders, type FoldersOptions, localFolders } from "./folder_service.ts";
+import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
+import { Registers, type RegistersOptions } from "./registers.ts";
+import { VolumeRecords } from "./volume_records.ts";
+import {
+  clusterVolumes,
+  type ClusterVolumesOptions,
+  localVolumes,
+  type LocalVolumesOptions,
+} from "./volume_service.ts";
+import { VoteStore } from "./vote_store.ts";
+import { Allowlist } from "../../../runtime/allowlist.ts";
+
+const VOTES_FILE = "volume-votes";
+
+/** Options of {@linkcode openVolumes}. */
+export interface VolumesOptions
+  extends Pick<NodeVolumesOptions, "nodeId" | "fence" | "users" | "interrupt" | "evict" | "log"> {
+  config: AgentConfig;
+}
+
+/** Opens the volumes on this node. Workloads can mount them after `NodeVolumes.join`. */
+export function openVolumes(
+  { config, nodeId, fence, users, interrupt, evict, log }: VolumesOptions,
+): NodeVolumes {
+  return new NodeVolumes({
+    store: new VolumeStore(`${config.dataDir}/${VOLUMES_DIR}`),
+    nodeId,
+    nodeName: config.nodeName,
+    allowlist: new Allowlist(config),
+    diskReserve: config.diskReserve,
+    fence,
+    leaseMs: LEASE_MS,
+    users,
+    interrupt,
+    evict,
+    nowMs: Date.now,
+    log,
+  });
+}
+
+/** Options of {@linkcode openRegisters}. */
+export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"> {
+  nodeId: string;
+  /** Directory of the cluster's persistent state. */
+  dir: string;
+  records: RecordStore;
+  network: PeerNetwork;
+  hasBackups: (volumeId: string) => boolean;
+  /** Called before a vote is written to a full disk. */
+  makeRoom: () => Promise<void>;
+  log: Log;
+}
+
+/** Opens this node's votes on the registers of volumes, and the service through which other nodes ask for them. */
+export async function openRegisters(
+  options: VolumeRegistersOptions,
+): Promise<Feature & { registers: Registers }> {
+  const { nodeId, dir, records, network, isAlive, hasBackups, makeRoom, log } = options;
+  const votes = await VoteStore.open({
+    disk: new RecordFile(`${dir}/${VOTES_FILE}`, makeRoom),
+    nowMs: Date.now,
+    log,
+  });
+  const volumeRecords = new VolumeRecords({ nodeId, records, votes });
+  const registers = new Registers({
+    nodeId,
+    votes,
+    records: volumeRecords,
+    network,
+    isAlive,
+    hasBackups,
+    log,
+  });
+  return {
+    registers,
+    peerApis: [peerApi(RegisterService, { methods: registers.service() })],
+    [Symbol.asyncDispose]: () => votes[Symbol.asyncDispose](),
+  };
+}
+
+/** Serves the volumes of all nodes to clients, and those of this node to the other members. */
+export function serveVolumes(options: LocalVolumesOptions & ClusterVolumesOptions & FoldersOptions): Feature {
+  const { nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups } = options;
+  const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
+  const folders = localFolders(options);
+  const edit = { fields: ["volume"], isSession: true } as const;
+  const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
+  return {
+    clientApis: [
+      clientApi(VolumeService, {
+        methods: clusterVolumes(local, { core, view, network, volumeRecords, locks, backups }),
+        // Denied to tokens with a scope, because volume names can reveal workloads outside it.
+        access: {
+          list: READ,
+          remove: changes("operate", "name", "node"),
+          acknowledge: changes("operate", "name"),
+          export: transfer,
+          import: transfer,
+        },
+      }),
+      clientApi(FolderService, {
+        methods: clusterFolders(folders, options),
+        access: {
+          getSummary: { role: "operate" },
+          listFiles: { role: "operate" },
+          update: { role: "operate", recorded: edit },
+        },
+      }),
+    ],
+    peerApis: [
+      peerApi(FolderService, { methods: folders, recorded: { update: edit } }),
+      peerApi(VolumeService, {
+        methods: local,
+        recorded: {
+          remove: { fields: ["name"] },
+          acknowledge: { fields: ["name"] },
+          export: { fields: ["name"], isSession: true },
+          import: { fields: ["name"], isSession: true },
+        },
+      }),
+    ],
+  };
+}

@@ -1,0 +1,437 @@
+import { statfs } from "node:fs/promises";
+import type { ContainerMount } from "../../../runtime/engine.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { makeDirectory } from "../../../runtime/lib/files.ts";
+import {
+  checkContainment,
+  type Containment,
+  findSources,
+  resolveSources,
+} from "../../../runtime/volumes/node_paths.ts";
+import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
+import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { remove } from "./core/epochs.ts";
+import { Handover } from "./handover.ts";
+import { Leases, type LeasesOptions } from "./leases.ts";
+import type { MirrorStatus } from "./mirrored_volumes.ts";
+import { Restores, type VolumeContent, wentBack } from "./restores.ts";
+import { noMajority } from "./registers.ts";
+import { Replacements } from "./replacements.ts";
+import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
+import type { VolumeHolder } from "./volume_records.ts";
+import type { Allowlist } from "../../../runtime/allowlist.ts";
+
+/** Options of {@linkcode NodeVolumes}. */
+export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
+  allowlist: Pick<Allowlist, "paths">;
+  /** Fraction of the disk that must stay free when volumes are copied to this node. */
+  diskReserve: number;
+}
+
+/** A volume of this node. */
+export interface ListedVolume extends StoredVolume {
+  /** Id of the volume. An anonymous volume has its name as id. */
+  id: string;
+  /** Path of the volume's data; absent if the data is missing. */
+  path?: string;
+  /** Absent unless it is mirrored, or should be. */
+  mirror?: MirrorStatus;
+}
+
+/** Result of {@linkcode NodeVolumes.acquire}. */
+export interface AcquiredMounts {
+  /** The requested mounts, with the sources of bind mounts normalized. */
+  mounts: ContainerMount[];
+  /** Removes the volumes that were created for these mounts, except shared ones. Called if the workload cannot start. */
+  undo(): Promise<void>;
+}
+
+/**
+ * Manages the volumes of this node. Creates a new volume only if the cluster has no record of its name. Otherwise, an empty volume
+ * could replace data that is on another node or was lost.
+ */
+export class NodeVolumes implements AsyncDisposable {
+  /** Volumes that are copied to this node while their workloads move here. */
+  readonly taken: TakenVolumes;
+  readonly handover: Handover;
+  readonly restores: Restores;
+  readonly replacements: Replacements;
+  readonly store: VolumeStore;
+  readonly copies: VolumeCopies;
+  readonly #leases: Leases;
+  readonly #options: NodeVolumesOptions;
+
+  constructor(options: NodeVolumesOptions) {
+    const { store, nodeId, nodeName, evict, fence, leaseMs, users, interrupt, nowMs, log } = this.#options =
+      options;
+    const requireFree = this.#requireFree.bind(this);
+    const requireUnused = this.#requireUnused.bind(this);
+    const copies = this.copies = new VolumeCopies({ store, nodeId, nodeName, evict, nowMs, log });
+    this.#leases = new Leases({ nodeId, store, fence, leaseMs, users, interrupt, log }, copies);
+    this.store = store;
+    this.taken = new TakenVolumes(store);
+    this.handover = new Handover({ store, taken: this.taken, copies, nowMs });
+    this.replacements = new Replacements({ store, copies, requireFree, nowMs, log });
+    this.restores = new Restores({ store, copies, requireFree, requireUnused, nowMs });
+  }
+
+  /** Begins to follow the registers of the cluster's volumes. No volume is mounted before. */
+  async join(cluster: VolumeCluster): Promise<void> {
+    const { store, nowMs, log } = this.#options;
+    await this.taken.clean(nowMs());
+    // In the background, because it may take long, or fail for files that cannot be deleted.
+    const completeRemovals = await store.clean();
+    completeRemovals().catch((error) =>
+      log.error("cannot delete removed volumes", { reason: reasonOf(error) })
+    );
+    await this.copies.join(cluster);
+    await this.#leases.join();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#leases[Symbol.asyncDispose]();
+    await this.copies[Symbol.asyncDispose]();
+  }
+
+  /**
+   * Checks that this node can provide these mounts to a workload with this containment, without creating anything. Otherwise throws
+   * `precondition` with the reason.
+   */
+  async check(
+    mounts: readonly ContainerMount[],
+    { volumeCopies = 0, ...containment }: Containment & { volumeCopies?: number } = {},
+  ): Promise<void> {
+    for (const name of namesIn(mounts)) await this.#find(name);
+    await this.copies.mirrors?.check({ mounts, copies: volumeCopies });
+    const binds = (await this.resolve(mounts)).filter((mount) => mount.type === "bind");
+    if (binds.length > 0) {
+      await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths() });
+    }
+  }
+
+  /** See {@linkcode findSources}. */
+  findSources(paths: readonly string[]): Promise<string[]> {
+    return findSources(paths, this.#options.allowlist.paths());
+  }
+
+  /**
+   * Prepares the mounts of a workload that is about to start. Creates missing volumes. Throws like {@linkcode check} and
+   * {@linkcode requireCurrent}.
+   *
+   * - `takenFrom`: source node, if the workload is moving to this node. Volumes copied from there can be used before the handover.
+   * - `volumeCopies`: number of copies that the workload asks for.
+   * - `isShared`: reports whether another workload uses a volume too. After a failure, such volumes are kept.
+   */
+  async acquire(
+    mounts: readonly ContainerMount[],
+    { takenFrom, isShared = () => false, volumeCopies = 0, signal }: {
+      volumeCopies?: number;
+      takenFrom?: string;
+      isShared?: (name: string) => boolean;
+      signal?: AbortSignal;
+    } = {},
+  ): Promise<AcquiredMounts> {
+    const { store, nowMs, log } = this.#options;
+    const copies = this.copies;
+    const created: string[] = [];
+    const starts: (() => void)[] = [];
+    const undo = async () => {
+      for (const cancel of starts.splice(0)) cancel();
+      for (const name of created) {
+        if (isShared(name)) continue;
+        await this.remove(name).catch((error) =>
+          log.warn("cannot remove the new volume of a failed start", { name, reason: reasonOf(error) })
+        );
+      }
+    };
+    const createIfMissing = async (name: string) => {
+      if (await this.#find(name, takenFrom) !== undefined) return;
+      const objection = await copies.cluster.objection(name);
+      if (objection !== undefined) throw refusal(name, objection);
+      const volume = { name, createdAtMs: nowMs(), workload: "", target: "" };
+      created.push(name);
+      await copies.register(volume, (copy) => store.put({ ...volume, copy }));
+    };
+    try {
+      for (const name of namesIn(mounts)) {
+        const found = await this.#find(name, takenFrom);
+        if (found === undefined) await copies.lock.run(name, () => createIfMissing(name), { signal });
+        if (found?.takenFrom === undefined) starts.push(await this.#require(name, signal));
+        else await this.#leases.forget(name);
+      }
+      for (const name of await this.#restOfGroup(mounts)) starts.push(await this.#require(name, signal));
+      if (takenFrom === undefined) await copies.mirrors?.configure({ mounts, copies: volumeCopies }, signal);
+      // A volume that has just become mirrored needs a lease.
+      if (this.areMirrored(mounts) && takenFrom === undefined) await this.requireCurrent(mounts, signal);
+      return { mounts: await this.resolve(mounts), undo };
+    } catch (error) {
+      await undo();
+      throw error;
+    }
+  }
+
+  /**
+   * Resolves once a process may start with these mounts: this node holds the newest epoch of each volume of their group, and its
+   * lease if it needs one. Waits until the node has joined its cluster.
+   * Throws `unavailable` with the reason if it may not start.
+   */
+  async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
+    for (const name of namesIn(mounts)) await this.#require(name, signal);
+    for (const name of await this.#restOfGroup(mounts)) await this.#require(name, signal);
+  }
+
+  /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */
+  restoreNotices(mounts: readonly ContainerMount[]): string[] {
+    return Array.from(namesIn(mounts), (name) => ({ name, restoredAtMs: this.copies.restoredAtMs(name) }))
+      .filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack);
+  }
+
+  /** Reports whether there are named volumes among these mounts, and all are mirrored. */
+  areMirrored(mounts: readonly ContainerMount[]): boolean {
+    const names = [...namesIn(mounts)];
+    return names.length > 0 && names.every((name) => this.copies.isMirrored(name));
+  }
+
+  /** Asks the voters whether this node still holds a volume; a leased one needs their majority. Throws `unavailable` if not. */
+  async confirm(name: string, signal: AbortSignal): Promise<void> {
+    if (isAnonymous(name)) return;
+    const { register } = await this.copies.require(name, { signal });
+    const { value, isCurrent } = await this.copies.cluster.registers.read(register);
+    if (!isCurrent && value.leaseMs > 0) throw noMajority(value);
+    await this.copies.require(name, { signal });
+  }
+
+  /** Returns the mounts with the sources of bind mounts resolved. Throws like {@linkcode resolveSources}. */
+  async resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
+    const binds = mounts.filter((mount) => mount.type === "bind");
+    if (binds.length === 0) return [...mounts];
+    return [
+      ...mounts.filter(({ type }) => type !== "bind"),
+      ...await resolveSources(binds, this.#options.allowlist.paths()),
+    ];
+  }
+
+  /**
+   * Creates a new volume with data. Throws `exhausted` if the disk has no space for it, because a full disk would fail the writes of all
+   * workloads. Throws `precondition` if a member already has a volume with this name.
+   */
+  async create(name: string, { sizeBytes = 0, fill, ...description }: VolumeContent): Promise<void> {
+    const { store, nowMs } = this.#options;
+    await this.#requireUnused(name);
+    await this.#requireFree(sizeBytes, `create volume "${name}"`);
+    const volume = { ...description, name, createdAtMs: nowMs() };
+    await this.copies.lock.run(
+      name,
+      () =>
+        this.copies.register(volume, (copy) =>
+          store.create({ ...volume, copy }, async (dir) => {
+            await fill(dir);
+            // Checked again, because another node may have created a volume with this name in the meantime.
+            await this.#requireUnused(name);
+          })),
+    );
+  }
+
+  /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */
+  async list(): Promise<ListedVolume[]> {
+    const { store, nodeId } = this.#options;
+    const copies = this.copies;
+    const holders = copies.hasJoined ? copies.cluster.registers.records.holders() : [];
+    const stored = await store.list();
+    const own = stored.filter((volume) =>
+      volume.takenFrom === undefined && !["pending", "outdated"].includes(copies.stateOf(volume) ?? "")
+    );
+    const names = new Set(stored.map(({ name }) => name));
+    const lost = holders.filter((holder) => holder.nodeId === nodeId && !names.has(holder.name));
+    return [
+      ...own.map((volume) => this.#listed(volume)),
+      ...lost.map(({ id, name, createdAtMs }) => ({ id, name, createdAtMs, workload: "", target: "" })),
+    ];
+  }
+
+  /**
+   * Deletes a volume of this node and its data. It must not be mounted. Throws `unavailable` and deletes nothing if no majority of its
+   * voters answers.
+   */
+  async remove(name: string): Promise<void> {
+    const { store, nodeId } = this.#options;
+    if (isAnonymous(name)) return await store.remove(name);
+    const copies = this.copies;
+    const { registers } = copies.cluster;
+    await copies.lock.run(name, async () => {
+      const own = registers.records.holders(name).find((holder) => holder.nodeId === nodeId);
+      if (own === undefined) return;
+      const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
+      if (!isCurrent) throw noMajority(value);
+      if (value.holder !== nodeId) throw refusal(name, "this node no longer holds it");
+      // The data is deleted first. Otherwise, an undecided removal could take effect after the volume was used again.
+      const volume = await store.get(name);
+      if (volume?.isMirrored) await copies.mirrors?.close(name);
+      if (volume !== undefined && copies.stateOf(volume) === "current") await store.remove(name);
+      // The repairs of a mirrored volume begin epochs too.
+      await registers.change(
+        value,
+        (current) =>
+          remove(volume?.isMirrored && current.holder === nodeId ? current : value, nodeId)(current),
+      );
+    });
+  }
+
+  /**
+   * Gives up a volume of this node whose data is missing, so that its name is free. If the data reappears, it is set aside. Throws
+   * `unavailable` without a majority of the voters, and `precondition` if the volume has another holder by now.
+   */
+  async giveUp({ id, name }: Pick<VolumeHolder, "id" | "name">): Promise<void> {
+    const { cluster, cluster: { registers } } = this.copies;
+    const { nodeId } = this.#options;
+    const after = await registers.change(
+      registers.records.get(id)!,
+      (current) => current.holder === nodeId ? remove(current, nodeId)(current) : undefined,
+    );
+    if (after.holder !== "") {
+      const reason = `it is on node "${after.holderName}" now`;
+      throw new RuntimeError("precondition", `Cannot give up volume "${name}": ${reason}`);
+    }
+    cluster.note(`volume "${name}" was given up`);
+  }
+
+  /** Returns the names of a workload's volumes, including those that its image declares. */
+  async of({ id, mounts }: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]> {
+    const stored = await this.#options.store.list();
+    const anonymous = stored.filter(({ name }) => isAnonymous(name) && name.startsWith(id));
+    return [...new Set([...namesIn(mounts), ...anonymous.map(({ name }) => name)])];
+  }
+
+  /** Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept. */
+  async removeAbandonedCopies(): Promise<void> {
+    const deleteData = await this.taken.clean(this.#options.nowMs());
+    await deleteData();
+  }
+
+  /**
+   * Checks that volumes of another node can be copied here. Throws `precondition` if this node has a different volume with one of
+   * the names, and `exhausted` if there is not enough free space.
+   */
+  async requireRoom(volumes: readonly { name: string; sizeBytes: number }[]): Promise<void> {
+    const { store } = this.#options;
+    let neededBytes = 0;
+    for (const { name, sizeBytes } of volumes) {
+      const present = await store.get(name);
+      if (present !== undefined && present.takenFrom === undefined) {
+        throw refusal(name, "this node has another one with this name");
+      }
+      const path = await this.taken.begin(name);
+      neededBytes += Math.max(0, sizeBytes - await volumeSize(path));
+    }
+    await this.#requireFree(neededBytes, "copy the volumes");
+  }
+
+  #listed(volume: StoredVolume): ListedVolume {
+    const { copies } = this;
+    const id = volume.copy?.volumeId ?? volume.name;
+    const path = this.store.dataPath(volume.name);
+    const { wanted = 1 } =
+      (copies.hasJoined ? copies.cluster.registers.records.get(id)?.mirroring : undefined) ?? {};
+    if (!volume.isMirrored && wanted === 1) return { ...volume, id, path };
+    const mirror = copies.mirrors?.status(volume.name);
+    return { ...volume, id, mirror, ...(mirror !== undefined && mirror.problem === undefined && { path }) };
+  }
+
+  async #requireFree(neededBytes: number, action: string): Promise<void> {
+    const { store, diskReserve } = this.#options;
+    await makeDirectory(store.dir, { mode: 0o700 });
+    const { bavail, blocks, bsize } = await statfs(store.dir);
+    const freeBytes = bavail * bsize - diskReserve * blocks * bsize;
+    if (neededBytes < freeBytes) return;
+    const [needed, free] = [neededBytes, freeBytes].map((bytes) => Math.max(0, Math.ceil(bytes / 2 ** 20)));
+    throw new RuntimeError(
+      "exhausted",
+      `Cannot ${action}: ${needed} MiB are needed, ${free} MiB are free`,
+    );
+  }
+
+  /** Returns the other volumes that this node holds of the group with these mounts. They need leases too, and may be left released. */
+  async #restOfGroup(mounts: readonly ContainerMount[]): Promise<string[]> {
+    const { store, users, nodeId } = this.#options;
+    const own = namesIn(mounts);
+    const member = own.size > 0
+      ? users().find(({ volumes, isOfGroup }) => isOfGroup && volumes.some((name) => own.has(name)))
+      : undefined;
+    if (member === undefined) return [];
+    const others = this.copies.cluster.registers.records.holders().filter(({ name, ...holder }) =>
+      holder.nodeId === nodeId && !own.has(name) && member.isOfGroup!(name)
+    );
+    const stored = await Promise.all(others.map(({ name }) => store.get(name)));
+    return stored.flatMap((volume) =>
+      volume !== undefined && volume.takenFrom === undefined ? volume.name : []
+    );
+  }
+
+  /** Resolves once a process may start with a volume. Returns a function for the case that it does not start. */
+  async #require(name: string, signal: AbortSignal | undefined): Promise<() => void> {
+    if (isAnonymous(name)) return () => {};
+    const { volume, register } = await this.copies.require(name, { signal, takesBack: true });
+    const cancel = this.restores.noteStart(name);
+    try {
+      await this.#leases.require(volume);
+      if (volume.isMirrored || register.mirroring !== undefined) await this.copies.mirrors?.open(name);
+      return cancel;
+    } catch (error) {
+      cancel();
+      throw error;
+    }
+  }
+
+  /** Throws `precondition` if a member has, or may have, a volume with this name. */
+  async #requireUnused(name: string): Promise<void> {
+    const { cluster } = this.copies;
+    await cluster.catchUp();
+    const holders = cluster.registers.records.holders(name);
+    if (holders.length > 0) {
+      const nodes = holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ");
+      const reason = `it exists already, on ${nodes}; choose another name`;
+      throw new RuntimeError("precondition", `Cannot create volume "${name}": ${reason}`);
+    }
+    const reason = cluster.uncertainty() ?? await cluster.objection(name);
+    if (reason !== undefined) throw refusal(name, reason);
+  }
+
+  /**
+   * Returns a volume of this node; undefined if no member has a volume with this name. Throws if the volume cannot be used on this
+   * node.
+   */
+  async #find(name: string, takenFrom?: string): Promise<StoredVolume | undefined> {
+    const { store, nodeId } = this.#options;
+    const volume = await store.get(name);
+    if (volume?.takenFrom !== undefined && volume.takenFrom !== takenFrom) {
+      throw refusal(name, "it is being moved to this node");
+    }
+    if (volume !== undefined) return volume;
+    if (isAnonymous(name)) throw refusal(name, "this node does not have it");
+    if (!this.copies.hasJoined) throw refusal(name, "this node is joining the cluster");
+    const { cluster } = this.copies;
+    await cluster.catchUp();
+    const holders = cluster.registers.records.holders(name);
+    if (holders.some((holder) => holder.nodeId === nodeId)) {
+      throw refusal(name, "its data is missing on this node; `volume remove --lost` allows a new, empty one");
+    }
+    if (holders.length > 0) throw refusal(name, dataIsOn(holders));
+    const reason = cluster.uncertainty();
+    if (reason !== undefined) throw refusal(name, `it may exist on another node: ${reason}`);
+  }
+}
+
+/** Returns an error reason with the names of the nodes that have the data of a volume. */
+export function dataIsOn(holders: readonly Pick<VolumeHolder, "nodeName">[]): string {
+  return `its data is on ${holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ")}`;
+}
+
+function namesIn(mounts: readonly ContainerMount[]): Set<string> {
+  return new Set(mounts.flatMap((mount) => mount.type === "volume" ? mount.name : []));
+}
+
+function refusal(name: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot use volume "${name}": ${reason}`);
+}

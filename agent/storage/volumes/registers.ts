@@ -1,0 +1,313 @@
+import { createHash } from "node:crypto";
+import { setTimeout } from "node:timers/promises";
+import type { ServiceImpl } from "@connectrpc/connect";
+import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
+import { changeAlone, changeJointly, type Changes, decidedValue } from "./core/joint_steps.ts";
+import { confirmedStamps } from "./core/lease.ts";
+import {
+  changeRegister,
+  compareValues,
+  nextGeneration,
+  type Operation,
+  type Outcome,
+  type Poll,
+  readRegister,
+  type Register,
+  type Update,
+  type Vote,
+  type Voter,
+  type VoteRequest,
+} from "./core/register.ts";
+import { isRegister, plain, type VolumeRecords } from "./volume_records.ts";
+import { VoteRecovery } from "./vote_recovery.ts";
+import { randomId, type VoteStore } from "./vote_store.ts";
+
+/** Timeout of a voter's answer, milliseconds. */
+const ANSWER_MS = 4_000;
+/** Timeout of the answer to a voter that recovers its votes, milliseconds. Shorter, because a proposer may be waiting for that voter. */
+const RECOVERY_MS = ANSWER_MS / 2;
+/** Maximum delay of the next round for each one that was lost to another proposer, milliseconds. */
+const CONFLICT_MS = 50;
+/** Maximum number of attempts of a joint step that other nodes undo. */
+export const MAX_JOINT_ATTEMPTS = 8;
+const DIGEST_BYTES = 16;
+
+/** Options of {@linkcode Registers}. */
+export interface RegistersOptions {
+  nodeId: string;
+  votes: VoteStore;
+  records: VolumeRecords;
+  network: Pick<PeerNetwork, "client">;
+  /** Reports whether gossip lists a voter as alive. */
+  isAlive: (voter: Voter) => boolean;
+  /** Reports whether a volume has backups. Its record then remains after its removal, because it has their name. */
+  hasBackups: (id: string) => boolean;
+  log: Log;
+}
+
+/** Reads and changes the registers of volumes by calling their voters, and answers the calls of other nodes. */
+export class Registers {
+  readonly records: VolumeRecords;
+  readonly votes: VoteStore;
+  readonly recovery: VoteRecovery;
+  /** This node as a voter. */
+  readonly voter: Voter;
+  readonly #options: RegistersOptions;
+  /** Latest answers to renewals, by the id of the voter's node. */
+  readonly #stamps = new Map<string, { digest: Uint8Array; stamps: ReadonlySet<string> }>();
+
+  constructor(options: RegistersOptions) {
+    this.#options = options;
+    this.records = options.records;
+    this.votes = options.votes;
+    this.voter = { id: options.votes.id, nodeId: options.nodeId };
+    const ask = (voter: Voter, base: Register) => this.#ask(voter, { base, isRecovery: true });
+    this.recovery = new VoteRecovery({ votes: options.votes, isAlive: options.isAlive, ask });
+  }
+
+  /** Handles a request as a voter, after the recovery of its votes. Throws like {@linkcode VoteRecovery.recover}. */
+  async vote(request: VoteRequest): Promise<Vote> {
+    await this.recovery.recover(request.base);
+    return await this.votes.vote(request);
+  }
+
+  /** Returns the service through which other nodes ask for this node's votes. */
+  service(): ServiceImpl<typeof RegisterService> {
+    const requireSelf = (voterId: string) => {
+      if (voterId !== this.voter.id) {
+        throw new RuntimeError("not-found", "Cannot vote: this is another voter");
+      }
+    };
+    return {
+      renew: async ({ voterId, digest: known }, context) => {
+        requireSelf(voterId);
+        const stamps = await this.#stampsFor(callerOf(context).nodeId);
+        const digest = createHash("sha256").update(stamps.join()).digest().subarray(0, DIGEST_BYTES);
+        return digest.equals(known) ? {} : { digest, stamps };
+      },
+      vote: async (request) => {
+        const { voterId, base, ballot, value, isRecovery } = plain(request);
+        requireSelf(voterId);
+        if (!isRegister(base) || (value !== undefined && !(isRegister(value) && value.id === base.id))) {
+          throw new RuntimeError("invalid", "Cannot vote: the value is malformed");
+        }
+        const { chosen, promised, accepted } = isRecovery
+          ? this.votes.peek(base)
+          : await this.vote({ base, ballot, value });
+        return { chosen, promised, accepted };
+      },
+    };
+  }
+
+  /** Returns the stamps of this node's leased volumes that a voter confirms now; undefined if it does not answer. */
+  async confirmed({ id: voterId, nodeId }: Voter): Promise<ReadonlySet<string> | undefined> {
+    const { network, log } = this.#options;
+    const known = this.#stamps.get(nodeId);
+    try {
+      if (voterId === this.voter.id) return new Set(await this.#stampsFor(this.voter.nodeId));
+      const { digest, stamps } = await network.client(RegisterService, nodeId)
+        .renew({ voterId, digest: known?.digest }, { timeoutMs: ANSWER_MS });
+      if (digest.length === 0) return known?.stamps;
+      this.#stamps.set(nodeId, { digest, stamps: new Set(stamps) });
+      return new Set(stamps);
+    } catch (error) {
+      log.debug("a voter does not answer", { nodeId, reason: reasonOf(error) });
+      return undefined;
+    }
+  }
+
+  /** Stores and publishes the first value of a new volume's register. */
+  async create(value: Register): Promise<void> {
+    await Promise.all([this.votes.learn(value), this.records.publish(value)]);
+  }
+
+  /**
+   * Asks the voters for the current value, and ends a joint step on it. Without a majority, returns the latest one that those who
+   * answer know.
+   */
+  async read(known: Register): Promise<Outcome> {
+    const outcome = await this.peek(known);
+    if (!outcome.isCurrent || outcome.value.joint === undefined) return outcome;
+    return await this.#changeIfPossible(outcome.value, () => undefined);
+  }
+
+  /** Like {@linkcode read}, but does not disturb a joint step, which the result may have. */
+  async peek(known: Register): Promise<Outcome> {
+    const outcome = await this.#run(readRegister(known, randomId()));
+    if (compareValues(outcome.value, known) > 0) await this.votes.learn(outcome.value);
+    return outcome;
+  }
+
+  /**
+   * Applies `update` to the current value, and returns the value afterwards. Throws `unavailable` without a majority of the voters;
+   * the update may then still take effect later.
+   */
+  change(known: Register, update: Update): Promise<Register> {
+    return this.#drive(changeAlone({ id: known.id, update }), [known]);
+  }
+
+  /**
+   * Applies updates to several registers: all of them, or none if one refuses. Each must refuse its own result. Afterwards
+   * {@linkcode records} has the outcome. Throws like {@linkcode change}; all updates or none may then still take effect.
+   */
+  async changeAll(changes: readonly { known: Register; update: Update }[]): Promise<void> {
+    if (changes.length === 0) return;
+    if (changes.length === 1) return void await this.change(changes[0].known, changes[0].update);
+    const ordered = changes.map(({ known: { id }, update }) => ({ id, update })).sort((a, b) =>
+      a.id < b.id ? -1 : 1
+    );
+    const known = changes.map((each) => each.known);
+    for (let attempt = 1; attempt <= MAX_JOINT_ATTEMPTS; attempt++) {
+      if (attempt > 1) await setTimeout(Math.random() * 2 ** (attempt - 1) * CONFLICT_MS);
+      if (await this.#drive(changeJointly(ordered, randomId()), known) !== "undone") return;
+    }
+    const reason = "other nodes keep changing the volumes of its group";
+    throw new RuntimeError("unavailable", `Cannot decide about volume "${known[0].name}": ${reason}`);
+  }
+
+  /**
+   * Like {@linkcode change}, but begins a new generation if no majority answers. Only for decisions of an operator. A register in a joint
+   * step then gets only the new voter, and not the update: the step must end in the same way for all its volumes.
+   */
+  async force(known: Register, update: Update): Promise<Register> {
+    const { value, isCurrent } = await this.#changeIfPossible(known, update);
+    if (isCurrent) return value;
+    const next = value.joint === undefined ? update(value) : await this.#withoutVoters(value);
+    if (next === undefined) return value;
+    const first = nextGeneration(next, { voter: this.voter, founder: randomId() });
+    this.#options.log.warn("most voters of a volume are lost; beginning a new generation", {
+      volume: value.name,
+    });
+    await this.votes.vote({ base: first });
+    await this.#announce(first, value.voters);
+    return first;
+  }
+
+  /** Brings the record of a volume up to date, or removes it once nothing of the volume is left. Never throws. */
+  async publish(id: string): Promise<void> {
+    const { records, hasBackups, log } = this.#options;
+    const value = records.get(id);
+    if (value === undefined) return;
+    const isNeeded = value.holder !== "" || value.hasOldCopies || hasBackups(id);
+    await (isNeeded ? records.publish(value) : records.withdraw(id)).catch((error) =>
+      log.error("cannot announce a volume", { volume: value.name, reason: reasonOf(error) })
+    );
+  }
+
+  /** Returns this voter's answer to a holder's renewal. */
+  async #stampsFor(holder: string): Promise<string[]> {
+    const leased = this.votes.list().map(({ chosen }) => chosen).filter((value) =>
+      value.holder === holder && value.leaseMs > 0
+    );
+    await Promise.all(leased.map((value) => this.recovery.recover(value)));
+    return confirmedStamps(leased.map((value) => this.votes.peek(value)), holder);
+  }
+
+  /** Returns the value with which a locked register begins a new generation; undefined if only others of its step lack a majority. */
+  async #withoutVoters(locked: Register): Promise<Register | undefined> {
+    const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);
+    const outcomes = await Promise.all(all.map((each) => this.peek(each)));
+    const own = outcomes[all.indexOf(locked)];
+    if (own.isCurrent) return undefined;
+    const decided = decidedValue(own.value, outcomes.map(({ value }) => value));
+    return decided === undefined ? own.value : { ...decided, version: own.value.version };
+  }
+
+  async #changeIfPossible(known: Register, update: Update): Promise<Outcome> {
+    try {
+      return { value: await this.change(known, update), isCurrent: true };
+    } catch (error) {
+      if (!(error instanceof RuntimeError && error.code === "unavailable")) throw error;
+      const latest = this.records.get(known.id) ?? known;
+      return { value: compareValues(latest, known) > 0 ? latest : known, isCurrent: false };
+    }
+  }
+
+  async #drive<T>(changes: Changes<T>, known: readonly Register[]): Promise<T> {
+    const latest = new Map(known.map((value) => [value.id, value]));
+    let step = changes.next();
+    while (!step.done) {
+      const { id, update } = step.value;
+      const base = latest.get(id) ?? this.records.get(id);
+      if (base === undefined) {
+        const reason = "this node lacks the record of another volume of its group";
+        throw new RuntimeError("unavailable", `Cannot decide about volume "${known[0].name}": ${reason}`);
+      }
+      const { value, isCurrent } = await this.#propose(base, update);
+      if (!isCurrent) throw noMajority(value);
+      latest.set(id, value);
+      step = changes.next(value);
+    }
+    return step.value;
+  }
+
+  async #propose(known: Register, update: Update): Promise<Outcome> {
+    const outcome = await this.#run(changeRegister(known, { proposer: randomId(), update }));
+    if (compareValues(outcome.value, known) > 0) await this.#announce(outcome.value, known.voters);
+    return outcome;
+  }
+
+  async #run(operation: Operation): Promise<Outcome> {
+    let step = operation.next();
+    while (!step.done) step = operation.next(await this.#poll(step.value));
+    return step.value;
+  }
+
+  /** Tells a chosen value to its voters, to `former` ones, and to all members. */
+  async #announce(value: Register, former: readonly Voter[]): Promise<void> {
+    const learned = this.votes.learn(value);
+    const told = new Map([...former, ...value.voters].map((voter) => [voter.id, voter]));
+    for (const voter of told.values()) void this.#ask(voter, { base: value });
+    await Promise.all([learned, this.publish(value.id)]);
+  }
+
+  async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
+    if (conflicts > 0) await setTimeout(Math.random() * conflicts * CONFLICT_MS);
+    const votes: Vote[] = [];
+    const enough = Promise.withResolvers<void>();
+    const all = request.base.voters.map(async (voter) => {
+      const vote = await this.#ask(voter, request);
+      if (vote !== undefined) votes.push(vote);
+      if (isEnough(votes)) enough.resolve();
+    });
+    await Promise.race([enough.promise, Promise.all(all)]);
+    return [...votes];
+  }
+
+  /** Returns a voter's answer; undefined if it gives none, or a malformed one. */
+  async #ask(
+    { id, nodeId }: Voter,
+    request: VoteRequest & { isRecovery?: boolean },
+  ): Promise<Vote | undefined> {
+    const { network, log } = this.#options;
+    try {
+      if (id === this.voter.id) return await this.vote(request);
+      const { chosen, promised, accepted } = plain(
+        await network.client(RegisterService, nodeId)
+          .vote({ voterId: id, ...request }, { timeoutMs: request.isRecovery ? RECOVERY_MS : ANSWER_MS }),
+      );
+      const isValid = (value?: Register): value is Register =>
+        isRegister(value) && value.id === request.base.id;
+      if (!isValid(chosen)) return undefined;
+      if (accepted === undefined) return { chosen, promised };
+      const { ballot, value } = accepted;
+      return ballot !== undefined && isValid(value)
+        ? { chosen, promised, accepted: { ballot, value } }
+        : undefined;
+    } catch (error) {
+      log.debug("a voter does not answer", { nodeId, reason: reasonOf(error) });
+      return undefined;
+    }
+  }
+}
+
+/** Returns the error for an operation on a volume that needs a majority of its voters. */
+export function noMajority({ name, voters }: Register): RuntimeError {
+  const reason = voters.length === 1
+    ? "the node that votes on it does not answer"
+    : `no majority of the ${voters.length} nodes that vote on it answers`;
+  return new RuntimeError("unavailable", `Cannot decide about volume "${name}": ${reason}`);
+}

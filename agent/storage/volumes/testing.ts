@@ -1,0 +1,170 @@
+import { create, type DescMessage, fromBinary, toBinary } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
+import type { Fence } from "../../../runtime/container/fence.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { silentLog } from "../../../runtime/lib/log.ts";
+import { VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { MemoryMeasures, memoryStore } from "../../cluster/records/testing.ts";
+import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
+import { Registers } from "./registers.ts";
+import type { VolumeCluster } from "./volume_copies.ts";
+import { VolumeRecords } from "./volume_records.ts";
+import { VoteStore } from "./vote_store.ts";
+import { Allowlist } from "../../../runtime/allowlist.ts";
+
+/** A fence that only stores its deadlines. Its clock is ahead by `skewMs`. */
+export class MemoryFence implements Fence {
+  deadlines: ReadonlyMap<string, number> = new Map();
+  skewMs = 0;
+
+  nowMs(): number {
+    return performance.now() + this.skewMs;
+  }
+
+  read(): Promise<Map<string, number>> {
+    return Promise.resolve(new Map(this.deadlines));
+  }
+
+  set(deadlines: ReadonlyMap<string, number>): Promise<void> {
+    this.deadlines = deadlines;
+    return Promise.resolve();
+  }
+}
+
+/** A node of {@linkcode volumeScene}. */
+export interface VolumeNode {
+  volumes: NodeVolumes;
+  store: VolumeStore;
+  registers: Registers;
+  cluster: VolumeCluster;
+  /** Names of the volumes whose workloads were evicted. */
+  evicted: string[];
+  /** Events for the operator. */
+  notes: string[];
+}
+
+/**
+ * Returns nodes that have a directory and a store of votes each, and call each other directly. They share one copy of the records, but
+ * the nodes in `away` can neither call nor be called.
+ */
+export async function volumeScene() {
+  await using stack = new AsyncDisposableStack();
+  const dir = await Deno.makeTempDir({ prefix: "hc-volumes-" });
+  stack.defer(() => Deno.remove(dir, { recursive: true }));
+  const shared = stack.use(await memoryStore());
+  const nodes = new Map<string, VolumeNode>();
+  const disks = new Map<string, MemoryMeasures>();
+  const away = new Set<string>();
+  const calls: string[] = [];
+  /** Methods of the calls that did not reach their node. */
+  const lostCalls: string[] = [];
+  /** Sizes of the requests and responses of all calls, bytes. */
+  const messageBytes: number[] = [];
+  const reaches = (from: string, to: string) =>
+    nodes.has(to) && (from === to || !(away.has(from) || away.has(to)));
+  const network = (from: string) => ({
+    client: (_service: unknown, to: string) =>
+      new Proxy({}, {
+        get: (_target, method: keyof ServiceImpl<typeof RegisterService>) => async (request: never) => {
+          if (!reaches(from, to)) {
+            lostCalls.push(method);
+            throw new RuntimeError("unavailable", `Cannot reach ${to}`);
+          }
+          calls.push(`${from} ${"isRecovery" in request ? "recover" : method} ${to}`);
+          const context = { values: { get: () => ({ nodeId: from }) } };
+          const { input, output } = RegisterService.method[method];
+          const handle = nodes.get(to)!.registers.service()[method];
+          const asked = transmit(input, request);
+          const answer = transmit(output, await handle(asked as never, context as never));
+          messageBytes.push(
+            toBinary<DescMessage>(input, asked).length,
+            toBinary<DescMessage>(output, answer).length,
+          );
+          return answer;
+        },
+      }),
+  } as Pick<PeerNetwork, "client">);
+  const stop = async (nodeId: string) => {
+    await nodes.get(nodeId)?.volumes[Symbol.asyncDispose]();
+    nodes.delete(nodeId);
+  };
+  stack.defer(async () => void await Promise.all([...nodes.keys()].map(stop)));
+
+  /** Creates a node that has not joined yet. `disk` is the node whose files it has. */
+  const open = async (
+    nodeId: string,
+    { disk = nodeId, ...options }: Partial<NodeVolumesOptions> & { disk?: string } = {},
+  ) => {
+    await stop(nodeId);
+    if (!disks.has(disk)) disks.set(disk, new MemoryMeasures());
+    const common = { nodeId, nowMs: Date.now, log: silentLog };
+    const votes = await VoteStore.open({ ...common, disk: disks.get(disk)! });
+    const records = new VolumeRecords({ nodeId, records: shared, votes });
+    const registers = new Registers({
+      ...common,
+      votes,
+      records,
+      network: network(nodeId),
+      isAlive: (voter) => reaches(nodeId, voter.nodeId),
+      hasBackups: () => true,
+    });
+    const store = new VolumeStore(`${dir}/${disk}`);
+    const evicted: string[] = [], notes: string[] = [];
+    const cluster: VolumeCluster = {
+      registers,
+      isBehind: false,
+      hasMajority: true,
+      catchUp: () => Promise.resolve(),
+      uncertainty: () => undefined,
+      objection: () => Promise.resolve(undefined),
+      isLive: (id) => reaches(nodeId, id),
+      isRevoked: () => false,
+      voters: () =>
+        [...nodes].filter(([id]) => id !== nodeId && reaches(nodeId, id)).map(([, node]) =>
+          node.registers.voter
+        ),
+      note: (text) => void notes.push(text),
+    };
+    const volumes = new NodeVolumes({
+      ...common,
+      nodeName: nodeId,
+      store,
+      allowlist: new Allowlist({ dataDir: dir, allowedMounts: [`${dir}/open`] }),
+      diskReserve: 0,
+      fence: new MemoryFence(),
+      leaseMs: 1_000,
+      users: () => [],
+      interrupt: () => Promise.resolve(),
+      evict: (name) => Promise.resolve(void evicted.push(name)),
+      ...options,
+    });
+    const node = { volumes, store, registers, cluster, evicted, notes };
+    nodes.set(nodeId, node);
+    return node;
+  };
+  const start = async (...args: Parameters<typeof open>): Promise<VolumeNode> => {
+    const node = await open(...args);
+    await node.volumes.join(node.cluster);
+    return node;
+  };
+  const owned = stack.move();
+  return {
+    dir,
+    disks,
+    away,
+    calls,
+    lostCalls,
+    messageBytes,
+    open,
+    start,
+    stop,
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
+}
+
+/** Returns a message as its receiver decodes it. */
+function transmit(schema: DescMessage, init: Record<string, unknown>) {
+  return fromBinary(schema, toBinary(schema, create(schema, init)));
+}

@@ -1,0 +1,522 @@
+import { setTimeout } from "node:timers/promises";
+import { untilAborted } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { isAnonymous, nameWithTime } from "../../../runtime/volumes/names.ts";
+import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import {
+  type CopyState,
+  copyState,
+  endWait,
+  firstValue,
+  type Holding,
+  takeBack,
+  takeOver,
+} from "./core/epochs.ts";
+import { waitMsOf } from "./core/lease.ts";
+import { isMirrored } from "./core/mirroring.ts";
+import { compareValues, majorityOf, type Register, type Voter } from "./core/register.ts";
+import { type Electorate, nextVoters, wantedVoters } from "./core/voter_choice.ts";
+import type { MirroredVolumes } from "./mirrored_volumes.ts";
+import type { Registers } from "./registers.ts";
+import { randomId } from "./vote_store.ts";
+
+/** Interval of the upkeep of registers, and of retries for copies that could not be settled, milliseconds. */
+const UPKEEP_MS = 2_000;
+/** Maximum number of registers that are read at once after the agent's start. */
+const MAX_FIRST_READS = 32;
+/** Time for which a voter's node can be unreachable before another one takes its place, milliseconds. */
+const REPLACE_VOTER_MS = 600_000;
+/** Time that the record of a new value gets to arrive, and a joint step to end, before any node that knows it helps, milliseconds. */
+const REPAIR_MS = 10_000;
+/**
+ * Time after which a voter forgets a removed volume, milliseconds. Until then it corrects a member that returns with the volume's
+ * record. After a longer absence, members do not bring records back.
+ */
+const FORGET_MS = 30 * 86_400_000;
+
+/** What the volumes of a node need from its cluster. */
+export interface VolumeCluster {
+  registers: Registers;
+  /** Whether this node has yet to receive the cluster's records. */
+  readonly isBehind: boolean;
+  /** Whether this node reaches a majority of the members. */
+  readonly hasMajority: boolean;
+  /** Tries to fetch the cluster's records if this node is behind. */
+  catchUp(): Promise<void>;
+  /** Returns the reason why this node may not know all volumes of the cluster; undefined if it knows them all. */
+  uncertainty(): string | undefined;
+  /** Asks other members whether a volume with this name can be created. Returns the reason if it cannot. */
+  objection(name: string): Promise<string | undefined>;
+  /** Reports whether a member is reachable. */
+  isLive(nodeId: string): boolean;
+  isRevoked(nodeId: string): boolean;
+  /** Returns the voters of all other live members. The first ones are preferred. */
+  voters(): Voter[];
+  /** Tells the operator something, as an event. */
+  note(text: string): void;
+}
+
+/** Options of {@linkcode VolumeCopies}. */
+export interface VolumeCopiesOptions {
+  store: VolumeStore;
+  nodeId: string;
+  nodeName: string;
+  /** Stops and removes the workloads that use a volume of this node. `reason` is for the operator. */
+  evict: (name: string, reason: string) => Promise<void>;
+  nowMs: () => number;
+  log: Log;
+}
+
+/**
+ * Keeps the copies on this node's disk in line with the registers of their volumes: only the copy of the newest epoch is mounted, and
+ * any other is set aside as a new volume under another name.
+ */
+export class VolumeCopies implements AsyncDisposable {
+  /** Serializes the changes of a copy, by its name. */
+  readonly lock = new KeyedLock();
+  /** Names of the copies that are being replaced, with the reason. They are neither mounted nor settled. */
+  readonly reserved = new Map<string, string>();
+  /** Set by agent/storage/mirrors before this node joins. */
+  mirrors: MirroredVolumes | undefined;
+  readonly #options: VolumeCopiesOptions;
+  readonly #joined = Promise.withResolvers<void>();
+  readonly #closing = new AbortController();
+  readonly #reads = new Semaphore(MAX_FIRST_READS);
+  /** First reads of registers since the agent's start, by volume id. */
+  readonly #asked = new Map<string, Promise<unknown>>();
+  /** Names of the copies that may have to be settled. */
+  readonly #unsettled = new Set<string>();
+  /** Ends of the waits for former holders, by volume and epoch, on a monotonic clock in milliseconds. */
+  readonly #waits = new Map<string, number>();
+  readonly #settling = new Set<Promise<void>>();
+  /** Result of {@linkcode restoredAtMs} for all volumes; absent after a change of a register. */
+  #restored: ReadonlyMap<string, number> | undefined;
+  /** Names for which {@linkcode isMirrored} holds; absent after a change of a register. */
+  #mirrored: ReadonlySet<string> | undefined;
+  #member: { cluster: VolumeCluster; upkeep: RegisterUpkeep } | undefined;
+  #running: Promise<void> = Promise.resolve();
+
+  constructor(options: VolumeCopiesOptions) {
+    this.#options = options;
+  }
+
+  get hasJoined(): boolean {
+    return this.#member !== undefined;
+  }
+
+  /** The cluster. Throws `unavailable` until this node has joined it. */
+  get cluster(): VolumeCluster {
+    if (this.#member !== undefined) return this.#member.cluster;
+    throw new RuntimeError("unavailable", "Cannot use volumes: this node is joining the cluster");
+  }
+
+  /** Begins to follow the registers. */
+  async join(cluster: VolumeCluster): Promise<void> {
+    const { store, nodeId, nowMs, log } = this.#options;
+    const { records, votes } = cluster.registers;
+    const upkeep = new RegisterUpkeep({ nodeId, cluster, nowMs, log });
+    const volumes = await store.list();
+    this.#member = { cluster, upkeep };
+    // The store of votes may be new.
+    for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
+    votes.onChosen = ({ id, name, holder }) => {
+      if (holder !== nodeId) this.#asked.delete(id);
+      this.#restored = this.#mirrored = undefined;
+      this.settleSoon(name);
+    };
+    const stop = records.listen((value) => {
+      if (value.holder === nodeId || votes.get(value.id) !== undefined) void votes.learn(value);
+      else this.settleSoon(value.name);
+    });
+    this.#closing.signal.addEventListener("abort", stop);
+    for (const { name } of volumes) this.settleSoon(name);
+    cluster.registers.recovery.join();
+    this.#joined.resolve();
+    this.#running = this.#keepUp(upkeep);
+  }
+
+  /** Returns the state of a copy by the latest known value of its register; undefined if it has none. */
+  stateOf({ copy }: Pick<StoredVolume, "copy">): CopyState | undefined {
+    const register = copy && this.#member?.cluster.registers.records.get(copy.volumeId);
+    return register && copyState(copy!, { register, nodeId: this.#options.nodeId });
+  }
+
+  /** Returns the time to which a volume of this node went back; zero if it did not, or an operator has acknowledged that. */
+  restoredAtMs(name: string): number {
+    if (this.#member === undefined) return 0;
+    this.#restored ??= new Map(
+      this.cluster.registers.records.holders().filter(({ nodeId }) => nodeId === this.#options.nodeId)
+        .map((holder) => [holder.name, holder.restoredAtMs]),
+    );
+    return this.#restored.get(name) ?? 0;
+  }
+
+  /** Reports whether the volume with this name is mirrored, if this node holds it or did. */
+  isMirrored(name: string): boolean {
+    if (this.#member === undefined) return false;
+    this.#mirrored ??= new Set(
+      this.cluster.registers.records.registers().filter(isMirrored).map(({ name }) => name),
+    );
+    return this.#mirrored.has(name);
+  }
+
+  /** Returns the fields of a register that make this node the holder, with one of its copies. */
+  holding({ id }: Pick<VolumeCopy, "id">): Holding {
+    return { holder: this.#options.nodeId, holderName: this.#options.nodeName, copyId: id };
+  }
+
+  /**
+   * Resolves once this node holds a volume, and no former holder can still serve. That needs no majority, unless the copy was released
+   * for a move or has just taken over. Throws `unavailable` if another copy counts, or if it is released and `takesBack` is not set:
+   * taking it back would defeat a move in progress.
+   */
+  async require(
+    name: string,
+    { signal = this.#closing.signal, takesBack = false }: { signal?: AbortSignal; takesBack?: boolean } = {},
+  ): Promise<{ volume: StoredVolume; register: Register }> {
+    const { store } = this.#options;
+    await untilAborted(this.#joined.promise, signal);
+    const { registers } = this.cluster;
+    for (;;) {
+      const volume = await store.get(name);
+      await this.#askOnce(volume?.copy);
+      if (this.reserved.has(name)) {
+        throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${this.reserved.get(name)}`);
+      }
+      if (volume === undefined || volume.isReleased || this.stateOf(volume) !== "current") {
+        await this.lock.run(name, () => this.#reclaim(name, takesBack), { signal });
+        continue;
+      }
+      const register = registers.records.get(volume.copy!.volumeId)!;
+      if (register.joint !== undefined) {
+        await this.lock.run(name, () => registers.change(register, () => undefined), { signal });
+      } else if (register.priorLeaseMs === 0) return { volume, register };
+      else await this.#outwait(register, signal);
+    }
+  }
+
+  /** Runs `work` with the locks of several names. */
+  lockAll<T>(names: readonly string[], work: () => Promise<T>): Promise<T> {
+    // Always in the same order, which prevents deadlocks.
+    return [...new Set(names)].sort().reduceRight((inner, name) => () => this.lock.run(name, inner), work)();
+  }
+
+  /** Makes a new volume of a directory: `write` stores it with its description. The caller has the lock of the name. */
+  async register(
+    { name, createdAtMs }: Pick<StoredVolume, "name" | "createdAtMs">,
+    write: (copy: VolumeCopy) => Promise<void>,
+  ): Promise<void> {
+    const { registers } = this.cluster;
+    const copy = { id: randomId(), volumeId: randomId(), generation: 0, epoch: 1 };
+    await write(copy);
+    const voters = wantedVoters([], this.#member!.upkeep.electorate());
+    this.#asked.set(copy.volumeId, Promise.resolve());
+    await registers.create(
+      firstValue({ id: copy.volumeId, name, createdAtMs, ...this.holding(copy) }, voters),
+    );
+  }
+
+  /** Settles a copy in the background, and retries until that succeeds. */
+  settleSoon(name: string): void {
+    const { signal } = this.#closing;
+    if (signal.aborted || isAnonymous(name)) return;
+    this.#unsettled.delete(name);
+    const work = this.settle(name).catch((error) => {
+      this.#unsettled.add(name);
+      const level = error instanceof RuntimeError && error.code === "unavailable" ? "debug" : "warn";
+      if (!signal.aborted) {
+        this.#options.log[level]("cannot settle a volume yet", { name, reason: reasonOf(error) });
+      }
+    }).finally(() => this.#settling.delete(work));
+    this.#settling.add(work);
+  }
+
+  /**
+   * Makes sure that a name has a current copy or none: sets an outdated one aside, after its workloads have stopped. Must not be
+   * awaited by an operation of such a workload.
+   */
+  async settle(name: string): Promise<void> {
+    const { store, evict } = this.#options;
+    const seen = await store.get(name);
+    // A move decides about the copy that it has brought.
+    if (seen === undefined || seen.takenFrom !== undefined) return;
+    await this.#askOnce(seen.copy);
+    if (this.reserved.has(name) || this.stateOf(seen) === "current") return;
+    const options = { signal: this.#closing.signal };
+    const outdated = await this.lock.run(name, () => this.#judge(name), options);
+    if (outdated === undefined) return;
+    // First, because a process that waits for a write cannot end.
+    if (outdated.volume.isMirrored) await this.mirrors?.vacate(name);
+    // Without the lock, because the stop of a workload that has moved deletes its volumes.
+    await evict(name, `its volume "${name}" ${outdated.reason}`);
+    await this.lock.run(name, async () => {
+      const still = await this.#judge(name);
+      if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
+      // The directory of a mirrored volume has no data.
+      if (still.volume.isProvisional || still.volume.isMirrored) await this.discard(name);
+      else await this.setAside(still.volume, still.reason);
+    }, options);
+  }
+
+  /** Keeps a copy as a new volume, and returns the name of that. The caller has the lock of the old name. */
+  async setAside(volume: StoredVolume, reason: string): Promise<string> {
+    const { store, nowMs, log } = this.#options;
+    const { name } = volume;
+    let atMs = nowMs();
+    while (await store.get(nameWithTime(name, atMs)) !== undefined) atMs += 1_000;
+    const newName = nameWithTime(name, atMs);
+    await this.lock.run(newName, async () => {
+      await store.rename(name, newName);
+      log.warn("an outdated copy of a volume is kept under another name", { name, newName });
+      this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
+      await this.#renew({ ...volume, name: newName }).catch((error) => {
+        this.#unsettled.add(newName);
+        throw error;
+      });
+    });
+    return newName;
+  }
+
+  /** Deletes a copy. Its data is deleted in the background. The caller has the lock of the name. */
+  async discard(name: string): Promise<void> {
+    const { store, log } = this.#options;
+    const deleteData = await store.hide(name);
+    deleteData().catch((error) =>
+      log.error("cannot delete a copy of a volume", { name, reason: reasonOf(error) })
+    );
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+    await this.#running;
+    await Promise.all(this.#settling);
+  }
+
+  async #keepUp(upkeep: RegisterUpkeep): Promise<void> {
+    const { signal } = this.#closing;
+    while (!signal.aborted) {
+      await Promise.all([upkeep.run(signal), upkeep.recoverVotes(signal)]);
+      for (const name of [...this.#unsettled]) this.settleSoon(name);
+      await setTimeout(UPKEEP_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+    }
+  }
+
+  /** Asks the reachable voters once after the agent's start, because the volume may have been taken from this node meanwhile. */
+  async #askOnce(copy: VolumeCopy | undefined): Promise<void> {
+    const { registers } = this.cluster;
+    const known = copy && registers.records.get(copy.volumeId);
+    if (known === undefined) return;
+    if (!this.#asked.has(known.id)) {
+      this.#asked.set(known.id, this.#reads.run(() => registers.peek(known), this.#closing.signal));
+    }
+    await this.#asked.get(known.id);
+  }
+
+  /** Waits until the lease of the former holder has certainly ended, and stores that in the register. */
+  async #outwait(register: Register, signal: AbortSignal): Promise<void> {
+    const { id, name, generation, epoch } = register;
+    const key = `${id}/${generation}/${epoch}`;
+    const endMs = this.#waits.get(key) ?? performance.now() + waitMsOf(register);
+    if (!this.#waits.has(key)) {
+      this.#options.log.info("waiting for the lease of a volume's former holder", { name });
+    }
+    this.#waits.set(key, endMs);
+    await setTimeout(Math.max(0, endMs - performance.now()), undefined, { signal });
+    await this.cluster.registers.change(register, endWait(register));
+    this.#waits.delete(key);
+  }
+
+  /** Makes a copy current and not released, or throws why it cannot be mounted. The caller has the lock of the name. */
+  async #reclaim(name: string, takesBack: boolean): Promise<void> {
+    const { store } = this.#options;
+    const { registers } = this.cluster;
+    const refuse = (reason: string) =>
+      new RuntimeError("unavailable", `Cannot use volume "${name}": ${reason}`);
+    let outdated = await this.#judge(name);
+    const volume = await store.get(name);
+    if (volume === undefined) throw refuse("this node does not have it");
+    if (volume.takenFrom !== undefined) throw refuse("it is being moved to this node");
+    const copy = volume.copy!;
+    if (outdated === undefined && volume.isReleased) {
+      if (!takesBack) throw refuse("it is being moved to another node");
+      await registers.change(registers.records.get(copy.volumeId)!, takeBack(this.holding(copy)));
+      outdated = await this.#judge(name);
+      if (outdated === undefined) await store.mark(name, "released", false);
+    }
+    if (outdated === undefined) return;
+    this.settleSoon(name);
+    throw refuse(`it ${outdated.reason}`);
+  }
+
+  /**
+   * Decides about a copy that is not known to be current. Returns why it must give up its name; undefined if it is current now, or
+   * missing. Throws `unavailable` if that cannot be decided yet. The caller has the lock of the name.
+   */
+  async #judge(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
+    const { cluster, cluster: { registers } } = this;
+    const volume = await this.#options.store.get(name);
+    if (volume === undefined || volume.takenFrom !== undefined) return undefined;
+    const { copy } = volume;
+    let register = copy && registers.records.get(copy.volumeId);
+    if (copy === undefined || register?.name !== name) return await this.#identify(volume);
+    if (this.stateOf(volume) === "pending") {
+      // A change without effect defeats a proposal for this copy that only a minority has accepted.
+      register = await registers.change(register, (current) => current);
+    }
+    if (this.stateOf(volume) === "foreign") {
+      if (cluster.isLive(register.holder)) return { volume, reason: `is on node "${register.holderName}"` };
+      register = await registers.change(register, takeOver(register, this.holding(copy)));
+    }
+    if (this.stateOf(volume) === "current") return undefined;
+    const reason = register.copyId === "" ? "was given up" : `is on node "${register.holderName}" now`;
+    return { volume, reason };
+  }
+
+  /**
+   * Gives an identity to a directory without a known one: its description was damaged, its creation or renaming was interrupted, or an
+   * operator has put it there. Returns a reason like {@linkcode #judge} if another volume has its name.
+   */
+  async #identify(volume: StoredVolume): Promise<{ volume: StoredVolume; reason: string } | undefined> {
+    const { store, nodeId } = this.#options;
+    const { name } = volume;
+    const { registers: { records }, isBehind } = this.cluster;
+    const holders = records.holders(name);
+    const own = holders.find((holder) => holder.nodeId === nodeId);
+    if (own !== undefined && volume.copy === undefined) {
+      const { copyId: id, generation, epoch } = records.get(own.id)!;
+      // It may have been released for a move.
+      await store.mark(name, "released", true);
+      return void await store.put({ ...volume, copy: { id, volumeId: own.id, generation, epoch } });
+    }
+    if (isBehind) {
+      throw new RuntimeError(
+        "unavailable",
+        `Cannot use volume "${name}": this node lacks the cluster's records`,
+      );
+    }
+    if (holders.length > 0) return { volume, reason: `is on node "${holders[0].nodeName}"` };
+    if (volume.copy !== undefined && records.get(volume.copy.volumeId) === undefined) {
+      // A machine that joins with its old volumes may not have heard of any record yet.
+      const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
+      if (doubt !== undefined) throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${doubt}`);
+    }
+    await this.#renew(volume);
+  }
+
+  /** Makes a new volume of an existing directory. */
+  #renew(volume: StoredVolume): Promise<void> {
+    const { store } = this.#options;
+    return this.register(volume, async (copy) => {
+      await store.put({ ...volume, copy });
+      await store.mark(volume.name, "released", false);
+      await store.mark(volume.name, "leased", false);
+    });
+  }
+}
+
+/** Options of {@linkcode RegisterUpkeep}. */
+interface RegisterUpkeepOptions {
+  nodeId: string;
+  cluster: VolumeCluster;
+  nowMs: () => number;
+  log: Log;
+}
+
+/** Keeps the voters of this node's volumes alive, and the records of all registers that it knows current. Sends nothing while they are. */
+class RegisterUpkeep {
+  readonly #options: RegisterUpkeepOptions;
+  /** Times since which voters are unreachable, by their id, on a monotonic clock in milliseconds. */
+  readonly #awayMs = new Map<string, number>();
+
+  constructor(options: RegisterUpkeepOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the possible voters of this node's volumes. */
+  electorate(): Electorate {
+    const { cluster } = this.#options;
+    const live = [cluster.registers.voter, ...cluster.voters()];
+    const ids = new Map(live.map(({ id, nodeId }) => [nodeId, id]));
+    for (const { id } of live) this.#awayMs.delete(id);
+    return {
+      live,
+      stateOf: ({ id, nodeId }) => {
+        if (id === live[0].id || ids.get(nodeId) === id) return "live";
+        if (ids.has(nodeId) || cluster.isRevoked(nodeId)) return "gone";
+        if (!this.#awayMs.has(id)) this.#awayMs.set(id, performance.now());
+        return performance.now() - this.#awayMs.get(id)! < REPLACE_VOTER_MS ? "away" : "absent";
+      },
+    };
+  }
+
+  /** Checks all registers once. Never throws. */
+  async run(signal: AbortSignal): Promise<void> {
+    const { nodeId, cluster, nowMs, log } = this.#options;
+    const { registers, registers: { records, votes } } = cluster;
+    if (cluster.isBehind) return;
+    let electorate: Electorate | undefined;
+    for (const { chosen: { id }, atMs } of votes.list()) {
+      if (signal.aborted) return;
+      const [value, published] = [records.get(id)!, records.published(id)];
+      const isOwn = value.holder === nodeId;
+      // Only the holder restores a missing record, because a voter may have missed the removal of the volume.
+      const isLate = published !== undefined && compareValues(published, value) < 0;
+      if (isLate ? Math.abs(nowMs() - atMs) > REPAIR_MS : published === undefined && isOwn) {
+        await registers.publish(id);
+      }
+      // The node that has begun the step may be gone.
+      if (value.joint !== undefined && Math.abs(nowMs() - atMs) > REPAIR_MS) await registers.read(value);
+      if (isOwn) {
+        await this.#replaceVoters(value, electorate ??= this.electorate()).catch((error) =>
+          log.debug("cannot replace a voter yet", { volume: value.name, reason: reasonOf(error) })
+        );
+      } else if (value.joint === undefined && published === undefined && nowMs() - atMs > FORGET_MS) {
+        if (value.holder === "" || !value.voters.some((voter) => voter.id === votes.id)) {
+          votes.forget(id);
+          registers.recovery.forget(id);
+        }
+      }
+    }
+  }
+
+  /** Recovers this node's votes before they are needed: by then, the only other voter that has them may be gone. Never throws. */
+  async recoverVotes(signal: AbortSignal): Promise<void> {
+    const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;
+    // A snapshot may be older than a volume, of which this node then has only the record.
+    const values = [...votes.list().map(({ chosen }) => chosen), ...records.registers()]
+      .filter(({ voters }) => voters.some(({ id }) => id === votes.id));
+    for (let at = 0; at < values.length && !signal.aborted; at += MAX_FIRST_READS) {
+      await Promise.all(
+        values.slice(at, at + MAX_FIRST_READS).map((value) =>
+          recovery.recover(value).catch((error) =>
+            log.warn("cannot recover votes", { volume: value.name, reason: reasonOf(error) })
+          )
+        ),
+      );
+    }
+  }
+
+  async #replaceVoters(known: Register, electorate: Electorate): Promise<void> {
+    const { nodeId, cluster } = this.#options;
+    const update = (current: Register) => {
+      const voters = current.holder === nodeId ? nextVoters(current.voters, electorate) : undefined;
+      return voters && { ...current, voters };
+    };
+    for (let value = known; update(value) !== undefined;) {
+      const states = value.voters.map((voter) => electorate.stateOf(voter));
+      if (states.filter((state) => state === "live").length >= majorityOf(value)) {
+        // That would undo a step in progress.
+        if (value.joint !== undefined) return;
+        value = await cluster.registers.change(value, update);
+      } else if (
+        states.filter((state) => state !== "gone").length < majorityOf(value) && cluster.hasMajority
+      ) {
+        // No majority can ever form again, because an operator has revoked or reinstalled its nodes.
+        value = await cluster.registers.force(value, update);
+        if (value.joint !== undefined) return;
+      } else return;
+    }
+  }
+}

@@ -1,0 +1,133 @@
+import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { RegisterValueSchema } from "../../../proto/gen/hypercore/v1/register_pb.ts";
+import { isOfSlot, isVolumeName, slotPrefix } from "../../../runtime/volumes/names.ts";
+import type { StoredRecord } from "../../cluster/records/core/record.ts";
+import type { Records } from "../../cluster/records/records.ts";
+import { copiesOf } from "./core/mirroring.ts";
+import { compareValues, type JointStep, type Register } from "./core/register.ts";
+import type { VoteStore } from "./vote_store.ts";
+
+const PREFIX = "volume/";
+const ID = /^[0-9a-f]{16}$/;
+
+/** A volume, and the node that has its data. */
+export interface VolumeHolder extends Pick<Register, "id" | "name" | "createdAtMs" | "restoredAtMs"> {
+  nodeId: string;
+  nodeName: string;
+}
+
+/** Options of {@linkcode VolumeRecords}. */
+export interface VolumeRecordsOptions {
+  nodeId: string;
+  records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;
+  votes: Pick<VoteStore, "get" | "list">;
+}
+
+/**
+ * The latest known values of the registers of all volumes. The record `volume/ID` tells all members a chosen value, so that they find
+ * the volume and its voters. It can be behind, and decides nothing.
+ */
+export class VolumeRecords {
+  readonly #options: VolumeRecordsOptions;
+  readonly #decoded = new WeakMap<StoredRecord, Register | undefined>();
+
+  constructor(options: VolumeRecordsOptions) {
+    this.#options = options;
+  }
+
+  /** Returns the latest known value of a volume's register; undefined for an unknown id. */
+  get(id: string): Register | undefined {
+    const [published, own] = [this.published(id), this.#options.votes.get(id)?.chosen];
+    return published === undefined || (own !== undefined && compareValues(own, published) > 0)
+      ? own
+      : published;
+  }
+
+  /** Returns the value in a volume's record; undefined if there is no valid one. */
+  published(id: string): Register | undefined {
+    return this.#decode(this.#options.records.get(`${PREFIX}${id}`));
+  }
+
+  /** Returns the registers with this name, or all. Includes removed volumes that have backups, or may have copies. */
+  registers(name?: string): Register[] {
+    const { nodeId, records, votes } = this.#options;
+    const own = votes.list().map(({ chosen }) => chosen).filter(({ holder }) => holder === nodeId);
+    const known = [...records.list(PREFIX).flatMap((record) => this.#decode(record) ?? []), ...own];
+    const ids = new Set(known.filter((each) => name === undefined || each.name === name).map(({ id }) => id));
+    return Array.from(ids, (id) => this.get(id)!);
+  }
+
+  /** Returns the existing volumes with this name, or all. Volumes that were created on both sides of a partition can share a name. */
+  holders(name?: string): VolumeHolder[] {
+    return this.registers(name).filter(({ holder }) => holder !== "").map((register) => {
+      const { id, name, createdAtMs, restoredAtMs, holder: nodeId, holderName: nodeName } = register;
+      return { id, name, createdAtMs, restoredAtMs, nodeId, nodeName };
+    });
+  }
+
+  /** Returns the volumes of a slot (the position of a replica in an application), and their copies that were set aside. */
+  ofSlot(slotId: string): VolumeHolder[] {
+    return this.holders().filter(({ name }) => name.startsWith(slotPrefix(slotId)));
+  }
+
+  /** Returns the names of the volumes that the images of a slot's replicas have declared. */
+  declaredBy(slotId: string): string[] {
+    return [...new Set(this.ofSlot(slotId).map(({ name }) => name).filter(isOfSlot))];
+  }
+
+  /** Writes a chosen value to its record, unless that has it or a later one. */
+  async publish(value: Register): Promise<void> {
+    const published = this.published(value.id);
+    if (published !== undefined && compareValues(published, value) >= 0) return;
+    const bytes = toBinary(RegisterValueSchema, create(RegisterValueSchema, value));
+    await this.#options.records.put(`${PREFIX}${value.id}`, bytes);
+  }
+
+  /** Removes the record of a removed volume. */
+  async withdraw(id: string): Promise<void> {
+    await this.#options.records.remove(`${PREFIX}${id}`);
+  }
+
+  /** Calls `changed` with each value that a member publishes. Returns a function that removes the listener. */
+  listen(changed: (value: Register) => void): () => void {
+    return this.#options.records.listen(PREFIX, (record) => {
+      const value = this.#decode(record);
+      if (value !== undefined) changed(value);
+    });
+  }
+
+  #decode(record: StoredRecord | undefined): Register | undefined {
+    if (record?.value === undefined) return undefined;
+    if (!this.#decoded.has(record)) this.#decoded.set(record, decode(record.key, record.value));
+    return this.#decoded.get(record);
+  }
+}
+
+/** Reports whether a value that another node has sent is well-formed. Its id and name become parts of paths. */
+export function isRegister(value: Register | undefined): value is Register {
+  return value !== undefined && ID.test(value.id) && isVolumeName(value.name) &&
+    value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length &&
+    Number.isSafeInteger(value.mirroring?.sizeBytes ?? 0) && copiesOf(value).every(({ id }) => ID.test(id)) &&
+    (value.joint === undefined || isJointStep(value.joint, value.id));
+}
+
+function isJointStep({ volumes, next }: JointStep, id: string): boolean {
+  return volumes.includes(id) && next?.id === id && next.joint === undefined && isRegister(next);
+}
+
+/**
+ * Returns the fields of a decoded message as plain objects. A changed copy of a message would keep its `$typeName`; `create` then does
+ * not convert the plain objects in it, such as a new voter, and it cannot be encoded.
+ */
+export function plain<T extends object>(message: T): T {
+  return JSON.parse(JSON.stringify(message, (key, value) => key.startsWith("$") ? undefined : value));
+}
+
+function decode(key: string, bytes: Uint8Array): Register | undefined {
+  try {
+    const value = plain(fromBinary(RegisterValueSchema, bytes));
+    return isRegister(value) && key === `${PREFIX}${value.id}` ? value : undefined;
+  } catch {
+    return undefined; // one invalid record must not hide all volumes
+  }
+}

@@ -1,0 +1,376 @@
+import { create } from "@bufbuild/protobuf";
+import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
+import {
+  type ImportVolumeRequest,
+  ImportVolumeRequestSchema,
+  type ImportVolumeStart,
+  ListVolumesResponseSchema,
+  type Volume,
+  type VolumeBackup,
+  VolumeBackupSchema,
+  VolumeSchema,
+  VolumeService,
+} from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import { packFiles, unpackFiles, volumeSize } from "../../../runtime/volumes/file_tools.ts";
+import { isAnonymous, isOfSlot } from "../../../runtime/volumes/names.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
+import { withFirst } from "../../rpc/first_message.ts";
+import { forwarded, slotHolder } from "../../rpc/principal.ts";
+import { isMirrored, mirrorState, mirrorWarnings } from "./core/mirroring.ts";
+import type { Register } from "./core/register.ts";
+import type { MirrorStatus } from "./mirrored_volumes.ts";
+import type { ListedVolume, NodeVolumes } from "./node_volumes.ts";
+import type { VolumeRecords } from "./volume_records.ts";
+
+type Volumes = ServiceImpl<typeof VolumeService>;
+
+/** This node's volumes with the workloads that use them; see `WorkloadManager`. */
+export interface UsedVolumes {
+  volumes(): Promise<(ListedVolume & { usedBy?: string })[]>;
+  /** Throws `precondition` if a workload has the volume. */
+  removeVolume(name: string): Promise<void>;
+}
+
+/** Dependencies of {@linkcode localVolumes}. */
+export interface LocalVolumesOptions {
+  nodeId: string;
+  nodeName: string;
+  core: { nodes(): readonly KnownNode[] };
+  manager: UsedVolumes;
+  volumes: Pick<NodeVolumes, "create" | "requireRoom" | "giveUp" | "restores">;
+  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
+}
+
+/** Returns the volume service for calls from other nodes. It covers only this node's volumes. */
+export function localVolumes(options: LocalVolumesOptions): Volumes {
+  const { nodeId, nodeName, manager, volumeRecords } = options;
+  return {
+    ...localArchives(options),
+    async list({ name, sizes }, { signal }) {
+      const wanted = (await manager.volumes()).filter((volume) => name === "" || volume.name === name);
+      const volumes: Volume[] = [];
+      for (const { createdAtMs, path, usedBy, mirror, ...volume } of wanted) {
+        volumes.push(create(VolumeSchema, {
+          ...volume,
+          node: nodeName,
+          nodeId,
+          restoredAtMs: BigInt(volumeRecords.get(volume.id)?.restoredAtMs ?? 0),
+          anonymous: isAnonymous(volume.name) || isOfSlot(volume.name),
+          createdAtMs: BigInt(createdAtMs),
+          usedBy,
+          path,
+          ...(path === undefined && { problem: mirror?.problem ?? "its data is missing" }),
+          ...mirrorFields(volumeRecords.get(volume.id), { core: options.core, status: mirror }),
+          ...(sizes && path !== undefined && { sizeBytes: BigInt(await volumeSize(path, signal)) }),
+        }));
+      }
+      return create(ListVolumesResponseSchema, { volumes });
+    },
+    async remove({ name, lost }) {
+      const volume = (await manager.volumes()).find((each) => each.name === name);
+      if (volume === undefined) throw notFound(name);
+      const isMissing = volume.path === undefined && !volume.isMirrored;
+      if (isMissing && !lost) {
+        throw refusal("remove", name, "its data is missing on its node; --lost gives it up");
+      }
+      if (isMissing && volume.usedBy === undefined) {
+        await options.volumes.giveUp(volume);
+      } else await manager.removeVolume(name);
+      return {};
+    },
+    async acknowledge({ name }) {
+      const registers = volumeRecords.registers(name).filter(({ holder }) => holder !== "");
+      if (registers.length === 0) throw notFound(name);
+      for (const register of registers) await options.volumes.restores.acknowledge(register);
+      return {};
+    },
+  };
+}
+
+/** Dependencies of {@linkcode clusterVolumes}. */
+export interface ClusterVolumesOptions {
+  core: { nodes(): readonly KnownNode[] };
+  /** `node` finds a node by its name or id, and throws `not-found`. */
+  view: { node(nameOrId: string): KnownNode };
+  network: Pick<PeerNetwork, "client">;
+  volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
+  /** The distributed lock; see `Locks`. */
+  locks: {
+    take(
+      key: string,
+      holder: string,
+    ): Promise<{ kind: "held"; holder: string } | { kind: "granted"; release(): Promise<void> }>;
+  };
+  /** `list` returns the backups of one volume or of all, by volume id. */
+  backups: { list(wanted: { volume?: string; signal: AbortSignal }): Promise<Map<string, ListedBackup[]>> };
+}
+
+type ListedBackup = Pick<VolumeBackup, "atMs" | "nodes">;
+
+/** Returns the volume service for clients. It covers the volumes of all nodes. */
+export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): Volumes {
+  const { core, network, volumeRecords } = options;
+  /** Returns the backups of all volumes that have or had a name, or of all volumes, by volume id. */
+  const backupsByName = async (name: string, signal: AbortSignal) => {
+    if (name === "") return await options.backups.list({ signal });
+    const ids = isAnonymous(name) ? [name] : volumeRecords.registers(name).map(({ id }) => id);
+    const found = await Promise.all(ids.map((volume) => options.backups.list({ volume, signal })));
+    return new Map(found.flatMap((backups) => [...backups]));
+  };
+  const list: Volumes["list"] = async (request, context) => {
+    const response = create(ListVolumesResponseSchema);
+    const answered = new Set<string>();
+    const holders = () => volumeRecords.holders(request.name || undefined);
+    const formerNodes = new Map(holders().map(({ id, nodeId }) => [id, nodeId]));
+    response.missing = await askNodes(core, {
+      async ask({ id, isSelf }) {
+        const { volumes } = isSelf
+          ? await local.list(request, context)
+          : await network.client(VolumeService, id).list(request, {
+            signal: context.signal,
+            timeoutMs: request.sizes ? NO_TIMEOUT : undefined,
+          });
+        response.volumes.push(...volumes as Volume[]);
+        answered.add(id);
+      },
+      signal: context.signal,
+    });
+    for (const holder of holders()) {
+      // A node can take over after its answer, while this call waits for the one that has failed.
+      const hasMoved = (formerNodes.get(holder.id) ?? holder.nodeId) !== holder.nodeId;
+      if (answered.has(holder.nodeId) && !hasMoved) continue;
+      // During a move, another node can hold the volume already.
+      if (response.volumes.some(({ id }) => id === holder.id)) continue;
+      const { id, name, nodeId, nodeName: node } = holder;
+      const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
+      const problem = answered.has(nodeId)
+        ? "it has just changed its node; list it again"
+        : "its node is unreachable";
+      const mirrored = mirrorFields(volumeRecords.get(id), { core });
+      response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, ...mirrored, problem }));
+    }
+    const backups = await backupsByName(request.name, context.signal);
+    for (const volume of response.volumes) volume.backups = messagesOf(backups.get(volume.id));
+    for (const [id, left] of backups) {
+      if (response.volumes.some((volume) => volume.id === id)) continue;
+      const name = volumeRecords.get(id)?.name ?? id;
+      response.volumes.push(
+        create(VolumeSchema, { id, name, backups: messagesOf(left), problem: "only backups exist" }),
+      );
+    }
+    response.volumes.sort((a, b) => a.name < b.name || (a.name === b.name && a.node < b.node) ? -1 : 1);
+    return response;
+  };
+  const find: FindVolume = async (action, request, context) => {
+    const { name } = request;
+    const found = (await list({ $typeName: "hypercore.v1.ListVolumesRequest", name, sizes: false }, context))
+      .volumes as Volume[];
+    const volumes = found.filter(({ node, nodeId }) =>
+      node !== "" && ["", node, nodeId].includes(request.node)
+    );
+    if (volumes.length === 0) throw notFound(name);
+    if (volumes.length > 1) {
+      const nodes = volumes.map(({ node }) => node).join(" and ");
+      throw refusal(action, name, `${nodes} have one each; choose with --node`);
+    }
+    const [{ node, nodeId }] = volumes;
+    return { node, live: core.nodes().find((each) => each.id === nodeId && each.life === "live") };
+  };
+  return {
+    ...clusterArchives(options, { local, find }),
+    list,
+    acknowledge: local.acknowledge,
+    async remove(request, context) {
+      const { node, live } = await find("remove", request, context);
+      if (live?.isSelf) return await local.remove(request, context);
+      // Without a timeout: to delete millions of files takes minutes.
+      if (live !== undefined) {
+        return await network.client(VolumeService, live.id).remove(request, forwarded(context));
+      }
+      const reason =
+        `node "${node}" is unreachable; if it does not return, run "hypercore node lost ${node}"`;
+      throw refusal("remove", request.name, reason);
+    },
+  };
+}
+
+/** Returns the fields of a listed volume that describe its copies. Only its holder has the `status`. */
+function mirrorFields(
+  register: Register | undefined,
+  { core, status }: Pick<ClusterVolumesOptions, "core"> & { status?: MirrorStatus },
+) {
+  if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) {
+    return {};
+  }
+  const { wanted, sizeBytes, copies } = register.mirroring;
+  const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
+  return {
+    wantedCopies: wanted,
+    capacityBytes: BigInt(sizeBytes),
+    copies: copies.map((copy) => ({
+      node: copy.nodeName,
+      state: mirrorState(copy, live.has(copy.nodeId)),
+      progress: status?.progress.get(copy.id),
+    })),
+    warnings: [...mirrorWarnings(register), ...status?.warnings ?? []],
+  };
+}
+
+function messagesOf(backups: readonly ListedBackup[] = []): VolumeBackup[] {
+  return backups.map((backup) => create(VolumeBackupSchema, backup));
+}
+
+export function notFound(name: string): RuntimeError {
+  return new RuntimeError(
+    "not-found",
+    `Cannot find volume "${name.slice(0, 128)}": no reachable node has it`,
+  );
+}
+
+/** Maximum number of volumes that a node exports or imports concurrently. */
+export const MAX_ARCHIVES = 8;
+
+/** Number of bytes received between two checks of the free disk space. */
+const CHECK_BYTES = 32 << 20;
+
+type Archives = Pick<ServiceImpl<typeof VolumeService>, "export" | "import">;
+
+/** Returns the methods that export and import volumes of this node. */
+function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Archives {
+  const slots = new Slots("volume archives", MAX_ARCHIVES);
+  return {
+    async *export({ name }, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { signal } = context;
+      const volume = (await manager.volumes()).find((each) => each.name === name);
+      if (volume?.path === undefined) {
+        throw refusal("export", name, volume?.mirror?.problem ?? "its data is missing");
+      }
+      if (volume.usedBy !== undefined) {
+        throw refusal("export", name, `workload ${volume.usedBy} has it; stop it first`);
+      }
+      try {
+        for await (const data of packFiles(volume.path, signal)) {
+          yield { data: data as Uint8Array<ArrayBuffer> };
+        }
+      } catch (cause) {
+        throw refusal("export", name, reasonOf(cause));
+      }
+    },
+    async import(requests, context) {
+      using _slot = slots.take(slotHolder(context));
+      const { signal } = context;
+      const { start: { name }, rest } = await takeStart(requests);
+      const fill = async (dir: string) => {
+        const path = `${dir}/data`;
+        await Deno.mkdir(path, { mode: 0o755 });
+        const data = withRoom(dataOf(rest), () => volumes.requireRoom([]));
+        await unpackFiles(path, data, signal).catch((cause) => {
+          throw refusal("import", name, reasonOf(cause));
+        });
+      };
+      await volumes.create(name, { workload: "", target: "", fill });
+      return { node: nodeName };
+    },
+  };
+}
+
+/**
+ * Locates a volume. Returns the name of its node and, if the node is reachable, also the node itself as `live`. `action` is the verb
+ * for error messages, such as `export`.
+ */
+type FindVolume = (
+  action: string,
+  volume: { name: string; node: string },
+  context: HandlerContext,
+) => Promise<{ node: string; live?: KnownNode }>;
+
+/**
+ * Returns the methods that export and import volumes of any node. During a transfer, a distributed lock prevents workloads
+ * from starting with the volume.
+ */
+function clusterArchives(
+  { view, network, locks }: ClusterVolumesOptions,
+  { local, find }: { local: Archives; find: FindVolume },
+): Archives {
+  const lock = async (action: string, name: string) => {
+    const lock = await locks.take(`volume/${name}`, `an ${action}`);
+    if (lock.kind === "granted") return lock;
+    throw refusal(action, name, `${lock.holder} uses it now`);
+  };
+  return {
+    async *export(request, context) {
+      const { node, live } = await find("export", request, context);
+      if (live === undefined) throw refusal("export", request.name, `node "${node}" is unreachable`);
+      const locked = await lock("export", request.name);
+      try {
+        if (live.isSelf) yield* local.export(request, context);
+        else yield* network.client(VolumeService, live.id).export(request, forwarded(context));
+      } finally {
+        await locked.release();
+      }
+    },
+    async import(requests, context) {
+      const { start, rest } = await takeStart(requests);
+      const node = start.node === "" ? undefined : view.node(start.node);
+      const sent = withFirst(
+        create(ImportVolumeRequestSchema, { request: { case: "start", value: start } }),
+        rest,
+      );
+      const locked = await lock("import", start.name);
+      try {
+        if (node === undefined || node.isSelf) return await local.import(sent, context);
+        return await network.client(VolumeService, node.id).import(sent, forwarded(context));
+      } finally {
+        await locked.release();
+      }
+    },
+  };
+}
+
+type Messages = AsyncIterator<ImportVolumeRequest>;
+
+async function takeStart(
+  requests: AsyncIterable<ImportVolumeRequest>,
+): Promise<{ start: ImportVolumeStart; rest: Messages }> {
+  const rest = requests[Symbol.asyncIterator]();
+  const first = await rest.next();
+  const start = first.done ? undefined : first.value.request;
+  if (start?.case === "start") return { start: start.value, rest };
+  throw new RuntimeError("invalid", "Cannot import a volume: no name was given");
+}
+
+async function* dataOf(messages: Messages): AsyncGenerator<Uint8Array> {
+  for (let next = await messages.next(); !next.done; next = await messages.next()) {
+    if (next.value.request.case === "data") yield next.value.request.value;
+    if (next.value.request.case === "end") return;
+  }
+  throw new RuntimeError("canceled", "the archive is incomplete");
+}
+
+/**
+ * Yields the data of an import. Calls `check` before the first chunk and then about every {@linkcode CHECK_BYTES}. `check` throws
+ * if too little disk space is left for the workloads.
+ */
+export async function* withRoom(
+  data: AsyncIterable<Uint8Array>,
+  check: () => Promise<void>,
+): AsyncGenerator<Uint8Array> {
+  let bytes = CHECK_BYTES;
+  for await (const part of data) {
+    bytes += part.length;
+    if (bytes > CHECK_BYTES) {
+      await check();
+      bytes = 0;
+    }
+    yield part;
+  }
+}
+
+export function refusal(action: string, name: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot ${action} volume "${name.slice(0, 128)}": ${reason}`);
+}

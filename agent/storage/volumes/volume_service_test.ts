@@ -1,0 +1,98 @@
+import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
+import { type CallOptions, createContextValues, type HandlerContext } from "@connectrpc/connect";
+import {
+  ListVolumesRequestSchema,
+  RemoveVolumeRequestSchema,
+} from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { listBackups } from "../backups/repository_nodes.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
+import {
+  clusterVolumes,
+  type ClusterVolumesOptions,
+  localVolumes,
+  type LocalVolumesOptions,
+  MAX_ARCHIVES,
+} from "./volume_service.ts";
+
+const context = { signal: new AbortController().signal, values: { get() {} } } as unknown as HandlerContext;
+
+/** Returns the volume service of a cluster in which each of the other nodes has a volume and its backup. */
+function scene(nodes: number) {
+  const names = Array.from({ length: nodes }, (_, i) => `n${i}`);
+  const deadlines: (number | undefined)[] = [];
+  let calls = 0;
+  const core = { nodes: () => names.map((id) => ({ id, name: id, life: "live", kind: "hypercore" })) };
+  const stored = {
+    core,
+    backupRecords: { places: () => names.map((nodeId) => ({ nodeId, volume: `v-${nodeId}` })) },
+    repositoryNodes: {
+      async catalogs(id: string) {
+        if (++calls > PEER_LIMITS.openPeers) throw new Error("calls to too many nodes are under way");
+        await Promise.resolve();
+        calls--;
+        return [{ repository: `v-${id}@1`, backups: [{ atMs: 1n }] }];
+      },
+    },
+  } as unknown as Parameters<typeof listBackups>[0];
+  const volumes = clusterVolumes({} as never, {
+    core,
+    network: {
+      client: (_service: unknown, id: string) => ({
+        list: () => Promise.resolve({ volumes: [{ id: `v-${id}`, name: `v-${id}`, node: id, nodeId: id }] }),
+        remove(_request: unknown, { timeoutMs }: CallOptions) {
+          deadlines.push(timeoutMs);
+          return Promise.resolve({});
+        },
+      }),
+    },
+    volumeRecords: { holders: () => [], registers: () => [] },
+    backups: { list: (wanted: { signal: AbortSignal }) => listBackups(stored, wanted) },
+  } as unknown as ClusterVolumesOptions);
+  return { volumes, deadlines };
+}
+
+Deno.test("the list of volumes has the backups on more nodes than a node can have connections", async () => {
+  const { volumes } = scene(2 * PEER_LIMITS.openPeers);
+  const list = await volumes.list(create(ListVolumesRequestSchema), context);
+  assert.deepEqual(list.volumes!.filter(({ backups }) => backups!.length !== 1), []);
+});
+
+Deno.test("the removal of a volume on another node takes as long as it needs", async () => {
+  const { volumes, deadlines } = scene(1);
+  await volumes.remove(create(RemoveVolumeRequestSchema, { name: "v-n0" }), context);
+  assert.deepEqual(deadlines, [NO_TIMEOUT]);
+});
+
+Deno.test("a node exports and imports a limited number of volumes at the same time", async () => {
+  const archives = localVolumes({} as LocalVolumesOptions);
+  const ended = Promise.withResolvers<IteratorResult<never>>();
+  const requests = { [Symbol.asyncIterator]: () => ({ next: () => ended.promise }) };
+  const { signal } = new AbortController();
+  const context = { signal, values: createContextValues(), requestHeader: new Headers() } as HandlerContext;
+  const open = async () => void await archives.import(requests, context);
+  const waiting = Array.from({ length: MAX_ARCHIVES }, open);
+  await assert.rejects(open(), { code: "exhausted" });
+  ended.resolve({ done: true, value: undefined });
+  for (const each of waiting) await assert.rejects(each, /no name was given/);
+  await assert.rejects(open(), /no name was given/);
+});
+
+Deno.test("a volume is listed although a node takes it over after its answer", async () => {
+  let nodeId = "dead";
+  const list = () => {
+    nodeId = "mirror";
+    return Promise.resolve({ volumes: [] });
+  };
+  const volumes = clusterVolumes({} as never, {
+    core: { nodes: () => [{ id: "mirror", life: "live", kind: "hypercore" }] },
+    network: { client: () => ({ list }) },
+    volumeRecords: { get() {}, holders: () => [{ id: "v", nodeId, createdAtMs: 0, restoredAtMs: 0 }] },
+    backups: { list: () => new Map() },
+  } as unknown as ClusterVolumesOptions);
+  const listed = await volumes.list(create(ListVolumesRequestSchema), context);
+  assert.deepEqual(listed.volumes?.map(({ problem }) => problem), [
+    "it has just changed its node; list it again",
+  ]);
+});

@@ -1,0 +1,92 @@
+import { untilAborted } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { KeyedLock } from "../../../runtime/lib/locks.ts";
+import type { Register, Vote, Voter } from "./core/register.ts";
+import type { VoteStore } from "./vote_store.ts";
+
+/** Time for which a voter that did not answer is not asked again, so that it delays few votes, milliseconds. */
+const RETRY_MS = 10_000;
+/** Maximum time for which a vote waits until this node has joined its cluster, milliseconds. */
+const JOIN_MS = 10_000;
+
+/** Options of {@linkcode VoteRecovery}. */
+export interface VoteRecoveryOptions {
+  votes: VoteStore;
+  /** Reports whether gossip lists a voter as alive. */
+  isAlive: (voter: Voter) => boolean;
+  /** Returns another voter's vote, without waiting for that voter's own recovery; undefined if it does not answer. */
+  ask: (voter: Voter, base: Register) => Promise<Vote | undefined>;
+}
+
+/**
+ * Recovers the votes that this node has forgotten if its disk was restored from a snapshot. An agent cannot tell whether that has
+ * happened, so after each start it asks every other voter of a register once. One that is unreachable is asked when it is back.
+ */
+export class VoteRecovery {
+  readonly #options: VoteRecoveryOptions;
+  readonly #lock = new KeyedLock();
+  readonly #joined = Promise.withResolvers<void>();
+  /** Ids of the voters that have answered, by the id of the register. */
+  readonly #heard = new Map<string, Set<string>>();
+  /** Times until which voters are not asked, by their id, on a monotonic clock in milliseconds. */
+  readonly #retryAtMs = new Map<string, number>();
+  #hasJoined = false;
+
+  constructor(options: VoteRecoveryOptions) {
+    this.#options = options;
+  }
+
+  /** Notes that this node has joined its cluster. Until then, a voter that gossip does not list may still be reachable. */
+  join(): void {
+    this.#hasJoined = true;
+    this.#joined.resolve();
+  }
+
+  /**
+   * Resolves once this node has learned from all reachable voters of a register. Throws `failed` if it cannot store the result, and
+   * `unavailable` if it does not know yet which voters are reachable.
+   */
+  async recover(known: Register): Promise<void> {
+    const { votes, isAlive, ask } = this.#options;
+    const { id } = known;
+    if (this.#unheard(votes.peek(known).chosen).length === 0) return;
+    await this.#lock.run(id, async () => {
+      // An answer can bring a later value, which has other voters.
+      for (;;) {
+        const base = votes.peek(known).chosen;
+        if (!this.#unheard(base).every(isAlive)) await this.#untilJoined();
+        const asked = this.#unheard(base).filter((voter) => isAlive(voter) && this.#isDue(voter));
+        if (asked.length === 0) return;
+        const answers = await Promise.all(asked.map((voter) => ask(voter, base)));
+        await votes.recover(base, answers.filter((vote) => vote !== undefined));
+        for (const [i, voter] of asked.entries()) {
+          if (answers[i] === undefined) this.#retryAtMs.set(voter.id, performance.now() + RETRY_MS);
+          else this.#heard.set(id, new Set(this.#heard.get(id)).add(voter.id));
+        }
+      }
+    });
+  }
+
+  /** Forgets which voters of a register have answered. */
+  forget(id: string): void {
+    this.#heard.delete(id);
+  }
+
+  async #untilJoined(): Promise<void> {
+    if (this.#hasJoined) return;
+    await untilAborted(this.#joined.promise, AbortSignal.timeout(JOIN_MS)).catch((cause) => {
+      throw new RuntimeError("unavailable", "Cannot vote: this node is joining the cluster", { cause });
+    });
+  }
+
+  #unheard({ id, voters }: Register): Voter[] {
+    return voters.filter((voter) =>
+      voter.id !== this.#options.votes.id && !this.#heard.get(id)?.has(voter.id)
+    );
+  }
+
+  #isDue({ id }: Voter): boolean {
+    if ((this.#retryAtMs.get(id) ?? 0) <= performance.now()) this.#retryAtMs.delete(id);
+    return !this.#retryAtMs.has(id);
+  }
+}

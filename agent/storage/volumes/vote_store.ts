@@ -1,0 +1,155 @@
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { journalBytes, readJournal } from "../../cluster/records/core/journal.ts";
+import type { RecordDisk } from "../../cluster/records/record_file.ts";
+import { nextVote, recoveredVote, type Register, type Vote, type VoteRequest } from "./core/register.ts";
+
+/** Minimum number of entries that are appended to the file before it is compacted. */
+const REWRITE_ENTRIES = 1_024;
+
+/** A vote, and the time of its last change, milliseconds since the epoch. */
+export interface StoredVote extends Vote {
+  atMs: number;
+}
+
+/** Options of {@linkcode VoteStore}. */
+export interface VoteStoreOptions {
+  disk: RecordDisk;
+  nowMs: () => number;
+  log: Log;
+}
+
+/**
+ * This node's votes on the registers of volumes, in memory and in a journal. It also has the latest known value of each register that
+ * this node has used.
+ */
+export class VoteStore implements AsyncDisposable {
+  /** Id of this voter. */
+  readonly id: string;
+  /** Called when a later value of a register becomes known. */
+  onChosen: (value: Register) => void = () => {};
+  readonly #options: VoteStoreOptions;
+  readonly #votes: Map<string, StoredVote>;
+  /** Ids of the registers whose vote is not on disk yet. */
+  readonly #unsaved = new Set<string>();
+  /** Number of entries since the last compaction; infinite if the next write must replace the file. */
+  #appended: number;
+  #writing: Promise<void> = Promise.resolve();
+  #next: Promise<void> | undefined;
+
+  private constructor(
+    options: VoteStoreOptions,
+    file: { id: string; votes: StoredVote[]; appended: number },
+  ) {
+    this.#options = options;
+    this.id = file.id;
+    this.#votes = new Map(file.votes.map((vote) => [vote.chosen.id, vote]));
+    this.#appended = file.appended;
+  }
+
+  /**
+   * Opens the store. If its file is missing or damaged, it gets a new id, because a voter that has forgotten a promise must not vote
+   * again. Throws if the file cannot be read.
+   */
+  static async open(options: VoteStoreOptions): Promise<VoteStore> {
+    const { disk, log } = options;
+    const bytes = await disk.read();
+    const { entries, damaged, tornBytes } = readJournal(bytes ?? new Uint8Array());
+    const read = entries.map((entry): string | StoredVote => JSON.parse(new TextDecoder().decode(entry)));
+    const id = damaged === 0 ? read.find((entry) => typeof entry === "string") : undefined;
+    const votes = read.filter((entry) => typeof entry !== "string");
+    if (id !== undefined) {
+      return new VoteStore(options, { id, votes, appended: tornBytes > 0 ? Infinity : votes.length });
+    }
+    if (bytes !== undefined) {
+      log.error("the file with the votes on volumes is damaged; voting under a new id");
+    }
+    const store = new VoteStore(options, { id: randomId(), votes, appended: Infinity });
+    await store.#save().catch((error) => log.error("cannot store votes", { reason: reasonOf(error) }));
+    return store;
+  }
+
+  get(id: string): StoredVote | undefined {
+    return this.#votes.get(id);
+  }
+
+  list(): StoredVote[] {
+    return [...this.#votes.values()];
+  }
+
+  /** Handles a request, and returns the vote once it is on disk. Throws `failed` if it cannot be stored. */
+  vote(request: VoteRequest): Promise<Vote> {
+    return this.#put(nextVote(this.get(request.base.id), request));
+  }
+
+  /** Returns the vote on a register of which `base` is a chosen value, and stores nothing. It may not be on disk yet. */
+  peek(base: Register): Vote {
+    return nextVote(this.get(base.id), { base });
+  }
+
+  /** Learns the votes of other voters on a register. Returns and throws like {@linkcode vote}. */
+  recover(base: Register, others: readonly Vote[]): Promise<Vote> {
+    return this.#put(recoveredVote(this.peek(base), others));
+  }
+
+  async #put(vote: Vote): Promise<Vote> {
+    const { id } = vote.chosen;
+    const before = this.#votes.get(id);
+    if (vote !== before) {
+      this.#votes.set(id, { ...vote, atMs: this.#options.nowMs() });
+      this.#unsaved.add(id);
+      if (vote.chosen !== before?.chosen) this.onChosen(vote.chosen);
+    }
+    if (this.#unsaved.has(id)) await this.#save();
+    return vote;
+  }
+
+  /** Notes a chosen value at once, and resolves when it is on disk. Never throws: the voters can tell it again. */
+  async learn(value: Register): Promise<void> {
+    await this.vote({ base: value }).catch((error) =>
+      this.#options.log.error("cannot store votes", { reason: reasonOf(error) })
+    );
+  }
+
+  /** Forgets a register. It leaves the file with the next compaction. */
+  forget(id: string): void {
+    this.#votes.delete(id);
+    this.#unsaved.delete(id);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await (this.#next ?? this.#writing).catch(() => {}); // its caller was told
+  }
+
+  /** Writes the unsaved votes. Concurrent calls share one write. */
+  #save(): Promise<void> {
+    return this.#next ??= this.#writing.catch(() => {}).then(() => {
+      this.#next = undefined;
+      return this.#writing = this.#write();
+    });
+  }
+
+  async #write(): Promise<void> {
+    const { disk } = this.#options;
+    const encode = (entries: readonly unknown[]) =>
+      journalBytes(entries.map((entry) => new TextEncoder().encode(JSON.stringify(entry))));
+    const votes = Array.from(this.#unsaved, (id) => this.#votes.get(id)!);
+    try {
+      if (this.#appended > REWRITE_ENTRIES + 2 * this.#votes.size) {
+        await disk.replace(encode([this.id, ...this.#votes.values()]));
+        this.#appended = 0;
+      } else if (votes.length > 0) await disk.append(encode(votes));
+    } catch (cause) {
+      throw new RuntimeError("failed", `Cannot store votes: ${reasonOf(cause)}`, { cause });
+    }
+    this.#appended += votes.length;
+    for (const vote of votes) {
+      if (this.#votes.get(vote.chosen.id) === vote) this.#unsaved.delete(vote.chosen.id);
+    }
+  }
+}
+
+/** Returns a new id for a volume, copy, voter or proposal: 16 hexadecimal digits. */
+export function randomId(): string {
+  return crypto.getRandomValues(new Uint8Array(8)).toHex();
+}

@@ -1,0 +1,183 @@
+/**
+ * Which node is this, and how well does it perform? Identities, signed states and commands, measurements and reputation.
+ * The beacon opens before the node joins its cluster, because policies evaluate it; attestations and services follow afterwards.
+ * identity.ts has the keys, node_beacon.ts the measurements.
+ */
+
+import { Counter, Gauge, Histogram, type Registry } from "prom-client";
+import { BeaconService } from "../../../proto/gen/hypercore/v1/beacon_pb.ts";
+import { IdentityService } from "../../../proto/gen/hypercore/v1/identity_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { stateClaim } from "./signatures.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { ClusterEffect } from "../../cluster/state/core/contract.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import { changes, clientApi, READ } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { ATTESTATION_TYPES } from "./attestation.ts";
+import { Attestations } from "./attestations.ts";
+import { attestedWorkload, beaconService, identityService } from "./beacon_service.ts";
+import type { IdentityClaim } from "./identity.ts";
+import type { RotatableIdentity } from "./identity_file.ts";
+import { type BeaconSources, NodeBeacon } from "./node_beacon.ts";
+import type { BeaconObservation } from "./observation.ts";
+
+/** Options of {@linkcode openBeacon}. */
+export interface BeaconOptions {
+  config: AgentConfig;
+  version: string;
+  identity: RotatableIdentity;
+  engine: ContainerEngine;
+  /** Called when the node must publish its state again. */
+  onChange: () => void;
+  /** Registers a listener for reload requests (SIGHUP). Returns a function that removes the listener. */
+  onReload: (listener: () => void) => () => void;
+  registry: Registry;
+  log: Log;
+}
+
+/** This node's signed measurements, and the reputations of other nodes. */
+export interface Beacon extends Feature {
+  beacon: NodeBeacon;
+  /**
+   * Handles a published state that this node has rejected, for example because of an invalid signature. Only a state that was
+   * fetched directly from its owner lowers the owner's reputation, because other nodes can forge gossip and relayed states.
+   */
+  refused(effect: ClusterEffect & { kind: "refused" }): void;
+  /** Starts measuring the network paths to other nodes and verifying samples of their proofs, and opens the services. */
+  join(
+    options: { cluster: Cluster; manager: WorkloadManager; sampleProof: BeaconSources["sampleProof"] },
+  ): Feature & { attestations: Attestations };
+}
+
+/** Opens this node's beacon. */
+export async function openBeacon(options: BeaconOptions): Promise<Beacon> {
+  const { config, version, identity, engine, onChange, registry, log } = options;
+  const { nodeName } = config;
+  const metrics = new BeaconMetrics(registry);
+  const observe = (observation: BeaconObservation) => metrics.observe(observation);
+  const beacon = await NodeBeacon.open({
+    identity,
+    nodeName,
+    version,
+    observe,
+    engine,
+    config: config.beacon,
+    onChange,
+    log,
+  });
+  const stopListening = options.onReload(() => beacon.detectAgain());
+  return {
+    beacon,
+    refused({ nodeId, via }) {
+      observe({ kind: "state-refused", via });
+      if (via === "owner") beacon.note(nodeId, "state-forged");
+    },
+    join({ cluster: { membership, core, view }, manager, sampleProof }) {
+      const nodes = () => core.nodes();
+      const attestations = new Attestations({
+        node: { id: identity.nodeId, name: nodeName, version },
+        identity,
+        membership,
+        view,
+        claimOf: (id) => verifiedClaim(core, id),
+        rootOf: (id) => core.root(id),
+        workload: (id) => attestedWorkload(manager.list().find((each) => each.id === id)),
+        nowMs: Date.now,
+        elapsedMs: () => performance.now(),
+        observe,
+        onDeed: (id, deed) => beacon.note(id, deed),
+      });
+      beacon.connect(membership, { nodes, sampleProof });
+      return {
+        attestations,
+        clientApis: [
+          clientApi(BeaconService, {
+            methods: beaconService({ attestations, nodes, beacon }),
+            access: { attest: READ, list: READ },
+          }),
+          clientApi(IdentityService, {
+            methods: identityService(identity, { nodeName, onRotated: onChange }),
+            access: { show: READ, rotate: changes("admin") },
+          }),
+        ],
+      };
+    },
+    [Symbol.asyncDispose]() {
+      stopListening();
+      return beacon[Symbol.asyncDispose]();
+    },
+  };
+}
+
+/** Returns the identity claim in another node's published state; undefined if the state's signature was not verified. */
+export function verifiedClaim(core: Pick<ClusterCore, "nodes">, nodeId: string): IdentityClaim | undefined {
+  const node = core.nodes().find(({ id }) => id === nodeId);
+  return node?.isVerified && node.header !== undefined ? stateClaim(nodeId, node.header) : undefined;
+}
+
+const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
+
+/** Metrics about beacons. They have the same names as in the original Go implementation. */
+class BeaconMetrics {
+  readonly #connected: Gauge;
+  readonly #attestations: Counter;
+  readonly #latency: Histogram;
+  readonly #refused: Counter;
+
+  constructor(registry: Registry) {
+    const registers = [registry];
+    this.#connected = new Gauge({
+      name: "ibrl_beacon_connected",
+      help: "Whether this node is registered with the beacon registry; 0 in standalone mode",
+      registers,
+    });
+    this.#attestations = new Counter({
+      name: "ibrl_beacon_attestations_total",
+      help:
+        "Attestations by kind: signed or refused for other nodes, requested from other nodes and verified or rejected",
+      labelNames: ["type", "result"],
+      registers,
+    });
+    this.#latency = new Histogram({
+      name: "ibrl_beacon_attestation_latency_ms",
+      help: "Time to request and verify another node's attestation, milliseconds",
+      buckets: LATENCY_BUCKETS_MS,
+      registers,
+    });
+    this.#refused = new Counter({
+      name: "hypercore_states_refused_total",
+      help: "Rejected states of other nodes (forged, replayed or damaged), by path",
+      labelNames: ["via"],
+      registers,
+    });
+    for (const via of ["event", "owner", "relay"]) this.#refused.inc({ via }, 0);
+    this.#connected.set(0);
+    // Initialized to zero, so that rates include the first event.
+    for (const type of ATTESTATION_TYPES) {
+      for (const result of ["signed", "answer-refused", "verified", "refused"]) {
+        this.#attestations.inc({ type, result }, 0);
+      }
+    }
+  }
+
+  /** Updates the metrics after an event. */
+  observe(observation: BeaconObservation): void {
+    switch (observation.kind) {
+      case "answered": {
+        const { type, result } = observation;
+        return this.#attestations.inc({ type, result: result === "signed" ? result : "answer-refused" });
+      }
+      case "asked":
+        this.#attestations.inc({ type: observation.type, result: observation.result });
+        return this.#latency.observe(observation.latencyMs);
+      case "state-refused":
+        return this.#refused.inc({ via: observation.via });
+      case "registry":
+        return this.#connected.set(observation.isConnected ? 1 : 0);
+    }
+  }
+}

@@ -1,0 +1,195 @@
+import { writeAtomically } from "../../../runtime/lib/files.ts";
+import { canonicalBytes, canonicalJson, isObject, parseCanonical } from "../../../runtime/lib/json.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { IdentityProver } from "../../cluster/peer/handshake/transcript.ts";
+import {
+  fromBase64,
+  type IdentityClaim,
+  type NodeIdentity,
+  parseRotations,
+  PUBLIC_KEY_BYTES,
+  SIGNATURE_BYTES,
+  verify,
+} from "./identity.ts";
+import { MAX_PINNED_PEERS, PinnedPeers } from "./identity_pins.ts";
+import { PinningVerifier } from "./signatures.ts";
+
+/** Public keys of other nodes, pinned on first contact (trust on first use) and persisted in the data directory. */
+export class PinnedIdentities implements AsyncDisposable {
+  readonly verifier: PinningVerifier;
+  readonly #dataDir: string;
+  readonly #pins: PinnedPeers;
+  readonly #log: Log;
+  #isUnsaved = false;
+  #saving: Promise<void> | undefined;
+
+  private constructor(
+    dataDir: string,
+    own: { pins: PinnedPeers; requireSigned: (nodeId: string) => boolean; log: Log },
+  ) {
+    this.#dataDir = dataDir;
+    this.#pins = own.pins;
+    this.#log = own.log;
+    this.verifier = new PinningVerifier({
+      pins: own.pins,
+      requireSigned: own.requireSigned,
+      nowMs: Date.now,
+      onPinned: () => this.#save(),
+    });
+  }
+
+  /** Loads the pinned keys from the data directory. */
+  static async open(
+    dataDir: string,
+    options: { requireSigned: (nodeId: string) => boolean; log: Log },
+  ): Promise<PinnedIdentities> {
+    const { requireSigned, log } = options;
+    return new PinnedIdentities(dataDir, { requireSigned, log, pins: await loadPins(dataDir, { log }) });
+  }
+
+  /** Creates the {@linkcode HandshakeIdentity}, which authenticates this node and its peers in handshakes. */
+  handshakeIdentity(identity: NodeIdentity): HandshakeIdentity {
+    return new HandshakeIdentity({
+      identity,
+      pins: this.#pins,
+      nowMs: Date.now,
+      onPinned: () => this.#save(),
+    });
+  }
+
+  /** Returns the pinned key of a peer; undefined if none is pinned. */
+  publicKeyOf(nodeId: string): Uint8Array | undefined {
+    return this.#pins.get(nodeId)?.publicKey;
+  }
+
+  /** Ids of all peers whose key is pinned. */
+  get nodeIds(): string[] {
+    return this.#pins.dump().map(({ node_id }) => String(node_id));
+  }
+
+  /** Waits until pending changes of the pinned keys are saved. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#saving;
+  }
+
+  #save(): void {
+    this.#isUnsaved = true;
+    this.#saving ??= this.#saveAll();
+  }
+
+  async #saveAll(): Promise<void> {
+    while (this.#isUnsaved) {
+      this.#isUnsaved = false;
+      try {
+        await savePins(this.#dataDir, this.#pins);
+      } catch (error) {
+        this.#log.error("cannot store the keys of peers", { error: String(error) });
+      }
+    }
+    this.#saving = undefined;
+  }
+}
+
+/** Name of the file with the pinned keys of peers, in the data directory. */
+export const PINS_FILE = "peers.json";
+/** Maximum size of the file with the pinned keys, bytes. */
+export const MAX_PINS_BYTES = MAX_PINNED_PEERS * 256;
+
+/**
+ * Loads the pinned keys of peers. If the file is invalid, renames it, logs a warning and returns no keys, so that the agent can
+ * start and pin all peers again. Throws an Error if the file cannot be accessed.
+ */
+export async function loadPins(dataDir: string, options: { log: Log }): Promise<PinnedPeers> {
+  const path = `${dataDir}/${PINS_FILE}`;
+  const pins = new PinnedPeers();
+  let entries: unknown;
+  try {
+    const { size } = await Deno.lstat(path);
+    if (size > MAX_PINS_BYTES) throw new SyntaxError(`it is larger than ${MAX_PINS_BYTES} bytes`);
+    entries = JSON.parse(await Deno.readTextFile(path));
+    if (!Array.isArray(entries)) throw new SyntaxError("it holds no list");
+    const { unreadable } = pins.load(entries);
+    if (unreadable > 0) options.log.warn("some pinned keys of peers cannot be read", { path, unreadable });
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return pins;
+    if (!(error instanceof SyntaxError)) {
+      throw new Error(`Cannot load the pinned keys "${path}": ${(error as Error).message}`, { cause: error });
+    }
+    await Deno.rename(path, `${path}.damaged`);
+    options.log.warn("the pinned keys of peers are damaged and were set aside; all are pinned again", {
+      path: `${path}.damaged`,
+      error: error.message,
+    });
+  }
+  return pins;
+}
+
+/** Writes the pinned keys of peers to their file atomically. Throws an Error with the file's path on failure. */
+export async function savePins(dataDir: string, pins: PinnedPeers): Promise<void> {
+  const path = `${dataDir}/${PINS_FILE}`;
+  try {
+    await writeAtomically(path, `${canonicalJson(pins.dump())}\n`);
+  } catch (error) {
+    throw new Error(`Cannot save the pinned keys "${path}": ${(error as Error).message}`, { cause: error });
+  }
+}
+
+/** Options of {@linkcode HandshakeIdentity}. */
+export interface HandshakeIdentityOptions {
+  identity: NodeIdentity;
+  pins: PinnedPeers;
+  nowMs: () => number;
+  /** Called after each change of the pinned keys, to save them. */
+  onPinned: () => void;
+}
+
+/**
+ * Authenticates this node to its peers in handshakes, and authenticates the peers by their pinned keys (see
+ * {@linkcode PinnedPeers}). A proof of identity is canonical JSON: the node's public key, its key rotations, and a signature in the
+ * context `hypercore/handshake/2`.
+ */
+export class HandshakeIdentity implements IdentityProver {
+  readonly #options: HandshakeIdentityOptions;
+
+  constructor(options: HandshakeIdentityOptions) {
+    this.#options = options;
+  }
+
+  prove(bytes: Uint8Array): Uint8Array {
+    const { identity } = this.#options;
+    return canonicalBytes({
+      public_key: identity.publicKey.toBase64(),
+      rotations: identity.rotations.map((record) => ({ ...record })),
+      signature: identity.sign("hypercore/handshake/2", bytes).toBase64(),
+    });
+  }
+
+  verify(nodeId: string, signed: { bytes: Uint8Array; proof: Uint8Array }): boolean {
+    const { pins, nowMs, onPinned } = this.#options;
+    const claim = claimOf(nodeId, signed);
+    const verdict = claim && pins.accept(claim, nowMs());
+    if (verdict?.accepted && verdict.change !== "none") onPinned();
+    return verdict?.accepted === true;
+  }
+
+  check(nodeId: string, signed: { bytes: Uint8Array; proof: Uint8Array }): boolean {
+    const claim = claimOf(nodeId, signed);
+    return claim !== undefined && this.#options.pins.check(claim).accepted;
+  }
+}
+
+/** Returns the identity that a proof claims; undefined if the proof is malformed or its signature is invalid. */
+function claimOf(
+  nodeId: string,
+  { bytes, proof }: { bytes: Uint8Array; proof: Uint8Array },
+): IdentityClaim | undefined {
+  const read = parseCanonical(new TextDecoder().decode(proof));
+  if ("reason" in read || !isObject(read.value)) return undefined;
+  const { public_key, rotations, signature } = read.value;
+  const publicKey = fromBase64(public_key, PUBLIC_KEY_BYTES);
+  const signed = fromBase64(signature, SIGNATURE_BYTES);
+  const parsed = parseRotations(rotations);
+  if (publicKey === undefined || signed === undefined || "reason" in parsed) return undefined;
+  if (!verify(publicKey, "hypercore/handshake/2", bytes, signed)) return undefined;
+  return { nodeId, publicKey, rotations: parsed.rotations };
+}

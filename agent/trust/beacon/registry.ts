@@ -1,0 +1,314 @@
+import { type Random, systemRandom } from "../../../gossip/mod.ts";
+import type { BeaconMetadata } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { asError, reasonOf } from "../../../runtime/lib/errors.ts";
+import { writeAll } from "../../../runtime/lib/files.ts";
+import { canonicalJson } from "../../../runtime/lib/json.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { RegistryEndpoint } from "../../config.ts";
+import { type NodeIdentity, rotationText } from "./identity.ts";
+import { endpointText } from "./registry_endpoint.ts";
+
+/** Options for {@linkcode Registry}. */
+export interface RegistryOptions {
+  endpoint: RegistryEndpoint;
+  /** Returns the registration as JSON. Called for each registration, so that it contains the current beacon. */
+  registration: () => string;
+  onState?: (isConnected: boolean) => void;
+  log: Log;
+}
+
+/** Keeps this node registered with an external beacon registry. Failures do not affect the node. */
+export class Registry implements AsyncDisposable {
+  readonly #options: RegistryOptions;
+  readonly #client: RegistryClient;
+  readonly #link = new RegistryLink({ random: systemRandom() });
+  readonly #closing = new AbortController();
+  #timer: ReturnType<typeof setTimeout> | undefined;
+  #work: Promise<void> = Promise.resolve();
+  #wasConnected: boolean | undefined;
+
+  constructor(options: RegistryOptions) {
+    this.#options = options;
+    this.#client = registryClient(options.endpoint);
+  }
+
+  /** Starts the registration and periodic health checks. */
+  start(): void {
+    this.#arm();
+  }
+
+  get state(): RegistryState {
+    return this.#link.state;
+  }
+
+  /** Schedules a registration after a change of the beacon. */
+  changed(): void {
+    this.#link.changed();
+    this.#arm();
+  }
+
+  /** Cancels the running request and waits for its end. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort(new Error("the agent is stopping"));
+    clearTimeout(this.#timer);
+    await this.#work;
+  }
+
+  #arm(): void {
+    clearTimeout(this.#timer);
+    if (this.#closing.signal.aborted) return;
+    const delayMs = Math.max(0, this.#link.nextMs - performance.now());
+    this.#timer = setTimeout(() => {
+      this.#work = this.#work.then(() => this.#round());
+    }, delayMs);
+  }
+
+  async #round(): Promise<void> {
+    const { signal } = this.#closing;
+    try {
+      let task = this.#link.due(performance.now());
+      if (task === "health") {
+        await this.#client.health(signal);
+        task = this.#link.healthy(performance.now());
+      }
+      if (task === "register") {
+        await this.#client.register(this.#options.registration(), signal);
+        this.#link.registered(performance.now());
+      }
+    } catch (error) {
+      if (signal.aborted) return;
+      this.#link.failed(reasonOf(error), performance.now());
+    }
+    this.#say();
+    this.#arm();
+  }
+
+  /** Logs and reports when the connection to the registry is established or lost. */
+  #say(): void {
+    const { state } = this.#link;
+    const isConnected = state.kind === "connected";
+    if (isConnected === this.#wasConnected) return;
+    this.#wasConnected = isConnected;
+    const { log, endpoint, onState } = this.#options;
+    const registry = endpointText(endpoint);
+    if (state.kind === "connected") log.info("the beacon registry knows this node", { registry });
+    else log.warn("no beacon registry: going on without it", { registry, reason: state.reason });
+    onState?.(isConnected);
+  }
+}
+
+/** Interval between health checks of the beacon registry while this node is registered, in milliseconds. */
+export const HEALTH_MS = 30_000;
+/** Interval at which the registration is renewed, in milliseconds. Renewal restores registrations that the registry has lost. */
+export const REGISTER_MS = 300_000;
+/** Minimum interval between registrations, in milliseconds. It limits how often changes of the beacon are sent to the registry. */
+export const CHANGED_MS = 10_000;
+/** First and maximum delay of the exponential backoff after failures, milliseconds. Jitter reduces a delay by up to half. */
+export const REGISTRY_RETRY_MS = { first: 1_000, last: 300_000 } as const;
+
+/** Request to the beacon registry. */
+export type RegistryTask = "health" | "register";
+
+/** State of the connection to the beacon registry. */
+export type RegistryState =
+  | { kind: "connected" }
+  /** Not registered; the node continues without the registry. */
+  | { kind: "disconnected"; reason: string };
+
+/** Schedules requests to the beacon registry. A pure state machine; `nowMs` is a monotonic time. */
+export class RegistryLink {
+  readonly #random: Random;
+  #state: RegistryState = { kind: "disconnected", reason: "it was not asked yet" };
+  #dueMs = 0;
+  #registeredMs = -Infinity;
+  #failures = 0;
+  #isChanged = false;
+
+  constructor(options: { random: Random }) {
+    this.#random = options.random;
+  }
+
+  get state(): RegistryState {
+    return this.#state;
+  }
+
+  /** Returns the request that is due, if any. While disconnected, a health check precedes the registration. */
+  due(nowMs: number): RegistryTask | undefined {
+    if (this.#state.kind === "disconnected") return nowMs >= this.#dueMs ? "health" : undefined;
+    if (nowMs >= this.#registerMs) return "register";
+    return nowMs >= this.#dueMs ? "health" : undefined;
+  }
+
+  /** Time of the next request. */
+  get nextMs(): number {
+    return this.#state.kind === "disconnected" ? this.#dueMs : Math.min(this.#dueMs, this.#registerMs);
+  }
+
+  /** Schedules a registration after a change of the beacon. */
+  changed(): void {
+    this.#isChanged = true;
+  }
+
+  /** Handles a successful health check. Returns `register` if this node is not registered and must register now. */
+  healthy(nowMs: number): RegistryTask | undefined {
+    this.#dueMs = nowMs + HEALTH_MS;
+    return this.#state.kind === "disconnected" ? "register" : undefined;
+  }
+
+  /** Handles a successful registration. */
+  registered(nowMs: number): void {
+    this.#state = { kind: "connected" };
+    this.#failures = 0;
+    this.#isChanged = false;
+    this.#registeredMs = nowMs;
+    this.#dueMs = nowMs + HEALTH_MS;
+  }
+
+  /** Handles a failed request. */
+  failed(reason: string, nowMs: number): void {
+    this.#state = { kind: "disconnected", reason };
+    const { first, last } = REGISTRY_RETRY_MS;
+    const pauseMs = Math.min(last, first * 2 ** Math.min(this.#failures, 30));
+    this.#failures++;
+    this.#dueMs = nowMs + pauseMs * (1 - this.#random.float() / 2);
+  }
+
+  get #registerMs(): number {
+    return this.#registeredMs + (this.#isChanged ? CHANGED_MS : REGISTER_MS);
+  }
+}
+
+/** Content of a registration with the external beacon registry. */
+export interface RegistrationInfo {
+  nodeName: string;
+  version: string;
+  beacon: BeaconMetadata;
+  nowMs: number;
+}
+
+/**
+ * Formats a registration with the external beacon registry: `{"registration":TEXT,"signature":BASE64}`. TEXT is canonical JSON,
+ * which the node signs in the context `hypercore/register/1`. Fractions are strings, because this canonical JSON has only integers.
+ */
+export function registrationText(identity: NodeIdentity, info: RegistrationInfo): string {
+  const { nodeName, version, beacon, nowMs } = info;
+  const registration = canonicalJson({
+    agent_version: version,
+    at_ms: Math.round(nowMs),
+    beacon: {
+      at_ms: Number(beacon.timestamp),
+      capabilities: beacon.nodeCapabilities,
+      jitter_ms: String(beacon.jitterMs),
+      latency_ms: String(beacon.latencyMs),
+      packet_loss: String(beacon.packetLoss),
+      price_per_gb: String(beacon.pricePerGb),
+      queue_depth: beacon.queueDepth,
+      reputation_score: beacon.reputationScore,
+      signature: beacon.nodeSignature.toBase64(),
+      starting_reputation: String(beacon.startingReputation),
+    },
+    key: identity.publicKey.toBase64(),
+    name: nodeName,
+    node: identity.nodeId,
+    rotations: identity.rotations.map(rotationText),
+  });
+  const signature = identity.sign("hypercore/register/1", new TextEncoder().encode(registration));
+  return canonicalJson({ registration, signature: signature.toBase64() });
+}
+
+/** Timeout of a request to the beacon registry, milliseconds. */
+const REGISTRY_CALL_MS = 5_000;
+/** Maximum size of a response of the beacon registry, bytes. */
+export const MAX_REGISTRY_ANSWER_BYTES = 65_536;
+
+/** Client of an external beacon registry. Both methods throw an Error with the reason on failure or abort. */
+export interface RegistryClient {
+  /** Checks whether the registry responds. */
+  health(signal: AbortSignal): Promise<void>;
+  /** Registers this node; `registration` is JSON. */
+  register(registration: string, signal: AbortSignal): Promise<void>;
+}
+
+/** Returns a client for a beacon registry. The endpoint determines the protocol: HTTP or TCP. */
+export function registryClient(endpoint: RegistryEndpoint): RegistryClient {
+  return endpoint.kind === "http" ? httpClient(endpoint.base) : tcpClient(endpoint);
+}
+
+/** Returns a client for a registry over HTTP. It uses `GET /health` and `POST /register`; any 2xx status means success. */
+function httpClient(base: string): RegistryClient {
+  const call = async (path: string, init: RequestInit, signal: AbortSignal) => {
+    using scope = new AbortScope([signal], { timeoutMs: REGISTRY_CALL_MS });
+    try {
+      const response = await fetch(`${base}${path}`, { ...init, redirect: "manual", signal: scope.signal });
+      await response.body?.cancel();
+      if (!response.ok) throw new Error(`it answers ${path} with status ${response.status}`);
+    } catch (error) {
+      throw whyNot(error, { scope, signal });
+    }
+  };
+  return {
+    health: (signal) => call("/health", {}, signal),
+    register: (body, signal) =>
+      call("/register", { method: "POST", headers: { "content-type": "application/json" }, body }, signal),
+  };
+}
+
+/**
+ * Returns a client for a registry over TCP. It opens a connection per request, and sends and receives one line of JSON. The
+ * response `{"ok":true}` means success.
+ */
+function tcpClient({ host, port }: { host: string; port: number }): RegistryClient {
+  const call = async (line: string, signal: AbortSignal) => {
+    using scope = new AbortScope([signal], { timeoutMs: REGISTRY_CALL_MS });
+    try {
+      const answer = JSON.parse(await exchange({ host, port }, line, scope.signal));
+      if (answer?.ok !== true) {
+        const reason = typeof answer?.error === "string" ? answer.error.slice(0, 200) : "it does not say why";
+        throw new Error(`it refused: ${reason}`);
+      }
+    } catch (error) {
+      throw whyNot(error, { scope, signal });
+    }
+  };
+  return {
+    health: (signal) => call('{"type":"health"}', signal),
+    register: (registration, signal) => call(`{"type":"register","registration":${registration}}`, signal),
+  };
+}
+
+async function exchange(
+  address: { host: string; port: number },
+  line: string,
+  signal: AbortSignal,
+): Promise<string> {
+  // The signal also cancels a pending connect.
+  using connection = await Deno.connect({ hostname: address.host, port: address.port, signal });
+  const close = () => {
+    try {
+      connection.close();
+    } catch {
+      // Already closed.
+    }
+  };
+  signal.addEventListener("abort", close, { once: true });
+  try {
+    await writeAll(connection, new TextEncoder().encode(`${line}\n`));
+    const answer = new Uint8Array(MAX_REGISTRY_ANSWER_BYTES);
+    for (let length = 0; length < answer.length;) {
+      const read = await connection.read(answer.subarray(length));
+      const end = answer.subarray(length, length + (read ?? 0)).indexOf(10);
+      if (end >= 0) return new TextDecoder().decode(answer.subarray(0, length + end));
+      if (read === null) throw new Error("it closed the connection without an answer");
+      length += read;
+    }
+    throw new Error(`its answer is longer than ${MAX_REGISTRY_ANSWER_BYTES} bytes`);
+  } finally {
+    signal.removeEventListener("abort", close);
+  }
+}
+
+function whyNot(error: unknown, { scope, signal }: { scope: AbortScope; signal: AbortSignal }): Error {
+  if (scope.signal.aborted && !signal.aborted) return new Error(`no answer within ${REGISTRY_CALL_MS} ms`);
+  return asError(error);
+}

@@ -1,0 +1,40 @@
+import type { HandlerContext } from "@connectrpc/connect";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { type Command, isSignedCommand } from "./signed_command.ts";
+import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
+import { callerOf } from "../../cluster/peer/mod.ts";
+
+/** Dependencies of {@linkcode SignedCalls}. */
+export interface SignedCallsOptions {
+  nodeId: string;
+  enrolled: Pick<EnrolledNodes, "isEnforced">;
+  /** Returns the current public key of another node; undefined if it is unknown. */
+  publicKeyOf: (nodeId: string) => Uint8Array | undefined;
+}
+
+/** Checks the signatures of other nodes' commands. */
+export class SignedCalls {
+  readonly #options: SignedCallsOptions;
+
+  constructor(options: SignedCallsOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Throws `denied` unless the caller has signed the command. The audit log keeps the signature for non-repudiation: it
+   * proves which node has started or stopped a workload here. Clusters without enrolment require no signature.
+   */
+  require(command: Omit<Command, "to">, context: HandlerContext): void {
+    const { nodeId: to, enrolled, publicKeyOf } = this.#options;
+    if (!enrolled.isEnforced) return;
+    const { nodeId: from } = callerOf(context);
+    const publicKey = publicKeyOf(from);
+    if (
+      publicKey !== undefined && isSignedCommand(context.requestHeader, { ...command, from, to, publicKey })
+    ) return;
+    throw new RuntimeError(
+      "denied",
+      `Cannot follow the command for workload "${command.id}": it is not signed`,
+    );
+  }
+}

@@ -1,0 +1,246 @@
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { NetworkRules } from "../../../runtime/network/rules.ts";
+import {
+  CAPACITY_RULE,
+  checkRequest,
+  CORDON_RULE,
+  evaluate,
+  type Evaluation,
+  type Judgement,
+  judgements,
+  refusalText,
+} from "./evaluate.ts";
+import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
+import { type PolicyObservation, ruleFamily } from "./observation.ts";
+import { MAX_SPAWN_POLICY_BYTES } from "../../spec/limits.ts";
+import type { Admission } from "../../workloads/admission.ts";
+import { deniesRawSockets } from "./permission.ts";
+import type { Policy } from "./policy.ts";
+import { requiredSignatures } from "./signatures.ts";
+import type { PolicyStore } from "./store.ts";
+import { tighten } from "./tighten.ts";
+
+/** Options for {@linkcode PolicyGate}. */
+export interface PolicyGateOptions {
+  store: Pick<PolicyStore, "current" | "named" | "parse">;
+  /** Id of this node. */
+  nodeId: string;
+  /** Returns all known nodes, including this one. */
+  candidates: () => readonly Candidate[];
+  log: Log;
+  /** Monotonic clock for measuring durations, in milliseconds. */
+  elapsedMs: () => number;
+  observe?: (observation: PolicyObservation) => void;
+}
+
+/** Policy fields of a spawn request. */
+export interface PolicyChoice {
+  /** Name of a policy in the policy directory; empty for none. */
+  policy: string;
+  /** Policy as JSON text; empty for none. */
+  policyJson: string;
+}
+
+/** Policy that a spawn request contains or names. */
+export interface ChosenPolicy {
+  /** The parsed policy; absent if the request has none. */
+  own?: Policy;
+  /** Policy as JSON text; empty if the request has none. */
+  policyJson: string;
+}
+
+/**
+ * Admission control for workloads: combines the cluster's policy with the request's, evaluates the result, counts and logs
+ * violations, and converts refusals to errors. If the evaluation throws, the workload is refused by default (fail closed), and
+ * admitted if the policy sets `on_failure` to `permissive`.
+ */
+export class PolicyGate {
+  readonly #options: PolicyGateOptions;
+
+  constructor(options: PolicyGateOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the policy of a spawn request, parsed and as JSON text. Workload records contain this text instead of the policy's
+   * name, so that later changes to the policy file do not affect the workload. Throws `not-found` for an unknown name, and
+   * `invalid` for a policy that is invalid or too large for a request.
+   */
+  async choose({ policy: name, policyJson }: PolicyChoice): Promise<ChosenPolicy> {
+    const { store } = this.#options;
+    if (name === "" && policyJson === "") return { policyJson };
+    const { policy, text } = name === "" ? await store.parse(policyJson) : await store.named(name);
+    const bytes = new TextEncoder().encode(text).length;
+    if (bytes > MAX_SPAWN_POLICY_BYTES) {
+      throw new RuntimeError(
+        "invalid",
+        `Cannot use policy "${policy.name}": it has ${bytes} bytes, a spawn takes ${MAX_SPAWN_POLICY_BYTES}`,
+      );
+    }
+    return { own: policy, policyJson: text };
+  }
+
+  /**
+   * Returns the policy that applies to a request: the cluster's policy combined with `own`, the policy of the request. Undefined if
+   * there is neither.
+   */
+  effective(own: Policy | undefined): Policy | undefined {
+    const cluster = this.#options.store.current?.policy;
+    return cluster === undefined || own === undefined ? cluster ?? own : tighten(cluster, own);
+  }
+
+  /** Returns the network rules that apply to a request; `own` is the request's policy. Does not evaluate any other rules. */
+  networkRules(own: Policy | undefined): NetworkRules | undefined {
+    return networkRulesOf(this.effective(own));
+  }
+
+  /**
+   * Checks whether the policies permit a workload on this node. Throws one error with all reasons: `denied` if the request itself
+   * violates a rule, `precondition` if this node does. Violations of permissive policies are only counted and, except in a dry run,
+   * logged. Synchronous, to prevent a TOCTOU race between this check and the caller's next step.
+   */
+  admit(
+    own: Policy | undefined,
+    request: PlacementRequest,
+    { isDryRun = false }: { isDryRun?: boolean } = {},
+  ): Admission {
+    const policy = this.effective(own);
+    if (policy === undefined) return {};
+    const evaluation = this.#try(policy, () => this.#evaluateHere(policy, request), {
+      isLogged: !isDryRun,
+    });
+    const [refused] = evaluation?.refused ?? [];
+    if (refused !== undefined) {
+      const error = refusal(policy, refused.reasons, refused.node.name);
+      if (!isDryRun) {
+        this.#options.log.info("policy refused a workload", { policy: policy.name, reason: error.message });
+      }
+      throw error;
+    }
+    const networkRules = networkRulesOf(policy);
+    const signatures = requiredSignatures(policy, request.image, this.#options);
+    return {
+      ...(networkRules !== undefined && { networkRules }),
+      ...(deniesRawSockets(policy) && { deniesRawSockets: true }),
+      ...(signatures.length > 0 && { signatures }),
+    };
+  }
+
+  /**
+   * Evaluates the policy for a request on all nodes. Ignores capacity, which each node checks itself. Returns undefined if no
+   * policy is in force. Throws `denied` if the request itself violates a rule.
+   *
+   * If the evaluation fails, the policy's `on_failure` determines the result: `refuse` throws `failed`, `permissive` returns
+   * undefined.
+   */
+  rank(own: Policy | undefined, request: PlacementRequest, nodes: readonly Candidate[]): Ranking | undefined {
+    const policy = this.effective(own);
+    if (policy === undefined) return undefined;
+    const bare = nodes.map((node) => ({ ...node, capacity: undefined }));
+    const evaluation = this.#try(policy, () => evaluate(policy, request, bare), { isLogged: false });
+    if (evaluation === undefined) return undefined;
+    checkRequest(evaluation, { policy, what: request.name ?? request.image });
+    return {
+      policy,
+      judge: judgements(evaluation),
+      chosen: (nodeId) => {
+        const verdict = evaluation.ranked.find(({ node }) => node.id === nodeId);
+        for (const violation of verdict?.violations ?? []) this.#log(violation, verdict?.node.name);
+      },
+    };
+  }
+
+  #evaluateHere(policy: Policy, request: PlacementRequest): Evaluation {
+    const { nodeId } = this.#options;
+    // The caller checks capacity and whether the node is cordoned.
+    const nodes = this.#options.candidates().map((node) =>
+      node.id === nodeId ? { ...node, capacity: undefined, cordoned: false } : node
+    );
+    const evaluation = evaluate(policy, request, nodes, { only: ({ id }) => id === nodeId });
+    if (evaluation.ranked.length + evaluation.refused.length !== 1) {
+      throw new Error("this node is not among the candidates");
+    }
+    return evaluation;
+  }
+
+  /** Runs an evaluation and records its metrics. Returns undefined if the evaluation failed and `on_failure` is `permissive`. */
+  #try(
+    policy: Policy,
+    work: () => Evaluation,
+    { isLogged } = { isLogged: true },
+  ): Evaluation | undefined {
+    const { elapsedMs, log, observe } = this.#options;
+    const beganMs = elapsedMs();
+    try {
+      const evaluation = work();
+      const isRefused = evaluation.ranked.length === 0;
+      observe?.({
+        kind: "evaluation",
+        outcome: isRefused ? "refused" : "admitted",
+        durationMs: elapsedMs() - beganMs,
+      });
+      this.#report(evaluation, isLogged);
+      return evaluation;
+    } catch (error) {
+      observe?.({ kind: "evaluation", outcome: "failed", durationMs: elapsedMs() - beganMs });
+      const reason = reasonOf(error);
+      log.error("cannot evaluate the policy", {
+        policy: policy.name,
+        onFailure: policy.onFailure,
+        error: reason,
+      });
+      if (policy.onFailure === "permissive") return undefined;
+      throw new RuntimeError("failed", `Cannot evaluate policy "${policy.name}": ${reason}`, {
+        cause: error,
+      });
+    }
+  }
+
+  /** Counts violations. Logs those of permissive policies if `isLogged` is set. */
+  #report(evaluation: Evaluation, isLogged: boolean): void {
+    const { observe } = this.#options;
+    const report = (violation: Violation, node?: string) => {
+      const { rule, advisory } = violation;
+      observe?.({ kind: "violation", rule: ruleFamily(rule), mode: advisory ? "permissive" : "enforce" });
+      if (isLogged) this.#log(violation, node);
+    };
+    for (const violation of evaluation.request) report(violation);
+    for (const { node, violations } of evaluation.ranked) {
+      for (const each of violations) report(each, node.name);
+    }
+    for (const { node, violations, reasons } of evaluation.refused) {
+      for (const each of violations) report(each, node.name);
+      for (const each of reasons) if (!evaluation.request.includes(each)) report(each, node.name);
+    }
+  }
+
+  #log({ rule, reason, policy, advisory }: Violation, node: string | undefined): void {
+    if (!advisory) return;
+    this.#options.log.warn("policy violated", { policy, rule, reason, ...(node !== undefined && { node }) });
+  }
+}
+
+/** Result of evaluating all nodes for one request. */
+export interface Ranking {
+  policy: Policy;
+  judge(nodeId: string): Judgement;
+  /** Logs the selected node's violations of permissive policies. */
+  chosen(nodeId: string): void;
+}
+
+/** Returns the network rules of an enforcing policy; a permissive one does not restrict the network. */
+function networkRulesOf(policy: Policy | undefined): NetworkRules | undefined {
+  return policy?.mode === "enforce" ? policy.network : undefined;
+}
+
+/**
+ * Creates an error that lists all reasons for a refusal. Its code is `precondition` if only the node violates rules, and `denied`
+ * if the request does.
+ */
+export function refusal(policy: Policy, reasons: readonly Violation[], node: string): RuntimeError {
+  const ofNode = ({ rule }: Violation) =>
+    rule.startsWith("rules.") || rule === CAPACITY_RULE || rule === CORDON_RULE;
+  const code = reasons.every(ofNode) ? "precondition" : "denied";
+  return new RuntimeError(code, `Cannot admit the workload on "${node}": ${refusalText(policy, reasons)}`);
+}

@@ -1,0 +1,141 @@
+/**
+ * Placement policies: which workloads, images and nodes are allowed, and which nodes are preferred.
+ * store.ts loads them from files, and gate.ts enforces them on this node.
+ * The other files parse and evaluate them, without side effects.
+ */
+
+import { Counter, Histogram, type Registry } from "prom-client";
+import type { PolicyContext, VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { PolicyService } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
+import { setTimer } from "../../../runtime/lib/async.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { Candidate } from "./candidates.ts";
+import { clientApi, READ } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { parseSpawn } from "../../spec/mod.ts";
+import { parseContext } from "../../workloads/mod.ts";
+import { policyContext } from "./candidates.ts";
+import { PolicyGate } from "./gate.ts";
+import type { PolicyObservation } from "./observation.ts";
+import { policyService } from "./policy_service.ts";
+import { PolicyStore } from "./store.ts";
+
+/** Options of {@linkcode openPolicies}. */
+export interface PoliciesOptions {
+  config: AgentConfig;
+  nodeId: string;
+  /** Returns all known nodes, including this one. */
+  candidates: () => readonly Candidate[];
+  /** Registers a listener for reload requests. Returns a function that removes it. */
+  onReload: (listener: () => void) => () => void;
+  registry: Registry;
+  log: Log;
+}
+
+/** Placement policies of a running node. */
+export interface Policies extends Feature {
+  store: PolicyStore;
+  gate: PolicyGate;
+  /** Returns the policy fields of this node's published state: the cluster policy's id and mode, and this node's tags. */
+  context: () => PolicyContext;
+}
+
+/** Loads the cluster's policy, and reloads it when its file changes. Throws `invalid` if the file is invalid. */
+export async function openPolicies(options: PoliciesOptions): Promise<Policies> {
+  const { config, nodeId, candidates, onReload, registry, log } = options;
+  const metrics = new PolicyMetrics(registry);
+  const observe = (observation: PolicyObservation) => metrics.observe(observation);
+  await using stack = new AsyncDisposableStack();
+  const store = stack.use(
+    new PolicyStore({
+      clusterPolicyFile: config.clusterPolicyFile,
+      policyDir: config.policyDir ?? `${config.dataDir}/policies`,
+      log,
+      nowMs: Date.now,
+      setTimer,
+      observe,
+    }),
+  );
+  await store.start();
+  stack.defer(onReload(() => void store.reload()));
+  const gate = new PolicyGate({
+    store,
+    nodeId,
+    candidates,
+    log,
+    elapsedMs: () => performance.now(),
+    observe,
+  });
+  // The policies determine the node, so the requested one is ignored.
+  const parse = (request: VmSpawnRequest) => parseSpawn({ ...request, node: "" }, parseContext(config));
+  const owned = stack.move();
+  return {
+    store,
+    gate,
+    context: () => policyContext(store.current?.policy, config.cluster.tags),
+    clientApis: [clientApi(PolicyService, {
+      methods: policyService({ store, gate, candidates, parse }),
+      access: { get: READ, explain: READ },
+    })],
+    [Symbol.asyncDispose]: () => owned.disposeAsync(),
+  };
+}
+
+/**
+ * Histogram buckets for the duration of a policy evaluation, milliseconds. An evaluation takes microseconds for one node and
+ * milliseconds for thousands of nodes.
+ */
+const LATENCY_BUCKETS_MS = [0.05, 0.1, 0.25, 0.5, 1, 2.5, 5, 10, 25, 50, 100, 250];
+
+/** Metrics of the placement policies. */
+class PolicyMetrics {
+  readonly #violations: Counter;
+  readonly #evaluations: Counter;
+  readonly #latency: Histogram;
+  readonly #reloads: Counter;
+
+  constructor(registry: Registry) {
+    const registers = [registry];
+    this.#violations = new Counter({
+      name: "ibrl_policy_violations_total",
+      help: "Violations by rule and by enforcement",
+      labelNames: ["rule", "mode"],
+      registers,
+    });
+    this.#evaluations = new Counter({
+      name: "ibrl_policy_evaluations_total",
+      help: "Evaluations of a policy",
+      labelNames: ["outcome"],
+      registers,
+    });
+    this.#latency = new Histogram({
+      name: "ibrl_policy_evaluation_latency_ms",
+      help: "Duration of a policy evaluation, milliseconds",
+      buckets: LATENCY_BUCKETS_MS,
+      registers,
+    });
+    this.#reloads = new Counter({
+      name: "hypercore_policy_reloads_total",
+      help: "Reloads of changed policy files",
+      labelNames: ["outcome"],
+      registers,
+    });
+    // Initialized to zero, so that rates include the first event.
+    for (const outcome of ["admitted", "refused", "failed"]) this.#evaluations.inc({ outcome }, 0);
+    for (const outcome of ["ok", "failed"]) this.#reloads.inc({ outcome }, 0);
+  }
+
+  /** Updates the metrics after an event. */
+  observe(observation: PolicyObservation): void {
+    switch (observation.kind) {
+      case "evaluation":
+        this.#evaluations.inc({ outcome: observation.outcome });
+        return this.#latency.observe(observation.durationMs);
+      case "violation":
+        return this.#violations.inc({ rule: observation.rule, mode: observation.mode });
+      case "reload":
+        return this.#reloads.inc({ outcome: observation.outcome });
+    }
+  }
+}

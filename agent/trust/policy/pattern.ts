@@ -1,0 +1,154 @@
+import { parseReference, type Reference, repositoryOf } from "../../../runtime/image/reference.ts";
+
+/** Compiled pattern: reports whether a text matches. */
+export type Match = (text: string) => boolean;
+
+/** Compiles a pattern in which `*` matches any text, including none. */
+export function glob(pattern: string): Match {
+  if (!pattern.includes("*")) return (text) => text === pattern;
+  const [first, ...rest] = pattern.split(/\*+/);
+  const last = rest.pop()!;
+  const least = first.length + last.length;
+  if (rest.length === 0) {
+    return (text) => text.length >= least && text.startsWith(first) && text.endsWith(last);
+  }
+  return (text) => {
+    if (text.length < least || !text.startsWith(first) || !text.endsWith(last)) return false;
+    // Matching each piece at the leftmost position leaves the most text for the others.
+    let at = first.length;
+    for (const piece of rest) {
+      const found = text.indexOf(piece, at);
+      if (found < 0) return false;
+      at = found + piece.length;
+    }
+    return at <= text.length - last.length;
+  };
+}
+
+/** Compiles a pattern in which `*` matches any text without `/`, and `**` any text. */
+export function pathGlob(pattern: string): Match {
+  if (!pattern.includes("*")) return (text) => text === pattern;
+  const units = pattern.split(/(\*+)/).flatMap((part): (string | symbol)[] => {
+    if (part[0] !== "*") return part.split("");
+    return [part.length > 1 ? ANY : ANY_BUT_SLASH];
+  });
+  return places(units);
+}
+
+/** Combines patterns with a logical or. */
+export function anyOf(matches: readonly Match[]): Match {
+  if (matches.length === 1) return matches[0];
+  return (text) => matches.some((match) => match(text));
+}
+
+const ANY = Symbol("any text");
+const ANY_BUT_SLASH = Symbol("any text without a slash");
+
+/**
+ * Compiles a pattern to a nondeterministic finite automaton (NFA). Matching takes O(pattern length × text length) time, whereas a
+ * backtracking regular expression can take exponential time.
+ */
+function places(units: readonly (string | symbol)[]): Match {
+  const end = units.length;
+  return (text) => {
+    let current = reach(new Set([0]));
+    for (let at = 0; at < text.length && current.size > 0; at++) {
+      const unit = text[at];
+      const next = new Set<number>();
+      for (const place of current) {
+        const expected = units[place];
+        if (expected === unit) next.add(place + 1);
+        else if (expected === ANY || (expected === ANY_BUT_SLASH && unit !== "/")) next.add(place);
+      }
+      current = reach(next);
+    }
+    return current.has(end);
+  };
+
+  /** Adds the states that are reachable without input (epsilon closure): a star also matches the empty text. */
+  function reach(found: Set<number>): Set<number> {
+    for (const place of found) if (typeof units[place] === "symbol") found.add(place + 1);
+    return found;
+  }
+}
+
+/** Further host names of Docker Hub. */
+const DOCKER_HUB = ["index.docker.io", "registry-1.docker.io", "registry.hub.docker.com"];
+
+/** Options of image patterns. */
+export interface PatternOptions {
+  /** Also matches other spellings of the registry, such as `Registry.example:443`. For rules that restrict the images that they match. */
+  anySpelling?: boolean;
+}
+
+/** Parses an image reference. Returns undefined if it is invalid. */
+export function parseImageName(text: string): Reference | undefined {
+  try {
+    return parseReference(text);
+  } catch {
+    return undefined;
+  }
+}
+
+/**
+ * Compiles an image pattern of the form `[registry/]repository[:tag][@digest]`. `*` matches within a path segment, `**` across
+ * segments.
+ *
+ * - Without a registry, the default registry applies, as in an image reference.
+ * - `repository` and `repository:*` match every tag and digest.
+ * - `repository:tag` matches only references without a digest, because a digest overrides the tag.
+ */
+export function imagePattern(pattern: string, options: PatternOptions = {}): (image: Reference) => boolean {
+  const [named, digest] = split(pattern, pattern.indexOf("@"));
+  const colon = named.lastIndexOf(":");
+  const [path, tag] = split(named, colon > named.lastIndexOf("/") ? colon : -1);
+  const matchRepository = repositoryPattern(path, options);
+  const matchTag: Match | undefined = tag === undefined ? undefined : glob(tag);
+  const matchDigest: Match | undefined = digest === undefined ? undefined : glob(digest);
+  return (image) => {
+    if (!matchRepository(image)) return false;
+    if (matchDigest !== undefined && (image.digest === undefined || !matchDigest(image.digest))) return false;
+    if (matchTag === undefined || tag === "*") return true;
+    if (matchDigest === undefined && image.digest !== undefined) return false;
+    return image.tag !== undefined && matchTag(image.tag);
+  };
+}
+
+/** Compiles a repository pattern, which matches any tag and digest. */
+export function repositoryPattern(
+  pattern: string,
+  { anySpelling }: PatternOptions = {},
+): (image: Reference) => boolean {
+  const path = canonicalPath(pattern);
+  const matchPath = pathGlob(path);
+  const matchUsual = anySpelling ? pathGlob(withUsualRegistry(path)) : undefined;
+  return (image) =>
+    matchPath(repositoryOf(image)) || matchUsual?.(withUsualRegistry(repositoryOf(image))) === true;
+}
+
+/** Spells the registry of `REGISTRY/REPOSITORY` in lower case and without the port of HTTPS, and Docker Hub as `docker.io`. */
+function withUsualRegistry(path: string): string {
+  return path.replace(/^[^/]+/, (registry) => {
+    const host = registry.toLowerCase().replace(/:0+(?=[0-9]+$)/, ":").replace(/:443$/, "");
+    return DOCKER_HUB.includes(host) ? "docker.io" : host;
+  });
+}
+
+function split(text: string, at: number): [string, string | undefined] {
+  return at < 0 ? [text, undefined] : [text.slice(0, at), text.slice(at + 1)];
+}
+
+/**
+ * Converts a path to the form of parsed references, by the rules of `parseReference`: adds the default registry, and `library/` for
+ * official images. A path that starts with `**` stays unchanged, because it matches any registry.
+ */
+function canonicalPath(path: string): string {
+  if (path.startsWith("**")) return path;
+  const slash = path.indexOf("/");
+  const first = path.slice(0, Math.max(slash, 0));
+  const hasRegistry = /[.:A-Z[]/.test(first) || first === "localhost";
+  const registry = hasRegistry && first !== "index.docker.io" ? first : "docker.io";
+  const repository = hasRegistry ? path.slice(slash + 1) : path;
+  const isOfficial = registry === "docker.io" && !repository.includes("/") && !repository.startsWith("**");
+  return `${registry}/${isOfficial ? "library/" : ""}${repository}`;
+}

@@ -1,0 +1,101 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { ExplainResponseSchema, PolicyService } from "../../../proto/gen/hypercore/v1/policy_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
+import { evaluate, type RankedNode } from "./evaluate.ts";
+import type { PolicyGate } from "./gate.ts";
+import { NO_RULES, type Policy, UNRESTRICTED } from "./policy.ts";
+import { networkTexts, ruleTexts } from "./rule_texts.ts";
+import type { PolicyStore } from "./store.ts";
+
+/** Dependencies of {@linkcode policyService}. */
+export interface PolicyServiceOptions {
+  store: Pick<PolicyStore, "current" | "reloadError">;
+  gate: Pick<PolicyGate, "choose" | "effective">;
+  /** Returns all known nodes. */
+  candidates: () => readonly Candidate[];
+  /** Validates a request. Throws `invalid`. */
+  parse: (request: VmSpawnRequest) => PlacementRequest;
+}
+
+/** Default policy, evaluated if none is in force. It permits every node with enough capacity. */
+const NO_POLICY: Policy = {
+  id: "",
+  name: "",
+  description: "",
+  mode: "enforce",
+  onFailure: "refuse",
+  rules: NO_RULES,
+  permissions: UNRESTRICTED,
+};
+
+/** Returns the service that shows the policy in force, and evaluates it for a request. */
+export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof PolicyService> {
+  const { store, gate, candidates, parse } = options;
+  return {
+    get() {
+      const { current, reloadError } = store;
+      if (current === undefined) return { reloadError };
+      const { policy: { id, name, description, mode }, text, source, loadedAtMs } = current;
+      return {
+        policyId: id,
+        name,
+        description,
+        mode,
+        source,
+        loadedAtMs: BigInt(loadedAtMs),
+        reloadError,
+        policyJson: text,
+      };
+    },
+    async explain({ request, alone }) {
+      if (request === undefined) {
+        throw new RuntimeError("invalid", "Cannot explain: the message has no request");
+      }
+      const { own } = await gate.choose(request);
+      if (alone && own === undefined) {
+        throw new RuntimeError("invalid", "Cannot explain a policy alone: the request has none");
+      }
+      return explanation((alone ? own : gate.effective(own)) ?? NO_POLICY, parse(request), candidates());
+    },
+  };
+}
+
+function explanation(
+  policy: Policy,
+  request: PlacementRequest,
+  nodes: readonly Candidate[],
+): MessageInitShape<typeof ExplainResponseSchema> {
+  const { request: violations, ranked, refused } = evaluate(policy, request, nodes);
+  const ofNode = (each: Violation) => !violations.includes(each);
+  return {
+    policyId: policy.id,
+    name: policy.name,
+    mode: policy.mode,
+    rules: ruleTexts(policy),
+    requestViolations: [...violations],
+    network: networkTexts(policy.mode === "enforce" ? policy.network : undefined),
+    nodes: [
+      ...ranked.map((node) => verdict(node, { admitted: true, violations: node.violations })),
+      ...refused.map((node) =>
+        verdict(node, { admitted: false, violations: [...node.reasons.filter(ofNode), ...node.violations] })
+      ),
+    ],
+  };
+}
+
+function verdict(
+  { node, score, terms }: RankedNode,
+  more: { admitted: boolean; violations: readonly Violation[] },
+) {
+  return {
+    id: node.id,
+    name: node.name,
+    admitted: more.admitted,
+    score,
+    terms: terms.map((term) => ({ ...term })),
+    violations: [...more.violations],
+  };
+}

@@ -1,0 +1,123 @@
+import { createHash } from "node:crypto";
+import {
+  fromBase64,
+  type NodeIdentity,
+  PUBLIC_KEY_BYTES,
+  SIGNATURE_BYTES,
+  verify,
+} from "../beacon/identity.ts";
+import { canonicalJson, type CanonicalValue, parseCanonical } from "../../../runtime/lib/json.ts";
+import { type CheckpointBody, parseBody, type ProofBody } from "./body.ts";
+
+/** Maximum length of a line in a proof log, bytes. The first line also contains the spawn request. */
+export const MAX_LINE_BYTES = 65_536;
+
+/** A signed proof. In a proof log, it is one line of canonical JSON. */
+export interface ProofEntry {
+  readonly body: ProofBody;
+  /** SHA-256 of the body's canonical JSON, hex. */
+  readonly hash: string;
+  /** Public key that verifies the signature, base64. */
+  readonly key: string;
+  /** Signature of `hash` (as hex text) with the domain separator `hypercore/proof/1`, base64. */
+  readonly signature: string;
+  /** The spawn request; only in a workload's first entry. */
+  readonly spec?: Readonly<Record<string, CanonicalValue>>;
+}
+
+/** A signed checkpoint, which replaces removed proofs in a log. */
+export interface CheckpointEntry extends Omit<ProofEntry, "body" | "spec"> {
+  readonly body: CheckpointBody;
+}
+
+/** Returns the SHA-256 of a value's canonical JSON, hex. */
+export function hashOf(value: CanonicalValue): string {
+  return createHash("sha256").update(canonicalJson(value)).digest("hex");
+}
+
+/** Returns the combined hash `folded`, extended by `hash`: the SHA-256 of the two concatenated hex strings. */
+export function foldHash(folded: string, hash: string): string {
+  return createHash("sha256").update(folded + hash).digest("hex");
+}
+
+/** Signs the body of a proof or checkpoint. */
+export function signBody<B extends ProofBody | CheckpointBody>(
+  body: B,
+  identity: NodeIdentity,
+): { body: B; hash: string; key: string; signature: string } {
+  const hash = hashOf({ ...body });
+  return {
+    body,
+    hash,
+    key: identity.publicKey.toBase64(),
+    signature: identity.sign("hypercore/proof/1", new TextEncoder().encode(hash)).toBase64(),
+  };
+}
+
+/** Reports whether the signature of a proof's hash is valid for the public key `key`. */
+export function isSigned(hash: string, options: { key: Uint8Array; signature: Uint8Array }): boolean {
+  return verify(options.key, "hypercore/proof/1", new TextEncoder().encode(hash), options.signature);
+}
+
+/** Formats a proof or checkpoint as a line of a proof log, without line feed. */
+export function entryLine(entry: ProofEntry | CheckpointEntry): string {
+  return canonicalJson({ ...entry, body: { ...entry.body } });
+}
+
+/** A parsed line of a proof log, with a valid hash and signature. */
+export type ReadEntry = { key: Uint8Array } & ({ entry: ProofEntry } | { checkpoint: CheckpointEntry });
+
+/**
+ * Parses a line of a proof log and verifies its format, hash and signature. The caller must still verify the hash chain, and that
+ * the key belongs to the node. Returns the reason if the line is invalid.
+ */
+export function readLine(line: string): ReadEntry | { reason: string } {
+  const shape = readShape(line);
+  if ("reason" in shape) return shape;
+  const { fields, parsed } = shape;
+  if (hashOf(fields.body) !== fields.hash) return { reason: "its hash is not that of its body" };
+  const key = fromBase64(fields.key, PUBLIC_KEY_BYTES);
+  const signature = fromBase64(fields.signature, SIGNATURE_BYTES);
+  if (key === undefined || signature === undefined) return { reason: "its key or signature cannot be read" };
+  if (!isSigned(fields.hash as string, { key, signature })) {
+    return { reason: "its signature is not of its key" };
+  }
+  if ("checkpoint" in parsed) return { key, checkpoint: fields as unknown as CheckpointEntry };
+  if ("spec" in fields && hashOf(fields.spec) !== parsed.body.spec_hash) {
+    return { reason: "its spec is not what spec_hash says" };
+  }
+  return { key, entry: fields as unknown as ProofEntry };
+}
+
+/**
+ * Parses a line of this node's own proof log without verifying its hash and signature. Returns undefined if its format is invalid.
+ */
+export function peekLine(line: string): ProofEntry | CheckpointEntry | undefined {
+  const shape = readShape(line);
+  return "reason" in shape ? undefined : shape.fields as unknown as ProofEntry | CheckpointEntry;
+}
+
+interface Shape {
+  fields: Record<string, CanonicalValue>;
+  parsed: { body: ProofBody } | { checkpoint: CheckpointBody };
+}
+
+function readShape(line: string): Shape | { reason: string } {
+  if (line.length > MAX_LINE_BYTES) return { reason: `it is longer than ${MAX_LINE_BYTES} bytes` };
+  const read = parseCanonical(line);
+  if ("reason" in read) return read;
+  const { value } = read;
+  if (typeof value !== "object" || value === null || Array.isArray(value)) {
+    return { reason: "it is no object" };
+  }
+  const fields = value as Record<string, CanonicalValue>;
+  const names = Object.keys(fields).join();
+  if (names !== "body,hash,key,signature" && names !== "body,hash,key,signature,spec") {
+    return { reason: "fields are missing or too many" };
+  }
+  const parsed = parseBody(fields.body);
+  if ("reason" in parsed) return parsed;
+  if ("checkpoint" in parsed && "spec" in fields) return { reason: "fields are missing or too many" };
+  if (typeof fields.hash !== "string") return { reason: "its hash is no text" };
+  return { fields, parsed };
+}

@@ -1,0 +1,320 @@
+import { dirname } from "node:path";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import {
+  ignoreMissing,
+  makeDirectory,
+  syncDirectory,
+  writeAll,
+  writeAtomically,
+} from "../../../runtime/lib/files.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { NodeIdentity } from "../beacon/identity.ts";
+import { type CheckpointBody, type ProofTail, ZERO_HASH } from "./body.ts";
+import { entryLine, foldHash, MAX_LINE_BYTES, peekLine, type ProofEntry, signBody } from "./entry.ts";
+
+/** Name of the directory with the proof logs, in the data directory. */
+export const PROOFS_DIR = "proofs";
+/** Retention of a stopped workload's proof log, milliseconds. It is one day, the same as for the workload's tombstone. */
+const STOPPED_LOG_RETENTION_MS = 24 * 3_600_000;
+/** Maximum total size of the proof logs of stopped workloads, bytes; the oldest are removed first. */
+export const MAX_STOPPED_LOG_BYTES = 256 << 20;
+
+const SUFFIX = ".jsonl";
+const ID = /^[A-Za-z0-9]+(?:[._-][A-Za-z0-9]+)*$/;
+const MAX_ID_LENGTH = 76;
+
+/** Proof logs of this node, one file per workload. */
+export class ProofLogs {
+  readonly dir: string;
+  readonly #log: Log;
+  readonly #maxLogBytes: number;
+
+  constructor(options: { dir: string; log: Log; maxLogBytes?: number }) {
+    this.dir = options.dir;
+    this.#log = options.log;
+    this.#maxLogBytes = options.maxLogBytes ?? MAX_LOG_BYTES;
+  }
+
+  /** Opens or creates the proof log of a workload. Throws `invalid` for an invalid workload id. */
+  async open(id: string): Promise<ProofLog> {
+    const path = this.#path(id);
+    await makeDirectory(this.dir, { mode: 0o700 });
+    return await ProofLog.open(path, {
+      maxBytes: this.#maxLogBytes,
+      onTorn: (bytes) => this.#log.warn("the end of a proof log was torn and is cut off", { path, bytes }),
+    });
+  }
+
+  /** Returns the complete lines of a workload's proof log; empty if there is none. Does not repair the file. */
+  async lines(id: string): Promise<string[]> {
+    return await readLines(this.#path(id));
+  }
+
+  /** Returns the ids of all workloads that have a proof log. */
+  async ids(): Promise<string[]> {
+    return [...new Set((await this.#list()).map(({ id }) => id))];
+  }
+
+  /**
+   * Removes proof logs of stopped workloads: those that have expired, and the oldest ones if the total size exceeds the limit. Logs
+   * of the workloads in `live` are kept. Returns the number of removed logs.
+   */
+  async sweep(
+    live: ReadonlySet<string>,
+    options: { nowMs: number; retentionMs?: number; maxBytes?: number },
+  ): Promise<number> {
+    const { nowMs, retentionMs = STOPPED_LOG_RETENTION_MS, maxBytes = MAX_STOPPED_LOG_BYTES } = options;
+    const stopped = (await this.#list()).filter(({ id }) => !live.has(id)).sort((a, b) =>
+      b.changedMs - a.changedMs
+    );
+    let bytes = 0;
+    let removed = 0;
+    for (const { path, size, changedMs } of stopped) {
+      bytes += size;
+      if (bytes <= maxBytes && nowMs - changedMs <= retentionMs) continue;
+      await Deno.remove(path).catch(ignoreMissing);
+      removed++;
+    }
+    return removed;
+  }
+
+  async #list() {
+    const found: { id: string; path: string; size: number; changedMs: number }[] = [];
+    try {
+      for await (const { name, isFile } of Deno.readDir(this.dir)) {
+        // A crash during a compaction can leave a temporary file behind.
+        const base = [DRAFT_SUFFIX, DAMAGED_SUFFIX].find((end) => name.endsWith(`${SUFFIX}${end}`)) ?? "";
+        const id = name.slice(0, name.length - base.length - SUFFIX.length);
+        if (!isFile || name !== `${id}${SUFFIX}${base}` || !isId(id)) continue;
+        const path = `${this.dir}/${name}`;
+        const { size, mtime } = await Deno.stat(path);
+        found.push({ id, path, size, changedMs: mtime?.getTime() ?? 0 });
+      }
+    } catch (error) {
+      if (!(error instanceof Deno.errors.NotFound)) throw error;
+    }
+    return found;
+  }
+
+  #path(id: string): string {
+    if (isId(id)) return `${this.dir}/${id}${SUFFIX}`;
+    throw new RuntimeError(
+      "invalid",
+      `Cannot find proofs of "${id.slice(0, MAX_ID_LENGTH)}": it is no workload id`,
+    );
+  }
+}
+
+function isId(id: string): boolean {
+  return id.length <= MAX_ID_LENGTH && ID.test(id);
+}
+
+/** Suffix of the temporary file to which a compacted proof log is written. */
+const DRAFT_SUFFIX = ".new";
+/** Suffix of a proof log that exceeds its limit and is too damaged to be compacted. */
+export const DAMAGED_SUFFIX = ".damaged";
+
+const NEWLINE = 0x0a;
+/** Number of bytes read from the end of a log to find its newest proof: two lines of maximum length. */
+const TAIL_BYTES = 2 * MAX_LINE_BYTES;
+
+/**
+ * Append-only file with the proofs of one workload, one per line. Opening it removes an incomplete last line, which a crash can
+ * leave behind. {@linkcode ProofLog.append} resolves after fsync, so that a published proof is never lost. A file that would exceed
+ * its size limit is compacted and replaced atomically.
+ */
+export class ProofLog {
+  readonly path: string;
+  readonly #limit: number;
+  #size = 0;
+  #tail?: ProofTail;
+  #signature = "";
+
+  private constructor(path: string, limit: number) {
+    this.path = path;
+    this.#limit = limit;
+  }
+
+  /**
+   * Opens or creates a log. Removes incomplete or invalid lines at its end, and calls `onTorn` with the number of removed bytes.
+   */
+  static async open(
+    path: string,
+    options: { maxBytes?: number; onTorn?: (bytes: number) => void } = {},
+  ): Promise<ProofLog> {
+    const log = new ProofLog(path, options.maxBytes ?? MAX_LOG_BYTES);
+    await log.#readTail(options.onTorn);
+    return log;
+  }
+
+  /** The newest proof in the log, with its hash. */
+  get tail(): ProofTail | undefined {
+    return this.#tail;
+  }
+
+  /** The newest proof in the log, with its hash and signature. */
+  get newest(): Omit<ProofEntry, "spec" | "key"> | undefined {
+    return this.#tail && { ...this.#tail, signature: this.#signature };
+  }
+
+  /** Size of the file in bytes. */
+  get size(): number {
+    return this.#size;
+  }
+
+  /** Appends a proof; resolves when it is on disk. A failure leaves the log unchanged. */
+  async append(entry: ProofEntry, options: { identity: NodeIdentity; nowMs: number }): Promise<void> {
+    const line = new TextEncoder().encode(`${entryLine(entry)}\n`);
+    if (line.length > MAX_LINE_BYTES) {
+      throw new Error(`Cannot append to "${this.path}": the proof is too long`);
+    }
+    if (this.#size + line.length > this.#limit) await this.#makeRoom(line.length, options);
+    const openOptions = { write: true, create: true, mode: 0o600 };
+    // Opening an existing file does not wait for the disk, and is cheaper without a change of threads.
+    using file = this.#size > 0
+      ? Deno.openSync(this.path, openOptions)
+      : await Deno.open(this.path, openOptions);
+    try {
+      file.seekSync(this.#size, Deno.SeekMode.Start);
+      await writeAll(file, line);
+      await file.syncData();
+      if (this.#size === 0) await syncDirectory(dirname(this.path));
+    } catch (error) {
+      await file.truncate(this.#size).catch(() => {}); // if this fails, the next opening removes the partial line
+      throw error;
+    }
+    this.#size += line.length;
+    this.#tail = { body: entry.body, hash: entry.hash };
+    this.#signature = entry.signature;
+  }
+
+  /** Returns all complete lines. */
+  async lines(): Promise<string[]> {
+    return await readLines(this.path);
+  }
+
+  /**
+   * Compacts the log to make room for `bytes` more bytes. If the log is too damaged to be compacted, renames the file and starts a
+   * new log. The new log fails verification, because the earlier proofs are missing.
+   */
+  async #makeRoom(bytes: number, options: { identity: NodeIdentity; nowMs: number }): Promise<void> {
+    await this.#compact(options);
+    if (this.#size + bytes <= this.#limit) return;
+    await Deno.rename(this.path, `${this.path}${DAMAGED_SUFFIX}`);
+    this.#size = 0;
+  }
+
+  async #compact({ identity, nowMs }: { identity: NodeIdentity; nowMs: number }): Promise<void> {
+    const lines = compact(await this.lines(), { identity, nowMs, keptBytes: this.#limit / 2 });
+    const bytes = new TextEncoder().encode(lines.map((line) => `${line}\n`).join(""));
+    await writeAtomically(this.path, bytes, { draft: `${this.path}${DRAFT_SUFFIX}` });
+    this.#size = bytes.length;
+  }
+
+  /** Finds the newest valid proof in the file, and truncates the file after it. */
+  async #readTail(onTorn?: (bytes: number) => void): Promise<void> {
+    let bytes: Uint8Array;
+    try {
+      using file = await Deno.open(this.path, { read: true });
+      this.#size = (await file.stat()).size;
+      const fromByte = Math.max(0, this.#size - TAIL_BYTES);
+      await file.seek(fromByte, Deno.SeekMode.Start);
+      bytes = await readAll(file, this.#size - fromByte);
+    } catch (error) {
+      if (error instanceof Deno.errors.NotFound) return;
+      throw error;
+    }
+    const size = this.#size;
+    while (bytes.length > 0) {
+      const end = bytes.lastIndexOf(NEWLINE);
+      const start = bytes.subarray(0, Math.max(0, end)).lastIndexOf(NEWLINE) + 1;
+      const isLast = end === bytes.length - 1;
+      const entry = isLast ? peekLine(decode(bytes.subarray(start, end))) : undefined;
+      if (entry !== undefined && entry.body.kind !== "checkpoint") {
+        this.#tail = { body: entry.body, hash: entry.hash };
+        this.#signature = entry.signature;
+        break;
+      }
+      // Removes an incomplete or invalid line, or a checkpoint at the end of the log.
+      const kept = isLast ? start : end + 1;
+      this.#size -= bytes.length - kept;
+      bytes = bytes.subarray(0, kept);
+    }
+    if (this.#size === size) return;
+    onTorn?.(size - this.#size);
+    await Deno.truncate(this.path, this.#size);
+  }
+}
+
+/** Reads the complete lines of a log; empty if the file does not exist. */
+export async function readLines(path: string): Promise<string[]> {
+  const bytes = await Deno.readFile(path).catch(ignoreMissing) ?? new Uint8Array();
+  return decode(bytes.subarray(0, bytes.lastIndexOf(NEWLINE) + 1)).split("\n").slice(0, -1);
+}
+
+/** Decodes UTF-8. Invalid bytes become replacement characters (U+FFFD), so that the line fails verification. */
+function decode(bytes: Uint8Array): string {
+  return new TextDecoder("utf-8", { ignoreBOM: true }).decode(bytes);
+}
+
+async function readAll(file: Deno.FsFile, length: number): Promise<Uint8Array> {
+  const bytes = new Uint8Array(length);
+  let at = 0;
+  while (at < length) {
+    const read = await file.read(bytes.subarray(at));
+    if (read === null) break;
+    at += read;
+  }
+  return bytes.subarray(0, at);
+}
+
+/** Maximum size of a proof log, bytes. A larger log is compacted: proofs between the first and the newest ones are removed. */
+export const MAX_LOG_BYTES = 1 << 20;
+/** Maximum total size of the newest proofs that a compaction keeps, bytes. */
+const KEPT_BYTES = MAX_LOG_BYTES / 2;
+
+/**
+ * Compacts a proof log: keeps the first proof, and the newest ones up to a total of `keptBytes`. A checkpoint replaces the proofs
+ * in between. Returns the lines unchanged if one is invalid or there is nothing to remove.
+ */
+export function compact(
+  lines: readonly string[],
+  options: { identity: NodeIdentity; nowMs: number; keptBytes?: number },
+): string[] {
+  const { identity, nowMs } = options;
+  const entries = lines.map(peekLine);
+  const [first] = entries;
+  if (first === undefined || first.body.kind === "checkpoint" || entries.includes(undefined)) {
+    return [...lines];
+  }
+  const hasCheckpoint = entries[1]?.body.kind === "checkpoint";
+  const older = hasCheckpoint ? entries[1]!.body as CheckpointBody : undefined;
+  const from = hasCheckpoint ? 2 : 1;
+  const keepFrom = firstKept(lines, { from, keptBytes: options.keptBytes ?? KEPT_BYTES });
+  const dropped = entries.slice(from, keepFrom) as ProofEntry[];
+  const last = dropped.at(-1);
+  if (last === undefined) return [...lines];
+  const body: CheckpointBody = {
+    v: 1,
+    kind: "checkpoint",
+    workload: first.body.workload,
+    node: identity.nodeId,
+    prev: first.hash,
+    from_seq: older?.from_seq ?? dropped[0].body.seq,
+    to_seq: last.body.seq,
+    through: last.hash,
+    dropped: dropped.reduce((folded, { hash }) => foldHash(folded, hash), older?.dropped ?? ZERO_HASH),
+    at_ms: Math.max(nowMs, last.body.at_ms),
+  };
+  return [lines[0], entryLine(signBody(body, identity)), ...lines.slice(keepFrom)];
+}
+
+/** Returns the index of the first line to keep, so that the kept lines fit into `keptBytes`. Always keeps the last line. */
+function firstKept(lines: readonly string[], options: { from: number; keptBytes: number }): number {
+  let bytes = 0;
+  for (let i = lines.length - 1; i > options.from; i--) {
+    bytes += lines[i].length + 1;
+    if (bytes > options.keptBytes) return Math.min(i + 1, lines.length - 1);
+  }
+  return options.from;
+}

@@ -1,0 +1,234 @@
+/**
+ * Proofs: signed records of what a workload has used, each chained to the previous one.
+ * recorder.ts writes them for this node's workloads, and verifier.ts checks those of any node.
+ * Recording starts before the node joins its cluster; the services follow afterwards.
+ */
+
+import { Counter, Histogram, type Registry } from "prom-client";
+import { systemRandom } from "../../../gossip/random.ts";
+import {
+  ExportProofRequestSchema,
+  ProofService,
+  ShowProofRequestSchema,
+  VerifyProofRequestSchema,
+} from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import type { ContainerEngine } from "../../../runtime/engine.ts";
+import { setTimer } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
+import { verifiedClaim } from "../beacon/mod.ts";
+import type { BeaconSources, NodeBeacon } from "../beacon/node_beacon.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { Cluster } from "../../cluster/state/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { verifyExport } from "./export.ts";
+import { type AccessRule, clientApi, peerApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { ownWorkload, rules } from "../../rpc/scope.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import { ProofLogs, PROOFS_DIR } from "./log.ts";
+import { sampleProof, verifyMessage } from "./message.ts";
+import { clusterProofs, proofService } from "./proof_service.ts";
+import { ProofQueries, type ProofQueriesOptions } from "./query.ts";
+import { type ProofObservation, ProofRecorder } from "./recorder.ts";
+
+/** Timeout for fetching a proof log from another node, milliseconds. */
+const EXPORT_MS = 10_000;
+/**
+ * Events that change a node's reputation, by the verification result of its proof log. `UNKNOWN` means that the log is unavailable,
+ * and causes no event.
+ */
+const DEED_OF_LOG = { VALID: "proof-valid", INVALID: "log-invalid", UNKNOWN: undefined } as const;
+
+/** Options of {@linkcode openProofs}. */
+export interface ProofsOptions {
+  config: AgentConfig;
+  identity: NodeIdentity;
+  manager: WorkloadManager;
+  engine: Pick<ContainerEngine, "metrics">;
+  /** Called after new proofs were written, so that the node publishes them. */
+  onProofs: () => void;
+  registry: Registry;
+  log: Log;
+}
+
+/** The proofs of this node's workloads. */
+export interface Proofs extends Feature {
+  /** Call `start` before the workloads of a previous agent process are adopted, and `resume` afterwards. */
+  recorder: ProofRecorder;
+  /** Gives access to the proofs of all nodes. */
+  join(options: { cluster: Cluster; network: PeerNetwork; beacon: NodeBeacon }): ClusterProofs;
+}
+
+/** The proofs of all nodes. Calls are forwarded to the workload's node, and its proofs are verified on this one. */
+export interface ClusterProofs extends Feature {
+  /** Answers PROOF_VERIFY queries. */
+  queries: ProofQueries;
+  /** Verifies the newest proof of a random workload on another node. */
+  sample: BeaconSources["sampleProof"];
+}
+
+/** Opens the proofs of this node's workloads. Does no I/O before `recorder.start`. */
+export function openProofs(
+  { config, identity, manager, engine, onProofs, registry, log }: ProofsOptions,
+): Proofs {
+  const { nodeName } = config;
+  const metrics = new ProofMetrics(registry);
+  const observe = (observation: ProofObservation) => metrics.observe(observation);
+  const recorder = new ProofRecorder({
+    workloads: manager,
+    engine,
+    identity,
+    logs: new ProofLogs({ dir: `${config.dataDir}/${PROOFS_DIR}`, log }),
+    log,
+    intervalMs: config.proofIntervalMs,
+    nowMs: Date.now,
+    monotonicMs: () => performance.now(),
+    setTimer,
+    onProofs,
+    observe,
+  });
+  return {
+    recorder,
+    join({ cluster: { core, view }, network, beacon }) {
+      const claimOf = (nodeId: string) => verifiedClaim(core, nodeId);
+      const random = systemRandom();
+      const local = proofService({ recorder, identity, nodeName, get: (id) => manager.get(id), observe });
+      const methods = clusterProofs(local, {
+        view,
+        network,
+        nodeName,
+        claimOf,
+        announcedHash: (id) => findWorkload(view, id)?.workload.proof?.proofHash,
+        observe,
+        onVerdict(nodeId, result) {
+          const deed = DEED_OF_LOG[result];
+          if (deed !== undefined) beacon.note(nodeId, deed);
+        },
+      });
+      const inspect: AccessRule = { role: "read", scope: "request" };
+      return {
+        queries: new ProofQueries({
+          recorder,
+          identity,
+          remote: remoteVerifier({ view, network, claimOf }),
+          observe,
+        }),
+        sample: () => sampleProof({ list: () => core.list(), claimOf, random: (limit) => random.int(limit) }),
+        clientApis: [clientApi(ProofService, {
+          methods,
+          access: { show: inspect, verify: inspect, export: inspect },
+          fields: [
+            rules(ShowProofRequestSchema, { id: ownWorkload, count: "free" }),
+            rules(VerifyProofRequestSchema, { id: ownWorkload, proofHash: "free" }),
+            rules(ExportProofRequestSchema, { id: ownWorkload }),
+          ],
+        })],
+        peerApis: [peerApi(ProofService, { methods: local })],
+      };
+    },
+    [Symbol.asyncDispose]: () => recorder[Symbol.asyncDispose](),
+  };
+}
+
+/** Returns the function that verifies the proofs of a workload on another node, for a gossip query. */
+function remoteVerifier(
+  { view, network, claimOf }: {
+    view: ClusterView;
+    network: PeerNetwork;
+    claimOf: (nodeId: string) => IdentityClaim | undefined;
+  },
+): ProofQueriesOptions["remote"] {
+  return async (workloadId, { wantedHash }) => {
+    const found = findWorkload(view, workloadId);
+    if (found === undefined || found.isSelf) return undefined;
+    const { nodeId, isLive, workload: { id, proof } } = found;
+    const claim = claimOf(nodeId);
+    try {
+      if (!isLive) throw new Error("its node is unreachable");
+      const { file } = await network.client(ProofService, nodeId).export({ id }, { timeoutMs: EXPORT_MS });
+      const source = { nodeId, workload: id, claim, announcedHash: proof?.proofHash, wantedHash };
+      return await verifyExport(file, source);
+    } catch (error) {
+      // The proof log is unavailable, but the latest proof is also in the node's published state and can be verified.
+      const newest = proof && claim && verifyMessage(proof, { claim, workload: id });
+      if (newest !== undefined && "reason" in newest) {
+        return { verdict: { result: "INVALID", reason: newest.reason }, claim };
+      }
+      const reason = reasonOf(error);
+      return { verdict: { result: "UNKNOWN", reason: `the proofs cannot be had: ${reason}` }, claim };
+    }
+  };
+}
+
+function findWorkload(view: ClusterView, id: string): ListedCopy | undefined {
+  try {
+    return view.find(id);
+  } catch (error) {
+    if (error instanceof RuntimeError) return undefined; // invalid, unknown or ambiguous
+    throw error;
+  }
+}
+
+const LATENCY_BUCKETS_MS = [1, 2, 5, 10, 20, 50, 100, 200, 500, 1_000, 5_000];
+
+/** Metrics about proofs. They have the same names as in the original Go implementation. */
+class ProofMetrics {
+  readonly #generation: Histogram;
+  readonly #aggregation: Histogram;
+  readonly #verifications: Counter;
+  readonly #failures: Counter;
+  readonly #unmade: Counter;
+
+  constructor(registry: Registry) {
+    const registers = [registry];
+    const buckets = LATENCY_BUCKETS_MS;
+    this.#generation = new Histogram({
+      name: "ibrl_proof_generation_latency_ms",
+      help: "Time to measure, sign and store a proof, milliseconds",
+      buckets,
+      registers,
+    });
+    this.#aggregation = new Histogram({
+      name: "ibrl_proof_aggregation_latency_ms",
+      help: "Duration of a round of proofs for all running workloads, milliseconds",
+      buckets,
+      registers,
+    });
+    this.#verifications = new Counter({
+      name: "ibrl_proof_verifications_total",
+      help: "Verifications of proofs by result",
+      labelNames: ["result"],
+      registers,
+    });
+    this.#failures = new Counter({
+      name: "ibrl_proof_verification_failures",
+      help: "Verifications that found a proof invalid",
+      registers,
+    });
+    this.#unmade = new Counter({
+      name: "hypercore_proof_failures_total",
+      help: "Failed proofs",
+      registers,
+    });
+    for (const result of ["VALID", "INVALID", "UNKNOWN"]) this.#verifications.inc({ result }, 0);
+  }
+
+  /** Updates the metrics after an event. */
+  observe(observation: ProofObservation): void {
+    switch (observation.kind) {
+      case "generated":
+        return this.#generation.observe(observation.durationMs);
+      case "aggregated":
+        return this.#aggregation.observe(observation.durationMs);
+      case "failed":
+        return this.#unmade.inc();
+      case "verified":
+        this.#verifications.inc({ result: observation.result });
+        if (observation.result === "INVALID") this.#failures.inc();
+    }
+  }
+}

@@ -1,0 +1,168 @@
+import type { MessageInitShape } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import { ProofService, type VerifyProofResponseSchema } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
+import type { ClusterView, Location } from "../../cluster/state/cluster_view.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { ProofObservation, ProofRecorder } from "./recorder.ts";
+import { slotHolder } from "../../rpc/principal.ts";
+import { parseIdOrName } from "../../spec/mod.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import { exportText, verifyExport } from "./export.ts";
+import type { ProofVerdict } from "./verifier.ts";
+
+/** Maximum number of concurrent calls that read or verify proofs. */
+export const MAX_PROOF_CALLS = 16;
+/** Maximum number of proofs in a response. A workload always has fewer, because the size of its proof log is limited. */
+export const MAX_SHOWN_PROOFS = 4_096;
+
+/** Dependencies of {@linkcode proofService}. */
+export interface ProofServiceOptions {
+  recorder: ProofRecorder;
+  identity: NodeIdentity;
+  nodeName: string;
+  /** Finds a workload by id or name; throws if it does not run here. */
+  get(idOrName: string): Workload;
+  observe: (observation: ProofObservation) => void;
+}
+
+/** Returns the proof service for this node's workloads. */
+export function proofService(options: ProofServiceOptions): ServiceImpl<typeof ProofService> {
+  const { recorder, identity, nodeName, observe } = options;
+  const slots = new Slots("calls for proofs", MAX_PROOF_CALLS);
+  return {
+    async show(request, context) {
+      using _slot = slots.take(slotHolder(context));
+      const workloadId = await find(options, request.id);
+      const lines = await recorder.lines(workloadId);
+      return { workloadId, entries: lines.slice(-Math.min(request.count || 1, MAX_SHOWN_PROOFS)) };
+    },
+    async verify(request, context) {
+      using _slot = slots.take(slotHolder(context));
+      const workloadId = await find(options, request.id);
+      const verdict = await recorder.verify(workloadId, { wantedHash: request.proofHash || undefined });
+      observe({ kind: "verified", result: verdict.result });
+      return verdictMessage(verdict, { workloadId, nodeId: identity.nodeId, verifiedBy: nodeName });
+    },
+    async export(request, context) {
+      using _slot = slots.take(slotHolder(context));
+      const workloadId = await find(options, request.id);
+      const { nodeId, publicKey, rotations } = identity;
+      const claim: IdentityClaim = { nodeId, publicKey, rotations };
+      const text = exportText({ claim, workload: workloadId, lines: await recorder.lines(workloadId) });
+      return { workloadId, file: new TextEncoder().encode(text) as Uint8Array<ArrayBuffer> };
+    },
+  };
+}
+
+/** Converts the result of a verification to a response of the API. */
+export function verdictMessage(
+  verdict: ProofVerdict,
+  names: { workloadId: string; nodeId: string; verifiedBy: string },
+): MessageInitShape<typeof VerifyProofResponseSchema> {
+  const { result } = verdict;
+  if (result !== "VALID") {
+    const badSeq = result === "INVALID" ? BigInt(verdict.seq ?? 0) : 0n;
+    return { ...names, result, reason: verdict.reason, badSeq };
+  }
+  const { first, last, lastHash, count, dropped, cpuUs, wallMs } = verdict.summary;
+  return {
+    ...names,
+    result,
+    summary: {
+      count: BigInt(count),
+      dropped: BigInt(dropped),
+      lastHash,
+      firstAtMs: BigInt(first.at_ms),
+      lastAtMs: BigInt(last.at_ms),
+      generation: BigInt(last.generation),
+      cpuUs: BigInt(cpuUs),
+      wallMs: BigInt(wallMs),
+      imageDigest: last.image_digest,
+      hypervisorType: last.hypervisor_type,
+    },
+  };
+}
+
+/**
+ * Returns the id of the workload with this id or name. If the workload no longer runs on this node and only its proofs remain, only
+ * the id is accepted. Throws `not-found`.
+ */
+async function find({ get, recorder }: ProofServiceOptions, idOrName: string): Promise<string> {
+  const key = parseIdOrName(idOrName);
+  try {
+    return get(key).id;
+  } catch (error) {
+    if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
+  }
+  if (await recorder.has(key)) return key;
+  throw new RuntimeError("not-found", `Cannot find proofs of workload "${key}": none are kept on this node`);
+}
+
+type Proofs = ServiceImpl<typeof ProofService>;
+
+/** Dependencies of {@linkcode clusterProofs}. */
+export interface ClusterProofsOptions {
+  view: Pick<ClusterView, "locate">;
+  network: Pick<PeerNetwork, "client">;
+  nodeName: string;
+  /**
+   * Returns the pinned identity of a node. A newer key in the node's proof export is accepted only if a chain of key rotations
+   * connects it to the pinned key.
+   */
+  claimOf: (nodeId: string) => IdentityClaim | undefined;
+  /** Returns the hash of a workload's newest proof, as published in the state of its node. */
+  announcedHash: (workloadId: string) => string | undefined;
+  observe: (observation: ProofObservation) => void;
+  /** Called with the result of verifying the proofs of another node's workload. */
+  onVerdict: (nodeId: string, result: "VALID" | "INVALID" | "UNKNOWN") => void;
+}
+
+/**
+ * Returns the proof service for the whole cluster, which forwards calls to the workload's node. `verify` does not trust that node:
+ * it fetches the proofs and verifies them on this node.
+ */
+export function clusterProofs(local: Proofs, options: ClusterProofsOptions): Proofs {
+  const remote = (nodeId: string) => options.network.client(ProofService, nodeId);
+  const locate = (id: string): Location => {
+    try {
+      return options.view.locate(id);
+    } catch (error) {
+      // Falls back to this node, which keeps the proofs of a stopped workload for a day.
+      if (error instanceof RuntimeError && error.code === "not-found") return { id };
+      throw error;
+    }
+  };
+  return {
+    show(request, context) {
+      const { id, nodeId } = locate(request.id);
+      if (nodeId === undefined) return local.show({ ...request, id }, context);
+      return remote(nodeId).show({ id, count: request.count }, {
+        signal: context.signal,
+      });
+    },
+    export(request, context) {
+      const { id, nodeId } = locate(request.id);
+      if (nodeId === undefined) return local.export({ ...request, id }, context);
+      return remote(nodeId).export({ id }, { signal: context.signal });
+    },
+    async verify(request, context) {
+      const { id, nodeId } = locate(request.id);
+      if (nodeId === undefined) return await local.verify({ ...request, id }, context);
+      const call = { signal: context.signal };
+      const { file } = await remote(nodeId).export({ id }, call);
+      const { verdict } = await verifyExport(file, {
+        nodeId,
+        workload: id,
+        claim: options.claimOf(nodeId),
+        announcedHash: options.announcedHash(id),
+        wantedHash: request.proofHash || undefined,
+      });
+      options.observe({ kind: "verified", result: verdict.result });
+      options.onVerdict(nodeId, verdict.result);
+      return verdictMessage(verdict, { workloadId: id, nodeId, verifiedBy: options.nodeName });
+    },
+  };
+}

@@ -1,0 +1,413 @@
+import type { ContainerEngine, ContainerMetrics } from "../../../runtime/engine.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { canonicalJson, type CanonicalValue } from "../../../runtime/lib/json.ts";
+import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { VM_RUNTIME } from "../../../runtime/vm/selection.ts";
+import type { NodeIdentity } from "../beacon/identity.ts";
+import { allocatedBytes } from "../../spec/memory_limit.ts";
+import type { WorkloadSpec } from "../../spec/mod.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Workload, WorkloadEvent } from "../../workloads/workload.ts";
+import { nextBody, type ProofKind, type ProofTail, type RunInfo, runtimeOf } from "./body.ts";
+import { hashOf, type ProofEntry, signBody } from "./entry.ts";
+import type { ProofLog, ProofLogs } from "./log.ts";
+import { proofMessage } from "./message.ts";
+import { type ProofVerdict, type VerifierOptions, verifyInPortions } from "./verifier.ts";
+
+/** Maximum number of workloads whose resource usage is measured concurrently. */
+export const MAX_CONCURRENT_PROOFS = 4;
+/** Maximum number of queued operations per proof log. */
+const MAX_QUEUED_PER_LOG = 64;
+/** Interval at which expired proof logs are removed, milliseconds. */
+const SWEEP_INTERVAL_MS = 600_000;
+/** Delay before new proofs are published, milliseconds. It batches the proofs of one interval. */
+export const TELL_DELAY_MS = 5_000;
+/** Delay before the stream of workload events is reopened after it has closed, milliseconds. */
+const RETRY_MS = 1_000;
+
+export interface ProofRecorderOptions {
+  workloads: Pick<WorkloadManager, "list" | "find" | "watch">;
+  engine: Pick<ContainerEngine, "metrics">;
+  identity: NodeIdentity;
+  logs: ProofLogs;
+  log: Log;
+  intervalMs: number;
+  /** Returns the current time, milliseconds since the epoch. */
+  nowMs: () => number;
+  /** Returns the monotonic time, milliseconds. */
+  monotonicMs: () => number;
+  setTimer: (callback: () => void, delayMs: number) => () => void;
+  /** Publishes new proofs. Called {@linkcode TELL_DELAY_MS} after the first unpublished proof was written. */
+  onProofs?: () => void;
+  /** Receives events for the metrics. */
+  observe?: (observation: ProofObservation) => void;
+}
+
+/** Result of creating or verifying proofs, for the agent's metrics. */
+export type ProofObservation =
+  | { kind: "generated"; durationMs: number }
+  | { kind: "aggregated"; durationMs: number }
+  | { kind: "failed" }
+  | { kind: "verified"; result: ProofVerdict["result"] };
+
+/** State that is kept per workload between two proofs. */
+interface Tracked {
+  log?: ProofLog;
+  run?: RunInfo;
+  /** Monotonic time of the workload's newest proof, milliseconds; absent until this agent process has written one. */
+  lastMs?: number;
+}
+
+/** Event to record in a proof, such as the start or exit of a workload. */
+interface Occasion {
+  id: string;
+  kind: ProofKind;
+  workload?: Workload;
+  run?: RunInfo;
+  endedAtMs?: number;
+  exitCode?: number;
+}
+
+/**
+ * Records the resource usage of this node's workloads in signed proofs: at each start, exit and stop, and periodically while a
+ * workload runs. Operations on a log are serialized. If a proof cannot be written, the failure is logged and counted, and the next
+ * proof also covers the time since the last successful one.
+ */
+export class ProofRecorder implements AsyncDisposable {
+  readonly #options: ProofRecorderOptions;
+  readonly #tracked = new Map<string, Tracked>();
+  readonly #queue = new KeyedLock({ maxPerKey: MAX_QUEUED_PER_LOG });
+  readonly #places = new Semaphore(MAX_CONCURRENT_PROOFS);
+  readonly #closing = new AbortController();
+  #watching?: Promise<void>;
+  #cancelTimer = () => {};
+  #cancelNotification?: () => void;
+  #isTicking = false;
+  #sweptMs = -Infinity;
+
+  constructor(options: ProofRecorderOptions) {
+    this.#options = options;
+  }
+
+  /** Starts reading workload events. Call this before the agent adopts the workloads that kept running during its restart. */
+  start(): void {
+    this.#watching = this.#watch();
+  }
+
+  /**
+   * Continues the proof logs after a restart of the agent. Call this after the running workloads were adopted. The new proofs are
+   * written in the background.
+   */
+  async resume(): Promise<void> {
+    const { workloads, logs, log } = this.#options;
+    for (const workload of workloads.list()) {
+      if (workload.phase === "running" && !this.#tracked.has(workload.id)) {
+        void this.#note({ id: workload.id, kind: "resume", workload, run: this.#runOf(workload) });
+      }
+    }
+    try {
+      await this.#sweep();
+      this.#noteGone(await logs.ids());
+    } catch (error) {
+      log.warn("cannot look through the proofs of an earlier agent", { error: reasonOf(error) });
+    }
+    this.#arm();
+  }
+
+  /** Queues a final proof for each workload in `ids` that no longer exists. */
+  #noteGone(ids: Iterable<string>): void {
+    const { workloads } = this.#options;
+    for (const id of ids) {
+      if (workloads.find(id) === undefined) void this.#note({ id, kind: "gone" });
+    }
+  }
+
+  /** Reports whether this node has proofs of a workload. */
+  async has(id: string): Promise<boolean> {
+    return this.#tracked.get(id)?.log !== undefined || (await this.lines(id)).length > 0;
+  }
+
+  /** Waits for all queued operations on a workload's proof log, then returns its lines. */
+  lines(id: string): Promise<string[]> {
+    return this.#queue.run(id, () => this.#options.logs.lines(id));
+  }
+
+  /**
+   * Verifies the proof log of a local workload. Detects a truncated log: it must end with the newest proof that this agent has
+   * written.
+   */
+  async verify(id: string, options: Pick<VerifierOptions, "wantedHash"> = {}): Promise<ProofVerdict> {
+    const { identity: { nodeId, publicKey, rotations } } = this.#options;
+    const read = await this.#queue.run(id, async () => ({
+      lines: await this.#options.logs.lines(id),
+      lastHash: this.#tracked.get(id)?.log?.tail?.hash,
+    }));
+    return await verifyInPortions(read.lines, {
+      claim: { nodeId, publicKey, rotations },
+      workload: id,
+      lastHash: read.lastHash,
+      ...options,
+    });
+  }
+
+  /** Resolves when the proofs for all events so far are on disk. */
+  settled(): Promise<void> {
+    return this.#queue.idle();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
+    this.#cancelTimer();
+    this.#cancelNotification?.();
+    await this.#watching;
+    await this.#queue.idle();
+  }
+
+  // ---- Events.
+
+  async #watch(): Promise<void> {
+    const { workloads, log, setTimer } = this.#options;
+    for (let wasCutOff = false; !this.#closing.signal.aborted; wasCutOff = true) {
+      try {
+        const events = workloads.watch(this.#closing.signal);
+        if (wasCutOff) this.#noteGone(this.#tracked.keys());
+        for await (const event of events) this.#heard(event);
+      } catch (error) {
+        if (this.#closing.signal.aborted) return;
+        log.warn("the proofs fell behind what happens to workloads", { error: reasonOf(error) });
+      }
+      if (this.#closing.signal.aborted) return;
+      await new Promise<void>((resolve) => {
+        setTimer(resolve, RETRY_MS);
+        this.#closing.signal.addEventListener("abort", () => resolve(), { once: true });
+      });
+    }
+  }
+
+  #heard({ id, type }: WorkloadEvent): void {
+    const workload = this.#options.workloads.find(id);
+    switch (type) {
+      case "spawned":
+      case "started":
+      case "woken":
+        if (workload !== undefined) {
+          void this.#note({ id, kind: "start", workload, run: this.#runOf(workload) });
+        }
+        return;
+      case "exited":
+      case "sleeping":
+        if (workload === undefined) return;
+        return void this.#note({
+          id,
+          kind: "exit",
+          workload,
+          run: this.#runOf(workload),
+          endedAtMs: workload.container?.exitedAtMs,
+          ...(type === "exited" && { exitCode: workload.record.exitCode }),
+        });
+      case "stopped":
+        return void this.#note({ id, kind: "stop" });
+    }
+  }
+
+  #runOf({ id, spec, record, container, bootedFromMs }: Workload): RunInfo {
+    const vm = container?.vm;
+    return {
+      workload: id,
+      node: this.#options.identity.nodeId,
+      generation: record.generation,
+      // The measurements of a virtual machine include its boot and its VMM.
+      startedAtMs: bootedFromMs ?? record.startedAtMs,
+      waitedMs: record.waitedMs,
+      restarts: record.restarts,
+      image: spec.image,
+      imageDigest: container?.imageDigest ?? "",
+      specHash: hashOf(specObject(spec)),
+      hypervisorType: vm
+        ? `${VM_RUNTIME}/${vm.provider}/${vm.accelerator}`
+        : container?.runtime ?? spec.runtime.name,
+      milliCpus: spec.usesIdleCpus ? 0 : spec.milliCpus,
+      memoryLimitBytes: spec.usesFreeMemory ? 0 : allocatedBytes(spec),
+      pid: container?.pid ?? 0,
+    };
+  }
+
+  // ---- Proofs.
+
+  /** Queues a proof; never rejects. */
+  async #note(occasion: Occasion): Promise<void> {
+    const { id, kind } = occasion;
+    const tracked = this.#tracked.get(id) ?? {};
+    this.#tracked.set(id, tracked);
+    try {
+      await this.#queue.run(id, async () => {
+        using _place = await this.#places.acquire(this.#closing.signal);
+        if (isCurrent(occasion)) await this.#prove(tracked, occasion);
+      });
+    } catch (error) {
+      if (this.#closing.signal.aborted) return;
+      this.#options.observe?.({ kind: "failed" });
+      this.#options.log.warn("cannot make a proof", { id, kind, error: reasonOf(error) });
+    } finally {
+      if ((kind === "stop" || kind === "gone") && this.#tracked.get(id) === tracked) this.#tracked.delete(id);
+    }
+  }
+
+  async #prove(tracked: Tracked, occasion: Occasion): Promise<void> {
+    const { id, workload, endedAtMs, exitCode } = occasion;
+    const { engine, identity, logs, log, monotonicMs, nowMs, observe } = this.#options;
+    const beganMs = monotonicMs();
+    tracked.log ??= await logs.open(id);
+    const { tail } = tracked.log;
+    const kind = kindOf(occasion, tail);
+    if (kind === undefined) return;
+    const run = occasion.run ?? tracked.run ?? (tail && runOf(tail));
+    if (run === undefined) return; // the workload never ran
+    tracked.run = run;
+    const running = (kind === "interval" || kind === "start") &&
+      { pid: run.pid, runtime: runtimeOf(run.hypervisorType) };
+    const options = { signal: this.#closing.signal, ...running };
+    const metrics = kind === "gone"
+      ? undefined
+      : await engine.metrics(id, options).catch((error): ContainerMetrics | undefined => {
+        log.debug("a workload cannot be measured", { id, kind, error: reasonOf(error) });
+        return undefined;
+      });
+    const measuredMs = monotonicMs();
+    const sinceLastMs = tracked.lastMs === undefined ? undefined : measuredMs - tracked.lastMs;
+    const body = nextBody(run, { kind, nowMs: nowMs(), sinceLastMs, endedAtMs, exitCode, metrics }, tail);
+    const spec = tail === undefined && { spec: workload && specObject(workload.spec) };
+    const entry: ProofEntry = { ...signBody(body, identity), ...spec };
+    await tracked.log.append(entry, { identity, nowMs: nowMs() });
+    tracked.lastMs = measuredMs;
+    if (workload !== undefined) {
+      workload.proof = proofMessage(entry);
+      this.#notify();
+    }
+    observe?.({ kind: "generated", durationMs: monotonicMs() - beganMs });
+  }
+
+  #notify(): void {
+    const { onProofs, setTimer } = this.#options;
+    if (onProofs === undefined || this.#closing.signal.aborted) return;
+    this.#cancelNotification ??= setTimer(() => {
+      this.#cancelNotification = undefined;
+      onProofs();
+    }, TELL_DELAY_MS);
+  }
+
+  // ---- Timers.
+
+  #arm(): void {
+    const { setTimer, intervalMs } = this.#options;
+    if (this.#closing.signal.aborted) return;
+    this.#cancelTimer = setTimer(() => {
+      this.#arm();
+      // Skip a tick while a slow one is still running.
+      if (!this.#isTicking) this.#tick();
+    }, intervalMs);
+  }
+
+  async #tick(): Promise<void> {
+    const { workloads, monotonicMs, observe, log } = this.#options;
+    this.#isTicking = true;
+    const beganMs = monotonicMs();
+    try {
+      const due = workloads.list().filter(({ phase }) => phase === "running");
+      await Promise.all(due.map((workload) => {
+        return this.#note({ id: workload.id, kind: "interval", workload, run: this.#runOf(workload) });
+      }));
+      observe?.({ kind: "aggregated", durationMs: monotonicMs() - beganMs });
+      await this.#sweep();
+    } catch (error) {
+      log.warn("a round of proofs broke off", { error: reasonOf(error) });
+    } finally {
+      this.#isTicking = false;
+    }
+  }
+
+  async #sweep(): Promise<void> {
+    const { workloads, logs, monotonicMs, nowMs, log } = this.#options;
+    if (monotonicMs() - this.#sweptMs < SWEEP_INTERVAL_MS) return;
+    this.#sweptMs = monotonicMs();
+    const live = new Set([...workloads.list().map(({ id }) => id), ...this.#tracked.keys()]);
+    const removed = await logs.sweep(live, { nowMs: nowMs() });
+    if (removed > 0) log.info("proof logs of stopped workloads have had their time", { removed });
+  }
+}
+
+/**
+ * Reports whether a queued proof is still needed. A periodic proof is obsolete after the end of the run, because the exit has its
+ * own proof.
+ */
+function isCurrent({ kind, workload, run }: Occasion): boolean {
+  if (kind !== "interval" && kind !== "resume") return true;
+  return workload?.phase === "running" && workload.record.generation === run?.generation;
+}
+
+/** Returns the kind of proof to write for an event; undefined if the log already covers the event. */
+function kindOf({ kind, run }: Occasion, tail: ProofTail | undefined): ProofKind | undefined {
+  const isOver = tail !== undefined && hasEnded(tail);
+  if (kind === "stop" || kind === "gone") return isOver ? undefined : kind;
+  const isNewRun = tail === undefined || isOver || tail.body.generation < (run?.generation ?? 0);
+  // The timer may fire before the start event arrives.
+  if (kind === "interval") return isNewRun ? "start" : kind;
+  return kind === "start" && !isNewRun ? undefined : kind;
+}
+
+function hasEnded({ body }: ProofTail): boolean {
+  return body.kind === "stop" || body.kind === "gone";
+}
+
+/** Restores the constant properties of a run from its newest proof. */
+function runOf({ body }: ProofTail): RunInfo {
+  return {
+    workload: body.workload,
+    node: body.node,
+    generation: body.generation,
+    startedAtMs: body.started_at_ms,
+    restarts: body.restarts,
+    image: body.image,
+    imageDigest: body.image_digest,
+    specHash: body.spec_hash,
+    hypervisorType: body.hypervisor_type,
+    milliCpus: body.milli_cpus,
+    memoryLimitBytes: body.memory_limit_bytes,
+    pid: 0,
+  };
+}
+
+/** Maximum length of a list's canonical JSON in {@linkcode specObject}; longer lists are replaced by their hash. */
+export const MAX_LIST_LENGTH = 8_192;
+
+/**
+ * Converts a spawn request to its representation in proof logs. Possible secrets are omitted: only the names of environment
+ * variables and the number of arguments are included. Omitted values are not hashed either, because a short secret can be
+ * brute-forced from its hash.
+ */
+export function specObject(spec: WorkloadSpec): Record<string, CanonicalValue> {
+  return {
+    args: spec.args.length,
+    env_keys: whole(spec.env.map((entry) => entry.split("=", 1)[0]).sort()),
+    image: spec.image,
+    labels: whole({ ...spec.labels }),
+    memory_bytes: spec.memoryBytes,
+    milli_cpus: spec.milliCpus,
+    name: spec.name ?? "",
+    pids_limit: spec.pidsLimit ?? 0,
+    ports: spec.ports.map(({ hostPort, containerPort, isHttp2 }) =>
+      `${hostPort}:${containerPort}${isHttp2 ? "/h2c" : ""}`
+    ),
+    restart: { ...spec.restart },
+    runtime: { name: spec.runtime.name, options: { ...spec.runtime.options } },
+    shm_bytes: spec.shmBytes,
+    stdin: spec.stdin,
+    tty: spec.tty,
+  };
+}
+
+/** Returns the value, or its hash if its canonical JSON is longer than {@linkcode MAX_LIST_LENGTH}. */
+function whole(value: CanonicalValue): CanonicalValue {
+  return canonicalJson(value).length <= MAX_LIST_LENGTH ? value : { sha256: hashOf(value) };
+}
