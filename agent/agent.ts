@@ -24,7 +24,7 @@ import { FirewallPorts } from "./node/firewall_ports.ts";
 import { collectPeriodically } from "./node/garbage.ts";
 import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
-import { agentPorts } from "./network/ports/agent_ports.ts";
+import { agentPorts } from "./spec/agent_ports.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
 import { hostRoutes } from "./cluster/subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./cluster/subnets/own_subnet.ts";

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { agentPorts, portNumbers } from "../network/ports/agent_ports.ts";
+import { agentPorts, portNumbers } from "../spec/agent_ports.ts";
 import { PORT_SETTINGS } from "../network/ports/testing.ts";
 import { FirewallPorts, MAX_NODE_PORTS, nodePorts } from "./firewall_ports.ts";
 

@@ -50,7 +50,7 @@ import { openMoves, openTransfers } from "../scheduling/moves/mod.ts";
 import { openOffsite } from "../operations/offsite/mod.ts";
 import { type PeerNetwork, serveInstance } from "../cluster/peer/mod.ts";
 import { openPlacement, ownCandidate } from "../scheduling/placement/mod.ts";
-import { isAliveVoter, VolumeMembers } from "../scheduling/placement/volume_members.ts";
+import { isAliveVoter, VolumeMembers } from "../storage/volumes/volume_members.ts";
 import type { Candidate } from "../trust/policy/candidates.ts";
 import { openPolicies } from "../trust/policy/mod.ts";
 import { openPorts } from "../network/ports/mod.ts";
@@ -73,7 +73,7 @@ import { NodeAddresses } from "./addresses.ts";
 import { ClusterEffects } from "./cluster_effects.ts";
 import { forwardWorkloadEvents, receiveGossip } from "./cluster_gossip.ts";
 import { GARBAGE_INTERVAL_MS } from "./garbage.ts";
-import { requiredImages, secretUsers } from "./in_use.ts";
+import { requiredImages, secretUsers } from "../scheduling/in_use.ts";
 import { CLUSTER_DIR, followGossip, openMember, sayHowToJoin } from "./member.ts";
 import { AgentMetrics } from "./metrics.ts";
 

@@ -8,7 +8,7 @@ import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { AgentConfig } from "../config.ts";
-import { agentPorts, tcpPortNumbers } from "../network/ports/agent_ports.ts";
+import { agentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import { allocatedMib } from "../spec/memory_limit.ts";
 import { NodeDevices } from "./admission.ts";

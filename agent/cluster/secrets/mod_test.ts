@@ -18,7 +18,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { callContext } from "../../../tests/cluster/nodes.ts";
 import { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { ListedCopy } from "../state/core/reads.ts";
-import { secretUsers } from "../../node/in_use.ts";
+import { secretUsers } from "../../scheduling/in_use.ts";
 import { memoryStore } from "../records/testing.ts";
 import type { Schedule } from "../../scheduling/cron/schedule_records.ts";
 import { openSecrets } from "./mod.ts";

@@ -22,7 +22,7 @@ import {
   relayedPorts,
   tcpPort,
 } from "../../spec/ports.ts";
-import { type AgentPorts, agentPorts, portNumbers } from "./agent_ports.ts";
+import { type AgentPorts, agentPorts, portNumbers } from "../../spec/agent_ports.ts";
 
 /** Port that the agent's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
 const DNS_PORT = 53;

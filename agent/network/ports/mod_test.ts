@@ -5,7 +5,7 @@ import type { Route } from "../../proxy/mod.ts";
 import { MAX_RELAYED_RANGE } from "../../spec/limits.ts";
 import { RouteSync } from "../../workloads/routes.ts";
 import { FakeProxy } from "../../workloads/testing.ts";
-import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "./agent_ports.ts";
+import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "../../spec/agent_ports.ts";
 import { type PortTable, PublishedPorts, type ServedPort } from "./mod.ts";
 import { FakePortForwarding, PORT_SETTINGS } from "./testing.ts";
 

@@ -1,5 +1,5 @@
 import type { ListeningSocket, PortRules } from "../../../runtime/network/published_ports.ts";
-import type { PortSettings } from "./agent_ports.ts";
+import type { PortSettings } from "../../spec/agent_ports.ts";
 
 /** The default ports of an agent. */
 export const PORT_SETTINGS: PortSettings = {

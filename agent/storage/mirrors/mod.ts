@@ -10,7 +10,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../../runtime/mirror/contract.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
-import { mirrorHost } from "../../network/ports/agent_ports.ts";
+import { mirrorHost } from "../../spec/agent_ports.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";

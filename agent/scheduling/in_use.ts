@@ -1,9 +1,9 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { AppStore } from "../scheduling/apps/app_store.ts";
+import type { AppStore } from "./apps/app_store.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../cluster/state/core/copies.ts";
 import { imageKey, type RequiredImages } from "../storage/images/image_garbage.ts";
-import type { ScheduleRecords } from "../scheduling/cron/schedule_records.ts";
+import type { ScheduleRecords } from "./cron/schedule_records.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";
 
 /** Number of versions of a service's image that each node keeps, so that a rollback needs no download. */

@@ -9,10 +9,10 @@ import type { ClusterConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
-import type { Voter } from "../../storage/volumes/core/register.ts";
-import { MAX_VOTERS } from "../../storage/volumes/core/voter_choice.ts";
-import type { Registers } from "../../storage/volumes/registers.ts";
-import type { VolumeCluster } from "../../storage/volumes/volume_copies.ts";
+import type { Voter } from "./core/register.ts";
+import { MAX_VOTERS } from "./core/voter_choice.ts";
+import type { Registers } from "./registers.ts";
+import type { VolumeCluster } from "./volume_copies.ts";
 
 /** Maximum number of members to query for an existing volume before a new one with the same name is created. */
 const MAX_ASKED = 9;

@@ -1,7 +1,7 @@
 import { isIP } from "node:net";
-import { MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
-import type { AgentConfig, HostPort } from "../../config.ts";
-import { canonicalAddress, type HostPorts, isAnyAddress } from "../../spec/ports.ts";
+import { MIRROR_PORTS } from "../../runtime/mirror/requirements.ts";
+import type { AgentConfig, HostPort } from "../config.ts";
+import { canonicalAddress, type HostPorts, isAnyAddress } from "./ports.ts";
 
 /** Ports that belong to the agent, whether it listens on them at present or not: on `hostAddress`, and on all loopback addresses. */
 export interface AgentPorts extends HostPorts {
