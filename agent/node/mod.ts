@@ -315,7 +315,7 @@ export async function startNode(
       durable,
       signer: new IdentitySigner(identity),
       verifier: pins.verifier,
-      manager,
+      proofOf: (id) => manager.find(id)?.proof,
       registry,
       log,
     }),

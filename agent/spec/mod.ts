@@ -8,8 +8,6 @@ import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/c
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import { isSecretName, SECRET_NAME_RULE, secretNameOf } from "../cluster/secrets/secret_records.ts";
-import type { FileSource, SecretSources } from "../cluster/secrets/workload_secrets.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
 import { type ContainerOptions, parseContainerOptions, parseEnv } from "./container_options.ts";
 import { parseDomain } from "./domain.ts";
@@ -22,6 +20,13 @@ import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
 import { joinedService } from "./namespaces.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
+import {
+  type FileSource,
+  isSecretName,
+  SECRET_NAME_RULE,
+  secretNameOf,
+  type SecretSources,
+} from "./secrets.ts";
 import { checkVm, isVm } from "./vm.ts";
 
 const MEBIBYTE = 1_048_576;

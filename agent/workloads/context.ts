@@ -6,13 +6,12 @@ import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../runtime/lib/locks.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { SleepGates } from "../../runtime/network/sleep/mod.ts";
-import type { PublishedPorts } from "../network/ports/mod.ts";
+import type { RouteSet } from "../cluster/state/route_set.ts";
 import type { Proxy } from "../proxy/mod.ts";
 import type { OpenedSecrets, WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import { MAX_CONCURRENT_STARTS, MAX_DRAIN_MS, MAX_QUEUED_PER_WORKLOAD } from "../spec/limits.ts";
 import type { ParseContext, ReplicaSpec } from "../spec/mod.ts";
 import { isVm } from "../spec/vm.ts";
-import type { NodeVolumes } from "../storage/volumes/node_volumes.ts";
 import type { ServiceGroup } from "../spec/service_groups.ts";
 import { AdmissionLedger, type AdmissionPolicies, type Capacity, type NodeDevices } from "./admission.ts";
 import type { DependencyLookup } from "./boot_order.ts";
@@ -23,17 +22,18 @@ import {
   planPublishers,
   planRelayed,
   planRoutes,
-  type RouteSet,
   RouteSync,
   type UrlOptions,
+  type WorkloadPorts,
 } from "./routes.ts";
+import type { VolumeProvider } from "./volume_provider.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 import type { Allowlist } from "../../runtime/allowlist.ts";
 
 /** Options of `WorkloadManager` (`agent/workloads/manager.ts`). */
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
-  ports: Pick<PublishedPorts, "apply" | "check" | "isOpen" | "reservedAmong">;
+  ports: WorkloadPorts;
   proxy: Pick<Proxy, "apply" | "drain" | "reserve" | "sleeping">;
   /** Holds the connections to sleeping workloads that bypass the proxy. */
   sleepGates: Pick<SleepGates, "open">;
@@ -59,20 +59,7 @@ export interface WorkloadManagerOptions {
   /** Admission policies. */
   policies: AdmissionPolicies;
   /** Manages the volumes of this node. */
-  volumes: Pick<
-    NodeVolumes,
-    | "check"
-    | "findSources"
-    | "acquire"
-    | "resolve"
-    | "list"
-    | "remove"
-    | "of"
-    | "requireCurrent"
-    | "areMirrored"
-    | "restoreNotices"
-    | "handover"
-  >;
+  volumes: VolumeProvider;
   /** Decrypts the secrets of workloads. */
   secrets: Pick<WorkloadSecrets, "open">;
   /** Returns the client for moving workloads with their volumes between nodes; undefined until this node has joined its cluster. */

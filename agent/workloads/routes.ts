@@ -1,8 +1,7 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import type { PortTable, PublishedPorts, Publisher } from "../network/ports/mod.ts";
+import type { PortTable, Publisher, RouteSet } from "../cluster/state/route_set.ts";
 import {
-  type ApplyOptions,
   HTTPS_PORT,
   PLAIN_HTTP_PORT,
   type PortFailure,
@@ -18,15 +17,21 @@ export const PORT_RETRY_FIRST_MS = 1_000;
 /** Maximum delay of the exponential backoff after a host port could not be opened, milliseconds. */
 export const PORT_RETRY_MAX_MS = 60_000;
 
-/** All ways to workloads: routes for HTTP, and published ports for TCP and UDP. */
-export interface RouteSet extends ApplyOptions, Partial<Omit<PortTable, "httpPorts">> {
-  routes: readonly Route[];
+/** What workloads need of this node's published ports. Implemented by `PublishedPorts` in agent/network/ports/mod.ts. */
+export interface WorkloadPorts {
+  /** Opens and closes ports; calls must not overlap. Returns the ports that could not be opened. */
+  apply(table: PortTable): Promise<PortFailure[]>;
+  /** Throws if the agent or another program has one of the ports. */
+  check(ports: readonly PublishedMapping[]): Promise<void>;
+  /** Reports whether the proxy listens on a port for a workload that publishes it. */
+  isOpen(port: Pick<PublishedMapping, "hostPort" | "protocol">): boolean;
+  /** Returns the TCP ports among `hostPorts` that belong to the agent. */
+  reservedAmong(hostPorts: Iterable<number>): PortFailure[];
 }
 
-/** Options of {@linkcode RouteSync}. */
 export interface RouteSyncOptions {
   proxy: Pick<Proxy, "apply">;
-  ports: Pick<PublishedPorts, "apply" | "isOpen" | "reservedAmong">;
+  ports: Pick<WorkloadPorts, "apply" | "isOpen" | "reservedAmong">;
   /** Returns the desired content of the proxy's tables. */
   routes: () => RouteSet;
   /** Starts a timer. Returns a function that cancels it. */

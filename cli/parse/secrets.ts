@@ -1,5 +1,5 @@
-import { isSecretName, SECRET_NAME_RULE, secretKey } from "../../agent/cluster/secrets/secret_records.ts";
 import { checkFileTarget } from "../../agent/spec/mounts.ts";
+import { isSecretName, SECRET_NAME_RULE, secretKey } from "../../agent/spec/secrets.ts";
 import { UsageError } from "../exit.ts";
 import { printable } from "../output/mod.ts";
 import { parseInteger } from "./values.ts";

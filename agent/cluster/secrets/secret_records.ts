@@ -1,33 +1,11 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
 import type { Records } from "../records/records.ts";
-
-const PREFIX = "secret/";
-/** Valid names of secrets, as in Docker. */
-const NAME = /^[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,62}[A-Za-z0-9])?$/;
 
 /** Maximum number of secrets in the cluster. */
 export const MAX_SECRETS = 1_024;
 /** Maximum size of a secret's value, bytes, as in Docker. */
 export const MAX_SECRET_BYTES = 512_000;
-
-/** Description of valid names of secrets, for error messages. */
-export const SECRET_NAME_RULE =
-  "a name has 1 to 64 letters, digits and _ . -, and a letter or digit at each end";
-
-/** Reports whether a text can be the name of a secret. */
-export function isSecretName(text: string): boolean {
-  return NAME.test(text);
-}
-
-/** Returns the key of the record with a secret's value. */
-export function secretKey(name: string): string {
-  return `${PREFIX}${name}`;
-}
-
-/** Returns the name of the secret that is stored under a record key; undefined for the keys of other records. */
-export function secretNameOf(key: string): string | undefined {
-  return key.startsWith(PREFIX) ? key.slice(PREFIX.length) : undefined;
-}
 
 /** A secret without its value. */
 export interface StoredSecret {
@@ -46,8 +24,8 @@ export class SecretRecords {
 
   /** Returns all secrets, ordered by name. */
   list(): StoredSecret[] {
-    return this.#records.list(PREFIX).map(({ key, atMs }) => ({
-      name: key.slice(PREFIX.length),
+    return this.#records.list(SECRET_PREFIX).map(({ key, atMs }) => ({
+      name: key.slice(SECRET_PREFIX.length),
       changedAtMs: atMs,
     }));
   }

@@ -2,27 +2,14 @@ import { setTimeout } from "node:timers/promises";
 import type { RamFile } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
+import { secretKey, secretNameOf, type SecretSources } from "../../spec/secrets.ts";
 import type { StoredRecord } from "../records/core/record.ts";
 import type { Records } from "../records/records.ts";
-import { secretKey, secretNameOf } from "./secret_records.ts";
 
 /** Maximum time to wait for a secret or file content that this node has not received yet, in milliseconds. */
 const ARRIVAL_MS = 2_000;
 /** Maximum size of a secret in an environment variable, bytes: the kernel's limit for a variable minus a reserve for its name. */
 export const MAX_SECRET_ENV_BYTES = 131_072 - 512;
-
-/** Read-only file or directory in a workload, with content from a record. */
-export interface FileSource extends Omit<RamFile, "data"> {
-  /** Key of the record: `secret/NAME` or `content/APP/NAME`. */
-  record: string;
-}
-
-/** The secrets and file contents that a workload uses. */
-export interface SecretSources {
-  files: readonly FileSource[];
-  /** Environment variables that contain secrets: maps the name of each variable to the name of its secret. */
-  secretEnv: Readonly<Record<string, string>>;
-}
 
 /** Decrypted values for one start of a workload. They must not be stored or logged. */
 export interface OpenedSecrets {

@@ -1,8 +1,8 @@
 import type { Outage, PeerUpstream, Route, Upstream } from "../../proxy/mod.ts";
-import type { RouteSet } from "../../workloads/routes.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import type { PlannedOutage, RouteTarget } from "./core/route_plan.ts";
 import { isForeign, TAG } from "./core/tags.ts";
+import type { RouteSet } from "./route_set.ts";
 import type { SerfMember } from "./serf_member.ts";
 
 /** Dependencies of {@linkcode ClusterRoutes}. */

@@ -8,6 +8,7 @@ import { setTimeout } from "node:timers/promises";
 import { fromBinary } from "@bufbuild/protobuf";
 import { Gauge, type Registry } from "prom-client";
 import { systemRandom } from "../../../gossip/mod.ts";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RequestRecordSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { RecordService } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { HOST_ARCHITECTURE } from "../../../runtime/image/platform.ts";
@@ -22,7 +23,6 @@ import { RecordSync } from "../records/record_sync.ts";
 import type { RecordStore } from "../records/records.ts";
 import { polledMetrics } from "../../rpc/metrics.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import type { WorkloadManager } from "../../workloads/manager.ts";
 import { ClusterEvents } from "./cluster_events.ts";
 import { ClusterRoutes } from "./cluster_routes.ts";
 import { ClusterView } from "./cluster_view.ts";
@@ -63,7 +63,8 @@ export interface ClusterOptions {
   durable: DurableState;
   signer: StateSigner;
   verifier: StateVerifier;
-  manager: Pick<WorkloadManager, "find">;
+  /** Returns the latest proof of one of this node's workloads. */
+  proofOf: (id: string) => WorkloadState["proof"];
   registry: Registry;
   log: Log;
 }
@@ -91,7 +92,7 @@ export interface Cluster extends Feature {
 
 /** Starts gossip with the persisted state. It joins other nodes after `membership.keepJoining`. Throws an Error if the start fails. */
 export async function openCluster(options: ClusterOptions): Promise<Cluster> {
-  const { members: { enrolled }, network, records, requestRecords, durable, manager, registry, log } =
+  const { members: { enrolled }, network, records, requestRecords, durable, proofOf, registry, log } =
     options;
   const { joins } = options.config.cluster;
   await using stack = new AsyncDisposableStack();
@@ -133,7 +134,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     membership,
     core,
     driver,
-    view: new ClusterView(core, (id) => manager.find(id)?.proof),
+    view: new ClusterView(core, proofOf),
     states: new StateFetcher({ core, driver, network, signal, log }),
     routes: new ClusterRoutes({ core, membership }),
     events,

@@ -8,11 +8,11 @@ import { type RequestRecord, RequestRecordSchema } from "../../../proto/gen/hype
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { redactRequest } from "../../spec/redaction.ts";
 import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { redactRequest } from "../../workloads/convert.ts";
 import type { RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 

@@ -1,6 +1,6 @@
+import type { RouteSet } from "../../cluster/state/route_set.ts";
 import { type Destination, HTTPS_PORT, PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
 import { overlap, tcpPort } from "../../spec/ports.ts";
-import type { RouteSet } from "../../workloads/routes.ts";
 
 /** Maximum number of domains that get certificates. If there are more, the first ones in alphabetical order take precedence. */
 export const MAX_SECURED_DOMAINS = 4_096;

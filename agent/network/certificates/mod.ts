@@ -13,13 +13,13 @@ import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/
 import type { Log } from "../../../runtime/lib/log.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
+import type { RouteSet } from "../../cluster/state/route_set.ts";
 import type { AcmeConfig, AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Proxy } from "../../proxy/types.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { changes, clientApi, type PeerApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
-import type { RouteSet } from "../../workloads/routes.ts";
 import { AcmeClient } from "./acme/acme_client.ts";
 import { CertificateOrders } from "./certificate_orders.ts";
 import { CertificateRecords } from "./certificate_records.ts";

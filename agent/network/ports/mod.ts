@@ -10,8 +10,9 @@ import type {
   ListeningSocket,
   PortForwarding,
 } from "../../../runtime/network/published_ports.ts";
+import type { PortTable, Publisher, ServedPort } from "../../cluster/state/route_set.ts";
 import type { AgentConfig } from "../../config.ts";
-import type { PortFailure, Proxy, RelayTable, RelayTarget } from "../../proxy/mod.ts";
+import type { PortFailure, Proxy, RelayTable } from "../../proxy/mod.ts";
 import {
   type HostPorts,
   hostPortsText,
@@ -23,33 +24,12 @@ import {
   tcpPort,
 } from "../../spec/ports.ts";
 import { type AgentPorts, agentPorts, portNumbers } from "../../spec/agent_ports.ts";
+import type { WorkloadPorts } from "../../workloads/routes.ts";
 
 /** Port that the agent's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
 const DNS_PORT = 53;
 /** Minimum time between two checks whether other programs still have their ports, milliseconds. */
 const RECHECK_MS = 500;
-
-/** A published port with the workloads that are ready for its connections. */
-export interface ServedPort extends PublishedMapping {
-  targets: readonly (RelayTarget & { nodeId: string; isLocal: boolean })[];
-}
-
-/** A workload of this node that has published ports and an address, whether it is ready or not. */
-export interface Publisher {
-  id: string;
-  address: string;
-  published: readonly PublishedMapping[];
-}
-
-/** What determines the published ports of a node. */
-export interface PortTable {
-  /** Ports of all nodes' workloads, without overlaps; the same array until they change. Absent while the cluster is unknown. */
-  served?: readonly ServedPort[];
-  publishers: readonly Publisher[];
-  /** Ports of the HTTP proxy. One is also published while an update changes its `app_protocol`. */
-  httpPorts: ReadonlySet<number>;
-  workloads: RelayTable["workloads"];
-}
 
 /** `count` host ports, from `hostPort`, that a workload cannot have. */
 type Conflict = PortFailure & { count: number };
@@ -82,7 +62,7 @@ export function openPorts(
 }
 
 /** The published ports of this node. After disposal the kernel keeps forwarding them as it did. */
-export class PublishedPorts implements Disposable {
+export class PublishedPorts implements WorkloadPorts, Disposable {
   readonly #options: PublishedPortsOptions;
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
   #relayed: RelayTable["published"] = [];

@@ -1,12 +1,13 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { until } from "../../../tests/support/until.ts";
+import type { PortTable, ServedPort } from "../../cluster/state/route_set.ts";
 import type { Route } from "../../proxy/mod.ts";
 import { MAX_RELAYED_RANGE } from "../../spec/limits.ts";
 import { RouteSync } from "../../workloads/routes.ts";
 import { FakeProxy } from "../../workloads/testing.ts";
 import { agentPorts, mirrorHost, portNumbers, type PortSettings } from "../../spec/agent_ports.ts";
-import { type PortTable, PublishedPorts, type ServedPort } from "./mod.ts";
+import { PublishedPorts } from "./mod.ts";
 import { FakePortForwarding, PORT_SETTINGS } from "./testing.ts";
 
 const LAN = "192.0.2.1";

@@ -10,7 +10,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedCopy } from "../../cluster/state/core/reads.ts";
-import { redactRequest } from "../../workloads/convert.ts";
+import { redactRequest } from "../../spec/redaction.ts";
 import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 
 /** Dependencies of {@linkcode ScheduleStates}. */

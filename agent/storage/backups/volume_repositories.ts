@@ -9,7 +9,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { BackupPlan } from "../../spec/backup_plan.ts";
-import type { ListedVolume } from "../volumes/node_volumes.ts";
+import type { ListedVolume } from "../../workloads/volume_provider.ts";
 import type { BackedUpVolume, BackupPlace, BackupRecords, RepositoryKey } from "./backup_records.ts";
 import { hasMoreBackups, newestBackup, wouldLoseBackups } from "./catalog.ts";
 import { PRUNE_MS, REPLACE_PLACE_MS } from "./limits.ts";

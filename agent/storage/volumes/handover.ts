@@ -2,6 +2,7 @@ import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import type { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { VolumeHandover } from "../../workloads/volume_provider.ts";
 import { type Epoch, handOver, rewind, takeOver } from "./core/epochs.ts";
 import type { Register, Update } from "./core/register.ts";
 import { wentBack } from "./restores.ts";
@@ -19,7 +20,7 @@ export interface HandoverOptions {
  * Both sides of the step by which a move gives volumes to another node. The holder stores that it releases its copy; then the new node
  * begins the next epoch. Anonymous volumes have no register, and follow their workload.
  */
-export class Handover {
+export class Handover implements VolumeHandover {
   readonly #options: HandoverOptions;
 
   constructor(options: HandoverOptions) {

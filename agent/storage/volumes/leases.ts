@@ -5,6 +5,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { VolumeUser } from "../../workloads/volume_provider.ts";
 import { canFailOver, isConfirmed, leaseEndMs } from "./core/lease.ts";
 import { majorityOf, type Register, type Voter } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
@@ -19,18 +20,6 @@ const EXTEND_ATTEMPTS = 3;
 const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
 /** Interval at which deadlines are checked and failed renewals are repeated, milliseconds. */
 const TICK_MS = 500;
-
-/** A workload of this node that has volumes. */
-export interface VolumeUser {
-  id: string;
-  volumes: readonly string[];
-  /** Reports whether a volume belongs to its group, even if no workload mounts it; absent if the group has only `volumes`. */
-  isOfGroup?: (name: string) => boolean;
-  /** Whether another node restores its volumes if this one fails. */
-  mayFailOver: boolean;
-  /** Whether it has a process. */
-  isRunning: boolean;
-}
 
 /** Options of {@linkcode Leases}. */
 export interface LeasesOptions {

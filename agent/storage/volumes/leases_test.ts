@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
-import { LEASE_MS, type VolumeUser } from "./leases.ts";
+import type { VolumeUser } from "../../workloads/volume_provider.ts";
+import { LEASE_MS } from "./leases.ts";
 import { MemoryFence, volumeScene } from "./testing.ts";
 
 const mountOf = (name: string): ContainerMount => ({

@@ -1,20 +1,11 @@
 import type { ContainerMount } from "../../../runtime/engine.ts";
+import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 
 /** What a workload asks of its volumes. */
 export interface MirrorRequest {
   mounts: readonly ContainerMount[];
   /** Number of copies; zero for no change. */
   copies: number;
-}
-
-/** What only the holder knows about a mirrored volume. */
-export interface MirrorStatus {
-  /** Why it is not mounted, or its writes wait. */
-  problem?: string;
-  /** Sentences about repairs, conversions and comparisons that fail. */
-  warnings: string[];
-  /** Progress of the copies that catch up, from 0 to 1, by their id. */
-  progress: ReadonlyMap<string, number>;
 }
 
 /** What the volumes of a node need from agent/storage/mirrors. Volumes are given by their names. */

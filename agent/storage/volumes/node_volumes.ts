@@ -12,10 +12,10 @@ import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
-import type { MirrorStatus } from "./mirrored_volumes.ts";
 import { Restores, type VolumeContent, wentBack } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
@@ -30,29 +30,11 @@ export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   diskReserve: number;
 }
 
-/** A volume of this node. */
-export interface ListedVolume extends StoredVolume {
-  /** Id of the volume. An anonymous volume has its name as id. */
-  id: string;
-  /** Path of the volume's data; absent if the data is missing. */
-  path?: string;
-  /** Absent unless it is mirrored, or should be. */
-  mirror?: MirrorStatus;
-}
-
-/** Result of {@linkcode NodeVolumes.acquire}. */
-export interface AcquiredMounts {
-  /** The requested mounts, with the sources of bind mounts normalized. */
-  mounts: ContainerMount[];
-  /** Removes the volumes that were created for these mounts, except shared ones. Called if the workload cannot start. */
-  undo(): Promise<void>;
-}
-
 /**
  * Manages the volumes of this node. Creates a new volume only if the cluster has no record of its name. Otherwise, an empty volume
  * could replace data that is on another node or was lost.
  */
-export class NodeVolumes implements AsyncDisposable {
+export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   /** Volumes that are copied to this node while their workloads move here. */
   readonly taken: TakenVolumes;
   readonly handover: Handover;

@@ -20,10 +20,10 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
+import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
 import { isMirrored, mirrorState, mirrorWarnings } from "./core/mirroring.ts";
 import type { Register } from "./core/register.ts";
-import type { MirrorStatus } from "./mirrored_volumes.ts";
-import type { ListedVolume, NodeVolumes } from "./node_volumes.ts";
+import type { NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
 
 type Volumes = ServiceImpl<typeof VolumeService>;

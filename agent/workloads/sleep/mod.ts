@@ -10,6 +10,7 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { SleepGate } from "../../../runtime/network/sleep/mod.ts";
+import { CANNOT_WAKE } from "../../cluster/state/core/workload_change.ts";
 import { DEFAULT_LIMITS, type WorkloadActivity } from "../../proxy/mod.ts";
 import type { OpenedSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { isVm } from "../../spec/vm.ts";
@@ -18,7 +19,7 @@ import { encodeState, type WorkloadRecord } from "../labels.ts";
 import { isForwarded } from "../routes.ts";
 import { checkSharing } from "../shared_namespaces.ts";
 import type { Workload } from "../workload.ts";
-import { allocationOf, CANNOT_WAKE, msUntilSleep, totalUse } from "./sleep_plan.ts";
+import { allocationOf, msUntilSleep, totalUse } from "./sleep_plan.ts";
 
 /** Maximum number of tasks that are created concurrently for sleeping workloads. */
 const MAX_CONCURRENT_PREPARATIONS = 2;

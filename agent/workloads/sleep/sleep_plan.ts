@@ -3,9 +3,6 @@ import type { Allocation } from "../admission.ts";
 import type { WorkloadRecord } from "../labels.ts";
 import type { Phase } from "../reconcile.ts";
 
-/** Prefix of a sleeping workload's `reason` after a failed attempt to wake it. */
-export const CANNOT_WAKE = "it cannot wake";
-
 /** Activity of a running workload, which determines when it falls asleep. Times are in milliseconds. */
 export interface Usage {
   /** Idle time after which the workload sleeps. */

@@ -1,9 +1,6 @@
+import { isSecretName, SECRET_NAME_RULE } from "../../../agent/spec/secrets.ts";
 import { SecretService } from "../../../proto/gen/hypercore/v1/secret_pb.ts";
-import {
-  isSecretName,
-  MAX_SECRET_BYTES,
-  SECRET_NAME_RULE,
-} from "../../../agent/cluster/secrets/secret_records.ts";
+import { MAX_SECRET_BYTES } from "../../../agent/cluster/secrets/secret_records.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";

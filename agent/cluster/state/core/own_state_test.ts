@@ -9,8 +9,8 @@ import {
   TombstoneSchema,
   WorkloadProofSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { redactRequest } from "../../../workloads/convert.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
+import { redactRequest } from "../../../spec/redaction.ts";
 import {
   HISTORY_VERSIONS,
   MAX_CACHED_UPDATES,

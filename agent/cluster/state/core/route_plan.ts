@@ -1,8 +1,8 @@
 import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { ServedPort } from "../../../network/ports/mod.ts";
 import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
+import type { ServedPort } from "../route_set.ts";
 import { type Copy, type CopyIndex, isHealthy, isServing, servesUnchecked } from "./copies.ts";
 import {
   type PlannedReplica,

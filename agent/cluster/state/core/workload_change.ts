@@ -1,5 +1,7 @@
 import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { CANNOT_WAKE } from "../../../workloads/sleep/sleep_plan.ts";
+
+/** Prefix of a sleeping workload's `reason` after a failed attempt to wake it. */
+export const CANNOT_WAKE = "it cannot wake";
 
 /** A workload event, derived from two successive states of the workload's node. `hypercore.v1.WorkloadEvent` lists the types. */
 export interface WorkloadChange {

@@ -1,0 +1,52 @@
+import { create } from "@bufbuild/protobuf";
+import {
+  type HealthCheck,
+  type VmSpawnRequest,
+  VmSpawnRequestSchema,
+} from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { DEFAULT_PIDS } from "./container_options.ts";
+import { DEFAULT_CORES } from "./limits.ts";
+import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
+
+/** Placeholder for secret values in output. */
+export const REDACTED = "***";
+
+/** Returns a request with the default limits that apply to it. Redacts arguments, commands and the values of environment variables. */
+export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
+  return create(VmSpawnRequestSchema, {
+    ...request,
+    cores: request.cores || Math.ceil(request.milliCpus / 1000) ||
+      (request.exceedsDefaults ? 0 : DEFAULT_CORES),
+    memory: usesFreeMemory(request) ? 0 : reservedMemoryMib(request),
+    pidsLimit: request.pidsLimit || (request.exceedsDefaults ? 0 : DEFAULT_PIDS),
+    env: request.env.map(redactEntry),
+    args: request.args.map(() => REDACTED),
+    entrypoint: request.entrypoint.map(() => REDACTED),
+    health: request.health && redactHealth(request.health),
+  });
+}
+
+/**
+ * Redacts the values of environment variables and the requested command in an OCI runtime spec. The requested entrypoint and
+ * arguments are the last elements of the spec's `args`.
+ */
+export function redactSpec(
+  spec: Record<string, unknown>,
+  request: Pick<VmSpawnRequest, "entrypoint" | "args">,
+): Record<string, unknown> {
+  const givenArgs = [...request.entrypoint.filter((text, i) => i > 0 || text !== ""), ...request.args].length;
+  const { process } = spec as { process?: { env?: string[]; args?: string[] } };
+  if (process === undefined) return spec;
+  const { args = [], env = [] } = process;
+  const shown = args.map((arg, i) => i < args.length - givenArgs ? arg : REDACTED);
+  return { ...spec, process: { ...process, args: shown, env: env.map(redactEntry) } };
+}
+
+/** Redacts the command of a health check. */
+function redactHealth(health: HealthCheck): HealthCheck {
+  return { ...health, test: health.test.map((part, i) => i === 0 ? part : REDACTED) };
+}
+
+function redactEntry(entry: string): string {
+  return `${entry.split("=", 1)[0]}=${REDACTED}`;
+}
