@@ -36,44 +36,33 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
   "proto": [],
 };
 
-/** Files and folders of agent/, from the top down: each may import only from itself and those after it. */
+/**
+ * The wings of agent/ and the features of each, both from the top down: each may import only from itself and those after it. The files
+ * directly in a wing are above its features. A wing without a list is one feature.
+ */
+const WINGS: Record<string, readonly string[]> = {
+  node: [],
+  api: [],
+  operations: ["monitoring", "alerts", "loss", "admin", "offsite"],
+  scheduling: ["apps", "forwarding", "moves", "placement", "cron"],
+  storage: ["mirrors", "backups", "images", "volumes"],
+  network: ["certificates", "tunnel", "discovery", "ports"],
+  trust: ["proof", "beacon", "policy"],
+  workloads: [],
+  cluster: ["state", "secrets", "members", "subnets", "peer", "records"],
+};
+
+/** What all wings may import, from the top down. */
+const GROUND_FLOOR = ["wing.ts", "spec", "proxy", "config.ts", "rpc"];
+
+/** All places of agent/, from the top down. The dashboard runs in the browser, so no wing may import it. */
 const AGENT_ORDER: readonly string[] = [
-  "agent.ts",
-  "node",
   "api/dashboard",
-  "api",
-  "operations/monitoring",
-  "operations/alerts",
-  "operations/loss",
-  "operations/admin",
-  "operations/offsite",
-  "scheduling/apps",
-  "scheduling/forwarding",
-  "network/certificates",
-  "scheduling/moves",
-  "storage/mirrors",
-  "scheduling/placement",
-  "scheduling/cron",
-  "trust/proof",
-  "network/tunnel",
-  "trust/beacon",
-  "trust/policy",
-  "storage/backups",
-  "storage/images",
-  "network/discovery",
-  "cluster/state",
-  "workloads",
-  "network/ports",
-  "storage/volumes",
-  "spec",
-  "cluster/secrets",
-  "cluster/members",
-  "cluster/subnets",
-  "cluster/peer",
-  "proxy",
-  "cluster/records",
-  "config.ts",
-  "rpc",
+  "agent.ts",
+  ...Object.entries(WINGS).flatMap((
+    [wing, features],
+  ) => [wing, ...features.map((name) => `${wing}/${name}`)]),
+  ...GROUND_FLOOR,
 ];
 
 /** Pattern of side effects that are forbidden in decision cores: sockets, clocks, randomness. */
@@ -92,6 +81,9 @@ const FORBIDDEN = [
 
 /** Pattern of references to documentation in source files. */
 const DOCUMENT = /\bdocs\/[\w/.-]+\.(?:md|json)\b/g;
+
+/** Pattern of the comment with which a mod.ts says what its folder is for. */
+const HEADER = /^\/\*\*\n( \*( .*)?\n)+ \*\/\n\n/;
 
 interface Source {
   path: string;
@@ -113,7 +105,7 @@ Deno.test("no file has a forbidden import", () => {
   assert.deepEqual(wrong, []);
 });
 
-Deno.test("imports inside agent/ follow the order of its folders", () => {
+Deno.test("imports inside agent/ follow the order of wings and features", () => {
   const wrong = code.flatMap(({ path, text }) =>
     imports(path, text).filter((target) => isUpward(path, target)).map((target) =>
       `${path} imports ${target}`
@@ -123,6 +115,19 @@ Deno.test("imports inside agent/ follow the order of its folders", () => {
   assert.equal(isUpward("agent/proxy/mod.ts", "agent/cluster/state/serf_member.ts"), true);
   assert.equal(isUpward("agent/cluster/state/serf_member.ts", "agent/proxy/mod.ts"), false);
   assert.throws(() => isUpward("agent/misc/a.ts", "runtime/lib/locks.ts"), /misc/);
+  assert.throws(() => isUpward("agent/storage/misc/a.ts", "runtime/lib/locks.ts"), /misc/);
+  assert.equal(isUpward("agent/workloads/manager.ts", "agent/storage/volumes/leases.ts"), true);
+  assert.equal(isUpward("agent/storage/volumes/mod.ts", "agent/storage/mirrors/mod.ts"), true);
+  assert.equal(isUpward("agent/storage/mirrors/mod.ts", "agent/storage/mod.ts"), true);
+});
+
+Deno.test("each wing has a mod.ts that says what it is for, and names its features", () => {
+  for (const [wing, features] of Object.entries(WINGS)) {
+    const path = `agent/${wing}/mod.ts`;
+    const header = code.find((each) => each.path === path)?.text.match(HEADER)?.[0];
+    assert.ok(header !== undefined, `${path} is missing, or does not begin with a comment`);
+    assert.deepEqual(features.filter((name) => !header.includes(`${name}/`)), [], path);
+  }
 });
 
 Deno.test("no files import each other in a cycle, types included", () => {
@@ -209,9 +214,7 @@ Deno.test("the cores of the agent are synchronous and have no side effects", () 
 Deno.test("the listing of each folder can be read, and its mod.ts says what it is for", () => {
   const folders = Map.groupBy(code, ({ path }) => dirname(path));
   assert.deepEqual([...folders].filter(([, { length }]) => length > MAX_FILES).map(([name]) => name), []);
-  const unexplained = code.filter(({ path, text }) =>
-    path.endsWith("/mod.ts") && !/^\/\*\*\n( \*( .*)?\n)+ \*\/\n\n/.test(text)
-  );
+  const unexplained = code.filter(({ path, text }) => path.endsWith("/mod.ts") && !HEADER.test(text));
   assert.deepEqual(unexplained.map(({ path }) => path), []);
 });
 
@@ -249,10 +252,12 @@ function isAllowed(path: string, target: string): boolean {
 /** Reports whether an import inside agent/ leads to a folder before the importing one. */
 function isUpward(path: string, target: string): boolean {
   const [from, to] = [path, target].map((each) => {
-    const [folder, name] = each.split("/");
+    const [folder, wing, name, ...rest] = each.split("/");
     if (folder !== "agent") return undefined;
-    const at = AGENT_ORDER.findIndex((place) => `${each}/`.startsWith(`agent/${place}/`));
-    assert.notEqual(at, -1, `agent/${name} has no place in AGENT_ORDER`);
+    const feature = `${wing}/${name}`;
+    const isInFeature = AGENT_ORDER.includes(feature) || (rest.length > 0 && WINGS[wing]?.length > 0);
+    const at = AGENT_ORDER.indexOf(isInFeature ? feature : wing);
+    assert.notEqual(at, -1, `${each} has no place in WINGS`);
     return at;
   });
   return from !== undefined && to !== undefined && to < from;

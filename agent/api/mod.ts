@@ -1,7 +1,8 @@
 /**
  * The two ports of the API, and who may call what: TLS, tokens, roles, scopes, limits and the audit log.
  * A call passes listener.ts, handler.ts (which asks guard.ts) and interceptors.ts, and then reaches the service of a feature.
- * The features declare their services and rules themselves, see agent/rpc/access.ts; http/ has the plain HTTP API.
+ * The features declare their services and rules themselves, see agent/rpc/access.ts; http/ has the plain HTTP API, and dashboard/
+ * the pages for browsers, which use the API like any client.
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
@@ -9,12 +10,16 @@ import { Counter, type Registry } from "prom-client";
 import type { Ballast } from "../../runtime/ballast.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import type { ClusterWing } from "../cluster/mod.ts";
+import type { SchedulingWing } from "../scheduling/mod.ts";
+import type { NodeContext } from "../wing.ts";
+import { AuditLog } from "./audit/audit_log.ts";
+import { serveAudit } from "./audit/mod.ts";
+import { recordPeerCalls } from "./audit/record_calls.ts";
 import { BrowserSessions, LoginCodes, SessionList } from "./http/logins.ts";
 import { httpApp } from "./http/mod.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
-import type { ClusterCalls } from "../scheduling/forwarding/cluster_calls.ts";
-import type { ClientApi } from "../rpc/access.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import type { CallOutcome } from "../rpc/count_calls.ts";
 import { clientName } from "../rpc/principal.ts";
@@ -26,27 +31,48 @@ import { listenApi } from "./listener.ts";
 import { OpenCalls } from "./open_calls.ts";
 import { type ApiCertificate, apiCertificate, ApiKey } from "./tls/own_certificate.ts";
 import { lockToken } from "./token.ts";
-import { ApiTokens, type Tokens } from "./tokens/mod.ts";
+import { ApiTokens, openTokens, type Tokens } from "./tokens/mod.ts";
 
-/** Options of {@linkcode openApi}. */
+/** Opens the audit log. It comes first, because other wings write to it until they close. */
+export async function openAudit({ config, stack, log }: NodeContext): Promise<AuditLog> {
+  return stack.use(await AuditLog.open(config.dataDir, { log }));
+}
+
+/** Opens the tokens of clients, and the service that reads the audit logs of all nodes. */
+export function openAccess(
+  { config: { nodeName }, stack }: NodeContext,
+  { cluster: { core, view, network, records }, audit }: { cluster: ClusterWing; audit: AuditLog },
+): Tokens {
+  stack.add(serveAudit({ nodeName, audit, core, view, network }));
+  return stack.add(openTokens(records));
+}
+
+/** Serves the calls of other nodes. All features must be open. */
+export function servePeers(
+  { stack: { features } }: NodeContext,
+  { cluster: { network, members }, audit }: { cluster: ClusterWing; audit: Audit },
+): void {
+  const peerApis = features.flatMap(({ peerApis = [] }) => peerApis);
+  network.serve((router) => peerApis.forEach(({ service, methods }) => router.service(service, methods)), {
+    interceptors: [recordPeerCalls(peerApis, audit)],
+    enrolment: members.server,
+  });
+}
+
 export interface ApiOptions {
-  config: AgentConfig;
-  version: string;
-  apis: readonly ClientApi[];
   /** Token of the data directory; undefined if the API requires no authentication. */
   token: string | undefined;
   tokens: Tokens;
   cluster: Cluster;
   /** Answers the plain HTTP API. */
-  calls: ClusterCalls;
+  scheduling: Pick<SchedulingWing, "forwarding">;
   audit: Audit;
   ballast: Pick<Ballast, "makeRoom" | "requireRoom">;
-  /** Calls `listener` whenever the machine's addresses may have changed. Returns a function that removes it. */
-  onAddresses: (listener: () => void) => () => void;
+  /** Tells whenever the machine's addresses may have changed. `listen` returns a function that removes the listener. */
+  addresses: { listen(listener: () => void): () => void };
   /** Throws the reason if this node cannot accept workloads. */
   ready: () => Promise<void>;
-  metrics: { registry: Registry; text(): Promise<{ contentType: string; body: string }> };
-  log: Log;
+  metrics: { text(): Promise<{ contentType: string; body: string }> };
 }
 
 /** The open ports of the API. Disposal ends all calls. */
@@ -60,13 +86,14 @@ export interface Api extends AsyncDisposable {
 }
 
 /** Opens the two ports of the API: one for gRPC and Connect, one for plain HTTP. Throws an Error if an address is in use. */
-export async function openApi(options: ApiOptions): Promise<Api> {
-  const { config, version, apis, token, cluster, calls, audit, ballast, onAddresses, ready, metrics, log } =
-    options;
+export async function openApi(node: NodeContext, options: ApiOptions): Promise<Api> {
+  const { config, version, registry, log } = node;
+  const { token, cluster, scheduling, audit, ballast, addresses, ready, metrics } = options;
+  const apis = node.stack.features.flatMap(({ clientApis = [] }) => clientApis);
   const { tokens, key } = options.tokens;
   const { view, core, membership } = cluster;
   await using stack = new AsyncDisposableStack();
-  const counters = new ApiMetrics(metrics.registry);
+  const counters = new ApiMetrics(registry);
   const logins = token === undefined ? undefined : {
     sessions: new BrowserSessions(token, await SessionList.open(config.dataDir, log)),
     codes: new LoginCodes(),
@@ -74,9 +101,9 @@ export async function openApi(options: ApiOptions): Promise<Api> {
   const openCalls = new OpenCalls();
   stack.defer(tokens.listen(() => openCalls.check()));
   const guard = guardPolicy(config, { tokens, token, sessions: logins?.sessions, openCalls });
-  stack.defer(onAddresses(() => guard.hosts = hostsOf(config)));
+  stack.defer(addresses.listen(() => guard.hosts = hostsOf(config)));
   const address = () => membership.self.address.host;
-  const tls = await openCertificate(config, { key, address, onAddresses, stack, log });
+  const tls = await openCertificate(config, { key, address, addresses, stack, log });
   const shutdown = new AbortController();
   const handler = apiHandler({
     apis,
@@ -93,7 +120,7 @@ export async function openApi(options: ApiOptions): Promise<Api> {
   const grpc = stack.use(await listenApi({ address: config.grpcBindAddr, handler, tls, onRefused, log }));
   stack.use(await lockToken(config.dataDir));
   const app = httpApp({
-    api: calls,
+    api: scheduling.forwarding.calls,
     view,
     guard,
     logins,
@@ -130,10 +157,11 @@ export async function openApi(options: ApiOptions): Promise<Api> {
  */
 async function openCertificate(
   config: AgentConfig,
-  { key, address, onAddresses, stack, log }: Pick<ApiOptions, "onAddresses" | "log"> & {
+  { key, address, addresses, stack, log }: Pick<ApiOptions, "addresses"> & {
     key: ApiKey;
     address: () => string;
     stack: AsyncDisposableStack;
+    log: Log;
   },
 ): Promise<ApiCertificate | undefined> {
   let named = address();
@@ -147,7 +175,7 @@ async function openCertificate(
     );
   };
   stack.defer(key.listen(replace));
-  stack.defer(onAddresses(() => address() !== named && replace()));
+  stack.defer(addresses.listen(() => address() !== named && replace()));
   // The address may have changed while the first certificate was created.
   if (address() !== named) replace();
   return tls;

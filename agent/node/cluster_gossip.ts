@@ -1,27 +1,68 @@
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import { isLoopbackName } from "../api/guard.ts";
+import type { ClusterWing } from "../cluster/mod.ts";
 import { GOSSIP } from "../cluster/state/core/tags.ts";
-import type { DurableState } from "../cluster/state/durable.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
-import type { Forwarding } from "../scheduling/forwarding/mod.ts";
-import type { PeerNetwork } from "../cluster/peer/network.ts";
+import type { SerfMember } from "../cluster/state/serf_member.ts";
+import { addressText } from "../config.ts";
+import type { NetworkWing } from "../network/mod.ts";
+import type { Audit } from "../rpc/audit_entry.ts";
+import { lostRevision } from "../scheduling/apps/app_store.ts";
+import type { SchedulingWing } from "../scheduling/mod.ts";
+import type { Placement } from "../scheduling/placement/mod.ts";
+import type { TrustWing } from "../trust/mod.ts";
+import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
+import type { NodeAddresses } from "./addresses.ts";
+import { ClusterEffects } from "./cluster_effects.ts";
 
-/** Receivers of gossip messages, in addition to the cluster. */
+/** The wings that hear from gossip, or act on what the cluster's core decides. */
 export interface GossipReceivers {
-  network: Pick<PeerNetwork, "changed">;
-  durable: Pick<DurableState, "notePeers">;
-  manager: Pick<WorkloadManager, "syncRoutes">;
-  forwarding: Pick<Forwarding, "answers" | "logs">;
+  cluster: ClusterWing;
+  manager: WorkloadManager;
+  trust: TrustWing;
+  network: NetworkWing;
+  scheduling: SchedulingWing;
+  addresses: NodeAddresses;
+  audit: Audit;
   /** Stops the agent, because another node has its name. */
   stop: () => void;
-  log: Log;
+}
+
+/**
+ * Connects both ends of the cluster's core: {@linkcode receiveGossip} feeds it, and {@linkcode ClusterEffects.perform} does what it
+ * decides. The death of a node goes in as a change of the members, and comes out as one effect `reschedule` for each of its workloads that
+ * this node must place.
+ */
+export function connectGossip({ config, log }: NodeContext, receivers: GossipReceivers): void {
+  const { cluster, manager, trust, addresses, audit, network: { tunnel, discovery } } = receivers;
+  const { desired, placement, apps: { watcher } } = receivers.scheduling;
+  const effects = new ClusterEffects({
+    ...cluster,
+    config: config.cluster,
+    manager,
+    placer: placement.placer,
+    apps: desired.apps,
+    audit,
+    beacon: trust.beacons,
+    watcher,
+    tunnel,
+    discovery,
+    log,
+  });
+  cluster.driver.performWith(effects.perform);
+  receiveGossip(receivers, log);
+  void forwardWorkloadEvents(cluster, { manager, log });
+  watcher.start();
+  cluster.afterLeave.use(followGossip(cluster, { placement, addresses, log }));
+  placement.local.changed();
 }
 
 /** Passes membership changes, user events and queries from gossip to the cluster core and the other receivers. */
-export function receiveGossip(
-  { membership, core, driver, routes, events, recordSync }: Cluster,
-  { network, durable, manager, forwarding: { answers, logs }, stop, log }: GossipReceivers,
-): void {
+function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, log: Log): void {
+  const { membership, core, driver, routes, events, recordSync, network, durable } = cluster;
+  const { answers, logs } = scheduling.forwarding;
   const membersChanged = () => {
     network.changed();
     if (routes.haveMoved()) void manager.syncRoutes();
@@ -58,7 +99,7 @@ export function receiveGossip(
 }
 
 /** Forwards this node's workload events to the cluster's event stream until the node leaves. */
-export async function forwardWorkloadEvents(
+async function forwardWorkloadEvents(
   { membership, events, signal }: Cluster,
   { manager, log }: { manager: WorkloadManager; log: Log },
 ): Promise<void> {
@@ -68,5 +109,72 @@ export async function forwardWorkloadEvents(
     }
   } catch (error) {
     if (!signal.aborted) log.error("cannot follow this node's events", { error: String(error) });
+  }
+}
+
+/** Keeps a member's keys, records and ports in step with gossip and with the machine's address, until the result is disposed. */
+function followGossip(
+  { records, members, network, hop, membership, view, events, locks }: ClusterWing,
+  { placement: { local }, addresses, log }: { placement: Placement; addresses: NodeAddresses; log: Log },
+): Disposable {
+  membership.serf.listen((event) => {
+    if (event.kind !== "keyring") return;
+    hop.renew();
+    records.reseal().catch((error) =>
+      log.error("cannot seal the records again", { reason: reasonOf(error) })
+    );
+  });
+  records.onLost = ({ record, reason }) => {
+    const writer = view.nodeName(record.version.writer);
+    const text = lostRevision(record, writer) ??
+      `record "${record.key}" of node "${writer}" was replaced and is kept in the history: ${reason}`;
+    log.warn("a record was replaced", { key: record.key, writer: record.version.writer, reason });
+    if (text !== "") events.emit(membership.self.name, { case: "note", value: text });
+  };
+  network.instances.onRefused = () => members.suspectClone();
+  network.instances.onClone = ({ nodeId, host }) => {
+    const node = view.nodeName(nodeId);
+    log.warn("refused a clone of a node", { node, from: host });
+    const text = `refused the machine at ${host}: it has the identity of node "${node}", which still runs; ` +
+      "switch it off, or empty its data directory and join it as a new node";
+    events.emit(membership.self.name, { case: "note", value: text });
+  };
+  using stack = new DisposableStack();
+  stack.use(members.connect(membership, (key, holder) => locks.take(key, holder)));
+  // If the address can change, the ports listen on all addresses, and stay open.
+  stack.use(addresses.follow({
+    peerHosts() {
+      const others = [...membership.members().values()].filter(({ id }) => id !== membership.self.id);
+      return [...others.map(({ address }) => address), ...members.knownAddresses].map(({ host }) => host);
+    },
+    moveTo(host) {
+      const lostAddress = membership.self.address.host;
+      membership.serf.moveTo(host);
+      network.moved();
+      hop.renew({ lostAddress });
+      local.changed();
+    },
+    reconnect: () => membership.serf.reconnect(),
+  }));
+  return stack.move();
+}
+
+/**
+ * If this node has created a cluster with encrypted gossip, logs the command that creates join tokens. If gossip is not encrypted,
+ * logs a warning, except on loopback.
+ */
+export function sayHowToJoin(
+  { isEncrypted, self: { address } }: SerfMember,
+  { isNew, log }: { isNew: boolean; log: Log },
+): void {
+  if (!isEncrypted && !isLoopbackName(address.host)) {
+    log.warn("gossip is not encrypted: every host that reaches it can join and read", {
+      address: addressText(address),
+    });
+  }
+  if (isEncrypted && isNew) {
+    log.info("created a cluster; how other nodes join it is printed by", {
+      command: "hypercore join-token create",
+    });
   }
 }

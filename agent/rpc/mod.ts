@@ -1,6 +1,6 @@
 /**
  * What all features share to serve calls: the shape of a feature, access rules, scopes, the calling client, errors and metrics.
- * A feature's mod.ts returns a {@linkcode Feature}, and agent/node/mod.ts hands its services to the API and to the other members.
+ * A feature's mod.ts returns a {@linkcode Feature}, its wing adds that to the node, and agent/api/mod.ts serves its calls.
  * Nothing here knows a particular feature.
  */
 

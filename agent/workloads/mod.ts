@@ -1,23 +1,27 @@
 /**
  * What runs on this node: admission, starts, restarts, health checks, sleep, and the reconciliation with containerd.
- * manager.ts is the face of all that; the other features call only it.
- * It knows nothing of the cluster: what it needs from there arrives as the functions in its options.
+ * manager.ts is the face of all that; the other wings call only it.
+ * It works without a cluster, and declares what it needs from the wings above it in context.ts and volume_provider.ts.
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { ContainerEngine } from "../../runtime/engine.ts";
+import type { HeldSpace } from "../../runtime/held_space.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
+import type { ContainerNetworks } from "../../runtime/network/mod.ts";
+import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
 import type { AgentConfig } from "../config.ts";
 import { agentPorts, tcpPortNumbers } from "../spec/agent_ports.ts";
 import { polledMetrics } from "../rpc/metrics.ts";
 import { allocatedMib } from "../spec/memory_limit.ts";
-import { NodeDevices } from "./admission.ts";
-import type { Capacity } from "./admission.ts";
+import type { NodeContext } from "../wing.ts";
+import { type AdmissionPolicies, type Capacity, NodeDevices } from "./admission.ts";
 import type { Observation, WorkloadManagerOptions } from "./context.ts";
 import { decodeLabels } from "./labels.ts";
 import { WorkloadManager } from "./manager.ts";
 import { SLEEPING_BYTES } from "./sleep/sleep_plan.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
+import type { VolumeProvider } from "./volume_provider.ts";
 
 /**
  * Delay between removing a workload's routes in private networks and stopping its container, in milliseconds. Until the firewall is
@@ -39,38 +43,30 @@ const PHASES = [
   "failed",
 ];
 
-/** Options of {@linkcode openWorkloads}. */
 export interface WorkloadsOptions extends
   Required<
-    Pick<
-      WorkloadManagerOptions,
-      | "engine"
-      | "proxy"
-      | "sleepGates"
-      | "ports"
-      | "policies"
-      | "volumes"
-      | "secrets"
-      | "backupProgram"
-      | "runtimeCheck"
-      | "ballast"
-      | "transfers"
-      | "dependenciesOf"
-      | "groupOf"
-      | "isRemoving"
-      | "routes"
-      | "onChange"
-      | "log"
-    >
+    Pick<WorkloadManagerOptions, "engine" | "proxy" | "sleepGates" | "ports" | "runtimeCheck" | "ballast">
   > {
-  config: AgentConfig;
-  registry: Registry;
+  localTrust: { policies: { gate: AdmissionPolicies } };
+  disk: { volumes: VolumeProvider; restic: WorkloadManagerOptions["backupProgram"] };
+  later: Pick<
+    WorkloadManagerOptions,
+    "transfers" | "dependenciesOf" | "groupOf" | "isRemoving" | "routes" | "onChange"
+  >;
 }
 
-/** Opens the workload manager. Running containers are adopted later, by `WorkloadManager.start`. */
-export async function openWorkloads(options: WorkloadsOptions): Promise<WorkloadManager> {
-  const { config, engine, proxy, policies, volumes, secrets, backupProgram, runtimeCheck, ballast } = options;
-  const { ports, transfers, dependenciesOf, groupOf, routes, onChange, registry, log } = options;
+export interface WorkloadsWing {
+  manager: WorkloadManager;
+  /** Workloads with secrets wait to start until this has the cluster's records. */
+  workloadSecrets: WorkloadSecrets;
+}
+
+/** Opens the workload manager. It knows no workload before {@linkcode adoptWorkloads}. */
+export async function openWorkloads(node: NodeContext, options: WorkloadsOptions): Promise<WorkloadsWing> {
+  const { config, stack, registry, log } = node;
+  const { engine, proxy, ports, runtimeCheck, ballast, disk: { volumes, restic: backupProgram } } = options;
+  const { transfers, dependenciesOf, groupOf, isRemoving, routes, onChange } = options.later;
+  const policies = options.localTrust.policies.gate, secrets = new WorkloadSecrets();
   const allowlist = new Allowlist(config);
   await allowlist.recordFlags();
   const manager = new WorkloadManager({
@@ -87,7 +83,7 @@ export async function openWorkloads(options: WorkloadsOptions): Promise<Workload
     transfers,
     dependenciesOf,
     groupOf,
-    isRemoving: options.isRemoving,
+    isRemoving,
     routes,
     onChange,
     allowlist,
@@ -114,7 +110,27 @@ export async function openWorkloads(options: WorkloadsOptions): Promise<Workload
     log,
   });
   addMetrics(registry, manager);
-  return manager;
+  return { manager: stack.use(manager), workloadSecrets: secrets };
+}
+
+export interface AdoptOptions {
+  manager: WorkloadManager;
+  networks: Pick<ContainerNetworks, "guardConnections">;
+  sleepGates: Pick<ContainerNetworks["sleepGates"], "start">;
+  heldSpace: Pick<HeldSpace, "hold" | "release">;
+  signal: AbortSignal;
+}
+
+/** Adopts the containers that a previous agent process started, and from then on guards the machine's connections and disk. */
+export async function adoptWorkloads({ config, stack }: NodeContext, options: AdoptOptions): Promise<void> {
+  const { manager, networks, sleepGates, heldSpace, signal } = options;
+  await manager.start(signal);
+  stack.use(sleepGates.start());
+  stack.use(networks.guardConnections({
+    share: config.connectionShare,
+    onRefused: (address, reason) => manager.reportRefusedConnections(address, reason),
+  }));
+  stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace }));
 }
 
 /** Returns a random id for a workload, schedule or revision: 12 hexadecimal digits. */

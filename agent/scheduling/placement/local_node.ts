@@ -12,7 +12,7 @@ import {
 import type { CreateOptions } from "../../../runtime/engine.ts";
 import { isInRepository, parseReference, repositoryOf } from "../../../runtime/image/mod.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { LostVolumes } from "../../storage/backups/lost_volumes.ts";
+import type { VolumeFailover } from "../../storage/volume_failover.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -44,8 +44,7 @@ export interface LocalNodeOptions {
   policyContext: () => PolicyContext;
   beacon: Pick<NodeBeacon, "metadata" | "observations">;
   receiver: IncomingVolumes;
-  /** Restores the volumes of failed nodes from backups. */
-  lostVolumes: Pick<LostVolumes, "restore">;
+  volumeFailover: VolumeFailover;
   apps: Adopters;
 }
 
@@ -60,7 +59,7 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   id: string;
   /** In a move: id of the node from which the workload's volumes are transferred. */
   dataFrom?: string;
-  /** In a reschedule: id of the failed node whose volumes are restored from backups. */
+  /** In a reschedule: id of the failed node whose volumes this node takes over, from mirrors or backups. */
   lostNodeId?: string;
   /** Whether the workload returns to its node after a failed move. The node takes it even if it is cordoned. */
   isReturning?: boolean;
@@ -225,7 +224,7 @@ export class LocalNode {
       : await this.#options.receiver.receive(wanted, { ...options, generation, from: dataFrom });
     await using restored = lostNodeId === undefined
       ? undefined
-      : await this.#options.lostVolumes.restore(request, { lostNodeId, signal: options.signal });
+      : await this.#options.volumeFailover.takeOver(request, { lostNodeId, signal: options.signal });
     // A drain that ended during the transfer did not find the workload here.
     if (lease !== undefined || restored !== undefined) this.#checkOpen(options);
     await manager.spawn(wanted, lease === undefined ? options : { ...options, ...startOf(lease, options) });

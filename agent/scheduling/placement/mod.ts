@@ -1,13 +1,12 @@
 /**
  * On which node does a workload run? placer.ts locks its name, evaluates the policies, collects offers, and asks the best node.
  * That node starts it in local_node.ts, which other nodes call through peer_service.ts.
- * locks.ts has the distributed lock that other features use too.
  */
 
 import { systemRandom } from "../../../gossip/random.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import type { LostVolumes } from "../../storage/backups/lost_volumes.ts";
+import type { VolumeFailover } from "../../storage/volume_failover.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
@@ -33,7 +32,7 @@ import { newId } from "../../workloads/mod.ts";
 import { ClusterPolicies } from "./cluster_policies.ts";
 import { FolderRecords } from "./folder_records.ts";
 import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
-import { Locks } from "../../cluster/state/locks.ts";
+import type { Locks } from "../../cluster/state/locks.ts";
 import { peerService } from "./peer_service.ts";
 import { Placer } from "./placer.ts";
 import { RequestFinder } from "./request_finder.ts";
@@ -47,6 +46,7 @@ export interface PlacementOptions {
   identity: NodeIdentity;
   cluster: Cluster;
   durable: DurableState;
+  locks: Locks;
   network: PeerNetwork;
   keyring: ClusterKeyring | undefined;
   signedCalls: SignedCalls;
@@ -61,7 +61,7 @@ export interface PlacementOptions {
   beacon: NodeBeacon;
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
-  lostVolumes: Pick<LostVolumes, "restore">;
+  volumeFailover: VolumeFailover;
   log: Log;
 }
 
@@ -80,10 +80,11 @@ export interface Placement extends Feature {
 export function openPlacement(options: PlacementOptions): Placement {
   const { config, identity, durable, network, keyring, signedCalls, records, imageRecords, volumeRecords } =
     options;
-  const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, lostVolumes, log } = options;
+  const { schedules, apps, manager, images, workloadSecrets, beacon, receiver, volumeFailover, log } =
+    options;
   const { membership, core, driver, view, states, events, recordSync } = options.cluster;
   const { gate, context: policyContext } = options.policies;
-  const { nodeId } = identity, { nodeName, baseUrl } = config;
+  const { nodeId } = identity, { nodeName, baseUrl } = config, { locks } = options;
   const local = new LocalNode({
     nodeId,
     nodeName,
@@ -97,10 +98,9 @@ export function openPlacement(options: PlacementOptions): Placement {
     policyContext,
     beacon,
     receiver,
-    lostVolumes,
+    volumeFailover,
     apps,
   });
-  const locks = new Locks({ nodeId, core, network, states });
   const requests = new RequestFinder({ manager, view, network });
   const selfCandidate = () => ownCandidate({ config, nodeId, manager, beacon, isCordoned: local.isCordoned });
   const nodes = new PolicyNodes({ core, selfCandidate, beacon });

@@ -362,6 +362,7 @@ export class Placer {
     return this.#startByCall(nodeId, request, options);
   }
 
+  /** On the other node, peer_service.ts passes the call to {@linkcode LocalNode.start}. */
   async #startByCall(
     nodeId: string,
     request: VmSpawnRequest,

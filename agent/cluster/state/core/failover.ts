@@ -213,6 +213,7 @@ export class Failover implements RescheduleView {
     return dead.length > 1 ? copies.ranked(dead)[0] : dead[0];
   }
 
+  /** `ClusterEffects` (agent/node/cluster_effects.ts) performs the effect, and reports the result. */
   #start(lost: LostWorkload, generation: bigint): void {
     const { state } = this.#best(lost.id)!;
     this.#context.emit({

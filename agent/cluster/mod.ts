@@ -1,0 +1,224 @@
+/**
+ * The cluster: who is a member, how members call each other, and what all of them store and know.
+ * {@linkcode openMember} opens members/, records/, peer/ and subnets/. Once the upper wings have read their records,
+ * {@linkcode openGossip} adds state/, which learns the workloads of all nodes and notices failures, and secrets/.
+ */
+
+import type { VmSpawnRequest, WorkloadState } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { HopEnd } from "../proxy/mod.ts";
+import type { NodeContext } from "../wing.ts";
+import { Members, type NodeKeys } from "./members/mod.ts";
+import { loadPeerCertificate, PeerMetrics, PeerNetwork, serveInstance } from "./peer/mod.ts";
+import { openRecords, serveRecords } from "./records/mod.ts";
+import type { RecordStore } from "./records/records.ts";
+import { openSecrets, type SecretsOptions } from "./secrets/mod.ts";
+import type { RegistryLogins } from "./secrets/registry_logins.ts";
+import type { WorkloadSecrets } from "./secrets/workload_secrets.ts";
+import type { PinnedKeys, Signatures } from "./signatures.ts";
+import type { ClusterCore } from "./state/core/cluster_core.ts";
+import type { StateSigner } from "./state/core/contract.ts";
+import { DurableState } from "./state/durable.ts";
+import { HopPort } from "./state/hop_port.ts";
+import { Locks } from "./state/locks.ts";
+import { type Cluster, type ClusterOptions, openCluster } from "./state/mod.ts";
+import { RequestRecords, type RequestRecordsOptions } from "./state/request_records.ts";
+import { Subnets } from "./subnets/mod.ts";
+import type { OwnSubnet } from "./subnets/own_subnet.ts";
+
+/** Name of the directory with the cluster's persistent state, in the data directory. */
+const CLUSTER_DIR = "cluster";
+
+export interface MemberOptions {
+  keys: NodeKeys;
+  signatures: Signatures;
+  proxy: HopEnd;
+  ownSubnet: OwnSubnet;
+  workloadSecrets: WorkloadSecrets;
+  /** Called before a record is written to a full disk. */
+  makeRoom: () => Promise<void>;
+  /** Ends the processes of all workloads, because the cluster has revoked this node, or refuses it as a clone. */
+  endWorkloads: () => Promise<void>;
+  /** Stops the workloads and the agent, and starts them again, because the node has a new subnet. */
+  restart: () => void;
+  /** Ends the agent at once. */
+  crash: () => void;
+}
+
+/** What a node needs before it can gossip. */
+export interface Member {
+  /** Directory of the cluster's persistent state. */
+  dir: string;
+  signer: StateSigner;
+  pins: PinnedKeys;
+  durable: DurableState;
+  records: RecordStore;
+  members: Members;
+  network: PeerNetwork;
+  hop: HopPort;
+  subnets: Subnets;
+}
+
+/**
+ * Makes this node a member of its cluster: loads its certificate and records, catches up with the keys and members that it has missed,
+ * and opens the ports for other nodes. Throws an Error if one of these steps fails.
+ */
+export async function openMember(node: NodeContext, options: MemberOptions): Promise<Member> {
+  const { config: { dataDir, nodeName, cluster: config }, nodeId, stack, registry, log } = node;
+  const { keys, signatures, proxy, makeRoom, endWorkloads } = options, { secrets, ring } = keys;
+  const dir = `${dataDir}/${CLUSTER_DIR}`;
+  // The records are read before the members are known.
+  let known: Members | undefined = undefined;
+  const clusterKeys = () => known?.clusterKeys ?? (secrets?.exist ? secrets.all : ring.keys);
+  const requireSigned = (id: string) => config.requireSigned || known?.enrolled.mustSign(id) === true;
+  const certificate = await loadPeerCertificate(dataDir, { nowMs: Date.now() });
+  const pins = stack.use(await signatures.openPins(requireSigned));
+  const durable = await DurableState.open(dir, log);
+  const records = stack.use(
+    await openRecords({
+      dir,
+      author: signatures.author,
+      verify: signatures.verifyRecord,
+      secrets: clusterKeys,
+      isEnforced: () => secrets?.exist === true,
+      makeRoom,
+      registry,
+      log,
+    }),
+  );
+  options.workloadSecrets.join(records);
+  const identity = pins.prover;
+  const instanceId = crypto.randomUUID();
+  const members = known = stack.use(
+    await Members.open({
+      node: { id: nodeId, name: nodeName, instanceId },
+      keys,
+      dataDir,
+      dir,
+      identity,
+      records,
+      allowsOriginals: config.allowsOriginals,
+      endWorkloads,
+      isClone: (instance): Promise<boolean> => network.instances.isClone(instance),
+      crash: options.crash,
+      log,
+    }),
+  );
+  const { enrolled } = members;
+  // Read at a scrape, when the port is open.
+  const metrics = new PeerMetrics(registry, {
+    incoming: () => network.incoming,
+    outgoing: () => network.outgoing,
+    pending: () => network.pending,
+  });
+  const network: PeerNetwork = stack.use(
+    await PeerNetwork.open({
+      bind: config.bind,
+      nodeId,
+      instanceId,
+      certificate,
+      clusterKeys,
+      identity,
+      admission: enrolled,
+      observe: (observation) => metrics.observe(observation),
+      log,
+    }),
+  );
+  const hop = new HopPort({
+    nodeId,
+    proxy,
+    gossip: network.address,
+    certificate,
+    clusterKeys,
+    identity,
+    enrolled,
+    log,
+  });
+  await hop.open();
+  members.onChange = () => {
+    hop.renew();
+    network.changed();
+  };
+  stack.defer(enrolled.listen(() => hop.renew()));
+  stack.add(serveInstance(network.instances));
+  stack.add(serveRecords(records));
+  const subnets = await Subnets.open({
+    config: node.config,
+    nodeId,
+    own: options.ownSubnet,
+    records: members.subnets,
+    isEnforced: () => enrolled.isEnforced,
+    restart: options.restart,
+    log,
+  });
+  return { dir, signer: signatures.signer, pins, durable, records, members, network, hop, subnets };
+}
+
+/** What gossip needs to know from the wings above it. */
+export interface GossipOptions {
+  member: Member;
+  /** `automatic` is this node's address unless one is configured. */
+  addresses: { readonly automatic: string | undefined };
+  /** This node's workloads. */
+  manager: {
+    list(): readonly { id: string; record: { request: VmSpawnRequest } }[];
+    find(id: string): Pick<WorkloadState, "proof"> | undefined;
+  };
+  images: Partial<Pick<SecretsOptions, "checkLogin">>;
+  /** The stored applications and schedules. */
+  desired: Pick<RequestRecordsOptions, "apps"> & { secretUsers(core: ClusterCore): Map<string, string[]> };
+  /** The records of volumes and backups. */
+  stored: Pick<RequestRecordsOptions, "isBackedUp"> & Pick<ClusterOptions, "voterId">;
+}
+
+/** The cluster as the upper wings use it. */
+export interface ClusterWing extends Member, Cluster {
+  requestRecords: RequestRecords;
+  locks: Locks;
+  registryLogins: RegistryLogins;
+}
+
+/** Starts gossip, which joins other nodes only after `membership.keepJoining`. Throws an Error if the start fails. */
+export async function openGossip(node: NodeContext, options: GossipOptions): Promise<ClusterWing> {
+  const { config, config: { nodeName }, nodeId, version, stack, registry, log } = node;
+  const { member, addresses, manager, images, desired, stored } = options;
+  const { dir, signer, pins, durable, records, members, members: { enrolled }, network, hop } = member;
+  const requestRecords = new RequestRecords({
+    nodeId,
+    nodeName,
+    records,
+    enrolled,
+    apps: desired.apps,
+    isBackedUp: stored.isBackedUp,
+    ownRequests: () => new Map(manager.list().map(({ id, record }) => [id, record.request])),
+    log,
+  });
+  const cluster = stack.add(
+    await openCluster({
+      config,
+      nodeId,
+      version,
+      dir,
+      automaticHost: addresses.automatic,
+      hopPort: hop.port,
+      voterId: stored.voterId,
+      members,
+      network,
+      records,
+      requestRecords,
+      durable,
+      signer,
+      verifier: pins.verifier,
+      proofOf: (id) => manager.find(id)?.proof,
+      registry,
+      log,
+    }),
+  );
+  const { core, states } = cluster;
+  const { registryLogins } = stack.add(openSecrets({
+    records,
+    checkLogin: (host, credentials, signal) => images.checkLogin?.(host, credentials, signal),
+    users: () => desired.secretUsers(core),
+  }));
+  const locks = new Locks({ nodeId, core, network, states });
+  return { ...member, ...cluster, requestRecords, locks, registryLogins };
+}

@@ -1,0 +1,129 @@
+/**
+ * The network of workloads: published ports (ports/), private networks with their names (discovery/), the way of packets to other
+ * nodes (tunnel/), and TLS certificates for domains (certificates/).
+ * No packet passes this wing: it writes the kernel's rules and routes (runtime/network), and the tables of the proxy.
+ */
+
+import type { ContainerNetworks } from "../../runtime/network/mod.ts";
+import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
+import type { ClusterWing } from "../cluster/mod.ts";
+import type { RouteSet } from "../cluster/state/route_set.ts";
+import type { Proxy } from "../proxy/types.ts";
+import type { NodeIdentity } from "../trust/beacon/identity.ts";
+import type { NodeContext } from "../wing.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import type { DomainNetwork } from "./certificates/domain_check.ts";
+import { Certificates } from "./certificates/mod.ts";
+import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
+import type { PrivateNetworks } from "./discovery/private_networks.ts";
+import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
+import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
+
+export interface HostPortsOptions {
+  proxy: Proxy;
+  networks: Pick<ContainerNetworks, "ports">;
+  later: Pick<PublishedPortsOptions, "isAddressOf"> & {
+    /** Returns the port for requests from the proxies of other nodes, once it is open. */
+    hopPort: () => number | undefined;
+  };
+}
+
+/** Opens the published ports of this machine. They stay as the last agent left them until the node serves clients. */
+export function openHostPorts({ config }: NodeContext, options: HostPortsOptions): PublishedPorts {
+  const { proxy, networks, later: { hopPort, isAddressOf } } = options;
+  return openPorts(config, { proxy, kernel: networks.ports, hopPort, isAddressOf });
+}
+
+/** Restores the private networks of the adopted workloads, so that they find each other before the cluster is there. */
+export async function openPrivateNetworks(
+  { config, stack, log }: NodeContext,
+  { networks, nameServer, manager }: Pick<DiscoveryOptions, "networks" | "nameServer" | "manager">,
+): Promise<PrivateNetworks> {
+  return stack.use(await openDiscovery({ config, networks, nameServer, manager, log }));
+}
+
+export interface NetworkOptions {
+  identity: NodeIdentity;
+  proxy: Proxy;
+  networks: NodeTunnelOptions["networks"];
+  /** Absent for nodes that share one network. */
+  tunnel?: Tunnel;
+  domainNetwork: DomainNetwork;
+  /** Clock for certificates, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  cluster: ClusterWing;
+  manager: WorkloadManager;
+  ports: PublishedPorts;
+  discovery: PrivateNetworks;
+}
+
+export interface NetworkWing {
+  tunnel: NodeTunnel | undefined;
+  discovery: PrivateNetworks;
+  /** Returns the routes to the workloads of all nodes, with HTTPS where there is a certificate, given those of this node. */
+  routes(own: RouteSet): RouteSet;
+  /** Keeps the published ports in step with this machine's addresses and the subnets of all nodes. Call it after the join. */
+  followAddresses(addresses: { listen(listener: () => void): () => void }): Promise<void>;
+  /** Lets names and routes lead to the workloads of all nodes. Call it after the features have started. */
+  serve(): Promise<void>;
+}
+
+/** Connects this node's workloads with those of the other nodes. */
+export function openNetwork(node: NodeContext, options: NetworkOptions): NetworkWing {
+  const { config, nodeId, stack, registry, log } = node;
+  const { identity, proxy, networks, domainNetwork, scheduleClock } = options;
+  const { cluster, manager, ports, discovery } = options;
+  const { core, membership, network, records, hop, subnets, locks, members: { enrolled } } = cluster;
+  const tunnel = options.tunnel && hop.port
+    ? stack.add(
+      new NodeTunnel({
+        config: config.cluster,
+        identity,
+        host: () => membership.self.address.host,
+        port: hop.port,
+        tunnel: options.tunnel,
+        networks,
+        subnets,
+        records,
+        enrolled,
+        core,
+        log,
+      }),
+    )
+    : undefined;
+  const certificates = stack.add(
+    new Certificates({
+      config,
+      nodeId,
+      cluster,
+      network,
+      records,
+      proxy,
+      syncRoutes: () => manager.syncRoutes(),
+      locks,
+      domainNetwork,
+      nowMs: scheduleClock,
+      registry,
+      log,
+    }),
+  );
+  return {
+    tunnel,
+    discovery,
+    routes: (own) => certificates.complete(cluster.routes.table(own)),
+    async followAddresses(addresses) {
+      stack.use(await subnets.follow(cluster));
+      // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
+      stack.use(ports);
+      for (const source of [addresses, subnets]) {
+        stack.defer(source.listen(() => {
+          if (ports.addressesChanged()) void manager.syncRoutes();
+        }));
+      }
+    },
+    async serve() {
+      discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });
+      await manager.syncRoutes();
+    },
+  };
+}

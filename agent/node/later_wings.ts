@@ -1,0 +1,88 @@
+import type { HandlerContext } from "@connectrpc/connect";
+import type { Api } from "../api/mod.ts";
+import type { ClusterWing } from "../cluster/mod.ts";
+import type { RouteSet } from "../cluster/state/route_set.ts";
+import type { SerfMember } from "../cluster/state/serf_member.ts";
+import type { NetworkWing } from "../network/mod.ts";
+import type { AppStore } from "../scheduling/apps/app_store.ts";
+import type { SchedulingWing } from "../scheduling/mod.ts";
+import { ownCandidate } from "../scheduling/placement/mod.ts";
+import type { ReplicaSpec } from "../spec/mod.ts";
+import type { NodeBeacon } from "../trust/beacon/node_beacon.ts";
+import type { Candidate } from "../trust/policy/candidates.ts";
+import type { NodeContext } from "../wing.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import type { Workload } from "../workloads/workload.ts";
+
+/** The wings that need a cluster. */
+interface ClusterWings {
+  cluster: ClusterWing;
+  network: NetworkWing;
+  scheduling: SchedulingWing;
+}
+
+/**
+ * All calls from a wing to one that opens after it. Each wing declares those that it makes as its option `later`, and `startNode` fills
+ * in {@linkcode opened} as it goes.
+ */
+export class LaterWings {
+  readonly opened: { manager?: WorkloadManager; wings?: ClusterWings; api?: Promise<Api> } = {};
+  /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
+  isServing = false;
+  readonly #node: NodeContext;
+
+  constructor(node: NodeContext) {
+    this.#node = node;
+  }
+
+  // Workloads run before the cluster is there, so these have an answer without it.
+
+  /** Publishes this node's state. */
+  readonly onChange = () => this.opened.wings?.scheduling.placement.local.changed();
+  readonly hopPort = () => this.opened.wings?.cluster.hop.port;
+  readonly transfers = () => this.opened.wings?.scheduling.transfers.calls;
+  readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);
+  readonly groupOf = (replica: ReplicaSpec) => this.#apps?.groupOf(replica);
+  readonly isRemoving = ({ application }: ReplicaSpec) =>
+    this.#apps?.record(application)?.isRemoving === true;
+  readonly routes = (own: RouteSet): RouteSet => ({
+    ...(this.opened.wings?.network.routes(own) ?? own),
+    isInternal: !this.isServing,
+  });
+
+  candidates(beacon: NodeBeacon): readonly Candidate[] {
+    const { config, nodeId } = this.#node;
+    return this.opened.wings?.scheduling.placement.policies.candidates() ??
+      [ownCandidate({ config, nodeId, manager: this.manager, beacon, isCordoned: false })];
+  }
+
+  // To use one of these before its wing is open is a bug.
+
+  readonly isAddressOf = (nodeId: string, address: string) =>
+    this.#require("wings").cluster.subnets.isAddressOf(nodeId, address);
+  readonly scopesOf = (workload: Workload) =>
+    this.#require("wings").scheduling.apps.replicaBackups.scopesOf(workload);
+  readonly move = (id: string, signal: AbortSignal) =>
+    this.#require("wings").scheduling.moves.mover.move(id, { to: "", signal });
+  readonly apiPin = async () => await (await this.#require("api")).pin();
+  readonly createLogin = async (_request: unknown, context: HandlerContext) =>
+    (await this.#require("api")).createLogin(context);
+
+  get manager(): WorkloadManager {
+    return this.#require("manager");
+  }
+
+  get membership(): SerfMember {
+    return this.#require("wings").cluster.membership;
+  }
+
+  get #apps(): AppStore | undefined {
+    return this.opened.wings?.scheduling.desired.apps;
+  }
+
+  #require<Name extends keyof LaterWings["opened"]>(name: Name) {
+    const part = this.opened[name];
+    if (part === undefined) throw new Error(`Cannot use the node's ${name} this early in its start`);
+    return part;
+  }
+}

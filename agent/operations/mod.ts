@@ -1,0 +1,107 @@
+/**
+ * Operations: what an operator does with the cluster as a whole. admin/ changes its members and keys, loss/ forecasts and handles the
+ * loss of a node, offsite/ that of all nodes, alerts/ reports trouble, and monitoring/ the load.
+ */
+
+import type { ContainerEngine } from "../../runtime/engine.ts";
+import type { ClusterWing } from "../cluster/mod.ts";
+import type { NetworkWing } from "../network/mod.ts";
+import type { Proxy } from "../proxy/types.ts";
+import type { SchedulingWing } from "../scheduling/mod.ts";
+import type { Images } from "../storage/images/images.ts";
+import type { StorageWing } from "../storage/mod.ts";
+import type { NodeContext } from "../wing.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import { type AdminOptions, openAdmin } from "./admin/mod.ts";
+import { openAlerts } from "./alerts/mod.ts";
+import { openLoss } from "./loss/mod.ts";
+import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
+import { openOffsite } from "./offsite/mod.ts";
+
+export interface OperationsOptions extends Pick<AdminOptions, "runtimeCheck" | "stop"> {
+  engine: ContainerEngine;
+  images: Images;
+  proxy: Proxy;
+  /** Clock for offsite backups, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  cluster: ClusterWing;
+  manager: WorkloadManager;
+  network: Pick<NetworkWing, "tunnel">;
+  storage: StorageWing;
+  scheduling: SchedulingWing;
+  later: Pick<AdminOptions, "apiPin"> & Pick<MonitoringOptions, "createLogin">;
+}
+
+/** Opens the features of this wing. No other wing calls them. */
+export function openOperations(node: NodeContext, options: OperationsOptions): void {
+  const { config, nodeId, version, stack, log } = node;
+  const { engine, images, proxy, runtimeCheck, scheduleClock, stop, cluster, manager, later } = options;
+  const { network, records, requestRecords, subnets, members, members: { enrolled } } = cluster;
+  const { tunnel } = options.network;
+  const { volumes, registers, restic, backups, imageRecords } = options.storage;
+  const { desired, apps, placement, placement: { placer }, moves } = options.scheduling;
+  const { offsite } = stack.add(openOffsite({
+    config,
+    nodeId,
+    cluster,
+    network,
+    records,
+    manager,
+    volumes,
+    volumeRecords: registers.records,
+    images,
+    imageRecords,
+    schedules: desired.schedules,
+    apps,
+    placer,
+    scheduleClock,
+    log,
+  }));
+  const { revocation } = stack.add(openAdmin({
+    config,
+    nodeId,
+    version,
+    cluster,
+    network,
+    members,
+    records,
+    requestRecords,
+    recordKinds: () => stack.features.map(({ recordKinds = {} }) => recordKinds),
+    engine,
+    runtimeCheck,
+    manager,
+    placement,
+    mover: moves.mover,
+    prepareJoin: () => subnets.prepareJoin(),
+    tunnel,
+    apiPin: later.apiPin,
+    stop,
+    log,
+  }));
+  const { snapshots } = stack.add(openLoss({
+    config,
+    nodeId,
+    cluster,
+    network,
+    enrolled,
+    records,
+    requestRecords,
+    imageRecords,
+    apps: desired.apps,
+    engine,
+    images,
+    manager,
+    volumes,
+    registers,
+    restic,
+    backups,
+    offsite,
+    placement,
+    revocation,
+    tunnel,
+    log,
+  }));
+  stack.add(openAlerts({ config, nodeId, cluster, records, snapshots, appStates: apps.states, log }));
+  const { createLogin } = later;
+  stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));
+}

@@ -1,0 +1,195 @@
+/**
+ * Scheduling: what should run (apps/ for applications, cron/ for scheduled jobs), on which node it starts (placement/), how it gets to
+ * another one (moves/), and which node answers a call about it (forwarding/).
+ * Every start goes through the placer: a spawn, a replica, a job, a move, and the replacement of a failed node's workload.
+ */
+
+import type { ContainerEngine } from "../../runtime/engine.ts";
+import type { ClusterWing, Member } from "../cluster/mod.ts";
+import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
+import type { Audit } from "../rpc/audit_entry.ts";
+import type { RequiredImages } from "../storage/images/image_garbage.ts";
+import type { Images } from "../storage/images/images.ts";
+import { pinIfPrivileged } from "../storage/images/privileged_images.ts";
+import type { StorageWing } from "../storage/mod.ts";
+import type { NodeIdentity } from "../trust/beacon/identity.ts";
+import type { TrustWing } from "../trust/mod.ts";
+import type { NodeContext } from "../wing.ts";
+import type { WorkloadsWing } from "../workloads/mod.ts";
+import { AppStore } from "./apps/app_store.ts";
+import { type Apps, openApps } from "./apps/mod.ts";
+import type { RunVotes } from "./cron/electors.ts";
+import { openRunVotes, openSchedules } from "./cron/mod.ts";
+import { ScheduleRecords } from "./cron/schedule_records.ts";
+import { type Forwarding, openForwarding } from "./forwarding/mod.ts";
+import { requiredImages, secretUsers } from "./in_use.ts";
+import { type Moves, openMoves, openTransfers, type Transfers } from "./moves/mod.ts";
+import { openPlacement, type Placement } from "./placement/mod.ts";
+
+/** The stored applications and schedules. Lower wings read them too, so they open before those. */
+export interface DesiredState {
+  apps: AppStore;
+  schedules: ScheduleRecords;
+  /** This node's votes on who starts a scheduled job. */
+  runVotes: RunVotes;
+  /** See {@linkcode requiredImages}. */
+  requiredImages(core: ClusterCore): RequiredImages;
+  /** See {@linkcode secretUsers}. */
+  secretUsers(core: ClusterCore): Map<string, string[]>;
+}
+
+export async function openDesiredState({ dir, records }: Member): Promise<DesiredState> {
+  const apps = new AppStore(records), schedules = new ScheduleRecords(records);
+  return {
+    apps,
+    schedules,
+    runVotes: await openRunVotes(dir),
+    requiredImages: (core) => requiredImages({ core, schedules, apps }),
+    secretUsers: (core) => secretUsers({ core, schedules, apps }),
+  };
+}
+
+export interface SchedulingOptions {
+  identity: NodeIdentity;
+  engine: ContainerEngine;
+  images: Images;
+  /** Clock for schedules, milliseconds since the epoch. */
+  scheduleClock: () => number;
+  audit: Audit;
+  desired: DesiredState;
+  cluster: ClusterWing;
+  workloads: WorkloadsWing;
+  trust: TrustWing;
+  storage: StorageWing;
+}
+
+export interface SchedulingWing {
+  desired: DesiredState;
+  transfers: Transfers;
+  placement: Placement;
+  moves: Moves;
+  forwarding: Forwarding;
+  apps: Apps;
+}
+
+/** Opens the features of this wing. The controller of applications waits for `apps.watcher.start`. */
+export function openScheduling(node: NodeContext, options: SchedulingOptions): SchedulingWing {
+  const { config, config: { nodeName }, nodeId, stack, registry, log } = node;
+  const { identity, engine, images, scheduleClock, audit, desired, cluster } = options;
+  const { apps: appStore, schedules: scheduleRecords, runVotes } = desired;
+  const { network, records, members: { enrolled } } = cluster;
+  const { manager, workloadSecrets } = options.workloads;
+  const { attestations, clusterProofs } = options.trust;
+  const { volumes, registers, backups, imageRecords } = options.storage;
+  const { transfers, placement, placement: { placer }, moves } = openPlacementAndMoves(node, options);
+  const forwarding = stack.add(openForwarding({
+    nodeName,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    engine,
+    placement,
+    scheduleRecords,
+    scheduleClock,
+    attestations,
+    proofs: clusterProofs.queries,
+    audit,
+    registry,
+    log,
+  }));
+  const { calls } = forwarding;
+  stack.add(openSchedules({
+    config,
+    nodeId,
+    schedules: scheduleRecords,
+    runVotes,
+    cluster,
+    network,
+    spawn: (request, options) => placer.spawn(request, { ...options, isScheduled: true }),
+    pinIfPrivileged: (request, signal) => pinIfPrivileged(request, { images, imageRecords, signal }),
+    stop: (id) => calls.stop(id),
+    lockName: (name, id, signal) => placement.uniqueness.lock({ kind: "name", value: name }, id, signal),
+    workloadSecrets,
+    scheduleClock,
+    log,
+  }));
+  const apps = stack.add(openApps({
+    config,
+    identity,
+    store: appStore,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    images,
+    imageRecords,
+    workloadSecrets,
+    volumes,
+    registers,
+    records,
+    backups,
+    placement,
+    moves: moves.operations,
+    calls,
+    log,
+  }));
+  return { desired, transfers, placement, moves, forwarding, apps };
+}
+
+function openPlacementAndMoves({ config, stack, log }: NodeContext, options: SchedulingOptions) {
+  const { identity, images, cluster, desired: { apps, schedules } } = options;
+  const { core, network, records, durable, locks, members: { keyring } } = cluster;
+  const { manager, workloadSecrets } = options.workloads;
+  const { signedCalls, policies, beacons: { beacon } } = options.trust;
+  const { volumes, restic, backups, takeovers, volumeFailover, imageRecords } = options.storage;
+  const volumeRecords = options.storage.registers.records;
+  const transfers = stack.add(openTransfers({
+    core,
+    network,
+    identity,
+    manager,
+    images,
+    volumes,
+    restic,
+    custody: backups.custody,
+    takeovers,
+    apps,
+    signedCalls,
+    log,
+  }));
+  const placement = stack.add(openPlacement({
+    config,
+    identity,
+    cluster,
+    durable,
+    locks,
+    network,
+    keyring,
+    signedCalls,
+    records,
+    imageRecords,
+    volumeRecords,
+    schedules,
+    apps,
+    manager,
+    images,
+    workloadSecrets,
+    beacon,
+    policies,
+    receiver: transfers.receiver,
+    volumeFailover,
+    log,
+  }));
+  const moves = openMoves({
+    identity,
+    cluster,
+    network,
+    manager,
+    placement,
+    apps,
+    otherMembers: (replica) => apps.otherMembers(replica, volumeRecords),
+    log,
+  });
+  return { transfers, placement, moves };
+}

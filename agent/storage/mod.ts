@@ -1,0 +1,239 @@
+/**
+ * Storage: the data of workloads (volumes/), its live copies on other nodes (mirrors/), its backups (backups/), and images (images/).
+ * It opens in three steps: what is on this disk, what the cluster has recorded about it, and the work with other nodes.
+ * After the death of a node, {@linkcode VolumeFailover} brings its volumes here.
+ */
+
+import type { Fence } from "../../runtime/container/fence.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import type { BlockStore } from "../../runtime/mirror/contract.ts";
+import type { ClusterWing, Member } from "../cluster/mod.ts";
+import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
+import type { SerfMember } from "../cluster/state/serf_member.ts";
+import type { ServiceGroups } from "../spec/service_groups.ts";
+import type { NodeContext } from "../wing.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import { BackupRecords } from "./backups/backup_records.ts";
+import {
+  type BackupStorage,
+  type NodeBackups,
+  type NodeBackupsOptions,
+  openBackups,
+  openBackupStorage,
+} from "./backups/mod.ts";
+import type { RequiredImages } from "./images/image_garbage.ts";
+import { ImageRecords } from "./images/image_records.ts";
+import { shareImages, type ShareImagesOptions } from "./images/mod.ts";
+import type { CopyFiles } from "./mirrors/copy_files.ts";
+import { type MirrorsOptions, openCopyFiles, openMirrors } from "./mirrors/mod.ts";
+import type { Takeovers } from "./mirrors/takeovers.ts";
+import { VolumeFailover } from "./volume_failover.ts";
+import { openRegisters, openVolumes, serveVolumes } from "./volumes/mod.ts";
+import type { NodeVolumes } from "./volumes/node_volumes.ts";
+import type { Registers } from "./volumes/registers.ts";
+import { isAliveVoter, VolumeMembers } from "./volumes/volume_members.ts";
+
+export interface LocalStorageOptions {
+  fence: Fence;
+  blocks: BlockStore;
+  /** The manager opens after the volumes that it mounts. */
+  later: { readonly manager: Pick<WorkloadManager, "volumeUsers" | "interrupt" | "evict"> };
+}
+
+/** What is on this node's disk. */
+export interface LocalStorage extends BackupStorage {
+  volumes: NodeVolumes;
+  copyFiles: CopyFiles;
+}
+
+/** Finds the volumes, mirror copies and backups on this disk. Workloads can mount volumes only after the join. */
+export async function openLocalStorage(
+  { config, nodeId, log }: NodeContext,
+  { fence, blocks, later }: LocalStorageOptions,
+): Promise<LocalStorage> {
+  const volumes = openVolumes({
+    config,
+    nodeId,
+    fence,
+    users: () => later.manager.volumeUsers(),
+    interrupt: (id, options) => later.manager.interrupt(id, options),
+    evict: (name, reason) => later.manager.evict(name, reason),
+    log,
+  });
+  const copyFiles = await openCopyFiles(config, { blocks, volumes });
+  return { volumes, copyFiles, ...await openBackupStorage(config) };
+}
+
+export interface StorageRecordsOptions {
+  member: Member;
+  /** Called before a vote is written to a full disk. */
+  makeRoom: () => Promise<void>;
+  /** Gossip opens afterwards, because it announces the id of this node's votes. */
+  later: { readonly membership: SerfMember };
+}
+
+/** What the members have recorded about volumes, backups and images. */
+export interface StorageRecords {
+  registers: Registers;
+  backupRecords: BackupRecords;
+  imageRecords: ImageRecords;
+  /** Id under which this node votes on volumes. */
+  voterId: string;
+  /** Reports whether the volume with this name has backups. */
+  isBackedUp: (volume: string) => boolean;
+}
+
+/** Opens the records of this wing, and this node's votes on volumes. */
+export async function openStorageRecords(
+  { nodeId, stack, log }: NodeContext,
+  { member: { dir, records, network }, makeRoom, later }: StorageRecordsOptions,
+): Promise<StorageRecords> {
+  const backupRecords = new BackupRecords(records);
+  const hasBackups = (id: string) => backupRecords.hasKey(id);
+  const { registers } = stack.add(
+    await openRegisters({
+      nodeId,
+      dir,
+      records,
+      network,
+      isAlive: (voter) => isAliveVoter(later.membership, voter),
+      hasBackups,
+      makeRoom,
+      log,
+    }),
+  );
+  return {
+    registers,
+    backupRecords,
+    imageRecords: new ImageRecords(records),
+    voterId: registers.voter.id,
+    isBackedUp: (volume) => registers.records.holders(volume).some(({ id }) => hasBackups(id)),
+  };
+}
+
+export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "images" | "manager" | "audit"> {
+  /** Ends the agent at once, because its disk hangs. */
+  crash: () => void;
+  cluster: ClusterWing;
+  disk: LocalStorage;
+  stored: StorageRecords;
+  /** The stored applications and schedules. */
+  desired: Pick<ShareImagesOptions, "schedules"> & {
+    apps: ServiceGroups;
+    requiredImages(core: ClusterCore): RequiredImages;
+  };
+  later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move"> & { onChange(): void };
+}
+
+export interface StorageWing extends LocalStorage, StorageRecords {
+  backups: NodeBackups;
+  takeovers: Takeovers;
+  volumeFailover: VolumeFailover;
+  /** Loads the restores that the last agent left unfinished. After the join, call the result: it lets workloads mount volumes. */
+  prepareJoin(): Promise<() => Promise<void>>;
+  /** Deletes the copies of failed moves and unused images periodically, until the agent stops. */
+  collectGarbage(options: { everyMs: number; makeRoom: () => Promise<void> }): void;
+  /** Unmounts the mirrored volumes after their workloads have stopped. Never throws. */
+  shutDown(): Promise<void>;
+}
+
+/** Shares images, backups and mirrors with the other nodes, and serves the volumes. */
+export function openStorage(node: NodeContext, options: StorageOptions): StorageWing {
+  const { config, config: { nodeName }, nodeId, stack, registry, log } = node;
+  const { engine, images, manager, audit, cluster, disk, stored, desired, later } = options;
+  const { core, view, network, records, locks, registryLogins, members: { enrolled } } = cluster;
+  const { registers, registers: { records: volumeRecords }, backupRecords, imageRecords } = stored;
+  const { apps, schedules } = desired;
+  // Disposed after the backups, which use them, and before the node leaves.
+  const volumes = stack.use(disk.volumes);
+  const sharedImages = stack.add(shareImages({
+    config,
+    nodeId,
+    images,
+    imageRecords,
+    registryLogins,
+    cluster,
+    network,
+    engine,
+    manager,
+    schedules,
+    required: () => desired.requiredImages(core),
+    audit,
+    log,
+  }));
+  const backups = stack.add(openBackups({
+    nodeId,
+    nodeName,
+    storage: disk,
+    backupRecords,
+    cluster,
+    network,
+    enrolled,
+    manager,
+    volumes,
+    registers,
+    apps,
+    scopesOf: later.scopesOf,
+    registry,
+    log,
+  }));
+  const mirrors = stack.add(openMirrors({
+    config,
+    nodeId,
+    cluster,
+    network,
+    enrolled,
+    records,
+    registers,
+    files: disk.copyFiles,
+    crash: options.crash,
+    manager,
+    volumes,
+    apps,
+    move: later.move,
+    registry,
+    log,
+  }));
+  stack.add(serveVolumes({
+    nodeId,
+    nodeName,
+    records,
+    manager,
+    volumes,
+    volumeRecords,
+    core,
+    view,
+    network,
+    locks,
+    backups,
+  }));
+  // The state of a workload tells whether its volumes were restored.
+  cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && later.onChange()));
+  return {
+    ...disk,
+    ...stored,
+    backups,
+    takeovers: mirrors.takeovers,
+    volumeFailover: new VolumeFailover(mirrors.takeovers, backups.lostVolumes),
+    async prepareJoin() {
+      const continueRestores = await backups.inPlace.load();
+      return async () => {
+        await volumes.join(
+          new VolumeMembers({ ...cluster, nodeId, nodeName, config: config.cluster, enrolled, registers }),
+        );
+        continueRestores();
+        later.onChange();
+      };
+    },
+    collectGarbage({ everyMs, makeRoom }) {
+      const timer = setInterval(() => {
+        volumes.removeAbandonedCopies().catch((error) =>
+          log.warn("cannot delete copies of failed moves", { reason: reasonOf(error) })
+        );
+        void makeRoom().then(() => sharedImages.garbage.collect());
+      }, everyMs);
+      stack.adopt(timer, clearInterval);
+    },
+    shutDown: () => mirrors.shutDown(),
+  };
+}

@@ -1,0 +1,111 @@
+/**
+ * Trust: which node this is (beacon/), what may run where (policy/), and what a workload has used (proof/).
+ * All three work before the node has a cluster, because its workloads do; {@linkcode openTrust} then extends them to the other nodes.
+ */
+
+import type { ClusterWing } from "../cluster/mod.ts";
+import type { Signatures } from "../cluster/signatures.ts";
+import type { NodeContext } from "../wing.ts";
+import type { WorkloadManager } from "../workloads/manager.ts";
+import type { Attestations } from "./beacon/attestations.ts";
+import type { NodeIdentity } from "./beacon/identity.ts";
+import { type Beacon, type BeaconOptions, openBeacon } from "./beacon/mod.ts";
+import type { NodeBeacon } from "./beacon/node_beacon.ts";
+import { PinnedIdentities } from "./beacon/pinned_identities.ts";
+import { IdentitySigner, recordAuthor, verifyRecord } from "./beacon/signatures.ts";
+import { SignedCalls } from "./beacon/signed_calls.ts";
+import type { Candidate } from "./policy/candidates.ts";
+import { openPolicies, type Policies } from "./policy/mod.ts";
+import { type ClusterProofs, openProofs, type Proofs, type ProofsOptions } from "./proof/mod.ts";
+
+export interface LocalTrustOptions extends Pick<BeaconOptions, "identity" | "engine" | "onReload"> {
+  later: Pick<BeaconOptions, "onChange"> & {
+    /** Returns the nodes that policies evaluate. `beacon` describes this one. */
+    candidates(beacon: NodeBeacon): readonly Candidate[];
+  };
+}
+
+/** What works without a cluster. */
+export interface LocalTrust {
+  beacons: Beacon;
+  policies: Policies;
+  signatures: Signatures;
+}
+
+/** Opens this node's beacon and loads the policies. Throws `invalid` if the file of a policy is. */
+export async function openLocalTrust(node: NodeContext, options: LocalTrustOptions): Promise<LocalTrust> {
+  const { config, nodeId, version, stack, registry, log } = node;
+  const { identity, engine, onReload, later, later: { onChange } } = options;
+  const beacons = stack.add(
+    await openBeacon({ config, version, identity, engine, onChange, onReload, registry, log }),
+  );
+  const candidates = () => later.candidates(beacons.beacon);
+  const policies = stack.add(await openPolicies({ config, nodeId, candidates, onReload, registry, log }));
+  return { beacons, policies, signatures: signaturesOf(identity, node) };
+}
+
+/** Begins to record what workloads use. Call it before they are adopted, so that it misses none of their events. */
+export function recordUsage(
+  { config, stack, registry, log }: NodeContext,
+  { identity, manager, engine, later: { onChange } }:
+    & Pick<ProofsOptions, "identity" | "manager" | "engine">
+    & Pick<LocalTrustOptions, "later">,
+): Proofs {
+  const proofs = stack.add(
+    openProofs({ config, identity, manager, engine, onProofs: onChange, registry, log }),
+  );
+  proofs.recorder.start();
+  return proofs;
+}
+
+/** Applies the policies to the adopted workloads, now and after each change, and continues their proofs. */
+export async function resumeTrust(
+  { stack }: NodeContext,
+  { localTrust: { policies }, proofs, manager }: Omit<TrustOptions, "cluster">,
+): Promise<void> {
+  manager.applyNetworkPolicies();
+  stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));
+  await proofs.recorder.resume();
+}
+
+export interface TrustOptions {
+  localTrust: LocalTrust;
+  proofs: Proofs;
+  manager: WorkloadManager;
+  cluster: ClusterWing;
+}
+
+export interface TrustWing extends LocalTrust {
+  /** Verifies the commands of other nodes. */
+  signedCalls: SignedCalls;
+  attestations: Attestations;
+  clusterProofs: ClusterProofs;
+}
+
+/** Lets this node verify the commands, measurements and proofs of the others, and serves its own. */
+export function openTrust({ nodeId, stack }: NodeContext, options: TrustOptions): TrustWing {
+  const { localTrust, proofs, manager, cluster } = options;
+  const { beacons, beacons: { beacon } } = localTrust;
+  const { network, pins, members: { enrolled } } = cluster;
+  const signedCalls = new SignedCalls({ nodeId, enrolled, publicKeyOf: (id) => pins.publicKeyOf(id) });
+  const clusterProofs = stack.add(proofs.join({ cluster, network, beacon }));
+  const { attestations } = stack.add(beacons.join({ cluster, manager, sampleProof: clusterProofs.sample }));
+  return { ...localTrust, signedCalls, attestations, clusterProofs };
+}
+
+function signaturesOf(identity: NodeIdentity, { config, log }: NodeContext): Signatures {
+  return {
+    author: recordAuthor(identity),
+    verifyRecord,
+    signer: new IdentitySigner(identity),
+    async openPins(requireSigned) {
+      const pins = await PinnedIdentities.open(config.dataDir, { requireSigned, log });
+      return {
+        verifier: pins.verifier,
+        prover: pins.handshakeIdentity(identity),
+        publicKeyOf: (id) => pins.publicKeyOf(id),
+        [Symbol.asyncDispose]: () => pins[Symbol.asyncDispose](),
+      };
+    },
+  };
+}
