@@ -15,7 +15,6 @@ import type { UserNamespaces } from "../userns/mod.ts";
 import type { VirtualMachines } from "../vm/mod.ts";
 import type { ContainerMounts } from "../volumes/container_mounts.ts";
 import type { FolderMounts } from "../volumes/folder_mounts.ts";
-import type { CgroupMoves } from "./cgroup_moves.ts";
 import type { OwnDisks } from "./own_disks.ts";
 import { findInitProcess } from "./processes.ts";
 
@@ -66,7 +65,6 @@ export interface EngineContext {
   runtimeStateRoot: string;
   /** Saves the final metrics of a task. Called before the task is deleted, with the pid of its process. */
   metrics: { keepLast(id: string, pid: number): Promise<void> };
-  cgroupMoves: Pick<CgroupMoves, "hold" | "idle">;
   log: Log;
   /** Timeout for retrying clean-up while containerd is unreachable, in milliseconds; 30 s by default. For tests. */
   absenceMs?: number;

@@ -35,7 +35,6 @@ import { KeyedLock } from "../lib/locks.ts";
 import type { NetworkRules } from "../network/mod.ts";
 import { inUserNamespace } from "../oci/user_namespace.ts";
 import { withGuestOoms } from "../vm/oom_events.ts";
-import { CgroupMoves } from "./cgroup_moves.ts";
 import {
   type EngineContext,
   findContainer,
@@ -60,7 +59,7 @@ import { KeptFiles, measureContainers } from "./usage.ts";
 export const MAX_ID_LENGTH = 76;
 
 /** Options of {@linkcode ContainerdEngine}. */
-export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "cgroupMoves" | "onLeft"> {
+export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "onLeft"> {
   /** Whether the agent has its own containerd instance. False if it uses an existing one. */
   isPrivate: boolean;
   /** Directory with the volumes and logs. */
@@ -96,8 +95,7 @@ export class ContainerdEngine implements ContainerEngine {
     this.#metrics = new TaskMetrics({ client, log });
     this.#disk = new NodeDisks(options, options.dataDir);
     this.files = new ContainerFiles(options);
-    const cgroupMoves = new CgroupMoves({ log });
-    this.#context = { ...options, metrics: this.#metrics, cgroupMoves, onLeft };
+    this.#context = { ...options, metrics: this.#metrics, onLeft };
     this.#standbys = new Standbys(this.#context);
     this.#leftovers = new Leftovers({ client, collect: () => this.collectGarbage(), log });
   }
@@ -371,7 +369,6 @@ export class ContainerdEngine implements ContainerEngine {
     await this.#leftovers[Symbol.asyncDispose]();
     await this.#mutex.idle();
     await Promise.all(this.#standbys.ids.map((id) => this.#standbys.remove(id)));
-    await this.#context.cgroupMoves.idle();
     this.files[Symbol.dispose]();
     this.#counters[Symbol.dispose]();
   }

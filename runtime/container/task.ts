@@ -47,14 +47,13 @@ export const SIGKILL = 9;
 export async function createTask(
   context: Pick<
     EngineContext,
-    "client" | "runtimeStateRoot" | "timeSlices" | "cgroupMoves" | "log" | "onRuntimeFailure"
+    "client" | "runtimeStateRoot" | "timeSlices" | "log" | "onRuntimeFailure"
   >,
   request: MessageInitShape<typeof CreateTaskRequestSchema> & { containerId: string; rootfs: Mount[] },
   { hasShortSlices, signal }: { hasShortSlices?: boolean; signal: AbortSignal },
 ): Promise<number> {
   const { client, log } = context;
   const { containerId: id } = request;
-  using _moves = context.cgroupMoves.hold();
   const create = async () => {
     const { pid } = await client.tasks.create(request, { signal, timeoutMs: TASK_TIMEOUT_MS });
     setCpuWeight(client.namespace);
