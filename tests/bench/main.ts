@@ -20,7 +20,7 @@ import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
-import { standbyBench } from "./standby.ts";
+import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./takeover.ts";
 import { vmBench } from "./vm.ts";
 import { volumesBench } from "./volumes.ts";
@@ -46,7 +46,7 @@ const BENCHES = {
   move: { title: "Move of a database", run: () => moveBench() },
   mirror: { title: "A database on a mirrored volume", run: mirrorBench },
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
-  standby: { title: "Gaps of updates and moves", run: () => standbyBench() },
+  gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
   load: { title: "First load of an image", run: () => loadBench() },
   pulls: { title: "An image for many nodes", run: () => pullsBench() },

@@ -27,7 +27,7 @@ volumes: {data: {}}
  * Measures the time between the end of a process with a volume and the start of its successor, in updates and in moves between two
  * agents. If $HYPERCORE_BEFORE is the directory of an earlier build's bundle, the builds take turns. Returns Markdown.
  */
-export async function standbyBench(rounds = Number(Deno.env.get("ROUNDS") ?? ROUNDS)): Promise<string> {
+export async function gapsBench(rounds = Number(Deno.env.get("ROUNDS") ?? ROUNDS)): Promise<string> {
   await using stack = new AsyncDisposableStack();
   const before = Deno.env.get("HYPERCORE_BEFORE");
   const builds: { name: string; agents: readonly LiveAgent[]; update: number[]; move: number[] }[] = [];
@@ -87,4 +87,4 @@ async function gapOf(agents: readonly LiveAgent[], change: () => Promise<void>):
   });
 }
 
-if (import.meta.main) console.log(await standbyBench());
+if (import.meta.main) console.log(await gapsBench());
