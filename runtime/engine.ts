@@ -27,18 +27,9 @@ export interface ContainerEngine extends AsyncDisposable {
   readonly files: FileAccess;
   /**
    * Creates and starts a container: pulls the image if it is missing, then creates snapshot, network,
-   * containerd's record and task. A failure rolls back the completed steps. Uses the standby with this id if it still fits `spec`,
-   * and otherwise removes it.
+   * containerd's record and task. A failure rolls back the completed steps.
    */
   create(spec: ContainerSpec, options?: CreateOptions): Promise<ContainerInfo>;
-  /**
-   * Creates a standby: performs the steps of {@linkcode create} that are safe while another container writes to the volumes, usually
-   * all but the start. Runs no program of the image and changes no volume. Other methods do not find a standby; that of an earlier
-   * engine is garbage. Throws like {@linkcode create}.
-   */
-  createStandby(spec: ContainerSpec, options?: StandbyOptions): Promise<void>;
-  /** Removes the standby with this id, if there is one. Never affects a container that {@linkcode create} has started. */
-  removeStandby(id: string): Promise<void>;
   /**
    * Restarts a container whose process has ended, after merging `labels` into its labels. Keeps the log and the writable layer, and
    * also the network if it is intact. If the layer is missing, creates an empty one and sets {@linkcode ContainerInfo.isDiskNew}.
@@ -222,12 +213,6 @@ export interface CreateOptions {
    * `targets` are the paths of these volumes in the container. By default, each path gets an anonymous volume. Only for `create`.
    */
   mountDeclared?: (targets: readonly string[]) => Promise<readonly ContainerMount[]>;
-}
-
-/** Options of {@linkcode ContainerEngine.createStandby}. `mountDeclared` must not create volumes. */
-export interface StandbyOptions extends CreateOptions {
-  /** Whether the volumes are still being copied to this node. */
-  isIncoming?: boolean;
 }
 
 /** Options of {@linkcode ContainerEngine.restart}. */

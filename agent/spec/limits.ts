@@ -65,10 +65,6 @@ export const MAX_HOST_PORTS = 1_024;
 export const MAX_QUEUED_PER_WORKLOAD = 64;
 /** Maximum number of concurrent spawns and restarts per node. */
 export const MAX_CONCURRENT_STARTS = 16;
-/** Maximum number of standbys per node. */
-export const MAX_STANDBYS = 16;
-/** Time after which a standby is removed if its workload has not started, milliseconds. */
-export const STANDBY_MS = 60_000;
 /** Default interval and timeout of health checks, milliseconds, as in Docker. */
 export const DEFAULT_HEALTH_MS = 30_000;
 /** Default interval of health checks until the first success, milliseconds, as in Docker. */

@@ -222,7 +222,7 @@ export class WorkloadContext {
   }
 
   /** Decrypts a workload's secrets for a start. Throws `invalid` if a secret does not exist. */
-  async openSecrets({ spec }: Pick<Workload, "spec">, signal: AbortSignal): Promise<OpenedSecrets> {
+  async openSecrets({ spec }: Workload, signal: AbortSignal): Promise<OpenedSecrets> {
     return await this.options.secrets.open(spec.secrets, signal);
   }
 

@@ -28,7 +28,6 @@ import { shutDown } from "./shutdown.ts";
 import { Sleeper } from "./sleep/mod.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { checkNode, dryRun, networkRulesFor, spawnWorkload, type WorkloadStart } from "./spawner.ts";
-import { Standbys, type StandbyStart } from "./standbys.ts";
 import { type StopOptions, stopWorkload } from "./stopper.ts";
 import { Supervisor } from "./supervisor.ts";
 import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } from "./transfer/hold.ts";
@@ -52,14 +51,12 @@ export class WorkloadManager implements AsyncDisposable {
   readonly #context: WorkloadContext;
   readonly #supervisor: Supervisor;
   readonly #sleeper: Sleeper;
-  readonly #standbys: Standbys;
   #supervising?: Promise<void>;
 
   constructor(options: WorkloadManagerOptions) {
     this.#context = new WorkloadContext(options);
     this.#supervisor = new Supervisor(this.#context);
     this.#sleeper = new Sleeper(this.#context);
-    this.#standbys = new Standbys(this.#context);
   }
 
   /** Adopts running workloads and begins to handle containerd's events. Resolves after the first reconciliation with containerd. */
@@ -100,30 +97,8 @@ export class WorkloadManager implements AsyncDisposable {
    * Spawns a workload. Resolves once it is running and its routes are open. If a step fails, rolls back and throws
    * {@linkcode RuntimeError}.
    */
-  async spawn(request: VmSpawnRequest, options: CreateOptions & WorkloadStart = {}): Promise<Workload> {
-    try {
-      return await spawnWorkload(this.#context, request, options);
-    } finally {
-      if (options.id !== undefined) await this.#standbys.remove(options.id);
-    }
-  }
-
-  /**
-   * Creates the container of a workload that will be spawned here soon, without starting it; see {@linkcode Standbys}. Returns
-   * whether the workload has a standby. Never throws, because a spawn does not need one.
-   */
-  standBy(request: VmSpawnRequest, options: StandbyStart): Promise<boolean> {
-    return this.#standbys.create(request, options);
-  }
-
-  /** Removes the standby of a workload that will not be spawned, if it has one. Never throws. */
-  removeStandby(id: string): Promise<void> {
-    return this.#standbys.remove(id);
-  }
-
-  /** Removes all standbys, because what they have mounted changes. Never throws. */
-  removeStandbys(): Promise<void> {
-    return this.#standbys.removeAll();
+  spawn(request: VmSpawnRequest, options: CreateOptions & WorkloadStart = {}): Promise<Workload> {
+    return spawnWorkload(this.#context, request, options);
   }
 
   /** Watches the disk until disposal, and stops workloads that take too much of it; see {@linkcode DiskWatch}. */
@@ -194,8 +169,6 @@ export class WorkloadManager implements AsyncDisposable {
   /** Stops the processes that have one of these volumes; see {@linkcode suspendUsers}. `reason` is for the operator. */
   async suspendUsers(names: readonly string[], reason: string): Promise<void> {
     await suspendUsers(this.#context, { names, reason });
-    // A standby has mounted the volumes already.
-    await this.#standbys.removeAll();
   }
 
   /** Starts the processes again that {@linkcode suspendUsers} has stopped. */
@@ -300,8 +273,6 @@ export class WorkloadManager implements AsyncDisposable {
   async evict(name: string, reason: string): Promise<void> {
     const users = this.usersOf(name);
     await Promise.all(users.map((workload) => stopWorkload(this.#context, workload, { replaced: reason })));
-    // A standby has mounted the copy already.
-    await this.#standbys.removeAll();
   }
 
   /** Restarts a workload in place by id or name; see {@linkcode restartWorkload}. */
@@ -451,7 +422,6 @@ export class WorkloadManager implements AsyncDisposable {
     closing.abort(new RuntimeError("canceled", "Cannot go on: the agent is stopping"));
     for (const workload of workloads.values()) workload.setTimer(undefined);
     this.#sleeper[Symbol.dispose]();
-    await this.#standbys.removeAll();
     await this.#context.health[Symbol.asyncDispose]();
     await this.#supervising;
     await queue.idle();

@@ -136,15 +136,3 @@ Deno.test("a failure to set network rules stops no workload", async () => {
   await settle();
   assert.notEqual((await engine.get(id)).networkRules, undefined);
 });
-
-Deno.test("a standby obeys the policy, and is not used after its network rules have changed", async () => {
-  const { manager, engine, store } = await setUp({ permissions: { max_cores: 2 } });
-  await using _manager = manager;
-  const id = "00000000000a";
-  assert.equal(await manager.standBy(request({ cores: 3 }), { id }), false);
-  assert.equal(await manager.standBy(request(), { id }), true);
-  store.set(egress("10.0.0.0/8"));
-  await manager.spawn(request(), { id });
-  assert.deepEqual(engine.fromStandby, []);
-  assert.notEqual((await engine.get(id)).networkRules, undefined);
-});

@@ -59,7 +59,6 @@ Deno.test("nothing starts on a node that shuts down", async () => {
   await assert.rejects(manager.spawn(request()), /the node is shutting down/);
   await assert.rejects(manager.dryRun(request()), /the node is shutting down/);
   await assert.rejects(manager.restart(id), /its node is shutting down/);
-  assert.equal(await manager.standBy(request(), { id: "a".repeat(12) }), false);
   await pass(clock);
   assert.deepEqual((await engine.list()).map(({ status }) => status), ["no-task"]);
 });

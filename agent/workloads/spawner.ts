@@ -143,8 +143,7 @@ async function admit(
   // No await until the workload is recorded, so that concurrent spawns cannot both get the last resources.
   requireStaying(context, volumeNames(spec.mounts));
   const admission = policies.admit(chosen.own, { ...spec, id });
-  // Replaces the allocation of the workload's standby, if there is one.
-  context.ledger.change(id, spec);
+  context.ledger.reserve(id, spec);
   const kept = withPolicy(request, chosen.policyJson);
   const workload = new Workload(id, spec, newRecord(kept, options, nowMs()), context.changed);
   if (options.takenFrom === undefined) workload.probationMs = options.minUptimeMs ?? 0;
@@ -244,14 +243,9 @@ async function createContainer(
   });
   const slot = spec.replica && new SlotVolumes(context, workload);
   const { mounts } = acquired;
-  const given = containerSpec({ id, spec, request: record.request }, {
-    admission,
-    secrets,
-    mounts,
-    capacity: ledger.capacity,
-  });
+  const given = containerSpec(workload, { admission, secrets, mounts, capacity: ledger.capacity });
   try {
-    return await engine.create({ ...given, labels: encodeLabels(record) }, {
+    return await engine.create(given, {
       ...options,
       ...(slot !== undefined && { mountDeclared: (targets) => slot.mount(targets) }),
     });
@@ -322,9 +316,9 @@ export function networkRulesFor(
   return isInternal ? { ...ofPolicies, isInternal } : ofPolicies;
 }
 
-/** Returns the spec of a workload's container, without labels: the options of its request, and what this node adds to them. */
-export function containerSpec(
-  { id, spec, request }: Pick<Workload, "id" | "spec"> & { request: VmSpawnRequest },
+/** Returns the spec of a workload's container: the options of its request, and what this node adds to them. */
+function containerSpec(
+  { id, spec, record }: Workload,
   { admission, capacity, secrets, mounts }: {
     admission: Admission;
     capacity: Capacity;
@@ -334,8 +328,8 @@ export function containerSpec(
 ): ContainerSpec {
   const hasNodeName = spec.networkMode?.type === "host" || spec.hostNamespaces.includes("uts");
   return {
-    // Not `spec` itself, whose other fields the engine would store, and compare with those of a standby.
-    ...parseContainerOptions(request),
+    // Not `spec` itself, whose other fields the engine would store.
+    ...parseContainerOptions(record.request),
     id,
     name: listedName(spec) ?? id,
     hostname: spec.hostname ?? (hasNodeName ? Deno.hostname() : spec.name ?? id),
@@ -354,7 +348,7 @@ export function containerSpec(
     hasShortSlices: isExposed(spec),
     // The node's DNS server resolves names in private networks, and forwards other queries to the workload's own DNS servers.
     dns: spec.networks.length > 0 ? [HOST_GATEWAY] : spec.dns,
-    labels: {},
+    labels: encodeLabels(record),
   };
 }
 

@@ -207,7 +207,6 @@ export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
   check: done,
   findSources: () => Promise.resolve([]),
   acquire: (mounts) => Promise.resolve({ mounts: [...mounts], undo: done }),
-  resolve: (mounts) => Promise.resolve([...mounts]),
   list: () => Promise.resolve([]),
   remove: done,
   of: () => Promise.resolve([]),

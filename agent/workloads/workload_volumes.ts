@@ -58,7 +58,7 @@ export async function withdrawVolumes(context: WorkloadContext, workload: Worklo
 }
 
 /** Returns the mounts of a slot's volumes for the paths that an image declares as volumes. */
-export function slotMounts(
+function slotMounts(
   slotId: string,
   targets: readonly string[],
 ): (ContainerMount & { type: "volume" })[] {

@@ -50,7 +50,7 @@ export interface EngineContext {
     | "release"
     | "collectGarbage"
   >;
-  mounts: Pick<ContainerMounts, "prepare" | "find" | "writableVolumes">;
+  mounts: Pick<ContainerMounts, "prepare" | "writableVolumes">;
   folders: Pick<FolderMounts, "of" | "split" | "isNeeded" | "check" | "mount">;
   ownDisks: OwnDisks;
   userNamespaces: Pick<

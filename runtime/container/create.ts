@@ -1,19 +1,17 @@
-import { isDeepStrictEqual } from "node:util";
 import type { Container } from "../../proto/gen/containerd/services/containers/v1/containers_pb.ts";
 import type { Mount } from "../../proto/gen/containerd/types/types_pb.ts";
 import type { ResolvedRuntime } from "../catalog/mod.ts";
 import { ignoreNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
-import type { ContainerInfo, ContainerSpec, CreateOptions, StandbyOptions } from "../engine.ts";
+import type { ContainerInfo, ContainerSpec, CreateOptions } from "../engine.ts";
 import type { MountedFiles } from "../files/ram_files.ts";
 import { execStartError, isOfCommand } from "../io/exec_error.ts";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { ContainerNetwork } from "../network/mod.ts";
 import { userNamespaceNeed } from "../oci/capabilities.ts";
-import { filesInMemory, type MountRequest, type PreparedMounts } from "../volumes/container_mounts.ts";
+import { filesInMemory, type PreparedMounts } from "../volumes/container_mounts.ts";
 import { type EngineContext, findContainer, snapshotKey, type UnpackedImage } from "./context.ts";
-import { EarlyMounts } from "./early_mounts.ts";
 import { endLostProcesses } from "./lost_processes.ts";
 import { enterNetwork, inheritedNames, ownAddress } from "./network_modes.ts";
 import {
@@ -21,11 +19,9 @@ import {
   decodeRecord,
   encodeRecord,
   type EngineRecord,
-  recordLabels,
   setPhase,
   storedOptions,
   storedVm,
-  updateLabels,
 } from "./record.ts";
 import { removeContainer } from "./remove.ts";
 import { stopSignalNumber } from "./signals.ts";
@@ -37,7 +33,7 @@ import {
   removeSnapshot,
   syncSnapshot,
 } from "./snapshot.ts";
-import { rollBack, runOrRollBack, type Step } from "./steps.ts";
+import { runOrRollBack, type Step } from "./steps.ts";
 import { createTask, endTask, startTask } from "./task.ts";
 import { checkUserNamespace, TaskNamespace } from "./task_namespace.ts";
 
@@ -57,11 +53,8 @@ type Reachable = Pick<ContainerNetwork, "netnsPath" | "address" | "gateway" | "f
 export class Creation {
   readonly #context: EngineContext;
   readonly #leaseId: string;
-  readonly #done: Step[] = [];
-  #spec: ContainerSpec;
-  #options: CreateOptions & { signal: AbortSignal };
-  /** Mounts of a standby's task; absent if the task is created right before its start. */
-  #early: EarlyMounts | undefined;
+  readonly #spec: ContainerSpec;
+  readonly #options: CreateOptions & { signal: AbortSignal };
   #runtime!: ResolvedRuntime;
   #image!: UnpackedImage;
   #openingStreams: ReturnType<EngineContext["io"]["prepare"]> | undefined;
@@ -91,81 +84,14 @@ export class Creation {
     this.#leaseId = newLeaseId(spec.id);
   }
 
-  /** Performs all remaining steps. */
   async run(): Promise<ContainerInfo> {
-    await this.#run(this.#steps().slice(this.#done.length));
-    return this.#info();
-  }
-
-  /** Performs the steps that are safe while another container writes to the volumes. {@linkcode resume} continues the creation. */
-  async standBy({ isIncoming }: Pick<StandbyOptions, "isIncoming">): Promise<void> {
-    const stepsBefore = (name: string) => {
-      const steps = this.#steps();
-      return steps.slice(this.#done.length, steps.findIndex((step) => step.name === name));
-    };
-    await this.#run(stepsBefore("spec"));
-    await this.#attempt("mounts", async () => {
-      // Runtimes with their own kernel may cache the files of volumes.
-      if (!this.#runtime.hasUserNamespaces || this.#runtime.vm) return;
-      const mounts = await this.#context.mounts.find({ ...this.#mountRequest, isIncoming });
-      this.#early = mounts && await EarlyMounts.of(mounts, { spec: this.#spec, image: this.#image.config });
-    });
-    if (this.#early !== undefined) await this.#run(stepsBefore("start"));
-    await this.#attempt("standby", async () => {
-      await allDone([this.#attaching, this.#preparing, this.#openingStreams]);
-      await this.#early?.watch(this.#pid);
-      await allDone([this.#namespace?.[Symbol.asyncDispose](), this.#files?.[Symbol.asyncDispose]()]);
-    });
-  }
-
-  /**
-   * Prepares a standby for {@linkcode run} with the final `spec`, whose signature rules are checked again. If the standby no longer
-   * fits, rolls it back and throws the reason.
-   */
-  async resume(spec: ContainerSpec, options: CreateOptions & { signal: AbortSignal }): Promise<void> {
-    const [before, { digest }] = [this.#spec, this.#image];
-    [this.#spec, this.#options] = [spec, options];
-    await this.#attempt("resume", async (signal) => {
-      const fixed = { labels: undefined, signatures: undefined, imageDigest: undefined };
-      if (!isDeepStrictEqual({ ...before, ...fixed }, { ...spec, ...fixed })) {
-        throw new Error("its settings have changed");
-      }
-      const asked = {
-        digest: spec.imageDigest,
-        signatures: spec.signatures,
-        signal,
-        onProgress: options.onPull,
-      };
-      const image = await this.#context.images.ensure(spec.image, asked);
-      if (image.digest !== digest) throw new Error("its image has changed");
-      if (this.#early === undefined) return;
-      const snapshot = await this.#preparing!;
-      this.#ownMounts = await this.#context.mounts.prepare({ ...this.#mountRequest, snapshot });
-      this.#built.spec = await this.#early.confirm(this.#built.spec, this.#ownMounts.mounts);
-    });
-  }
-
-  /** Rolls back the completed steps of a standby. */
-  rollBack(): Promise<void> {
-    const { log, onLeft } = this.#context;
-    return rollBack(this.#done, { log, onLeft: (error) => onLeft?.(this.#spec.id, error) });
-  }
-
-  /** Performs work that needs no rollback of its own. If it fails, the completed steps are rolled back. */
-  async #attempt(name: string, run: Step["run"]): Promise<void> {
-    await this.#run([{ name, run }]);
-    this.#done.pop();
-  }
-
-  async #run(steps: readonly Step[]): Promise<void> {
     const { log, onLeft, observe } = this.#context;
     const { id } = this.#spec;
     const { signal, onStep } = this.#options;
     try {
-      await runOrRollBack(steps, {
+      await runOrRollBack(this.#steps(), {
         signal,
         log,
-        done: this.#done,
         onLeft: (error) => onLeft?.(id, error),
         async onStep(step) {
           if (step in ANNOUNCED) onStep?.(ANNOUNCED[step]);
@@ -175,13 +101,7 @@ export class Creation {
     } catch (error) {
       throw isOfCommand(error) ? execStartError(error, this.#command, id) : error;
     }
-    this.#done.push(...steps);
-  }
-
-  get #mountRequest(): Omit<MountRequest, "snapshot"> {
-    const { mountDeclared, signal } = this.#options;
-    const declared = Object.keys(this.#image.config.Volumes ?? {});
-    return { container: this.#spec, declared, mountDeclared, signal };
+    return this.#info();
   }
 
   /** The program that the container runs. */
@@ -324,8 +244,13 @@ export class Creation {
     const { netnsPath, address, gateway, firstHostId } = this.#network;
     this.#namespace = new TaskNamespace(this.#context, this.#spec.id, this.#network);
     const mounts = await this.#preparing!;
-    const request = { ...this.#mountRequest, snapshot: mounts };
-    const own = this.#early ?? (this.#ownMounts = await this.#context.mounts.prepare(request));
+    const own = this.#ownMounts = await this.#context.mounts.prepare({
+      container: this.#spec,
+      declared: Object.keys(this.#image.config.Volumes ?? {}),
+      mountDeclared: this.#options.mountDeclared,
+      snapshot: mounts,
+      signal: this.#options.signal,
+    });
     const files = this.#files = await this.#context.ramFiles.mount(this.#spec.id, {
       files: filesInMemory(this.#spec),
       firstHostId,
@@ -397,7 +322,7 @@ export class Creation {
     const options = this.#namespace!.options(this.#runtime.options);
     const { id, hasShortSlices } = this.#spec;
     const task = { containerId: id, rootfs, options, ...stdio };
-    const pid = this.#pid = await createTask(this.#context, task, { hasShortSlices, signal });
+    const pid = await createTask(this.#context, task, { hasShortSlices, signal });
     this.#namespace!.giveOutput(pid, stdio);
     if (!this.#runtime.vm) this.#context.io.connect(id, pid);
     if (this.#spec.diskBytes !== undefined) await this.#context.ownDisks.holdSpare(id);
@@ -426,17 +351,11 @@ export class Creation {
     ]);
   }
 
-  /** Stores the phase `ready`. A standby gets its labels and the final paths of its volumes in the same write. */
   async #storeReady(): Promise<void> {
-    const { id, labels: given } = this.#spec;
     const { spec } = this.#built;
+    const { isAdapted } = this.#namespace!;
     await this.#syncing;
-    if (this.#early === undefined) {
-      const { isAdapted } = this.#namespace!;
-      return await setPhase(this.#context, id, { phase: "ready", ...(isAdapted && { spec }) });
-    }
-    const labels = { ...given, ...recordLabels({ phase: "ready" }) };
-    this.#container = await updateLabels(this.#context, id, { labels, spec, container: this.#container });
+    await setPhase(this.#context, this.#spec.id, { phase: "ready", ...(isAdapted && { spec }) });
   }
 
   #info(): ContainerInfo {

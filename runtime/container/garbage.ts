@@ -23,13 +23,11 @@ const MAX_COLLECTIONS = 5;
 
 /**
  * Removes orphaned resources, such as leftovers of killed agents and of manual changes. Skips containers with an operation in
- * progress, and those whose ids are in `standbys`. If a removal fails, continues with the others and throws the first error at the
- * end.
+ * progress. If a removal fails, continues with the others and throws the first error at the end.
  */
 export async function collectGarbage(
   context: EngineContext,
   mutex: KeyedLock,
-  standbys: readonly string[],
 ): Promise<GarbageReport> {
   const report: GarbageReport = { netns: 0, addresses: 0, veths: 0, rules: 0, snapshots: 0, logs: 0 };
   const failures: unknown[] = [];
@@ -44,7 +42,7 @@ export async function collectGarbage(
   // Operations that start during the collection add their ids to this set, so it must be checked right before each removal.
   using busy = mutex.watch();
   const live = busy.seen;
-  for (const id of [...standbys, PROBE_ID]) live.add(id);
+  live.add(PROBE_ID);
   // Never waits for a lock, because ids with an operation in progress are skipped.
   const exclusively = async (id: string, work: () => Promise<void>) => {
     if (!live.has(id)) await attempt(id, () => mutex.run(id, work, { unseenBy: busy }));

@@ -26,7 +26,6 @@ import type {
   MetricsOptions,
   ProcessSession,
   RestartOptions,
-  StandbyOptions,
 } from "../engine.ts";
 import { ContainerFiles } from "../files/mod.ts";
 import { AbortScope } from "../lib/async.ts";
@@ -43,6 +42,7 @@ import {
   listContainers,
   listTasks,
 } from "./context.ts";
+import { Creation } from "./create.ts";
 import { diskUsage, NodeDisks } from "./disk_usage.ts";
 import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
@@ -51,7 +51,6 @@ import { processAgeMs } from "./processes.ts";
 import { containerInfo, decodeJson, decodeRecord, recordLabels, updateLabels } from "./record.ts";
 import { removeContainer, retireContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
-import { Standbys } from "./standbys.ts";
 import { endTask, SIGKILL, startTask } from "./task.ts";
 import { KeptFiles, measureContainers } from "./usage.ts";
 
@@ -80,7 +79,6 @@ export class ContainerdEngine implements ContainerEngine {
   readonly #mutex = new KeyedLock();
   readonly #stopped = new AbortController();
   readonly #leftovers: Leftovers;
-  readonly #standbys: Standbys;
   /**
    * Ids of containers whose rollback is incomplete because containerd was unreachable. A garbage collection is requested at the
    * end of the operation.
@@ -96,26 +94,14 @@ export class ContainerdEngine implements ContainerEngine {
     this.#disk = new NodeDisks(options, options.dataDir);
     this.files = new ContainerFiles(options);
     this.#context = { ...options, metrics: this.#metrics, onLeft };
-    this.#standbys = new Standbys(this.#context);
     this.#leftovers = new Leftovers({ client, collect: () => this.collectGarbage(), log });
   }
 
   create(spec: ContainerSpec, options: CreateOptions = {}): Promise<ContainerInfo> {
     return this.#change("create", spec.id, {
       signal: options.signal,
-      work: (signal) => this.#standbys.start(spec, { ...options, signal }),
+      work: (signal) => new Creation(this.#context, spec, { ...options, signal }).run(),
     });
-  }
-
-  createStandby(spec: ContainerSpec, options: StandbyOptions = {}): Promise<void> {
-    return this.#change("create", spec.id, {
-      signal: options.signal,
-      work: (signal) => this.#standbys.create(spec, { ...options, signal }),
-    });
-  }
-
-  removeStandby(id: string): Promise<void> {
-    return this.#change("remove", id, { work: () => this.#standbys.remove(id) });
   }
 
   restart(
@@ -177,10 +163,7 @@ export class ContainerdEngine implements ContainerEngine {
   remove(id: string, options: { graceMs?: number; signal?: AbortSignal } = {}): Promise<void> {
     return this.#change("remove", id, {
       signal: options.signal,
-      work: async (signal) => {
-        await this.#standbys.remove(id);
-        await removeContainer(this.#context, id, { ...options, signal });
-      },
+      work: (signal) => removeContainer(this.#context, id, { ...options, signal }),
     });
   }
 
@@ -346,7 +329,7 @@ export class ContainerdEngine implements ContainerEngine {
   }
 
   collectGarbage(): Promise<GarbageReport> {
-    return collectGarbage(this.#context, this.#mutex, this.#standbys.ids);
+    return collectGarbage(this.#context, this.#mutex);
   }
 
   async runtimes(): Promise<string[]> {
@@ -363,12 +346,11 @@ export class ContainerdEngine implements ContainerEngine {
     return { version, socket: client.socket, isPrivate, usernsObstacle: userNamespaces.obstacle };
   }
 
-  /** Cancels pending operations (creations are rolled back), waits for them, and removes standbys. Containers keep running. */
+  /** Cancels pending operations (creations are rolled back) and waits for them. Containers keep running. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#stopped.abort(new RuntimeError("canceled", "The container engine is closed"));
     await this.#leftovers[Symbol.asyncDispose]();
     await this.#mutex.idle();
-    await Promise.all(this.#standbys.ids.map((id) => this.#standbys.remove(id)));
     this.files[Symbol.dispose]();
     this.#counters[Symbol.dispose]();
   }

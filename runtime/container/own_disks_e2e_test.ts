@@ -86,19 +86,22 @@ Deno.test("a container's own disk leaves nothing behind", async (t) => {
     await assertClean(bench, "creations failed");
   });
 
-  await t.step("as a standby that is started, removed, or left by a killed agent", async () => {
-    const [started, removed, left] = [0, 1, 2].map(() => bench.spec(bench.id(), { diskBytes }));
-    for (const spec of [started, removed, left]) await bench.engine.createStandby(spec);
-    await bench.engine.collectGarbage();
+  await t.step("that is removed, or left by an agent that was killed before the start", async () => {
+    const [started, left] = [0, 1].map(() => bench.spec(bench.id(), { diskBytes }));
     await bench.engine.create(started);
+    const stuck = Promise.withResolvers<void>();
+    bench.observe = (_operation, step) => step === "start" ? new Promise(() => stuck.resolve()) : undefined;
+    void bench.engine.create(left);
+    await stuck.promise;
+    bench.observe = undefined;
+    await bench.engine.collectGarbage();
     await assertBounded(bench, started.id);
-    await bench.engine.removeStandby(removed.id);
     const image = await imageOf(started.id);
     assert.ok(Deno.statSync(image).blocks! * 512 >= diskBytes, "its space is allocated");
     await bench.engine.remove(started.id, { graceMs: 0 });
     assert.ok(!existsSync(image), "its space is free at once");
     await (await bench.newAgent()).collectGarbage();
-    await assertClean(bench, "standbys had disks");
+    await assertClean(bench, "the agent was killed");
   });
 
   await t.step("if it is damaged or missing, which is reported, or kept to be read", async () => {

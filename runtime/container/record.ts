@@ -206,8 +206,7 @@ export function decodeJson(any: Any): unknown {
 
 /**
  * Merges `labels` into a container's labels. With `spec`, also replaces the container's OCI spec. `container` is the container's
- * current record; if it is absent, the function reads it from containerd. The caller must prevent concurrent changes. Returns the
- * new record.
+ * current record; if it is absent, the function reads it from containerd. The caller must prevent concurrent changes.
  */
 export async function updateLabels(
   context: Pick<EngineContext, "client">,
@@ -218,14 +217,14 @@ export async function updateLabels(
     container?: Container;
     signal?: AbortSignal;
   },
-): Promise<Container> {
+): Promise<void> {
   const { labels, spec, signal } = options;
   const container = options.container ?? await findContainer(context, id, signal);
   if (container === undefined) {
     throw new RuntimeError("not-found", `Cannot label container "${id}": not found`);
   }
   const encoded = encodeLabels(id, { ...decodeLabels(container), ...labels });
-  const updated = await context.client.containers.update(
+  await context.client.containers.update(
     {
       container: {
         id,
@@ -237,7 +236,6 @@ export async function updateLabels(
     },
     { signal },
   );
-  return updated.container!;
 }
 
 /** Stores the container's phase in its record, and optionally replaces its spec. */

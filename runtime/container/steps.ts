@@ -17,8 +17,6 @@ export interface StepOptions {
   signal: AbortSignal;
   log: Log;
   onStep?: StepObserver;
-  /** Steps that an earlier call has completed. A failure rolls them back too. */
-  done?: readonly Step[];
   /** Called with the error of each rollback that fails. */
   onLeft?: (error: unknown) => void;
 }
@@ -30,7 +28,7 @@ export interface StepOptions {
  * collection removes the leftovers.
  */
 export async function runOrRollBack(steps: readonly Step[], options: StepOptions): Promise<void> {
-  const begun = [...options.done ?? []];
+  const begun: Step[] = [];
   try {
     for (const step of steps) {
       options.signal.throwIfAborted();
@@ -46,7 +44,7 @@ export async function runOrRollBack(steps: readonly Step[], options: StepOptions
 }
 
 /** Rolls back steps in reverse order. Logs failures instead of throwing them. */
-export async function rollBack(
+async function rollBack(
   steps: readonly Step[],
   { log, onLeft }: Pick<StepOptions, "log" | "onLeft">,
 ): Promise<void> {

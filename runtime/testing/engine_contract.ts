@@ -184,19 +184,6 @@ const CONTRACT: Readonly<Record<string, (under: EngineUnderTest) => Promise<void
     assert.equal((await engine.restart(a)).status, "running");
   },
 
-  "a standby is not found, and its removal spares the container that was started from it": async (under) => {
-    const { engine, id, spec } = under;
-    const a = id();
-    await engine.createStandby(spec(a));
-    assert.deepEqual(await engine.list(), []);
-    await rejects(engine.get(a), "not-found");
-    await rejects(engine.restart(a), "not-found");
-    const info = await engine.create(spec(a, { labels: { k: "v" } }));
-    await engine.removeStandby(a);
-    assert.deepEqual([info.status, info.labels], ["running", { k: "v" }]);
-    assert.deepEqual(await engine.get(a), info);
-  },
-
   "a paused container continues after a resume": async ({ engine, id, spec }) => {
     const a = id();
     const { pid } = await engine.create(spec(a));

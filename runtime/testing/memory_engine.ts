@@ -113,7 +113,6 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
   create(spec: ContainerSpec, options: CreateOptions = {}): Promise<ContainerInfo> {
     return this.#lock.run(spec.id, async () => {
       await this.#begin("create", spec.id, options.signal);
-      this.useStandby(spec);
       if (this.#entries.has(spec.id)) {
         throw new RuntimeError("already-exists", `Cannot create container "${spec.id}": it exists already`);
       }
@@ -152,11 +151,6 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
       this.#entries.set(spec.id, { spec, info, log: new MemoryLog(), startedAtMs: this.#nowMs() });
       return copy(info);
     });
-  }
-
-  async createStandby(spec: ContainerSpec, options: CreateOptions = {}): Promise<void> {
-    await this.#lock.run(spec.id, () => this.#begin("createStandby", spec.id, options.signal));
-    this.standbys.set(spec.id, spec);
   }
 
   restart(id: string, options: RestartOptions = {}): Promise<ContainerInfo> {

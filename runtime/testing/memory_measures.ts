@@ -1,9 +1,8 @@
-import { isDeepStrictEqual } from "node:util";
 import { type DiskAmount, type DiskLevel, type DiskLevels, type DiskUsage, sumOf } from "../disk_level.ts";
-import type { ContainerInfo, ContainerMetrics, ContainerSpec, ContainerUsage } from "../engine.ts";
+import type { ContainerInfo, ContainerMetrics, ContainerUsage } from "../engine.ts";
 import { MemoryFiles } from "./memory_engine.ts";
 
-/** Base class of `MemoryEngine` that simulates the containers' resource usage, files, pausing and standbys. */
+/** Base class of `MemoryEngine` that simulates the containers' resource usage, files and pausing. */
 export abstract class MemoryMeasures {
   /** Disk usage of the containers, by id; none by default. */
   readonly diskUsages = new Map<string, Partial<DiskUsage>>();
@@ -58,23 +57,5 @@ export abstract class MemoryMeasures {
   resume(id: string): Promise<void> {
     this.paused.delete(id);
     return Promise.resolve();
-  }
-
-  /** Specs of the existing standbys, by id. */
-  readonly standbys = new Map<string, ContainerSpec>();
-  /** Ids of the containers that were started from a standby, in order. */
-  readonly fromStandby: string[] = [];
-
-  removeStandby(id: string): Promise<void> {
-    this.standbys.delete(id);
-    return Promise.resolve();
-  }
-
-  /** Removes the standby of a new container, and records whether it fitted. */
-  protected useStandby(spec: ContainerSpec): void {
-    const fixed = { labels: undefined, signatures: undefined, imageDigest: undefined };
-    const standby = { ...this.standbys.get(spec.id), ...fixed };
-    if (isDeepStrictEqual(standby, { ...spec, ...fixed })) this.fromStandby.push(spec.id);
-    this.standbys.delete(spec.id);
   }
 }

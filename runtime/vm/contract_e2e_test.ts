@@ -5,7 +5,7 @@ import { engineContract } from "../testing/engine_contract.ts";
 import { vmBench } from "./testing.ts";
 
 /** The parts of the contract in which virtual machines take another path. Each boot takes seconds; `deno task microvms` runs all. */
-const OWN_PATHS = /canceled create|a crash is|a prepared|a standby|a paused|counters|out of memory/;
+const OWN_PATHS = /canceled create|a crash is|a prepared|a paused|counters|out of memory/;
 
 engineContract("virtual machines", async () => {
   const bench = await vmBench();

@@ -9,7 +9,6 @@ import { snapshotLayers, type SnapshotMount } from "../oci/rootfs.ts";
 import type { SpecMount } from "../oci/spec.ts";
 import type { VolumeStore } from "./mod.ts";
 import { anonymousName, kernelDirectory, MAX_MOUNTS, targetProblem, volumePart } from "./names.ts";
-import { TakenVolumes } from "./taken_volumes.ts";
 import { fnv1a } from "../lib/text.ts";
 import { fillIfEmpty, fillVolume, seedFile } from "./fill.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
@@ -87,23 +86,6 @@ export class ContainerMounts {
     return { mounts: prepared, anonymous: implicit.map(({ target }) => target), undo };
   }
 
-  /**
-   * Returns the mounts that {@linkcode prepare} would return, without changing any volume; undefined if a volume has no data yet.
-   * With `isIncoming`, the mounts refer to the incomplete copies that this node is receiving.
-   */
-  async find(
-    request: Omit<MountRequest, "snapshot"> & { isIncoming?: boolean },
-  ): Promise<SpecMount[] | undefined> {
-    const volumes = request.isIncoming ? new TakenVolumes(this.#volumes) : this.#volumes;
-    const found: SpecMount[] = [];
-    for (const mount of (await allMounts(request)).mounts) {
-      const resolved = await resolveMount(mount, ({ name }) => volumes.dataPath(name));
-      if (isDirectoryMount(resolved) && !await exists(resolved.source)) return undefined;
-      found.push(resolved);
-    }
-    return found;
-  }
-
   /** Returns the directories of the writable volumes among these mounts, each once. */
   writableVolumes(mounts: readonly SpecMount[]): string[] {
     const writable = mounts.filter((mount) => isDirectoryMount(mount) && !mount.options.includes("ro"));
@@ -178,7 +160,7 @@ export class ContainerMounts {
 
 /** Returns all mounts of a container, ordered by target. `implicit` are those of its anonymous volumes. */
 async function allMounts(
-  request: Omit<MountRequest, "snapshot">,
+  request: MountRequest,
 ): Promise<{ mounts: ContainerMount[]; implicit: ContainerMount[] }> {
   const { container, declared } = request;
   const given = container.mounts ?? [];
@@ -209,7 +191,7 @@ async function allMounts(
 /** Returns a mount for the OCI spec. `volumePath` returns the directory of a volume's data. */
 async function resolveMount(
   mount: ContainerMount,
-  volumePath: (volume: VolumeMount) => Promise<string> | string,
+  volumePath: (volume: VolumeMount) => Promise<string>,
 ): Promise<SpecMount> {
   const specMount = (type: string, source: string, options: readonly string[]) => (
     { destination: mount.target, type, source, options: [...options, ...mount.isReadOnly ? ["ro"] : []] }

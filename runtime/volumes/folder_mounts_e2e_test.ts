@@ -80,7 +80,6 @@ Deno.test("a container gets only allowed folders, and leaves no privileges there
         using _link = linkAt(step);
         await assert.rejects(start(), /Cannot mount .* symbolic link/);
       };
-      await refused("spec", () => bench.engine.createStandby(spec));
       // The source is opened in the step `opening`, and the runtime mounts it in the step "task".
       for (const [start, opening] of [[create, "spec"], [restart, "container"]] as const) {
         await refused(opening, start);

@@ -38,7 +38,7 @@ export class TakenVolumes {
     return this.dataPath(name);
   }
 
-  /** Returns the directory of an incomplete copy's files. {@linkcode complete} renames its parent, so mounts of it stay valid. */
+  /** Returns the directory of an incomplete copy's files. */
   dataPath(name: string): string {
     return `${this.#incoming(name)}/data`;
   }

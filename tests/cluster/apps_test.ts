@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { setTimeout } from "node:timers/promises";
 import { fromJson, type JsonValue } from "@bufbuild/protobuf";
 import { FakePortForwarding } from "../../agent/network/ports/testing.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
@@ -244,8 +243,6 @@ Deno.test("an application is deployed, updated and removed through any node", as
       await settled(["pg:2", "web:1", "web:2"]);
       const { "pg:1": _old, ...same } = before;
       assert.deepEqual(await places(), { ...same, "pg:2": before[data] });
-      const host = nodes.find(({ name }) => name === before[data])!.engine;
-      assert.equal((await host.get(host.fromStandby.at(-1)!)).image, "pg:2");
 
       const db = nodes.find(({ name }) => name === before[data])!.engine;
       const pid = async () => (await db.list()).find(({ image }) => image === "pg:2")?.pid;
@@ -402,8 +399,13 @@ async function runningOn(nodes: readonly TestNode[]): Promise<string[]> {
   return all.filter(({ status }) => status === "running").map(({ image }) => image).sort();
 }
 
-Deno.test("a service that stops first waits for the standbys of all replicas, and starts from them", async () => {
-  await using cluster = await startNodes(["n1", "n2"], () => ({ isEnrolled: true }));
+Deno.test("a service that stops first runs on while one of its nodes cannot start containers", async () => {
+  let onPull = (_node: string, _check: { failure?: string }) => Promise.resolve();
+  await using cluster = await startNodes(["n1", "n2"], (name) => {
+    const { images, runtimeCheck } = fakeMachine();
+    const ensure = () => onPull(name, runtimeCheck);
+    return { isEnrolled: true, parts: { runtimeCheck, images: { ...images, ensure } } };
+  });
   const { nodes } = cluster;
   for (const { engine } of nodes) {
     engine.onExec = withoutShell();
@@ -418,22 +420,20 @@ Deno.test("a service that stops first waits for the standbys of all replicas, an
     );
   };
   const before = await deploy("web:1");
-  /** Images of the running containers at the end of each creation of a standby. */
-  const running: string[][] = [];
-  let created = 0;
-  for (const { engine } of nodes) {
-    const { createStandby } = engine;
-    engine.createStandby = async (...args) => {
-      // The second standby is slow.
-      if (++created === 2) await setTimeout(1_000);
-      await createStandby.apply(engine, args);
+  // One of the nodes is the controller, and the other is asked by it.
+  for (const [broken, old, next] of [["n1", "web:1", "web:2"], ["n2", "web:2", "web:1"]]) {
+    /** Images of the running containers at each attempt. */
+    const running: string[][] = [];
+    onPull = async (node, check) => {
+      if (node !== broken) return;
       running.push(await runningOn(nodes));
+      check.failure = running.length === 1 ? "runc is missing" : undefined;
     };
+    const after = await deploy(next);
+    assert.deepEqual(running, [[old, old], [old, old]]);
+    assert.deepEqual(await runningOn(nodes), [next, next]);
+    assert.deepEqual(after.map((ids) => ids.length), before.map((ids) => ids.length));
   }
-  const after = await deploy("web:2");
-  assert.deepEqual(running, [["web:1", "web:1"], ["web:1", "web:1"]]);
-  assert.deepEqual(after.map((ids) => ids.length), before.map((ids) => ids.length));
-  assert.deepEqual(nodes.map(({ engine }) => engine.fromStandby.toSorted()), after);
 });
 
 Deno.test("restart runs a completed job again, and ends at a replica that does not return", async () => {

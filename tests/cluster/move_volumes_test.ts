@@ -161,7 +161,6 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     assert.equal(await Deno.readLink(`${data}/link`), "/etc/passwd");
     assert.equal(await Deno.readTextFile(`${dirs.get(node)}/volumes/${anonymous}/data/cache`), "warm");
     await agree(node);
-    await until("no standby is left", () => engines.values().every(({ standbys }) => standbys.size === 0));
   };
 
   /** What fails: hooks for the source and the target node, and which node has the workload in the end. */
@@ -171,22 +170,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     error?: RegExp;
     ends: "there" | "here";
   }> = {
-    "nothing fails": {
-      arm(from, to) {
-        engines.get(from)!.onMoment = (moment) => {
-          if (moment === "ended") assert.deepEqual([...engines.get(to)!.standbys.keys()], [id]);
-        };
-      },
-      after: (_from, to) => Promise.resolve(assert.deepEqual(engines.get(to)!.fromStandby, [id])),
-      ends: "there",
-    },
-    "the new node cannot create a standby": {
-      arm(_from, to) {
-        engines.get(to)!.failNext("createStandby", new RuntimeError("failed", "Cannot create it"));
-      },
-      after: (_from, to) => Promise.resolve(assert.deepEqual(engines.get(to)!.fromStandby, [])),
-      ends: "there",
-    },
+    "nothing fails": { ends: "there" },
     "the client goes away after the process has ended": {
       arm(from) {
         engines.get(from)!.onMoment = (moment) => moment === "ended" ? client.abort() : undefined;

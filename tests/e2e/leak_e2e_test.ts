@@ -8,8 +8,8 @@ const CYCLES = Number(Deno.env.get("CYCLES") ?? 30);
 const LANES = 3;
 /** Number of warm-up cycles, which fill caches: connections, compiled code and plugin chains. */
 const WARM_UP = 12;
-/** Number of cycles per replica that is replaced through a standby. */
-const CYCLES_PER_STANDBY = 15;
+/** Number of cycles per replica that is replaced. */
+const CYCLES_PER_UPDATE = 15;
 /**
  * Allowed growth over all cycles after garbage collection, MiB: compiled code in the heap, and memory that
  * the C library retains. With CYCLES=1000 a leak of about 4 KiB per cycle is detected.
@@ -41,10 +41,8 @@ Deno.test("spawns and stops leak no files, processes, networks, rules, cgroups o
     return { heap: (heapUsed + external) / 1_048_576, rss: rssMiB(pid) };
   };
   const memoryBefore = await memory();
-  const standbys = Math.ceil(CYCLES / CYCLES_PER_STANDBY);
-  ids.push(...(await Promise.all([cycle(CYCLES), replace(standbys)])).flat());
-  const log = await Deno.readTextFile(agent.logFile);
-  assert.equal(log.split("container started from its standby").length - 1, standbys + 1);
+  const updates = Math.ceil(CYCLES / CYCLES_PER_UPDATE);
+  ids.push(...(await Promise.all([cycle(CYCLES), replace(updates)])).flat());
   let after = await residueOf(agent, ids);
   // containerd collects garbage asynchronously.
   await until("everything is as before", async () => {

@@ -141,7 +141,6 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
   await table.insertDuring(n1.ok("move", "db", "--to", "n3", "--min-uptime", "1s"));
   await table.isComplete();
   assert.deepEqual(await holders(), ["n3"]);
-  assert.match(await Deno.readTextFile(n3.logFile), /container started from its standby/);
 
   const running = () => [n1, n3].filter((node) => node.workloadPids(table.id).length > 0);
   /** Starts a move between n1 and n3, and lets it fail while only the old node can decide who has the database. */
@@ -159,7 +158,6 @@ Deno.test("PostgreSQL keeps its data while a node is isolated, and when it moves
     await repair(from, to);
     await cluster.isWhole();
     await cluster.until("one node runs it, with the only copy of its data", async () => {
-      // A standby that the failed move has left counts as running until its node removes it, which can happen at any moment.
       const holding = await holders();
       const nodes = running();
       return nodes.length === 1 && `${holding}` === nodes[0].name;

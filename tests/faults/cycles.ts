@@ -22,7 +22,7 @@ const LOG_CHARACTERS = 100_000;
 const SCRIPT = new URL("./cycles_inside.ts", import.meta.url);
 
 /**
- * `deno task cycles [--count 1000]` lets workloads start, sleep, wake and stop, and replaces a replica through standbys, while the
+ * `deno task cycles [--count 1000]` lets workloads start, sleep, wake and stop, and replaces a replica with a volume, while the
  * agent is killed at random times. Exits with 1 if anything of them is left. Needs root.
  */
 async function main(): Promise<void> {
@@ -59,20 +59,14 @@ async function runCycles(agent: LiveAgent, count: string): Promise<void> {
     left = await leftBy(agent, ids);
     return left === clean;
   });
-  const standbys = await logged(agent, "container started from its standby");
   console.log(
-    `${ids.length} workloads, ${standbys} starts from standbys and ${kills} killed agents have left nothing behind`,
+    `${ids.length} workloads and ${kills} killed agents have left nothing behind`,
   );
 }
 
 /** Returns the number of workloads that were stopped, according to the agent's log. */
-function stopped(agent: LiveAgent): Promise<number> {
-  return logged(agent, "workload stopped");
-}
-
-/** Returns how often the agent has logged a message. */
-async function logged(agent: LiveAgent, message: string): Promise<number> {
-  return (await Deno.readTextFile(agent.logFile)).split(message).length - 1;
+async function stopped(agent: LiveAgent): Promise<number> {
+  return (await Deno.readTextFile(agent.logFile)).split("workload stopped").length - 1;
 }
 
 /** Returns what the containers of an agent have left, and the number of excess networks in its pool, as JSON. */

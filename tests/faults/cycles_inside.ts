@@ -4,7 +4,7 @@ import { BenchApi } from "../bench/support/agent.ts";
 
 /**
  * Spawns workloads that sleep, wakes and stops them, `COUNT` times in all, while the agent is killed again and again. Meanwhile
- * replaces a replica with a volume through standbys. Arguments: data directory and namespace of the agent, `COUNT`, and the number
+ * replaces a replica with a volume. Arguments: data directory and namespace of the agent, `COUNT`, and the number
  * of workloads at a time. Prints the ids as JSON.
  */
 

@@ -11,7 +11,8 @@ import type { ClusterConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { ClusterMoves } from "../moves/cluster_moves.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
-import type { StandbyPlacer } from "../placement/standby_placer.ts";
+import type { Placer } from "../placement/placer.ts";
+import type { Replacement } from "../placement/replacement_check.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
@@ -64,7 +65,9 @@ export interface AppControllerOptions {
   changes: Pick<AppChanges, "replace" | "followNodes">;
   garbage: Pick<AppGarbage, "collect">;
   appVolumes: Pick<AppVolumes, "of">;
-  placer: Pick<StandbyPlacer, "place" | "standBy">;
+  placer: Pick<Placer, "place">;
+  /** Throws `precondition` if the old replica must keep running, because its node could not start the new one. */
+  checkReplacement(replacement: Replacement): Promise<void>;
   moves: Pick<ClusterMoves, "evict">;
   states: Pick<StateFetcher, "catchUp">;
   calls: WorkloadCalls;
@@ -134,16 +137,24 @@ export class AppController implements Disposable {
     const by = this.#author(application);
     switch (step.kind) {
       case "start": {
-        const { id, request, generation, to, lostNodeId } = step;
+        const { id, request, generation, to, previousNodeId, lostNodeId } = step;
         log.info("starting a replica", { application, service: request.replica?.service, id });
-        const placed = await placer.place(request, { id, generation, to, lostNodeId, signal, by });
+        const placed = await placer.place(request, {
+          id,
+          generation,
+          to,
+          previousNodeId,
+          lostNodeId,
+          signal,
+          by,
+        });
         if (placed.nodeId !== nodeId) await states.catchUp(placed.nodeId);
         return;
       }
       case "pull": {
-        const { id, nodeId: to, standby } = step;
+        const { id, nodeId: to, request } = step;
         await calls.pullImage(to, step, { by });
-        if (standby !== undefined) await placer.standBy(standby, { id, to, signal, by });
+        if (request !== undefined) await this.#options.checkReplacement({ id, request, to, signal, by });
         return;
       }
       case "stop":

@@ -41,7 +41,7 @@ import type { ClusterMoves } from "../moves/cluster_moves.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Placement } from "../placement/mod.ts";
-import { StandbyPlacer } from "../placement/standby_placer.ts";
+import { checkReplacement } from "../placement/replacement_check.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { changes, type ClientApi, clientApi, READ } from "../../rpc/access.ts";
 import type { Feature, RecordKinds } from "../../rpc/mod.ts";
@@ -186,7 +186,9 @@ export function openApps(options: AppsOptions): Apps {
       changes,
       garbage: new AppGarbage({ store, locks }),
       appVolumes,
-      placer: new StandbyPlacer({ nodeId, placer, local, network, identity, records, log }),
+      placer,
+      checkReplacement: (replacement) =>
+        checkReplacement({ nodeId, local, network, identity, log }, replacement),
       moves,
       states,
       calls: workloadCalls,

@@ -50,7 +50,7 @@ const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
 export interface VolumeReceiverOptions {
   network: Pick<PeerNetwork, "client" | "streams">;
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
-  manager: Pick<WorkloadManager, "dryRun" | "standBy" | "removeStandby">;
+  manager: Pick<WorkloadManager, "dryRun">;
   images: {
     ensure(
       ref: string,
@@ -66,7 +66,7 @@ export interface VolumeReceiverOptions {
 }
 
 /**
- * Transfers the volumes of workloads that move to this node: copies them while the workload runs, creates its standby, then
+ * Transfers the volumes of workloads that move to this node: copies them while the workload runs, then
  * stops it and copies the changes. After a failure the workload stays on the source node, and the next attempt resumes the transfer.
  * Mirrored volumes are switched to their copies on this node instead.
  */
@@ -131,16 +131,12 @@ export class VolumeReceiver implements IncomingVolumes {
       if (performance.now() - startMs < SHORT_PASS_MS) break;
     }
     await check();
-    // The last pass changes files in place, so the container can already mount the copies.
-    if (!switched) await manager.standBy(request, { id, isIncoming: true, signal });
-    const onEnd = () => manager.removeStandby(id);
     const beforeEnd = () => switched && takeovers.switchBack(switched);
     const hold = new SourceHold(options.source, {
       ...options,
       identity: this.#options.identity,
       isSettled: () => switched !== undefined && takeovers.isInUse(switched),
       beforeEnd,
-      onEnd,
     });
     try {
       await hold.begin();
@@ -197,8 +193,6 @@ interface HoldOptions extends ReceiveOptions {
   isSettled(): boolean;
   /** Called at disposal, while the lease lasts, unless the move is settled. */
   beforeEnd(): Promise<void> | undefined;
-  /** Called at disposal, after the lease has ended. */
-  onEnd(): Promise<void>;
 }
 
 /** Lease that keeps a workload stopped on its source node. It is renewed until disposal. */
@@ -249,7 +243,6 @@ class SourceHold implements SourceLease {
     this.#scope[Symbol.dispose]();
     // Ends the lease immediately. If this call fails, the lease ends when it expires.
     if (!isSettled) await this.#source.renew(this.#lease(0), { timeoutMs: RENEW_MS }).catch(() => {});
-    await this.#options.onEnd();
   }
 
   async #renew(): Promise<void> {

@@ -233,20 +233,17 @@ export class LocalNode {
   }
 
   /**
-   * Creates the standby of a replica whose predecessor on this node must stop first. Returns whether it has one. Throws `precondition`
-   * if this node could start neither of them afterwards, unless the request names another node.
+   * Throws `precondition` if a replica on this node must not stop for the successor `request`, because the node could start neither
+   * of them afterwards. Passes if the successor is meant for another node.
    */
-  async standBy(request: VmSpawnRequest, options: { id: string; signal?: AbortSignal }): Promise<boolean> {
-    const { manager, core, nodeId, nodeName } = this.#options;
-    if (this.isCordoned || core.isStopped(options.id)) return false;
-    if ([undefined, nodeId, nodeName].includes(namedNode(request))) {
-      // Without data, the successor can go to a node that has its runtime.
-      await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
-        const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
-        throw new RuntimeError("precondition", message, { cause });
-      });
-    }
-    return await manager.standBy(this.#addressed(request), options);
+  async checkReplacement(request: VmSpawnRequest): Promise<void> {
+    const { manager, nodeId, nodeName } = this.#options;
+    if (this.isCordoned || ![undefined, nodeId, nodeName].includes(namedNode(request))) return;
+    // Without data, the successor can go to a node that has its runtime.
+    await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
+      const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
+      throw new RuntimeError("precondition", message, { cause });
+    });
   }
 
   /** Returns the published state of this node. */

@@ -39,8 +39,8 @@ export interface OfferRankingOptions {
   request: VmSpawnRequest;
   candidates: readonly PlacementCandidate[];
   policy?: PlacementPolicy;
-  /** Id of the node with the workload's standby. */
-  standbyOn?: string;
+  /** Id of the node on which the replica's predecessor has stopped for it. */
+  previousNodeId?: string;
   /** For a replica: returns the current number of its siblings on each node, by node id; see `Spread.counts`. */
   siblings?: () => ReadonlyMap<string, number>;
   random: Random;
@@ -54,8 +54,8 @@ export const WEIGHT = {
   sibling: -8,
   /** Weight of the fraction of memory that stays free once the workload runs. */
   freeMemory: 4,
-  /** Weight of the workload's standby on the node. */
-  standby: 1.5,
+  /** Weight of the previous node, to which the rollout has pulled the image. */
+  previousNode: 1.5,
   /** Weight of the image's presence on the node. */
   imagePresent: 1,
   /**
@@ -185,7 +185,7 @@ export class OfferRanking {
    *
    * - responses from at least half of the queried nodes
    * - at least one offer
-   * - no pending node with a higher policy score than the best offer, or with the same score and the standby or fewer siblings
+   * - no pending node with a higher policy score than the best offer, or with the same score if it is the previous node or has fewer siblings
    */
   get isGoodEnough(): boolean {
     if (this.#offers.size === 0 || this.silentWithFewerSiblings().length > 0) return false;
@@ -301,16 +301,16 @@ export class OfferRanking {
     return this.#options.request.spread === "" ? 0 : WEIGHT.spread * this.#groupSize(candidate);
   }
 
-  #standbyPoints({ id }: PlacementCandidate): number {
-    return id === this.#options.standbyOn ? WEIGHT.standby : 0;
+  #previousNodePoints({ id }: PlacementCandidate): number {
+    return id === this.#options.previousNodeId ? WEIGHT.previousNode : 0;
   }
 
-  /** Returns the weighted policy score of a node that has not made an offer yet, with the points for a standby. */
+  /** Returns the weighted policy score of a node that has not made an offer yet, with the points of the previous node. */
   #preference(candidate: PlacementCandidate): number {
     const { request, policy } = this.#options;
     const judgement = policy?.judge(request, candidate, undefined);
     const points = judgement !== undefined && "score" in judgement ? policyPoints(judgement.score) : 0;
-    return points + this.#standbyPoints(candidate);
+    return points + this.#previousNodePoints(candidate);
   }
 
   #score(offered: Offered, offers: readonly Offered[]): number {
@@ -321,7 +321,7 @@ export class OfferRanking {
     let score = WEIGHT.freeMemory * Math.round(share / MEMORY_STEP) * MEMORY_STEP;
     score += WEIGHT.sameImage * (sameImage(offered) / most);
     if (offer?.imagePresent) score += WEIGHT.imagePresent;
-    return score + this.#standbyPoints(candidate);
+    return score + this.#previousNodePoints(candidate);
   }
 
   /**

@@ -212,11 +212,11 @@ Deno.test("policy scores outweigh memory and images, but not spreading", () => {
   assert.deepEqual(order({ spread: "node" }), ["d", "c", "a", "b"]);
 });
 
-Deno.test("the node with a standby is awaited and preferred, unless replicas would not be spread", () => {
+Deno.test("the previous node is awaited and preferred, unless replicas would not be spread", () => {
   const first = (init: { sameImage?: number; siblings?: number }, request: Partial<VmSpawnRequest> = {}) => {
     const siblings = () => new Map([["b", init.siblings ?? 0]]);
     const nodes = [candidate("a"), candidate("b", { sameImage: init.sameImage ?? 0 })];
-    const placing = placement(nodes, request, { standbyOn: "b", siblings });
+    const placing = placement(nodes, request, { previousNodeId: "b", siblings });
     placing.ask();
     placing.offered("a", offer(8, { imagePresent: true }));
     assert.equal(placing.isGoodEnough, false);

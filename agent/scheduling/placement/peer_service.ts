@@ -58,14 +58,13 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       await options.recordSync.require(callerOf(context).nodeId, records, context.signal);
       yield* place(local, request, context.signal);
     },
-    async standBy({ request, id, records }, context) {
-      const { signal } = context;
+    async standBy({ request, id }, context) {
       signedCalls.require({ call: "PeerService/StandBy", id, generation: 0 }, context);
       if (request === undefined || !ID.test(id)) {
-        throw new RuntimeError("invalid", `Cannot create standby "${id.slice(0, 40)}": no request, or no id`);
+        throw new RuntimeError("invalid", `Cannot check replica "${id.slice(0, 40)}": no request, or no id`);
       }
-      await options.recordSync.require(callerOf(context).nodeId, records, signal);
-      return { created: await local.standBy(request, { id, signal }) };
+      await local.checkReplacement(request);
+      return {};
     },
     async fetchImage({ imageRef, imageDigest }, { signal }) {
       await options.images.ensure(parseImage(imageRef), { digest: imageDigest || undefined, signal });

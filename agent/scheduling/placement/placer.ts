@@ -89,8 +89,8 @@ export interface PlaceOptions extends LocalStart, OnBehalf {
   exclude?: ReadonlySet<string>;
   /** Id of the target node; by default, any node is allowed. */
   to?: string;
-  /** Id of the node with the workload's standby, which is preferred to otherwise similar nodes. */
-  standbyOn?: string;
+  /** Id of the node on which the replica's predecessor has stopped for it. It is preferred to otherwise similar nodes. */
+  previousNodeId?: string;
   /** Called with the id of each node before the node receives the request to start the workload. */
   onTry?: (nodeId: string) => void;
   /** In a move: requests of the `companions`. The node must have room for them too. */

@@ -38,7 +38,7 @@ export interface RoundOptions {
   signal?: AbortSignal;
   exclude?: ReadonlySet<string>;
   to?: string;
-  standbyOn?: string;
+  previousNodeId?: string;
   dataFrom?: string;
   lostNodeId?: string;
   /** Whether the workload will follow its volumes, which are yet to be brought to the node. */
@@ -82,7 +82,7 @@ export class Round {
     judged: JudgedRequest,
     options: RoundOptions & { candidates: readonly PlacementCandidate[]; isAlone: boolean },
   ) {
-    const { candidates, isAlone, to, standbyOn } = options;
+    const { candidates, isAlone, to, previousNodeId } = options;
     const { request, policy } = judged;
     this.isAlone = isAlone;
     this.#isSure = options.isSure ?? false;
@@ -97,7 +97,7 @@ export class Round {
     this.#names = new Map(candidates.map(({ id, name }) => [id, name]));
     try {
       const { random } = context;
-      const ranking = { candidates, policy, standbyOn, siblings: options.spread?.counts, random };
+      const ranking = { candidates, policy, previousNodeId, siblings: options.spread?.counts, random };
       this.#ranking = new OfferRanking({ ...ranking, request: this.#question });
     } catch (error) {
       throw new RuntimeError("invalid", reasonOf(error), { cause: error });

@@ -20,7 +20,7 @@ export interface MirrorContext {
   groups: VolumeGroups;
   manager: Pick<
     WorkloadManager,
-    "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers" | "removeStandbys"
+    "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers"
   >;
   /** Moves a workload with its group to another node. */
   moveAway: (id: string) => Promise<void>;

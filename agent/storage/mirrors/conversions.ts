@@ -172,7 +172,6 @@ export class Conversions {
   }
 
   async #remount(between?: () => Promise<unknown>): Promise<void> {
-    await this.#context.manager.removeStandbys();
     await this.#mount.flush();
     await this.#mount.close({ next: between });
     await this.#mount.open();

@@ -94,7 +94,6 @@ export function copyService(
       const check = () => requireHold(names, guest);
       check();
       await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(guest, call.signal)));
-      await manager.removeStandbys();
       // The hold can end during the flush, and the workloads then run again.
       await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};

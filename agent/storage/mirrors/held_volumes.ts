@@ -58,7 +58,6 @@ export class HeldVolumes implements AsyncDisposable {
 
   /** See `MirroredVolumes.close`. */
   async close(name: string): Promise<void> {
-    await this.#context.manager.removeStandbys();
     await this.find(name)?.mount.abort();
   }
 

@@ -89,7 +89,7 @@ export class VolumeMount {
    * leaves a plain directory.
    */
   async open(isWanted = () => true): Promise<void> {
-    const { files, manager } = this.#context;
+    const { files } = this.#context;
     const { directory, tenure } = this;
     if (this.isOpen) return;
     await this.#turn.run(async () => {
@@ -108,8 +108,6 @@ export class VolumeMount {
           return await files.remove(tenure.copyId);
         }
         if (await files.has(tenure.copyId)) await directory.dropPlain();
-        // A standby has mounted what was in the directory before.
-        await manager.removeStandbys();
         await this.#mount();
       }
       this.#isUninterrupted = true;

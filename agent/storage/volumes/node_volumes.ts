@@ -87,7 +87,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   ): Promise<void> {
     for (const name of namesIn(mounts)) await this.#find(name);
     await this.copies.mirrors?.check({ mounts, copies: volumeCopies });
-    const binds = (await this.resolve(mounts)).filter((mount) => mount.type === "bind");
+    const binds = (await this.#resolve(mounts)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
       await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths() });
     }
@@ -147,7 +147,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       if (takenFrom === undefined) await copies.mirrors?.configure({ mounts, copies: volumeCopies }, signal);
       // A volume that has just become mirrored needs a lease.
       if (this.areMirrored(mounts) && takenFrom === undefined) await this.requireCurrent(mounts, signal);
-      return { mounts: await this.resolve(mounts), undo };
+      return { mounts: await this.#resolve(mounts), undo };
     } catch (error) {
       await undo();
       throw error;
@@ -186,7 +186,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /** Returns the mounts with the sources of bind mounts resolved. Throws like {@linkcode resolveSources}. */
-  async resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
+  async #resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]> {
     const binds = mounts.filter((mount) => mount.type === "bind");
     if (binds.length === 0) return [...mounts];
     return [

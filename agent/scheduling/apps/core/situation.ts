@@ -50,8 +50,8 @@ export interface AbsentHolder {
 /** A step of a rollout or removal. */
 export type AppStep =
   /**
-   * Pulls the image of a new replica to a node while the old replica is still running there. With `standby`, the replica's request,
-   * also creates its container there. Both shorten the downtime.
+   * Pulls the image of a new replica to a node while the old replica is still running there. With the new replica's `request`,
+   * also checks that the node can start containers.
    */
   | {
     kind: "pull";
@@ -59,7 +59,7 @@ export type AppStep =
     imageRef: string;
     imageDigest: string;
     nodeId: string;
-    standby?: VmSpawnRequest;
+    request?: VmSpawnRequest;
   }
   /**
    * Starts a replica. If a node already has the replica's data, `to` is the id of that node. With `lostNodeId`, the volumes of this
@@ -71,6 +71,8 @@ export type AppStep =
     request: VmSpawnRequest;
     generation: number;
     to?: string;
+    /** Id of the node on which the replica's predecessor has stopped for it. */
+    previousNodeId?: string;
     lostNodeId?: string;
   }
   /** Stops a workload permanently. */

@@ -46,7 +46,7 @@ export class StartPlan {
   readonly #starting: DesiredReplica[];
   /** Replicas that can start once `others` have stopped. */
   readonly #blocked: { replica: DesiredReplica; others: readonly ListedCopy[] }[] = [];
-  /** Names of the services with a replica whose image or standby is not ready yet. */
+  /** Names of the services with a replica whose step `pull` is not done yet. */
   readonly #pulling = new Set<string>();
 
   constructor(situation: Situation, desired: readonly DesiredReplica[]) {
@@ -129,12 +129,14 @@ export class StartPlan {
     if (this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
     this.#starting.push(replica);
     const halted = rollout.halted.find((each) => each.id === id);
+    const predecessor = this.#predecessor(replica);
     this.#steps.push({
       kind: "start",
       id,
       request: this.#request(replica),
       generation: Number(halted?.generation ?? 0) + 1,
       to: replica.node?.id ?? this.#nodeWithData(replica) ?? this.#plannedNode(replica),
+      previousNodeId: rollout.halted.find((each) => each.id === predecessor)?.nodeId,
       lostNodeId,
     });
   }
@@ -178,7 +180,7 @@ export class StartPlan {
 
   /**
    * Reports whether the old replicas can be stopped: none of them receives requests, or the new image has been pulled. Otherwise,
-   * adds a step that pulls the image and creates a standby while the old replica continues to serve.
+   * adds a step that pulls the image and checks the node while the old replica continues to serve.
    */
   #hasImage(replica: DesiredReplica, others: readonly ListedCopy[]): boolean {
     const { application, memory, nowMs, rollout } = this.#situation;
@@ -193,8 +195,8 @@ export class StartPlan {
       const request = this.#request(replica);
       const { imageRef, imageDigest } = request;
       // The node of an additional replica is not known yet.
-      const standby = predecessor && request;
-      this.#steps.push({ kind: "pull", id, imageRef, imageDigest, nodeId: serving.nodeId, standby });
+      const checked = predecessor && request;
+      this.#steps.push({ kind: "pull", id, imageRef, imageDigest, nodeId: serving.nodeId, request: checked });
     }
     return false;
   }
