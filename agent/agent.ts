@@ -3,7 +3,6 @@ import { Ballast } from "../runtime/ballast.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
 import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
-import { HeldSpace } from "../runtime/held_space.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
 import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
@@ -115,7 +114,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   await using stack = new AsyncDisposableStack();
   // Acquired first and released last, because everything below uses the locked directories.
   stack.use(await lockAgent(config));
-  const ballast = stack.use(await Ballast.open(dataDir, log));
+  const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);
   const routes = await hostRoutes();
   checkSubnetSettings(config, routes);
@@ -176,7 +175,6 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         nameServer,
         sleepGates: networks.sleepGates,
         ballast,
-        heldSpace: new HeldSpace(dataDir, log),
         identity,
         keys,
         ownSubnet,

@@ -4,13 +4,17 @@ import { openCLibrary } from "./deno/c_library.ts";
 import { diskFull, isDiskFull, reasonOf } from "./lib/errors.ts";
 import type { Log } from "./lib/log.ts";
 import { Semaphore } from "./lib/locks.ts";
-import { syncDirectory } from "./lib/files.ts";
+import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
 
-/** Name of the ballast's directory in the data directory. */
+/** Name of the large file in the data directory. */
+export const LARGE_FILE = "reserve";
+/** Maximum size of the large file, bytes. */
+export const MAX_LARGE_BYTES = 268_435_456;
+/** Name of the directory of the small files in the data directory. */
 export const BALLAST_DIR = "ballast";
-/** Number of files of a complete ballast. There are many, because a disk can also run out of inodes. */
+/** Number of small files of a complete ballast. There are many, because a disk can also run out of inodes. */
 const FILES = 512;
-/** Size of each file, bytes. On a disk below 128 MiB it is smaller, so that the ballast takes about a quarter. */
+/** Size of each small file, bytes. On a disk below 128 MiB it is smaller, so that they take about a quarter. */
 const FILE_BYTES = 64 << 10;
 /**
  * Numbers of files that are released for each purpose, and that must remain. Routine writes leave half of the ballast, because the
@@ -36,32 +40,42 @@ const [O_RDWR, O_CLOEXEC] = [0o2, 0o2000000];
 const [ENOSPC, EDQUOT] = [28, 122];
 
 /**
- * Files that occupy disk space, and are deleted when the disk is full and the node must write: to start, or to delete something, which
- * containerd and the records first store. The disk counts as full until the ballast is complete again. Its methods log errors of the
- * file system, and do not throw them.
+ * Files that occupy disk space, and are deleted when the node needs it; see docs/decisions/ballast.md. Small ones go when the disk is
+ * full and the node must write: to start, or to delete something, which containerd and the records first store. The disk counts as full
+ * until they are back. One large file goes when a workload has filled the disk, so that the others can write again. Its methods log
+ * errors of the file system, and do not throw them.
  */
 export class Ballast implements AsyncDisposable {
+  readonly #dataDir: string;
   readonly #dir: string;
   readonly #log: Log;
   readonly #fileBytes: number;
+  readonly #reserveBytes: number;
   readonly #lock = new Semaphore(1);
-  /** Number of files; they are named by the numbers below it. */
+  /** Number of small files; they are named by the numbers below it. */
   #count = 0;
+  #lacksLargeFile = true;
   #isFull = false;
   #isDisposed = false;
-  #timer: ReturnType<typeof setInterval> | undefined;
+  #timer: ReturnType<typeof setTimeout> | undefined;
 
-  private constructor(dir: string, { fileBytes, log }: { fileBytes: number; log: Log }) {
-    this.#dir = dir;
-    this.#fileBytes = fileBytes;
-    this.#log = log;
+  private constructor(dataDir: string, options: { fileBytes: number; reserveBytes: number; log: Log }) {
+    this.#dataDir = dataDir;
+    this.#dir = `${dataDir}/${BALLAST_DIR}`;
+    this.#fileBytes = options.fileBytes;
+    this.#reserveBytes = options.reserveBytes;
+    this.#log = options.log;
   }
 
-  /** Creates or completes the ballast in a data directory. If the disk is full, makes room for the start of the agent. */
-  static async open(dataDir: string, log: Log): Promise<Ballast> {
+  /**
+   * Creates or completes the ballast in a data directory. If the disk is full, makes room for the start of the agent. `reserve` is the
+   * fraction of the disk that workloads must leave free. The large file has that size, up to {@linkcode MAX_LARGE_BYTES}.
+   */
+  static async open(dataDir: string, { reserve, log }: { reserve: number; log: Log }): Promise<Ballast> {
     const { blocks, bsize } = await statfs(dataDir);
     const fileBytes = Math.min(FILE_BYTES, Math.ceil(blocks / 4 / FILES) * bsize);
-    const ballast = new Ballast(`${dataDir}/${BALLAST_DIR}`, { fileBytes, log });
+    const reserveBytes = Math.floor(reserve * (blocks * bsize));
+    const ballast = new Ballast(dataDir, { fileBytes, reserveBytes, log });
     while (ballast.#count < FILES && sizeOf(ballast.#path(ballast.#count)) === fileBytes) ballast.#count++;
     await ballast.makeRoom("start");
     await ballast.isFull();
@@ -75,10 +89,17 @@ export class Ballast implements AsyncDisposable {
       if (await this.#hasRoom(files / 2)) return;
       this.#setFull(true);
       const goal = Math.max(kept, this.#count - files);
-      if (this.#count <= goal) return;
-      while (this.#count > goal) await Deno.remove(this.#path(--this.#count)).catch(() => {}); // deleted by hand
-      // Some file systems reuse blocks only after their journal has recorded the deletion.
-      await syncDirectory(this.#dir);
+      const paths = [];
+      while (this.#count > goal) paths.push(this.#path(--this.#count));
+      await release(paths);
+    });
+  }
+
+  /** Releases the large file. Call it once the workloads that have filled the disk are stopped, because they would take the space. */
+  async makeRoomForWorkloads(): Promise<void> {
+    await this.#exclusively(async () => {
+      this.#lacksLargeFile = true;
+      await release([`${this.#dataDir}/${LARGE_FILE}`]);
     });
   }
 
@@ -88,8 +109,9 @@ export class Ballast implements AsyncDisposable {
       const isShort = this.#isFull || this.#count < FILES;
       const needed = isShort ? FILES - this.#count + MARGIN_FILES : PURPOSES.removal.files;
       const hasRoom = await this.#hasRoom(needed);
-      if (hasRoom && isShort) await this.#restore();
+      if (hasRoom && isShort) await this.#restoreSmallFiles();
       this.#setFull(!hasRoom || this.#count < FILES);
+      if (!this.#isFull && this.#lacksLargeFile) await this.#restoreLargeFile();
     });
     return this.#isFull;
   }
@@ -101,14 +123,21 @@ export class Ballast implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isDisposed = true;
-    clearInterval(this.#timer);
     await this.#exclusively(() => Promise.resolve());
   }
 
+  /** Runs `work` under the lock. If files are missing afterwards, schedules an attempt to restore them. */
   async #exclusively(work: () => Promise<void>): Promise<void> {
     await this.#lock.run(work).catch((error) => {
       this.#log.warn("cannot manage the ballast", { dir: this.#dir, reason: reasonOf(error) });
     });
+    if (this.#isDisposed) clearTimeout(this.#timer);
+    else if (this.#isFull || this.#lacksLargeFile) {
+      this.#timer ??= setTimeout(() => {
+        this.#timer = undefined;
+        void this.isFull();
+      }, RESTORE_MS);
+    }
   }
 
   #setFull(isFull: boolean): void {
@@ -116,16 +145,14 @@ export class Ballast implements AsyncDisposable {
     this.#isFull = isFull;
     if (isFull) {
       this.#log.warn("the disk is full: this node accepts no new workloads or data", { dir: this.#dir });
-      if (!this.#isDisposed) this.#timer = setInterval(() => void this.isFull(), RESTORE_MS);
     } else {
       this.#log.info("the disk has free space again");
-      clearInterval(this.#timer);
     }
   }
 
-  /** Reports whether the disk has room for this number of ballast files. */
+  /** Reports whether the disk has room for this number of small files. */
   async #hasRoom(files: number): Promise<boolean> {
-    const disk = await statfs(dirname(this.#dir));
+    const disk = await statfs(this.#dataDir);
     // File systems without a limit of inodes report none.
     if (disk.files > 0 && disk.ffree < files) return false;
     if (disk.bavail * disk.bsize >= files * this.#fileBytes) return true;
@@ -139,15 +166,38 @@ export class Ballast implements AsyncDisposable {
     }
   }
 
-  async #restore(): Promise<void> {
+  async #restoreSmallFiles(): Promise<void> {
     await Deno.mkdir(this.#dir, { recursive: true, mode: 0o700 });
     const missing = Array.from({ length: FILES - this.#count }, (_, i) => this.#path(this.#count + i));
     this.#count += allocate(missing, this.#fileBytes);
   }
 
+  /** Gives the large file its size, once the disk has room for two of them beyond the reserve. */
+  async #restoreLargeFile(): Promise<void> {
+    const path = `${this.#dataDir}/${LARGE_FILE}`, bytes = Math.min(this.#reserveBytes, MAX_LARGE_BYTES);
+    const isPresent = (sizeOf(path) ?? 0) === bytes;
+    const { bavail, bsize } = await statfs(this.#dataDir);
+    if (!isPresent && bavail * bsize <= this.#reserveBytes + 2 * bytes) return;
+    this.#lacksLargeFile = false; // also after a failure, which would only repeat
+    if (isPresent) return;
+    if (bytes === 0) return await release([path]);
+    await Deno.writeFile(path, new Uint8Array(), { mode: 0o600 });
+    // `allocate` would block the event loop for too long.
+    if (!await allocateFile(path, bytes)) {
+      throw new Error(`Cannot allocate "${path}": the file system does not support it`);
+    }
+  }
+
   #path(index: number): string {
     return `${this.#dir}/${index}`;
   }
+}
+
+/** Deletes files of one directory, unless that was done by hand, and makes their space available. */
+async function release(paths: readonly string[]): Promise<void> {
+  for (const path of paths) await Deno.remove(path).catch(ignoreMissing);
+  // Some file systems reuse blocks only after their journal has recorded the deletion.
+  if (paths.length > 0) await syncDirectory(dirname(paths[0]));
 }
 
 /** Creates files with `bytes` of disk space each, without writing data, until the disk is full. Returns their number. */

@@ -8,7 +8,6 @@ import type { Ballast } from "../../runtime/ballast.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { HeldSpace } from "../../runtime/held_space.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
@@ -63,9 +62,7 @@ export interface NodeOptions {
   nameServer: Pick<NameServer, "resolveBy">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
-  ballast: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
-  /** Holds a part of the disk's reserve. */
-  heldSpace: Pick<HeldSpace, "hold" | "release">;
+  ballast: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
   identity: RotatableIdentity;
   keys: NodeKeys;
   ownSubnet: OwnSubnet;

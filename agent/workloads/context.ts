@@ -68,8 +68,8 @@ export interface WorkloadManagerOptions {
   backupProgram: { require(): Promise<void> };
   /** `failure` is the reason why this node cannot start containers; it then admits no workloads. */
   runtimeCheck?: { readonly failure: string | undefined };
-  /** Disk space for removals while the disk is full; absent for none. */
-  ballast?: Pick<Ballast, "isFull" | "makeRoom" | "requireRoom">;
+  /** Disk space for the time when the disk is full; absent for none. */
+  ballast?: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
   /** What workloads may use of this node. */
   allowlist: Pick<Allowlist, "refused" | "paths">;
   /** Devices of this node. */

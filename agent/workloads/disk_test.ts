@@ -2,22 +2,27 @@ import assert from "node:assert/strict";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import { workloadState } from "./convert.ts";
-import { DISK_POLL_MS, FAST_POLL_MS, LIMITED_INTERVAL_MS, MAX_HELD_BYTES } from "./disk_watch.ts";
+import { DISK_POLL_MS, FAST_POLL_MS, LIMITED_INTERVAL_MS } from "./disk_watch.ts";
 import { request, settle, startManager } from "./testing.ts";
 
 const MIB = 1 << 20;
 
-/** Starts a manager whose disk is watched. `held` has the calls for the held space. */
+/** Starts a manager whose disk is watched. `ballast.isReleased` tells whether room was made for workloads. */
 async function startWatch(engine = new MemoryEngine()) {
-  const { manager, clock } = await startManager({ engine });
-  const held = new Set<number | "released">();
-  const heldSpace = {
-    hold: (bytes: number) => Promise.resolve(void held.add(bytes)),
-    release: () => Promise.resolve(void held.add("released")),
+  const ballast = {
+    isReleased: false,
+    isFull: () => Promise.resolve(false),
+    makeRoom: () => Promise.resolve(),
+    requireRoom: () => Promise.resolve(),
+    makeRoomForWorkloads() {
+      this.isReleased = true;
+      return Promise.resolve();
+    },
   };
+  const { manager, clock } = await startManager({ engine, ballast });
   const stack = new AsyncDisposableStack();
   stack.use(manager);
-  stack.use(manager.watchDisk({ reserve: 0.05, heldSpace }));
+  stack.use(manager.watchDisk({ reserve: 0.05 }));
   /** Lets the watch poll after this time, and handle the measurements that it starts. */
   const poll = async (afterMs = DISK_POLL_MS) => {
     for (const ms of [afterMs, FAST_POLL_MS]) {
@@ -26,17 +31,17 @@ async function startWatch(engine = new MemoryEngine()) {
     }
   };
   await poll();
-  return { manager, engine, held, poll, [Symbol.asyncDispose]: () => stack.disposeAsync() };
+  return { manager, engine, ballast, poll, [Symbol.asyncDispose]: () => stack.disposeAsync() };
 }
 
-Deno.test("a workload that takes the reserve is killed, and the held space is freed", async () => {
+Deno.test("a workload that takes the reserve is killed, and ballast is released", async () => {
   for (const resource of ["bytes", "inodes"] as const) {
     await using watch = await startWatch();
-    const { manager, engine, held, poll } = watch;
+    const { manager, engine, ballast, poll } = watch;
     const neighbor = await manager.spawn(request());
     const hog = await manager.spawn(request({ ports: {} }));
     await poll();
-    assert.deepEqual([...held], [MAX_HELD_BYTES]);
+    assert.equal(ballast.isReleased, false);
     engine.diskUsages.set(neighbor.id, { layer: { bytes: MIB, inodes: 10 } });
     engine.diskUsages.set(hog.id, {
       other: { bytes: 0, inodes: 0, [resource]: 0.97 * engine.diskTotal[resource] },
@@ -44,13 +49,13 @@ Deno.test("a workload that takes the reserve is killed, and the held space is fr
     await poll();
     assert.deepEqual([neighbor.phase, hog.phase], ["running", "failed"]);
     assert.match(hog.reason, resource === "bytes" ? /filling the disk/ : /using up the inodes/);
-    assert.equal(held.has("released"), resource === "bytes");
+    assert.equal(ballast.isReleased, resource === "bytes");
   }
 });
 
 Deno.test("a workload that fills the disk and exits is not restarted, and space is freed", async () => {
   await using watch = await startWatch();
-  const { manager, engine, held, poll } = watch;
+  const { manager, engine, ballast, poll } = watch;
   const hog = await manager.spawn(request({ restart: "always" }));
   await poll();
   engine.diskUsages.set(hog.id, { layer: { bytes: engine.diskTotal.bytes, inodes: 1 } });
@@ -58,7 +63,7 @@ Deno.test("a workload that fills the disk and exits is not restarted, and space 
   engine.exit(hog.id, 1);
   await settle();
   await poll();
-  assert.deepEqual([hog.phase, held.has("released")], ["failed", true]);
+  assert.deepEqual([hog.phase, ballast.isReleased], ["failed", true]);
 });
 
 Deno.test("a workload that fills the disk before it counts as running is stopped", async () => {

@@ -8,7 +8,6 @@ import {
   sumOf,
 } from "../../runtime/disk_level.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
-import type { HeldSpace } from "../../runtime/held_space.ts";
 import { Semaphore } from "../../runtime/lib/locks.ts";
 import type { Supervisor } from "./supervisor.ts";
 import type { WorkloadContext } from "./context.ts";
@@ -30,8 +29,6 @@ const CONCURRENT_MEASUREMENTS = 8;
 const NEAR_LIMIT = 0.9;
 /** Minimum reserve of inodes, unless that is more than a quarter of all. Fewer are used up before a workload can be stopped. */
 const MIN_RESERVE_INODES = 32_768;
-/** Maximum part of the reserve that a file holds, bytes. */
-export const MAX_HELD_BYTES = 268_435_456;
 
 const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
 const RESOURCES = ["bytes", "inodes"] as const;
@@ -40,8 +37,6 @@ const RESOURCES = ["bytes", "inodes"] as const;
 export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
   reserve: number;
-  /** Holds a part of the reserve of the data directory's disk. */
-  heldSpace?: Pick<HeldSpace, "hold" | "release">;
 }
 
 /** The guard of one resource of one file system. */
@@ -136,7 +131,6 @@ export class DiskWatch implements AsyncDisposable {
     for (const [id, isActive] of workloads) if (isActive && this.#isDue(id)) this.#measure(id);
     for (const each of watched) this.#stopFilling(each);
     for (const { id, usage } of results) if (usage !== undefined) this.#checkVolumes(id, usage.volumes);
-    await this.#holdSpace(levels.data);
     await this.#warn();
   }
 
@@ -201,11 +195,11 @@ export class DiskWatch implements AsyncDisposable {
     );
   }
 
-  /** Stops the workloads that use up a reserve, and then frees the held space for the others. */
+  /** Stops the workloads that use up a reserve, and then releases ballast for the others. */
   #stopFilling({ disk, resource, guard }: Watched): void {
     const ids = guard.judge();
     if (ids.length === 0) return;
-    const { heldSpace } = this.#options;
+    const { ballast } = this.#context.options;
     const stops = ids.map((id) => {
       const { usage } = this.#measured.get(id)!;
       const used = usage === undefined ? 0 : sumOf(usage.layer, usage.volumes, usage.other)[resource];
@@ -214,7 +208,10 @@ export class DiskWatch implements AsyncDisposable {
         : `it was using up the inodes of its node's disk: it has at least ${used} files`;
       return { id, reason };
     });
-    this.#stop(stops, disk === "data" && resource === "bytes" ? () => heldSpace?.release() : undefined);
+    this.#stop(
+      stops,
+      disk === "data" && resource === "bytes" ? () => ballast?.makeRoomForWorkloads() : undefined,
+    );
   }
 
   #checkVolumes(id: string, { bytes, inodes }: DiskAmount): void {
@@ -245,13 +242,6 @@ export class DiskWatch implements AsyncDisposable {
         }).finally(resolve),
       );
     }
-  }
-
-  /** Holds a part of the reserve, once the disk has enough room beyond it. */
-  async #holdSpace({ free, total }: DiskLevel): Promise<void> {
-    const reserveBytes = Math.floor(this.#options.reserve * total.bytes);
-    const bytes = Math.min(reserveBytes, MAX_HELD_BYTES);
-    if (bytes > 0 && free.bytes > reserveBytes + 2 * bytes) await this.#options.heldSpace?.hold(bytes);
   }
 
   /** Sets and clears the warnings of workloads that are near their disk limit. */

@@ -6,7 +6,6 @@
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
 import type { ContainerEngine } from "../../runtime/engine.ts";
-import type { HeldSpace } from "../../runtime/held_space.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
@@ -117,20 +116,19 @@ export interface AdoptOptions {
   manager: WorkloadManager;
   networks: Pick<ContainerNetworks, "guardConnections">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "start">;
-  heldSpace: Pick<HeldSpace, "hold" | "release">;
   signal: AbortSignal;
 }
 
 /** Adopts the containers that a previous agent process started, and from then on guards the machine's connections and disk. */
 export async function adoptWorkloads({ config, stack }: NodeContext, options: AdoptOptions): Promise<void> {
-  const { manager, networks, sleepGates, heldSpace, signal } = options;
+  const { manager, networks, sleepGates, signal } = options;
   await manager.start(signal);
   stack.use(sleepGates.start());
   stack.use(networks.guardConnections({
     share: config.connectionShare,
     onRefused: (address, reason) => manager.reportRefusedConnections(address, reason),
   }));
-  stack.use(manager.watchDisk({ reserve: config.diskReserve, heldSpace }));
+  stack.use(manager.watchDisk({ reserve: config.diskReserve }));
 }
 
 /** Returns a random id for a workload, schedule or revision: 12 hexadecimal digits. */

@@ -231,6 +231,7 @@ export async function startManager(
     beforeStart?: (manager: WorkloadManager) => void;
     policies?: WorkloadManagerOptions["policies"];
     volumes?: WorkloadManagerOptions["volumes"];
+    ballast?: WorkloadManagerOptions["ballast"];
     observe?: WorkloadManagerOptions["observe"];
     dependenciesOf?: WorkloadManagerOptions["dependenciesOf"];
   } = {},
@@ -261,6 +262,7 @@ export async function startManager(
     newId: () => given.ids?.shift() ?? (next++).toString(16).padStart(12, "0"),
     drainMs: DRAIN_MS,
     sleepGates,
+    ballast: given.ballast,
     policies: given.policies ?? NO_POLICIES,
     volumes: given.volumes ?? UNCHECKED_VOLUMES,
     secrets: { open: () => Promise.resolve({ files: [], env: [] }) },

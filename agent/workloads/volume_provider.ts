@@ -18,8 +18,6 @@ export interface VolumeProvider {
       signal?: AbortSignal;
     },
   ): Promise<AcquiredMounts>;
-  /** Returns the mounts with the sources of bind mounts resolved. */
-  resolve(mounts: readonly ContainerMount[]): Promise<ContainerMount[]>;
   /** Resolves once a process may start with these mounts, because no other node has newer data. */
   requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void>;
   /** Reports whether there are named volumes among these mounts, and all are mirrored. */

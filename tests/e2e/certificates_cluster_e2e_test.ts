@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import type { TestHost } from "../support/host.ts";
-import { HELD_SPACE_FILE } from "../../runtime/held_space.ts";
+import { LARGE_FILE } from "../../runtime/ballast.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { Pebble } from "../support/pebble.ts";
@@ -113,8 +113,8 @@ Deno.test("domains have valid certificates on every node, also when the ordering
       assert.ok(data.length > 0);
       assert.ok(!containsPrivateKey(data));
     }
-    // The held space is large, and nothing is written to it.
-    const files = [survivor.dataDir, "-type", "f", "-not", "-path", `${survivor.dataDir}/${HELD_SPACE_FILE}`];
+    // Nothing is written to the large file of the ballast.
+    const files = [survivor.dataDir, "-type", "f", "-not", "-path", `${survivor.dataDir}/${LARGE_FILE}`];
     const { stdout } = await survivor.host.run("find", ...files, "-printf", "%m %p\\n");
     const modes = new Set<string>();
     for (const [, mode, file] of stdout.matchAll(/^(\d+) (.*)$/gm)) {

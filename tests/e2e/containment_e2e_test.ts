@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { HELD_SPACE_FILE } from "../../runtime/held_space.ts";
+import { LARGE_FILE } from "../../runtime/ballast.ts";
 import { loopDevices } from "../support/disk.ts";
 import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
@@ -149,7 +149,7 @@ Deno.test("a workload that exhausts a resource meets its limit, and its neighbor
     await t.step(`without --disk, a workload that fills the disk with ${what} is stopped`, async () => {
       await until(
         "space is held",
-        () => Deno.stat(`${agent.dataDir}/${HELD_SPACE_FILE}`).then(({ size }) => size > 0, () => false),
+        () => Deno.stat(`${agent.dataDir}/${LARGE_FILE}`).then(({ size }) => size > 0, () => false),
       );
       const id = await spawn(`trap "" TERM; ${script}`, "--stop-timeout", "300");
       assert.match(await ended(id), /it was filling the disk of its node: its files take/);
