@@ -5,10 +5,13 @@ DESTDIR ?=
 # The tasks of test-long. Only the command line sets it, not the environment.
 NAME =
 
-.PHONY: build release demo demo-stop test test-system test-long test-machine bench install uninstall clean
+.PHONY: build compile release demo demo-stop test test-system test-long test-machine bench install uninstall clean
 
 build:
 	@tools/setup.sh build && tools/build.sh
+
+compile:
+	@tools/setup.sh build && mkdir -p build && HYPERCORE_BUILD=compile tools/build.sh build/hypercore
 
 release:
 	@tools/setup.sh build && tools/release.sh

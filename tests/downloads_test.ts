@@ -62,7 +62,7 @@ Deno.test("a download of Deno runs only if it has the pinned checksum", async ()
   assert.deepEqual([code, checkout.hasRun], [0, true], err);
 });
 
-Deno.test("the build runs no bundler and downloads no base runtime without a checksum", async () => {
+Deno.test("the build runs no bundler without a checksum", async () => {
   using checkout = new Checkout();
   const arch = Deno.build.arch === "x86_64" ? "x64" : "arm64";
   checkout.write(`cache/${checkout.pinned("esbuild_folder")}/esbuild-linux-${arch}`, checkout.marking);
@@ -76,11 +76,24 @@ Deno.test("the build runs no bundler and downloads no base runtime without a che
     (await checkout.run("HYPERCORE_BUILD=pack tools/build.sh", env)).err,
     /cannot use .*esbuild.*: its SHA-256/,
   );
-  assert.match((await checkout.run("HYPERCORE_BUILD=compile tools/build.sh", env)).err, /set DENORT_BIN/);
   assert.equal(checkout.hasRun, false);
   // The checked file is the one that Deno runs.
   await checkout.run("deno bundle main.ts", env);
   assert.equal(checkout.hasRun, true);
+});
+
+Deno.test("only a compilation asks for Deno's base runtime, and says if it cannot get it", async () => {
+  using checkout = new Checkout();
+  // Stand-in for a Deno without a network.
+  checkout.write("bin/deno", `#!/bin/sh\n[ "$1" != compile ] || : >${checkout.dir}/marker\nexit 1\n`);
+  const env = { PATH: `${checkout.dir}/bin:/usr/bin:/bin`, DENORT_BIN: "" };
+  await checkout.run("tools/build.sh", env);
+  const misnamed = await checkout.run("DENORT_BIN=absent HYPERCORE_BUILD=compile tools/build.sh", env);
+  assert.match(misnamed.err, /DENORT_BIN names absent, which is not a file/);
+  assert.equal(checkout.hasRun, false);
+  const { code, err } = await checkout.run("HYPERCORE_BUILD=compile tools/build.sh", env);
+  assert.match(err, /Deno cannot get its base runtime.* set DENORT_BIN .* or run 'make'/);
+  assert.deepEqual([code, checkout.hasRun, existsSync(`${checkout.dir}/hypercore`)], [1, true, false]);
 });
 
 Deno.test("the build does not change the lock file", () => {

@@ -2,6 +2,7 @@
 # Builds ./hypercore, or the given path: bundles the program, and packs it with Deno into a self-extracting executable.
 # If DENORT_BIN names Deno's base runtime, compiles the same bundle with that instead, unless the result fails its self-test.
 # HYPERCORE_BUILD=compile|pack insists on one of the two; HYPERCORE_BUILD=bundle only creates the bundle, as a directory to run with Deno.
+# Only HYPERCORE_BUILD=compile (make compile) lets Deno download the base runtime, for which we have no checksum.
 # HYPERCORE_PLATFORM=linux-amd64|linux-arm64|darwin-arm64 builds for another machine; the last one can only be compiled.
 set -euo pipefail
 source "$(dirname "$0")/env.sh"
@@ -20,8 +21,6 @@ case $platform in
   darwin-arm64) target=aarch64-apple-darwin mode=compile ;;
   *) die "HYPERCORE_PLATFORM is '$platform' (linux-amd64, linux-arm64 or darwin-arm64)" ;;
 esac
-# Otherwise Deno would download the base runtime, without a checksum.
-[ "$mode" != compile ] || [ -f "${DENORT_BIN:-}" ] || die "cannot compile: set DENORT_BIN to the file denort of Deno $deno_version"
 [ "$mode" = bundle ] || [ ! -d "$out" ] || die "cannot build $out: it is a directory; give the path of the executable"
 if [ "$mode" = bundle ] && [ -n "$(ls -A -- "$out" 2>/dev/null)" ] && ! grep -qs '"build": "bundled"' "$out/build.json"; then
   die "cannot bundle to $out: it is neither an empty directory nor a bundle; give another path"
@@ -94,6 +93,19 @@ describe() {
   printf '{ "version": "%s", "commit": "%s", "build": "%s" }\n' "$version" "$commit" "$1" >"$dir/build.json"
 }
 
+# Ends the script unless Deno has its base runtime or can download it. An empty program tells that from a fault of ours.
+require_base_runtime() {
+  if [ -n "${DENORT_BIN:-}" ]; then
+    [ -f "$DENORT_BIN" ] || die "cannot compile: DENORT_BIN names $DENORT_BIN, which is not a file"
+    return
+  fi
+  unset DENORT_BIN # Deno would take an empty value for a path
+  : >"$work/empty.js"
+  timeout "$COMPILE_TIMEOUT_SECONDS" deno compile --quiet --no-check --no-config --target "$target" -o "$work/empty" "$work/empty.js" ||
+    die "cannot compile: Deno cannot get its base runtime. Unpack denort-$target.zip of the release of Deno $deno_version" \
+      "and set DENORT_BIN to its file denort, or run 'make', whose packed executable does not need it"
+}
+
 # Fails, with the reason in the log, unless the result passes its self-test. That for another machine must be tested there.
 compile() {
   local include=() file
@@ -145,6 +157,7 @@ launcher() {
   printf '%s\n' "$text"
 }
 
+[ "$mode" != compile ] || require_base_runtime
 check_esbuild
 bundle
 if [ "$mode" = bundle ]; then
@@ -155,13 +168,13 @@ if [ "$mode" = bundle ]; then
   exit
 fi
 made=self-extracting
-if [ "$mode" = pack ] || [ -z "${DENORT_BIN:-}" ]; then
+if [ "$mode" = pack ] || { [ -z "$mode" ] && [ -z "${DENORT_BIN:-}" ]; }; then
   pack
 elif compile; then
   made="compiled with Deno's base runtime"
 else
   tail -n 5 "$work/log" >&2
-  [ "$mode" != compile ] || die "cannot compile"
+  [ "$mode" != compile ] || die "cannot compile a working executable; 'make' builds a packed one"
   echo "the compiled executable does not work; packing instead" >&2
   pack
 fi

@@ -27,29 +27,30 @@ jobs:
 
   compile:
     runs-on: ubuntu-24.04
-    timeout-minutes: 60
+    timeout-minutes: 150
     steps:
       - uses: actions/checkout@v4
         with:
           persist-credentials: false
-      - name: Compile for Linux and macOS
-        env:
-          GH_TOKEN: ${{ github.token }}
-        run: |
-          tools/setup.sh build
-          version=$(sed -n 's/^deno_version=//p' tools/env.sh)
-          mkdir build
-          compile() {
-            gh release download "v$version" --repo denoland/deno --pattern "denort-$2.zip" --dir "$RUNNER_TEMP"
-            unzip -d "$RUNNER_TEMP/$1" "$RUNNER_TEMP/denort-$2.zip"
-            DENORT_BIN=$RUNNER_TEMP/$1/denort HYPERCORE_BUILD=compile HYPERCORE_PLATFORM=$1 tools/build.sh "build/hypercore-$1"
-          }
-          compile linux-amd64 x86_64-unknown-linux-gnu
-          compile darwin-arm64 aarch64-apple-darwin
-      - name: Run end-to-end tests with the compiled executable
-        run: |
-          .github/in-debian.sh sh -c 'tools/setup.sh test && HYPERCORE_PROGRAM=/src/build/hypercore-linux-amd64 \
-            tools/e2e.sh tests/e2e/cluster_workloads_e2e_test.ts tests/e2e/application_cluster_e2e_test.ts'
+      - name: Compile for Linux
+        run: .github/in-debian.sh sh -c 'make compile && mv build/hypercore build/hypercore-linux-amd64-compiled'
+      - name: Run the system tests with the compiled executable
+        run: .github/in-debian.sh env HYPERCORE_PROGRAM=/src/build/hypercore-linux-amd64-compiled make test-system
+      - uses: actions/upload-artifact@v4
+        with:
+          name: compiled
+          path: build/hypercore-linux-amd64-compiled
+          if-no-files-found: error
+
+  macos:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 30
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - name: Compile the client for macOS
+        run: HYPERCORE_PLATFORM=darwin-arm64 make compile && mv build/hypercore build/hypercore-darwin-arm64
       - uses: actions/upload-artifact@v4
         with:
           name: darwin
@@ -72,7 +73,7 @@ jobs:
           path: build/release/
 
   self-test:
-    needs: [compile, release]
+    needs: [macos, release]
     strategy:
       matrix:
         include:
@@ -91,8 +92,9 @@ jobs:
       - run: chmod +x build/${{ matrix.file }} && tools/self-test.sh build/${{ matrix.file }}
 
   publish:
-    if: github.ref_type == 'tag'
-    needs: [test, self-test]
+    # If only `compile` has failed, it has uploaded nothing, and Linux gets the packed executables alone.
+    if: ${{ !cancelled() && github.ref_type == 'tag' && needs.test.result == 'success' && needs.self-test.result == 'success' }}
+    needs: [test, compile, self-test]
     runs-on: ubuntu-24.04
     timeout-minutes: 10
     permissions:
@@ -108,5 +110,6 @@ jobs:
           GH_TOKEN: ${{ github.token }}
         run: |
           sha256sum hypercore-darwin-arm64 >>SHA256SUMS
+          [ ! -e hypercore-linux-amd64-compiled ] || sha256sum hypercore-linux-amd64-compiled >>SHA256SUMS
           sha256sum --check SHA256SUMS
           gh release create "$GITHUB_REF_NAME" --repo "$GITHUB_REPOSITORY" --verify-tag --notes "See CHANGELOG.md." ./*

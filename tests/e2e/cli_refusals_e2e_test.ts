@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { busyboxImage } from "../support/images.ts";
-import { denoArgs } from "./deno_args.ts";
+import { invocation } from "./deno_args.ts";
 import { LiveAgent, type Outcome } from "./live_agent.ts";
 import { assertRefused } from "./refusal.ts";
 import { until } from "../support/until.ts";
@@ -81,7 +81,7 @@ Deno.test("missing containerd and an unwritable data directory are reported in o
     // `mount` changes the programs or the data directory in a separate mount namespace, before the agent
     // starts.
     const child = agent.host.spawn("unshare", [
-      ...["-m", "sh", "-c", `${mount} && exec "$@"`, "sh", Deno.execPath(), ...denoArgs(agent.agentArgs)],
+      ...["-m", "sh", "-c", `${mount} && exec "$@"`, "sh", ...invocation(agent.agentArgs).flat()],
       // This PATH excludes other containerd versions under test.
     ], { env: { PATH: "/usr/bin:/bin" }, stdin: "null", stdout: "piped", stderr: "piped" });
     const { code, stdout, stderr } = await child.output();
