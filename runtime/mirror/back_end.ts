@@ -10,7 +10,7 @@ import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { blaming, type CallLimits, type PeerLink } from "./peer_link.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
-/** Properties of an NBD client whose requests wait for a lost connection, for as many seconds as QEMU can count. */
+/** Options of an NBD client that blocks requests while it reconnects, with QEMU's longest timeout. */
 export const PATIENT_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
 /** Name of the link to the current back end's socket, in the copy's directory. */
 export const BACK_END_SOCKET = "socket";
@@ -24,11 +24,10 @@ const HANG_MS = 20_000;
 export interface BackEnd {
   name: string;
   peers: string[];
-  /** Whether the sync of its writes has failed after its end. The kernel reports that only once. */
+  /** Whether the fsync after its exit has failed. Stored, because the kernel reports such an error only once. */
   hasLostWrites?: boolean;
 }
 
-/** Options of {@linkcode BackEnds.check}. */
 interface ProbeOptions {
   stallMs: number;
   /** Whether requests are pending. The probes then also write and flush, which finds a disk that hangs. */
@@ -61,7 +60,7 @@ export class BackEnds {
     { whilePaused, ...limits }: CallLimits & { whilePaused?: () => Promise<unknown> },
   ): Promise<void> {
     const next = new Daemon(this.#context, PREFIX + crypto.randomUUID());
-    // The sync below reports the failures from here on. After an earlier one, the file may lack writes without any further error.
+    // Opened now, because fsync reports only errors since the open. After an earlier error, the file may silently lack writes.
     using file = await Deno.open(this.#image.path);
     const former = await this.current(), fault = former && this.#fault(former);
     if (fault !== undefined && fault !== "ENOSPC") {
@@ -157,7 +156,7 @@ export class BackEnds {
         limits,
       );
     }
-    // Before each read, the quorum would ask all peers for holes. It gives up at the first child that refuses.
+    // Before each read, QEMU's quorum driver would ask all peers for holes. Failing that query on the first child avoids the round trips.
     const local = {
       driver: "blkdebug",
       image: "disk",
@@ -210,7 +209,7 @@ export class BackEnds {
     const late = peers.length <= 1
       ? []
       : await this.#stalled(daemon, peers, { stallMs: stallMs / 4, isBusy: false });
-    // A quorum lets nobody else write to its children, so a peer at which only writes hang cannot be told from the other.
+    // QEMU's quorum driver allows no direct write to a child, so if only writes hang, the faulty peer is unknown and all are reported.
     return late.length > 0 ? late : peers;
   }
 

@@ -18,7 +18,7 @@ export interface CopyContext {
   cgroup?: string;
   /** Calls a function that creates a daemon or a socket, in the network namespace that it is for. */
   inNetwork<T>(create: () => T): T;
-  /** Interval of new stamps and bitmaps, milliseconds. A peer that leaves gets the writes since then again. */
+  /** Interval of checkpoints (a new stamp and dirty bitmap), milliseconds. A returning peer is sent all blocks written since its last one. */
   checkpointMs?: number;
   /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */
   hangMs?: number;
@@ -26,7 +26,7 @@ export interface CopyContext {
   frontHangMs?: number;
   /** Time without a completed request after which a flush fails, milliseconds. */
   idleMs?: number;
-  /** Time that a peer has for a step for which writes wait, milliseconds. */
+  /** Timeout of a call to a peer during which the workload's writes are blocked, milliseconds. */
   stepMs: number;
 }
 

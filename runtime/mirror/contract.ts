@@ -27,7 +27,7 @@ export const FORCED_UNMOUNT = "is unmounted by force, and loses what was not syn
 
 /** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. */
 export interface BlockStore {
-  /** Returns what this node lacks for copies, with the way out; undefined if nothing. */
+  /** Returns which program or device this node lacks to store copies, with a remedy; undefined if none. */
   lacks(): Promise<string | undefined>;
   /** Returns a copy, which need not exist. `id` matches `[\w-]{1,64}`; `image` is the path of its file, in an existing directory. */
   copy(id: string, image: string): BlockCopy;
@@ -53,13 +53,13 @@ export interface CopyUsage {
   sizeBytes: number;
   /** Space that the file takes on the node's disk. */
   allocatedBytes: number;
-  /** Level of the file system, while it is mounted. */
+  /** Free and total space and inodes of the file system, while it is mounted. */
   level?: DiskLevel;
 }
 
 /** State of a mounted file system. */
 export interface FileSystemState {
-  /** Size of the largest copy that it fills, bytes. Less than that of its copy while a growth is incomplete. */
+  /** Capacity to which the file system has been grown, bytes. Less than that of its copy while a resize is incomplete. */
   filledBytes: number;
   /** Whether it is mounted read-only, because `e2fsck` does not repair its errors unattended. */
   isDamaged: boolean;
@@ -75,7 +75,7 @@ export interface Holder {
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void>;
   /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */
   fileSystem(): Promise<FileSystemState | undefined>;
-  /** Shows the mounted volume's files at the directory `target`, which is created, until the unmount. Idempotent. */
+  /** Bind-mounts the volume's files at the directory `target`, which is created, until the unmount. Idempotent. */
   bind(target: string): Promise<void>;
   /**
    * Replaces the back end by one with exactly these peers, each with a new export and key. Writes wait meanwhile, and none fails.
@@ -86,9 +86,9 @@ export interface Holder {
   /** Probes the daemons and peers, also of an idle volume; takes at most about `stallMs`. Call it twice a second, also during other calls. */
   check(stallMs: number): Promise<HolderState>;
   /**
-   * Sends a peer that is not served what it lacks, until little is left for {@linkcode serve}: by dirty bitmap if its stamp is not older than
-   * that, otherwise by checksums. It is marked as incomplete until it is served. The workload never waits for it.
-   * Without a mount it makes the peer equal, and a peer that differed only in unconfirmed writes stays promotable throughout.
+   * Resynchronizes a peer that is not served, until few enough blocks are left for {@linkcode serve}. Uses the dirty bitmap if the
+   * peer's stamp is recent enough, otherwise checksums. The peer is marked as incomplete until it is served, and never blocks the
+   * workload. Without a mount it makes the peer equal; one that differed only in unconfirmed writes stays promotable throughout.
    * Throws {@linkcode PeerError}.
    */
   catchUp(peer: Peer, options: PassOptions & { distrustsBitmap?: boolean }): Promise<void>;
@@ -144,15 +144,15 @@ export type HolderState =
   /** The front end has ended, or was killed because it hung, so the workload gets I/O errors. Stop it and abort, which is an unclean end. */
   | { kind: "broken" };
 
-/** Options of a pass over a copy's blocks. */
+/** Rate limit, progress and cancellation of a catch-up or comparison. */
 export interface PassOptions {
-  /** Limit of what is sent; for a comparison, of what is read. */
+  /** Rate limit of the data that is sent; for a comparison, of the data that is read. */
   bytesPerSecond: number;
   onProgress?(progress: { doneBytes: number; totalBytes: number }): void;
   signal: AbortSignal;
 }
 
-/** What a mirror does with its copy. The caller admits only the holder of the newest epoch; the arguments are validated here. */
+/** Operations on a copy that is a mirror. The caller must check that requests come from the current primary; arguments are validated here. */
 export interface Mirror {
   /**
    * Replaces the export by one for `request.key`, and returns its TCP port. Nothing else starts an export.
@@ -161,7 +161,7 @@ export interface Mirror {
   open(request: ExportRequest, addresses: ExportAddresses): Promise<number>;
   /** Returns the SHA-256 of each block, concatenated; nothing if the whole range is a hole. */
   checksums(range: BlockRange): Promise<Uint8Array>;
-  /** Returns the copy's age and size. It is uninterrupted if it has got a stamp while its export stayed open. */
+  /** Returns the copy's stamp and size. `isUninterrupted` is set if it has received a new stamp while its export stayed open. */
   inspect(): Promise<CopyReport>;
   /** Returns the contents of blocks, concatenated. Throws like {@linkcode write}. */
   read(request: BlockRead): Promise<Uint8Array>;
@@ -184,7 +184,6 @@ export interface Peer {
   write(request: BlockWrite, signal: AbortSignal): Promise<void>;
 }
 
-/** Result of {@linkcode Mirror.inspect}. */
 export interface CopyReport extends CopyAge {
   /** Size of the whole image. */
   sizeBytes: number;
@@ -198,7 +197,7 @@ export interface ExportRequest {
   sizeBytes: number;
   /** Whether that size includes a trailer, to which the mirror moves its stamp. */
   hasTrailer?: boolean;
-  /** Whether the holder counts on writes that the former export has not flushed. */
+  /** Whether the primary relies on unflushed writes to the previous export, so that the request must fail if that export has ended. */
   isContinued: boolean;
 }
 
@@ -226,7 +225,7 @@ export interface BlockWrite {
 /** Request for the contents of blocks. */
 export type BlockRead = Omit<BlockWrite, "data">;
 
-/** Failure of one peer, without which the operation can be tried again. */
+/** Failure of one peer. The operation can be retried without that peer. */
 export class PeerError extends RuntimeError {
   constructor(readonly peerId: string, cause: unknown) {
     super("unavailable", `Cannot use copy "${peerId}": ${reasonOf(cause)}`, { cause });

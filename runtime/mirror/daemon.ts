@@ -101,7 +101,7 @@ export class Daemon {
       await this.remove();
       throw new RuntimeError("failed", `Cannot start "${DAEMON_PROGRAM}": ${reasonOf(cause)}`, { cause });
     } finally {
-      // A log would grow with each connection of a stranger.
+      // Discard further output: unauthenticated connections could otherwise grow a log without bound.
       child?.stderr?.destroy();
       child?.unref();
     }

@@ -23,9 +23,9 @@ import { MIRROR_PORTS } from "./requirements.ts";
 import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
 
 /**
- * A mirror's NBD export. Each back end of the holder gets a daemon and a key of its own, so that neither a delayed write of a former
- * one arrives, nor a holder reconnects to a mirror that has forgotten writes. The daemon faces the network, so it runs as a user of its own, and
- * inherits its socket and its image from the agent.
+ * A mirror's NBD export. Each back end of the primary gets a new daemon and key. This fences off delayed writes of an earlier back
+ * end, and keeps a primary from reconnecting to a mirror that has lost unflushed writes. The daemon faces the network, so it runs as a
+ * user of its own, and inherits its socket and its image from the agent.
  */
 export class MirrorExport implements Mirror {
   readonly #context: CopyContext;
@@ -139,7 +139,7 @@ export class MirrorExport implements Mirror {
     const [socketFd, imageFd] = [FIRST_INHERITED_FD, FIRST_INHERITED_FD + 1];
     await using image = await open(this.#image.path);
     try {
-      // The daemon cannot use a descriptor of a file, only open it again. It has the permission for just that moment.
+      // QEMU reopens the inherited descriptor by its path, so it needs permission on the file until it has started.
       await Deno.chown(this.#image.path, null, user);
       await Deno.chmod(this.#image.path, 0o660);
       await this.#daemon.start([

@@ -28,8 +28,8 @@ const FILES = "data";
 const DAMAGED = "errors=continue";
 
 /**
- * The ext4 file system on the front end's file. Another node may have written any of its bytes, so it is a foreign tree. Nothing here waits
- * for the volume on the agent's main thread.
+ * The ext4 file system on the front end's FUSE file. Another node may have written any of its bytes, so its content is untrusted. No
+ * call blocks the agent's main thread on the volume.
  */
 export class FileSystem {
   readonly #trees: ForeignTrees;
@@ -134,7 +134,7 @@ export class FileSystem {
     }
   }
 
-  /** Returns the level; undefined without a mount. */
+  /** Returns the free and total space and inodes; undefined without a mount. */
   async level(): Promise<DiskLevel | undefined> {
     return this.isMounted ? await diskLevelOf(this.#root) : undefined;
   }
@@ -169,12 +169,12 @@ export class FileSystem {
     return reads + writes;
   }
 
-  /** Writes everything back. */
+  /** Flushes the file system's dirty pages. */
   sync(signal: AbortSignal): Promise<void> {
     return run(["sync", "--file-system", "--", this.#root], { signal });
   }
 
-  /** Writes everything back and unmounts. Throws if the file system is still in use; it is then detached. */
+  /** Flushes and unmounts. Throws if the file system is still in use; it is then detached. */
   async unmount(signal: AbortSignal): Promise<void> {
     const backingFile = `/sys/block/${this.#loopName()}/loop/backing_file`;
     await this.sync(signal);

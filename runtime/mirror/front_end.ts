@@ -11,7 +11,7 @@ import { Daemon } from "./daemon.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
-/** QEMU's nodes: the NBD client with the bitmaps, the filter above it that the file shows, and the overlay that exports the bitmaps. */
+/** QEMU's block nodes: the NBD client with the bitmaps, the filter that is exported through FUSE, and the overlay that exports the bitmaps. */
 const [NODE, FILTER, OVERLAY] = ["volume", "filter", "overlay"];
 /** The error by which FUSE learns that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
 const ENOSYS = 38;
@@ -27,8 +27,9 @@ const HANG_MS = 60_000;
 export type ReadBitmap = () => Promise<number[]>;
 
 /**
- * The daemon that shows the volume as a file, and repeats unanswered requests to the next back end. It lives as long as the mount, so it
- * also has the dirty bitmaps; a block becomes dirty when its write completes. While a request waits, it accepts no connection or command.
+ * The daemon that exposes the volume as a FUSE file, and resends unanswered requests when the back end is replaced. It lives as long
+ * as the mount, so it also keeps the dirty bitmaps; a block becomes dirty when its write completes. While a request is blocked, it
+ * accepts no connection or command.
  */
 export class FrontEnd {
   readonly daemon: Daemon;
@@ -189,7 +190,7 @@ export class FrontEnd {
     return this.withBitmaps([name], ([read]) => read(), signal);
   }
 
-  /** Returns the name of the bitmap outside of which a peer's disk is equal to this copy; undefined if there is none. */
+  /** Returns the name of the bitmap with all blocks in which a peer may differ from this copy; undefined if there is none. */
   bitmapOf(peerId: string): Promise<string | undefined> {
     return readIfExists(this.#bitmapRecord(peerId));
   }

@@ -65,7 +65,7 @@ export class HolderStack implements Holder {
     return this.#changes.begun > this.#changes.ended || this.#front.daemon.wasStarted;
   }
 
-  /** Returns the level of the file system; undefined without a mount. */
+  /** Returns the free and total space and inodes of the file system; undefined without a mount. */
   level(): Promise<DiskLevel | undefined> {
     return this.#fileSystem.level();
   }
@@ -173,7 +173,7 @@ export class HolderStack implements Holder {
     using watch = this.#backs.watch();
     using scope = new AbortScope([signal, watch.signal]);
     await this.#front.resize(await this.#image.sizeBytes(), scope.signal);
-    // After this, no stamp is on its way to the former trailer, which the file system is about to use.
+    // This waits for any pending write of a stamp to the old trailer, whose space the file system is about to use.
     await this.#stamper.advance(scope.signal);
     return await this.#fileSystem.grow(sizeBytes, scope.signal);
   }
@@ -256,7 +256,7 @@ export class HolderStack implements Holder {
     return state;
   }
 
-  /** Advances the stamp. Restarts the peers' bitmaps before its flush, so that they hold also if a peer loses power. Never throws. */
+  /** Writes the next stamp. Starts the peers' new bitmaps before the flush, so that they are valid even if a peer loses power. Never throws. */
   async #checkpoint({ name, peers }: BackEnd): Promise<void> {
     this.#checkpointAtMs = Infinity;
     const { signal } = this.#calls;

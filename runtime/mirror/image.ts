@@ -85,7 +85,7 @@ export class Image {
     return (await this.#readEnd()).stamp;
   }
 
-  /** Appends a trailer to an unmounted image that has none, unless its superblock is so damaged that no stamp would count. */
+  /** Appends a trailer to an unmounted image that has none, unless a damaged superblock claims more space than the image has. */
   async addTrailer(mount: MountIdentity): Promise<void> {
     const { sizeBytes, hasTrailer } = await this.layout();
     await using file = await open(this.path);
@@ -171,7 +171,7 @@ export class Image {
   async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
     await using file = await open(this.path);
     const { size: sizeBytes } = await file.stat();
-    // Version 0.1.0 lets the file system fill the image. Its last sector is then a workload's, whatever it looks like.
+    // In an image of version 0.1.0 the file system reaches the end. The last sector is then workload data, even if it looks like a stamp.
     if (await superblockSize(file) > sizeBytes - TRAILER_BYTES) return { sizeBytes };
     const sector = Buffer.alloc(STAMP_BYTES);
     await file.read(sector, 0, STAMP_BYTES, sizeBytes - STAMP_BYTES);

@@ -25,7 +25,6 @@ import { SystemCalls } from "./system_calls.ts";
 /** Default of {@linkcode CopyContext.stepMs}. */
 const STEP_MS = 4_000;
 
-/** Options of {@linkcode QemuBlockStore}. */
 export type BlockStoreOptions =
   & Partial<Omit<CopyContext, "dir" | "calls" | "sockets" | "trees">>
   & Pick<CopyContext, "log">

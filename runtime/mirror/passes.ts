@@ -21,7 +21,7 @@ import { blaming, openLink, type PeerLink, sendBlocks, sendStamp } from "./peer_
 import { incompleteStamp } from "./stamp.ts";
 import type { Stamper } from "./stamper.ts";
 
-/** Duration of a pass after which writes may wait for the next one, milliseconds. */
+/** A pass shorter than this leaves so few dirty blocks that writes can be paused for the final one, milliseconds. */
 const SHORT_PASS_MS = 1_000;
 /** Number of passes after which a catch-up gives up. */
 const PASSES = 20;
@@ -75,8 +75,8 @@ async function sendDifferences(link: PeerLink, options: Options): Promise<void> 
 }
 
 /**
- * Sends a peer what it lacks of a mounted volume, then what was written meanwhile, and so on until a pass is short. If a pass does not
- * halve the rest, the rate doubles: a mirror must take the workload's rate anyway.
+ * Resynchronizes a peer of a mounted volume by iterative pre-copy: each pass sends the blocks written during the previous one, until a
+ * pass is short. If a pass does not halve the remainder, the rate limit doubles, since a mirror must keep up with the workload anyway.
  */
 export async function catchUp(
   link: PeerLink,
@@ -147,7 +147,7 @@ async function* ranges({ image, onProgress }: Options): AsyncGenerator<BlockRang
   }
 }
 
-/** Returns a function that waits until the time for some bytes has passed since its last return. */
+/** Returns a rate limiter: a function that sleeps as long as needed after `bytes` were transferred. */
 function pacer({ bytesPerSecond, signal }: PassOptions): (bytes: number) => Promise<void> {
   let lastMs = performance.now();
   return async (bytes) => {

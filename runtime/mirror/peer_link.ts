@@ -7,7 +7,7 @@ import { BLOCK_BYTES, type ExportRequest, MAX_WRITE_BLOCKS, type Peer, PeerError
 import type { Image } from "./image.ts";
 import { encodeStamp, type Stamp } from "./stamp.ts";
 
-/** Timeout of a call to a peer for which no write waits, milliseconds. */
+/** Timeout of a call to a peer that does not block the workload's writes, milliseconds. */
 const CALL_TIMEOUT_MS = 60_000;
 
 /** A peer's open export. */

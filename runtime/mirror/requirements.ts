@@ -10,7 +10,7 @@ const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common qemu-utils", mke2fs: "e
 /** Devices that copies need, with their kernel modules. */
 const DEVICES = { "/dev/fuse": "fuse", "/dev/loop-control": "loop" };
 
-/** Returns what this machine lacks for copies, with the way out; undefined if nothing. Needs root. `dirs` have the programs. */
+/** Returns which program or device this machine lacks for mirrors, with a remedy; undefined if none. Needs root. `dirs` is the search path. */
 export async function missingForCopies(
   dirs = helperEnvironment().PATH.split(":"),
 ): Promise<string | undefined> {

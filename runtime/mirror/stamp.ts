@@ -1,6 +1,6 @@
 /**
- * The stamp by which a copy proves how recent it is. It is the last sector of the image, so that it goes back in time with the data.
- * See docs/decisions/mirror-stamps.md.
+ * The stamp is the version of a copy's data. It is stored in the last sector of the image, so that a disk snapshot rolls it back
+ * together with the data. See docs/decisions/mirror-stamps.md.
  *
  * @module
  */
@@ -34,7 +34,7 @@ export interface CopyAge {
   isUninterrupted: boolean;
 }
 
-/** Returns the stamp of a copy that a catch-up is overwriting. The random `id` tells one state of that from all others. */
+/** Returns the stamp of a copy that a catch-up is overwriting. The random `id` identifies this stage of the catch-up. */
 export function incompleteStamp(id: string): Stamp {
   return { mountId: id, epoch: 0, counter: 0, atMs: 0, isIncomplete: true };
 }

@@ -23,13 +23,13 @@ interface Baseline {
 }
 
 /**
- * Stamps the copies of a mounted volume, and knows for which stamps the dirty bitmaps count. An image that has no stamp gets none while it is
- * mounted, and each catch-up then compares everything.
+ * Writes stamps to the copies of a mounted volume, and tracks the stamp at which each dirty bitmap starts. An image without a stamp
+ * gets none while it is mounted, and each catch-up then compares all blocks.
  */
 export class Stamper {
   readonly #image: Image;
   readonly #front: FrontEnd;
-  /** A stamp is on all served copies before the next one is written, so these are never more than one step apart. */
+  /** Each stamp reaches all served copies before the next one is written, so their counters differ by at most one. */
   readonly #turn = new Semaphore(1);
 
   constructor(image: Image, front: FrontEnd) {
@@ -45,8 +45,8 @@ export class Stamper {
   }
 
   /**
-   * Starts the stamps and bitmaps of a mount, before anything else is written. It takes two steps, so that a copy with any confirmed write of
-   * this mount is more than one step beyond the mount before.
+   * Starts the stamps and bitmaps of a mount, before anything else is written. It increases the counter twice, so that a copy with any
+   * confirmed write of this mount is more than one ahead of the previous mount.
    */
   async begin(
     mount: MountIdentity | undefined,

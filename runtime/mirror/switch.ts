@@ -15,13 +15,13 @@ interface Parts extends Required<CallLimits> {
 }
 
 /**
- * Replaces the back end of a mounted volume by one with these peers. Between the two, a joining peer gets its last dirty blocks. A write
- * that is unanswered then is in no bitmap, but the front end repeats it to all copies. Throws {@linkcode PeerError}.
+ * Replaces the back end of a mounted volume by one with these peers. While neither back end runs, a joining peer gets its last dirty
+ * blocks. A write that is in flight then is in no bitmap, but the front end resends it to all copies. Throws {@linkcode PeerError}.
  */
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<void> {
   const { image, front, backs, signal, timeoutMs } = parts, limits = { signal, timeoutMs };
   const layout = await image.layout(), served = (await backs.current())?.peers ?? [];
-  // A joining peer continues the export of its catch-up. After a restart it could be a snapshot from before that.
+  // A joining peer must still have the export of its catch-up. If it has restarted, a snapshot may have rolled its disk back.
   const open = (some: readonly Peer[]) =>
     allDone(some.map((peer) => openLink(peer, { ...layout, isContinued: true }, limits)));
   const { staying = [], added = [] } = Object.groupBy(
@@ -36,7 +36,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
     return bitmap;
   }));
   const joining = await open(added);
-  // The front end of a volume that waits opens no bitmap, and only a switch without the joining peers can end that.
+  // While writes are blocked, the front end cannot export bitmaps. Fail then, so that the caller unblocks them without the joining peers.
   using watch = backs.watch();
   using scope = new AbortScope([signal, watch.signal]);
   try {

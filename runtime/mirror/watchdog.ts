@@ -1,4 +1,4 @@
-/** Time without progress after which a volume counts as waiting, seconds. An agent needs less to drop a mirror. */
+/** Time without progress after which a volume counts as stalled, seconds. A running agent drops a failed mirror sooner. */
 const WAIT_SECONDS = 10;
 
 /**

@@ -16,7 +16,6 @@ import type { ForeignFile } from "../files/foreign_trees.ts";
 /** Flags of all mounts that a workload requests: device files and setuid bits have no effect there. */
 const FLAGS = ["nosuid", "nodev"];
 
-/** Options for {@linkcode ContainerMounts.prepare}. */
 export interface MountRequest {
   container: Pick<ContainerSpec, "id" | "name" | "hostname" | "mounts" | "files">;
   /** Paths that the image declares as volumes. */
@@ -27,7 +26,6 @@ export interface MountRequest {
   signal?: AbortSignal;
 }
 
-/** Result of {@linkcode ContainerMounts.prepare}. */
 export interface PreparedMounts {
   mounts: SpecMount[];
   /** Paths in the container at which anonymous volumes are mounted. */

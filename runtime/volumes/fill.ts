@@ -29,7 +29,6 @@ const COPY =
   'cd -- "$1" && LIBMOUNT_FORCE_MOUNT2=always mount -t overlay -o "ro,lowerdir=$2" overlay "$3" && ' +
   'cp -aT -- "$3" "$4"';
 
-/** Options of {@linkcode fillVolume}. */
 export interface FillOptions {
   /** Directories of the image's layers, topmost first. */
   layers: readonly string[];
@@ -101,14 +100,14 @@ export async function fillIfEmpty(
 }
 
 /**
- * Writes a file of the project to a volume, unless that has received this content last: then it keeps what containers have written. If new
- * content replaces such changes, they remain as `NAME-DATE-TIME`. The file is prepared at `draft`, outside the volume.
+ * Writes a file of the project to a volume. If the same content was deployed last time, it keeps the containers' edits. If new content
+ * replaces such edits, they are kept as `NAME-DATE-TIME`. The file is prepared at `draft`, outside the volume.
  */
 export async function seedFile(
   volume: ForeignFile,
   { name, file, draft }: { name: string; file: RamFile; draft: string },
 ): Promise<void> {
-  // The mark is the text of a link, so that no file of a container has to be opened.
+  // The last deployed digest is stored as the target of a symbolic link, so that no file under a container's control has to be opened.
   const mark = `.${name}.deployed`;
   const digest = createHash("sha256").update(file.data).update(`${file.uid}:${file.gid}:${file.mode}`).digest(
     "hex",
@@ -117,7 +116,7 @@ export async function seedFile(
   const [lastDigest, lastMs] = link?.readLink().split("@") ?? [];
   const present = await volume.stat(name);
   if (present !== undefined && lastDigest === digest) return;
-  // In the past, so that each write changes it.
+  // The mtime is set in the past, so that any later write changes it.
   const seededAt = new Date((Math.floor(Date.now() / 1000) - 1) * 1000);
   await removeAll(draft);
   await Deno.writeFile(draft, file.data, { mode: 0o600 });

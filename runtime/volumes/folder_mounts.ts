@@ -19,7 +19,6 @@ import {
 /** Options that the kernel does not let a user namespace clear. runc 1.1.5 fails unless they are repeated. */
 const LOCKED_OPTIONS = ["ro", "nodev", "noexec"];
 
-/** Options of {@linkcode FolderMounts}. */
 export interface FolderMountsOptions {
   allowlist: Pick<Allowlist, "paths">;
   /** Directory of this node's volumes. */

@@ -1,7 +1,7 @@
 /**
  * The volumes on this node's disk ({@linkcode VolumeStore}), and their mounts in containers (`container_mounts.ts`).
  * Programs in a sandbox copy and archive their files (`rsync.ts`, `file_tools.ts`).
- * Which node's copy of a volume counts is decided in agent/storage/volumes.
+ * Which node's copy of a volume is current is decided in agent/storage/volumes.
  */
 
 import { allDone } from "../lib/async.ts";
@@ -30,7 +30,7 @@ export const TAKEN_FROM_FILE = "taken-from";
 /** Prefix of directories whose removal is incomplete; no valid name begins with it. */
 const REMOVED = ".removed-";
 
-/** A fact about a copy that an empty file in its directory records, so that it needs no free space. */
+/** A flag of a copy. It is stored as an empty file, so that it can be set on a full disk. */
 export type VolumeMark = "released" | "leased" | "mirrored";
 
 /** Identity of a node's copy of a volume. */

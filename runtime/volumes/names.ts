@@ -69,7 +69,7 @@ export function nameWithTime(name: string, atMs: number): string {
   return `${name.slice(0, MAX_STEM_LENGTH)}-${time}`;
 }
 
-/** Reports whether `other` is what {@linkcode nameWithTime} makes of `name` and a time that is not before the second of `sinceMs`. */
+/** Reports whether `other` is `nameWithTime(name, time)` for a time at or after `sinceMs`, to the second. */
 export function isNameWithTime(other: string, { name, sinceMs }: { name: string; sinceMs: number }): boolean {
   return other.match(/^(.+)-\d{8}-\d{6}$/)?.[1] === name.slice(0, MAX_STEM_LENGTH) &&
     other >= nameWithTime(name, sinceMs);
@@ -81,7 +81,7 @@ export function divergedName(name: string, atMs: number): string {
   return nameWithTime(name.slice(0, MAX_STEM_LENGTH - suffix.length) + suffix, atMs);
 }
 
-/** Returns the name of which {@linkcode divergedName} has made `name`; undefined for other names. */
+/** Reverses {@linkcode divergedName}: returns the original volume's name; undefined for other names. */
 export function divergedFrom(name: string): string | undefined {
   return name.match(/^(.+)-diverged-\d{8}-\d{6}$/)?.[1];
 }

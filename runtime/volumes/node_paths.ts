@@ -118,7 +118,7 @@ export function needsSetuidGuard(
     allowedFolder({ path, access: "suid" }, allowed) === undefined;
 }
 
-/** Throws the {@linkcode setuidRefusal} that a start with these results of {@linkcode resolveSources} would meet now. */
+/** Throws {@linkcode setuidRefusal} if a container with these resolved mounts would be refused at its start. */
 function checkSetuid(
   mounts: readonly Source[],
   options: { allowed: readonly AllowedPath[]; obstacle: FilterObstacle },
@@ -197,7 +197,10 @@ export async function follow(
   return { path, isMissing: false };
 }
 
-/** Reports whether an allowed path is no reason to distrust a link. Whoever can write to all of / or /etc controls the node anyway. */
+/**
+ * Reports whether a link can be trusted although workloads may mount this path. Whoever can write to all of / or /etc controls the
+ * node anyway.
+ */
 function mayFollow(link: string, { path, access }: AllowedPath): boolean {
   if (!isWithin(link, path) || (path === "/" && access === "ro")) return true;
   return SYSTEM_LINK.test(link) && (access === "ro" || posix.dirname(path) === "/");

@@ -72,7 +72,7 @@ export function sandboxed(
   const path = findProgram(command.program);
   if (path === undefined || Deno.uid() !== 0) return command;
   const isInUsr = path.startsWith("/usr/");
-  // By its name if possible, with which it begins its messages.
+  // Run it by name if possible, so that its error messages do not begin with a path.
   const program = path === `/usr/bin/${command.program}` ? command.program : path;
   const mounts = [
     ...opened === undefined ? [] : ["."],

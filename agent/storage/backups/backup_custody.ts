@@ -14,7 +14,6 @@ const RETRY_MS = 60_000;
 /** Maximum number of nodes that are asked to take the backups of a volume. */
 const CONSIDERED = 4;
 
-/** Options of {@linkcode BackupCustody}. */
 export interface BackupCustodyOptions {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters" | "nodes">;

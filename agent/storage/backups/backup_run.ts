@@ -13,7 +13,6 @@ import { MAX_MOMENT_VOLUMES, MAX_PAUSED_WAIT_MS } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 
-/** Options of {@linkcode BackupRuns}. */
 export interface BackupRunsOptions {
   manager: Pick<WorkloadManager, "volumes" | "usersOf" | "whilePaused">;
   repositories: Pick<VolumeRepositories, "open" | "add" | "complete">;
@@ -24,9 +23,9 @@ export interface BackupRunsOptions {
   nowMs: () => number;
 }
 
-/** A backup of volumes as of one moment. */
+/** A crash-consistent backup of one or more volumes. */
 export interface CompletedBackup {
-  /** Time of the moment, milliseconds since the epoch. Later than `clockMs` if another clock is ahead, or this one was. */
+  /** Time of the restore point, milliseconds since the epoch. Later than `clockMs` if another clock is ahead, or this one was. */
   atMs: number;
   /** Time of the backup by this node's clock, milliseconds since the epoch. */
   clockMs: number;
@@ -35,8 +34,8 @@ export interface CompletedBackup {
 }
 
 /**
- * Does this node's part of a backup. The workloads of all parties are paused at one instant, and each volume is read in the pause of its
- * own ones, so together they are as after a power failure of all nodes.
+ * Does this node's part of a backup. The pauses of the workloads on all participating nodes overlap, and each volume is read while its
+ * own workloads are paused. The result is crash-consistent, as after a simultaneous power cut of all nodes.
  */
 export class BackupRuns {
   readonly #options: BackupRunsOptions;
@@ -69,7 +68,7 @@ export class BackupRuns {
       );
     }
     const { snapshots, ...times } = await this.#copy(open, { task, party }).catch(async (error) => {
-      // If a move has taken the files away, that is the better reason.
+      // If a move has removed the volume meanwhile, report that instead.
       if (!signal.aborted) await this.#find(Object.keys(task.copies));
       throw error;
     });
@@ -176,7 +175,7 @@ export class BackupRuns {
     const own = commonTimes(retained.map((backups) => backups.map((each) => Number(each.atMs))));
     // All volumes get the new backup before any loses an earlier one.
     const reports = await party.meet({ times: own.map(BigInt) });
-    // The other parties will keep their part of the moment.
+    // The other nodes will keep their part of the restore point, so a retry must not replace this part.
     if (task.hasOthers) forget();
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
     for (const [i, repository] of open.entries()) {
@@ -186,7 +185,7 @@ export class BackupRuns {
     forget();
   }
 
-  /** Returns the ids of the workloads that have these volumes, each with the name of one. */
+  /** Maps the id of each workload that uses these volumes to the name of one of them. */
   async #users(open: readonly OpenRepository[]): Promise<Map<string, string>> {
     const { manager } = this.#options;
     const all = await manager.volumes();

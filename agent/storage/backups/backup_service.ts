@@ -12,7 +12,6 @@ import type { Backups } from "./backups.ts";
 import type { Restorer } from "./restorer.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
 
-/** Dependencies of {@linkcode localBackups}. */
 export interface LocalBackupsOptions {
   nodeName: string;
   backups: Pick<Backups, "backUp">;
@@ -46,7 +45,6 @@ export function localBackups(
   };
 }
 
-/** Dependencies of {@linkcode clusterBackups}. */
 export interface ClusterBackupsOptions {
   local: ServiceImpl<typeof BackupService>;
   volumeRecords: Pick<VolumeRecords, "holders">;

@@ -31,14 +31,13 @@ export interface PlannedVolume {
   plan?: BackupPlan;
 }
 
-/** Volumes that are backed up at one moment. */
+/** Volumes that are backed up together, as one restore point. */
 export interface BackupScope {
   volumes: readonly PlannedVolume[];
   /** Whether they are all volumes of their application or workload. */
   isWhole: boolean;
 }
 
-/** Options of {@linkcode Backups}. */
 export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
   manager: BackupRunsOptions["manager"] & Pick<WorkloadManager, "list" | "find" | "backedUp">;
   repositories: VolumeRepositories;
@@ -51,7 +50,7 @@ export interface BackupsOptions extends BackupRunsOptions, LostPlacesOptions {
 
 type ScheduledWorkload = Scheduled & { workload: Workload };
 
-/** Leads backups, periodically for this node's workloads and on request, and does this node's part of those that any node leads. */
+/** Coordinates backups, periodically for this node's workloads and on request, and takes part in those that other nodes coordinate. */
 export class Backups implements AsyncDisposable {
   readonly counters = { completed: 0, failed: 0 };
   readonly #options: BackupsOptions;
@@ -123,8 +122,8 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Backs up volumes of any nodes as of one moment. `onLocked` is called once no other backup of them runs, and can throw to end this
-   * one. Throws the first error of a node.
+   * Coordinates a backup of volumes on any nodes as one restore point. `onLocked` is called once no other backup of them runs, and can
+   * throw to cancel this one. Throws the first error of a node.
    */
   async lead(
     scope: BackupScope,
@@ -178,7 +177,7 @@ export class Backups implements AsyncDisposable {
     return names.toSorted().reduce((inner, name) => () => this.#lock.run(name, inner, { signal }), work)();
   }
 
-  /** Makes the next backup of restored volumes due. Until then, a failover would go back to the restored moment. */
+  /** Schedules an immediate backup of restored volumes. Until it is done, a failover would use the same restore point again. */
   restored(names: readonly string[]): void {
     this.#expedite(names);
   }
@@ -246,9 +245,8 @@ export class Backups implements AsyncDisposable {
   }
 
   /**
-   * Adds a workload to the backup schedule. The next backup is scheduled relative to the newest moment of its group, which may come from
-   * another node or an earlier run of the agent. It is due at once if a volume was restored, has lost a node with its backups, or
-   * has moved to one.
+   * Adds a workload to the backup schedule, relative to the newest restore point of its group, which may come from another node or an
+   * earlier run of the agent. A backup is due at once if a volume was restored, has lost a node with its backups, or has moved to one.
    */
   async #learn(scheduled: ScheduledWorkload): Promise<void> {
     const { nodeId, repositories, volumeRecords, manager, scopesOf, nowMs, log } = this.#options;
@@ -297,7 +295,7 @@ export class Backups implements AsyncDisposable {
       }
     }
     this.#schedule.done(scheduled, { ok, beganMs, nowMs: nowMs() });
-    // A restore or a revocation has come after the backup that counted.
+    // A restore or a revocation since that backup has made another one due.
     if (ok && this.#urgentOf(workload).length > 0) this.#schedule.forget(id);
   }
 
@@ -394,7 +392,6 @@ export class BackupSchedule {
   }
 }
 
-/** Options of {@linkcode LostPlaces}. */
 export interface LostPlacesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "nodes">;
@@ -426,7 +423,7 @@ export class LostPlaces {
     const revoked = [...this.#known].filter(([key, { isRevoked }]) =>
       isRevoked && !before.get(key)?.isRevoked
     );
-    // A live node has only given up backups that others have.
+    // If the node is live, its backups were only removed because other nodes have them.
     const isLive = (nodeId: string) => core.nodes().some(({ id, life }) => id === nodeId && life === "live");
     const removed = [...before].filter(([key, place]) =>
       !this.#known.has(key) && !place.isRevoked && isHeld(place) && !isLive(place.nodeId)
@@ -436,8 +433,8 @@ export class LostPlaces {
 }
 
 /**
- * Returns the first orders of a backup, by the id of the holder. The largest `keep` applies to all volumes, so that they retain the same
- * moments. If none has periodic backups, all earlier backups are kept, on as many nodes as before.
+ * Returns each node's task in a backup, by node id. The largest `keep` applies to all volumes, so that they retain the same restore
+ * points. If none has periodic backups, all earlier backups are kept, on as many nodes as before.
  */
 function tasksOf({ volumes, isWhole }: BackupScope) {
   const plans = volumes.flatMap(({ plan }) => plan ?? []);

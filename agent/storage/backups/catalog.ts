@@ -1,6 +1,6 @@
 /**
- * What the catalogs of repositories say, and what they retain. Volumes that are backed up together get the same time there: a moment.
- * Times are milliseconds since the epoch.
+ * Queries and retention rules for backup catalogs. Volumes that are backed up together get the same timestamp, which identifies a
+ * restore point. Times are milliseconds since the epoch.
  *
  * @module
  */
@@ -66,7 +66,7 @@ export function commonTimes([first = [], ...others]: readonly (readonly number[]
 export interface VolumeHistory {
   id: string;
   createdAtMs: number;
-  /** Whether a moment must have it, unless it was created later. */
+  /** Whether a restore point is incomplete without this volume, unless the volume was created later. */
   isRequired: boolean;
   /** `volumes` are the ids of all that were backed up with it, and `node` is the name of the node that stores the backup. */
   backups: readonly { atMs: number; volumes: readonly string[]; node: string }[];
@@ -75,13 +75,13 @@ export interface VolumeHistory {
 /** A time to which an application can be restored. */
 export interface Moment {
   atMs: number;
-  /** Ids of the volumes that have a backup of it. */
+  /** Ids of the volumes that have a backup with this time. */
   volumes: string[];
-  /** Names of the nodes that store these. */
+  /** Names of the nodes that store these backups. */
   nodes: string[];
 }
 
-/** Returns the moments of an application, oldest first. Omits those whose backup was interrupted, or has only a part of it. */
+/** Returns the restore points of an application, oldest first. Omits backups that were interrupted, or cover only some of its volumes. */
 export function momentsOf(histories: readonly VolumeHistory[]): Moment[] {
   const all = histories.flatMap(({ id, backups }) => backups.map((backup) => ({ id, ...backup })));
   return Array.from(Map.groupBy(all, ({ atMs }) => atMs)).flatMap(([atMs, backups]) => {
@@ -95,20 +95,20 @@ export function momentsOf(histories: readonly VolumeHistory[]): Moment[] {
   }).sort((a, b) => a.atMs - b.atMs);
 }
 
-/** What a new backup of several volumes retains. */
+/** The retention policy that applies after a backup of several volumes. */
 export interface Retention {
   /** Ids of these volumes. */
   volumes: readonly string[];
   /** Whether they are all volumes of their application or workload. */
   isWhole: boolean;
-  /** Times of which all of them have a backup, oldest first. */
+  /** Times at which all these volumes have a backup, oldest first. */
   times: readonly number[];
   keep: number;
 }
 
 /**
- * Returns the snapshots of one of the volumes that are older than the newest `keep` moments. All of them lose the same moments. A moment
- * that includes other volumes remains until a backup that includes those too.
+ * Returns a volume's snapshots that are older than the newest `keep` restore points. All volumes of the backup lose the same ones. A
+ * restore point that includes further volumes is only removed by a backup that includes those too.
  */
 export function expiredSnapshots(
   backups: readonly Pick<Backup, "snapshot" | "atMs" | "volumes">[],

@@ -27,7 +27,6 @@ export interface VolumeSource {
   tags?: readonly string[];
 }
 
-/** Options of {@linkcode backUpConsistently}. */
 export interface ConsistentBackupOptions {
   restic: Pick<Restic, "run" | "forgetSnapshots">;
   /** Runs `work` while the workload that uses the volumes is paused; absent if no workload uses them. */

@@ -14,12 +14,11 @@ import type { Restorer } from "./restorer.ts";
 
 /** First and longest delay before a holder asks the others again, or repeats a failed step, milliseconds. */
 const [FIRST_RETRY_MS, LONGEST_RETRY_MS] = [50, 2_000];
-/** Time for which a step may fail before the client is told that the restore will end without it, milliseconds. */
+/** Time for which a step is retried before the client is told that the restore continues in the background, milliseconds. */
 const PATIENCE_MS = 60_000;
 /** Round after which the holders have all data, and stop the workloads. */
 const STAGED_ROUND = 2;
 
-/** Options of {@linkcode InPlaceRestores}. */
 export interface InPlaceRestoresOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "suspendUsers" | "resumeUsers" | "awaitUsers">;
@@ -35,16 +34,15 @@ export interface InPlaceRestoresOptions {
 }
 
 /**
- * How far a holder is with a restore:
+ * State of a holder in the two-phase commit of a restore:
  *
- * - `staging`: it may still give up
- * - `prepared`: it has the data on its disk, has stopped the workloads, and has stored that it follows the decision
- * - `committed`: it has stored that all were prepared
- * - `unknown`: it has given up, or has finished and knows that no holder is still prepared
+ * - `staging`: it is copying the data, and may still abort
+ * - `prepared`: it has the data on disk, has stopped the workloads, and has durably voted to commit
+ * - `committed`: it has durably recorded that all holders were prepared
+ * - `unknown`: it has aborted, or has finished and knows that no holder is still prepared
  */
 export type RestoreState = "staging" | "prepared" | "committed" | "unknown";
 
-/** Result of a restore. */
 export interface RestoredInPlace {
   /** Names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none. */
   keptAs: Record<string, string>;
@@ -53,11 +51,11 @@ export interface RestoredInPlace {
 }
 
 /**
- * Puts volumes back to a moment on the nodes that hold them: all, or none. Their workloads run while the data is copied, and are stopped
- * from then until the holder knows the decision, also across restarts of its agent.
+ * Rolls volumes back to a restore point on the nodes that hold them: all, or none. Their workloads run while the data is copied, and
+ * are then stopped until the holder knows the outcome, also across restarts of its agent.
  *
- * This is a two-phase commit: the restore is committed if all holders are prepared. They find that out by asking each other, so it needs
- * neither the client nor the node that began it.
+ * This is a two-phase commit: the restore is committed if all holders are prepared. They find that out by asking each other, so it
+ * needs neither the client nor the node that began it.
  */
 export class InPlaceRestores implements AsyncDisposable {
   readonly #options: InPlaceRestoresOptions;
@@ -70,7 +68,7 @@ export class InPlaceRestores implements AsyncDisposable {
     this.#options = options;
   }
 
-  /** Reserves the volumes of the restores that an earlier agent has not ended, before any can be mounted. Returns how to continue them. */
+  /** Reserves the volumes of an earlier agent's unfinished restores, before any can be mounted. Returns a function that resumes the restores. */
   async load(): Promise<() => void> {
     const { replacements } = this.#options;
     const found: { replacement: Replacement; isPending: boolean }[] = [];
@@ -246,7 +244,7 @@ export class InPlaceRestores implements AsyncDisposable {
     await this.#options.manager.resumeUsers(replacement.volumes.map(({ name }) => name));
   }
 
-  /** Returns the states of the other holders. A silent one that has lost its volumes will never replace them, as if it had given up. */
+  /** Returns the states of the other holders. An unreachable one that has lost its volumes can never commit, and counts as aborted. */
   #askOthers({ id, holders }: Replacement): Promise<(RestoreState | undefined)[]> {
     const { nodeId: selfId, askState, isRevoked, volumeRecords } = this.#options;
     const isLost = (nodeId: string) =>
@@ -297,7 +295,7 @@ function decideRestore(others: readonly (RestoreState | undefined)[]): "commit" 
   return others.includes("unknown") ? "abort" : undefined;
 }
 
-/** Reports whether a holder may forget a committed restore. A prepared one would take that for an abort. */
+/** Reports whether a holder may forget a committed restore. A holder that is still prepared would mistake its `unknown` for an abort. */
 function mayForgetRestore(others: readonly (RestoreState | undefined)[]): boolean {
   return others.every((state) => state === "committed" || state === "unknown");
 }

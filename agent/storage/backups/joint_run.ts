@@ -1,6 +1,6 @@
 /**
- * Work that several nodes do in step. One node leads: it has a stream to each party, and gives all of them the reports of a round once
- * it has every one. If a party fails or a stream breaks, the signals of all parties abort.
+ * Runs a task on several nodes in lockstep, with barriers. The coordinator has a stream to each participant. In each round it collects
+ * a report from every one, and then sends all reports to all. If one fails or a stream breaks, the signals of all participants abort.
  *
  * @module
  */
@@ -20,7 +20,7 @@ export type Report = MessageInitShape<typeof JointReportSchema>;
 
 /** A party's side of a run. */
 export interface Party {
-  /** Waits until all parties have come to this point. Returns their reports. Throws if the run has ended. */
+  /** Waits until all participants have reached this barrier. Returns their reports. Throws if the run has ended. */
   meet(report?: Report): Promise<JointReport[]>;
   signal: AbortSignal;
 }

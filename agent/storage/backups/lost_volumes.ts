@@ -11,7 +11,6 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import type { Restorer } from "./restorer.ts";
 
-/** Options of {@linkcode LostVolumes}. */
 export interface LostVolumesOptions {
   nodeId: string;
   restorer: Pick<Restorer, "open" | "newestMoment">;
@@ -133,8 +132,8 @@ export class LostVolumes {
   }
 
   /**
-   * Throws `precondition` if the holder of one of these volumes has a workload that fails over with it. Only the rescheduling of that one
-   * waits for `restore-after`, and for a node that was stopped on purpose.
+   * Throws `precondition` if the holder of one of these volumes has a workload that fails over with it. The restore is left to that
+   * workload's rescheduling, which alone respects `restore-after` and waits for a node that was stopped on purpose.
    */
   #requireUnused(registers: readonly Register[]): void {
     const { core, view } = this.#options;

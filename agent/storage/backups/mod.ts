@@ -53,7 +53,6 @@ export async function openBackupStorage({ dataDir, diskReserve }: AgentConfig): 
   return { restic: new Restic(`${dataDir}/${CACHE_DIR}`), repositoryStore };
 }
 
-/** Options of {@linkcode openBackups}. */
 export interface NodeBackupsOptions {
   nodeId: string;
   nodeName: string;

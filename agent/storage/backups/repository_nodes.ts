@@ -11,7 +11,6 @@ import type { CatalogChange, RepositoryStore } from "./repository_store.ts";
 /** Maximum number of nodes that are asked for their backups at once. Must be lower than the number of connections that a node can have. */
 const MAX_ASKED = 32;
 
-/** Options of calls to a node. */
 interface CallOptions {
   signal?: AbortSignal;
 }
@@ -86,7 +85,6 @@ export interface ListedBackup {
   nodes: string[];
 }
 
-/** Options of {@linkcode listBackups}. */
 export interface BackupListOptions {
   core: Pick<ClusterCore, "nodes">;
   repositoryNodes: Pick<RepositoryNodes, "catalogs">;

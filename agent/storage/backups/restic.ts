@@ -29,7 +29,6 @@ const STATUS: Partial<Record<RuntimeError["code"], number>> = {
   exhausted: 507,
 };
 
-/** Options of {@linkcode Restic.run}. */
 export interface ResticRun extends ResticGatewayOptions {
   /** Name of the repository. Each repository has its own cache directory. */
   repository: string;
@@ -41,7 +40,6 @@ export interface ResticRun extends ResticGatewayOptions {
   signal?: AbortSignal;
 }
 
-/** Result of {@linkcode Restic.run}. */
 export interface ResticResult {
   /** Whether restic could read all files. */
   isComplete: boolean;
@@ -170,7 +168,6 @@ export async function makeDataDirectory(dir: string): Promise<string> {
   return `${dir}/data`;
 }
 
-/** Options of {@linkcode ResticGateway}. */
 interface ResticGatewayOptions {
   files: RepositoryFiles;
   /** Called when restic requests a snapshot. The response is delayed until the returned promise resolves. */

@@ -11,7 +11,6 @@ import type { RepositoryNodes } from "./repository_nodes.ts";
 import type { Restic } from "./restic.ts";
 import type { StoredCatalog, VolumeRepositories } from "./volume_repositories.ts";
 
-/** Options of {@linkcode Restorer}. */
 export interface RestorerOptions {
   repositories: Pick<VolumeRepositories, "catalogs">;
   backupRecords: BackupRecords;
@@ -21,14 +20,13 @@ export interface RestorerOptions {
   restic: Restic;
 }
 
-/** Options of {@linkcode Restorer.restore}. */
 export interface RestoreOptions {
   /**
    * Point in time to restore, in milliseconds since the epoch: the newest backup made at or before this time is used. By default,
    * the newest backup.
    */
   atMs?: number;
-  /** Whether only a backup of `atMs` will do. An older one may have replaced data, or not fit the other volumes of its moment. */
+  /** Whether the backup must be of exactly `atMs`. An older one may be of a discarded timeline, or inconsistent with the other volumes. */
   isExact?: boolean;
   /** Name of the restored volume. By default the name of the backed-up volume, with the backup's time appended if the name is taken. */
   newName?: string;
@@ -70,8 +68,8 @@ export class Restorer {
   }
 
   /**
-   * Returns the newest moment of which all these volumes have a backup on a reachable node, in milliseconds since the epoch. Backups
-   * of data that a restore has replaced do not count. Throws `not-found` if there is none.
+   * Returns the time of the newest restore point for which all these volumes have a reachable backup, in milliseconds since the epoch.
+   * Ignores backups of data that a restore has replaced. Throws `not-found` if there is none.
    */
   async newestMoment(volumes: readonly Register[], signal: AbortSignal): Promise<number> {
     const times = await Promise.all(volumes.map(async (register) => {

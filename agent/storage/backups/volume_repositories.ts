@@ -26,7 +26,6 @@ const FULL_MS = 3_600_000;
 /** Why a node that is alone cannot back up its volumes, and the way out. */
 const NO_OTHER_NODE = `no other node can be reached; a single machine needs "hypercore offsite set TARGET"`;
 
-/** Options of {@linkcode VolumeRepositories}. */
 export interface VolumeRepositoriesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters" | "nodes">;
@@ -153,7 +152,7 @@ export class VolumeRepositories {
     return { ...key, volume, files, places, surplus: [...chosen.surplus, ...own], catalog };
   }
 
-  /** Adds a new backup to the catalog. `volumes` are the ids of all volumes of its moment. {@linkcode complete} must follow. */
+  /** Adds a new backup to the catalog. `volumes` are the ids of all volumes of its restore point. {@linkcode complete} must follow. */
   async add(
     open: OpenRepository,
     { snapshot, atMs, volumes, signal }: {

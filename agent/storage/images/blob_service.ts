@@ -12,7 +12,6 @@ export const MAX_ASKED_BLOBS = 129;
 /** Maximum size of a blob that is sent within the response, bytes. Larger blobs are sent on a separate stream. */
 const MAX_INLINE_BYTES = 64 << 10;
 
-/** Dependencies of {@linkcode blobService}. */
 export interface BlobServiceOptions {
   blobs: Pick<LocalBlobs, "present" | "open">;
   fetchers: Fetchers;

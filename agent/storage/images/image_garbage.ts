@@ -21,7 +21,6 @@ export interface RequiredImages {
   history: ReadonlySet<string>;
 }
 
-/** Dependencies of {@linkcode ImageGarbage}. */
 export interface ImageGarbageOptions {
   nodeName: string;
   images: Pick<Images, "removeUnused">;

@@ -15,7 +15,7 @@ export type LoadedImage = Omit<ImageRecord, "$typeName">;
 
 /** A {@linkcode LoadedImage} with the state of its name. */
 export interface NamedImage extends LoadedImage {
-  /** Whether a revoked node wrote the record. The name then starts nothing, but the image is kept for those that have its digest. */
+  /** Whether a revoked node wrote the record. The name then cannot be used, but the image is kept for workloads that refer to its digest. */
   isSuspended: boolean;
 }
 
@@ -77,7 +77,7 @@ export class ImageRecords {
   }
 }
 
-/** Returns the name of a version of an image, `REPOSITORY@DIGEST`. A digest alone names nothing: it counts only for its repository. */
+/** Returns `REPOSITORY@DIGEST`, which identifies a version of an image. A digest is only trusted within its repository. */
 export function versionName(reference: string, digest: string): string {
   return `${repositoryOf(parseReference(reference))}@${digest}`;
 }

@@ -20,7 +20,6 @@ const MAX_ASKED = 32;
 /** Stall timeout of a download from another node, milliseconds. The download then resumes from the next source. */
 const MAX_SILENCE_MS = 6_000;
 
-/** Dependencies of {@linkcode MemberImages}. */
 export interface MemberImagesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters" | "list">;

@@ -26,7 +26,6 @@ import { MemberImages } from "./member_images.ts";
 import { SharedImages } from "./shared_images.ts";
 import { SPARE_INTERVAL_MS, SpareImages, type SpareImagesOptions } from "./spare_images.ts";
 
-/** Options of {@linkcode shareImages}. */
 export interface ShareImagesOptions {
   config: AgentConfig;
   nodeId: string;

@@ -5,7 +5,7 @@ import { lacksPinnedImage } from "../../spec/host_privileges.ts";
 import type { ImageRecords } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
-/** What tells the digest that an image's name stands for. */
+/** The sources from which an image's name is resolved to a digest. */
 export interface ImageNames {
   images: Pick<Images, "resolve" | "names">;
   imageRecords: Pick<ImageRecords, "resolve">;

@@ -7,7 +7,6 @@ import type { Images } from "./images.ts";
 /** Maximum number of workloads to list in the error message for an image in use. */
 const MAX_USERS_SHOWN = 16;
 
-/** Dependencies of {@linkcode SharedImages}. */
 export interface SharedImagesOptions {
   /** Images of this node. */
   images: Images;

@@ -18,7 +18,6 @@ export const SPARE_INTERVAL_MS = 3_000;
 /** Interval at which a node checks that it still has such an image, and maximum backoff after failed downloads, milliseconds. */
 export const SPARE_AGAIN_MS = 300_000;
 
-/** Dependencies of {@linkcode SpareImages}. */
 export interface SpareImagesOptions {
   nodeId: string;
   core: Pick<ClusterCore, "list" | "nodes">;

@@ -26,7 +26,7 @@ export interface MirrorContext {
   moveAway: (id: string) => Promise<void>;
   /** Ends the agent at once, without using a disk, so that the other nodes take this one for failed. */
   crash: () => void;
-  /** Tells the operator something, as an event. */
+  /** Emits a message to `hypercore events`. */
   note: (text: string) => void;
   /** Aborts when the agent stops. */
   signal: AbortSignal;

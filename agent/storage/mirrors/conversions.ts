@@ -7,18 +7,18 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { beginMirroring, endMirroring } from "./core/steps.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
-/** Runs `work` while no process has the volume. */
+/** Runs `work` while the volume's workloads are stopped. */
 type Pause = (work: () => Promise<void>) => Promise<void>;
 
 /**
- * Gives a volume the form and size that its register asks for. Files are copied while the workloads run, and the changes while they are
- * stopped. One step of the register then decides which form counts.
+ * Converts a volume between a plain directory and a mirrored disk image, and grows it, as its register specifies. Files are copied
+ * while the workloads run, and the last changes while they are stopped. One change of the register then commits the conversion.
  */
 export class Conversions {
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
   readonly #turn = new Semaphore(1);
-  /** Number of calls that may stop the workloads, and so wait for those that are starting. */
+  /** Number of running {@linkcode convert} calls. They wait for starting workloads, so a start must not wait for them. */
   #interrupting = 0;
   #failedGrowth: Error | undefined;
 
@@ -27,18 +27,18 @@ export class Conversions {
     this.#mount = mount;
   }
 
-  /** Reports whether the volume has another form or size than it should. */
+  /** Reports whether the volume must be converted or resized. */
   async isDue(): Promise<boolean> {
     const mount = this.#mount, { value } = mount;
     const { wanted = 1, sizeBytes = 0 } = value.mirroring ?? {};
     if (isMirrored(value) !== wanted > 1) return true;
     if (!mount.isOpen) return false;
-    // The file grows first, so its size does not show that a growth is complete.
+    // The image grows before its file system, so its size does not show that a resize is complete.
     const state = await mount.copy.holder.fileSystem();
     return state !== undefined && !state.isDamaged && state.filledBytes < sizeBytes;
   }
 
-  /** Like {@linkcode convert}, but does not restart the workloads again for a growth that has failed: it throws that error. */
+  /** Like {@linkcode convert}, but rethrows the error of a failed resize instead of restarting the workloads for another attempt. */
   async convertIfDue(): Promise<void> {
     if (!await this.isDue()) return;
     if (this.#failedGrowth !== undefined) throw this.#failedGrowth;
@@ -55,7 +55,7 @@ export class Conversions {
     }
   }
 
-  /** Converts a volume for the start of its only workload, unless {@linkcode convert} is at it. */
+  /** Converts a volume before its only workload starts, unless {@linkcode convert} is already running. */
   async convertUnused(): Promise<void> {
     if (this.#interrupting === 0) await this.#turn.run(() => this.#convert((work) => work()));
   }
@@ -70,7 +70,7 @@ export class Conversions {
     return this.#turn.run(() => Promise.resolve(), signal);
   }
 
-  /** Makes a plain directory of a volume that no process has, whatever it should be. */
+  /** Converts an unused volume to a plain directory, regardless of its settings. */
   flatten(): Promise<void> {
     return this.#turn.run(async () => {
       await this.#mount.open();
@@ -119,7 +119,7 @@ export class Conversions {
         throw refusal(name, { action: "convert", reason: "its data is missing" });
       }
     };
-    // What an interrupted conversion has left.
+    // Remove the leftovers of an interrupted conversion.
     await files.remove(tenure.copyId);
     const reason = await files.refusal(0);
     if (reason !== undefined) {
@@ -159,7 +159,7 @@ export class Conversions {
         pass.signal.throwIfAborted();
         isProposed = true;
         await this.#remount(async () => {
-          // A new mount in between has deleted them.
+          // A remount in the meantime has deleted the copied files.
           if (!await exists(pass.dir)) {
             throw refusal(mount.name, { action: "convert", reason: "it was interrupted" });
           }
@@ -189,7 +189,7 @@ export class Conversions {
     } finally {
       reserved.delete(name);
       directories.settleSoon(name);
-      // A move keeps the workloads that it has stopped.
+      // Workloads that a move has stopped must stay stopped.
       if (manager.usersOf(name).every(({ hold }) => hold === undefined)) await manager.resumeUsers([name]);
     }
   }

@@ -12,7 +12,6 @@ const DIR = ".mirrors";
 /** Name of a file: the ids of the volume and the copy, and the generation and epoch for which it was made. */
 const FILE = /^([0-9a-f]{16})-([0-9a-f]{16})-(\d+)-(\d+)\.img$/;
 
-/** Options of {@linkcode CopyFiles}. */
 export interface CopyFilesOptions {
   blocks: BlockStore;
   store: VolumeStore;
@@ -24,7 +23,7 @@ export interface CopyFilesOptions {
 
 /** The files of this node's copies. A file stays where it is when its node becomes the holder, or a mirror. */
 export class CopyFiles {
-  /** Makes the check of a caller one step with its access to a copy, by the id of that. */
+  /** Lock per copy id. It makes a caller's authorization and its access to the copy atomic. */
   readonly lock = new KeyedLock();
   /** Whether no export may be opened any more. */
   isShutDown = false;
@@ -66,7 +65,7 @@ export class CopyFiles {
     return this.#options.blocks.copy(id, this.#path(file));
   }
 
-  /** Returns why this node takes no new copy with this much data, and the way out; undefined if it does. */
+  /** Returns why this node cannot store a new copy with this much data, with a remedy; undefined if it can. */
   async refusal(neededBytes: number): Promise<string | undefined> {
     const { blocks, isExcluded } = this.#options;
     if (isExcluded) return "it has the tag copies=no";
@@ -107,7 +106,7 @@ export class CopyFiles {
     await allDone(this.list().map(({ id }) => this.closeExport(id)));
   }
 
-  /** Gives the file of a copy a second name, under which it outlasts {@linkcode remove}. */
+  /** Hard-links a copy's file to `path`, so that its data survives {@linkcode remove}. */
   async link(file: VolumeCopy, path: string): Promise<void> {
     await this.#options.blocks.abort(file.id);
     await Deno.link(this.#path(file), path);

@@ -15,7 +15,6 @@ import type { Site } from "./core/copy_plan.ts";
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
 
-/** Dependencies of {@linkcode CopyNodes}. */
 export interface CopyNodesOptions {
   core: Pick<ClusterCore, "nodes">;
   membership: Pick<SerfMember, "locate">;
@@ -23,7 +22,7 @@ export interface CopyNodesOptions {
   enrolled: Pick<EnrolledNodes, "isDenied">;
 }
 
-/** The nodes of the cluster as places for copies. */
+/** Chooses the nodes for mirrors, and calls them. */
 export class CopyNodes {
   readonly #options: CopyNodesOptions;
 
@@ -58,7 +57,7 @@ export class CopyNodes {
     });
   }
 
-  /** Returns the first `count` of these other nodes that take a copy with this much data. Throws `precondition` if too few do. */
+  /** Returns the first `count` of these nodes that can store a copy with this much data. Throws `precondition` if too few can. */
   async choose(
     sites: readonly Site[],
     { count, neededBytes }: { count: number; neededBytes: number },
@@ -78,7 +77,7 @@ export class CopyNodes {
     throw new RuntimeError("precondition", `too few other nodes take a copy${why}`);
   }
 
-  /** Returns a mirror as the data path calls it. `register` is a chosen value in which this node is the holder. */
+  /** Returns the client through which the data path calls a mirror. `register` must be a chosen value that names this node as the holder. */
   peer({ id, nodeId, nodeName }: MirrorCopy, register: Register): Peer {
     const copy = { id, register };
     const client = () => {

@@ -20,7 +20,7 @@ export function copyService(
   { registers, files, manager }: MirrorContext,
   { held, host }: { held: HeldVolumes; host: () => string },
 ): ServiceImpl<typeof CopyService> {
-  /** Stores the caller's value, so that no earlier holder is admitted again, also after a restart. Returns the latest known one. */
+  /** Persists the caller's register value, which fences off earlier holders, also after a restart. Returns the latest known value. */
   const learn = async (copy: CopyReference | undefined): Promise<Register> => {
     const base = copy?.register && plain(copy.register);
     if (!isRegister(base)) throw new RuntimeError("invalid", "Cannot use a copy: its register is malformed");

@@ -70,7 +70,7 @@ async function settle(
   await files.remove(file.id);
 }
 
-/** Like {@linkcode fateOfFile}, but also asks the copy's stamp. */
+/** Like {@linkcode fateOfFile}, but also checks the copy's stamp for divergence. */
 async function fateOf(
   { files, registers }: MirrorContext,
   { file, value }: { file: VolumeCopy; value: Register },
@@ -83,7 +83,7 @@ async function fateOf(
   }
   const { stamp } = await files.get(file.id).mirror.inspect();
   if (!hasDiverged(stamp, value)) return fate;
-  // The stamp may be newer than the value.
+  // This node's cached register may be older than the stamp, so read the current one.
   const { value: latest, isCurrent } = await registers.read(value);
   return isCurrent && !isInSync(latest) && hasDiverged(stamp, latest) ? "diverged" : "keep";
 }

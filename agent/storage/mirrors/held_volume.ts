@@ -13,7 +13,7 @@ import { amend, holds } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
 import { VolumeMount } from "./volume_mount.ts";
 
-/** Intervals of the checks of the data path, of the copies, and of form and space; milliseconds. */
+/** Intervals of the checks of the data path, of the mirrors, and for due conversions and free space; milliseconds. */
 const [WATCH_MS, REPAIR_MS, UPKEEP_MS] = [500, 500, 5_000];
 /** Delay after a conversion, comparison or move that has failed, milliseconds. */
 const RETRY_MS = 60_000;
@@ -24,7 +24,7 @@ const MAX_WAIT_MS = LEASE_MS;
 /** Free share of a volume below which it is reported as nearly full. */
 const LOW_SHARE = 0.1;
 
-/** Supervises a volume with mirror settings during one tenure of this node. It stays mounted, also without a workload. */
+/** Supervises a volume with mirror settings for as long as this node is its primary. It stays mounted, also without a workload. */
 export class HeldVolume {
   readonly mount: VolumeMount;
   readonly repairs: Repairs;
@@ -33,7 +33,7 @@ export class HeldVolume {
   usage: CopyUsage | undefined;
   readonly #context: MirrorContext;
   readonly #ended = new AbortController();
-  /** Why the latest turn of a loop has failed, by the name of the loop. */
+  /** Error of the latest iteration of each background loop, by the name of the loop. */
   readonly #failures = new Map<string, string>();
   /** Why the volume must not be mounted now. */
   #blocked: string | undefined;
@@ -48,7 +48,7 @@ export class HeldVolume {
     this.conversions = new Conversions(context, this.mount);
   }
 
-  /** Whether the tenure lasts, as far as this node knows. */
+  /** Whether this node is still the primary, as far as it knows. */
   get isHeld(): boolean {
     return !this.#ended.signal.aborted && holds(this.mount.tenure, this.mount.value);
   }
@@ -104,7 +104,7 @@ export class HeldVolume {
     });
   }
 
-  /** Makes the files appear in the volume's directory. Throws `unavailable` if that is not possible now. */
+  /** Mounts the volume at its data directory. Throws `unavailable` if that is not possible now. */
   async open(): Promise<void> {
     const { mount } = this;
     await this.conversions.settled();
@@ -191,7 +191,7 @@ export class HeldVolume {
     }
   }
 
-  /** Ends the mount and the processes that have it. They start again after `meanwhile`, once the volume can be mounted. */
+  /** Force-unmounts the volume and kills its workloads. They restart after `meanwhile`, once the volume can be mounted. */
   async #restart(reason: string, meanwhile?: () => Promise<void>): Promise<void> {
     const { manager, note } = this.#context;
     const { name } = this.mount;
@@ -226,7 +226,7 @@ export class HeldVolume {
     if (user !== undefined) await moveAway(user.id);
   }
 
-  /** Lets a mirror take over from a hanging disk. A move would have to write to it. */
+  /** Crashes the agent so that a mirror takes over. An orderly move would have to write to the hanging disk. */
   #crash(): void {
     const { log, crash } = this.#context;
     log.error("the agent ends, because its disk hangs and a mirror can take over", {

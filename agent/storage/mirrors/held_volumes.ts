@@ -9,7 +9,7 @@ import { VolumeDirectory } from "./volume_directory.ts";
 /** The volumes with mirror settings that this node holds. */
 export class HeldVolumes implements AsyncDisposable {
   readonly #context: MirrorContext;
-  /** By name. One whose tenure has ended stays until its mount has. */
+  /** By name. A volume that another node has taken over stays here until it is unmounted. */
   readonly #volumes = new Map<string, HeldVolume>();
   readonly #running = new Set<Promise<void>>();
   #isClosed = false;
@@ -80,7 +80,7 @@ export class HeldVolumes implements AsyncDisposable {
       } else if (volume.copy !== undefined) await files.abortMount(volume.copy.id);
       const directory = new VolumeDirectory(name, this.#context);
       await directory.dropMountPoint();
-      // An interrupted conversion has left them. They are set aside like any outdated directory.
+      // Plain files are left by an interrupted conversion. They are set aside like any outdated directory.
       if (await directory.hasPlainFiles()) await directory.unmark();
     });
   }

@@ -7,7 +7,7 @@ import type { MirrorAge } from "./core/protocol.ts";
 
 /** Time that a mirror has for its answer, milliseconds. */
 const ANSWER_MS = 4_000;
-/** The same for a holder that cannot trust its own copy. It has just booted, and may not have found the other nodes yet. */
+/** Timeout if the primary cannot trust its own copy, milliseconds. It has just booted, and may not have found the other nodes yet. */
 const PATIENT_MS = 15_000;
 const RETRY_MS = 250;
 

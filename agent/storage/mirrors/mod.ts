@@ -1,7 +1,8 @@
 /**
- * Mirrored volumes: which nodes have copies, which of them are in sync, and which one takes over. The data path is runtime/mirror.
- * core/ has the rules; held_volume.ts supervises a volume on its holder, and copy_service.ts serves that on the other nodes.
- * settings.ts applies what workloads and operators ask for, and takeovers.ts changes the holder.
+ * Mirrored volumes: synchronous primary-backup replication of disk images. This folder decides which nodes have copies, which are in
+ * sync, and which one takes over; the data path is runtime/mirror. core/ has the rules. held_volume.ts supervises a volume on its
+ * primary (the holder), and copy_service.ts answers its calls on the mirrors. settings.ts applies what workloads and operators ask
+ * for, and takeovers.ts changes the primary.
  */
 
 import type { Registry } from "prom-client";
@@ -41,7 +42,6 @@ export function openCopyFiles(
   return CopyFiles.open({ blocks, store: volumes.store, diskReserve, isExcluded: tags.copies === "no" });
 }
 
-/** Options of {@linkcode openMirrors}. */
 export interface MirrorsOptions
   extends
     Pick<MirrorContext, "nodeId" | "registers" | "files" | "manager" | "crash" | "log">,

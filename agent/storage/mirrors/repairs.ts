@@ -9,11 +9,11 @@ import { nextChange, type Site, type Surroundings, verdictOf } from "./core/copy
 import { addCopy, amend, removeCopy } from "./core/steps.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
-/** Limit of what is sent to a copy that catches up, and of what a comparison reads. */
+/** Rate limit of the data that a catch-up sends, and that a comparison reads. */
 const BYTES_PER_SECOND = 64 << 20;
 /** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
 const REPLACE_MS = 600_000;
-/** Time for which the other node of a move keeps a copy that is one too many, milliseconds. */
+/** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */
 const GUEST_MS = 120_000;
 /** First and longest delay after a failed repair, milliseconds. */
 const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
@@ -44,19 +44,19 @@ export class Repairs {
     return this.#failure?.reason;
   }
 
-  /** Gives the other node of a move a copy for a while, or lets it keep one. */
+  /** Lets the source or destination of a move have an extra copy for {@linkcode GUEST_MS}. */
   invite(nodeId: string): void {
     this.#guest = { nodeId, untilMs: performance.now() + GUEST_MS };
   }
 
-  /** Resolves once the node `guest` has a copy in sync with all that was written so far, synced or not. Throws if that stalls. */
+  /** Flushes the volume, and resolves once the node `guest` has a copy in sync. Throws if that stalls. */
   async prepareMove(guest: string, signal: AbortSignal): Promise<void> {
     this.#guest = { nodeId: guest, untilMs: Infinity };
     await this.#mount.flush(signal).finally(() => this.invite(guest));
     await this.complete({ guest, signal });
   }
 
-  /** Resolves once the node `guest` has a copy in sync or, without one, the wanted number are. Throws if the repairs keep failing. */
+  /** Resolves once the node `guest` has a copy in sync; by default, once the configured number of copies are. Throws if repairs keep failing. */
   async complete({ guest, signal }: { guest?: string; signal?: AbortSignal }): Promise<void> {
     this.#failure &&= { ...this.#failure, count: 0, retryMs: 0 };
     for (;;) {
@@ -149,7 +149,7 @@ export class Repairs {
     };
   }
 
-  /** Returns the id of the node for which the workloads are stopped, or to which they return unless they become healthy. */
+  /** Returns the id of the destination of an outgoing move, or of the source of an incoming move that can still be rolled back. */
   #otherNodeOfMove(): string | undefined {
     const { groups, manager } = this.#context;
     return groups.around([this.#mount.name]).flatMap((name) => manager.usersOf(name))

@@ -15,7 +15,7 @@ import type { HeldVolumes } from "./held_volumes.ts";
 
 /** Key of the record whose only byte is the number of copies of new volumes. */
 export const DEFAULT_KEY = "volume-default/copies";
-/** Number of nodes of which a majority is left after the loss of any one. */
+/** Smallest cluster that still has a majority after the loss of one node. */
 const MIN_NODES = 3;
 
 /** Checks and applies what workloads and operators ask of the volumes that this node holds. */
@@ -70,7 +70,7 @@ export class Settings {
           if (isNew || (wishes.has(name) && manager.usersOf(name).length === 1)) {
             await volume.conversions.convertUnused();
           }
-          // Even its first write must survive this node.
+          // Even the first write to a new volume must survive the loss of this node.
           if (isNew && volume.mount.isOpen) await volume.repairs.complete({ signal });
         }, { signal });
       }
@@ -78,8 +78,8 @@ export class Settings {
   }
 
   /**
-   * Sets the number of copies of a volume's group, and the size of the volume; zero leaves either. Resolves with the names of the
-   * group when the copies are in sync. Throws `precondition` and changes nothing if that is not possible.
+   * Sets the number of copies of a volume's group, and the size of the volume; zero means unchanged. Resolves with the names of the
+   * group's volumes when their copies are in sync. Throws `precondition` and changes nothing if that is not possible.
    */
   async set(
     name: string,
@@ -175,7 +175,7 @@ export class Settings {
     return changedWishes(group, { requested: copies, byDefault: this.byDefault });
   }
 
-  /** Returns the settings with the sizes that apply. Throws `precondition` if the nodes cannot fulfil one. */
+  /** Returns the settings with default sizes filled in. Throws `precondition` if the cluster cannot provide the copies. */
   async #checked(wishes: ReadonlyMap<string, Wish>): Promise<Map<string, Wish>> {
     const checked = new Map<string, Wish>();
     for (const [name, wish] of wishes) {
@@ -215,7 +215,7 @@ export class Settings {
     return await this.#lackOfNodes({ count: wanted - Math.max(1, having.length), having, neededBytes });
   }
 
-  /** Returns why the cluster cannot make `count` copies on other nodes than this one and those `having` one; undefined if it can. */
+  /** Returns why `count` more copies cannot be placed; undefined if they can. `having` are the nodes that already have one. */
   async #lackOfNodes(
     { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },
   ): Promise<string | undefined> {

@@ -99,7 +99,7 @@ export class Takeovers {
       if (isOutdated((await files.get(own!.id).mirror.inspect()).stamp, value)) {
         throw refusal(value.name, { action: "take over", reason: "this node's copy has gone back in time" });
       }
-      // This node may still have the directory and the workloads of an earlier tenure.
+      // This node may still have the directory and the workloads from when it last was the primary.
       await directories.settle(value.name);
     }
     await registers.changeAll(

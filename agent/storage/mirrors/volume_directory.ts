@@ -5,8 +5,9 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
 
 /**
- * The directory of a mirrored volume on its holder. `data` exists only as a mount point, so that nothing takes an empty directory for the
- * volume. While a conversion is undecided, the files are both in the copy and in `plain`, and the register says which of them count.
+ * The directory of a mirrored volume on its primary. `data` exists only while it is a mount point, so that nothing mistakes an empty
+ * directory for the volume. During a conversion, the files are both in the disk image and in `plain`, and the register says which are
+ * current.
  */
 export class VolumeDirectory {
   readonly data: string;
@@ -21,7 +22,7 @@ export class VolumeDirectory {
     this.#log = log;
   }
 
-  /** Reports whether the register must be asked before the directory is used. */
+  /** Reports whether the directory is marked as mirrored. Only the register then tells where the current data is. */
   async isMarked(): Promise<boolean> {
     return (await this.#store.get(this.name))?.isMirrored === true;
   }
@@ -32,14 +33,14 @@ export class VolumeDirectory {
     return volume?.copy?.id === copyId && !volume.isMirrored;
   }
 
-  /** Takes the plain files out of use. */
+  /** Marks the directory as mirrored, and moves its plain files from `data` to `plain`. */
   async mark(): Promise<void> {
     await this.#store.mark(this.name, "mirrored", true);
     await Deno.rename(this.data, this.plain).catch(ignoreMissing);
     await syncDirectory(this.#store.path(this.name));
   }
 
-  /** Puts the plain files into use. Nothing may be mounted. */
+  /** Reverses {@linkcode mark}. Nothing may be mounted. */
   async unmark(): Promise<void> {
     await Deno.rename(this.plain, this.data).catch(ignoreMissing);
     await syncDirectory(this.#store.path(this.name));

@@ -6,7 +6,6 @@ import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
-/** Dependencies of {@linkcode VolumeGroups}. */
 export interface VolumeGroupsOptions {
   nodeId: string;
   records: Pick<VolumeRecords, "registers" | "declaredBy">;

@@ -23,12 +23,12 @@ import { VolumeDirectory } from "./volume_directory.ts";
 
 /** Time without an answer after which a mirror is dropped, milliseconds. */
 const STALL_MS = 2_500;
-/** Time for which a mount after an unclean end waits for the comparison with a mirror, which otherwise catches up later; milliseconds. */
+/** Timeout of a mirror's resync before a mount that follows a crash, milliseconds. A slower mirror catches up after the mount. */
 const EQUALIZE_MS = 5_000;
-/** Data above which that comparison would not end in time, so that the mount does not wait for it; bytes. */
+/** Amount of data above which that resync is skipped because it would time out, bytes. */
 const EQUALIZE_BYTES = 4 * 2 ** 30;
 
-/** The mount of a volume during one tenure of this node: the driver of `core/protocol.ts`. */
+/** Mounts a volume on its primary, and changes its set of mirrors: the driver of `core/protocol.ts`. */
 export class VolumeMount {
   readonly name: string;
   readonly tenure: Tenure;
@@ -36,11 +36,11 @@ export class VolumeMount {
   readonly #context: MirrorContext;
   readonly #first: Register;
   readonly #turn = new Semaphore(1);
-  /** Exists while the files are in the directory. */
+  /** Set while the volume is mounted; aborted by the unmount. */
   #mounted: AbortController | undefined;
-  /** Whether a procedure was abandoned, so that the data path may wait for the next one. */
+  /** Whether a procedure failed halfway, so that writes may be blocked until another one completes. */
   #isUnfinished = false;
-  /** Whether this process has seen the copy in the data path, so that it cannot be a snapshot. */
+  /** Whether this process has seen the copy receive current data, so that it cannot have been rolled back by a snapshot. */
   #isUninterrupted = false;
   /** Ends the fetch of a mirror's data, for which an unmount would otherwise wait. */
   #fetching: AbortController | undefined;
@@ -77,7 +77,7 @@ export class VolumeMount {
     return this.#context.nodes.peer(mirror, this.value);
   }
 
-  /** Changes the register. Throws `unavailable` without a majority, or if the tenure has ended. */
+  /** Changes the register. Throws `unavailable` without a majority, or if this node is no longer the primary. */
   async change(update: Update): Promise<Register> {
     const value = await this.#context.registers.change(this.value, update);
     if (!holds(this.tenure, value)) throw this.#unavailable("this node no longer holds it");
@@ -85,8 +85,8 @@ export class VolumeMount {
   }
 
   /**
-   * Makes the files appear in the directory, if that `isWanted` when its turn comes: adopts or makes the mount, or ends a conversion that
-   * leaves a plain directory.
+   * Makes the volume's data available in its directory: mounts it, adopts an earlier agent's mount, or completes a conversion to a
+   * plain directory. Does nothing if `isWanted`, which is called under the lock, returns false.
    */
   async open(isWanted = () => true): Promise<void> {
     const { files } = this.#context;
@@ -131,8 +131,9 @@ export class VolumeMount {
   }
 
   /**
-   * Unmounts a volume that no process has, and runs `next` before anything can mount it again. Throws rather than lose a write. Call
-   * {@linkcode flush} first, because no mirror that fails can be dropped meanwhile. `check` can throw to refuse when the turn has come.
+   * Unmounts an unused volume, and runs `next` before anything can mount it again. Throws rather than lose a write. Call
+   * {@linkcode flush} first, because a failing mirror cannot be dropped meanwhile. `check` is called under the lock, and can throw to
+   * cancel.
    */
   close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
     this.#fetching?.abort(this.#unavailable("it was unmounted"));
@@ -175,14 +176,14 @@ export class VolumeMount {
     });
   }
 
-  /** Repeats the writes that have found this node's disk full. */
+  /** Retries the writes that are blocked because this node's disk was full. */
   retryWrites(): Promise<void> {
     return this.#turn.run(() =>
       this.#run(narrow(this.tenure, mirrorsInSync(this.value).map(({ id }) => id)))
     );
   }
 
-  /** Adds a mirror that has caught up to those in sync. `signal` is of the {@linkcode whileOpen} in which it did. */
+  /** Adds a mirror that has caught up to the in-sync set. `signal` must be that of the {@linkcode whileOpen} scope of its catch-up. */
   join(mirror: MirrorCopy, signal: AbortSignal): Promise<void> {
     return this.#turn.run(async () => {
       signal.throwIfAborted();

@@ -39,7 +39,6 @@ const FILES_PER_MESSAGE = 100;
 type Folders = ServiceImpl<typeof FolderService>;
 type Messages = AsyncIterator<UpdateFolderRequest>;
 
-/** Dependencies of the services for the folders of projects. */
 export interface FoldersOptions extends Pick<ClusterVolumesOptions, "core" | "network" | "volumeRecords"> {
   records: Records;
   volumes: Pick<NodeVolumes, "confirm" | "requireRoom">;

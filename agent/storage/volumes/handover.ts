@@ -8,7 +8,6 @@ import type { Register, Update } from "./core/register.ts";
 import { wentBack } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 
-/** Options of {@linkcode Handover}. */
 export interface HandoverOptions {
   store: VolumeStore;
   taken: TakenVolumes;
@@ -69,9 +68,9 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Ends a move whose sender `from` was declared lost, and whose volumes are abandoned. With `isKept`, they continue with the copies that
-   * this node has received, all or none; the sender may have written more since, so that is announced like a restore. Copies that do not
-   * count afterwards are set aside. Throws `unavailable` while it is undecided. Idempotent.
+   * Resolves a move whose sender `from` was declared lost. With `isKept`, the received copies become current, all or none; the sender
+   * may have written more since, so this is reported like a restore. Copies that do not become current are kept under other names.
+   * Throws `unavailable` while the outcome is unknown. Idempotent.
    */
   async acceptAbandoned(
     names: readonly string[],
@@ -112,8 +111,8 @@ export class Handover implements VolumeHandover {
   }
 
   /**
-   * Reports whether the registers show the outcome of a move without its sender `from`, because that no longer holds one of the volumes.
-   * {@linkcode accept} then changes no register.
+   * Reports whether the outcome of a move is known without asking its sender `from`, because the sender no longer holds one of the
+   * volumes. {@linkcode accept} then changes no register.
    */
   async areDecided(names: readonly string[], from: string): Promise<boolean> {
     const { store, taken, copies } = this.#options;
@@ -137,7 +136,7 @@ export class Handover implements VolumeHandover {
       const received = (await Promise.all(names.map((name) => taken.received(name, from)))).filter((volume) =>
         volume !== undefined
       );
-      // Otherwise an earlier call has got the decision.
+      // If some are missing, an earlier call has already changed the registers and accepted them.
       if (received.length === names.length) {
         const changes = received.flatMap(({ name, copy, createdAtMs }) =>
           copy === undefined ? [] : { known: this.#registerOf(name, copy), update: step(copy, createdAtMs) }

@@ -21,7 +21,6 @@ const [RENEW_SHARE, STOP_SHARE] = [1 / 4, 1 / 8];
 /** Interval at which deadlines are checked and failed renewals are repeated, milliseconds. */
 const TICK_MS = 500;
 
-/** Options of {@linkcode Leases}. */
 export interface LeasesOptions {
   nodeId: string;
   store: VolumeStore;
@@ -34,7 +33,7 @@ export interface LeasesOptions {
   log: Log;
 }
 
-/** A volume in use that is leased, or should be. */
+/** The lease state of a volume in use that is leased, or should be. */
 interface Tenancy {
   name: string;
   copy: VolumeCopy;
@@ -47,8 +46,8 @@ interface Tenancy {
 }
 
 /**
- * Holds the volumes that may fail over under leases (see `core/lease.ts`), and has their workloads ended before a lease does. One call
- * to a voter renews all leases of this node.
+ * Renews the leases of volumes that may fail over (see `core/lease.ts`), and stops their workloads before a lease expires. The fence,
+ * a watchdog outside the agent, kills them if the agent does not. One call to a voter renews all leases of this node.
  */
 export class Leases implements AsyncDisposable {
   readonly #options: LeasesOptions;
@@ -80,7 +79,10 @@ export class Leases implements AsyncDisposable {
     this.#running = Promise.all([this.#keepRenewing(), this.#keepWatching()]);
   }
 
-  /** Resolves once a workload may start with a current copy: it needs no lease, or the fence has its end. Throws `unavailable`. */
+  /**
+   * Resolves once a workload may start with a volume: it needs no lease, or the lease is valid and the fence enforces it. Throws
+   * `unavailable`.
+   */
   async require(volume: StoredVolume): Promise<void> {
     const { fence, leaseMs } = this.#options;
     await this.#joined.promise;
@@ -98,7 +100,7 @@ export class Leases implements AsyncDisposable {
     await this.#setFence();
   }
 
-  /** Forgets the lease of a copy that has left, before a workload tries a new copy with its name. */
+  /** Forgets the lease of a volume that has moved away, so that its deadline does not apply when the volume moves back. */
   async forget(name: string): Promise<void> {
     if (this.#tenancies.delete(name)) await this.#setFence();
   }
@@ -116,7 +118,7 @@ export class Leases implements AsyncDisposable {
     await this.#setFence().catch((error) => log.error("cannot extend leases", { reason: reasonOf(error) }));
   }
 
-  /** Takes the long lease for a restart of the agent, and gives the fence its end. Never throws. */
+  /** Extends a lease and the fence's deadline to cover a restart of the agent. Never throws. */
   async #extend(tenancy: Tenancy): Promise<void> {
     const { fence, log } = this.#options;
     for (let attempt = 1; attempt <= EXTEND_ATTEMPTS; attempt++) {
@@ -132,7 +134,7 @@ export class Leases implements AsyncDisposable {
     }
   }
 
-  /** Returns the tenancy of a volume, and begins it if necessary; undefined if the volume needs no lease. */
+  /** Returns the lease state of a volume, and creates it if necessary; undefined if the volume needs no lease. */
   #track({ name, copy, isLeased: isMarked = false }: StoredVolume): Tenancy | undefined {
     const known = this.#tenancies.get(name);
     if (copy === undefined) return undefined;
@@ -218,7 +220,7 @@ export class Leases implements AsyncDisposable {
         if (!isConfirmed(value, answers)) return true;
         this.#renewed(tenancy, value, { askedMs, leaseMs });
       });
-      // Before the wait for voters that only other volumes need.
+      // Update the renewed deadlines now, because the next round may wait for slow voters of other volumes.
       if (open.length > 0) await this.#setFence();
     }
     // The voters answer, but know another value. A read settles that.
@@ -240,7 +242,7 @@ export class Leases implements AsyncDisposable {
     if (this.#holds(tenancy, value)) tenancy.endMs = leaseEndMs(value, lease);
   }
 
-  /** Returns the duration of leases that a register should have, zero for none; undefined if it has it. */
+  /** Returns the lease duration to write to the register, zero for no lease; undefined if no change is needed. */
   #wantedMs(tenancy: Tenancy, mayFailOver: boolean): number | undefined {
     const value = this.#valueOf(tenancy);
     if (value === undefined || !this.#holds(tenancy, value)) return undefined;
@@ -282,10 +284,10 @@ export class Leases implements AsyncDisposable {
     );
   }
 
-  /** Gives the fence the end of the first lease of each workload. */
+  /** Sets each workload's deadline in the fence to the earliest expiry of its leases. */
   #setFence(): Promise<void> {
     const { users, fence } = this.#options;
-    // No volume has this name.
+    // The empty key cannot collide with the lock of a volume.
     return this.#lock.run("", async () => {
       const deadlines = new Map<string, number>();
       for (const { id, volumes } of this.#tenancies.size > 0 ? users() : []) {

@@ -14,13 +14,13 @@ export interface MirroredVolumes {
   check(request: MirrorRequest): Promise<void>;
   /** Applies the request of a workload that is about to be created. This node holds its volumes. */
   configure(request: MirrorRequest, signal?: AbortSignal): Promise<void>;
-  /** Makes the files of a volume that this node holds appear in its directory. Throws `unavailable` without a majority. */
+  /** Mounts a volume that this node holds at its data directory. Throws `unavailable` without a majority. */
   open(name: string): Promise<void>;
-  /** Unmounts a volume that is being removed. The caller has the lock of the name. */
+  /** Unmounts a volume that is being removed. The caller holds the lock of the name. */
   close(name: string): Promise<void>;
   /** Ends the mount of a volume that this node has lost. Throws `unavailable` while a move may still bring it back. */
   vacate(name: string): Promise<void>;
-  /** Makes a plain directory of a reserved volume that no process has. It is mirrored again after the reservation. */
+  /** Converts a reserved, unused volume to a plain directory. It is mirrored again when the reservation ends. */
   flatten(name: string): Promise<void>;
   status(name: string): MirrorStatus;
 }

@@ -1,7 +1,7 @@
 /**
- * Volumes: which copy of one counts, and whether this node may mount it.
- * node_volumes.ts has this node's copies. The members agree on a register for each volume (registers.ts, with the rules in core/),
- * and leases.ts ends workloads whose node has lost a volume. Moves and backups have their own folders.
+ * Volumes: which node's copy of a volume is current, and whether this node may mount it. node_volumes.ts manages this node's copies. A
+ * consensus register per volume names its holder (registers.ts, with the rules in core/), and leases.ts stops the workloads of a node
+ * that may have lost a volume. Moves and backups have their own folders.
  */
 
 import { FolderService } from "../../../proto/gen/hypercore/v1/folder_pb.ts";
@@ -31,7 +31,6 @@ import { Allowlist } from "../../../runtime/allowlist.ts";
 
 const VOTES_FILE = "volume-votes";
 
-/** Options of {@linkcode openVolumes}. */
 export interface VolumesOptions
   extends Pick<NodeVolumesOptions, "nodeId" | "fence" | "users" | "interrupt" | "evict" | "log"> {
   config: AgentConfig;
@@ -57,7 +56,6 @@ export function openVolumes(
   });
 }
 
-/** Options of {@linkcode openRegisters}. */
 export interface VolumeRegistersOptions extends Pick<RegistersOptions, "isAlive"> {
   nodeId: string;
   /** Directory of the cluster's persistent state. */

@@ -23,7 +23,6 @@ import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./vo
 import type { VolumeHolder } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
 
-/** Options of {@linkcode NodeVolumes}. */
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   allowlist: Pick<Allowlist, "paths">;
   /** Fraction of the disk that must stay free when volumes are copied to this node. */
@@ -252,7 +251,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       const volume = await store.get(name);
       if (volume?.isMirrored) await copies.mirrors?.close(name);
       if (volume !== undefined && copies.stateOf(volume) === "current") await store.remove(name);
-      // The repairs of a mirrored volume begin epochs too.
+      // Repairs of a mirrored volume also increase its epoch, which must not make the removal fail.
       await registers.change(
         value,
         (current) =>
@@ -334,7 +333,10 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
   }
 
-  /** Returns the other volumes that this node holds of the group with these mounts. They need leases too, and may be left released. */
+  /**
+   * Returns this node's other volumes in the same group as these mounts. They need leases too, and a failed move may have left them
+   * released.
+   */
   async #restOfGroup(mounts: readonly ContainerMount[]): Promise<string[]> {
     const { store, users, nodeId } = this.#options;
     const own = namesIn(mounts);
@@ -351,7 +353,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
   }
 
-  /** Resolves once a process may start with a volume. Returns a function for the case that it does not start. */
+  /** Resolves once a process may start with a volume. Returns a function to call if the start fails. */
   async #require(name: string, signal: AbortSignal | undefined): Promise<() => void> {
     if (isAnonymous(name)) return () => {};
     const { volume, register } = await this.copies.require(name, { signal, takesBack: true });

@@ -35,7 +35,6 @@ const CONFLICT_MS = 50;
 export const MAX_JOINT_ATTEMPTS = 8;
 const DIGEST_BYTES = 16;
 
-/** Options of {@linkcode Registers}. */
 export interface RegistersOptions {
   nodeId: string;
   votes: VoteStore;
@@ -150,8 +149,9 @@ export class Registers {
   }
 
   /**
-   * Applies updates to several registers: all of them, or none if one refuses. Each must refuse its own result. Afterwards
-   * {@linkcode records} has the outcome. Throws like {@linkcode change}; all updates or none may then still take effect.
+   * Updates several registers atomically: all, or none if an update returns undefined. Updates may be retried, so each must return
+   * undefined for its own result. Read the outcome from {@linkcode records}. Throws like {@linkcode change}; the transaction may then
+   * still commit.
    */
   async changeAll(changes: readonly { known: Register; update: Update }[]): Promise<void> {
     if (changes.length === 0) return;
@@ -206,7 +206,7 @@ export class Registers {
     return confirmedStamps(leased.map((value) => this.votes.peek(value)), holder);
   }
 
-  /** Returns the value with which a locked register begins a new generation; undefined if only others of its step lack a majority. */
+  /** Returns the value from which to force a new generation of a locked register; undefined if this register still has a majority. */
   async #withoutVoters(locked: Register): Promise<Register | undefined> {
     const all = locked.joint!.volumes.flatMap((id) => id === locked.id ? locked : this.records.get(id) ?? []);
     const outcomes = await Promise.all(all.map((each) => this.peek(each)));
@@ -256,7 +256,7 @@ export class Registers {
     return step.value;
   }
 
-  /** Tells a chosen value to its voters, to `former` ones, and to all members. */
+  /** Sends a chosen value to its current and `former` voters, and publishes it to all members. */
   async #announce(value: Register, former: readonly Voter[]): Promise<void> {
     const learned = this.votes.learn(value);
     const told = new Map([...former, ...value.voters].map((voter) => [voter.id, voter]));

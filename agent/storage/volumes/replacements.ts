@@ -18,11 +18,10 @@ export interface Replacement {
   atMs: number;
   /** All volumes of the restore, also those of other nodes: the id of each, with that of its holder. */
   holders: Readonly<Record<string, string>>;
-  /** This node's volumes, with the ids of the copies that count before and afterwards, and {@linkcode Restore.newestMs}. */
+  /** This node's volumes, with the ids of the old and the restored copy, and {@linkcode Restore.newestMs}. */
   volumes: readonly { id: string; name: string; oldCopyId: string; copyId: string; newestMs: number }[];
 }
 
-/** Options of {@linkcode Replacements}. */
 export interface ReplacementsOptions {
   store: VolumeStore;
   copies: VolumeCopies;
@@ -122,9 +121,8 @@ export class Replacements {
   }
 
   /**
-   * Begins the next epoch of each volume with its new copy, and sets the old one aside. No process may have them. Adds the names of the
-   * replaced volumes to `keptAs`, each with that of its old data. Skips one that another node has taken. Throws `unavailable` without a
-   * majority of the voters.
+   * Makes each restored copy current, and keeps the old data under another name, which it adds to `keptAs` by volume name. The volumes
+   * must not be in use. Skips those that another node has taken over. Throws `unavailable` without a majority of the voters.
    */
   async swap(replacement: Replacement, keptAs: Record<string, string>): Promise<void> {
     const { store, copies, copies: { cluster }, nowMs } = this.#options;

@@ -13,7 +13,7 @@ export interface VolumeContent extends Pick<StoredVolume, "workload" | "target">
   fill: (dir: string) => Promise<void>;
 }
 
-/** The backup with which a volume continues. */
+/** A backup from which to restore a volume. */
 export interface Restore {
   /** Latest known value of the volume's register. The restore fails if another epoch has begun since. */
   register: Register;
@@ -34,7 +34,6 @@ export interface RecoveredVolume extends Epoch {
   content?: VolumeContent;
 }
 
-/** Options of {@linkcode Restores}. */
 export interface RestoresOptions {
   store: VolumeStore;
   copies: VolumeCopies;
@@ -45,10 +44,10 @@ export interface RestoresOptions {
   nowMs: () => number;
 }
 
-/** Continues volumes on this node with the data of a backup, in their next epoch. Waits for the leases of former holders. */
+/** Restores volumes from backups on this node, and makes it their holder. Waits until the leases of former holders have expired. */
 export class Restores {
   readonly #options: RestoresOptions;
-  /** Numbers of the starts with the copies that restores have made, by the name of the volume. */
+  /** Number of workload starts with each restored copy, by volume name. */
   readonly #starts = new Map<string, { count: number; isReturning?: boolean }>();
 
   constructor(options: RestoresOptions) {
@@ -82,8 +81,9 @@ export class Restores {
   }
 
   /**
-   * Continues the volumes of a lost cluster with their ids, in a new generation: it outranks every copy on a machine that returns. Their
-   * names must differ. `whenCopied` is called when all data is on the disk, before any volume exists. If it throws, nothing has changed.
+   * Recreates the volumes of a lost cluster with their ids, in a new generation, which outranks the copies on any machine that
+   * returns. Names must be distinct. `whenCopied` is called when all data is on disk, before any volume exists. If it throws, nothing
+   * has changed.
    */
   async recover(
     [first, ...others]: readonly RecoveredVolume[],
@@ -114,8 +114,8 @@ export class Restores {
   }
 
   /**
-   * Notes that a process is about to start with a volume, so that its failover is not undone. Returns a function for the case that the
-   * start fails. Throws `unavailable` if the volume is being given back.
+   * Records that a process is about to start with a volume, so that its failover is not undone. Returns a function to call if the
+   * start fails. Throws `unavailable` if the failover is being undone.
    */
   noteStart(name: string): () => void {
     const starts = this.#starts.get(name) ?? { count: 0 };
@@ -139,7 +139,7 @@ export class Restores {
     if (starts.some((each) => each?.count !== 0)) return;
     for (const each of starts) each!.isReturning = true;
     await copies.lockAll(names, async () => {
-      // If the step stays undecided, it must not take effect after a copy was used.
+      // Block mounts first: a proposal that times out can still commit later, and would discard what was written meanwhile.
       for (const name of names) await store.mark(name, "released", true);
       await registers.changeAll(
         befores.map(({ id, generation, epoch, keptSpans, ...before }) => {
@@ -167,7 +167,7 @@ export class Restores {
     );
   }
 
-  /** Records that an operator knows that a volume went back in time. */
+  /** Clears the notice that a volume was restored, for `volume acknowledge`. */
   async acknowledge(register: Register): Promise<void> {
     // Not a later restore, which the operator has not seen.
     await this.#options.copies.cluster.registers.change(

@@ -18,7 +18,7 @@ export interface SetReplica {
   release: ServiceRelease;
 }
 
-/** Replicas of a stateful set that stop together, usually because they share data. It has those of all given revisions. */
+/** Replicas of a stateful set that stop together, usually because they share data. Includes the replicas of all given revisions. */
 export type SetMember = readonly SetReplica[];
 
 /**

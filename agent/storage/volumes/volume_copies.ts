@@ -22,17 +22,17 @@ import type { MirroredVolumes } from "./mirrored_volumes.ts";
 import type { Registers } from "./registers.ts";
 import { randomId } from "./vote_store.ts";
 
-/** Interval of the upkeep of registers, and of retries for copies that could not be settled, milliseconds. */
+/** Interval of register maintenance, and of retries for copies that could not be reconciled, milliseconds. */
 const UPKEEP_MS = 2_000;
 /** Maximum number of registers that are read at once after the agent's start. */
 const MAX_FIRST_READS = 32;
 /** Time for which a voter's node can be unreachable before another one takes its place, milliseconds. */
 const REPLACE_VOTER_MS = 600_000;
-/** Time that the record of a new value gets to arrive, and a joint step to end, before any node that knows it helps, milliseconds. */
+/** Time after which any voter republishes a stale record, or resolves an unfinished joint step, milliseconds. */
 const REPAIR_MS = 10_000;
 /**
- * Time after which a voter forgets a removed volume, milliseconds. Until then it corrects a member that returns with the volume's
- * record. After a longer absence, members do not bring records back.
+ * Time after which a voter forgets a removed volume, milliseconds. Until then its vote is a tombstone against members that return with
+ * the old record. Members that were away for longer do not bring records back.
  */
 const FORGET_MS = 30 * 86_400_000;
 
@@ -54,11 +54,10 @@ export interface VolumeCluster {
   isRevoked(nodeId: string): boolean;
   /** Returns the voters of all other live members. The first ones are preferred. */
   voters(): Voter[];
-  /** Tells the operator something, as an event. */
+  /** Emits a message to `hypercore events`. */
   note(text: string): void;
 }
 
-/** Options of {@linkcode VolumeCopies}. */
 export interface VolumeCopiesOptions {
   store: VolumeStore;
   nodeId: string;
@@ -70,8 +69,8 @@ export interface VolumeCopiesOptions {
 }
 
 /**
- * Keeps the copies on this node's disk in line with the registers of their volumes: only the copy of the newest epoch is mounted, and
- * any other is set aside as a new volume under another name.
+ * Reconciles the copies on this node's disk with the registers of their volumes. Only the copy of the newest epoch is mounted. Any
+ * other is "set aside": kept as a new volume named `NAME-YYYYMMDD-HHMMSS`.
  */
 export class VolumeCopies implements AsyncDisposable {
   /** Serializes the changes of a copy, by its name. */
@@ -88,7 +87,7 @@ export class VolumeCopies implements AsyncDisposable {
   readonly #asked = new Map<string, Promise<unknown>>();
   /** Names of the copies that may have to be settled. */
   readonly #unsettled = new Set<string>();
-  /** Ends of the waits for former holders, by volume and epoch, on a monotonic clock in milliseconds. */
+  /** Expiry of former holders' leases, by volume and epoch, on a monotonic clock in milliseconds. */
   readonly #waits = new Map<string, number>();
   readonly #settling = new Set<Promise<void>>();
   /** Result of {@linkcode restoredAtMs} for all volumes; absent after a change of a register. */
@@ -143,7 +142,7 @@ export class VolumeCopies implements AsyncDisposable {
     return register && copyState(copy!, { register, nodeId: this.#options.nodeId });
   }
 
-  /** Returns the time to which a volume of this node went back; zero if it did not, or an operator has acknowledged that. */
+  /** Returns the time of the data to which a volume of this node was restored; zero if it was not, or an operator has acknowledged it. */
   restoredAtMs(name: string): number {
     if (this.#member === undefined) return 0;
     this.#restored ??= new Map(
@@ -168,9 +167,9 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Resolves once this node holds a volume, and no former holder can still serve. That needs no majority, unless the copy was released
-   * for a move or has just taken over. Throws `unavailable` if another copy counts, or if it is released and `takesBack` is not set:
-   * taking it back would defeat a move in progress.
+   * Resolves once this node holds a volume, and no former holder can still serve it. This needs a majority only if the copy was
+   * released for a move or has just taken over. Throws `unavailable` if the copy is outdated, or if it is released and `takesBack` is
+   * not set: taking it back aborts a move in progress.
    */
   async require(
     name: string,
@@ -203,7 +202,7 @@ export class VolumeCopies implements AsyncDisposable {
     return [...new Set(names)].sort().reduceRight((inner, name) => () => this.lock.run(name, inner), work)();
   }
 
-  /** Makes a new volume of a directory: `write` stores it with its description. The caller has the lock of the name. */
+  /** Registers a new volume. `write` must store its directory with the given identity. The caller holds the lock of the name. */
   async register(
     { name, createdAtMs }: Pick<StoredVolume, "name" | "createdAtMs">,
     write: (copy: VolumeCopy) => Promise<void>,
@@ -218,7 +217,7 @@ export class VolumeCopies implements AsyncDisposable {
     );
   }
 
-  /** Settles a copy in the background, and retries until that succeeds. */
+  /** Runs {@linkcode settle} in the background, and retries until it succeeds. */
   settleSoon(name: string): void {
     const { signal } = this.#closing;
     if (signal.aborted || isAnonymous(name)) return;
@@ -234,13 +233,13 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Makes sure that a name has a current copy or none: sets an outdated one aside, after its workloads have stopped. Must not be
-   * awaited by an operation of such a workload.
+   * Reconciles one copy with its register: if it is outdated, stops its workloads and sets it aside. An operation of such a workload
+   * must not await this, or it deadlocks.
    */
   async settle(name: string): Promise<void> {
     const { store, evict } = this.#options;
     const seen = await store.get(name);
-    // A move decides about the copy that it has brought.
+    // A copy that a move is bringing here is accepted or withdrawn by that move.
     if (seen === undefined || seen.takenFrom !== undefined) return;
     await this.#askOnce(seen.copy);
     if (this.reserved.has(name) || this.stateOf(seen) === "current") return;
@@ -260,7 +259,7 @@ export class VolumeCopies implements AsyncDisposable {
     }, options);
   }
 
-  /** Keeps a copy as a new volume, and returns the name of that. The caller has the lock of the old name. */
+  /** Renames an outdated copy, registers it as a new volume, and returns its new name. The caller holds the lock of the old name. */
   async setAside(volume: StoredVolume, reason: string): Promise<string> {
     const { store, nowMs, log } = this.#options;
     const { name } = volume;
@@ -279,7 +278,7 @@ export class VolumeCopies implements AsyncDisposable {
     return newName;
   }
 
-  /** Deletes a copy. Its data is deleted in the background. The caller has the lock of the name. */
+  /** Deletes a copy. Its data is deleted in the background. The caller holds the lock of the name. */
   async discard(name: string): Promise<void> {
     const { store, log } = this.#options;
     const deleteData = await store.hide(name);
@@ -328,7 +327,7 @@ export class VolumeCopies implements AsyncDisposable {
     this.#waits.delete(key);
   }
 
-  /** Makes a copy current and not released, or throws why it cannot be mounted. The caller has the lock of the name. */
+  /** Makes a copy current and not released, or throws why it cannot be mounted. The caller holds the lock of the name. */
   async #reclaim(name: string, takesBack: boolean): Promise<void> {
     const { store } = this.#options;
     const { registers } = this.cluster;
@@ -351,8 +350,8 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /**
-   * Decides about a copy that is not known to be current. Returns why it must give up its name; undefined if it is current now, or
-   * missing. Throws `unavailable` if that cannot be decided yet. The caller has the lock of the name.
+   * Checks a copy that is not known to be current. Returns why it is outdated; undefined if it is current or missing. Throws
+   * `unavailable` if that cannot be decided yet. The caller holds the lock of the name.
    */
   async #judge(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { cluster, cluster: { registers } } = this;
@@ -362,7 +361,7 @@ export class VolumeCopies implements AsyncDisposable {
     let register = copy && registers.records.get(copy.volumeId);
     if (copy === undefined || register?.name !== name) return await this.#identify(volume);
     if (this.stateOf(volume) === "pending") {
-      // A change without effect defeats a proposal for this copy that only a minority has accepted.
+      // A no-op write resolves a pending proposal for this copy: afterwards it has either committed, or never will.
       register = await registers.change(register, (current) => current);
     }
     if (this.stateOf(volume) === "foreign") {
@@ -405,7 +404,7 @@ export class VolumeCopies implements AsyncDisposable {
     await this.#renew(volume);
   }
 
-  /** Makes a new volume of an existing directory. */
+  /** Registers an existing directory as a new volume. */
   #renew(volume: StoredVolume): Promise<void> {
     const { store } = this.#options;
     return this.register(volume, async (copy) => {
@@ -416,7 +415,6 @@ export class VolumeCopies implements AsyncDisposable {
   }
 }
 
-/** Options of {@linkcode RegisterUpkeep}. */
 interface RegisterUpkeepOptions {
   nodeId: string;
   cluster: VolumeCluster;
@@ -424,7 +422,7 @@ interface RegisterUpkeepOptions {
   log: Log;
 }
 
-/** Keeps the voters of this node's volumes alive, and the records of all registers that it knows current. Sends nothing while they are. */
+/** Replaces the failed voters of this node's volumes, and republishes stale records. Sends nothing while all is well. */
 class RegisterUpkeep {
   readonly #options: RegisterUpkeepOptions;
   /** Times since which voters are unreachable, by their id, on a monotonic clock in milliseconds. */
@@ -484,7 +482,7 @@ class RegisterUpkeep {
   /** Recovers this node's votes before they are needed: by then, the only other voter that has them may be gone. Never throws. */
   async recoverVotes(signal: AbortSignal): Promise<void> {
     const { cluster: { registers: { records, votes, recovery } }, log } = this.#options;
-    // A snapshot may be older than a volume, of which this node then has only the record.
+    // If this node's disk was restored from a snapshot older than a volume, it has that volume's record but no vote.
     const values = [...votes.list().map(({ chosen }) => chosen), ...records.registers()]
       .filter(({ voters }) => voters.some(({ id }) => id === votes.id));
     for (let at = 0; at < values.length && !signal.aborted; at += MAX_FIRST_READS) {

@@ -16,7 +16,6 @@ export interface VolumeHolder extends Pick<Register, "id" | "name" | "createdAtM
   nodeName: string;
 }
 
-/** Options of {@linkcode VolumeRecords}. */
 export interface VolumeRecordsOptions {
   nodeId: string;
   records: Pick<Records, "get" | "list" | "put" | "remove" | "listen">;
@@ -75,7 +74,7 @@ export class VolumeRecords {
     return [...new Set(this.ofSlot(slotId).map(({ name }) => name).filter(isOfSlot))];
   }
 
-  /** Writes a chosen value to its record, unless that has it or a later one. */
+  /** Publishes a chosen value, unless the record already has this version or a later one. */
   async publish(value: Register): Promise<void> {
     const published = this.published(value.id);
     if (published !== undefined && compareValues(published, value) >= 0) return;

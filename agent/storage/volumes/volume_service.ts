@@ -35,7 +35,6 @@ export interface UsedVolumes {
   removeVolume(name: string): Promise<void>;
 }
 
-/** Dependencies of {@linkcode localVolumes}. */
 export interface LocalVolumesOptions {
   nodeId: string;
   nodeName: string;
@@ -91,7 +90,6 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
   };
 }
 
-/** Dependencies of {@linkcode clusterVolumes}. */
 export interface ClusterVolumesOptions {
   core: { nodes(): readonly KnownNode[] };
   /** `node` finds a node by its name or id, and throws `not-found`. */

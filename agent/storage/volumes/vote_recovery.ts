@@ -9,7 +9,6 @@ const RETRY_MS = 10_000;
 /** Maximum time for which a vote waits until this node has joined its cluster, milliseconds. */
 const JOIN_MS = 10_000;
 
-/** Options of {@linkcode VoteRecovery}. */
 export interface VoteRecoveryOptions {
   votes: VoteStore;
   /** Reports whether gossip lists a voter as alive. */

@@ -12,7 +12,6 @@ export interface StoredVote extends Vote {
   atMs: number;
 }
 
-/** Options of {@linkcode VoteStore}. */
 export interface VoteStoreOptions {
   disk: RecordDisk;
   nowMs: () => number;
@@ -32,7 +31,7 @@ export class VoteStore implements AsyncDisposable {
   readonly #votes: Map<string, StoredVote>;
   /** Ids of the registers whose vote is not on disk yet. */
   readonly #unsaved = new Set<string>();
-  /** Number of entries since the last compaction; infinite if the next write must replace the file. */
+  /** Number of entries since the last compaction; `Infinity` if the next write must replace the file. */
   #appended: number;
   #writing: Promise<void> = Promise.resolve();
   #next: Promise<void> | undefined;
@@ -104,7 +103,7 @@ export class VoteStore implements AsyncDisposable {
     return vote;
   }
 
-  /** Notes a chosen value at once, and resolves when it is on disk. Never throws: the voters can tell it again. */
+  /** Adopts a chosen value at once, and resolves when it is on disk. Never throws, because the value can be read from the voters again. */
   async learn(value: Register): Promise<void> {
     await this.vote({ base: value }).catch((error) =>
       this.#options.log.error("cannot store votes", { reason: reasonOf(error) })

@@ -10,7 +10,7 @@ import type { Register } from "../../volumes/core/register.ts";
 /** Maximum number of copies that a register lists, with those that are being replaced. */
 export const MAX_LISTED_COPIES = MAX_COPIES + 2;
 
-/** A live node. */
+/** A live node, as a candidate for a copy. */
 export interface Site {
   id: string;
   name: string;
@@ -18,11 +18,11 @@ export interface Site {
   zone?: string;
   /** Whether the volume's workloads could run there: it meets their constraints, and is not cordoned. */
   isEligible: boolean;
-  /** Whether it has a copy of the first volume of the group, which can only fail over to a node that has all. */
+  /** Whether it has a copy of the group's first volume. The others follow, because a group fails over only to a node with all its volumes. */
   hasGroup: boolean;
 }
 
-/** What the holder knows besides the register. */
+/** The primary's view of nodes and copies, from which it plans their placement. */
 export interface Surroundings {
   /** In an order that is the same for all volumes of a group. */
   sites: readonly Site[];
@@ -79,8 +79,8 @@ export function nextChange(
 }
 
 /**
- * Judges a comparison. `differences` has the blocks in which each mirror differs from the holder, by its id. A mirror is `outvoted` if
- * another one agrees with the holder in all these blocks. The other blocks are `undecided`.
+ * Evaluates a comparison by majority. `differences` has the blocks in which each mirror differs from the primary, by mirror id. A
+ * mirror is `outvoted` if another one agrees with the primary in all these blocks. `undecided` counts the remaining differing blocks.
  */
 export function verdictOf(
   differences: ReadonlyMap<string, readonly number[]>,

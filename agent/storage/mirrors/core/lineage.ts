@@ -1,8 +1,9 @@
 /**
- * What the stamps of copies mean, compared with each other and with the lineage in the register: which copy has returned from a snapshot, and
- * which has writes that the volume lacks. See docs/decisions/mirror-stamps.md.
+ * Detects stale and diverged copies. Each copy stores a version (its stamp), and the register stores the history of mounts (the
+ * lineage). Comparing them shows which copy was rolled back by a disk snapshot, and which has writes that the volume lacks. See
+ * docs/decisions/mirror-stamps.md.
  *
- * Copies in sync can be one step apart, because a holder may end while it writes a stamp.
+ * The counters of copies in sync can differ by one, because the primary may crash while it writes a stamp.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import type { Lineage, Register } from "../../volumes/core/register.ts";
 /** Number of mounts that a register remembers. A copy of an earlier one counts as diverged. */
 export const MAX_LINEAGE_MOUNTS = 32;
 
-/** Returns the lineage of a volume that continues from a stamp with the mount `mountId`; that is empty after a clean unmount. */
+/** Appends the stamp `from` to the lineage. `mountId` is the mount that starts there, or empty after a clean unmount. */
 export function continueLineage(
   { epoch, mirroring }: Register,
   { from, mountId }: { from: Stamp | undefined; mountId: string },
@@ -46,7 +47,7 @@ export function isFarBehind(stamp: Stamp | undefined, other: Stamp | undefined):
   return counterOf(other) - counterOf(stamp) > 1;
 }
 
-/** Reports whether a volume was unmounted cleanly, and a copy is as that has left it. */
+/** Reports whether the volume was unmounted cleanly, and a copy still has the stamp of that unmount. */
 export function isAsUnmounted(stamp: Stamp | undefined, { mirroring }: Register): boolean {
   const { isClean, lineage } = mirroring!;
   return isClean && lineage?.mountId === "" && isSameStamp(stamp, lineage.ends.at(-1));
@@ -64,7 +65,7 @@ export function newestCopy<T extends CopyAge>(copies: readonly T[], value: Regis
   const [highest] = (recent.length > 0 ? recent : complete)
     .filter(({ stamp }) => !hasDiverged(stamp, value))
     .sort((a, b) => counterOf(b.stamp) - counterOf(a.stamp));
-  // Equal stamps do not tell which copy has the writes since.
+  // Of copies with equal stamps, one may lack the writes made after that stamp, so prefer one that provably has them.
   return recent.find((copy) => isProven(copy, value) && !isFarBehind(copy.stamp, highest.stamp)) ??
     highest ?? complete.at(0);
 }

@@ -1,8 +1,8 @@
 /**
- * The order in which a holder changes its register and its data path, as in Vertical Paxos (Lamport, Malkhi and Zhou, 2009).
+ * The order in which the primary changes the register and the data path, as in Vertical Paxos (Lamport, Malkhi and Zhou, 2009).
  *
- * The invariant: the mirrors that must confirm a write include all that are in sync by any value that is chosen, or can still be. So a
- * mirror leaves the register before it leaves the data path, and joins the data path before it joins the register.
+ * The invariant: every mirror that a committed or pending register value lists as in sync must confirm each write. So a mirror leaves
+ * the register before it leaves the data path, and joins the data path before it joins the register.
  *
  * @module
  */
@@ -14,11 +14,11 @@ import { amend, beginMount, endMount, keepInSync, markInSync, type Tenure } from
 
 /** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */
 export type Effect =
-  /** A compare-and-set. The driver abandons the procedure without a majority, or if the tenure has ended. */
+  /** A compare-and-set. The driver abandons the procedure without a majority, or if this node is no longer the primary. */
   | { kind: "change"; update: Update }
   | { kind: "close-export" }
   | { kind: "inspect-own" }
-  /** With `isPatient`, the mirrors get more time, because the holder's own copy may be a snapshot. */
+  /** With `isPatient`, failed calls are retried for longer, because the primary's own copy may have been rolled back by a snapshot. */
   | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; isPatient: boolean }
   /** Makes the unmounted copy equal to a mirror. */
   | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
@@ -28,7 +28,6 @@ export type Effect =
   | { kind: "serve"; mirrors: MirrorCopy[] }
   | { kind: "unmount" };
 
-/** Result of an {@linkcode Effect}. */
 export interface Result {
   /** After `change`: the current value. */
   value?: Register;
@@ -42,13 +41,12 @@ export interface Result {
   ages?: MirrorAge[];
 }
 
-/** A mirror's answer. One that is `gone` will never give any: its node is revoked, or has lost the file. */
+/** How recent a mirror's copy is. `silent`: it has not answered. `gone`: it never will, because its node is revoked or has lost the file. */
 export type MirrorAge = CopyAge | "silent" | "gone";
 
 /** A procedure of a holder. Only one runs at a time, and it can be abandoned at any point. */
 export type Procedure<T = void> = Generator<Effect, T, Result>;
 
-/** Options of {@linkcode mount}. */
 export interface MountOptions {
   /** Reports whether a mirror's node seems to be up. */
   isUsable: (mirror: MirrorCopy) => boolean;
@@ -57,11 +55,11 @@ export interface MountOptions {
 }
 
 /**
- * Mounts the volume with the data of the newest copy in sync. Drops the mirrors that fail, or have gone back in time. Returns the reason
- * if the volume must wait; undefined once it is mounted.
+ * Mounts the volume with the data of the newest copy in sync. Drops mirrors that fail or were rolled back. Returns the reason if the
+ * volume must wait; undefined once it is mounted.
  */
 export function* mount(tenure: Tenure, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
-  // From here on a former holder confirms nothing, and this copy no longer changes.
+  // This fences the former primary: it can confirm no more writes, and this copy no longer changes.
   yield { kind: "close-export" };
   for (let value = yield* change(amend(tenure, {}));;) {
     const ids = yield* reconcile(value, isUsable);
@@ -76,7 +74,7 @@ export function* mount(tenure: Tenure, { isUsable, newId }: MountOptions): Proce
   }
 }
 
-/** Continues with those of the mirrors `ids` that are in sync and answer. */
+/** Shrinks the in-sync set to those of the mirrors `ids` that answer, and resumes writes. */
 export function* narrow(tenure: Tenure, ids: readonly string[]): Procedure {
   for (;;) {
     const mirrors = mirrorsInSync(yield* change(keepInSync(tenure, ids)));
@@ -100,7 +98,7 @@ export function* unmount(tenure: Tenure): Procedure {
   if ((yield { kind: "unmount" }).isClean) yield* change(endMount(tenure, (yield* ownAge()).stamp));
 }
 
-/** Returns the mirrors to which a holder must {@linkcode narrow} its data path; undefined if that works and agrees with the register. */
+/** Returns the mirrors to pass to {@linkcode narrow}; undefined if none has failed, and the data path agrees with the register. */
 export function mirrorsToKeep(
   value: Register,
   { served, failed }: { served: readonly string[]; failed: readonly string[] },
@@ -110,7 +108,7 @@ export function mirrorsToKeep(
   return kept.length === served.length && kept.length === inSync.length ? undefined : kept;
 }
 
-/** Makes the copies in sync equal to the newest of them. Returns the ids of the mirrors that are, or the reason why the volume must wait. */
+/** Resynchronizes the copies in sync from the newest one. Returns the ids of the mirrors that are now equal, or why the volume must wait. */
 function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Procedure<string[] | string> {
   const own = yield* ownAge(), isPatient = !isProven(own, value);
   const mirrors = mirrorsInSync(value).filter((mirror) => isPatient || isUsable(mirror));
@@ -140,7 +138,7 @@ function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Proced
   for (const answer of answers) {
     const { mirror, stamp } = answer;
     const isEqual = answer === newest || [stamp, newest.stamp].every((each) => isAsUnmounted(each, value));
-    // It must leave the set before it is overwritten, because it is unusable meanwhile.
+    // A stale mirror must leave the in-sync set before it is overwritten, because it is unusable meanwhile.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
     if (isEqual || (yield { kind: "equalize", mirror }).failedId === undefined) equal.push(mirror.id);
   }

@@ -1,6 +1,6 @@
 /**
- * The changes of a mirrored volume's register. All but {@linkcode promote} are the holder's, and apply only while it is the holder: so of
- * a holder that drops a mirror and that mirror taking over, exactly one succeeds.
+ * The changes of a mirrored volume's register. All but {@linkcode promote} are made by the primary, and are refused once it has been
+ * replaced. So if the primary drops a mirror while that mirror takes over, exactly one of them succeeds.
  *
  * @module
  */
@@ -10,7 +10,7 @@ import { copiesOf, mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
 
-/** A node as the holder of a volume. */
+/** The primary of a mirrored volume: the node that mounts it (the register's `holder`), and that node's copy. */
 export type Tenure = Pick<Register, "holder" | "copyId">;
 
 const PLAIN: Mirroring = {
@@ -26,12 +26,12 @@ const PLAIN: Mirroring = {
   isDamaged: false,
 };
 
-/** Reports whether a tenure lasts in a value. */
+/** Returns true if the register still names this node's copy as the primary. */
 export function holds({ holder, copyId }: Tenure, value: Register | undefined): boolean {
   return value?.holder === holder && value.copyId === copyId;
 }
 
-/** Sets fields within the epoch. It always writes, so that no earlier proposal can be chosen afterwards. */
+/** Updates mirror fields without starting an epoch. It writes even if nothing changes, so that no earlier pending proposal can commit later. */
 export function amend(tenure: Tenure, fields: Partial<Omit<Mirroring, "copies">>): Update {
   return (current) =>
     holds(tenure, current)
@@ -39,7 +39,7 @@ export function amend(tenure: Tenure, fields: Partial<Omit<Mirroring, "copies">>
       : undefined;
 }
 
-/** Step after which the data is in the holder's copy, and no longer in its directory. */
+/** Commits the conversion from a plain directory to a disk image, which is the only copy at first. */
 export function beginMirroring(tenure: Tenure, nowMs: number): Update {
   return (current) => {
     const own = { id: tenure.copyId, nodeId: tenure.holder, nodeName: current.holderName, isInSync: true };
@@ -59,23 +59,23 @@ export function beginMirroring(tenure: Tenure, nowMs: number): Update {
   };
 }
 
-/** Step after which the data is in the holder's directory. */
+/** Commits the conversion back to a plain directory. */
 export function endMirroring(tenure: Tenure): Update {
   return withCopies(tenure, () => []);
 }
 
-/** Step that lists a blank copy, which was made for the epoch after that of `known`. */
+/** Adds an empty copy that is not in sync yet. Refused if the epoch has changed since `known`, for which the copy was created. */
 export function addCopy(known: Register, copy: Omit<MirrorCopy, "isInSync">): Update {
   const add = withCopies(known, (copies) => [...copies, { ...copy, isInSync: false }]);
   return (current) => isSameEpoch(current, known) ? add(current) : undefined;
 }
 
-/** Step that gives up a mirror. Its node deletes it. */
+/** Removes a mirror. Its node then deletes the file. */
 export function removeCopy(tenure: Tenure, id: string): Update {
   return withCopies(tenure, (copies) => copies.filter((copy) => copy.id !== id));
 }
 
-/** Step after which no mirrors but these are in sync, and the volume may be written. */
+/** Marks all mirrors except `ids` as out of sync, and clears `isClean` so that the volume may be written. */
 export function keepInSync(tenure: Tenure, ids: readonly string[]): Update {
   const kept = [tenure.copyId, ...ids];
   return withCopies(
@@ -85,8 +85,8 @@ export function keepInSync(tenure: Tenure, ids: readonly string[]): Update {
 }
 
 /**
- * Step before the mount `mountId`, when the holder's copy and the mirrors `ids` are equal and have the stamp `from`. If that is older than the
- * volume has been, operators are told as after a restore.
+ * Records the start of the mount `mountId`. The primary's copy and the mirrors `ids` must be equal, with the stamp `from`. If that
+ * stamp shows that confirmed writes are lost, the volume is reported as restored.
  */
 export function beginMount(
   tenure: Tenure,
@@ -100,13 +100,13 @@ export function beginMount(
   };
 }
 
-/** Step after a clean unmount, which has left the copies in sync equal, with the stamp `from`. */
+/** Records a clean unmount, which has left the copies in sync equal, with the stamp `from`. */
 export function endMount(tenure: Tenure, from: Stamp | undefined): Update {
   return (current) =>
     amend(tenure, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
 }
 
-/** Step for a mirror that has caught up, and confirms each write already. */
+/** Marks a mirror as in sync. It must have caught up, and already confirm each write. */
 export function markInSync(tenure: Tenure, id: string): Update {
   return withCopies(
     tenure,
@@ -115,8 +115,8 @@ export function markInSync(tenure: Tenure, id: string): Update {
 }
 
 /**
- * Step by which the mirror on the node `to` takes over from the holder `from`, if it is in sync. It need not wait for a lease: once its
- * export is closed, the former holder can confirm no write. That one's copy stays in sync only if it has unmounted cleanly.
+ * Promotes the mirror on node `to` to primary in place of node `from`, if it is in sync. It need not wait for a lease: once its export
+ * is closed, the old primary can confirm no write. The old primary's copy stays in sync only if it was unmounted cleanly.
  */
 export function promote({ from, to }: { from: string; to: string }): Update {
   return (current) => {
@@ -137,7 +137,10 @@ export function admits(value: Register, { caller, copyId }: { caller: string; co
     copiesOf(value).some(({ id }) => id === copyId);
 }
 
-/** Returns what a node does with the file of a copy that was made for an epoch. */
+/**
+ * Decides what to do with a copy's file. One that the register no longer lists is deleted, or set aside if it may have writes that the
+ * volume lacks.
+ */
 export function fateOfFile(file: Epoch & { id: string }, value: Register): "keep" | "delete" | "set-aside" {
   const isPending = (value.generation - file.generation || value.epoch - file.epoch) < 0;
   if (isPending || copiesOf(value).some(({ id }) => id === file.id)) return "keep";

@@ -12,7 +12,7 @@ export const DEFAULT_SIZE_BYTES = 10 * 2 ** 30;
 const USABLE_SHARE = 0.85;
 const MIB = 2 ** 20;
 
-/** The settings of a volume. A size of zero is yet to be chosen. */
+/** The configured number of copies and size of a volume. A size of zero means the default. */
 export type Wish = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
 
 /** A volume of a group. */

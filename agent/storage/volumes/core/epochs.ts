@@ -1,6 +1,7 @@
 /**
- * The steps from one epoch of a volume to the next, and what an epoch means for the copies on disks. Each step is an
- * {@linkcode Update} that applies only to the epoch for which it was prepared.
+ * State transitions ("steps") of a volume's register. An epoch is a fencing token: it increases whenever the volume may pass to
+ * another node or copy, and only the copy of the newest epoch is mounted. Each step is an {@linkcode Update} that applies only to the
+ * epoch for which it was prepared.
  *
  * @module
  */
@@ -11,7 +12,7 @@ import type { Register, Span, Update, Voter } from "./register.ts";
 /** The fields of a register that name a node and its copy. */
 export type Holding = Pick<Register, "holder" | "holderName" | "copyId">;
 
-/** The fields of a register that say to which time its data went back. */
+/** The fields of a register that record restores: the time of the restored data, and which backups are of a discarded timeline. */
 export type Rewind = Pick<Register, "restoredAtMs" | "replacedAfterMs" | "replacedUntilMs" | "keptSpans">;
 
 /** The fields of a volume that was never restored. */
@@ -52,8 +53,8 @@ export function firstValue(
 }
 
 /**
- * Returns the fields of a volume that continues with its data of `atMs`. No backup of the data that it had is later than `untilMs`.
- * Where the fields cannot tell whether the data of a time has led to that of `atMs`, it counts as replaced.
+ * Returns the restore history after a volume is rolled back to its data of `atMs`. `untilMs` is at least the time of its newest
+ * backup. A backup counts as replaced unless the history proves that it is an ancestor of the restored data.
  */
 export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilMs: number }): Rewind {
   const { replacedAfterMs, replacedUntilMs, keptSpans } = before;
@@ -61,7 +62,7 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   if (replacedUntilMs === 0 || atMs <= replacedAfterMs) {
     return { ...next, replacedAfterMs: atMs, keptSpans: [] };
   }
-  // An operator brings replaced data back. Only the time before all restores is known to have led to it.
+  // An operator restores a backup of a discarded timeline. Its only known ancestors are the backups from before the first restore.
   if (isReplaced(before, atMs)) {
     return { ...next, replacedAfterMs, keptSpans: [{ afterMs: atMs - 1, untilMs: atMs }] };
   }
@@ -71,7 +72,7 @@ export function rewind(before: Rewind, { atMs, untilMs }: { atMs: number; untilM
   return { ...next, replacedAfterMs, keptSpans: kept.slice(-MAX_KEPT_SPANS) };
 }
 
-/** Reports whether a restore has replaced the data that a volume had at `atMs`. Only an operator may bring that back. */
+/** Reports whether the backup of `atMs` is of a timeline that a restore has discarded. An automatic failover never uses such a backup. */
 export function isReplaced(
   { replacedAfterMs, replacedUntilMs, keptSpans }: Rewind,
   atMs: number,
@@ -85,7 +86,7 @@ export function nextCopy(current: Epoch & Pick<Register, "id">, id: string): Vol
   return { id, volumeId: current.id, generation: current.generation, epoch: current.epoch + 1 };
 }
 
-/** Step of a move: the holder `from` has stored that it releases its copy, and the next holder has received all its data. */
+/** Completes a move. The holder `from` must have durably marked its copy as released, and the next holder must have all its data. */
 export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Holding }): Update {
   return (current) =>
     precedes(current, copy) && current.holder === from
@@ -93,7 +94,7 @@ export function handOver(copy: VolumeCopy, { from, to }: { from: string; to: Hol
       : undefined;
 }
 
-/** Step that makes a released copy usable again. The move for which it was released can no longer complete. */
+/** Aborts a move: the holder can use its released copy again, and the destination's {@linkcode handOver} will be refused. */
 export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">): Update {
   return (current) =>
     current.holder === holder && current.copyId === copyId
@@ -101,7 +102,7 @@ export function takeBack({ holder, copyId }: Pick<Holding, "holder" | "copyId">)
       : undefined;
 }
 
-/** Step of a restore in place: the holder has stopped the workloads of the copy `oldCopyId`, and continues with another one. */
+/** Switches the holder from the copy `oldCopyId` to a restored one. Its workloads must have stopped. */
 export function replaceCopy(oldCopyId: string, to: Holding & Rewind): Update {
   return (current) =>
     current.holder === to.holder && current.copyId === oldCopyId
@@ -110,8 +111,8 @@ export function replaceCopy(oldCopyId: string, to: Holding & Rewind): Update {
 }
 
 /**
- * Step of a failover to a backup. Unless the volume was abandoned, it is refused for one without a lease, whose holder would not stop,
- * and for a mirrored one, which must lose no write.
+ * Fails a volume over to a restored backup. Unless the volume was abandoned, this is refused if it has no lease (its holder would keep
+ * running) or is mirrored (it must lose no write).
  */
 export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
   return (current) =>
@@ -120,7 +121,7 @@ export function failOver(...[after, to]: Parameters<typeof takeOver>): Update {
       : undefined;
 }
 
-/** Step that needs no consent of the holder of the epoch `after`. The next holder waits for the end of its lease. */
+/** Takes a volume from the holder of the epoch `after` without its consent. The new holder must wait until the old lease has expired. */
 export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
   return (current) => {
     if (current.generation !== after.generation || current.epoch !== after.epoch) return undefined;
@@ -137,7 +138,7 @@ export function takeOver(after: Epoch, to: Holding & Partial<Rewind>): Update {
   };
 }
 
-/** Returns the mirrors after a takeover. They continue only if it is with the same copy, whose node has a new id. */
+/** Returns the mirror state after a takeover. The mirrors are kept only if the holder's copy is the same, and just its node id has changed. */
 function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pick<Register, "mirroring"> {
   if (mirroring === undefined) return {};
   if (to.copyId !== copyId) return { mirroring: { ...mirroring, copies: [], sinceEpoch: epoch + 1 } };
@@ -148,8 +149,8 @@ function mirroringAfter({ mirroring, copyId, epoch }: Register, to: Holding): Pi
 }
 
 /**
- * Step of an operator's decision that the holder is lost: no copy counts until a backup, or the copy of an undecided move, takes over.
- * The holder stays, so that no empty volume can take the name meanwhile.
+ * Invalidates the holder's copy for `node lost`. The volume has no current copy until a backup or the copy of an interrupted move
+ * takes over. The `holder` field stays set, so that no empty volume can take the name meanwhile.
  */
 export function abandon(current: Register): Register | undefined {
   return takeOver(current, { holder: current.holder, holderName: current.holderName, copyId: "" })(current);
@@ -163,7 +164,7 @@ export function endWait({ generation, epoch }: Epoch): Update {
       : undefined;
 }
 
-/** Step that ends a volume. `by` is the node that proposes it: the holder removes a volume, any other node gives it up. */
+/** Removes a volume. `by` is the id of the proposing node; if that is not the holder, the holder may still have its copy and lease. */
 export function remove(after: Epoch, by: string): Update {
   return (current) => {
     const next = takeOver(after, { holder: "", holderName: "", copyId: "", restoredAtMs: 0 })(current);

@@ -37,7 +37,8 @@ export function* changeJointly(changes: readonly Change[], stepId: string): Chan
   const step = { id: stepId, volumes: changes.map(({ id }) => id) };
   let priorLeaseMs = 0;
   for (const { id, update } of changes) {
-    // Only one version is ever locked. If a lock returned after a lost answer, a node that had undone it would go on to undo the others.
+    // Lock at most one version. If a retry after a lost response locked it again, the node that had aborted the step would still
+    // unlock the other registers.
     let version: number | undefined;
     const lock: Update = (current) => {
       const isFree = current.joint === undefined && (version ?? current.version) === current.version;
@@ -68,8 +69,8 @@ export function* changeJointly(changes: readonly Change[], stepId: string): Chan
 }
 
 /**
- * Returns the value that a register gets from its joint step, if the values `known` of the step's registers show that it takes effect.
- * For when their voters cannot be asked: the remaining ones may know only that another register is completed.
+ * Returns the value of a locked register after its joint step, if one of the `known` registers of that step proves that it has
+ * committed. Used when most voters are lost, so that the deciding register cannot be read.
  */
 export function decidedValue({ joint }: Register, known: readonly Register[]): Register | undefined {
   if (joint === undefined) return undefined;
@@ -78,7 +79,7 @@ export function decidedValue({ joint }: Register, known: readonly Register[]): R
   return { ...joint.next!, priorLeaseMs: Math.max(...decided.map(({ priorLeaseMs }) => priorLeaseMs)) };
 }
 
-/** Returns what a step makes of a register, if its value shows that the step takes effect. */
+/** Returns a register's value after the step `stepId`; undefined unless `value` proves that the step has committed. */
 function decisionIn(value: Register, stepId: string): Register | undefined {
   if (value.joint?.id === stepId) return value.joint.isDecided ? value.joint.next : undefined;
   return value.stepId === stepId ? value : undefined;

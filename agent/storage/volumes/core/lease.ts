@@ -1,9 +1,9 @@
 /**
  * Leases of volumes that may fail over.
  *
- * A lease is a read. If a value was still current after the holder had asked, every later value is chosen after that moment. The holder
- * may therefore serve for `leaseMs` from then, and a node that takes the volume waits longer than that after its value was chosen. The
- * voters keep no time, and clocks only need to run at about the same rate.
+ * The holder renews a lease by a quorum read of the register. If the read still names it, any takeover commits after the read began.
+ * The holder may therefore serve for `leaseMs` from that time, and a new holder waits longer than that after its takeover. The voters
+ * need no timers, and clocks only need to run at about the same rate.
  *
  * @module
  */
@@ -30,7 +30,7 @@ export function leaseEndMs(
   return askedMs + Math.min(leaseMs, value.leaseMs || leaseMs);
 }
 
-/** Returns a voter's answer to a renewal: the stamps of all leased values of a holder for which no successor is under way. */
+/** Returns a voter's answer to a renewal: a version string ("stamp") for each leased register of `holder` that has no pending change. */
 export function confirmedStamps(votes: readonly Vote[], holder: string): string[] {
   return votes.filter(({ chosen, accepted }) =>
     chosen.holder === holder && chosen.leaseMs > 0 && accepted === undefined && chosen.joint === undefined

@@ -6,7 +6,7 @@
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
 import type { MirrorCopy, Register } from "./register.ts";
 
-/** Name of the file in the volume as which a copy is set aside. */
+/** Name of the disk image in a volume that preserves an outdated or diverged mirror. */
 export const KEPT_FILE = "ext4.img";
 
 /** Returns the copies of a volume; none for a plain directory. */
@@ -37,7 +37,7 @@ export function mirrorState({ isInSync }: MirrorCopy, isReachable: boolean): Mir
   return !isReachable ? "missing" : isInSync ? "in sync" : "catching up";
 }
 
-/** Returns a sentence if a volume has fewer good copies than it should. */
+/** Returns a message if fewer copies of a volume are reachable and in sync than configured. */
 export function mirrorProblem(
   { mirroring }: Register,
   isLive: (nodeId: string) => boolean,
@@ -57,7 +57,7 @@ export function mirrorProblem(
 export const DAMAGE_WARNING =
   "its file system is damaged, and mounted read-only; docs/mirrors.md has the repair";
 
-/** Returns a sentence for each trouble of a mirrored volume that only an operator can end. */
+/** Returns a warning for each problem of a mirrored volume that needs an operator. */
 export function mirrorWarnings(register: Register): string[] {
   if (!isMirrored(register)) return [];
   const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
@@ -70,7 +70,7 @@ export function mirrorWarnings(register: Register): string[] {
   ];
 }
 
-/** Returns the alarm for the volume with this name if it keeps a diverged copy of another. The alarm lasts until that volume is removed. */
+/** Returns an alert if the volume `name` preserves a diverged mirror of another volume. The alert lasts until it is removed. */
 export function divergence(name: string): { text: string; remedy: string } | undefined {
   const origin = divergedFrom(name);
   return origin === undefined ? undefined : {

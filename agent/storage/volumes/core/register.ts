@@ -1,9 +1,10 @@
 /**
- * The register of a volume, and the rules of its voters and proposers.
+ * The register of a volume: a small replicated value that says which node (the holder) may mount the volume. Up to five nodes (the
+ * voters, Paxos's acceptors) store it, and any node can change it by compare-and-set with a majority of them.
  *
- * A register is a chain of values. The voters that a value names choose its successor by single-decree Paxos (Lamport, "Paxos Made
- * Simple", 2001). As in CASPaxos (Rystsov, 2018) there is no leader and no log: each value is the whole state. The first value needs
- * no vote, because only its creator knows the new id.
+ * Each value names the voters that choose its successor by single-decree Paxos (Lamport, "Paxos Made Simple", 2001). As in CASPaxos
+ * (Rystsov, 2018) there is no leader and no log: each value is the whole state. The first value needs no vote, because only its
+ * creator knows the new id.
  *
  * @module
  */
@@ -12,7 +13,7 @@ import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 /** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
 export const MAX_ROUNDS = 16;
 
-/** A store of votes. */
+/** A Paxos acceptor, identified by its durable store of votes. */
 export interface Voter {
   /** Random id of the store. A node that has lost its store returns with another id, and thus as another voter. */
   id: string;
@@ -27,11 +28,11 @@ export interface Register {
   name: string;
   /** Time of the volume's creation, milliseconds since 1970. */
   createdAtMs: number;
-  /** Number of times that the voters were replaced without a vote. A later generation outranks all values of earlier ones. */
+  /** Number of forced reconfigurations, which replace lost voters without a majority. A later generation outranks all earlier values. */
   generation: number;
-  /** Random id that orders generations which were begun concurrently; empty for the first one. */
+  /** Random tie-breaker between generations that were forced concurrently; empty for the first generation. */
   founder: string;
-  /** Position of the value in its chain. */
+  /** Increases by one with each change of the register. */
   version: number;
   /** Voters that choose the next value. */
   voters: Voter[];
@@ -43,15 +44,15 @@ export interface Register {
   holderName: string;
   /** Id of the holder's copy. All other copies are outdated. Empty if the volume was removed or abandoned. */
   copyId: string;
-  /** Time to which the data went back, milliseconds since 1970. Zero if it did not, or an operator has acknowledged it. */
+  /** Time of the data to which the volume was rolled back, milliseconds since 1970. Zero if it was not, or an operator has acknowledged it. */
   restoredAtMs: number;
   /**
-   * Backups with a time after the first of these and up to the second have data that a restore has replaced, unless it is in
+   * Backups in the interval (`replacedAfterMs`, `replacedUntilMs`] are of timelines that restores have discarded, except those in
    * `keptSpans`. Milliseconds since 1970; both zero if there was no restore.
    */
   replacedAfterMs: number;
   replacedUntilMs: number;
-  /** Times between those two whose data the volume has continued, oldest first. */
+  /** Parts of that interval whose backups are ancestors of the current data, oldest first. */
   keptSpans: Span[];
   /** Whether the volume was ever taken from a node without its consent. Such a node can return at any time. */
   hasOldCopies: boolean;
@@ -71,7 +72,7 @@ export interface Register {
 export interface Mirroring {
   /** Number of copies that it should have; 1 for a plain directory. */
   wanted: number;
-  /** Number that a workload has asked for last; zero for none. Only another one overrides `volume set`. */
+  /** Number of copies that a workload last requested; zero for none. A deploy overrides `volume set` only if it requests a different number. */
   requested: number;
   /** Size that its file system should have. */
   sizeBytes: number;
@@ -98,7 +99,7 @@ export interface Lineage {
   sinceEpoch: number;
   /** Id of the latest mount; empty after its clean end. */
   mountId: string;
-  /** For each mount that has ended, the stamp from which the volume has continued; the oldest first. */
+  /** For each past mount, the last stamp that is part of the current data; the oldest first. */
   ends: Stamp[];
 }
 
@@ -112,7 +113,7 @@ export interface MirrorCopy {
   isInSync: boolean;
 }
 
-/** The times after the first of these and up to the second, milliseconds since 1970. */
+/** The time interval (`afterMs`, `untilMs`], milliseconds since 1970. */
 export interface Span {
   afterMs: number;
   untilMs: number;
@@ -162,8 +163,8 @@ export function nextVote(stored: Vote | undefined, { base, ballot, value }: Vote
 }
 
 /**
- * Returns a voter's vote after it has learned the votes of others. It handles the requests that they have handled, as if those arrived
- * late, which Paxos allows at any time. So it regains what it has forgotten, as far as one of them has it, and breaks no promise.
+ * Merges the votes of other voters into this voter's own. It replays their requests as if those had arrived late, which Paxos allows
+ * at any time. A voter thus regains lost state that any of the others has, and breaks no promise.
  */
 export function recoveredVote(own: Vote, others: readonly Vote[]): Vote {
   // Promises come last, because they would refuse values that were accepted before them.
@@ -190,8 +191,8 @@ export function majorityOf({ voters }: Pick<Register, "voters">): number {
 }
 
 /**
- * Returns a value that counts as chosen without a vote, with one voter. It outranks all that the former voters have chosen or will
- * choose, so it is only for an operator's decision that they are lost. A locked value stays locked.
+ * Forces a reconfiguration to a single voter, without a vote. The result outranks whatever the former voters choose, so this is only
+ * safe after an operator has declared them lost. A locked value stays locked.
  */
 export function nextGeneration(
   value: Register,

@@ -23,7 +23,7 @@ export interface Electorate {
   stateOf(voter: Voter): VoterState;
 }
 
-/** Returns the voters that a register should have. */
+/** Returns the target set of voters of a register. */
 export function wantedVoters(current: readonly Voter[], { live, stateOf }: Electorate): Voter[] {
   const having = (state: VoterState) => current.filter((voter) => stateOf(voter) === state);
   const all = [live[0], ...having("away"), ...live.slice(1), ...having("absent")];
@@ -31,7 +31,7 @@ export function wantedVoters(current: readonly Voter[], { live, stateOf }: Elect
   return distinct.slice(0, SIZES.find((size) => size <= distinct.length));
 }
 
-/** Returns the voters after one of them was added, removed or replaced; undefined if the register has those that it should. */
+/** Returns the voters after one membership change towards {@linkcode wantedVoters}; undefined if none is needed. */
 export function nextVoters(current: readonly Voter[], electorate: Electorate): Voter[] | undefined {
   const wanted = wantedVoters(current, electorate);
   const lacking = (voters: readonly Voter[]) => (voter: Voter) =>
