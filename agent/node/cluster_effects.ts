@@ -161,14 +161,14 @@ export class ClusterEffects {
     let error: Error | undefined;
     // A restore can take longer than the core's timeout for rescheduling. The lock prevents a second, concurrent restore after
     // that timeout.
-    const lock = hasVolumes ? await locks.take(`restore/${id}`, "its volumes are being restored") : undefined;
+    const lock = hasVolumes ? await locks.take(`restore/${id}`, "it is already failing over") : undefined;
     const key = groupKey(id, request.replica, apps);
     let turn: Lock | undefined;
     try {
       if (lock?.kind === "held") throw new Error(lock.holder);
       // The first workload of a group restores all its volumes, and the others follow it.
       if (key !== id) {
-        turn = await patiently(() => locks.take(`restore/${key}`, "its group is being restored"), signal);
+        turn = await patiently(() => locks.take(`restore/${key}`, "its volumes are failing over"), signal);
       }
       // Fails if the request is bound to the failed node.
       const { response } = await placer.place(request, {

@@ -140,7 +140,11 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ],
   ["a mount without a type", { mounts: [mount({ type: "" })] }, /the type "" is none of/],
   ["a mount at the root", { mounts: [mount({ target: "/" })] }, /nothing can be mounted at "\/"/],
-  ["a mount below the root of another", { mounts: [mount({ target: "/a/../../b" })] }, /shortest form/],
+  [
+    "a mount below the root of another",
+    { mounts: [mount({ target: "/a/../../b" })] },
+    /must not be \/, end with a slash/,
+  ],
   ["a mount in /proc", { mounts: [mount({ target: "/proc/1" })] }, /\/proc belongs to the kernel/],
   ["a relative directory", { mounts: [mount({ type: "bind", source: "etc" })] }, /"etc" is no absolute path/],
   ["two mounts at a path", { mounts: [mount(), mount({ source: "b" })] }, /"\/data" is listed twice/],

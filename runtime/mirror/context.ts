@@ -50,5 +50,5 @@ export async function run(
 /** Throws `invalid` unless the id of a copy can be part of a path and of QEMU's names. */
 export function checkedId(id: string): string {
   if (/^[\w-]{1,64}$/.test(id)) return id;
-  throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": that is no valid id`);
+  throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": the id is malformed`);
 }

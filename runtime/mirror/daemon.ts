@@ -93,7 +93,7 @@ export class Daemon {
       child.once("close", () => hasEnded = true);
       for (const endMs = performance.now() + TIMEOUT_MS; Deno.statSync(`${this.dir}/ready`).size === 0;) {
         if (hasEnded) throw new Error(message.trim().split("\n")[0].replace(/^.*}: /, "") || "it has ended");
-        if (performance.now() > endMs) throw new Error("it does not get ready");
+        if (performance.now() > endMs) throw new Error("it did not become ready in time");
         await delay(POLL_MS, undefined, { signal });
       }
       await this.#protect(child.pid!);

@@ -186,7 +186,7 @@ export class MirrorExport implements Mirror {
   async #requireBlocks(blocks: readonly number[]): Promise<void> {
     const count = await this.#image.sizeBytes() / BLOCK_BYTES;
     if (!blocks.every((block) => Number.isInteger(block) && block >= 0 && block < count)) {
-      throw refusal("invalid", "a block is outside of it");
+      throw refusal("invalid", "a block is out of range");
     }
   }
 }

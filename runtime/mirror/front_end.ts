@@ -127,7 +127,7 @@ export class FrontEnd {
     if (Number(stdout) === sizeBytes) return;
     throw new RuntimeError(
       "unavailable",
-      `Cannot stamp "${this.device}": ${stderr.trim() || "its growth is not complete"}`,
+      `Cannot stamp "${this.device}": ${stderr.trim() || "it is still being resized"}`,
     );
   }
 

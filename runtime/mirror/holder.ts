@@ -132,7 +132,9 @@ export class HolderStack implements Holder {
     const { signal } = scope, pass = { ...options, image: this.#image, signal };
     await this.#bitmaps.run(peer.id, async () => {
       const { isMounted } = this.#fileSystem;
-      if (await this.#serving(peer) !== undefined) throw this.#refusal("catch up with", "the peer is served");
+      if (await this.#serving(peer) !== undefined) {
+        throw this.#refusal("catch up with", "the mirror is already in sync");
+      }
       if (!isMounted) await this.#mirror.close();
       if (options.distrustsBitmap) await this.#front.forgetBitmap(peer.id);
       const link = await openLink(peer, { ...await this.#image.layout(), isContinued: false }, { signal });
@@ -153,10 +155,10 @@ export class HolderStack implements Holder {
   async compare(peer: Peer, options: PassOptions): Promise<number[]> {
     using scope = new AbortScope([options.signal, this.#calls.signal]);
     const before = await this.#serving(peer);
-    if (before === undefined) throw this.#refusal("compare", "the peer is not served");
+    if (before === undefined) throw this.#refusal("compare", "the mirror is not in sync");
     const blocks = await compare(peer, this.#front, { ...options, image: this.#image, signal: scope.signal });
     if (blocks.length === 0 || await this.#serving(peer) === before) return blocks;
-    throw this.#refusal("compare", "its peers have changed meanwhile");
+    throw this.#refusal("compare", "its mirrors have changed meanwhile");
   }
 
   async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {

@@ -202,7 +202,7 @@ export function checkSize(sizeBytes: number): void {
   ) return;
   throw new RuntimeError(
     "invalid",
-    `Cannot use size "${sizeBytes}": a copy has whole MiB, from ${formatSize(MIN_COPY_BYTES)} to ${
+    `Cannot use size "${sizeBytes}": it must be a multiple of 1 MiB, from ${formatSize(MIN_COPY_BYTES)} to ${
       formatSize(MAX_COPY_BYTES)
     }`,
   );

@@ -69,7 +69,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await writer.waits(() => stalls(c));
     // The probe of the front end must not take this for a hang.
     await run(["stat", "--file-system", a.device], { signal: AbortSignal.timeout(DEADLINE_MS) });
-    await assert.rejects(a.copy.holder.catchUp(c, FULL_SPEED), /is served/);
+    await assert.rejects(a.copy.holder.catchUp(c, FULL_SPEED), /already in sync/);
     await serve(b);
   });
 
@@ -200,7 +200,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
       mirror.write({ key, blocks, data: new Uint8Array(blocks.length * BLOCK_BYTES) });
     await assert.rejects(write([0]), /another key/);
     await assert.rejects(mirror.read({ key, blocks: [0] }), /another key/);
-    await assert.rejects(write([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /outside/);
+    await assert.rejects(write([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /out of range/);
     await assert.rejects(write(Array(MAX_WRITE_BLOCKS + 1).fill(0)), /number of blocks/);
     await assert.rejects(mirror.checksums({ first: 0, count: MAX_CHECKSUM_BLOCKS + 1 }), /number of blocks/);
     await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });

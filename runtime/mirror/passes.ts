@@ -47,7 +47,9 @@ export async function fetchDifferences(
   // With a new key, no former holder changes that copy any more.
   const { key } = await openLink(peer, { sizeBytes, hasTrailer: true, isContinued: false }, options);
   const { stamp } = await inspect();
-  if (stamp === undefined || stamp.isIncomplete) throw new PeerError(peer.id, "it has lost its stamp");
+  if (stamp === undefined || stamp.isIncomplete) {
+    throw new PeerError(peer.id, "its data is incomplete, or has no version stamp");
+  }
   const meanwhile = isOutdated ? incompleteStamp(crypto.randomUUID()) : await image.stamp();
   await image.setStamp(meanwhile ?? { ...stamp, counter: 0 }, sizeBytes);
   const read = (blocks: number[]) => blaming(peer, (signal) => peer.read({ key, blocks }, signal), options);

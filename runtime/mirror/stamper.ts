@@ -41,7 +41,7 @@ export class Stamper {
   async requireEqual({ peer }: PeerLink, limits: CallLimits): Promise<void> {
     const { stamp } = await blaming(peer, (signal) => peer.inspect(signal), limits);
     if (stamp === undefined || isSameStamp(stamp, await this.#image.stamp())) return;
-    throw new PeerError(peer.id, "it has another stamp");
+    throw new PeerError(peer.id, "its data has another version than the primary's");
   }
 
   /**

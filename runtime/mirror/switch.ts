@@ -47,7 +47,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
     }, scope.signal);
   } catch (error) {
     throw watch.signal.aborted
-      ? new PeerError(joining[0].peer.id, "it cannot join while writes wait")
+      ? new PeerError(joining[0].peer.id, "it cannot be added while writes are blocked")
       : error;
   }
 }

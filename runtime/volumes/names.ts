@@ -11,7 +11,7 @@ const MAX_STEM_LENGTH = 112;
 
 /** Description of valid names, for error messages. */
 export const VOLUME_NAME_RULE =
-  "a name has 1 to 128 letters, digits and _ . -, and starts with one of the first two";
+  "a name has 1 to 128 letters, digits and _ . -, and starts with a letter or digit";
 
 /** Reports whether a text can be the name of a volume. */
 export function isVolumeName(text: string): boolean {
@@ -153,7 +153,7 @@ export function targetProblem(path: string, source?: string): string | undefined
   if (!path.startsWith("/") || /\p{Cc}/u.test(path)) return "it is not an absolute path";
   if (path.length > MAX_TARGET_LENGTH) return `it is longer than ${MAX_TARGET_LENGTH} characters`;
   if (path === "/" || posix.normalize(path) !== path || path.endsWith("/")) {
-    return "it is the root, or not written in its shortest form";
+    return "it must not be /, end with a slash, or contain //, . or .. as a part";
   }
   const reserved = kernelDirectory(path);
   if (source !== undefined && (REPLACEABLE.test(path) || (source === path && reserved !== "/proc"))) {

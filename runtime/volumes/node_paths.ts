@@ -180,7 +180,7 @@ export async function follow(
     const info = await Deno.lstat(next).catch((error) => {
       if (error instanceof Deno.errors.NotFound) return undefined;
       const isFile = error instanceof Deno.errors.NotADirectory;
-      throw mountRefusal(source, isFile ? `"${path}" is no directory` : reasonOf(error), error);
+      throw mountRefusal(source, isFile ? `"${path}" is not a directory` : reasonOf(error), error);
     });
     if (info === undefined) return { path: posix.join(next, ...pending), isMissing: true };
     if (!info.isSymlink) {

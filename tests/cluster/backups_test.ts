@@ -65,14 +65,14 @@ Deno.test("a volume is backed up to other nodes and restored on any, without cha
   await until("n1 knows the new volume", async () => (await backupsOf(n1, "old"), true));
   await assert.rejects(restore(n3, { newName: "pg" }), /volume "pg": it exists already, on "n1"/);
   await assert.rejects(restore(n3, { newName: "../x" }), /\.\.\/x/);
-  await assert.rejects(restore(n3, { atMs: "1" }), /all its backups are younger/);
+  await assert.rejects(restore(n3, { atMs: "1" }), /all its backups are newer/);
   assert.equal(await textOf(n1, "pg"), "two");
 
   await write("three");
   await create();
   const kept = await backupsOf(n1, "pg");
   assert.deepEqual(kept.map(({ nodes }) => nodes), [["n2", "n3"], ["n2", "n3"]]);
-  await assert.rejects(restore(n3, { atMs: first }), /all its backups are younger/);
+  await assert.rejects(restore(n3, { atMs: first }), /all its backups are newer/);
 
   await n1.call(STOP, { id });
   await n1.call(`${VOLUMES}/Remove`, { name: "pg" });

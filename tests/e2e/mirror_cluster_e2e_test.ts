@@ -19,7 +19,7 @@ volumes:
     x-hypercore: { copies: 2, size: 512m }
 `;
 /** Refusals after a mirror has left the set. On a busy machine that can happen at any moment. */
-const DROPPED = /no copy in sync|no other copy is in sync|the peer is not served|its peers have changed/;
+const DROPPED = /no copy in sync|no other copy is in sync|the mirror is not in sync|its mirrors have changed/;
 /** Number of attempts of an action that needs the mirror to stay in sync. */
 const ATTEMPTS = 4;
 
@@ -65,7 +65,7 @@ Deno.test("a database with two copies survives its machine without losing a writ
   await step(t, "a node that only votes gets no copy", async () => {
     assert.deepEqual((await inSync()).map(({ name }) => name).sort(), ["n2", "n3"]);
     const { err } = await voter.cli(["volume", "set", NAME, "--copies", "3"]);
-    assert.match(err, /too few other nodes take a copy \(n1: it has the tag copies=no\)/);
+    assert.match(err, /too few other nodes can store a copy \(n1: it has the tag copies=no\)/);
   });
 
   await step(t, "the mirror takes over from a dead holder", () =>

@@ -29,7 +29,8 @@ export function errorOfCall(error: unknown, { node, method, signal }: FailedCall
   for (let cause: unknown = failure; cause instanceof Error; cause = cause.cause) {
     if (cause instanceof RuntimeError) return cause;
   }
-  const verb = method.name.replace(/([a-z])([A-Z])/g, "$1 $2").toLowerCase();
+  const verb = ACTIONS[`${method.parent.name}.${method.name}`] ??
+    method.name.replace(/([a-z])([A-Z])/g, "$1 $2").toLowerCase();
   if (signal?.aborted) {
     const cause = signal.reason ?? error;
     return new RuntimeError("canceled", `Cannot ${verb} on node "${node}": canceled`, { cause });
@@ -66,6 +67,29 @@ export function connectionReason(error: unknown): string {
   }
   return error.message;
 }
+
+/** What follows "Cannot" for the methods whose names do not say it. */
+const ACTIONS: Readonly<Record<string, string>> = {
+  "BackupService.Create": "back up the volume",
+  "BackupService.RemoveAll": "delete the backups",
+  "CopyService.Checksums": "compare the copy",
+  "CopyService.Create": "create a copy",
+  "CopyService.Inspect": "inspect the copy",
+  "CopyService.Open": "open the copy",
+  "CopyService.Prepare": "synchronize the volumes",
+  "CopyService.Probe": "check the space for a copy",
+  "CopyService.Read": "read the copy",
+  "CopyService.Release": "unmount the volumes",
+  "CopyService.Write": "write to the copy",
+  "JointService.TakePart": "back up or restore volumes",
+  "MirrorService.Set": "change the volume",
+  "RepositoryService.Mirror": "store a copy of the backups",
+  "TransferService.Accept": "complete the move",
+  "TransferService.Describe": "list the volumes to move",
+  "TransferService.Give": "complete the move",
+  "TransferService.Hold": "stop the workload for its move",
+  "TransferService.Renew": "keep the workload stopped for its move",
+};
 
 const REASONS: Readonly<Record<string, string>> = {
   ECONNREFUSED: "connection refused",

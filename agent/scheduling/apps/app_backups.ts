@@ -38,7 +38,7 @@ export interface AppRestore {
   atMs: number;
   /** `keptAs` is the name of the volume with the replaced data; empty if there was none. */
   volumes: { name: string; node: string; keptAs: string }[];
-  /** Volumes and folders of nodes that the moment does not have. */
+  /** Volumes and folders of nodes that the restore point does not have. */
   unchanged: string[];
   /** Why replicas do not serve afterwards. */
   problems: string[];
@@ -52,7 +52,7 @@ export class AppBackups {
     this.#options = options;
   }
 
-  /** Makes a backup now. Returns its moment with the names of the volumes, and the folders of nodes, which no backup has. */
+  /** Makes a backup now. Returns its restore point with the names of the volumes, and the folders of nodes, which no backup has. */
   async backUp(name: string, signal: AbortSignal): Promise<Moment & { folders: string[] }> {
     const action = `back up "${name}"`;
     const volumes = this.#reachable(name, action);
@@ -69,7 +69,7 @@ export class AppBackups {
   }
 
   /**
-   * Returns the moments that can be restored now, with the names of their volumes, oldest first. `unreachable` has a sentence for each
+   * Returns the usable restore points, with the names of their volumes, oldest first. `unreachable` has a sentence for each
    * volume of which no backup can be reached.
    */
   async list(name: string, signal: AbortSignal): Promise<{ moments: Moment[]; unreachable: string[] }> {
@@ -77,7 +77,7 @@ export class AppBackups {
   }
 
   /**
-   * Puts the volumes back to the newest moment up to `atMs`, in milliseconds since the epoch. Throws `not-found` if there is none,
+   * Puts the volumes back to the newest restore point up to `atMs`, in milliseconds since the epoch. Throws `not-found` if there is none,
    * `precondition` during a rollout, and `unavailable` if a node that it needs is unreachable.
    */
   async restore(

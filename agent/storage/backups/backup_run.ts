@@ -84,14 +84,14 @@ export class BackupRuns {
   async #find(names: readonly string[]): Promise<NodeVolume[]> {
     if (names.length > MAX_MOMENT_VOLUMES) {
       const reason =
-        `one node has ${names.length} of them, and can back up ${MAX_MOMENT_VOLUMES} at one moment`;
+        `one node has ${names.length} of them, and can back up at most ${MAX_MOMENT_VOLUMES} together`;
       throw new RuntimeError("exhausted", `Cannot back up the volumes: ${reason}`);
     }
     const all = await this.#options.manager.volumes();
     return names.toSorted().map((name) => {
       const volume = all.find((each) => each.name === name);
       if (volume?.path !== undefined) return volume;
-      const reason = volume === undefined ? "this node does not hold it" : "its data is missing";
+      const reason = volume === undefined ? "it is not on this node" : "its data is missing";
       throw new RuntimeError("not-found", `Cannot back up volume "${name}": ${reason}`);
     });
   }
@@ -203,7 +203,7 @@ export class BackupRuns {
       if (paused.includes(id)) continue;
       throw new RuntimeError(
         "precondition",
-        `Cannot back up volume "${name}": a workload has started with it`,
+        `Cannot back up volume "${name}": a workload has started using it during the backup`,
       );
     }
   }
@@ -215,6 +215,6 @@ export async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Prom
   return await untilAborted(allPaused, scope.signal).catch((cause) => {
     if (!scope.signal.aborted || pause.aborted) throw cause;
     const reason = "another node has not paused its workloads in time";
-    throw new RuntimeError("timeout", `Cannot back up the volumes at one moment: ${reason}`, { cause });
+    throw new RuntimeError("timeout", `Cannot back up the volumes consistently: ${reason}`, { cause });
   });
 }

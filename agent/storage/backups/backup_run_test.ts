@@ -197,7 +197,7 @@ Deno.test("a backup whose volume has moved away says so", async () => {
     at.moved.add("n1");
     throw new Error("No such cwd");
   };
-  await assert.rejects(at.n1.lead(at.both, { signal }), /volume "n1": this node does not hold it/);
+  await assert.rejects(at.n1.lead(at.both, { signal }), /volume "n1": it is not on this node/);
 });
 
 Deno.test("rule 8: a node backs up a limited number of volumes at one moment", async () => {

@@ -63,7 +63,11 @@ export function clusterBackups(
       const holders = volumeRecords.holders(volume);
       if (holders.length > 1 && node === "") {
         const names = holders.map(({ nodeName }) => nodeName).join(" and ");
-        throw refusal("precondition", volume, `${names} have one each; choose with --node`);
+        throw refusal(
+          "precondition",
+          volume,
+          `${names} each have a volume with this name; choose with --node`,
+        );
       }
       const nodeId = node === "" ? holders.at(0)?.nodeId : view.nodeId(node);
       if (nodeId === undefined) throw refusal("not-found", volume, "no node has it");

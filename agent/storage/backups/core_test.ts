@@ -119,7 +119,7 @@ Deno.test("an application is offered only the moments that are whole", () => {
   ]);
 });
 
-Deno.test("retention removes a moment from all its volumes or from none", () => {
+Deno.test("retention removes a restore point from all its volumes or from none", () => {
   const catalogs: Record<string, { snapshot: string; atMs: bigint; volumes: string[] }[]> = {
     db: [],
     files: [],

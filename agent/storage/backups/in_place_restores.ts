@@ -201,7 +201,7 @@ export class InPlaceRestores implements AsyncDisposable {
     const decide = async () => {
       const decision = decideRestore(await this.#askOthers(replacement));
       if (decision !== undefined) return decision;
-      throw new RuntimeError("unavailable", "Cannot decide about the restore: another node is not ready");
+      throw new RuntimeError("unavailable", "Cannot commit the restore: another node is not ready");
     };
     if (this.#states.get(id) === "prepared" && await this.#retry(decide, onStall) === "abort") {
       await this.#retry(() => replacements.drop(id));
@@ -235,7 +235,7 @@ export class InPlaceRestores implements AsyncDisposable {
   #suspend({ volumes }: Replacement): Promise<void> {
     return this.#options.manager.suspendUsers(
       volumes.map(({ name }) => name),
-      "its volumes are being restored",
+      "its volumes are being restored from a backup",
     );
   }
 
@@ -273,7 +273,7 @@ export class InPlaceRestores implements AsyncDisposable {
         signal.throwIfAborted();
         if (performance.now() > stallMs) {
           stallMs = Infinity;
-          this.#options.log.warn("a restore waits", { reason: reasonOf(error) });
+          this.#options.log.warn("a restore is stalled; retrying", { reason: reasonOf(error) });
           onStall?.(new RuntimeError("unavailable", reasonOf(error), { cause: error }));
         }
       }

@@ -65,7 +65,9 @@ export async function runJointly(
     }
     return reports;
   } finally {
-    ended.abort(new RuntimeError("canceled", "Cannot go on: another node has ended its part"));
+    ended.abort(
+      new RuntimeError("canceled", "Cannot continue the backup or restore: another node has aborted it"),
+    );
     // Reads each stream to its end, which releases it.
     for (const { answers } of parties) answers.next().catch(() => {});
   }
@@ -82,7 +84,10 @@ export async function* takePart(
     reports.push(create(JointReportSchema, report));
     const { order } = await nextOf(received, signal);
     if (order.case === "round") return order.value.reports;
-    throw new RuntimeError("invalid", "Cannot go on: the order of the leading node is malformed");
+    throw new RuntimeError(
+      "invalid",
+      "Cannot continue the backup or restore: the coordinating node sent a malformed message",
+    );
   };
   work(await nextOf(received, signal), { meet, signal }).then((last) => {
     reports.push({ ...create(JointReportSchema, last), isLast: true });
@@ -95,5 +100,5 @@ async function nextOf<T>(messages: AsyncIterator<T>, signal: AbortSignal): Promi
   const next = await untilAborted(messages.next(), signal);
   if (!next.done) return next.value;
   signal.throwIfAborted();
-  throw new RuntimeError("unavailable", "Cannot go on: another node has ended its part");
+  throw new RuntimeError("unavailable", "Cannot continue the backup or restore: another node has aborted it");
 }

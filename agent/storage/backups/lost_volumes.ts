@@ -65,7 +65,8 @@ export class LostVolumes {
     requireLost();
     const unleased = lost.find(({ leaseMs, copyId }) => leaseMs === 0 && copyId !== "");
     if (unleased !== undefined) {
-      const reason = "its node holds it without a lease, which takes three members; see `node lost`";
+      const reason =
+        "its node may still be writing to it, because automatic failover needs three members; if that node is gone, use `node lost`";
       throw new RuntimeError("precondition", `Cannot restore volume "${unleased.name}": ${reason}`);
     }
     const atMs = await restorer.newestMoment(lost, signal);
@@ -127,7 +128,7 @@ export class LostVolumes {
   /** Throws `precondition` if the holder of a volume is live, because its data is newer than any backup. */
   #requireLost({ name, holder }: Register): void {
     if (!this.#isLive(holder)) return;
-    const reason = `node "${this.#options.view.nodeName(holder)}" has it, and is reachable`;
+    const reason = `node "${this.#options.view.nodeName(holder)}" still has it, and is reachable`;
     throw new RuntimeError("precondition", `Cannot restore volume "${name}": ${reason}`);
   }
 
@@ -143,7 +144,7 @@ export class LostVolumes {
         workload.sourceRequest !== undefined && requestedVolumes(workload.sourceRequest).includes(name)
       );
       if (!isUsed) continue;
-      const reason = `its group has continued on node "${view.nodeName(holder)}"`;
+      const reason = `the services that share it have moved to node "${view.nodeName(holder)}"`;
       throw new RuntimeError("precondition", `Cannot restore volume "${name}": ${reason}`);
     }
   }

@@ -30,7 +30,7 @@ Deno.test("a late member of a group does not take its volumes from the node that
   } as unknown as LostVolumesOptions);
   const restoreFrom = (lostNodeId: string) => lostVolumes.restore(state.sourceRequest!, { lostNodeId });
 
-  await assert.rejects(restoreFrom("n1"), /"pg": its group has continued on node "n2"/);
+  await assert.rejects(restoreFrom("n1"), /"pg": the services that share it have moved to node "n2"/);
   assert.equal(failovers, 0);
   await restoreFrom("n2");
   // Now n2 has failed before any workload started there.

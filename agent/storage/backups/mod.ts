@@ -129,7 +129,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
   const work = ({ order }: JointOrder, party: Party) => {
     if (order.case === "backup") return backups.takePart(order.value, party);
     if (order.case === "restore") return inPlace.takePart(order.value, party);
-    throw new RuntimeError("invalid", "Cannot take part: the first order is no task");
+    throw new RuntimeError("invalid", "Cannot start a backup or restore: the first message names no task");
   };
   const connect: Connect = (to, { orders, signal }) =>
     to === nodeId

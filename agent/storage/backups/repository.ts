@@ -48,7 +48,7 @@ export function parseFileName({ type, name }: { type: string; name: string }): F
   }
   throw new RuntimeError(
     "invalid",
-    `Cannot use "${`${type}/${name}`.slice(0, 100)}": it is no repository file`,
+    `Cannot use "${`${type}/${name}`.slice(0, 100)}": it is not a valid name of a repository file`,
   );
 }
 
@@ -60,7 +60,7 @@ export function isSnapshot(text: string): boolean {
 /** Returns the id of a snapshot as an argument of restic. Throws `invalid` for other text, which restic could take for an option. */
 export function snapshotArgument(snapshot: string): string {
   if (isSnapshot(snapshot)) return snapshot;
-  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": it is no id`);
+  throw new RuntimeError("invalid", `Cannot use snapshot "${snapshot.slice(0, 64)}": the id is malformed`);
 }
 
 /** Extracts the volume's id from a repository name of the form `VOLUME@KEY`. Throws `invalid` for other names. */
@@ -69,6 +69,6 @@ export function volumeOf(repository: string): string {
   if (isVolumeName(volume) && KEY_ID.test(keyId ?? "") && more.length === 0) return volume;
   throw new RuntimeError(
     "invalid",
-    `Cannot use repository "${repository.slice(0, 160)}": it is no VOLUME@KEY`,
+    `Cannot use repository "${repository.slice(0, 160)}": its name must have the form VOLUME@KEY`,
   );
 }

@@ -33,13 +33,13 @@ Deno.test("a torn or damaged upload leaves a repository unchanged, and no backup
     await assert.rejects(full.files(REPOSITORY).write(two, ReadableStream.from([])), /disk .* nearly full/);
     await assert.rejects(store.change(REPOSITORY, { added: backup(two.name) }), /its snapshot is missing/);
     assert.deepEqual(await names(), [one.name]);
-    assert.throws(() => store.files("../pg@0123456789abcdef"), /it is no VOLUME@KEY/);
+    assert.throws(() => store.files("../pg@0123456789abcdef"), /must have the form VOLUME@KEY/);
     const outside = `${dir}/a/outside`;
     await Deno.writeTextFile(outside, "");
     const name = "../../outside";
-    await assert.rejects(store.change(REPOSITORY, { removed: [name] }), /it is no repository file/);
-    await assert.rejects(store.change(REPOSITORY, { added: backup(name) }), /it is no repository file/);
-    assert.throws(() => files.remove({ type: "snapshots", name }), /it is no repository file/);
+    await assert.rejects(store.change(REPOSITORY, { removed: [name] }), /not a valid name/);
+    await assert.rejects(store.change(REPOSITORY, { added: backup(name) }), /not a valid name/);
+    assert.throws(() => files.remove({ type: "snapshots", name }), /not a valid name/);
     assert.ok((await Deno.stat(outside)).isFile);
 
     await files.write(two, ReadableStream.from([bytes("two")]));

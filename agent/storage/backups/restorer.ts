@@ -80,7 +80,7 @@ export class Restorer {
       if (own.length > 0) return own;
       const reason = all.length === 0
         ? "no backup of it can be reached"
-        : "the backups that can be reached have data that a restore has replaced; see `node lost`";
+        : "all reachable backups contain data that a restore has replaced; `node lost` uses them anyway";
       throw new RuntimeError("not-found", `Cannot restore volume "${name}": ${reason}`);
     }));
     const atMs = commonTimes(times).at(-1);
@@ -88,7 +88,7 @@ export class Restorer {
     const names = volumes.map(({ name }) => `"${name}"`).join(" and ");
     throw new RuntimeError(
       "not-found",
-      `Cannot restore volumes ${names}: they have no backups of one moment`,
+      `Cannot restore volumes ${names}: they have no common restore point`,
     );
   }
 
@@ -130,7 +130,7 @@ export class Restorer {
     const newestMs = Math.max(...timesIn(catalogs));
     if (backup !== undefined) return { place: newest.place, backup, key, newestMs };
     if (catalogs.some(({ catalog }) => catalog.backups.length > 0)) {
-      throw refuse("all its backups are younger");
+      throw refuse("all its backups are newer than that time");
     }
     const places = backupRecords.places(id).map(({ nodeName }) => `"${nodeName}"`).join(" and ");
     throw refuse(

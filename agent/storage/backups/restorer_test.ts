@@ -34,7 +34,7 @@ Deno.test("a failover skips the data that earlier restores have replaced", async
   const newestOf = (...times: number[]) => restorerOf(times).newestMoment([register()], signal);
   assert.equal(await newestOf(10_000, 20_000, 30_000, 40_000), 30_000);
   assert.equal(await newestOf(10_000, 20_000), 10_000);
-  await assert.rejects(newestOf(20_000), /data that a restore has replaced; see `node lost`/);
+  await assert.rejects(newestOf(20_000), /data that a restore has replaced; `node lost`/);
 });
 
 Deno.test("no older backup stands in for a chosen one whose node has failed since", async () => {

@@ -68,7 +68,7 @@ function requireDigest(digest: string): void {
   if (!isDigest(digest)) {
     throw new RuntimeError(
       "invalid",
-      `Cannot find blob ${JSON.stringify(digest.slice(0, 80))}: it is no digest`,
+      `Cannot find blob ${JSON.stringify(digest.slice(0, 80))}: the digest is malformed`,
     );
   }
 }

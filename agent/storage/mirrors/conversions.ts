@@ -123,7 +123,7 @@ export class Conversions {
     await files.remove(tenure.copyId);
     const reason = await files.refusal(0);
     if (reason !== undefined) {
-      throw refusal(name, { action: "convert", reason: `its node takes no copy: ${reason}` });
+      throw refusal(name, { action: "convert", reason: `its node cannot store a copy: ${reason}` });
     }
     await files.create(nextCopy(register, tenure.copyId), { sizeBytes: register.mirroring!.sizeBytes });
     let isProposed = false;

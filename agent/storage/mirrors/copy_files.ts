@@ -133,7 +133,7 @@ export class CopyFiles {
   #path({ volumeId, id, generation, epoch }: VolumeCopy): string {
     const name = `${volumeId}-${id}-${generation}-${epoch}.img`;
     if (FILE.test(name)) return `${this.#dir}/${name}`;
-    throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": it is no id`);
+    throw new RuntimeError("invalid", `Cannot use copy "${id.slice(0, 64)}": the id is malformed`);
   }
 }
 

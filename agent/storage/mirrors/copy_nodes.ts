@@ -74,7 +74,7 @@ export class CopyNodes {
     }
     if (chosen.length >= count) return chosen;
     const why = reasons.length === 0 ? "; add a node" : ` (${reasons.slice(0, MAX_REASONS).join("; ")})`;
-    throw new RuntimeError("precondition", `too few other nodes take a copy${why}`);
+    throw new RuntimeError("precondition", `too few other nodes can store a copy${why}`);
   }
 
   /** Returns the client through which the data path calls a mirror. `register` must be a chosen value that names this node as the holder. */
@@ -90,7 +90,10 @@ export class CopyNodes {
         const { port } = await client().open({ copy, ...request }, { signal });
         const host = this.#options.membership.locate(nodeId)?.host;
         if (host !== undefined) return { host, port };
-        throw new RuntimeError("unavailable", `Cannot reach node "${nodeName}": it is no member`);
+        throw new RuntimeError(
+          "unavailable",
+          `Cannot reach node "${nodeName}": it is not a member of the cluster`,
+        );
       },
       checksums: async (range, signal) =>
         (await client().checksums({ copy, ...range }, { signal })).checksums,

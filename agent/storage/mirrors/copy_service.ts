@@ -28,7 +28,7 @@ export function copyService(
     return registers.records.get(base.id)!;
   };
   const outdated = ({ name }: Register) =>
-    refusal(name, { action: "mirror", reason: "the caller does not hold it, or has given this copy up" });
+    refusal(name, { action: "mirror", reason: "the caller is not its primary, or has removed this mirror" });
   const withMirror = <T>(
     copy: CopyReference | undefined,
     call: HandlerContext,
@@ -38,7 +38,9 @@ export function copyService(
     return files.lock.run(copyId, async () => {
       const value = await learn(copy);
       if (!admits(value, { caller: callerOf(call).nodeId, copyId })) throw outdated(value);
-      if (files.isShutDown) throw refusal(value.name, { action: "mirror", reason: "this node shuts down" });
+      if (files.isShutDown) {
+        throw refusal(value.name, { action: "mirror", reason: "this node is shutting down" });
+      }
       const isOfVolume = files.list().some(({ id, volumeId }) => id === copyId && volumeId === value.id);
       if (!isOfVolume || !await files.has(copyId)) throw missingFile(copyId);
       return await work(files.get(copyId).mirror, value);
@@ -106,6 +108,6 @@ async function refuseDiverged(mirror: Mirror, value: Register): Promise<void> {
   if (!hasDiverged((await mirror.inspect()).stamp, value)) return;
   throw refusal(value.name, {
     action: "mirror",
-    reason: "this copy may have writes that the volume lacks, and is being set aside",
+    reason: "this copy has diverged from the primary, and is being saved as a separate volume",
   });
 }

@@ -26,7 +26,7 @@ export async function keepFiles(context: MirrorContext, follow: (value: Register
     wasLow = isLow;
   };
   const report = (error: unknown) =>
-    log.warn("cannot look after the copies of volumes", { reason: reasonOf(error) });
+    log.warn("cannot check the mirrored volumes on this node", { reason: reasonOf(error) });
   while (await setTimeout(UPKEEP_MS, true, { signal }).catch(() => false)) {
     for (const file of files.list()) {
       const value = registers.records.get(file.volumeId);
@@ -64,7 +64,7 @@ async function settle(
     note(
       alarm
         ? `volume "${name}": ${alarm.text}; ${alarm.remedy}`
-        : `volume "${value.name}" does not continue this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
+        : `volume "${value.name}" no longer uses this node's copy, which is kept as ${KEPT_FILE} in "${volume.name}"`,
     );
   }
   await files.remove(file.id);

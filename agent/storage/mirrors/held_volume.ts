@@ -152,7 +152,9 @@ export class HeldVolume {
     if (!mount.isOpen) return await this.#reopen();
     try {
       const state = await mount.mend();
-      if (state?.kind === "broken" || state?.kind === "unmounted") await this.#restart("its mount has ended");
+      if (state?.kind === "broken" || state?.kind === "unmounted") {
+        await this.#restart("its mount has failed");
+      }
       if (state?.kind === "read-only") {
         await this.#restart("its file system has turned read-only after an error, and is checked");
       }
@@ -168,7 +170,7 @@ export class HeldVolume {
       }
       this.#servedMs = performance.now();
     } catch (cause) {
-      const reason = `its writes wait: ${reasonOf(cause)}`;
+      const reason = `its writes are blocked: ${reasonOf(cause)}`;
       const hasWaited = this.#failures.has("watch") && performance.now() - this.#servedMs > MAX_WAIT_MS;
       if (hasWaited && this.isHeld) await this.#restart(reason);
       throw new Error(reason, { cause });
@@ -179,7 +181,7 @@ export class HeldVolume {
     const { directories, files } = this.#context;
     const { mount, mount: { name } } = this;
     try {
-      if (await mount.isBroken()) await this.#restart("its mount has ended");
+      if (await mount.isBroken()) await this.#restart("its mount has failed");
       await this.#makeDirectory();
       await mount.open(() => this.isHeld && !this.isLeaving && !directories.lock.isBusy(name));
     } catch (error) {
@@ -229,7 +231,7 @@ export class HeldVolume {
   /** Crashes the agent so that a mirror takes over. An orderly move would have to write to the hanging disk. */
   #crash(): void {
     const { log, crash } = this.#context;
-    log.error("the agent ends, because its disk hangs and a mirror can take over", {
+    log.error("the agent exits, because its disk hangs and a mirror can take over", {
       volume: this.mount.name,
     });
     crash();
@@ -246,7 +248,7 @@ export class HeldVolume {
       if (present !== undefined) {
         throw refusal(name, {
           action: "use",
-          reason: "another copy has its name on this node",
+          reason: "this node has other data under the same name",
           code: "unavailable",
         });
       }

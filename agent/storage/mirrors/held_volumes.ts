@@ -45,7 +45,7 @@ export class HeldVolumes implements AsyncDisposable {
     if (volume !== undefined && isMirrored(volume.mount.value)) return volume;
     throw refusal(name, {
       action: "use the copies of",
-      reason: 'it is not mirrored, or has just changed its node; see "hypercore volume list"',
+      reason: 'it is not mirrored, or has just moved to another node; see "hypercore volume list"',
     });
   }
 
@@ -94,7 +94,7 @@ export class HeldVolumes implements AsyncDisposable {
         this.#volumes.values(),
         (volume) =>
           volume.shutDown(deadline).catch((error) =>
-            this.#context.log.warn("cannot record the clean end of a volume", {
+            this.#context.log.warn("cannot record the clean unmount of a volume", {
               volume: volume.mount.name,
               reason: reasonOf(error),
             })

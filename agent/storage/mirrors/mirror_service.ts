@@ -43,7 +43,7 @@ export function clusterMirrors(
     if (other !== undefined) {
       throw refusal(name, {
         action,
-        reason: `${holder.nodeName} and ${other.nodeName} have one each; remove one`,
+        reason: `${holder.nodeName} and ${other.nodeName} each have a volume with this name; remove one`,
       });
     }
     if (!nodes.isLive(holder.nodeId)) {

@@ -176,7 +176,7 @@ function mirroredVolumes(
       if ((await store.get(name))?.isMirrored) {
         throw refusal(name, {
           action: "use",
-          reason: "this node does not hold its copies",
+          reason: "this node is not its primary",
           code: "unavailable",
         });
       }

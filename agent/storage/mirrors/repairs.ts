@@ -68,7 +68,10 @@ export class Repairs {
       const isAwaiting = guest === undefined && copies.length >= wanted && reachable.length < wanted;
       if (isAwaiting || (this.#failure?.count ?? 0) >= MAX_FAILURES) {
         const reason = isAwaiting ? "the node of a copy is unreachable" : this.problem;
-        throw refusal(name, { action: "complete the copies of", reason: `${reason}; its node keeps trying` });
+        throw refusal(name, {
+          action: "synchronize the copies of",
+          reason: `${reason}; its node keeps trying`,
+        });
       }
       using scope = this.#mount.whileOpen(signal);
       await setTimeout(POLL_MS, undefined, { signal: scope.signal });

@@ -207,7 +207,7 @@ export class Settings {
     const having = copiesOf(groups.own(name)).map(({ nodeId }) => nodeId);
     if (having.length > 0 !== wanted > 1) {
       const own = await files.refusal(neededBytes);
-      if (own !== undefined) return `its node takes no copy: ${own}`;
+      if (own !== undefined) return `its node cannot store a copy: ${own}`;
       const problem = wanted > 1 ? sizeProblem(sizeBytes, neededBytes) : undefined;
       if (problem !== undefined) return problem;
     }
@@ -222,7 +222,7 @@ export class Settings {
     const { nodes, nodeId } = this.#context;
     const sites = nodes.sites(nodeId);
     if (sites.length < MIN_NODES) {
-      return `that takes ${MIN_NODES} reachable nodes, and the cluster has ${sites.length}; add nodes, of which one may be small and only vote`;
+      return `that takes ${MIN_NODES} reachable nodes, and the cluster has ${sites.length}; add nodes; one can be a small tie-breaker that stores no data`;
     }
     const others = sites.filter(({ id }) => id !== nodeId && !having.includes(id));
     return await nodes.choose(others, { count, neededBytes }).then(() => undefined, reasonOf);

@@ -41,7 +41,7 @@ export class Takeovers {
     if (kept !== undefined) {
       throw refusal(kept.name, {
         action: "take over",
-        reason: `node "${kept.holderName}" has it, and is reachable`,
+        reason: `node "${kept.holderName}" still has it, and is reachable`,
       });
     }
     await this.take(lost);
@@ -97,7 +97,10 @@ export class Takeovers {
       const own = copiesOf(value).find((copy) => copy.nodeId === nodeId);
       if (!isInSyncOn(value, nodeId) || !await files.has(own!.id)) throw lacking(value.name);
       if (isOutdated((await files.get(own!.id).mirror.inspect()).stamp, value)) {
-        throw refusal(value.name, { action: "take over", reason: "this node's copy has gone back in time" });
+        throw refusal(value.name, {
+          action: "take over",
+          reason: "this node's copy was rolled back to older data",
+        });
       }
       // This node may still have the directory and the workloads from when it last was the primary.
       await directories.settle(value.name);

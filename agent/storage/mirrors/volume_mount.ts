@@ -80,7 +80,7 @@ export class VolumeMount {
   /** Changes the register. Throws `unavailable` without a majority, or if this node is no longer the primary. */
   async change(update: Update): Promise<Register> {
     const value = await this.#context.registers.change(this.value, update);
-    if (!holds(this.tenure, value)) throw this.#unavailable("this node no longer holds it");
+    if (!holds(this.tenure, value)) throw this.#unavailable("it no longer belongs to this node");
     return value;
   }
 
@@ -100,7 +100,7 @@ export class VolumeMount {
       }
       if (!await directory.isMarked()) return;
       const found = await this.#find();
-      if (found === "broken") throw this.#unavailable("its mount has ended");
+      if (found === "broken") throw this.#unavailable("its mount has failed");
       if (found === "unmounted") {
         await directory.dropMountPoint();
         if (!isMirrored(await this.change(amend(tenure, {})))) {
@@ -214,9 +214,9 @@ export class VolumeMount {
   async #fetch({ mirror, isOutdated }: Effect & { kind: "fetch" }): Promise<void> {
     const { note, signal } = this.#context;
     if (this.#fetching === undefined) {
-      const why = isOutdated ? "has gone back in time" : "may lack the latest writes";
+      const why = isOutdated ? "was rolled back to older data" : "may lack the latest writes";
       note(
-        `this node's copy of volume "${this.name}" ${why}, and gets the data of node "${mirror.nodeName}"`,
+        `this node's copy of volume "${this.name}" ${why}, and is resynchronized from node "${mirror.nodeName}"`,
       );
     }
     this.#fetching = new AbortController();

@@ -154,7 +154,10 @@ export class Handover implements VolumeHandover {
   #registerOf(name: string, { volumeId }: VolumeCopy): Register {
     const known = this.#options.copies.cluster.registers.records.get(volumeId);
     if (known !== undefined) return known;
-    throw new RuntimeError("unavailable", `Cannot take volume "${name}": this node lacks its record`);
+    throw new RuntimeError(
+      "unavailable",
+      `Cannot receive volume "${name}": this node has not learned of it from the cluster yet`,
+    );
   }
 
   #isOwn(volume: StoredVolume | undefined): boolean {

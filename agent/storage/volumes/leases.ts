@@ -94,7 +94,7 @@ export class Leases implements AsyncDisposable {
     if (!isValid()) await this.#renewOne(tenancy);
     if (isValid()) await this.#adjust(tenancy);
     if (!isValid()) {
-      const reason = "it may fail over, and no majority of its voters confirms that this node still holds it";
+      const reason = this.#whyUnconfirmed(this.#valueOf(tenancy)!);
       throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
     }
     await this.#setFence();
@@ -186,7 +186,10 @@ export class Leases implements AsyncDisposable {
           continue;
         }
         this.#interrupted.add(id);
-        interrupt(id, { reason: "the lease of its volume ends", graceMs: earlyMs / 3 })
+        interrupt(id, {
+          reason: "its node cannot renew the lease on its volume, so another node may take over",
+          graceMs: earlyMs / 3,
+        })
           .catch((error) =>
             log.warn("cannot stop a workload without a lease", { id, reason: reasonOf(error) })
           )
@@ -303,6 +306,18 @@ export class Leases implements AsyncDisposable {
       await fence.set(deadlines);
       this.#deadlines = deadlines;
     });
+  }
+
+  /** Explains to the operator which nodes must answer before a leased volume can be used. */
+  #whyUnconfirmed(value: Register): string {
+    const { cluster } = this.#copies, { nodeId } = this.#options;
+    const others = value.voters.filter(({ id }) => id !== cluster.registers.voter.id);
+    const needed = majorityOf(value) - (value.voters.length - others.length);
+    const failure = `${cluster.nodeName(nodeId)} cannot renew its lease`;
+    if (needed === 0) return failure;
+    const names = others.map((voter) => cluster.nodeName(voter.nodeId)).sort().join(" and ");
+    const enough = needed === 1 ? "one of them answers" : `${needed} of them answer`;
+    return `${failure} with ${names}, so another node may be using it; its workloads start when ${enough}`;
   }
 
   #mayFailOver(name: string): boolean {

@@ -36,10 +36,16 @@ Deno.test("a workload stops when its lease ends, and starts only with a majority
   at.away.add("n1");
   at.fence.skewMs = LEASE_MS;
   await until("it is stopped", () => at.interrupted.includes("db"));
-  await assert.rejects(at.n1.volumes.requireCurrent(PG), /no majority of its voters confirms/);
+  await assert.rejects(
+    at.n1.volumes.requireCurrent(PG),
+    /n1 cannot renew its lease with n2 and n3, .* when one of them answers/,
+  );
   await assert.rejects(at.n1.volumes.confirm("pg", new AbortController().signal), /no majority/);
   const again = await at.restart();
-  await assert.rejects(again.volumes.requireCurrent(PG), /no majority of its voters confirms/);
+  await assert.rejects(
+    again.volumes.requireCurrent(PG),
+    /n1 cannot renew its lease with n2 and n3, .* when one of them answers/,
+  );
   at.away.clear();
   await again.volumes.requireCurrent(PG);
   assert(at.leftMs() > 0);

@@ -246,7 +246,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       if (own === undefined) return;
       const { value, isCurrent } = await registers.read(registers.records.get(own.id)!);
       if (!isCurrent) throw noMajority(value);
-      if (value.holder !== nodeId) throw refusal(name, "this node no longer holds it");
+      if (value.holder !== nodeId) throw refusal(name, "it no longer belongs to this node");
       // The data is deleted first. Otherwise, an undecided removal could take effect after the volume was used again.
       const volume = await store.get(name);
       if (volume?.isMirrored) await copies.mirrors?.close(name);

@@ -128,6 +128,6 @@ Deno.test("only paths within the allowed ones can be mounted, and no links", asy
     await assert.rejects(bind(`${at.dir}/open/${path}`), /open\/(link|root)" is a symbolic link/);
   }
   for (const path of ["open/../opened", "opened", "open/missing", "open/file/a", "."]) {
-    await assert.rejects(bind(`${at.dir}/${path}`), /does not allow it|does not exist|is no directory/);
+    await assert.rejects(bind(`${at.dir}/${path}`), /does not allow it|does not exist|is not a directory/);
   }
 });

@@ -77,7 +77,10 @@ export class Registers {
   service(): ServiceImpl<typeof RegisterService> {
     const requireSelf = (voterId: string) => {
       if (voterId !== this.voter.id) {
-        throw new RuntimeError("not-found", "Cannot vote: this is another voter");
+        throw new RuntimeError(
+          "not-found",
+          "Cannot vote: the request is for another voter id; this node may have been reinstalled",
+        );
       }
     };
     return {
@@ -164,8 +167,11 @@ export class Registers {
       if (attempt > 1) await setTimeout(Math.random() * 2 ** (attempt - 1) * CONFLICT_MS);
       if (await this.#drive(changeJointly(ordered, randomId()), known) !== "undone") return;
     }
-    const reason = "other nodes keep changing the volumes of its group";
-    throw new RuntimeError("unavailable", `Cannot decide about volume "${known[0].name}": ${reason}`);
+    const reason = "other nodes keep changing the volumes that are used with it; try again";
+    throw new RuntimeError(
+      "unavailable",
+      `Cannot agree on the state of volume "${known[0].name}": ${reason}`,
+    );
   }
 
   /**
@@ -178,7 +184,7 @@ export class Registers {
     const next = value.joint === undefined ? update(value) : await this.#withoutVoters(value);
     if (next === undefined) return value;
     const first = nextGeneration(next, { voter: this.voter, founder: randomId() });
-    this.#options.log.warn("most voters of a volume are lost; beginning a new generation", {
+    this.#options.log.warn("most nodes that track a volume's owner are lost; forcing a new quorum", {
       volume: value.name,
     });
     await this.votes.vote({ base: first });
@@ -233,8 +239,11 @@ export class Registers {
       const { id, update } = step.value;
       const base = latest.get(id) ?? this.records.get(id);
       if (base === undefined) {
-        const reason = "this node lacks the record of another volume of its group";
-        throw new RuntimeError("unavailable", `Cannot decide about volume "${known[0].name}": ${reason}`);
+        const reason = "this node has not learned of a volume that is used with it yet";
+        throw new RuntimeError(
+          "unavailable",
+          `Cannot agree on the state of volume "${known[0].name}": ${reason}`,
+        );
       }
       const { value, isCurrent } = await this.#propose(base, update);
       if (!isCurrent) throw noMajority(value);
@@ -307,7 +316,7 @@ export class Registers {
 /** Returns the error for an operation on a volume that needs a majority of its voters. */
 export function noMajority({ name, voters }: Register): RuntimeError {
   const reason = voters.length === 1
-    ? "the node that votes on it does not answer"
-    : `no majority of the ${voters.length} nodes that vote on it answers`;
-  return new RuntimeError("unavailable", `Cannot decide about volume "${name}": ${reason}`);
+    ? "the node that tracks its owner does not answer"
+    : `no majority of the ${voters.length} nodes that track its owner is reachable`;
+  return new RuntimeError("unavailable", `Cannot agree on the state of volume "${name}": ${reason}`);
 }

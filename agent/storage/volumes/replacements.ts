@@ -65,7 +65,7 @@ export class Replacements {
       const register = await copies.cluster.registers.change(known, (current) => current);
       const { name, holder, copyId: oldCopyId } = register;
       const copy = nextCopy(register, randomId());
-      if (holder !== copies.holding(copy).holder) throw refusal(name, "this node no longer holds it");
+      if (holder !== copies.holding(copy).holder) throw refusal(name, "it no longer belongs to this node");
       await requireFree(sizeBytes, `restore volume "${name}"`);
       await this.#staged(id).create({ ...description, name, copy, createdAtMs: nowMs() }, fill);
       volumes.push({ id: register.id, name, oldCopyId, copyId: copy.id, newestMs });
@@ -161,7 +161,7 @@ export class Replacements {
 
   #staged(id: string): VolumeStore {
     if (/^[0-9a-f]{16}$/.test(id)) return new VolumeStore(`${this.#options.store.dir}/${PREFIX}${id}`);
-    throw new RuntimeError("invalid", `Cannot use restore "${id.slice(0, 64)}": it is no id`);
+    throw new RuntimeError("invalid", `Cannot use restore "${id.slice(0, 64)}": the id is malformed`);
   }
 
   #path(id: string, state: string): string {

@@ -120,7 +120,7 @@ export class Restores {
   noteStart(name: string): () => void {
     const starts = this.#starts.get(name) ?? { count: 0 };
     if (starts.isReturning) {
-      throw new RuntimeError("unavailable", `Cannot use volume "${name}": it goes back to its former node`);
+      throw new RuntimeError("unavailable", `Cannot use volume "${name}": its failover is being undone`);
     }
     starts.count++;
     return () => void starts.count--;

@@ -121,6 +121,7 @@ export async function volumeScene() {
       objection: () => Promise.resolve(undefined),
       isLive: (id) => reaches(nodeId, id),
       isRevoked: () => false,
+      nodeName: (id) => id,
       voters: () =>
         [...nodes].filter(([id]) => id !== nodeId && reaches(nodeId, id)).map(([, node]) =>
           node.registers.voter

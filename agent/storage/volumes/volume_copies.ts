@@ -52,6 +52,8 @@ export interface VolumeCluster {
   /** Reports whether a member is reachable. */
   isLive(nodeId: string): boolean;
   isRevoked(nodeId: string): boolean;
+  /** Returns a node's name for messages; the start of its id if the name is unknown. */
+  nodeName(nodeId: string): string;
   /** Returns the voters of all other live members. The first ones are preferred. */
   voters(): Voter[];
   /** Emits a message to `hypercore events`. */
@@ -226,7 +228,10 @@ export class VolumeCopies implements AsyncDisposable {
       this.#unsettled.add(name);
       const level = error instanceof RuntimeError && error.code === "unavailable" ? "debug" : "warn";
       if (!signal.aborted) {
-        this.#options.log[level]("cannot settle a volume yet", { name, reason: reasonOf(error) });
+        this.#options.log[level]("cannot check yet whether the local copy of a volume is current", {
+          name,
+          reason: reasonOf(error),
+        });
       }
     }).finally(() => this.#settling.delete(work));
     this.#settling.add(work);
@@ -319,7 +324,7 @@ export class VolumeCopies implements AsyncDisposable {
     const key = `${id}/${generation}/${epoch}`;
     const endMs = this.#waits.get(key) ?? performance.now() + waitMsOf(register);
     if (!this.#waits.has(key)) {
-      this.#options.log.info("waiting for the lease of a volume's former holder", { name });
+      this.#options.log.info("waiting until the lease of a volume's previous node has expired", { name });
     }
     this.#waits.set(key, endMs);
     await setTimeout(Math.max(0, endMs - performance.now()), undefined, { signal });
@@ -392,7 +397,7 @@ export class VolumeCopies implements AsyncDisposable {
     if (isBehind) {
       throw new RuntimeError(
         "unavailable",
-        `Cannot use volume "${name}": this node lacks the cluster's records`,
+        `Cannot use volume "${name}": this node has not synchronized with the cluster yet`,
       );
     }
     if (holders.length > 0) return { volume, reason: `is on node "${holders[0].nodeName}"` };

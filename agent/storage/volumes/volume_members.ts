@@ -57,6 +57,10 @@ export class VolumeMembers implements VolumeCluster {
     return this.#options.enrolled.isDenied(nodeId);
   }
 
+  nodeName(nodeId: string): string {
+    return this.#options.core.nodes().find(({ id }) => id === nodeId)?.name ?? nodeId.slice(0, 12);
+  }
+
   voters(): Voter[] {
     const { core, nodeId } = this.#options;
     const ids = new Map<string, string>();

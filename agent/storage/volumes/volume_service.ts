@@ -74,7 +74,7 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       if (volume === undefined) throw notFound(name);
       const isMissing = volume.path === undefined && !volume.isMirrored;
       if (isMissing && !lost) {
-        throw refusal("remove", name, "its data is missing on its node; --lost gives it up");
+        throw refusal("remove", name, "its data is missing on its node; use --lost to remove it anyway");
       }
       if (isMissing && volume.usedBy === undefined) {
         await options.volumes.giveUp(volume);
@@ -146,7 +146,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
       const { id, name, nodeId, nodeName: node } = holder;
       const times = { createdAtMs: BigInt(holder.createdAtMs), restoredAtMs: BigInt(holder.restoredAtMs) };
       const problem = answered.has(nodeId)
-        ? "it has just changed its node; list it again"
+        ? "it has just moved to another node; list it again"
         : "its node is unreachable";
       const mirrored = mirrorFields(volumeRecords.get(id), { core });
       response.volumes.push(create(VolumeSchema, { id, name, node, nodeId, ...times, ...mirrored, problem }));
@@ -173,7 +173,7 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     if (volumes.length === 0) throw notFound(name);
     if (volumes.length > 1) {
       const nodes = volumes.map(({ node }) => node).join(" and ");
-      throw refusal(action, name, `${nodes} have one each; choose with --node`);
+      throw refusal(action, name, `${nodes} each have a volume with this name; choose with --node`);
     }
     const [{ node, nodeId }] = volumes;
     return { node, live: core.nodes().find((each) => each.id === nodeId && each.life === "live") };
@@ -249,7 +249,7 @@ function localArchives({ nodeName, manager, volumes }: LocalVolumesOptions): Arc
         throw refusal("export", name, volume?.mirror?.problem ?? "its data is missing");
       }
       if (volume.usedBy !== undefined) {
-        throw refusal("export", name, `workload ${volume.usedBy} has it; stop it first`);
+        throw refusal("export", name, `workload ${volume.usedBy} is using it; stop it first`);
       }
       try {
         for await (const data of packFiles(volume.path, signal)) {

@@ -93,6 +93,6 @@ Deno.test("a volume is listed although a node takes it over after its answer", a
   } as unknown as ClusterVolumesOptions);
   const listed = await volumes.list(create(ListVolumesRequestSchema), context);
   assert.deepEqual(listed.volumes?.map(({ problem }) => problem), [
-    "it has just changed its node; list it again",
+    "it has just moved to another node; list it again",
   ]);
 });

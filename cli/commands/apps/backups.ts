@@ -28,7 +28,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
   return exitCode.ok;
 }
 
-/** Runs `hypercore backups APP`. Prints the moments to which it can be restored, oldest first. */
+/** Runs `hypercore backups APP`. Prints its restore points, oldest first. */
 export async function backups(given: string | undefined, options: Options, io: Io): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   const { moments, unreachable } = await call((apps, call) => apps.listBackups({ application }, call), {
@@ -47,7 +47,7 @@ export async function backups(given: string | undefined, options: Options, io: I
       ? `${JSON.stringify(moments.map(momentJson), null, 2)}\n`
       : formatTable(["TIME", "AGE", "STORED ON", "VOLUMES"], rows),
   );
-  await io.err(formatLines(unreachable.map((reason) => `warning: moments may be missing: ${reason}`)));
+  await io.err(formatLines(unreachable.map((reason) => `warning: restore points may be missing: ${reason}`)));
   return exitCode.ok;
 }
 

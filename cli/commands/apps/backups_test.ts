@@ -4,7 +4,7 @@ import { against } from "../../testing/against.ts";
 const AT = "2026-01-31T12:00:00.000Z", atMs = BigInt(Date.parse(AT));
 const moment = { atMs, volumes: ["shop_db", "shop_files"], nodes: ["n2"] };
 
-Deno.test("backup prints the moment and the folders that it lacks, and backups lists it", async () => {
+Deno.test("backup prints the time and the folders that it lacks, and backups lists it", async () => {
   const apps = {
     backup: () => ({ moment, folders: ["/srv/x"] }),
     listBackups: () => ({ moments: [moment], unreachable: ["n3 is down"] }),
@@ -18,7 +18,7 @@ Deno.test("backup prints the moment and the folders that it lacks, and backups l
   );
   const listed = await against({ apps }, ["backups", "shop", "--json"]);
   assert.deepEqual(JSON.parse(listed.out), [{ at: AT, volumes: moment.volumes, nodes: ["n2"] }]);
-  assert.deepEqual([listed.code, listed.err], [0, "warning: moments may be missing: n3 is down\n"]);
+  assert.deepEqual([listed.code, listed.err], [0, "warning: restore points may be missing: n3 is down\n"]);
 });
 
 Deno.test("restore says where the replaced data is, and fails if a service does not serve", async () => {

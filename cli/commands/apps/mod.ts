@@ -125,7 +125,7 @@ function addBackupCommands(program: Command, io: Io, finish: Finish): void {
   const load = () => import("./backups.ts");
   command("backup", "back up all volumes of an application now, as of one moment")
     .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
-  command("backups", "list the moments to which an application can be restored")
+  command("backups", "list the restore points of an application")
     .action(async (app, options) => finish(await (await load()).backups(app, options, io)));
   command("restore", "put the volumes of an application back to a backup; the replaced data is kept")
     .addOption(

@@ -211,8 +211,8 @@ function chooseMirrors(
 }
 
 /**
- * Chooses the backups of volumes that belong together: the newest moment that the nodes have of all, or else the newest of each. The
- * offsite backup serves where nodes have none. If it has all, it is one moment too, and serves for all unless the nodes have a moment
+ * Chooses the backups of volumes that belong together: the newest restore point that the nodes have of all, or else the newest of each. The
+ * offsite backup serves where nodes have none. If it has all, it is a restore point too, and serves for all unless the nodes have one
  * that is at most one of its intervals older: they do not depend on the target. Data that a restore has replaced returns only if
  * there is no other.
  */

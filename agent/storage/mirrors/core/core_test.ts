@@ -128,7 +128,7 @@ Deno.test("each change of the copies is one event", () => {
   const value = volume("B"), full = amend(A, { isNearlyFull: true })(value)!;
   const copy = (node: string, state: string) => `the copy of volume "v" on node "${node}" is ${state}`;
   assert.deepEqual(eventsBetween(volume(""), value), [copy("b", "in sync")]);
-  assert.deepEqual(eventsBetween(value, volume("")), [copy("b", "given up")]);
+  assert.deepEqual(eventsBetween(value, volume("")), [copy("b", "removed")]);
   assert.deepEqual(eventsBetween(value, promote({ from: "a", to: "b" })(value)!), [
     'volume "v" of node "a" continues with the copy on node "b"',
     copy("a", "no longer in sync"),

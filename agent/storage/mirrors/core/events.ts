@@ -18,7 +18,7 @@ export function eventsBetween(before: Register, after: Register): string[] {
       ? "in sync"
       : copiesOf(after).some(({ nodeName }) => nodeName === node)
       ? "no longer in sync"
-      : "given up";
+      : "removed";
     events.push(`the copy of ${volume} on node "${node}" is ${state}`);
   }
   const warnings = mirrorWarnings(after).filter((text) => !mirrorWarnings(before).includes(text));

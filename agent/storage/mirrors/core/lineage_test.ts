@@ -74,7 +74,7 @@ Deno.test("after its reboot, a holder continues with the newest copy in sync", (
 
 Deno.test("a holder that is known to be outdated waits for its mirror, or announces it", () => {
   const value = volume(stamp(10, 5)), own = stamp(10, 3);
-  assert.match(mountAfterBoot(value, { own, mirror: "silent" }), /back in time.*hypercore node lost b/);
+  assert.match(mountAfterBoot(value, { own, mirror: "silent" }), /rolled back.*hypercore node lost b/);
   assert.equal(mountAfterBoot(value, { own, mirror: "gone" }), "mount alone, as of 3000");
   assert.match(mountAfterBoot(value, { own: incompleteStamp("x"), mirror: "gone" }), /is incomplete/);
 });

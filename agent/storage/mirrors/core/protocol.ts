@@ -121,7 +121,7 @@ function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Proced
   if (newest === undefined || isOutdated(newest.stamp, value)) {
     const awaited = mirrors.find((_, index) => ages[index] === "silent")?.nodeName;
     if (awaited !== undefined) {
-      return `its copy on node "${value.holderName}" has gone back in time, and node "${awaited}" does not answer; ` +
+      return `its copy on node "${value.holderName}" was rolled back to older data, and node "${awaited}" does not answer; ` +
         `start that node, or run "hypercore node lost ${awaited}"`;
     }
   }

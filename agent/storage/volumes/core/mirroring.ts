@@ -75,7 +75,7 @@ export function divergence(name: string): { text: string; remedy: string } | und
   const origin = divergedFrom(name);
   return origin === undefined ? undefined : {
     text:
-      `it is a copy of volume "${origin}" that may have writes which that lacks, because a machine went back to a snapshot`,
+      `it is a diverged copy of volume "${origin}": a machine was rolled back to a snapshot, and some writes may exist only here`,
     remedy:
       `take what you need from its ${KEPT_FILE} (docs/mirrors.md shows how), then run "hypercore volume remove ${name}"`,
   };
