@@ -73,7 +73,7 @@ Deno.test("PostgreSQL keeps its committed rows after every kind of crash", async
     assert.match(again.err, /it exists already, on "n1"/);
     table.id = JSON.parse(await agent.ok(...SPAWN, "--volume", `copy:${DATA}`)).id;
     await table.isComplete();
-    assert.match((await agent.cli(["volume", "export", "copy"])).err, /workload .* has it/);
+    assert.match((await agent.cli(["volume", "export", "copy"])).err, /workload .* is using it/);
     await agent.ok("stop", "--volumes", table.id);
     table.id = JSON.parse(await agent.ok(...SPAWN, "--volume", `${name}:${DATA}`)).id;
     await table.isComplete();

@@ -65,7 +65,7 @@ Deno.test("an agent that stops extends its leases, and the next one shortens the
   assert(at.leftMs() > LEASE_MS && at.register().leaseMs >= at.leftMs());
   at.away.add("n1");
   const { volumes } = await at.restart();
-  await assert.rejects(volumes.requireCurrent(PG), /no majority/);
+  await assert.rejects(volumes.requireCurrent(PG), /cannot renew its lease/);
   assert(at.leftMs() > LEASE_MS, "the deadline of the previous agent remains");
   at.away.clear();
   await until("the lease is short again", () => at.register().leaseMs === LEASE_MS);
