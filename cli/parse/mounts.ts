@@ -7,6 +7,7 @@ import {
 } from "../../agent/spec/mounts.ts";
 import { printable } from "../output/mod.ts";
 import { parseBytes, parseInteger, parsePair } from "./values.ts";
+import { storedVolumeName } from "./volume_alias.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };
 
@@ -16,7 +17,9 @@ const PROPAGATION = /^r?(private|slave|shared)$/;
 
 /** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. */
 export function parseVolume(text: string): MountFields & { copies?: number } {
-  const [source, target = "", options = "", ...more] = text.split(":");
+  const [source, target = "", options = "", ...more] = text.replace(/^[^:]+:[^:]+/, storedVolumeName).split(
+    ":",
+  );
   if (/^[.~]/.test(source)) {
     throw new Error(`"${printable(source)}" is neither a volume nor an absolute path of the node`);
   }
@@ -100,7 +103,7 @@ export function parseMount(text: string): MountFields {
         break;
       case "source":
       case "src":
-        mount.source = value;
+        mount.source = storedVolumeName(value);
         break;
       case "target":
       case "dst":

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ApplicationSchema, AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
-import { slotVolumeName } from "../../runtime/volumes/names.ts";
+import { slotId, slotVolumeName } from "../../runtime/volumes/names.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { slotId } from "../../agent/scheduling/apps/core/situation.ts";
 import { BackupRecords } from "../../agent/storage/backups/backup_records.ts";
 import { decodeLabels, type WorkloadRecord } from "../../agent/workloads/labels.ts";
 import { clientOf, startNodes, type TestNode } from "./nodes.ts";
@@ -100,6 +100,8 @@ Deno.test("an application is backed up as of one moment, and restored in place",
     first = moment!.atMs;
     assert.deepEqual(moment!.volumes, [FILES, DB]);
     assert.deepEqual(await moments(), [first]);
+    const listed = await runCli(["backups", application, "--api", `127.0.0.1:${n3.running.apiAddress.port}`]);
+    assert.match(listed.out, /, shop\/db\.1:\/data\n/);
     await write("two");
     await assert.rejects(apps.restore({ application, atMs: first - 1n }), /its oldest backup is of 20/);
     assert.equal(await read(), "two,two");

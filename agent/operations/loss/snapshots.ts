@@ -9,9 +9,9 @@ import {
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
-import { isOfSlot, slotPrefix } from "../../../runtime/volumes/names.ts";
+import { isOfSlot, slotId, slotPrefix } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
-import { desiredReplicas, slotId } from "../../scheduling/apps/core/situation.ts";
+import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
 import { shareData } from "../../scheduling/apps/core/start_plan.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { RepositoryNodes } from "../../storage/backups/repository_nodes.ts";

@@ -31,7 +31,8 @@ import type { InheritedNames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { allDependencies } from "./core/releases.ts";
 import { serviceGroups } from "./core/service_groups.ts";
-import { desiredReplicas, slotId } from "./core/situation.ts";
+import { slotId } from "../../../runtime/volumes/names.ts";
+import { desiredReplicas } from "./core/situation.ts";
 import { VERSIONS_PREFIX } from "./image_version_records.ts";
 
 const APP = "app/";

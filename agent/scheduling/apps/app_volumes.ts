@@ -1,5 +1,5 @@
 import type { Plan, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isOfSlot, slotPrefix } from "../../../runtime/volumes/names.ts";
+import { isOfSlot, slotId, slotPrefix } from "../../../runtime/volumes/names.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { applicationId } from "../placement/uniqueness.ts";
 import { type BackupPlan, parseBackup } from "../../spec/backup_plan.ts";
@@ -7,7 +7,7 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import type { VolumeHolder, VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppStore } from "./app_store.ts";
 import { onNode } from "./core/global_services.ts";
-import { desiredReplicas, slotId, slotIdOf } from "./core/situation.ts";
+import { desiredReplicas, slotIdOf } from "./core/situation.ts";
 
 /** Dependencies of {@linkcode AppVolumes}. */
 export interface AppVolumesOptions {

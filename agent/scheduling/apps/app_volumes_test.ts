@@ -1,9 +1,8 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
-import { nameWithTime, slotPrefix, slotVolumeName } from "../../../runtime/volumes/names.ts";
+import { nameWithTime, slotId, slotPrefix, slotVolumeName } from "../../../runtime/volumes/names.ts";
 import { AppVolumes, type AppVolumesOptions } from "./app_volumes.ts";
-import { slotId } from "./core/situation.ts";
 
 Deno.test("copies that were set aside are neither removed nor backed up with their application", () => {
   const declared = slotVolumeName(slotId({ application: "shop", service: "db", slot: 1 }), "/data");

@@ -12,6 +12,7 @@ import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { parseTime } from "../../parse/backup.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger } from "../../parse/values.ts";
+import { storedVolumeName } from "../../parse/volume_alias.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
 const TARGETS = "/FOLDER, s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER or rest:https://HOST/PATH";
@@ -51,11 +52,12 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteBackup(options, io)));
   clientCommand(offsite, "restore").description("create a new volume from an offsite backup")
-    .argument("<name>", "or id of the volume that was backed up")
+    .argument("<name>", "or id of the volume that was backed up", storedVolumeName)
     .addOption(at())
     .option(
       "--as <name>",
       "name of the new volume (default: the same, or with the backup's time if it exists)",
+      storedVolumeName,
     )
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await commands()).offsiteRestore(name, options, io)));

@@ -1,6 +1,7 @@
 import { BackupService } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { type Volume, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
+import { VolumeAliases } from "../../client/volume_aliases.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { type Interrupt, untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -23,6 +24,15 @@ export async function volumeList(options: ClientOptions & { json?: true }, io: I
   const { volumes, isComplete } = await read(connectApi(options, io), { name: "", sizes: false }, io);
   if (options.json) await io.out(`${JSON.stringify(volumes.map(volumeJson), null, 2)}\n`);
   else {
+    // Replaced here, because the widths of the columns depend on the names.
+    const aliases = new VolumeAliases(volumes.map(({ workload, target }) => `${workload}:${target}`), {
+      options,
+      io,
+    });
+    const names = (await aliases.replaceIn(volumes.map(({ name }) => printable(name, 256)).join("\n"))).split(
+      "\n",
+    );
+    volumes.forEach((volume, index) => volume.name = names[index]);
     await io.out(formatTable(
       ["NAME", "NODE", "WORKLOAD", "PATH", "BACKUP", "STATUS"],
       volumes.map(({ name, node, workload, target, backups, ...volume }) => [

@@ -24,7 +24,11 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
       cell: (item) => (
         <div class="name">
           <strong>{item.name}</strong>
-          {item.anonymous && <small>declared by the image</small>}
+          {item.anonymous && (
+            <small>
+              declared by the image{item.workload !== "" && ` for ${item.workload}:${item.target}`}
+            </small>
+          )}
         </div>
       ),
     },

@@ -10,7 +10,8 @@ import {
 } from "../../../storage/volumes/stateful_sets.ts";
 import { READY_MS, SWEEP_MS } from "./limits.ts";
 import { hasCompleted, waitOf } from "./readiness.ts";
-import { type DesiredReplica, desiredReplicas, type Situation, slotId, slotIdOf } from "./situation.ts";
+import { slotId } from "../../../../runtime/volumes/names.ts";
+import { type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 
 /** A member of a stateful set during one evaluation. */
 interface MemberState {

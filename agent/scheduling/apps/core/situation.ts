@@ -1,4 +1,4 @@
-import { createHash } from "node:crypto";
+import { slotId } from "../../../../runtime/volumes/names.ts";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type {
   AppRevision,
@@ -139,16 +139,4 @@ export function replicaOn(
 /** Like {@linkcode slotId}. The slot of a global replica is identified by its node, so that it finds its volumes whenever it returns. */
 export function slotIdOf(application: string, { release, slot, node }: DesiredReplica): string {
   return slotId({ application, service: release.service!.name, slot: node?.id ?? slot });
-}
-
-/**
- * Returns the id of a replica's slot (its position within the service), 24 hexadecimal digits. A replacement gets the same slot as
- * the replica that it replaces, and thus the same anonymous volumes (those that the image declares). With fewer digits, one
- * could search for the name of a service that gets the volumes of another application.
- */
-export function slotId(
-  { application, service, slot }: { application: string; service: string; slot: number | string },
-): string {
-  const text = `hypercore slot\n${application}\n${service}\n${slot}`;
-  return createHash("sha256").update(text).digest("hex").slice(0, 24);
 }

@@ -1,0 +1,19 @@
+/**
+ * Aliases of the volumes that a service's image declares. Their stored names are hashes (`slot-…`), so the CLI shows and accepts
+ * `APP/SERVICE.N:/PATH` instead, with `@YYYYMMDD-HHMMSS` for older data that was set aside. See docs/decisions/volume-aliases.md.
+ */
+
+import { parseServiceName } from "../../agent/spec/replica_name.ts";
+import { slotId, slotVolumeName } from "../../runtime/volumes/names.ts";
+
+/** The path has only characters that need no quotes in a shell, and that do not separate the parts of `--volume` or `--mount`. */
+const ALIAS = /^([^:]+):(\/[\w./-]+)(?:@((?:diverged-)?\d{8}-\d{6}[\w-]*))?$/;
+
+/** Returns the stored name of the volume with this alias. Returns any other text unchanged. */
+export function storedVolumeName(text: string): string {
+  const [, replica = "", path, suffix] = ALIAS.exec(text) ?? [];
+  const service = parseServiceName(replica);
+  if (service?.slot === undefined) return text;
+  const name = slotVolumeName(slotId({ ...service, slot: service.slot }), path);
+  return suffix === undefined ? name : `${name}-${suffix}`;
+}
