@@ -610,7 +610,7 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
   moments: AppMoment[];
 
   /**
-   * A sentence for each volume of which no backup can be reached. Its moments are missing.
+   * A sentence for each volume of which no backup can be reached. Its restore points are missing.
    *
    * @generated from field: repeated string unreachable = 2;
    */
@@ -634,7 +634,7 @@ export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
   application: string;
 
   /**
-   * Restores the newest moment that is not younger; zero for the newest of all.
+   * Restores the newest restore point at or before this time; zero for the newest of all.
    *
    * @generated from field: int64 at_ms = 2;
    */
@@ -653,7 +653,7 @@ export const RestoreAppRequestSchema: GenMessage<RestoreAppRequest> = /*@__PURE_
  */
 export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
   /**
-   * Time of the moment.
+   * Time of the restore point.
    *
    * @generated from field: int64 at_ms = 1;
    */
@@ -665,7 +665,7 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
   volumes: ReplacedVolume[];
 
   /**
-   * Volumes and directories of nodes that the moment does not have.
+   * Volumes and directories of nodes that the restore point does not have.
    *
    * @generated from field: repeated string unchanged = 3;
    */
@@ -1762,7 +1762,7 @@ export const AppService: GenService<{
     output: typeof BackupAppResponseSchema;
   },
   /**
-   * Returns the moments to which an application can be restored.
+   * Returns the restore points of an application.
    *
    * @generated from rpc hypercore.v1.AppService.ListBackups
    */
@@ -1772,7 +1772,7 @@ export const AppService: GenService<{
     output: typeof ListAppBackupsResponseSchema;
   },
   /**
-   * Puts the volumes of an application back to a moment: all of them, or none. The replaced data is kept in new volumes.
+   * Puts the volumes of an application back to a restore point: all of them, or none. The replaced data is kept in new volumes.
    *
    * @generated from rpc hypercore.v1.AppService.Restore
    */

@@ -74,7 +74,7 @@ export type RestoreBackupRequest = Message<"hypercore.v1.RestoreBackupRequest"> 
   volume: string;
 
   /**
-   * Restores the newest backup that is not younger; zero for the newest of all.
+   * Restores the newest backup at or before this time; zero for the newest of all.
    *
    * @generated from field: int64 at_ms = 2;
    */
@@ -229,7 +229,7 @@ export type Backup = Message<"hypercore.v1.Backup"> & {
   target: string;
 
   /**
-   * Ids of all volumes that were backed up at this moment. Their backups have the same time.
+   * Ids of all volumes of this restore point. Their backups have the same time.
    *
    * @generated from field: repeated string volumes = 5;
    */

@@ -36,7 +36,7 @@ export const GetFolderSummaryRequestSchema: GenMessage<GetFolderSummaryRequest> 
  */
 export type FolderSummary = Message<"hypercore.v1.FolderSummary"> & {
   /**
-   * Files whose paths have more segments belong to the part of their ancestor. Absent if each is a part of its own.
+   * Files below this directory depth are summarized in their ancestor's part. Absent if each file has its own part.
    *
    * @generated from field: optional uint32 depth = 1;
    */
@@ -62,7 +62,7 @@ export const FolderSummarySchema: GenMessage<FolderSummary> = /*@__PURE__*/
  */
 export type FolderPart = Message<"hypercore.v1.FolderPart"> & {
   /**
-   * Of sizes and times on the sender's disk. While it is the same, the files are not read.
+   * Digest of the sizes and times on the sender's disk. While it is unchanged, the files are not read.
    *
    * @generated from field: string stamp = 1;
    */

@@ -67,28 +67,28 @@ export type BackupTask = Message<"hypercore.v1.BackupTask"> & {
   copies: { [key: string]: number };
 
   /**
-   * Number of moments to retain.
+   * Number of restore points to retain.
    *
    * @generated from field: uint32 keep = 2;
    */
   keep: number;
 
   /**
-   * Whether the moment has all volumes of its application or workload.
+   * Whether the restore point has all volumes of its application or workload.
    *
    * @generated from field: bool is_whole = 3;
    */
   isWhole: boolean;
 
   /**
-   * Whether other nodes have volumes of the moment.
+   * Whether other nodes take part in this backup.
    *
    * @generated from field: bool has_others = 4;
    */
   hasOthers: boolean;
 
   /**
-   * Time in which this backup replaces an incomplete one.
+   * An incomplete backup that is younger than this is replaced by this one.
    *
    * @generated from field: uint32 retry_seconds = 5;
    */
@@ -199,7 +199,7 @@ export type JointReport = Message<"hypercore.v1.JointReport"> & {
   volumes: string[];
 
   /**
-   * Backup: the party's clock in the pause, and the earliest time that the moment can have.
+   * Backup: the participant's clock during the pause, and the earliest time that the restore point can have.
    *
    * @generated from field: int64 clock_ms = 3;
    */
@@ -283,7 +283,7 @@ export const ReadRestoreResponseSchema: GenMessage<ReadRestoreResponse> = /*@__P
   messageDesc(file_hypercore_v1_joint, 7);
 
 /**
- * Backups and restores of volumes on several nodes as of one moment, for nodes only. Implemented in agent/storage/backups/mod.ts.
+ * Consistent backups and restores of volumes on several nodes, for nodes only. Implemented in agent/storage/backups/mod.ts.
  *
  * @generated from service hypercore.v1.JointService
  */

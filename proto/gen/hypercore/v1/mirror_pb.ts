@@ -24,14 +24,14 @@ export type SetVolumeRequest = Message<"hypercore.v1.SetVolumeRequest"> & {
   name: string;
 
   /**
-   * 1 for a plain directory, 2 or 3 for mirrors; zero leaves it.
+   * 1 for a plain directory, 2 or 3 for mirrors; zero for no change.
    *
    * @generated from field: uint32 copies = 2;
    */
   copies: number;
 
   /**
-   * Zero leaves it.
+   * Zero for no change.
    *
    * @generated from field: uint64 size_bytes = 3;
    */
@@ -191,7 +191,7 @@ export const ProbeCopyRequestSchema: GenMessage<ProbeCopyRequest> = /*@__PURE__*
  */
 export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
   /**
-   * Why the callee takes no copy; empty if it does.
+   * Why the callee cannot store a copy; empty if it can.
    *
    * @generated from field: string refusal = 1;
    */
@@ -308,7 +308,7 @@ export const CopyChecksumsResponseSchema: GenMessage<CopyChecksumsResponse> = /*
  */
 export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & {
   /**
-   * As in the image; empty if that has none.
+   * The copy's version, encoded as in the image's last sector; empty if it has none.
    *
    * @generated from field: string stamp = 1;
    */

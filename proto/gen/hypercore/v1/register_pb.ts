@@ -502,7 +502,7 @@ export const RenewLeasesRequestSchema: GenMessage<RenewLeasesRequest> = /*@__PUR
   messageDesc(file_hypercore_v1_register, 11);
 
 /**
- * Empty if the stamps have the digest of the request, so that an idle node sends the same for any number of volumes.
+ * Empty if the stamps match the request's digest, so that a renewal has the same size for any number of volumes.
  *
  * @generated from message hypercore.v1.RenewLeasesResponse
  */

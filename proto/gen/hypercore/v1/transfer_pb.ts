@@ -99,7 +99,7 @@ export type TransferredVolume = Message<"hypercore.v1.TransferredVolume"> & {
   epoch: number;
 
   /**
-   * Whether it is switched to a copy in sync, and not read.
+   * Whether it moves by promoting a mirror, instead of by copying files.
    *
    * @generated from field: bool is_mirrored = 8;
    */
@@ -193,7 +193,7 @@ export type HoldRequest = Message<"hypercore.v1.HoldRequest"> & {
   id: string;
 
   /**
-   * Lowest generation for the caller's copy.
+   * Lowest generation for the caller's instance.
    *
    * @generated from field: uint64 generation = 2;
    */
@@ -231,7 +231,7 @@ export const HoldRequestSchema: GenMessage<HoldRequest> = /*@__PURE__*/
  */
 export type HoldResponse = Message<"hypercore.v1.HoldResponse"> & {
   /**
-   * Generation for the caller's copy. It identifies the hold, because no other one has it.
+   * Generation for the caller's instance. It is unique, and so identifies the hold.
    *
    * @generated from field: uint64 generation = 1;
    */

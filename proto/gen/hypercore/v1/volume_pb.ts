@@ -100,7 +100,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   nodeId: string;
 
   /**
-   * Time of the backup to which its data went back; zero if it did not, or an operator has acknowledged it.
+   * Time of the backup from which it was restored; zero if it was not, or an operator has acknowledged it.
    *
    * @generated from field: int64 restored_at_ms = 14;
    */
@@ -126,7 +126,7 @@ export type Volume = Message<"hypercore.v1.Volume"> & {
   capacityBytes: bigint;
 
   /**
-   * Sentences about a lack of space, and about copies that differ or cannot be made.
+   * Warnings about a lack of space, and about copies that differ or cannot be made.
    *
    * @generated from field: repeated string warnings = 23;
    */
@@ -534,7 +534,7 @@ export const VolumeService: GenService<{
     output: typeof ImportVolumeResponseSchema;
   },
   /**
-   * Ends the announcement that a volume was restored from a backup.
+   * Clears the notice that a volume was restored from a backup.
    *
    * @generated from rpc hypercore.v1.VolumeService.Acknowledge
    */
