@@ -8,7 +8,7 @@ const COMMANDS =
   /^(acknowledge|apps|backups?|check|deploy|down|drain|events|move|node lost|offsite \w+|recover|remove|restart|restore|rollback|scale|start|up|update|volume (?!inspect)\w+)$/;
 
 /**
- * Returns an `io` that shows volumes by their aliases (cli/parse/volume_alias.ts), once `begin` was called with a command that
+ * Returns an `io` that shows volumes by their aliases (agent/spec/volume_alias.ts), once `begin` was called with a command that
  * reports on volumes. Nothing is loaded or looked up until a text names such a volume. JSON output stays as it is.
  */
 export function aliasedOutput(io: Io): { io: Io; begin(command: CommandUnknownOpts): Promise<void> } {

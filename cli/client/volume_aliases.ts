@@ -4,7 +4,7 @@ import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Io } from "../io.ts";
 import type { ClientOptions } from "../options/mod.ts";
-import { storedVolumeName } from "../parse/volume_alias.ts";
+import { storedVolumeName } from "../../agent/spec/volume_alias.ts";
 import { connectApi } from "./mod.ts";
 
 /** A stored name, and the suffix of data that was set aside. Not within a path, which must stay valid. */
@@ -14,7 +14,7 @@ const STORED =
 /** Short, because output waits for a lookup, and the stored name will do. */
 const LOOKUP = { timeoutMs: 3_000 };
 
-/** Finds the aliases of volumes (cli/parse/volume_alias.ts). An alias is only used for the name that it hashes to. */
+/** Finds the aliases of volumes (agent/spec/volume_alias.ts). An alias is only used for the name that it hashes to. */
 export class VolumeAliases {
   readonly #options: ClientOptions;
   readonly #io: Io;

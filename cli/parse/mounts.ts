@@ -7,7 +7,7 @@ import {
 } from "../../agent/spec/mounts.ts";
 import { printable } from "../output/mod.ts";
 import { parseBytes, parseInteger, parsePair } from "./values.ts";
-import { storedVolumeName } from "./volume_alias.ts";
+import { storedVolumeName } from "../../agent/spec/volume_alias.ts";
 
 const NONE: MountFields = { type: "volume", source: "", target: "", readOnly: false, sizeBytes: 0n };
 

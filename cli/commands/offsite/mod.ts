@@ -12,7 +12,7 @@ import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { parseTime } from "../../parse/backup.ts";
 import { parseDuration } from "../../parse/duration.ts";
 import { parseInteger } from "../../parse/values.ts";
-import { storedVolumeName } from "../../parse/volume_alias.ts";
+import { storedVolumeName } from "../../../agent/spec/volume_alias.ts";
 import { onlyFlag } from "../../options/settings.ts";
 
 const TARGETS = "/FOLDER, s3:https://HOST/BUCKET, sftp:USER@HOST:/FOLDER or rest:https://HOST/PATH";

@@ -11,7 +11,7 @@ import { clientCommand, jsonOption, parsed } from "../../options/mod.ts";
 import { onlyFlag } from "../../options/settings.ts";
 import { parseTime } from "../../parse/backup.ts";
 import { parseCopies, parseVolumeSize } from "../../parse/mounts.ts";
-import { storedVolumeName } from "../../parse/volume_alias.ts";
+import { storedVolumeName } from "../../../agent/spec/volume_alias.ts";
 
 /** Adds the commands for volumes and their backups. */
 export function addVolumeCommands(program: Command, io: Io, finish: Finish): void {

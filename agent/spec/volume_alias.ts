@@ -3,7 +3,7 @@
  * `APP/SERVICE.N:/PATH` instead, with `@YYYYMMDD-HHMMSS` for older data that was set aside. See docs/decisions/volume-aliases.md.
  */
 
-import { parseServiceName } from "../../agent/spec/replica_name.ts";
+import { parseServiceName } from "./replica_name.ts";
 import { slotId, slotVolumeName } from "../../runtime/volumes/names.ts";
 
 /** The path has only characters that need no quotes in a shell, and that do not separate the parts of `--volume` or `--mount`. */
