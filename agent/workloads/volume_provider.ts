@@ -70,7 +70,7 @@ export interface ListedVolume extends StoredVolume {
 export interface MirrorStatus {
   /** Why it is not mounted, or its writes wait. */
   problem?: string;
-  /** Sentences about repairs, conversions and comparisons that fail. */
+  /** Error messages of failing repairs, conversions and comparisons. */
   warnings: string[];
   /** Progress of the copies that catch up, from 0 to 1, by their id. */
   progress: ReadonlyMap<string, number>;

@@ -65,7 +65,7 @@ export interface FileSystemState {
   isDamaged: boolean;
 }
 
-/** What the holder does with its copy. Implemented by `HolderStack` in holder.ts. */
+/** Operations on the primary's copy. A peer is "served" while it gets each write synchronously. Implemented by `HolderStack` in holder.ts. */
 export interface Holder {
   /**
    * Closes the copy's export, and mounts it. Each write is confirmed by all `peers`, which must be equal to this copy: after a clean
