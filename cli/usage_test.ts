@@ -44,7 +44,7 @@ Deno.test("invalid input exits with 2 and one line that names flag and value", a
       [["agent", "--tag", "hc=2"], /--tag: "hc" is the agent's own/],
       [["agent", "--beacon-price", "-1"], /--beacon-price.*"-1" is not a number from 0/],
       [["agent", "--beacon-reputation", "1.1"], /--beacon-reputation.*"1\.1" is not a number from 0 to 1/],
-      [["agent", "--beacon-endpoint", "ftp://x"], /--beacon-endpoint.*"ftp:\/\/x" is none of http/],
+      [["agent", "--beacon-endpoint", "ftp://x"], /--beacon-endpoint.*"ftp:\/\/x" must begin with http/],
       [["agent", "--tag", "arch=arm64"], /--tag: "arch" is the agent's own/],
       [["list", "--api-pin", "sha256//x"], /--api-pin.*"sha256\/\/x" is not a pin/],
       [["agent", "--cluster-tls-cert", "c.pem"], /--cluster-tls-cert and --cluster-tls-key go together/],

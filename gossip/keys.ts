@@ -43,7 +43,7 @@ export async function rotateKey(
     }
     return result;
   };
-  if (member.keys() === undefined) throw new Error('Cannot rotate "gossip key": gossip is not encrypted');
+  if (member.keys() === undefined) throw new Error("Cannot rotate the gossip key: gossip is not encrypted");
   const installed = await insist(() => member.installKey(fresh, options));
   if (!installed.ok) return { ok: false, step: "install", result: installed };
   let result = await insist(() => member.useKey(fresh, options));
@@ -122,7 +122,7 @@ function noteKeyResponse(result: KeyResult, from: string, payload: Uint8Array): 
   result.missing = result.missing.filter((name) => name !== from);
   try {
     if (payload[0] !== SerfType.keyResponse) {
-      throw new DecodeError("key response", `type ${payload[0]} is none`);
+      throw new DecodeError("key response", `type ${payload[0]} is not a key response`);
     }
     const response = decodeKeyResponse(new MsgpackReader().reset(payload, 1));
     if (!response.result) result.errors.set(from, response.message);

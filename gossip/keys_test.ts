@@ -38,5 +38,8 @@ Deno.test("a key rotation stops at a missing member and can be resumed", async (
 
 Deno.test("a key rotation without encryption is refused", async () => {
   await using plain = await member("plain", []);
-  await assert.rejects(() => rotateKey(plain, FRESH), /Cannot rotate "gossip key": gossip is not encrypted/);
+  await assert.rejects(
+    () => rotateKey(plain, FRESH),
+    /Cannot rotate the gossip key: gossip is not encrypted/,
+  );
 });

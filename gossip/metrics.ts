@@ -24,35 +24,38 @@ const COUNTERS: Record<keyof Counters, [name: string, help: string]> = {
   streamsFailed: ["streams_failed_total", "Streams that failed"],
   streamsRefused: [
     "streams_refused_total",
-    "Streams closed because too many were served, at all or of their address, or held too much together",
+    "Streams closed at a limit: on all streams, on those of one address, or on their buffered bytes",
   ],
   probes: ["probes_total", "Nodes probed"],
   probesFailed: ["probes_failed_total", "Probes without an answer"],
   suspicions: ["suspicions_total", "Nodes suspected"],
-  refutations: ["refutations_total", "Times this node contradicted a word about itself"],
+  refutations: ["refutations_total", "Times this node refuted a message about itself"],
   deaths: ["deaths_total", "Nodes declared dead"],
   conflicts: ["name_conflicts_total", "Names claimed by two running nodes"],
   mergesRefused: ["merges_refused_total", "Push/pulls refused because of protocol versions"],
-  broadcastsDropped: ["broadcasts_dropped_total", "News about members dropped because too much was queued"],
+  broadcastsDropped: ["broadcasts_dropped_total", "Membership updates dropped because the queue was full"],
   pushPulls: ["push_pulls_total", "Whole states exchanged"],
   acks: ["acks_received_total", "Acks received"],
   nacks: ["nacks_received_total", "Nacks received: helpers that could not reach the target"],
-  implausible: ["incarnations_refused_total", "Incarnations too high to be believed"],
+  implausible: ["incarnations_refused_total", "Incarnation numbers refused as implausibly high"],
   limited: [
     "requests_over_limit_total",
-    "Nodes, pings for others, checks of names and streams left alone because there were too many",
+    "Nodes, indirect pings, name checks and streams dropped at a limit",
   ],
-  eagerRounds: ["eager_rounds_total", "Times that news was sent at once"],
+  eagerRounds: [
+    "eager_rounds_total",
+    "Times that broadcasts were sent without waiting for the gossip interval",
+  ],
 };
 
 const SERF_COUNTERS: Record<keyof SerfCounters, [name: string, help: string]> = {
   userEvents: ["user_events_total", "User events delivered, this node's own included"],
   queries: ["queries_total", "Queries handled, this node's own included"],
   queryAnswers: ["query_answers_total", "Acks and answers to queries received"],
-  relays: ["relays_total", "Answers carried for others"],
+  relays: ["relays_total", "Query responses relayed for other nodes"],
   limited: [
     "messages_over_limit_total",
-    "Events and queries left alone because there were too many at a time",
+    "Events and queries dropped because there were too many at a time",
   ],
 };
 
@@ -64,12 +67,12 @@ export function registerMetrics(registry: MetricsRegistry, core: SerfCore, trans
   }
   registry.counter(
     "hypercore_gossip_packets_lost_total",
-    "Packets that this machine could not send or take",
+    "Packets that this machine could not send or receive",
     () => transport.dropped,
   );
   registry.counter(
     "hypercore_gossip_times_refused_total",
-    "Lamport times too far ahead to be believed",
+    "Lamport times refused as implausibly far ahead",
     () => core.timesRefused,
   );
   for (const [key, [name, help]] of Object.entries(SERF_COUNTERS)) {

@@ -198,7 +198,7 @@ function advertised(options: SerfOptions, local: { host: string; port: number })
   const isAny = local.host === "0.0.0.0" || local.host === "::";
   const host = options.advertise?.host ?? (isAny ? privateAddress() ?? "127.0.0.1" : local.host);
   const endpoint = Endpoint.parse(host, options.advertise?.port ?? local.port);
-  if (endpoint === undefined) throw new RangeError(`Cannot advertise "${host}": it is no IP address`);
+  if (endpoint === undefined) throw new RangeError(`Cannot advertise "${host}": it is not an IP address`);
   return endpoint;
 }
 

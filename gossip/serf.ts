@@ -282,7 +282,7 @@ export class Serf implements AsyncDisposable {
    */
   moveTo(host: string): void {
     const endpoint = Endpoint.parse(host, this.#core.memberlist.self.endpoint.port);
-    if (endpoint === undefined) throw new RangeError(`Cannot advertise "${host}": it is no IP address`);
+    if (endpoint === undefined) throw new RangeError(`Cannot advertise "${host}": it is not an IP address`);
     this.#driver.run((nowMs) => this.#core.moveTo(nowMs, endpoint));
   }
 

@@ -117,7 +117,7 @@ export function holdCall(
 function foreignReason(auth: AuthHeaders, policy: GuardPolicy): string | undefined {
   const host = hostName(auth.host ?? "");
   if (host === undefined || !(isLoopbackName(host) || policy.hosts.has(host))) {
-    return "Cannot answer: the Host header names no address of this agent";
+    return "Cannot answer: the Host header is not an address of this agent";
   }
   if (auth.origin && !isSameOrigin(auth.origin, auth.host!)) {
     return "Cannot answer: the request comes from a page of another origin";
@@ -146,7 +146,7 @@ function authenticate(
   const principal = principalOf!(bearer);
   if (principal !== undefined) return principal;
   if (!isSuspended?.(bearer)) {
-    return { kind: "wrong-token", reason: "Cannot accept the API token: it is not this agent's" };
+    return { kind: "wrong-token", reason: "Cannot accept the API token: this agent does not know it" };
   }
   const remedy = 'on any node, root can run "hypercore members review" and confirm it';
   return {

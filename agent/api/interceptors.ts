@@ -63,7 +63,7 @@ export function guardHostPrivileges(table: AccessTable, view: Pick<ClusterView, 
           throw denied(
             "enter workload",
             id,
-            "none with host privileges can be entered; use one with the role admin",
+            "workloads with host privileges cannot be entered; use a token with the role admin",
           );
         }
         // A name could belong to another workload by the time of the call.

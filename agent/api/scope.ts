@@ -45,7 +45,7 @@ class TokenScope implements Scope {
     }
     throw new RuntimeError(
       "not-found",
-      `Cannot find workload "${idOrName}": this token can use none with this id or name`,
+      `Cannot find workload "${idOrName}": this token has access to no workload with this id or name`,
     );
   }
 
@@ -85,7 +85,7 @@ class TokenScope implements Scope {
     if (isShared && isWebPort(port) || grantsPort(this.#grants, port)) return;
     const rule = isWebPort(port)
       ? "it can only be shared with other sites; use --ports, or in a Compose file the container's port alone"
-      : only("further ports than 80 and 443", this.#grants.ports, "--port");
+      : only("ports other than 80 and 443", this.#grants.ports, "--port");
     throw denied("use host port", String(port), rule);
   }
 
@@ -165,7 +165,9 @@ function parsePorts(text: string): string {
     throw new Error("it must be PORT or FIRST-LAST, from 1 to 65535");
   }
   if (first === last && isWebPort(first)) {
-    throw new Error("every token can share it, and none with a scope can own it");
+    throw new Error(
+      "every token can already serve HTTP on it, and a token with a scope cannot have it exclusively",
+    );
   }
   return text;
 }
@@ -180,13 +182,16 @@ function parseImagePattern(text: string): string {
   if (text.startsWith("**") || /^(?=[^/]*\*)[^/]*[.:A-Z[][^/]*\//.test(text)) {
     throw new Error("its registry must be named without *");
   }
-  if (/@|:[^/]*$/.test(text)) throw new Error("it names repositories, without tag or digest");
+  if (/@|:[^/]*$/.test(text)) throw new Error("it must be a repository without a tag or digest");
   try {
     parseReference(text.replace(/\*+/g, "x"));
   } catch (cause) {
-    throw new Error("it must be [REGISTRY/]REPOSITORY, in which * is any text without /, and ** any", {
-      cause,
-    });
+    throw new Error(
+      "it must be [REGISTRY/]REPOSITORY, in which * is any text without /, and ** is any text",
+      {
+        cause,
+      },
+    );
   }
   return text;
 }

@@ -118,7 +118,7 @@ Deno.test("concurrent agents create one token file with mode 0600", async () => 
     await assert.rejects(loadToken(`${dir}/data`), /Cannot load the API token .*0600/);
     await Deno.writeTextFile(`${dir}/data/${TOKEN_FILE}`, "short");
     await Deno.chmod(`${dir}/data/${TOKEN_FILE}`, 0o600);
-    await assert.rejects(loadToken(`${dir}/data`), /remove it for a new one/);
+    await assert.rejects(loadToken(`${dir}/data`), /delete it to get a new token/);
     for (const lost of ["", "\0".repeat(65)]) {
       await Deno.writeTextFile(`${dir}/data/${TOKEN_FILE}`, lost);
       assert.match(await loadToken(`${dir}/data`), /^[0-9a-f]{64}$/);

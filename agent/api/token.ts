@@ -48,7 +48,9 @@ async function readToken(path: string): Promise<string | undefined> {
   let text: string;
   try {
     const { mode } = await Deno.lstat(path);
-    if (mode !== null && (mode & 0o077) !== 0) throw new Error("others may read it; its mode must be 0600");
+    if (mode !== null && (mode & 0o077) !== 0) {
+      throw new Error("other users can read it; its mode must be 0600");
+    }
     text = (await Deno.readTextFile(path)).trim();
   } catch (error) {
     if (error instanceof Deno.errors.NotFound) return undefined;
@@ -57,7 +59,7 @@ async function readToken(path: string): Promise<string | undefined> {
   // A disk that lost the content leaves no bytes, or zeros.
   if (/^\0*$/.test(text)) return void await Deno.remove(path);
   if (!TOKEN.test(text)) {
-    throw new Error("it does not hold 16 to 512 printable characters; remove it for a new one");
+    throw new Error("it does not hold 16 to 512 printable characters; delete it to get a new token");
   }
   return text;
 }

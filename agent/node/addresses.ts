@@ -127,7 +127,9 @@ export class NodeAddresses implements Disposable {
     let hasReturned = false;
     for (const fixed of this.#fixed) {
       const isPresent = addresses.some(({ address }) => address === fixed.host);
-      if (!isPresent && fixed.isPresent) this.#log.error("an address is gone", { reason: goneText(fixed) });
+      if (!isPresent && fixed.isPresent) {
+        this.#log.error("this machine has lost a configured address", { reason: goneText(fixed) });
+      }
       if (isPresent && fixed.isPresent === false) {
         this.#log.info("this node has its address again", { address: fixed.host, flag: fixed.flag });
         hasReturned = true;

@@ -66,7 +66,10 @@ export class ClusterEffects {
           if (effect.agentsOnly) return membership.notifyAgents(effect.name, effect.payload);
           return membership.broadcast(effect.name, effect.payload);
         } catch (error) {
-          return log.error("cannot tell the cluster", { event: effect.name, error: reasonOf(error) });
+          return log.error("cannot send an event to the cluster", {
+            event: effect.name,
+            error: reasonOf(error),
+          });
         }
       case "fetch":
         return this.#background(() => this.#options.states.fetch(effect));
@@ -122,7 +125,7 @@ export class ClusterEffects {
     const { log, view } = this.#options;
     const { id, reason } = effect;
     const winner = view.nodeName(effect.winner);
-    log.info("ending a copy that runs elsewhere", { id, winner, reason });
+    log.info("ending the local instance of a workload that runs on another node", { id, winner, reason });
     const options = { replaced: `it runs on node "${winner}": ${reason}` };
     this.#background(() => this.#end(effect, effect.winner, options));
   }
@@ -149,8 +152,8 @@ export class ClusterEffects {
     const { manager, membership, log, events } = this.#options;
     const name = await manager.loseName(id);
     if (name === undefined) return;
-    const text = `workload ${id} runs on without the name "${name}": workload ${winner} had it first`;
-    log.warn("a name was given twice", { id, name, winner });
+    const text = `workload ${id} keeps running without the name "${name}": workload ${winner} had it first`;
+    log.warn("two workloads have the same name", { id, name, winner });
     events.emit(membership.self.name, { case: "note", value: text });
   }
 
@@ -217,7 +220,7 @@ export class ClusterEffects {
   #background(work: () => Promise<void>): void {
     work().catch((error) => {
       if (!this.#options.signal.aborted) {
-        this.#options.log.warn("cluster work failed", { error: reasonOf(error) });
+        this.#options.log.warn("a background task of the cluster failed", { error: reasonOf(error) });
       }
     });
   }

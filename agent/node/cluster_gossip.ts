@@ -86,7 +86,7 @@ function receiveGossip({ cluster, manager, scheduling, stop }: GossipReceivers, 
           return void recordSync.received(query.payload);
         case GOSSIP.findLog:
           return void logs.answer(query).catch((error) => {
-            log.warn("cannot look for a log", { error: String(error) });
+            log.warn("cannot answer another node's search for a log", { error: String(error) });
           });
         default:
           return answers.handle(query);
@@ -121,7 +121,7 @@ function followGossip(
     if (event.kind !== "keyring") return;
     hop.renew();
     records.reseal().catch((error) =>
-      log.error("cannot seal the records again", { reason: reasonOf(error) })
+      log.error("cannot encrypt the records with the new key", { reason: reasonOf(error) })
     );
   });
   records.onLost = ({ record, reason }) => {
@@ -173,7 +173,7 @@ export function sayHowToJoin(
     });
   }
   if (isEncrypted && isNew) {
-    log.info("created a cluster; how other nodes join it is printed by", {
+    log.info("created a cluster; to add a node, run this command", {
       command: "hypercore join-token create",
     });
   }

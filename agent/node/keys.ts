@@ -62,10 +62,9 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   }
   if (cluster.joins.length > 0) {
     throw new Error(
-      `Cannot join "${
-        cluster.joins[0]
-      }": this node is no member yet; run "hypercore join-token create" on a ` +
-        "member, and start this agent with the line it prints; --insecure joins a cluster without keys",
+      `Cannot join "${cluster.joins[0]}": this node is not a member yet; ` +
+        `run "hypercore join-token create" on a member, and start this agent with the line it prints; ` +
+        "--insecure joins a cluster without keys",
     );
   }
   await secrets.replace({ version: 1n, secrets: [newSecret()] });

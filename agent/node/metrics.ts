@@ -132,7 +132,8 @@ export function proxyText(stats: ProxyStats): string {
   );
   counter(
     "hypercore_proxy_hops_refused_total",
-    "Connections to the hop port without a valid proof of membership, or beyond the limits",
+    "Connections to the proxy's port for other nodes without a valid proof of membership, " +
+      "or beyond the limits",
     stats.hops.refused,
   );
   metric(

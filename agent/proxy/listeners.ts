@@ -35,7 +35,7 @@ export interface ListenersOptions {
 
 const TOO_MANY = new TextEncoder().encode(
   "HTTP/1.1 503 Service Unavailable\r\nContent-Type: application/json\r\nConnection: close\r\nRetry-After: 1\r\n\r\n" +
-    '{"error":"the proxy has as many connections as it may","status":503,"title":"Service Unavailable"}\n',
+    '{"error":"the proxy has reached its connection limit","status":503,"title":"Service Unavailable"}\n',
 );
 
 /** The listeners of a host port. */
@@ -212,7 +212,9 @@ export class Listeners {
       const isAgreed = secure &&
         (await this.#handshake(conn as Deno.TlsConn, hostPort)).alpnProtocol === "h2";
       const connection = await this.#http(conn, source, { client, isAgreed });
-      if (opening.isClosed) throw new Deno.errors.Interrupted("it took too long to say what it is");
+      if (opening.isClosed) {
+        throw new Deno.errors.Interrupted("the client did not send its first bytes in time");
+      }
       return connection;
     } catch (error) {
       source.release();
@@ -236,7 +238,7 @@ export class Listeners {
     let isHttp2 = detect();
     while (isHttp2 === undefined && await source.fill() > 0) isHttp2 = detect();
     if (isAgreed && !isHttp2) {
-      throw new Deno.errors.InvalidData("the client does not speak HTTP/2 as agreed");
+      throw new Deno.errors.InvalidData("the client negotiated HTTP/2 but does not speak it");
     }
     if (!isHttp2 && source.buffered > 0) this.#checkProtocol(source, hostPort);
     if (!isHttp2) return new Http1Connection(conn, source, { context, client });
@@ -262,7 +264,8 @@ export class Listeners {
     if (protocol === "http") return;
     const reason = protocol === "tls"
       ? "the port serves plain HTTP, and a client speaks TLS"
-      : "ports opened by --ports serve HTTP only, and a client speaks another protocol: --publish opens ports for any";
+      : "ports opened by --ports serve HTTP only, and a client speaks another protocol: " +
+        "--publish opens ports for any protocol";
     this.#unrecognized(hostPort, reason);
     if (protocol !== "text") throw new Deno.errors.InvalidData("the client does not speak HTTP");
   }

@@ -186,7 +186,7 @@ class Supervisor implements Proxy {
         return;
       }
       if (!taken && before) await this.#sendHop(before);
-      throw new Error(`Cannot open hop port "${port}": ${failure.reason}`);
+      throw new Error(`Cannot open proxy port "${port}" for other nodes: ${failure.reason}`);
     });
   }
 
@@ -369,7 +369,9 @@ class Supervisor implements Proxy {
       onStale: this.options.onStale,
       onCrowded: () => {
         this.#handOvers.request().catch((error) =>
-          this.options.log.error("crowded proxy listeners not replaced", { reason: reasonOf(error) })
+          this.options.log.error("cannot replace TLS listeners that have seen too many server names", {
+            reason: reasonOf(error),
+          })
         );
       },
       onAccess: accessLog?.write,
@@ -390,7 +392,7 @@ class Supervisor implements Proxy {
     await this.#sendCertificates(handle);
     await handle.remote.setChallenges(this.#challenges);
     for (const failure of (this.#hop && await handle.setHop(this.#hop)) ?? []) {
-      this.options.log.error("proxy worker cannot open the hop port", { ...failure });
+      this.options.log.error("proxy worker cannot open the port for other nodes", { ...failure });
     }
   }
 

@@ -178,7 +178,10 @@ Deno.test("a failed replacement of crowded listeners is logged", async () => {
   await using proxied = await proxyTo(undefined, { createWorker: () => worker as unknown as Worker });
   reply = [undefined!]; // an unexpected error
   worker.send({ type: "crowded" });
-  await until("it is logged", () => proxied.log.lines.some((line) => /listeners not replaced/.test(line)));
+  await until(
+    "it is logged",
+    () => proxied.log.lines.some((line) => /cannot replace TLS listeners/.test(line)),
+  );
 });
 
 Deno.test("a reserved port stays open until released or used by a route", async () => {

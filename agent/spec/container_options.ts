@@ -201,14 +201,14 @@ function parseProcess(
   { entrypoint, user, workingDir, init, stopSignal }: VmSpawnRequest,
 ): ProcessOptions {
   if (entrypoint.length > 1 && entrypoint[0] === "") {
-    throw invalid("entrypoint", "", "its first text is the program");
+    throw invalid("entrypoint", "", "its first element must name the program");
   }
   if (user !== "" && !USER.test(user)) throw invalid("user", user, "it must be user or user:group");
   if (workingDir !== "" && !/^\/[^\p{Cc}]{0,4094}$/u.test(workingDir)) {
     throw invalid("working_dir", workingDir, "it must be an absolute path");
   }
   if (stopSignal !== "" && signalNumber(stopSignal) === undefined) {
-    throw invalid("stop_signal", stopSignal, "it is no signal of Linux, such as SIGTERM");
+    throw invalid("stop_signal", stopSignal, "it is not a Linux signal, such as SIGTERM");
   }
   return {
     ...(entrypoint.length > 0 && { entrypoint: parseArgs(entrypoint, "entrypoint") }),
@@ -278,10 +278,10 @@ function parseSecurity(request: VmSpawnRequest): SecurityOptions {
   }
   const need = userNamespaceNeed(options);
   if (need === undefined) return options;
-  const danger = `the host's root would control the machine with ${need}`;
+  const danger = `the workload would run as the host's root and control the machine with ${need}`;
   // containerd finds the shim by the last two parts of such a name, so any of them may be runc.
   if (runtime?.name.includes(".")) {
-    throw invalid("runtime", runtime.name, `it may have no user namespace, and ${danger}`);
+    throw invalid("runtime", runtime.name, `it may run without a user namespace, so ${danger}`);
   }
   return options;
 }
@@ -328,7 +328,7 @@ function parseSysctls(request: VmSpawnRequest): Record<string, string> {
   }
   for (const [name, value] of entries) {
     if (!isOwnSysctl(name, request)) {
-      throw invalid("sysctls", name, "it belongs to the machine, not to the workload");
+      throw invalid("sysctls", name, "it affects the whole machine, not only the workload");
     }
     if (!/^[\x20-\x7e\t]{1,256}$/.test(value)) {
       throw invalid("sysctls", name, "its value is not printable text");

@@ -88,7 +88,9 @@ export function parseHealth(
 
 function parseTest({ test, httpPath }: HealthRequest, port: number | undefined): HealthSpec["test"] {
   if (httpPath !== "") {
-    if (test.length > 0) throw invalid("health.http_path", httpPath, "there is a command too");
+    if (test.length > 0) {
+      throw invalid("health.http_path", httpPath, "a health check has either a path or a command, not both");
+    }
     if (httpPath.length > limits.MAX_HEALTH_PATH_LENGTH || !HTTP_PATH.test(httpPath)) {
       const reason = `a path is / and at most ${limits.MAX_HEALTH_PATH_LENGTH} characters of a URL`;
       throw invalid("health.http_path", httpPath, reason);

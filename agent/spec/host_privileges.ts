@@ -58,7 +58,7 @@ export function checkHostRole(request: VmSpawnRequest, client: Principal | undef
   if (privilege === undefined || client === undefined || hasRole(client, "admin")) return;
   throw new RuntimeError(
     "denied",
-    `Cannot use "${privilege}": it opens the node, which needs a token with the role admin`,
+    `Cannot use "${privilege}": it gives access to the node, which needs a token with the role admin`,
   );
 }
 

@@ -160,7 +160,11 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   }
   checkPolicy(request);
   if (joinedService(request) !== undefined && !context.isService && request.replica === undefined) {
-    throw invalid("network_mode", request.networkMode, "only a service can name another; use container:NAME");
+    throw invalid(
+      "network_mode",
+      request.networkMode,
+      "only a Compose service can use service:NAME; use container:NAME",
+    );
   }
   const ports = parsePorts(request, context.reservedPorts);
   const published = parsePublished(request);
@@ -219,7 +223,7 @@ export function parseStored(request: VmSpawnRequest): WorkloadSpec {
 function parseJob({ attached, temporary, application }: Job, restart: string): JobSpec {
   if (attached && restart !== "no") throw invalid("restart", restart, 'it must be "no" for an attached job');
   if (application !== "" && !NAME.test(application)) {
-    throw invalid("job", application, "it is no name of an application");
+    throw invalid("job", application, "it is not a valid application name");
   }
   return { isAttached: attached, isTemporary: temporary, ...(application !== "" && { application }) };
 }
@@ -292,7 +296,9 @@ function parseImageDigest({ imageRef, imageDigest }: VmSpawnRequest): string | u
     throw invalid("image_digest", imageDigest, "a digest is sha256: and 64 lower-case hex digits");
   }
   const [, own = imageDigest] = imageRef.split("@");
-  if (own !== imageDigest) throw invalid("image_digest", imageDigest, `image_ref has another, ${own}`);
+  if (own !== imageDigest) {
+    throw invalid("image_digest", imageDigest, `image_ref has a different digest, ${own}`);
+  }
   return imageDigest;
 }
 
@@ -301,7 +307,9 @@ function checkPolicy({ policy, policyJson }: VmSpawnRequest): void {
   if (policy !== "" && !POLICY_NAME.test(policy)) {
     throw invalid("policy", policy, "a policy's name is 1 to 128 of letters, digits, ., _ and -");
   }
-  if (policy !== "" && policyJson !== "") throw invalid("policy", policy, "there is a policy_json too");
+  if (policy !== "" && policyJson !== "") {
+    throw invalid("policy", policy, "it cannot be combined with policy_json");
+  }
   const bytes = utf8.encode(policyJson).length;
   if (bytes > limits.MAX_SPAWN_POLICY_BYTES) {
     throw invalid("policy_json", `${bytes} bytes`, `at most ${limits.MAX_SPAWN_POLICY_BYTES} bytes`);
@@ -354,8 +362,8 @@ function parseName(text: string): string | undefined {
   if (!NAME.test(text)) {
     throw invalid("name", text, "a name is 1 to 63 of a-z, 0-9 and -, with no - at either end");
   }
-  if (ID.test(text)) throw invalid("name", text, "12 hex digits would be taken for an id");
-  if (text.includes("--")) throw invalid("name", text, "only host names of services contain --");
+  if (ID.test(text)) throw invalid("name", text, "12 hex digits would be mistaken for an id");
+  if (text.includes("--")) throw invalid("name", text, "-- is reserved for the host names of services");
   return text;
 }
 
@@ -373,7 +381,9 @@ function parseReplica(
   { replica, ownPorts, ports, aliases }: VmSpawnRequest,
 ): Pick<WorkloadSpec, "replica" | "ownPorts" | "aliases"> {
   const other = ownPorts.find((port) => !(port in ports));
-  if (other !== undefined) throw invalid("own_ports", String(other), "it is none of the host ports");
+  if (other !== undefined) {
+    throw invalid("own_ports", String(other), "it is not one of the workload's host ports");
+  }
   if (aliases.length > limits.MAX_ALIASES) {
     throw invalid("aliases", String(aliases.length), `at most ${limits.MAX_ALIASES} names`);
   }
@@ -404,7 +414,7 @@ function parseSlot(
 function parseSleep({ sleepAfterMs, ports, publish, networks, job }: VmSpawnRequest): number | undefined {
   if (sleepAfterMs === 0) return undefined;
   const refuse = (reason: string) => invalid("sleep_after_ms", String(sleepAfterMs), reason);
-  if (job !== undefined) throw refuse("a job ends by itself");
+  if (job !== undefined) throw refuse("a job cannot sleep, because it ends by itself");
   if (publish.some(({ protocol }) => protocol === "udp")) throw refuse("a published UDP port cannot wake it");
   if (Object.keys(ports).length + publish.length + networks.length === 0) {
     throw refuse("nothing could wake it, because it has no ports and no private network");
@@ -436,13 +446,13 @@ function parseSecrets({ files, secretEnv, env, mounts }: VmSpawnRequest): Secret
     secretEnv: { ...secretEnv },
     files: files.map(({ record, target, uid, gid, mode, isDirectory }): FileSource => {
       if (!isSecretName(secretNameOf(record) ?? "") && !CONTENT.test(record)) {
-        throw invalid("files", record, `it is no secret or content; ${SECRET_NAME_RULE}`);
+        throw invalid("files", record, `it names neither a secret nor a stored file; ${SECRET_NAME_RULE}`);
       }
       checkFileTarget(target);
       if (targets.has(target)) throw invalid("files", target, "it is listed twice");
       targets.add(target);
       if (Math.max(uid, gid) > MAX_ID) {
-        throw invalid("files", String(Math.max(uid, gid)), "it is no user or group");
+        throw invalid("files", String(Math.max(uid, gid)), "it is not a valid user or group id");
       }
       if (mode > 0o777) throw invalid("files", mode.toString(8), "the permissions are 0 to 777");
       return {

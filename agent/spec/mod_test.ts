@@ -45,11 +45,15 @@ const mount = (fields: Partial<MountFields> = {}) => ({
 const file = (fields: object = {}) => ({ record: "secret/a", target: "/run/secrets/a", ...fields });
 
 const bad: [string, Parameters<typeof request>[0], RegExp][] = [
-  ["a file of no secret", { files: [file({ record: "member/a" })] }, /files "member\/a": it is no secret/],
+  [
+    "a file of no secret",
+    { files: [file({ record: "member/a" })] },
+    /files "member\/a": it names neither a secret/,
+  ],
   ["a file in /proc", { files: [file({ target: "/proc/a" })] }, /\/proc belongs to the kernel/],
   ["two files at a path", { files: [file(), file()] }, /"\/run\/secrets\/a": it is listed twice/],
   ["a file with a setuid bit", { files: [file({ mode: 0o4755 })] }, /files "4755"/],
-  ["a file of no user", { files: [file({ uid: 0xffffffff })] }, /it is no user or group/],
+  ["a file of no user", { files: [file({ uid: 0xffffffff })] }, /it is not a valid user or group id/],
   [
     "more files than permitted",
     { files: Array.from({ length: limits.MAX_FILES + 1 }, (_, i) => file({ target: `/${i}` })) },
@@ -67,7 +71,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   [
     "two digests",
     { imageRef: `web@sha256:${"a".repeat(64)}`, imageDigest: `sha256:${"b".repeat(64)}` },
-    /image_ref has another, sha256:aaa/,
+    /image_ref has a different digest, sha256:aaa/,
   ],
   ["absurd cores", { cores: limits.MAX_CORES + 1 }, /cores "4097": it must be 0 to 4096/],
   ["more milli-CPUs than cores", { cores: 1, milliCpus: 1001 }, /milli_cpus "1001"/],
@@ -75,7 +79,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["absurd memory", { memory: 4_294_967_295 }, /memory "4294967295"/],
   ["host port 0", { ports: { 0: 80 } }, /ports "0": host port must be 1 to 65535/],
   ["host port 65536", { ports: { 65536: 80 } }, /host port/],
-  ["HTTP/2 on another port", { ports: { 80: 80 }, http2Ports: [81] }, /http2_ports "81": it is none of/],
+  ["HTTP/2 on another port", { ports: { 80: 80 }, http2Ports: [81] }, /http2_ports "81": it is not one of/],
   ["container port 0", { ports: { 80: 0 } }, /container port/],
   ["the agent's own port", { ports: { 8000: 80 } }, /ports "8000": the agent itself/],
   [
@@ -131,14 +135,14 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     /labels "65": at most 64/,
   ],
   ["a policy that is a path", { policy: "../../etc/shadow" }, /policy "\.\.\/\.\.\/etc\/shadow"/],
-  ["two policies", { policy: "a", policyJson: "{}" }, /policy "a": there is a policy_json too/],
+  ["two policies", { policy: "a", policyJson: "{}" }, /policy "a": it cannot be combined with policy_json/],
   ["a huge policy", { policyJson: " ".repeat(limits.MAX_SPAWN_POLICY_BYTES + 1) }, /at most 65536 bytes/],
   [
     "a volume with a path as its name",
     { mounts: [mount({ source: "../x" })] },
-    /"..\/x" is no name of a volume/,
+    /"..\/x" is not a valid volume name/,
   ],
-  ["a mount without a type", { mounts: [mount({ type: "" })] }, /the type "" is none of/],
+  ["a mount without a type", { mounts: [mount({ type: "" })] }, /unknown type ""/],
   ["a mount at the root", { mounts: [mount({ target: "/" })] }, /nothing can be mounted at "\/"/],
   [
     "a mount below the root of another",
@@ -146,7 +150,11 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     /must not be \/, end with a slash/,
   ],
   ["a mount in /proc", { mounts: [mount({ target: "/proc/1" })] }, /\/proc belongs to the kernel/],
-  ["a relative directory", { mounts: [mount({ type: "bind", source: "etc" })] }, /"etc" is no absolute path/],
+  [
+    "a relative directory",
+    { mounts: [mount({ type: "bind", source: "etc" })] },
+    /"etc" is not an absolute path/,
+  ],
   ["two mounts at a path", { mounts: [mount(), mount({ source: "b" })] }, /"\/data" is listed twice/],
   ["a tiny volume", { mounts: [mount({ sizeBytes: 1n })] }, /a volume has a size of 16 MiB/],
   ["four copies", { volumeCopies: 4 }, /a volume has 1 to 3/],
@@ -215,7 +223,11 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     { sleepAfterMs: 1000, publish: [{ hostPort: 53, port: 53, protocol: "udp" }] },
     /sleep_after_ms "1000": a published UDP port cannot wake it/,
   ],
-  ["a job that sleeps", { sleepAfterMs: 1000, job: {} }, /sleep_after_ms "1000": a job ends by itself/],
+  [
+    "a job that sleeps",
+    { sleepAfterMs: 1000, job: {} },
+    /sleep_after_ms "1000": a job cannot sleep, because it ends by itself/,
+  ],
   ["an idle time-out too long", { idleTimeoutMs: 86_400_001 }, /idle_timeout_ms "86400001"/],
   ["too many processes", { pidsLimit: MAX_PIDS + 1 }, /pids_limit/],
   [
@@ -247,7 +259,11 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     { health: { test: ["CMD-SHELL", "x".repeat(limits.MAX_HEALTH_COMMAND_LENGTH)] } },
     /at most 16384 characters/,
   ],
-  ["two health checks", { health: { test: ["NONE"], httpPath: "/" } }, /there is a command too/],
+  [
+    "two health checks",
+    { health: { test: ["NONE"], httpPath: "/" } },
+    /a health check has either a path or a command, not both/,
+  ],
   ["a health check of a URL", { health: { httpPath: "http://x/" } }, /health.http_path "http:\/\/x\/"/],
   [
     "a very long health path",
@@ -269,11 +285,11 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["an unknown action on failure", { health: { onFailure: "stop" } }, /it must be none or restart/],
   ["an absurd /dev/shm", { shmSizeBytes: 2n ** 63n }, /shm_size_bytes/],
   ["an unknown user namespace", { userns: "n1" }, /userns "n1": it must be host, or empty/],
-  ["an entrypoint without a program", { entrypoint: ["", "-c"] }, /entrypoint "": its first text is/],
+  ["an entrypoint without a program", { entrypoint: ["", "-c"] }, /entrypoint "": its first element must/],
   ["an entrypoint with a NUL", { entrypoint: ["a\0"] }, /entrypoint "a\?"/],
   ["two groups of its user", { user: "a:b:c" }, /user "a:b:c": it must be user or user:group/],
   ["a relative working directory", { workingDir: "srv" }, /working_dir "srv": it must be an absolute path/],
-  ["an unknown stop signal", { stopSignal: "SIGNO" }, /stop_signal "SIGNO": it is no signal/],
+  ["an unknown stop signal", { stopSignal: "SIGNO" }, /stop_signal "SIGNO": it is not a Linux signal/],
   [
     "a very long grace period",
     { stopGraceMs: limits.MAX_GRACE_MS + 1 },
@@ -286,13 +302,17 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
     /cap_drop "65": at most/,
   ],
   ["an unknown network mode", { networkMode: "nat" }, /network_mode "nat": it must be host/],
-  ["ports in the node's network", { networkMode: "host", ports: { 80: 80 } }, /cannot have ports/],
+  [
+    "ports in the node's network",
+    { networkMode: "host", ports: { 80: 80 } },
+    /cannot be combined with ports/,
+  ],
   [
     "a sysctl of the node's network",
     { networkMode: "host", ports: {}, sysctls: { "net.ipv4.ip_forward": "1" } },
-    /belongs to the machine/,
+    /affects the whole machine/,
   ],
-  ["the node's mounts", { hostNamespaces: ["mount"] }, /host_namespaces "mount": it is none of/],
+  ["the node's mounts", { hostNamespaces: ["mount"] }, /host_namespaces "mount": it must be one of/],
   [
     "the node's processes in a VM",
     { hostNamespaces: ["pid"], runtime: { name: "vm" } },
@@ -306,7 +326,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   [
     "a capability for the root of a runtime that may have no user namespace",
     { capAdd: ["SYS_ADMIN"], runtime: { name: "any.runc.v2" } },
-    /runtime "any.runc.v2": it may have no user namespace, .* with capability SYS_ADMIN/,
+    /runtime "any.runc.v2": it may run without a user namespace, .* with capability SYS_ADMIN/,
   ],
   [
     "a seccomp profile that is none",
@@ -335,7 +355,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   [
     "a sysctl of its node",
     { sysctls: { "vm.swappiness": "1" } },
-    /sysctls "vm.swappiness": it belongs to the machine/,
+    /sysctls "vm.swappiness": it affects the whole machine/,
   ],
   ["a sysctl with two lines", { sysctls: { "net.core.somaxconn": "1\n2" } }, /its value is not printable/],
   [

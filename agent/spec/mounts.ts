@@ -63,7 +63,7 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
       case "tmpfs":
         return tmpfsMount(mount);
       default:
-        throw new Error(`the type "${type}" is none of volume, bind and tmpfs`);
+        throw new Error(`unknown type "${type}"; use volume, bind or tmpfs`);
     }
   });
 }
@@ -71,10 +71,10 @@ export function parseMounts(mounts: readonly MountFields[]): ContainerMount[] {
 function volumeMount(
   { source: name, target, readOnly, subpath, noCopy, sizeBytes }: MountFields,
 ): ContainerMount {
-  if (!isVolumeName(name)) throw new Error(`"${name}" is no name of a volume: ${VOLUME_NAME_RULE}`);
+  if (!isVolumeName(name)) throw new Error(`"${name}" is not a valid volume name: ${VOLUME_NAME_RULE}`);
   if (!isVolumeSize(sizeBytes)) throw new Error(VOLUME_SIZE_RULE);
   if (subpath && targetProblem(`/volume/${subpath}`) !== undefined) {
-    throw new Error(`the subpath "${subpath}" is no relative path within the volume, in its shortest form`);
+    throw new Error(`the subpath "${subpath}" must be a normalized relative path within the volume`);
   }
   return {
     type: "volume",
@@ -90,9 +90,11 @@ function volumeMount(
 function bindMount(
   { source, target, readOnly, createSource, propagation = "" }: MountFields,
 ): ContainerMount {
-  if (!source.startsWith("/") || /\p{Cc}/u.test(source)) throw new Error(`"${source}" is no absolute path`);
+  if (!source.startsWith("/") || /\p{Cc}/u.test(source)) {
+    throw new Error(`"${source}" is not an absolute path`);
+  }
   if (propagation !== "" && propagation !== "rslave" && propagation !== "rshared") {
-    throw new Error(`the propagation "${propagation}" is none of rprivate, rslave and rshared`);
+    throw new Error(`unknown propagation "${propagation}"; use rprivate, rslave or rshared`);
   }
   return {
     type: "bind",
@@ -109,7 +111,7 @@ function tmpfsMount({ source, target, readOnly, sizeBytes, tmpfsOptions = [] }: 
   if (sizeBytes > BigInt(Number.MAX_SAFE_INTEGER)) throw new Error("the size of a tmpfs is too large");
   const other = tmpfsOptions.find((option) => !TMPFS_OPTION.test(option));
   if (other !== undefined) {
-    throw new Error(`"${other}" is no option of a tmpfs, such as exec, size=64m, mode=0750 or uid=1000`);
+    throw new Error(`"${other}" is not a tmpfs option, such as exec, size=64m, mode=0750 or uid=1000`);
   }
   // The last of `exec` and `noexec`, or of two modes, counts.
   const options = [
@@ -162,7 +164,7 @@ export function checkFileTarget(target: string): void {
 
 /** Throws `invalid` for a number of copies that no volume can have. Zero stands for none given. */
 export function checkCopies(copies: number): void {
-  if (copies > MAX_COPIES) throw invalid("copies", String(copies), `a volume has 1 to ${MAX_COPIES}`);
+  if (copies > MAX_COPIES) throw invalid("copies", String(copies), `a volume has 1 to ${MAX_COPIES} copies`);
 }
 
 /** Throws `invalid` for a size that no volume can have. Zero stands for none given. */

@@ -39,7 +39,7 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
   };
   const conflict = Object.entries(conflicts).find(([, applies]) => applies)?.[0];
   if (conflict !== undefined) {
-    throw invalid("network_mode", text, `with it a workload cannot have ${conflict}`);
+    throw invalid("network_mode", text, `it cannot be combined with ${conflict}`);
   }
   return id === undefined ? { type: text === "host" ? "host" : "none" } : { type: "container", id };
 }
@@ -49,10 +49,10 @@ export function parseHostNamespaces({ hostNamespaces, hostname, runtime }: VmSpa
   return [...new Set(hostNamespaces)].map((text) => {
     const refuse = (reason: string) => invalid("host_namespaces", text, reason);
     const name = HOST_NAMESPACES.find((each) => each === text);
-    if (name === undefined) throw refuse(`it is none of ${HOST_NAMESPACES.join(", ")}`);
+    if (name === undefined) throw refuse(`it must be one of ${HOST_NAMESPACES.join(", ")}`);
     if (hasOwnKernel(runtime?.name ?? "")) throw refuse(`runtime ${runtime!.name} has a kernel of its own`);
     if (name === "uts" && hostname !== "") {
-      throw refuse("with it a workload cannot have a host name of its own");
+      throw refuse("it cannot be combined with a custom host name");
     }
     return name;
   });

@@ -33,7 +33,9 @@ export function parsePorts(
   reserved: ReadonlySet<number>,
 ): PortMapping[] {
   const other = http2Ports.find((port) => !(port in ports));
-  if (other !== undefined) throw invalid("http2_ports", String(other), "it is none of the host ports");
+  if (other !== undefined) {
+    throw invalid("http2_ports", String(other), "it is not one of the workload's host ports");
+  }
   const mappings = Object.entries(ports).map(([host, containerPort]): PortMapping => {
     const hostPort = Number(host);
     return { hostPort, containerPort, ...(http2Ports.includes(hostPort) && { isHttp2: true }) };

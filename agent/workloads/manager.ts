@@ -189,7 +189,7 @@ export class WorkloadManager implements AsyncDisposable {
     workload.setBackup({ atMs: atMs ?? before?.atMs, problem });
     if (problem !== "" && problem !== before?.problem) this.#context.emit("backup-failed", id, problem);
     if (problem === "" && before?.problem) {
-      this.#context.emit("backed-up", id, "its volumes were backed up again");
+      this.#context.emit("backed-up", id, "backups of its volumes succeed again");
     }
   }
 
@@ -263,7 +263,7 @@ export class WorkloadManager implements AsyncDisposable {
   async removeVolume(name: string): Promise<void> {
     const owner = this.#volumeOwner(name);
     if (owner !== undefined) {
-      throw new RuntimeError("precondition", `Cannot remove volume "${name}": workload ${owner} has it`);
+      throw new RuntimeError("precondition", `Cannot remove volume "${name}": workload ${owner} uses it`);
     }
     await this.#context.options.ballast?.makeRoom("removal");
     await this.#context.options.volumes.remove(name);

@@ -42,7 +42,7 @@ export async function whilePaused(
       }
       reason = ": others that are paused with it are busy";
       await onIdle?.(signal);
-      reason = ` any longer: ${MAX_PAUSE_MS / 1000} s are the most`;
+      reason = ` any longer: the limit is ${MAX_PAUSE_MS / 1000} s`;
       await pauseAll(context, [first, ...others], { work, signal });
     };
     // No workload is paused before the operations on all of them have ended, because an image pull can take minutes.

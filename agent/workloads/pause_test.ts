@@ -13,7 +13,7 @@ Deno.test("rule 8: a workload is paused for a limited time, and then continues",
       began.resolve();
       signal.addEventListener("abort", () => reject(signal.reason));
     }));
-  const failed = assert.rejects(paused, /Cannot pause workload ".*" any longer: 30 s are the most/);
+  const failed = assert.rejects(paused, /Cannot pause workload ".*" any longer: the limit is 30 s/);
   await began.promise;
   assert.deepEqual([...engine.paused], [id]);
   clock.advance(MAX_PAUSE_MS);

@@ -163,7 +163,7 @@ export class Supervisor {
     workload.record = { ...record, outcome };
     this.#context.ledger.retire(id);
     workload.enter(outcome, reason);
-    this.#context.options.log.info("workload ended for good", { id, outcome, reason });
+    this.#context.options.log.info("workload ended and is not restarted", { id, outcome, reason });
     this.#context.emit(outcome, id, reason);
     await this.#context.syncRoutes();
     await this.#settle(workload);
@@ -376,7 +376,7 @@ export class Supervisor {
 
   #actionFailed(id: string, action: Action, error: unknown): void {
     if (this.#context.closing.signal.aborted) return;
-    this.#context.options.log.error("cannot bring a workload in line", {
+    this.#context.options.log.error("cannot reconcile a workload with its container", {
       id,
       action: action.kind,
       error: reasonOf(error),
@@ -388,7 +388,10 @@ export class Supervisor {
     const { engine, log, nowMs } = context.options;
     switch (action.kind) {
       case "report":
-        return log.error("a container is left alone", { id: action.id, reason: action.reason });
+        return log.error("cannot adopt a container, leaving it as it is", {
+          id: action.id,
+          reason: action.reason,
+        });
       case "remove":
         log.info("removing what an unfinished spawn left", { id: action.id });
         return await engine.remove(action.id, { graceMs: 0, signal: context.closing.signal });
@@ -451,5 +454,5 @@ export class Supervisor {
 }
 
 function exitText(exitCode: number | undefined): string {
-  return exitCode === undefined ? "its task is gone" : `exit code ${exitCode}`;
+  return exitCode === undefined ? "its process is gone" : `exit code ${exitCode}`;
 }

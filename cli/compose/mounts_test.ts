@@ -180,7 +180,7 @@ volumes: {data: , memory: {driver_opts: {type: tmpfs, device: tmpfs, o: "size=1m
   assert.deepEqual(pinnedFolders(template!), []);
   assert.match(
     await errorOf("services: {a: {image: x, tmpfs: '/a:rbind'}}"),
-    /"rbind" is no option of a tmpfs/,
+    /"rbind" is not a tmpfs option/,
   );
   assert.match(
     await errorOf("services: {a: {image: x, runtime: vm, volumes: ['/proc:/a']}}"),

@@ -59,7 +59,7 @@ export class MsgpackReader {
     if (tag === 0xde) return this.#count(this.#uint16(), 2);
     if (tag === 0xdf) return this.#count(this.#uint32(), 2);
     if (tag === 0xc0) return 0;
-    throw new DecodeError("map", `byte 0x${tag.toString(16)} begins something else`);
+    throw new DecodeError("map", `byte 0x${tag.toString(16)} begins a value of another type`);
   }
 
   /** Reads an array header and returns its length; undefined for nil. */
@@ -70,7 +70,7 @@ export class MsgpackReader {
     else if (tag === 0xdc) length = this.#uint16();
     else if (tag === 0xdd) length = this.#uint32();
     else if (tag === 0xc0) return undefined;
-    else throw new DecodeError("array", `byte 0x${tag.toString(16)} begins something else`);
+    else throw new DecodeError("array", `byte 0x${tag.toString(16)} begins a value of another type`);
     if (length > limit) throw new DecodeError("array", `${length} elements exceed the limit of ${limit}`);
     return this.#count(length, 1);
   }
@@ -133,7 +133,7 @@ export class MsgpackReader {
     const tag = this.byte();
     if (tag === 0xc3) return true;
     if (tag === 0xc2 || tag === 0xc0) return false;
-    throw new DecodeError("bool", `byte 0x${tag.toString(16)} begins something else`);
+    throw new DecodeError("bool", `byte 0x${tag.toString(16)} begins a value of another type`);
   }
 
   /** Reads an integer from 0 to `max` in any encoding. */
@@ -153,7 +153,7 @@ export class MsgpackReader {
     const width = NUMBER_WIDTH[tag];
     if (width === 0) {
       if (tag === 0xc0) return 0;
-      throw new DecodeError("number", `byte 0x${tag.toString(16)} begins something else`);
+      throw new DecodeError("number", `byte 0x${tag.toString(16)} begins a value of another type`);
     }
     this.#need(width);
     const at = this.at;
@@ -202,7 +202,7 @@ export class MsgpackReader {
       else if (tag === 0xc4 || tag === 0xd9) this.#advance(this.byte());
       else if (tag === 0xc5 || tag === 0xda) this.#advance(this.#uint16());
       else if (tag === 0xc6 || tag === 0xdb) this.#advance(this.#uint32());
-      else throw new DecodeError("value", `byte 0x${tag.toString(16)} begins no value`);
+      else throw new DecodeError("value", `byte 0x${tag.toString(16)} is not a MessagePack type`);
       if (values > this.end - this.at) {
         throw new DecodeError("value", "the input ends inside it", { incomplete: true });
       }
@@ -218,7 +218,7 @@ export class MsgpackReader {
     else if (tag === 0xd9 || tag === 0xc4) length = this.byte();
     else if (tag === 0xdb || tag === 0xc6) length = this.#uint32();
     else if (tag === 0xc0) return 0;
-    else throw new DecodeError("bytes", `byte 0x${tag.toString(16)} begins something else`);
+    else throw new DecodeError("bytes", `byte 0x${tag.toString(16)} begins a value of another type`);
     this.#need(length);
     return length;
   }

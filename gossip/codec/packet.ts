@@ -90,7 +90,7 @@ export class PacketCodec {
     if (keyring) {
       const opened = keyring.open(message, { aad: this.#aad });
       if (opened !== undefined) message = opened.plaintext;
-      else if (verifyIncoming !== false) throw new DecodeError("packet", "no key of the ring opens it");
+      else if (verifyIncoming !== false) throw new DecodeError("packet", "no key in the keyring decrypts it");
     }
     let start = 0;
     if (message.length >= CRC_HEAD && message[0] === MessageType.hasCrc) {
@@ -186,7 +186,7 @@ function decodeCompound(
   end: number,
   visit: (bytes: Uint8Array, start: number, end: number) => void,
 ): number {
-  if (end - start < COMPOUND_HEAD) throw new DecodeError("compound", "the input ends inside its head");
+  if (end - start < COMPOUND_HEAD) throw new DecodeError("compound", "the input ends inside its header");
   const count = bytes[start + 1];
   let at = start + COMPOUND_HEAD + COMPOUND_PART_OVERHEAD * count;
   if (at > end) throw new DecodeError("compound", "the input ends inside the lengths");

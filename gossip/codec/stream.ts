@@ -124,7 +124,7 @@ export class StreamCodec {
     const aad = concatBytes([bytes.subarray(0, FRAME_HEAD), this.#labelHeader.subarray(2)]);
     const opened = keyring.open(bytes.subarray(FRAME_HEAD, FRAME_HEAD + length), { aad });
     if (opened === undefined) {
-      throw new DecodeError("stream", "no key of the ring opens it", { sealed: true });
+      throw new DecodeError("stream", "no key in the keyring decrypts it", { sealed: true });
     }
     if (opened.plaintext.length === 0) throw new DecodeError("stream", "it holds no message");
     return { ...this.#decode(opened.plaintext), key: opened.key };
@@ -152,7 +152,7 @@ export class StreamCodec {
       case MessageType.err:
         return { kind: "err", message: decodeStreamError(reader) };
       default:
-        throw new DecodeError("stream", `message type ${message[0]} is not one of streams`);
+        throw new DecodeError("stream", `message type ${message[0]} is not valid in a stream`);
     }
   }
 }
@@ -245,7 +245,7 @@ class StreamScan {
         this.#total = reader.at;
         return;
       default:
-        throw new DecodeError("stream", `message type ${bytes[0]} is not one of streams`);
+        throw new DecodeError("stream", `message type ${bytes[0]} is not valid in a stream`);
     }
   }
 

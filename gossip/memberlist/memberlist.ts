@@ -232,7 +232,7 @@ export class Memberlist {
       case MessageType.user:
         return this.#ctx.delegate.userMessage(bytes, start + 1, end);
       default:
-        throw new DecodeError("packet", `message type ${bytes[start]} is not one of packets`);
+        throw new DecodeError("packet", `message type ${bytes[start]} is not valid in a packet`);
     }
   }
 

@@ -303,7 +303,9 @@ export class ByteBudget {
     this.#left -= bytes;
     if (this.#left >= 0) return;
     this.#left += bytes;
-    throw new BudgetError(`Cannot receive stream: streams of ${this.limit} bytes are under way`);
+    throw new BudgetError(
+      `Cannot receive stream: the limit of ${this.limit} bytes for all open streams is reached`,
+    );
   }
 
   give(bytes: number): void {

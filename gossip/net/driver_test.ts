@@ -75,7 +75,7 @@ Deno.test("incomplete stream messages share a memory budget", async () => {
   const large = encodeAck({ seqNo: 1, payload: new Uint8Array(300) });
   await assert.rejects(
     () => read([large.subarray(0, 100), large.subarray(100)]),
-    /Cannot receive stream: streams of/,
+    /Cannot receive stream: the limit of/,
   );
   await assert.rejects(() => read([ack.subarray(0, 60)]), /it ended early/);
   assert.equal((await read([ack])).kind, "ack");

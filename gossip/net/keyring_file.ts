@@ -15,7 +15,7 @@ export async function readKeyring(path: string): Promise<Uint8Array[] | undefine
     if (size > MAX_BYTES) throw new Error(`it has ${size} bytes, the limit is ${MAX_BYTES}`);
     const parsed: unknown = JSON.parse(await Deno.readTextFile(path));
     if (!Array.isArray(parsed) || !parsed.every((key) => typeof key === "string")) {
-      throw new Error("it is no array of base64 keys");
+      throw new Error("it is not an array of base64 keys");
     }
     return parsed.map((key) => Uint8Array.fromBase64(key));
   } catch (cause) {

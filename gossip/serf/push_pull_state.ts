@@ -103,7 +103,7 @@ export class PushPullState {
 
   #decode(bytes: Uint8Array, known: KnownSlots): SerfPushPull {
     if (bytes[0] !== SerfType.pushPull) {
-      throw new DecodeError("Serf state", `type ${bytes[0]} is no push/pull`);
+      throw new DecodeError("Serf state", `type ${bytes[0]} is not a push/pull`);
     }
     return decodeSerfPushPull(this.#reader.reset(bytes, 1), known);
   }

@@ -179,7 +179,7 @@ export class Queries {
   receive(reader: MsgpackReader, queued: Uint8Array): void {
     const message = codec.decodeQuery(reader);
     if (message.addr.length !== 4 && message.addr.length !== 16) {
-      throw new DecodeError("query", `the address of its author has ${message.addr.length} bytes`);
+      throw new DecodeError("query", `the address of its sender has ${message.addr.length} bytes`);
     }
     this.#take(message, queued);
   }
@@ -229,7 +229,7 @@ export class Queries {
     const key = `${query.ltime}/${query.id}`;
     const unanswered = this.#unanswered.get(key);
     if (unanswered === undefined) {
-      throw new SerfError(`Cannot answer query ${key}: it is answered already, or its time is over`);
+      throw new SerfError(`Cannot answer query ${key}: it was already answered, or has timed out`);
     }
     const { name } = unanswered.message;
     if (!this.#send(unanswered.message, { flags: 0, payload })) {
@@ -480,7 +480,7 @@ function filterFault(filter: QueryFilter): string | undefined {
     return undefined;
   } catch (error) {
     if (!(error instanceof RegExpError)) throw error;
-    return `tag "${filter.tag}": "${filter.expr}" is no regular expression: ${error.message}`;
+    return `tag "${filter.tag}": "${filter.expr}" is not a regular expression: ${error.message}`;
   }
 }
 

@@ -60,7 +60,7 @@ Deno.test("a node that missed a key rotation rejoins only once it is given the n
   bench.advance(60_000);
   rotate(bench, "a", OLD, NEW);
   bench.cut("c", false);
-  assert.match(bench.join("c", "a")!, /no key of the ring opens it/);
+  assert.match(bench.join("c", "a")!, /no key in the keyring decrypts it/);
   bench.advance(180_000);
   assert.deepEqual([rings.get("c")!.keys(), alive(bench, "a", "c")], [[OLD], false]);
   bench.cores.get("c")!.keys.reset([NEW]);

@@ -100,7 +100,10 @@ Deno.test("serf refuses a query with an invalid regular expression", () => {
   const [core] = bench.cores.values();
   const filters = [{ kind: "tag" as const, tag: "zone", expr: "us-[" }];
   const ask = () => core.query(0, "ask", utf8("?"), { filters, handler: { onDone() {} } });
-  assert.throws(ask, /^SerfError: Cannot send query "ask": tag "zone": "us-\[" is no regular expression: /);
+  assert.throws(
+    ask,
+    /^SerfError: Cannot send query "ask": tag "zone": "us-\[" is not a regular expression: /,
+  );
   assert.equal(core.sizes.openQueries, 0);
 });
 

@@ -138,7 +138,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
     );
     await assert.rejects(
       follow(third.rollback({ application: "shop", revision: 1n })),
-      /revision 5 serves already/,
+      /revision 5 is already running/,
     );
   });
 
@@ -198,7 +198,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
     );
     await assert.rejects(
       n1.call(SPAWN, { imageRef: "web:1", name: "shop--web" }),
-      /only host names of services contain --/,
+      /-- is reserved for the host names of services/,
     );
   });
 
@@ -280,7 +280,7 @@ Deno.test("an application is deployed, updated and removed through any node", as
       const web = { image: "web:1", template: { constraints: ["disk=ssd"] } };
       await assert.rejects(
         blog({ web }, dryRun),
-        /service "web": .*n1, n2, n3: constraint "disk=ssd" does not hold/,
+        /service "web": .*n1, n2, n3: constraint "disk=ssd" is not met/,
       );
     }
     await assert.rejects(first.list({ application: "blog" }), /none has this name/);

@@ -116,7 +116,7 @@ Deno.test("nodes exchange signed beacons and attestations", async (t) => {
       n2.identity.sign = (context: SigningContext, bytes: Uint8Array) => forger.sign(context, bytes);
       try {
         const forged = await ask(n1, { node: "n2" });
-        assert.deepEqual([forged.verified, forged.reason], [undefined, "its signature is not good"]);
+        assert.deepEqual([forged.verified, forged.reason], [undefined, "its signature is invalid"]);
       } finally {
         n2.identity.sign = sign;
       }
@@ -171,7 +171,7 @@ Deno.test("nodes exchange signed beacons and attestations", async (t) => {
       await until("it is refused", async () => await refused() > before);
       await until(
         "it is told",
-        () => notes.some((note) => /Cannot take its state: its signature/.test(note)),
+        () => notes.some((note) => /Cannot accept the node's state: its signature/.test(note)),
       );
       assert.deepEqual([taken, n2.running.cluster.core.version.incarnation], [[], incarnation]);
       broadcast(n2.identity);
@@ -195,7 +195,7 @@ Deno.test("nodes exchange signed beacons and attestations", async (t) => {
   await t.step("unknown nodes and invalid requests are reported", async () => {
     await assert.rejects(ask(n1, { node: "n9" }), /not_found: Cannot find node "n9"/);
     await assert.rejects(ask(n1, { node: "n2", type: "X" }), /invalid_argument: Cannot attest "X"/);
-    await assert.rejects(ask(n1, { node: "n2", type: "WORKLOAD" }), /go together/);
+    await assert.rejects(ask(n1, { node: "n2", type: "WORKLOAD" }), /WORKLOAD needs a workload/);
   });
 
   await t.step("a registry lists the registered nodes", async () => {

@@ -111,7 +111,7 @@ Deno.test("the gossip key alone opens no node of a cluster with enrolment", asyn
     } as const;
     const evict = (headers?: HeadersInit) =>
       calls.client(PeerService, command.to).evict({ id: command.id, generation: 2n }, { headers });
-    await assert.rejects(evict(), /Cannot follow the command for workload "\w+": it is not signed$/);
+    await assert.rejects(evict(), /Cannot accept the command for workload "\w+": it is not signed$/);
     await assert.rejects(evict(signCommand(n3.identity, command, 1)), /it is not signed$/);
     assert.equal((await n1.engine.list()).length, 1);
     await evict(signCommand(n2.identity, command, 1));

@@ -124,7 +124,7 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     const web = service("web", "web:1", { mounts: [{ type: "bind", source: "/var/lib", target: "/data" }] });
     await assert.rejects(
       follow(apps.deploy({ ...shop(db("1"), web), dryRun: true })),
-      /service "web": no node takes it.*\/var\/lib/,
+      /service "web": no node can run it.*\/var\/lib/,
     );
   });
 

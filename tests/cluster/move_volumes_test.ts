@@ -206,7 +206,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
         };
       },
       after: (from) => at.restart(from),
-      error: /Cannot complete the move yet|taken it back/,
+      error: /Cannot complete the move yet|canceled the move/,
       ends: "here",
     },
     "the old node's agent ends after it has decided": {

@@ -171,7 +171,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     await lab.refuses(
       fresh,
       "recover TARGET --at 2020-01-01",
-      /all backups are younger; the oldest is of/,
+      /all backups are newer; the oldest is from/,
       key,
     );
     await lab.refuses(fresh, `offsite set ${lab.target.dir}`, /it is neither empty nor a restic repository/);
@@ -228,7 +228,7 @@ Deno.test("a lost cluster is recovered from its offsite target, and writes there
     const isDone = () => fresh.running.offsiteRecords.progress(lab.target).backupsAtMs.length === 1;
     await until("a new backup has replaced the old ones", isDone, 5 * DEADLINE_MS);
     assert.equal((await lab.json(fresh, "offsite status")).late, false);
-    await lab.refuses(fresh, `offsite restore shop_db --at ${first}`, /all its offsite backups are younger/);
+    await lab.refuses(fresh, `offsite restore shop_db --at ${first}`, /all its offsite backups are newer/);
     const { name } = await lab.json(fresh, "offsite restore shop_db");
     assert.match(name, /^shop_db-[0-9]{8}-[0-9]{6}$/);
     assert.equal(await read(fresh, name), "row 3");

@@ -106,7 +106,7 @@ Deno.test("a cluster places workloads by policy", async (t) => {
     await assert.rejects(spawn(n1, { policy: "far" }), {
       code: "exhausted",
       message: new RegExp(
-        'Cannot place "web:1": no node takes it .*n1: policy "site\\+far": rules\\.not_nodes: .*' +
+        'Cannot place "web:1": no node can run it .*n1: policy "site\\+far": rules\\.not_nodes: .*' +
           'n2: it is cordoned; n3: policy "site\\+far": rules\\.node_tags\\.zone: zone is "us-1"',
       ),
     });

@@ -59,7 +59,7 @@ Deno.test("a workload runs only where the data of its volume is, through any nod
 
     const { id } = await spawn(n3, "pg", { name: "db" });
     await assert.rejects(spawn(n1, "pg"), /the volume "pg" belongs to/);
-    await assert.rejects(n1.call(REMOVE, { name: "pg" }), /workload .* has it/);
+    await assert.rejects(n1.call(REMOVE, { name: "pg" }), /workload .* uses it/);
     assert.deepEqual(await volumes(n3), ["pg n2 used"]);
     await n1.call(STOP, { id });
 

@@ -23,7 +23,7 @@ Deno.test("a webhook reports once per cluster, also when its sender fails", asyn
     await assert.rejects(alerts.setWebhook({ url: "file:///etc/passwd" }), /begins with https/);
     await assert.rejects(
       alerts.setWebhook({ url: "http://127.0.0.1:1/s3cret" }),
-      /^(?!.*s3cret).*no connection/,
+      /^(?!.*s3cret).*cannot connect/,
     );
     await assert.rejects(alerts.getWebhook({}), /Cannot find a webhook/);
   });

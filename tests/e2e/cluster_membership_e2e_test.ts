@@ -52,9 +52,9 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       const attempts: [string[], RegExp][] = [
         [
           ["--join", TestLan.address(0)],
-          /Cannot join .*10\.77\.0\.1.* no member yet; run .*join-token create/,
+          /Cannot join .*10\.77\.0\.1.* not a member yet; run .*join-token create/,
         ],
-        [["--encrypt", key, "--join", TestLan.address(0)], /Cannot join .* no member yet/],
+        [["--encrypt", key, "--join", TestLan.address(0)], /Cannot join .* not a member yet/],
         [["--join", join], /Cannot join .*the join token is unknown, has expired or is used up/],
       ];
       for (const [flags, reason] of attempts) {
@@ -247,19 +247,19 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         {
           args: ["gossip", "event", "hypercore_state_delta", "x"],
           code: 1,
-          err: /"hypercore_state_delta": .*agents' own/,
+          err: /"hypercore_state_delta": .*are reserved/,
         },
         {
           args: ["gossip", "event", "", "x", "--json"],
           code: 1,
-          err: /Cannot send event "": it needs a name/,
+          err: /Cannot send the event: it needs a name/,
         },
         {
           args: ["gossip", "event", "e", long, "--json"],
           code: 1,
           err: /event "e": 3001 bytes exceed the limit of 2048/,
         },
-        { args: ["gossip", "query", "", "--json"], code: 1, err: /Cannot ask "": a query needs a name/ },
+        { args: ["gossip", "query", "", "--json"], code: 1, err: /Cannot send the query: it needs a name/ },
         {
           args: ["gossip", "query", "q", long, "--json"],
           code: 1,
@@ -273,7 +273,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         {
           args: ["gossip", "query", "q", "--tag", "zone=["],
           code: 1,
-          err: /tag "zone": "\[" is no regular expression/,
+          err: /tag "zone": "\[" is not a regular expression/,
         },
         {
           args: ["gossip", "query", "q", "--timeout", "0"],

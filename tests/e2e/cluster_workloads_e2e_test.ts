@@ -262,7 +262,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
       const full = "n2: Cannot admit the workload: 1 vCPUs are asked for, 0 of 2 are left";
       const stays = (node: string) => (out: string) =>
         assert.deepEqual(JSON.parse(out), { id: web, step: "placing", node, detail: "" });
-      const unplaced = (reasons: string) => `Cannot place "web": no node takes it (${reasons})`;
+      const unplaced = (reasons: string) => `Cannot place "web": no node can run it (${reasons})`;
       const says = (text: string) => new RegExp(`^hypercore: ${RegExp.escape(text)}$`, "m");
       const nobody = says('Cannot find node "nobody": no node has this name or id');
       const facts = async () =>
@@ -453,7 +453,7 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
     async () => {
       await cluster.lan.cut([2], [0, 1]);
       const { code, err } = await n1.cli(["stop", "web"]);
-      assert(code === 0 || /ends as soon as it can be reached/.test(err), err);
+      assert(code === 0 || /will be stopped as soon as the node is back/.test(err), err);
       await cluster.until("the others forget it", async () => {
         return (await Promise.all([n1, n2].map((agent) => findOn(agent, web)))).every((each) =>
           each === undefined

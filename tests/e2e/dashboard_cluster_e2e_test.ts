@@ -115,7 +115,7 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await n1.ok("exec", "notes/db", "touch", "/data/after");
     await page.click("Restore");
     await page.click("Restore notes");
-    await page.sees(/notes has its data of/);
+    await page.sees(/notes was restored from the backup of/);
     assert.equal(await n1.ok("exec", "notes/db", "ls", "/data"), "before\n");
     assert.equal(await deploy("command: [/missing]"), 1);
     await view(page, "Cluster", /Needs attention[^]*notes[^]*missing[^]*(warning|critical)[^]*Nodes\s+2/i);

@@ -363,7 +363,7 @@ Deno.test("operators see what a mirrored volume lacks, and a shutdown is a switc
       'fallocate -l $(($(stat -f -c "%a * %S" "$0") - (45 << 20))) "$0/.filler"',
       disk,
     );
-    await prints(["check"], /disk n2 +\d % of its disk are free/);
+    await prints(["check"], /disk n2 +\d % of its disk is free/);
     await n2.host.run("rm", `${disk}/.filler`);
   });
   await scene.step(t, "a shutdown is a switch, which the dashboard shows", async () => {

@@ -201,8 +201,11 @@ Deno.test("each example policy selects the right one of three different nodes", 
     await Deno.writeTextFile(file, JSON.stringify({ name: "nowhere", mode: "enforce", rules }));
     const { code, err } = await n1.cli(["spawn", "--image", TAGGED, "--policy", file]);
     assert.equal(code, 1);
-    assert.match(err, /no node takes it \(n1, n2: policy "nowhere": rules\.required_capabilities: .*quantum/);
-    assert.match(err, /n3: policy "nowhere": .*rules\.node_tags\.zone: zone is "far", none of here, near/);
+    assert.match(
+      err,
+      /no node can run it \(n1, n2: policy "nowhere": rules\.required_capabilities: .*quantum/,
+    );
+    assert.match(err, /n3: policy "nowhere": .*rules\.node_tags\.zone: zone is "far", not one of here, near/);
   });
 
   await step(t, "a node with packet loss is replaced by the next best", async () => {

@@ -101,7 +101,7 @@ async function rejectsAndRestricts({ agent, dir }: Site): Promise<void> {
     refused.err,
     /policy "site" refuses it: permissions\.allowed_images: .*; permissions\.max_cores: 3 vCPUs/,
   );
-  assert.match(refused.err, /network\.ingress_ports: container port 22 is none of 8080/);
+  assert.match(refused.err, /network\.ingress_ports: container port 22 is not allowed \(allowed: 8080/);
   assert.deepEqual(await agent.inventory(), before);
   const { err } = await agent.cli(["spawn", ...WEB, "--dry-run", "--cpu", "3"]);
   assert.match(err, /permissions\.max_cores/);
@@ -129,7 +129,7 @@ async function rejectsAndRestricts({ agent, dir }: Site): Promise<void> {
   const loose = await agent.cli(["spawn", ...WEB, "--cpu", "3", "--policy", `${dir}/closed.json`]);
   assert.match(loose.err, /policy "site\+closed" refuses it: permissions\.max_cores: 3 vCPUs .* at most 2/);
   const root = await agent.cli(["spawn", ...WEB, "--userns", "host", "--policy", "closed"]);
-  assert.match(root.err, /permissions\.deny_host_userns: root in the workload would be the host's/);
+  assert.match(root.err, /permissions\.deny_host_userns: root in the workload would be root on the host/);
   const unknown = await agent.cli(["spawn", ...WEB, "--policy", "nobody"]);
   assert.match(unknown.err, /Cannot use policy "nobody": this node has no file/);
 
@@ -167,7 +167,7 @@ async function explainsRules({ agent, dir }: Site): Promise<void> {
     "--cpu",
     "9",
   ]);
-  assert.match(alone.out, /node_tags\.zone: zone is "eu-1", none of us-1/);
+  assert.match(alone.out, /node_tags\.zone: zone is "eu-1", not one of us-1/);
   assert.doesNotMatch(alone.out, /max_cores/);
   assert.deepEqual(await agent.list(), []);
 }
@@ -190,7 +190,7 @@ async function reloadsPolicy({ agent, write }: Site): Promise<void> {
   const broken = await shown();
   assert.equal(broken.name, "narrower");
   assert.match(broken.reloadError, /line 4, rules\.max_latency_ms: must be a number/);
-  assert.match(await Deno.readTextFile(agent.logFile), /the new policy is not taken, the old one stays/);
+  assert.match(await Deno.readTextFile(agent.logFile), /the new policy is refused, the old one stays/);
   assert.match((await agent.cli(["spawn", ...WEB, "--cpu", "3"])).err, /policy "narrower" refuses it/);
 
   // An agent with an invalid policy does not start.

@@ -97,7 +97,7 @@ Deno.test("exec over gRPC", async (t) => {
 
   await t.step("rejects invalid options and an invalid first message", async () => {
     const table: [ExecMessage[], RegExp][] = [
-      [[{ case: "stdin", value: new Uint8Array(1) }], /first message must be its start/],
+      [[{ case: "stdin", value: new Uint8Array(1) }], /first message must be a start message/],
       [[{ case: "start", value: { id, args: [] } }], /a command is needed/],
       [[{ case: "start", value: { id: "../../etc/shadow", args: ["true"] } }], /Cannot accept id/],
       [[{ case: "start", value: { id, args: ["true"], env: ["novalue"] } }], /KEY=value/],
@@ -105,7 +105,7 @@ Deno.test("exec over gRPC", async (t) => {
       [[sleep(), { case: "resize", value: { columns: 0, rows: 1 } }], /columns "0"/],
       [[sleep(), { case: "resize", value: { columns: 9, rows: 9 } }], /no terminal/],
       [[sleep(), { case: "stdin", value: new Uint8Array(1) }], /stdin is not open/],
-      [[sleep(), sleep()], /it runs/],
+      [[sleep(), sleep()], /it is already running/],
     ];
     function sleep(): ExecMessage {
       return { case: "start", value: { id, args: ["sleep", "1000"] } };

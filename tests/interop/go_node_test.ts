@@ -93,7 +93,7 @@ Deno.test("rule 9a: Go nodes and ours spawn and stop by query and exchange state
     assert.equal(huge.event, ClusterEvent.ERROR);
     assert.match(unwrap(huge, ErrorResponseSchema)!.error, /memory/);
     const bad = await go.ask("n1", message(ClusterEvent.SPAWN, VmStopRequestSchema, { id: "x" }));
-    assert.match(unwrap(bad, ErrorResponseSchema)!.error, /its content is not what its kind says/);
+    assert.match(unwrap(bad, ErrorResponseSchema)!.error, /its content does not match its kind/);
     const garbage = await go.ask("n1", Uint8Array.of(0xff, 0xff, 0xff));
     assert.match(unwrap(garbage, ErrorResponseSchema)!.error, /Cannot read a cluster message/);
   });

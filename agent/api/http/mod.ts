@@ -307,7 +307,7 @@ async function readBody(request: Request): Promise<Uint8Array> {
     }
   } catch (error) {
     if (error instanceof HttpError) throw error;
-    throw new HttpError(400, "Cannot read the request body: the client broke off");
+    throw new HttpError(400, "Cannot read the request body: the client disconnected");
   }
   return Buffer.concat(chunks);
 }

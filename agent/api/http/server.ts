@@ -57,5 +57,5 @@ const HOST_OF_HTTP_1_0 = "localhost";
 /** Returns status 400 for a malformed request, from which no `Request` object can be created. Rethrows all other errors. */
 function refuse(error: unknown): Response {
   if (!(error instanceof RequestError)) throw error;
-  return Response.json({ error: `Cannot read the request's head: ${error.message}` }, { status: 400 });
+  return Response.json({ error: `Cannot read the request headers: ${error.message}` }, { status: 400 });
 }

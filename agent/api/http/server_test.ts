@@ -125,7 +125,7 @@ Deno.test("a request without a valid URL form is refused", async () => {
     const [, status, body] = /^HTTP\/1\.1 (\d+) [^]*?\r\n\r\n([^]*)$/.exec(text)!;
     return [Number(status), JSON.parse(body)];
   };
-  const refusal = (reason: string) => [400, { error: `Cannot read the request's head: ${reason}` }];
+  const refusal = (reason: string) => [400, { error: `Cannot read the request headers: ${reason}` }];
   assert.deepEqual(await ask("OPTIONS * HTTP/1.1", "Host: n1"), refusal("Invalid URL"));
   assert.deepEqual(await ask("GET / HTTP/1.1", "Host: n1@evil"), refusal("Invalid host header"));
   assert.deepEqual(await ask("GET http://evil/p?q HTTP/1.1", "Host: n1"), [200, ["n1", "/p"]]);

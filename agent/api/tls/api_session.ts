@@ -85,9 +85,12 @@ export async function dialApi(
   try {
     return await openTls(url, { isPinned: false });
   } catch (error) {
-    throw new Error("its certificate has another key than the expected one, and is not trusted either", {
-      cause: error,
-    });
+    throw new Error(
+      "its certificate does not have the expected key, and no trusted authority has signed it",
+      {
+        cause: error,
+      },
+    );
   }
 }
 

@@ -185,11 +185,11 @@ function checkNewToken({ name, role, scope, ttlMs }: NewToken): void {
     throw new RuntimeError("invalid", `Cannot create token "${name.slice(0, 64)}": ${reason}`);
   };
   if (!NAME.test(name)) {
-    refuse("a name has 1 to 64 letters, digits and . _ @ -, and starts with one of the first two");
+    refuse("a name has 1 to 64 letters, digits and . _ @ -, and starts with a letter or digit");
   }
   if (RESERVED.includes(name)) refuse("this name is reserved");
-  if (!isRole(role)) refuse(`"${role.slice(0, 40)}" is none of the roles read, operate and admin`);
-  if (scope !== "" && !isWorkloadName(scope)) refuse(`"${scope.slice(0, 64)}" is no name of a workload`);
+  if (!isRole(role)) refuse(`unknown role "${role.slice(0, 40)}"; use read, operate or admin`);
+  if (scope !== "" && !isWorkloadName(scope)) refuse(`"${scope.slice(0, 64)}" is not a valid workload name`);
   if (scope !== "" && role === "admin") refuse("an admin cannot be limited to workloads");
   if (ttlMs > MAX_TOKEN_TTL_MS) refuse(`it must expire within ${MAX_TOKEN_TTL_MS / 86_400_000} days`);
 }

@@ -33,7 +33,9 @@ export class ClusterSecrets {
     const path = `${dataDir}/${SECRETS_FILE}`;
     try {
       const { mode } = await Deno.lstat(path);
-      if (mode !== null && (mode & 0o077) !== 0) throw new Error("others may read it; its mode must be 0600");
+      if (mode !== null && (mode & 0o077) !== 0) {
+        throw new Error("other users can read it; its mode must be 0600");
+      }
       return new ClusterSecrets(path, parse(await Deno.readTextFile(path)));
     } catch (cause) {
       if (cause instanceof Deno.errors.NotFound) {

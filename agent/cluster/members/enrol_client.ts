@@ -107,7 +107,7 @@ export async function requestEnrolment(
     await once(socket, "secureConnect", { signal: bounds });
     const serverCertificate = peerCertificate(socket);
     if (socket.alpnProtocol !== PROTOCOL.enrolment || serverCertificate === undefined) {
-      throw new Error("it cannot enrol nodes");
+      throw new Error("it does not accept requests to join");
     }
     const transcript = transcriptHash(exportedBinding(socket, { role: "client", serverCertificate }));
     const key = token && joinTokenKey(token);
@@ -136,7 +136,7 @@ export async function requestEnrolment(
       throw new NoSubnetError(response.subnetError);
     }
     if (!isProved || !isIdentified || response.keys === undefined) {
-      throw new Error("it does not prove to be a member of the cluster");
+      throw new Error("it could not prove that it is a member of the cluster");
     }
     const { keys, records, members, nodeId } = response;
     const claim = response.subnet &&

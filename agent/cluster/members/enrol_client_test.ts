@@ -12,7 +12,7 @@ import type { EnrolServerOptions } from "./enrol_server.ts";
 import { joinTokenKey, newJoinToken } from "./join_token.ts";
 import { listenForEnrolment, TestMember } from "./test_member.ts";
 
-const UNPROVED = /^Error: it does not prove to be a member of the cluster$/;
+const UNPROVED = /^Error: it could not prove that it is a member of the cluster$/;
 
 /** Returns the part of a server that admits every node, and proves possession of the token with `key`. */
 function admitting(key: Uint8Array): Pick<EnrolServerOptions, "enrolled"> {

@@ -15,8 +15,8 @@ export const ENROL_REFUSALS = {
   version: "it speaks another version of the protocol between nodes; install the build that it runs",
   token:
     "the join token is unknown, has expired or is used up; create one on a member: hypercore join-token create",
-  identity: "the signature of this node's identity is not good",
-  denied: "this node was revoked; a machine that may return needs a new data directory",
+  identity: "the signature of this node's identity is invalid",
+  denied: "this node was revoked; to join again, it needs a new data directory",
   clone: "another machine runs with this node's identity",
   "no-secret": "its cluster has no secret; join without a token: hypercore agent --join ADDRESS",
   "not-enrolled": "this node is not a member; create a join token on one: hypercore join-token create",

@@ -144,7 +144,7 @@ export class EnrolServer {
       if (!await (subnet ? subnets.assign(joiner.id, { request: subnet, admit }) : admit())) return "token";
     } catch (error) {
       if (!(error instanceof RuntimeError) || !["invalid", "exhausted"].includes(error.code)) throw error;
-      log.warn("has no subnet for a node that wants to join", {
+      log.warn("cannot assign a subnet to a node that wants to join", {
         node: joiner.name,
         reason: printable(error.message),
       });

@@ -77,11 +77,13 @@ export async function writeGossipKeys(dataDir: string, keys: Uint8Array[]): Prom
 async function readRing(path: string): Promise<Uint8Array[] | undefined> {
   try {
     const { mode, size, isFile } = await Deno.lstat(path);
-    if (!isFile) throw new Error("it is no file");
-    if (mode !== null && (mode & 0o077) !== 0) throw new Error("others may read it; its mode must be 0600");
+    if (!isFile) throw new Error("it is not a file");
+    if (mode !== null && (mode & 0o077) !== 0) {
+      throw new Error("other users can read it; its mode must be 0600");
+    }
     if (size > MAX_FILE_BYTES) throw new Error(`it has more than ${MAX_FILE_BYTES} bytes`);
     const parsed: unknown = JSON.parse(await Deno.readTextFile(path));
-    if (!Array.isArray(parsed) || parsed.length === 0) throw new Error("it is no list of keys");
+    if (!Array.isArray(parsed) || parsed.length === 0) throw new Error("it is not a list of keys");
     return parsed.map((key) => parseGossipKey(String(key)));
   } catch (cause) {
     if (cause instanceof Deno.errors.NotFound) return undefined;

@@ -164,7 +164,7 @@ export class Members implements AsyncDisposable {
         if (!isLater(keys, this.keyring!.id)) return;
         // Fails if the keys cannot be stored, for example because the disk is full.
         this.#catchUp([nodeId], START_ANSWER_MS).catch((error) =>
-          log.error("cannot take over the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
+          log.error("cannot install the cluster's new keys", { from: nodeId, reason: reasonOf(error) })
         );
       },
       log,

@@ -111,7 +111,7 @@ export class ByteStreams {
     signal: AbortSignal,
   ): Promise<ByteStream> {
     const peer = this.#options.resolve(nodeId);
-    if (peer === undefined) throw unreachable(nodeId, "it is no member of this cluster");
+    if (peer === undefined) throw unreachable(nodeId, "it is not a member of this cluster");
     using dial = new AbortScope([signal], { timeoutMs: DIAL_TIMEOUT_MS });
     using opening = new DisposableStack();
     try {

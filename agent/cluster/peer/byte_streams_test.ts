@@ -85,7 +85,7 @@ Deno.test("opening a byte stream fails with the reason", async () => {
   const { signal } = new AbortController();
   await assert.rejects(pair.a.streams.open("d", TICKET, signal), {
     code: "unavailable",
-    message: 'Cannot reach node "d": it is no member of this cluster',
+    message: 'Cannot reach node "d": it is not a member of this cluster',
   });
   await pair.b[Symbol.asyncDispose]();
   await assert.rejects(pair.a.streams.open("b", TICKET, signal), {

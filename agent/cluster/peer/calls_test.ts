@@ -222,7 +222,7 @@ Deno.test("a call after a node's restart reconnects", async () => {
   const client = a.peers.client(PeerService, "b");
   await assert.rejects(
     client.cordon({}),
-    is("unavailable", /^Cannot reach node "b": it is no member of this cluster$/),
+    is("unavailable", /^Cannot reach node "b": it is not a member of this cluster$/),
   );
   const port = freePort();
   const first = await startPeer({ nodeId: "b", directory, routes, certificate, port });
@@ -249,7 +249,7 @@ Deno.test("a call after a node's restart reconnects", async () => {
   directory.delete("b");
   a.peers.refresh();
   assert.equal(a.peers.connections, 0);
-  await assert.rejects(client.cordon({}), is("unavailable", /no member/));
+  await assert.rejects(client.cordon({}), is("unavailable", /not a member/));
 });
 
 Deno.test("calls in flight fail as unavailable when a node stops", async () => {

@@ -62,7 +62,9 @@ async function read(path: string): Promise<PeerCertificate | undefined> {
   let text: string;
   try {
     const { mode, size } = await Deno.lstat(path);
-    if (mode !== null && (mode & 0o077) !== 0) throw new Error("others may read it; its mode must be 0600");
+    if (mode !== null && (mode & 0o077) !== 0) {
+      throw new Error("other users can read it; its mode must be 0600");
+    }
     if (size > MAX_FILE_BYTES) throw new Error(`it has ${size} bytes, the limit is ${MAX_FILE_BYTES}`);
     text = await Deno.readTextFile(path);
   } catch (error) {

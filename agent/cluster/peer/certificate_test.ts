@@ -77,7 +77,7 @@ Deno.test("a readable or oversized certificate file is refused", async () => {
   await Deno.chmod(path, 0o640);
   await assert.rejects(
     load(),
-    /^Error: Cannot load the node's certificate ".*peer\.pem": others may read it/,
+    /^Error: Cannot load the node's certificate ".*peer\.pem": other users can read it/,
   );
   await Deno.chmod(path, 0o600);
   await Deno.writeTextFile(path, " ".repeat(65_537));

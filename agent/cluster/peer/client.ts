@@ -149,7 +149,7 @@ export class PeerClients implements AsyncDisposable {
     const known = this.#sessions.get(nodeId);
     if (address === undefined) {
       if (known !== undefined) this.#drop(known, MOVED);
-      throw unreachable(nodeId, "it is no member of this cluster");
+      throw unreachable(nodeId, "it is not a member of this cluster");
     }
     if (address.fingerprint === "") throw unreachable(address.name ?? nodeId, NO_CALLS);
     if (known !== undefined && isSame(known.peer, address)) {
@@ -193,7 +193,7 @@ export class PeerClients implements AsyncDisposable {
     if (this.#sessions.size < this.#limits.openPeers) return;
     const idle = [...this.#sessions.values()].find(({ isBusy }) => !isBusy);
     if (idle === undefined) {
-      const reason = `calls to ${this.#limits.openPeers} other nodes are under way`;
+      const reason = `this node is already calling ${this.#limits.openPeers} other nodes, which is the limit`;
       throw new RuntimeError("exhausted", `Cannot reach node "${this.#nameOf(nodeId)}": ${reason}`);
     }
     this.#drop(idle, "it was idle");

@@ -194,7 +194,10 @@ Deno.test("open connections are bounded, the least recently used is closed", asy
   const busy = [to("x").evict({}), to("z").evict({})];
   await assert.rejects(
     to("y").cordon({}),
-    is("exhausted", /^Cannot reach node "y": calls to 2 other nodes are under way$/),
+    is(
+      "exhausted",
+      /^Cannot reach node "y": this node is already calling 2 other nodes, which is the limit$/,
+    ),
   );
   go.resolve();
   await Promise.all(busy);

@@ -124,7 +124,10 @@ export class PeerServer implements AsyncDisposable {
   take(socket: TLSSocket, { key, ...caller }: Caller & { key: Uint8Array | undefined }): void {
     if (this.#isClosing || this.#connections.size >= this.#limits.connections) {
       this.#observe?.({ kind: "refused", reason: this.#isClosing ? "closing" : "limit" });
-      this.#log.debug("a node's connection was closed: too many, or stopping", { node: caller.nodeId });
+      this.#log.debug(
+        "closed a node's connection: the connection limit is reached, or the agent is stopping",
+        { node: caller.nodeId },
+      );
       return void socket.destroy();
     }
     this.#incoming = { caller, key, socket };

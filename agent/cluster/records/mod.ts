@@ -68,13 +68,21 @@ function addMetrics(registry: Registry, { table }: RecordStore): void {
     () => requests.size,
   );
   gauge("hypercore_request_record_bytes", "Size of all stored requests", () => requests.bytes);
-  gauge("hypercore_record_history", "Lost revisions in the history", () => table.history.length);
+  gauge(
+    "hypercore_record_history",
+    "Overwritten records that are kept in the history",
+    () => table.history.length,
+  );
 }
 
 /** Registers the metrics of the replication. */
 export function addSyncMetrics(registry: Registry, sync: RecordSync): void {
   const { gauge, counter } = polledMetrics(registry);
-  gauge("hypercore_record_members_differing", "Members with other records", () => sync.differing);
+  gauge(
+    "hypercore_record_members_differing",
+    "Members whose records differ from this node's",
+    () => sync.differing,
+  );
   const { counters } = sync;
   counter("hypercore_record_pulls_total", "Comparisons with other members", () => counters.pulls);
   counter(

@@ -166,7 +166,7 @@ export class RecordStore implements Records, AsyncDisposable {
 
   async remove(key: string): Promise<void> {
     if (key.startsWith(DENIED_PREFIX)) {
-      throw new RuntimeError("invalid", `Cannot remove record "${key}": an exclusion is permanent`);
+      throw new RuntimeError("invalid", `Cannot remove record "${key}": a revocation is permanent`);
     }
     if (this.table.get(key)?.value !== undefined) await this.#write(key, {});
   }
@@ -214,7 +214,9 @@ export class RecordStore implements Records, AsyncDisposable {
         const known = this.table.get(record.key);
         if (known !== undefined && compareRecords(record, known) <= 0) return [];
         if (this.writers.isRevoked(received.writer)) throw new Error("its writer was revoked");
-        if (!isVouched && !this.writers.mayWrite(received.writer)) throw new Error("its writer is no member");
+        if (!isVouched && !this.writers.mayWrite(received.writer)) {
+          throw new Error("its writer is not a member");
+        }
         checkSignature(record, this.#options.verify);
         // Refuses a value that cannot be decrypted with its key: no member could read it, or re-encrypt it after a key rotation.
         if (record.isSealed && keys.find(record.sealedWith) !== undefined) unseal(record, keys);
@@ -277,7 +279,7 @@ export class RecordStore implements Records, AsyncDisposable {
     if (Math.abs(entry.syncedAtMs - this.#syncedOnDiskMs) < SYNCED_STEP_MS) return;
     this.#syncedOnDiskMs = entry.syncedAtMs;
     this.#submit((batch) => void batch.entries.push(entry)).catch((error) => {
-      this.#options.log.error("cannot store the time of the last agreement", { reason: reasonOf(error) });
+      this.#options.log.error("cannot store when the records were last in sync", { reason: reasonOf(error) });
     });
   }
 
@@ -288,7 +290,7 @@ export class RecordStore implements Records, AsyncDisposable {
       try {
         return reseal(record, keys);
       } catch (error) {
-        log.error("cannot seal a record again", { key: record.key, reason: reasonOf(error) });
+        log.error("cannot encrypt a record with the new key", { key: record.key, reason: reasonOf(error) });
         return record;
       }
     };

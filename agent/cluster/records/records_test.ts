@@ -64,7 +64,7 @@ Deno.test("rule 8: invalid keys and large values are refused", async () => {
   for (const wrong of ["", "app", "app/", "/x", "app/a b", "App/x", "app/\n"]) {
     await assert.rejects(store.put(wrong, bytes("")), /a key is a kind and a name/);
   }
-  await assert.rejects(store.remove("denied/x"), /an exclusion is permanent$/);
+  await assert.rejects(store.remove("denied/x"), /a revocation is permanent$/);
   // The largest sealed record is accepted by other members.
   assert.deepEqual(await (await memoryStore()).merge([wire(store.get(key))]), { taken: 1, refused: 0 });
 });

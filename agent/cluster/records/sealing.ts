@@ -121,13 +121,17 @@ function decrypt(
 ): Uint8Array {
   const sealing = keys.find(sealedWith);
   if (sealing === undefined || value === undefined) {
-    const reason = value === undefined ? "it was removed" : "this node does not have the key that seals it";
+    const reason = value === undefined
+      ? "it was removed"
+      : "this node does not have the key that decrypts it";
     throw new RuntimeError("unavailable", `Cannot open record "${key}": ${reason}`);
   }
   let content: Uint8Array;
   try {
     content = decryptBytes(value, { key: sealing.key, context: contextOf(key, version) });
-    if (sha256(content).toHex() !== contentHash.toHex()) throw new Error("its writer signed another value");
+    if (sha256(content).toHex() !== contentHash.toHex()) {
+      throw new Error("its value does not match its signature");
+    }
   } catch (cause) {
     throw new RuntimeError("failed", `Cannot open record "${key}": ${reasonOf(cause)}`, { cause });
   }

@@ -29,7 +29,7 @@ Deno.test("a sealed value opens only with its key, for its record and version", 
   assert.notDeepEqual(sealed().contentHash, record.contentHash);
   assert.throws(
     () => unseal(record, derivedKeys(() => [fresh])),
-    /this node does not have the key that seals it$/,
+    /this node does not have the key that decrypts it$/,
   );
   for (
     const changed of [

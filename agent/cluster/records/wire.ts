@@ -43,12 +43,14 @@ export function fromWire(record: Record): SignedRecord {
   if (value !== undefined && value.length > MAX_VALUE_BYTES + SEALING_BYTES) {
     throw new Error(`its value has ${value.length} bytes`);
   }
-  if (counter < 1n || counter > BigInt(Number.MAX_SAFE_INTEGER)) throw new Error("its counter is no number");
+  if (counter < 1n || counter > BigInt(Number.MAX_SAFE_INTEGER)) {
+    throw new Error("its counter is not a number");
+  }
   const texts = [writer, sealedWith, ancestors, record.revokedWriter];
   if (texts.some((text) => text.length > MAX_TEXT) || rotations.some((text) => text.length > MAX_TEXT)) {
     throw new Error("one of its fields is too long");
   }
-  if (rotations.length > MAX_ROTATIONS) throw new Error("its writer has too many rotations");
+  if (rotations.length > MAX_ROTATIONS) throw new Error("its writer has too many key rotations");
   if (record.signature.length !== SIGNATURE_BYTES) throw new Error("it has no signature");
   // Byte fields are copied. Otherwise, they would be views that keep the whole message or file in memory.
   return {

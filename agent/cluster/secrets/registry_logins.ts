@@ -65,7 +65,7 @@ export class RegistryLogins {
     }
     const isNew = this.#records.get(registryKey(registry)) === undefined;
     if (isNew && this.#records.list(PREFIX).length >= MAX_REGISTRIES) {
-      refuse("exhausted", `there are credentials for ${MAX_REGISTRIES} registries, the limit`);
+      refuse("exhausted", `the limit of ${MAX_REGISTRIES} registries with credentials is reached`);
     }
     await check(registry, { kind: "basic", username, password });
     const value = create(RegistryCredentialsSchema, { registry, username, password });

@@ -44,7 +44,7 @@ export class SecretRecords {
     }
     const isNew = this.#records.get(secretKey(name)) === undefined;
     if (isNew && this.list().length >= MAX_SECRETS) {
-      refuse("exhausted", `there are ${MAX_SECRETS} secrets, the limit`);
+      refuse("exhausted", `the limit of ${MAX_SECRETS} secrets is reached`);
     }
     await this.#records.put(secretKey(name), value, { isSecret: true });
   }

@@ -99,6 +99,6 @@ function textOf(value: Uint8Array, { variable, name }: { variable: string; name:
   try {
     return new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(value);
   } catch {
-    return refuse("it is no UTF-8 text; mount it as a file instead");
+    return refuse("it is not UTF-8 text; mount it as a file instead");
   }
 }

@@ -13,7 +13,7 @@ Deno.test("rule 8: only text of limited size becomes an environment variable, an
   assert.deepEqual((await early).env, ["KEY=välue\n"]);
 
   const values = {
-    "binary": [new Uint8Array([0x68, 0xff]), /no UTF-8 text/],
+    "binary": [new Uint8Array([0x68, 0xff]), /not UTF-8 text/],
     "nul": [new Uint8Array([0x68, 0]), /a NUL character/],
     "large": [new Uint8Array(MAX_SECRET_ENV_BYTES + 1).fill(0x68), /more than 130560 bytes/],
   } as const;

@@ -27,7 +27,7 @@ const SHAPE = /^([A-Za-z0-9][A-Za-z0-9._/-]{0,127})\s*(?:(!=|=~|=)\s*(.*))?$/s;
 export function parseConstraints(texts: readonly string[]): Constraint[] {
   if (texts.length > MAX_CONSTRAINTS) {
     throw new Error(
-      `Cannot read the constraints: there are ${texts.length}, at most ${MAX_CONSTRAINTS} are taken`,
+      `Cannot read the constraints: there are ${texts.length}, at most ${MAX_CONSTRAINTS} are allowed`,
     );
   }
   return texts.map(parseConstraint);

@@ -78,7 +78,7 @@ export class DurableState {
     if (this.#hadPeers) return;
     this.#hadPeers = true;
     writeWhole(`${this.#dir}/${PEERS_FILE}`, "\n").catch((error) => {
-      this.#log.error("cannot note that there are other members", { error: String(error) });
+      this.#log.error("cannot store that there are other members", { error: String(error) });
     });
   }
 

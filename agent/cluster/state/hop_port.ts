@@ -62,7 +62,7 @@ export class HopPort {
         reasons.push(reasonOf(error));
       }
     }
-    log.error("other nodes cannot pass requests on to this one: no port for them could be opened", {
+    log.error("cannot open a proxy port for other nodes, so they cannot forward requests to this one", {
       reasons,
     });
   }

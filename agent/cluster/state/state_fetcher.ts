@@ -68,7 +68,10 @@ export class StateFetcher {
     const { core, driver, network, signal, log } = this.#options;
     const nodeIds = [...effect.about];
     const answer = await network.peer(effect.nodeId).checkNodes({ nodeIds }, { signal }).catch((error) => {
-      log.debug("a witness does not answer", { node: effect.nodeId, reason: reasonOf(error) });
+      log.debug("a node that was asked to confirm a failure does not answer", {
+        node: effect.nodeId,
+        reason: reasonOf(error),
+      });
     });
     if (answer === undefined) return;
     driver.input((nowMs) => core.witnessed(nowMs, effect, answer.unreachableNodeIds));

@@ -133,7 +133,7 @@ async function readSubnet(dataDir: string): Promise<StoredSubnet | undefined> {
   try {
     const stored: StoredSubnet = JSON.parse(text);
     parseSubnet(stored.cidr);
-    if (!Number.isSafeInteger(stored.sinceMs)) throw new Error("it has no time");
+    if (!Number.isSafeInteger(stored.sinceMs)) throw new Error("it has no valid timestamp");
     return stored;
   } catch (cause) {
     throw new Error(`Cannot read "${path}": ${reasonOf(cause)}; delete it and reboot for a new subnet`, {

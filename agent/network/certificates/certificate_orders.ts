@@ -325,7 +325,7 @@ export class CertificateOrders implements Disposable {
       });
     } catch (error) {
       options.signal.throwIfAborted();
-      log.warn("cannot check where a domain leads", { domain, reason: reasonOf(error) });
+      log.warn("cannot check whether a domain points to this cluster", { domain, reason: reasonOf(error) });
     }
   }
 

@@ -235,7 +235,7 @@ Deno.test("a domain that leads elsewhere gets no order, but a note on what to ch
   await lab.settle();
   assert.match(
     notes[0],
-    /a\.test leads to 192\.0\.2\.1, which is not this cluster: remove the A record, or change it/,
+    /a\.test points to 192\.0\.2\.1, which is not this cluster: remove the A record, or change it/,
   );
   lab.addresses = [];
   await lab.after(RETRIES.dns.maxMs);
@@ -259,7 +259,7 @@ Deno.test("a load balancer in front of the cluster may redirect to HTTPS", async
   lab.response = redirect("a.test");
   lab.secureResponse = "<html>another site";
   await lab.settle();
-  assert.match(notes[0], /a\.test leads to 192\.0\.2\.1, which is not this cluster/);
+  assert.match(notes[0], /a\.test points to 192\.0\.2\.1, which is not this cluster/);
   assert.match(lab.lastRequest, /\r\nUser-Agent: \w/, "some firewalls refuse requests without it");
   lab.secureResponse = records.thumbprints().values().next().value!;
   for (const host of ["other.test", "a.test:8001"]) {

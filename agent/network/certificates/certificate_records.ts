@@ -72,7 +72,10 @@ export class CertificateRecords {
     { chain, key }: { chain: string; key: Uint8Array },
   ): Promise<StoredRecord> {
     if (!hasKey(chain, key)) {
-      throw new RuntimeError("failed", `Cannot use the certificate for "${name}": it has another key`);
+      throw new RuntimeError(
+        "failed",
+        `Cannot use the certificate for "${name}": it does not match its private key`,
+      );
     }
     const value = toBinary(
       DomainCertificateRecordSchema,

@@ -61,9 +61,8 @@ export async function checkDomain(name: string, options: DomainCheckOptions): Pr
   if (wrong.length === 0 && mustAnswer && !leadsHere.includes(true)) return `${name} does not answer`;
   if (wrong.length === 0) return undefined;
   const type = wrong.every((address) => address.includes(":")) ? "AAAA" : "A";
-  return `${name} leads to ${
-    wrong.join(" and ")
-  }, which is not this cluster: remove the ${type} record, or change it to ${target}`;
+  return `${name} points to ${wrong.join(" and ")}, which is not this cluster: remove the ${type} record, ` +
+    `or change it to ${target}`;
 }
 
 /**

@@ -158,7 +158,7 @@ export class NodeTunnel implements Feature {
     if (this.#isAnnounced || performance.now() < this.#announceMs) return;
     this.#announceMs = performance.now() + ANNOUNCE_MS;
     await records.put(TUNNEL_PREFIX + identity.nodeId, encodeEnd(this.#own.end)).catch((error) => {
-      log.warn("cannot tell the other nodes where the tunnel ends", { reason: reasonOf(error) });
+      log.warn("cannot announce this node's tunnel endpoint", { reason: reasonOf(error) });
     });
   }
 

@@ -85,11 +85,11 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       return {};
     },
     sendEvent({ name, payload, coalesce }) {
-      if (name === "") throw new RuntimeError("invalid", 'Cannot send event "": it needs a name');
+      if (name === "") throw new RuntimeError("invalid", "Cannot send the event: it needs a name");
       if (name.startsWith("hypercore_")) {
         throw new RuntimeError(
           "invalid",
-          `Cannot send event "${name}": names with hypercore_ are the agents' own`,
+          `Cannot send event "${name}": names that begin with hypercore_ are reserved`,
         );
       }
       membership.broadcast(name, payload, { coalesce });
@@ -100,7 +100,7 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
         const limits = `${MAX_TOKEN_TTL_MS} ms and ${MAX_TOKEN_USES} uses`;
         throw new RuntimeError(
           "invalid",
-          `Cannot create a join token: it is valid for 1 ms and 1 use to ${limits}`,
+          `Cannot create a join token: its lifetime and uses must be positive, and at most ${limits}`,
         );
       }
       const token = await enrolled.createToken({ ttlMs: Number(ttlMs), uses });
@@ -176,14 +176,14 @@ function checkAddresses(addresses: readonly string[]): string[] {
   if (addresses.length > MAX_JOIN_ADDRESSES) {
     throw new RuntimeError(
       "invalid",
-      `Cannot join: ${addresses.length} addresses are given, at most ${MAX_JOIN_ADDRESSES} are taken`,
+      `Cannot join: ${addresses.length} addresses are given, at most ${MAX_JOIN_ADDRESSES} are allowed`,
     );
   }
   return addresses.map((address) => {
     try {
       const [join, ...more] = parseJoin(address);
       if (more.length > 0 || join.key !== undefined || join.token !== undefined) {
-        throw new Error("one address without a key is needed");
+        throw new Error("give a single address, without a key or token");
       }
       return join.address;
     } catch (error) {
@@ -204,7 +204,7 @@ async function* query(
   { signal }: HandlerContext,
 ): AsyncGenerator<MessageInitShape<typeof QueryEventSchema>> {
   const { name, payload, nodes, tags, requestAck, relayFactor, timeoutMs } = request;
-  if (name === "") throw new RuntimeError("invalid", 'Cannot ask "": a query needs a name');
+  if (name === "") throw new RuntimeError("invalid", "Cannot send the query: it needs a name");
   if (timeoutMs > MAX_QUERY_MS) {
     throw new RuntimeError("invalid", `Cannot accept timeout_ms "${timeoutMs}": at most ${MAX_QUERY_MS}`);
   }

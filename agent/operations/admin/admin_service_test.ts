@@ -38,7 +38,7 @@ Deno.test("rule 8: the number of addresses per join is limited", async () => {
   const addresses = Array.from({ length: MAX_JOIN_ADDRESSES + 1 }, (_, i) => `n${i}:7946`);
   await assert.rejects(
     client.join({ addresses }),
-    /\[invalid_argument\] Cannot join: 65 addresses are given, at most 64 are taken$/,
+    /\[invalid_argument\] Cannot join: 65 addresses are given, at most 64 are allowed$/,
   );
   assert.deepEqual(joins, []);
   assert.equal((await client.join({ addresses: addresses.slice(1) })).joined, MAX_JOIN_ADDRESSES);

@@ -81,7 +81,9 @@ export class Revocation {
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot revoke node "${nameOrId.slice(0, 128)}": ${reason}`);
     if (keyring === undefined || !enrolled.isEnforced) {
-      throw refuse("everyone who takes part in gossip is a member of this cluster");
+      throw refuse(
+        "this cluster does not use join tokens, so every node that takes part in gossip is a member",
+      );
     }
     const node = enrolled.find(nameOrId);
     if (node.id === membership.self.id) throw refuse("it is this node; run the command on another member");
@@ -212,7 +214,10 @@ async function distributeMembers(
   // The current keys change nothing on a member that has them.
   await Promise.all(others.map(({ id, name }) =>
     install(id, keyring.current).catch((error) => {
-      options.log.debug("a member did not take the list of members", { node: name, reason: reasonOf(error) });
+      options.log.debug("cannot send the list of members to a member", {
+        node: name,
+        reason: reasonOf(error),
+      });
     })
   ));
 }

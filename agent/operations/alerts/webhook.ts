@@ -61,7 +61,7 @@ export async function post(
     throw failure(
       deadline.signal.aborted
         ? `it does not answer ${payload.node} within ${TIMEOUT_MS / 1000} s`
-        : `${payload.node} gets no connection; check its name, port and certificate`,
+        : `${payload.node} cannot connect to it; check its name, port and certificate`,
     );
   });
   await response.body?.cancel();

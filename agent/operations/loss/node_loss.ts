@@ -216,7 +216,9 @@ export class NodeLoss {
       changes.run(async () => {
         await registers.force(registers.records.get(id)!, (current) => current);
         if (nodes.some((node) => node.id === holder)) return;
-        report({ text: `volume "${name}" keeps its data, and has new voters` });
+        report({
+          text: `volume "${name}" keeps its data, and no longer depends on the votes of the lost nodes`,
+        });
       }, signal)
     ));
   }
@@ -253,7 +255,9 @@ export class NodeLoss {
     }
     const unmarked = await this.#options.offsite.markTarget(signal);
     if (unmarked !== undefined) {
-      report({ text: `the offsite target is marked at the next contact: ${unmarked}` });
+      report({
+        text: `the lost nodes will be locked out of the offsite target at the next contact: ${unmarked}`,
+      });
     }
     // Otherwise, the next backups would wait for these nodes.
     for (const place of backupRecords.places()) {
@@ -524,7 +528,7 @@ export async function endMove(
   const missed = isKept ? known().find(({ holder }) => holder !== nodeId) : undefined;
   if (missed !== undefined) {
     const message =
-      `Cannot continue volume "${missed.name}" with the copy of its move: it has changed meanwhile`;
+      `Cannot switch volume "${missed.name}" to the copy that its move left: it has changed meanwhile`;
     throw new RuntimeError("precondition", message);
   }
   await manager.decideMove(id);

@@ -133,7 +133,10 @@ export class Snapshots {
         }
       } catch (error) {
         signal.throwIfAborted();
-        log.warn("the backups of a node count as unreachable", { nodeId, reason: reasonOf(error) });
+        log.warn("cannot list the backups on a node; treating them as unreachable", {
+          nodeId,
+          reason: reasonOf(error),
+        });
       }
     }));
   }

@@ -390,7 +390,9 @@ async function stageApplications(
     }));
     return await places.run(() => runJointly(tasks, { connect, signal }), signal).then(
       () => [],
-      (error) => [`the volumes of "${name}" are not of one moment: ${reasonOf(error)}`],
+      (
+        error,
+      ) => [`the volumes of "${name}" were not backed up at the same point in time: ${reasonOf(error)}`],
     );
   }));
   signal.throwIfAborted();

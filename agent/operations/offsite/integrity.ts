@@ -31,7 +31,9 @@ export function parseDamage(stderr: string): Damage | undefined {
   const lines = stderr.split("\n").map((line) => line.trim()).filter((line) =>
     line !== "" && !CONTEXT.test(line)
   );
-  const reason = lines.length === 0 ? "restic names none" : lines.find((line) => !UNINDEXED.test(line));
+  const reason = lines.length === 0
+    ? "restic does not say which"
+    : lines.find((line) => !UNINDEXED.test(line));
   return reason === undefined
     ? { kind: "snapshots" }
     : { kind: "files", reason: reason.slice(0, MAX_REASON_LENGTH) };

@@ -178,7 +178,7 @@ export class Offsite {
     const last = backups.findLastIndex((each) => each.atMs <= atMs);
     const saved = await read(backups[last + 1]) ?? await read(backups[last]);
     if (saved === undefined) {
-      const tooYoung = `all its offsite backups are younger; "offsite status --json" lists the times`;
+      const tooYoung = `all its offsite backups are newer; "offsite status --json" lists the times`;
       throw notRestored(name, backups.length > 0 ? tooYoung : NO_BACKUP);
     }
     const { snapshot, workload, target } = saved;
@@ -314,7 +314,7 @@ function isSameAccess(a: Target, b: Target): boolean {
 async function requireFolder(url: string, dataDir: string): Promise<void> {
   const path = await Deno.realPath(url).catch(() => undefined); // it does not exist
   const reason = path === undefined || !(await Deno.stat(path)).isDirectory
-    ? "it is no folder of this node; create or mount it first"
+    ? "it is not a folder on this node; create or mount it first"
     : `${path}/`.startsWith(`${await Deno.realPath(dataDir)}/`)
     ? "it is in the data directory of this node"
     : !await isUnusedDirectory(path) && !(await exists(`${path}/config`) && await isDirectory(`${path}/keys`))

@@ -50,7 +50,7 @@ Deno.test("a target is a folder, or an address of restic for S3, SFTP or REST", 
   for (
     const url of ["", "backups", "rclone:a:b", "sftp:nas:/a", "sftp:ann@-nas:/a", "s3:https://host", "/a\nb"]
   ) {
-    assert.throws(() => parseTargetAddress(url), /it is none of/, url);
+    assert.throws(() => parseTargetAddress(url), /it must be \/FOLDER/, url);
   }
 });
 

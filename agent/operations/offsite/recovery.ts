@@ -171,7 +171,8 @@ export class Recovery {
       // A full or locked target must not keep the applications down.
       await claimTarget(repository, { ownership, snapshots }).catch((error) => {
         outcome.warnings.push(
-          `the target is not marked yet, which the next backup repeats: ${reasonOf(error)}`,
+          "the old cluster is not locked out of the target yet; the next backup tries again: " +
+            `${reasonOf(error)}`,
         );
       });
     }
@@ -267,7 +268,7 @@ function chooseBackup(backups: readonly ClusterSnapshot[], atMs = Infinity): Clu
   if (backup !== undefined) return backup;
   if (backups.length === 0) throw refusal("not-found", "the target has no backup");
   const oldest = new Date(Math.min(...backups.map((each) => each.atMs))).toISOString();
-  throw refusal("not-found", `all backups are younger; the oldest is of ${oldest}`);
+  throw refusal("not-found", `all backups are newer; the oldest is from ${oldest}`);
 }
 
 /** Renames the volumes that have the name of another one, as after a partition. One that is in use keeps its name. */

@@ -87,7 +87,10 @@ export class Uploader implements AsyncDisposable {
   stage(orders: AsyncIterable<JointOrder>, signal: AbortSignal): AsyncIterable<JointReport> {
     const work = async ({ order }: JointOrder, { meet, signal }: Party) => {
       if (order.case !== "offsite") {
-        throw new RuntimeError("invalid", "Cannot take part: the first order is no task");
+        throw new RuntimeError(
+          "invalid",
+          "Cannot take part in the backup: the first message does not describe an offsite backup",
+        );
       }
       const { label, volumes: names } = order.value;
       await this.#inSession({ label, signal }, async (session) => {

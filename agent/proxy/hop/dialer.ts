@@ -30,7 +30,7 @@ export class HopDialer {
    */
   async dial(peer: PeerUpstream, signal: AbortSignal): Promise<Deno.TlsConn> {
     const { beginHandshake } = this;
-    if (!beginHandshake) throw new Error("this node has no identity among proxies yet");
+    if (!beginHandshake) throw new Error("this node's proxy has no credentials for other nodes yet");
     const fingerprint = parseFingerprint(peer.fingerprint);
     if (!fingerprint) throw new Error("the pinned fingerprint is malformed");
     const { hostname, port } = peer;
@@ -46,7 +46,7 @@ export class HopDialer {
         alpnProtocols: [HOP_ALPN],
       });
       const begin = () => beginHandshake({ role: "client", fingerprint, peerId: peer.node });
-      await untilAborted(proveMembership(secure, begin), signal);
+      await untilAborted(proveMembership(secure, { peer, begin }), signal);
       return secure;
     } catch (error) {
       this.closer.end(conn); // the handshake may be pending
@@ -80,9 +80,15 @@ export class HopDialer {
 }
 
 /** Performs the client's side of the handshake. Throws an Error with the reason if it fails. */
-async function proveMembership(conn: Deno.TlsConn, begin: () => Handshake & Disposable): Promise<void> {
+async function proveMembership(
+  conn: Deno.TlsConn,
+  { peer, begin }: { peer: PeerUpstream; begin: () => Handshake & Disposable },
+): Promise<void> {
   const { alpnProtocol } = await conn.handshake();
-  if (alpnProtocol !== HOP_ALPN) throw new Error("the node takes no hops there");
+  if (alpnProtocol !== HOP_ALPN) {
+    const host = peer.hostname.includes(":") ? `[${peer.hostname}]` : peer.hostname;
+    throw new Error(`${host}:${peer.port} is not a Hypercore proxy port`);
+  }
   using handshake = begin();
   const end = await shakeHands(conn, handshake);
   if (end.kind === "closed") throw new Error("the node closed the connection in the handshake");
@@ -109,7 +115,7 @@ export class Certificates {
   /** Caches a DER certificate and returns it as PEM. Throws an Error if the fingerprint does not match. */
   learn(fingerprint: string, der: Uint8Array | undefined): string {
     if (!der || nodeModule("node:crypto").createHash("sha256").update(der).digest("hex") !== fingerprint) {
-      throw new Error("the node shows another certificate than the pinned one");
+      throw new Error("the node's certificate does not match the pinned one");
     }
     const lines = der.toBase64().match(/.{1,64}/g)!.join("\n");
     const pem = `-----BEGIN CERTIFICATE-----\n${lines}\n-----END CERTIFICATE-----\n`;

@@ -22,7 +22,7 @@ Deno.test("a certificate with another fingerprint is rejected and not cached", (
   const certificates = new Certificates();
   const [[pinned], [other, shown]] = [certificate(1), certificate(2)];
   for (const der of [shown, undefined]) {
-    assert.throws(() => certificates.learn(pinned, der), /another certificate than the pinned one/);
+    assert.throws(() => certificates.learn(pinned, der), /certificate does not match the pinned one/);
   }
   assert.deepEqual([certificates.get(pinned), certificates.get(other)], [undefined, undefined]);
 });

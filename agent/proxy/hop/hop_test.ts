@@ -159,12 +159,12 @@ Deno.test("a stale route gets 503 and is reported, and requests take at most one
     const answer = await exchangeRaw(nodes.port, request);
     assert.match(
       answer,
-      /^HTTP\/1\.1 503 [^]*Retry-After: 1\r\n[^]*\{"error":"the workload is not where it was/,
+      /^HTTP\/1\.1 503 [^]*Retry-After: 1\r\n[^]*\{"error":"the workload no longer runs on the node/,
     );
   }
   assert.deepEqual((await nodes.a.proxy.stats()).hops, { sent: 0, received: 0, refused: 0 });
   assert.equal(upstream.accepted, 0);
-  const detail = "the workload is not where it was last seen";
+  const detail = "the workload no longer runs on the node that the request was routed to";
   await until("the stale route is reported", () => nodes.a.stale.length > 0);
   // The report is repeated if more than a second has passed.
   for (const one of nodes.a.stale) {

@@ -91,8 +91,8 @@ Deno.test("unauthenticated clients cannot use the hop port", async (t) => {
   const cases: [what: string, handshake: (dialled: Dialled) => Handshake, reason: RegExp][] = [
     ["a proof under another key", as("me", { keys: [OTHER_KEY] }), /different cluster keys/],
     ["a proof under no key, as in clusters that have none", as("me", { keys: [] }), /its cluster has a key/],
-    ["the key, and the id of another node", as("me", { identity: testIdentity("thief") }), /another key/],
-    ["the key, and an identity that is no member", as("thief"), /no member of its cluster/],
+    ["the key, and the id of another node", as("me", { identity: testIdentity("thief") }), /a different key/],
+    ["the key, and an identity that is no member", as("thief"), /not a member of its cluster/],
     ["a proof made on another connection", replay, /different cluster keys/],
     [
       "a proof that another node relays",
@@ -193,7 +193,7 @@ Deno.test("no request is sent to a node whose certificate, id or cluster key dif
       assert.equal(received, 0);
       await until(
         "the other certificate is reported",
-        () => nodes.a.stale.some(({ detail }) => /another certificate/.test(detail)),
+        () => nodes.a.stale.some(({ detail }) => /certificate does not match/.test(detail)),
       );
     } finally {
       await new Promise((resolve) => impostor.close(resolve));
@@ -211,7 +211,10 @@ Deno.test("no request is sent to a node whose certificate, id or cluster key dif
   await t.step("a node with another cluster key", async () => {
     await nodes.a.serve(nodes.b.asUpstream());
     await nodes.b.setKeys([OTHER_KEY]);
-    assert.match(await exchangeRaw(nodes.port, LAST_GET), /^HTTP\/1\.1 502 [^]*node refuses this one/);
+    assert.match(
+      await exchangeRaw(nodes.port, LAST_GET),
+      /^HTTP\/1\.1 502 [^]*node does not accept this node/,
+    );
     await until("the refusal is reported", () => nodes.a.stale.some(({ reason }) => reason === "refused"));
     assert.equal(upstream.accepted, 0);
   });
@@ -265,7 +268,7 @@ Deno.test("a hop port in use is an error that names it; the previous identity st
   const { port } = taken.addr;
   await assert.rejects(
     nodes.b.proxy.setHop({ ...nodes.b.identity, port }),
-    new RegExp(`Cannot open hop port "${port}": the port is taken`),
+    new RegExp(`Cannot open proxy port "${port}" for other nodes: the port is taken`),
   );
   await assert.rejects(
     nodes.b.proxy.setHop({ ...nodes.b.identity, certificate: { cert: "none", key: "none" } }),

@@ -64,7 +64,7 @@ export function parseHopField(value: string): HopField {
     /^[1-9]\d{0,4}$/.test(port ?? "") &&
     Number(port) <= 65535 && nodeModule("node:net").isIP(address ?? "") !== 0 &&
     (scheme === "http" || scheme === "https");
-  if (!isGood) throw new HttpError(400, "malformed hop field");
+  if (!isGood) throw new HttpError(400, "malformed Hypercore-Hop field");
   const hostPort = Number(port);
   const origin = { id, hostPort, port: hostPort, clientAddress: address, scheme: scheme as "http" | "https" };
   return isTunnel ? { ...origin, isTunnel } : origin;

@@ -233,7 +233,7 @@ class KeptSession implements Watched {
 
   /** Closes the session after its idle timeout. */
   onDeadline(): void {
-    this.session.fail(new Error("the connection has not been used for long"));
+    this.session.fail(new Error("the connection was idle for too long"));
   }
 
   readonly #onChange = () => {

@@ -397,7 +397,7 @@ export class Http1Connection implements Connection, Watched {
   #expire(): void {
     this.#expired = true;
     this.#tally.status = 0;
-    this.#answer(new HttpError(408, "the request head did not arrive in time")).finally(() => this.#end());
+    this.#answer(new HttpError(408, "the request headers did not arrive in time")).finally(() => this.#end());
   }
 
   /** Sends a response that the proxy itself generates. Returns whether the connection can be reused. */

@@ -87,12 +87,12 @@ export class RequestHead extends Fields {
         break;
       case Field.Expect:
         if (!equalsIgnoreCase(buffer, start, end, "100-continue")) {
-          throw new HttpError(417, "unknown expectation");
+          throw new HttpError(417, "unsupported Expect field");
         }
         this.expectsContinue = true;
         break;
       case Field.Hop:
-        if (this.hopEnd > this.hopStart) throw new HttpError(400, "more than one hop field");
+        if (this.hopEnd > this.hopStart) throw new HttpError(400, "more than one Hypercore-Hop field");
         this.hopStart = start;
         this.hopEnd = end;
         break;
@@ -125,7 +125,7 @@ export class RequestHead extends Fields {
     if (!isHttp) throw new HttpError(400, "malformed request line");
     const major = buffer[at + 5], minor = buffer[at + 7];
     if (major !== 49 || minor < 48 || minor > 57) {
-      throw new HttpError(505, "only HTTP/1.1 and HTTP/2 are spoken here");
+      throw new HttpError(505, "only HTTP/1.1 and HTTP/2 are supported");
     }
     this.minor = minor === 48 ? 0 : 1;
     this.#classifyMethod(buffer);

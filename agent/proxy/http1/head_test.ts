@@ -82,7 +82,7 @@ const REFUSED: [what: string, head: string, status: number][] = [
   ["a relative target", "GET foo HTTP/1.1\r\nHost: a\r\n\r\n", 400],
   ["a star with GET", "GET * HTTP/1.1\r\nHost: a\r\n\r\n", 400],
   ["a target of another scheme", "GET ftp://a/ HTTP/1.1\r\nHost: a\r\n\r\n", 400],
-  ["an unknown expectation", "GET / HTTP/1.1\r\nHost: a\r\nExpect: 200-ok\r\n\r\n", 417],
+  ["an unsupported Expect field", "GET / HTTP/1.1\r\nHost: a\r\nExpect: 200-ok\r\n\r\n", 417],
   ["a long request line", `GET /${"a".repeat(80)} HTTP/1.1\r\nHost: a\r\n\r\n`, 414],
   ["too many fields", `GET / HTTP/1.1\r\nHost: a\r\n${"X: 1\r\n".repeat(8)}\r\n`, 431],
 ];

@@ -56,7 +56,9 @@ export async function readOpening(
     const { type, flags, payload } = frame;
     source.start += HEADER_BYTES + payload.length;
     bytes += source.start - start;
-    if (bytes > MAX_OPENING_BYTES) throw new Http2Error(ErrorCode.EnhanceYourCalm, "the opening is too long");
+    if (bytes > MAX_OPENING_BYTES) {
+      throw new Http2Error(ErrorCode.EnhanceYourCalm, "too much data before the first request");
+    }
     const isRequested = host !== undefined;
     if (!isWellFormed(frame, isRequested) || (settings.length === 0 && type !== FrameType.Settings)) {
       others.push(buffer.slice(start, source.start));

@@ -222,7 +222,9 @@ export class PassthroughCore {
   #response({ stream: id, isEnd, fields }: HeaderBlock): Uint8Array {
     const stream = this.#streams.get(id);
     if (!stream) return NOTHING; // reset by the client
-    if (!fields) throw new Http2Error(ErrorCode.EnhanceYourCalm, "the workload's response head is too long");
+    if (!fields) {
+      throw new Http2Error(ErrorCode.EnhanceYourCalm, "the workload's response headers are too long");
+    }
     if (stream.status < 200) stream.status = Number(fields.find(([name]) => name === ":status")?.[1] ?? 0);
     if (isEnd) this.#responseDone(id, stream);
     return encodeHeaders(id, encodeFields(fields), isEnd);

@@ -91,7 +91,7 @@ export class Http2Stream implements Watched {
     this.deadlineMs = Infinity;
     if (this.#lingering) return this.#lingering.resolve();
     if (this.#tally.status === 0) return this.#exchange?.timeOut();
-    this.#responseBody?.fail("nothing has moved for too long");
+    this.#responseBody?.fail("the stream was idle for too long");
     this.#exchange?.abort();
   }
 
@@ -103,7 +103,7 @@ export class Http2Stream implements Watched {
 
   async #forward(): Promise<Response> {
     const { request, options: { isCrowded } } = this;
-    if (isCrowded) throw new HttpError(503, "the connection has as many streams as it may");
+    if (isCrowded) throw new HttpError(503, "the connection has reached its stream limit");
     if (request.body) this.#requestBody = new RequestBody(request.body);
     const routed = routeRequest(request, this.options);
     if (routed.route.isHttp2) throw this.options.refuseHttp2();
@@ -226,7 +226,7 @@ export class Http2Stream implements Watched {
       else this.#touch();
     }
     if (contentLength >= 0 && total !== contentLength) {
-      throw new HttpError(400, "the body is not as long as said");
+      throw new HttpError(400, "the body does not match its Content-Length");
     }
     if (chunking) {
       await this.#throwIfReset();

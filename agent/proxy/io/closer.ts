@@ -160,7 +160,7 @@ export class Closer implements Watched {
     } catch (error) {
       this.#isBlind = true;
       const reason = reasonOf(error);
-      console.error(`proxy: TLS connections of silent clients stay until those close them: ${reason}`);
+      console.error(`proxy: cannot force TLS connections of unresponsive clients to close: ${reason}`);
     }
   }
 

@@ -164,7 +164,7 @@ export class Source {
       const added = await this.fill();
       if (added === 0 && this.ended) {
         if (scanned === 0) return -1;
-        throw new HttpError(400, "the connection ended within a head");
+        throw new HttpError(400, "the connection ended within the headers");
       }
       if (scanned === 0) onFirstByte?.();
       const headEnd = this.#findHead(scanned, maxBytes);
@@ -183,7 +183,7 @@ export class Source {
     const find = this.reads === "requests" ? findHeadEnd : findResponseHeadEnd;
     const headEnd = find(this.buffer, this.start, this.start + scanned, this.end);
     const bytes = (headEnd === HEAD_INCOMPLETE ? this.end : headEnd) - this.start;
-    if (bytes > maxBytes) throw new HttpError(431, `the head is longer than ${maxBytes} bytes`);
+    if (bytes > maxBytes) throw new HttpError(431, `the headers are longer than ${maxBytes} bytes`);
     return headEnd;
   }
 

@@ -479,7 +479,11 @@ export class Exchange {
  * proxy that could not deliver the request. An unknown value counts as `unreachable`.
  */
 function refusalOf(hop: HopRefusal): Undelivered {
-  if (hop === "not-here") return new Undelivered(503, "the workload is not where it was last seen", { hop });
+  if (hop === "not-here") {
+    return new Undelivered(503, "the workload no longer runs on the node that the request was routed to", {
+      hop,
+    });
+  }
   if (hop === "asleep") {
     const reason = "the workload is not awake, and its node cannot serve it now";
     return new Undelivered(503, reason, { hop, retryAfterSeconds: 5 });

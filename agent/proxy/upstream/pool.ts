@@ -22,7 +22,7 @@ export interface UpstreamPoolOptions {
 }
 
 /** Reason why a request gets no connection to an upstream, or loses it: its client or workload has the largest share. */
-export const UPSTREAM_FULL = "the workload has as many connections as it may";
+export const UPSTREAM_FULL = "the workload has reached its connection limit";
 
 /** Thrown if a request gets no place among the connections to an upstream. */
 export class UpstreamFull extends Undelivered {
@@ -215,7 +215,11 @@ export class UpstreamPool {
         throw new Undelivered(504, `${who} did not accept the connection in time`, options);
       }
       if (error instanceof MembershipRefused) {
-        throw new Undelivered(502, "the workload's node refuses this one", options);
+        throw new Undelivered(
+          502,
+          "the workload's node does not accept this node as a cluster member",
+          options,
+        );
       }
       if (isPeer) throw new Undelivered(503, "the workload's node cannot be reached", options);
       if (!(error instanceof Deno.errors.ConnectionRefused)) {

@@ -192,8 +192,7 @@ export class AppBackups {
 
 function noMoment(name: string, oldest: Moment | undefined): string {
   return oldest === undefined
-    ? `it has no backup of its volumes at one moment; "hypercore backup ${name}" makes one`
-    : `its oldest backup is of ${
-      new Date(oldest.atMs).toISOString()
-    }; "hypercore backups ${name}" lists them`;
+    ? `it has no backup of its volumes from a single point in time; "hypercore backup ${name}" makes one`
+    : `its oldest backup is from ${new Date(oldest.atMs).toISOString()}; ` +
+      `"hypercore backups ${name}" lists them`;
 }

@@ -199,7 +199,7 @@ export class AppChanges {
     });
     if (!isNoChange(change.plan.changes)) return change;
     const { key, rollout } = before!;
-    const reason = `revision ${numberOf(rollout?.serving ?? "")} serves already with these settings`;
+    const reason = `revision ${numberOf(rollout?.serving ?? "")} is already running with these settings`;
     const advice = `"hypercore apps ${name}" lists the other revisions`;
     if (change.revision === rollout?.serving) throw refusal(action, "precondition", `${reason}; ${advice}`);
     if (change.revision !== key) {
@@ -298,7 +298,9 @@ export class AppChanges {
       const isUsable = (id: string) => !ids.includes(id);
       return { services: servicesOf(current!), cause: "change of nodes", followsNodes: true, isUsable };
     });
-    if (isNoChange(plan.changes)) throw refusal(action, "precondition", "they have changed back");
+    if (isNoChange(plan.changes)) {
+      throw refusal(action, "precondition", "its nodes have changed back meanwhile");
+    }
   }
 
   /**
@@ -360,7 +362,11 @@ export class AppChanges {
     try {
       const current = this.#current(name, options.action);
       if (current === undefined && store.names.size >= MAX_APPLICATIONS) {
-        throw refusal(options.action, "exhausted", `there are ${MAX_APPLICATIONS} applications, the limit`);
+        throw refusal(
+          options.action,
+          "exhausted",
+          `the limit of ${MAX_APPLICATIONS} applications is reached`,
+        );
       }
       const wanted = next(current), before = current === undefined ? [] : servicesOf(current);
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });

@@ -55,7 +55,7 @@ Deno.test("rule 8: the services, replicas and contents of an application are lim
   assert.throws(() => checkApplication(many(MAX_SERVICES + 1), "deploy"), /more than 128 services/);
   assert.throws(
     () => checkApplication(many(1, { replicas: MAX_APP_REPLICAS + 1 }), "deploy"),
-    /at most 1024/,
+    /the limit is 1024/,
   );
   const contents = Array.from({ length: MAX_CONTENTS + 1 }, () => ({ digest: "" }));
   const full = create(ApplicationSchema, { ...many(1), contents: contents as never });
@@ -67,7 +67,7 @@ Deno.test("an invalid application is refused with the service and the reason", (
   const cases: [JsonValue[], RegExp][] = [
     [[], /it has no services/],
     [[web, web], /two services have the name "web"/],
-    [[{ ...web, name: "a/b" }], /"a\/b" is no name of a service/],
+    [[{ ...web, name: "a/b" }], /"a\/b" is not a valid service name/],
     [[{ ...web, template: { imageRef: "?" } }], /service "web": image_ref "\?"/],
     [
       [{ ...web, dependsOn: [{ service: "db", condition: "healthy" }] }],
@@ -127,7 +127,7 @@ Deno.test("rule 8: the number of applications is limited", async () => {
     workloadSecrets: { check: () => Promise.resolve() },
   } as unknown as AppChangesOptions);
   const deploy = changes.deploy(application([{ name: "web", template }]));
-  await assert.rejects(deploy, /Cannot deploy "shop": there are 1024 applications, the limit/);
+  await assert.rejects(deploy, /Cannot deploy "shop": the limit of 1024 applications is reached/);
 });
 
 function changesOf(store: AppStore): AppChanges {

@@ -36,14 +36,15 @@ export function checkApplication(
   if (contents.length > MAX_CONTENTS) throw refuse(`it has more than ${MAX_CONTENTS} configs and files`);
   const replicas = services.reduce((sum, service) => sum + replicaCount(service), 0);
   if (replicas > MAX_APP_REPLICAS) {
-    throw refuse(`${replicas} replicas are asked for, at most ${MAX_APP_REPLICAS}`);
+    throw refuse(`${replicas} replicas are requested, the limit is ${MAX_APP_REPLICAS}`);
   }
   checkContents(contents, refuse);
   const names = new Set<string>();
   for (const service of services) {
     if (!SERVICE_NAME.test(service.name)) {
       throw refuse(
-        `"${service.name.slice(0, 64)}" is no name of a service: 1 to 63 letters, digits, _ . and -`,
+        `"${service.name.slice(0, 64)}" is not a valid service name: use 1 to 63 letters, digits, ` +
+          "_ . and -",
       );
     }
     if (names.has(service.name)) throw refuse(`two services have the name "${service.name}"`);
@@ -83,7 +84,7 @@ export function checkPullPolicy(policy: string): void {
   throw refusal(
     `accept pull_policy "${policy.slice(0, 64)}"`,
     "invalid",
-    "it is none of always, missing, never and refresh",
+    "it must be always, missing, never or refresh",
   );
 }
 
@@ -160,7 +161,7 @@ export function applicationAddresses(name: string, services: readonly Service[])
   }));
   const clash = ports.find((a) => ports.some((b) => a !== b && overlap(a, b)));
   if (clash !== undefined) {
-    throw new Error(`port ${clash.value} belongs to one service, but another has it too`);
+    throw new Error(`port ${clash.value} is used by two services, but cannot be shared`);
   }
   return [{ kind: "name", value: name }, ...shared];
 }
@@ -176,7 +177,7 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
   specOf(service);
   for (const { service: name, condition, optional } of dependsOn) {
     if (!CONDITIONS.includes(condition)) {
-      throw new Error(`the condition "${condition.slice(0, 64)}" is none of ${CONDITIONS.join(", ")}`);
+      throw new Error(`the condition "${condition.slice(0, 64)}" is not one of ${CONDITIONS.join(", ")}`);
     }
     if (!names.has(name) && !optional) {
       throw new Error(`it depends on "${name.slice(0, 64)}", which does not exist`);
@@ -192,17 +193,19 @@ function checkNetworkOwner({ template, dependsOn, isGlobal }: Service, services:
   const owner = services.find((each) => each.name === name);
   if (owner?.template === undefined) throw refuse("there is no such service");
   if (!dependsOn.some(({ service, condition }) => service === name && condition !== "completed")) {
-    throw refuse("it must depend on its start or health");
+    throw refuse("it needs depends_on for that service, with service_started or service_healthy");
   }
-  if (!["", "none"].includes(owner.template.networkMode)) throw refuse("that has none of its own");
+  if (!["", "none"].includes(owner.template.networkMode)) {
+    throw refuse("that service has no network of its own");
+  }
   if (isVm(owner.template) || owner.template.sleepAfterMs > 0) {
-    throw refuse("that is a virtual machine, or sleeps");
+    throw refuse("that service is a virtual machine, or sleeps when idle");
   }
   if (owner.isGlobal !== isGlobal) throw refuse("only one of them is global");
 }
 
 function checkGlobal({ template, replicas }: Service, services: readonly Service[]): void {
-  if (replicas > 1) throw new Error("it is global, and has 1 replica on each node, or 0");
+  if (replicas > 1) throw new Error("it is global, so replicas must be 1 (one on each node) or 0");
   if (template!.node !== "") throw new Error("it is global; choose its nodes by constraints");
   parseConstraints(template!.constraints);
   for (const { name, template: other, isGlobal } of services) {

@@ -78,7 +78,7 @@ export class Preflight {
       throw refusal(
         subject.action,
         "precondition",
-        `service "${idle.service!.name}": no open node meets its constraints`,
+        `service "${idle.service!.name}": no schedulable node meets its constraints`,
       );
     }
     const turnover = await this.#turnover(application, subject);

@@ -98,7 +98,7 @@ export class Restarts {
     if (record === undefined) throw notFound(application);
     if (record.isRemoving) throw refusal(action, "precondition", "it is being removed");
     if (outcomeOf(application, record.revision, store) === undefined) {
-      throw refusal(action, "precondition", "it is rolling out; wait for the end of that");
+      throw refusal(action, "precondition", "it is rolling out; wait until the rollout ends");
     }
     const key = store.rollout(application)?.value.serving;
     if (!key) {

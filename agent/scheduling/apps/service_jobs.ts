@@ -58,7 +58,9 @@ export class ServiceJobs {
   ): Promise<VmSpawnResponse> {
     const { store, core, states, placer, imageChoice, workloadSecrets, newId } = this.#options;
     const { name } = application, action = `run a service of "${name.slice(0, 64)}"`;
-    if (application.services.length !== 1) throw refusal(action, "invalid", "exactly one must be given");
+    if (application.services.length !== 1) {
+      throw refusal(action, "invalid", "exactly one service must be given");
+    }
     const record = store.record(name);
     if (record === undefined || record.isRemoving) throw notFound(name);
     const key = store.rollout(name)?.value.serving || record.revision, revision = store.revision(name, key);

@@ -175,15 +175,17 @@ export class RunVotes {
     if (dueMs > nowMs + MAX_CLOCK_AHEAD_MS) {
       return { objection: "the clocks differ: it is not due yet", taken: false };
     }
-    if (dueMs <= this.#lostUntilMs) return { objection: "a node has lost its votes", taken: false };
+    if (dueMs <= this.#lostUntilMs) {
+      return { objection: "a node has lost its record of which runs were started", taken: false };
+    }
     const latest = this.#votes.get(scheduleId);
     // A vote for a time that is still ahead was given while this node's clock was ahead. It would block all runs until then.
     const given = latest !== undefined && latest.dueMs > nowMs + MAX_CLOCK_AHEAD_MS ? undefined : latest;
     if (given !== undefined && given.dueMs > dueMs) {
-      return { objection: "a later run is decided", taken: true };
+      return { objection: "a later run has already been assigned", taken: true };
     }
     if (given?.dueMs === dueMs && given.nodeId !== nodeId) {
-      return { objection: "another node decides about it", taken: true };
+      return { objection: "the run is assigned to another node", taken: true };
     }
     if (given?.dueMs !== dueMs) {
       this.#votes.set(scheduleId, { dueMs, nodeId });

@@ -54,7 +54,10 @@ async function createSchedule(
   await workloadSecrets.check(spec.secrets, context.signal);
   schedule.request = await pinIfPrivileged(request, context.signal);
   if (schedules.list().length >= MAX_SCHEDULES) {
-    throw new RuntimeError("exhausted", `Cannot create the schedule: there are ${MAX_SCHEDULES}, the limit`);
+    throw new RuntimeError(
+      "exhausted",
+      `Cannot create the schedule: the limit of ${MAX_SCHEDULES} schedules is reached`,
+    );
   }
   const lock = request.name === "" ? undefined : await lockName(request.name, schedule.id, context.signal);
   try {
@@ -72,6 +75,10 @@ function checkRequest({ restart, domains, dryRun, requestId, job }: VmSpawnReque
   }
   if (domains.length > 0) throw invalid("domains", domains[0], "a schedule has a new workload for each run");
   if (dryRun || requestId !== "" || job !== undefined) {
-    throw invalid("schedule", requestId, "it has no dry run, request id or other job");
+    throw invalid(
+      "schedule",
+      requestId,
+      "it cannot be combined with a dry run, a request id or job settings",
+    );
   }
 }

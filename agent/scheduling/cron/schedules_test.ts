@@ -66,7 +66,7 @@ Deno.test("a member votes for one node per due time, also after a restart", asyn
   const votes = await RunVotes.open(path);
   assert.deepEqual(
     await Promise.all([vote(votes, 60_000, "a"), vote(votes, 60_000, "b"), vote(votes, 60_000, "a")]),
-    ["", "another node decides about it", ""],
+    ["", "the run is assigned to another node", ""],
   );
   const next = await RunVotes.open(path);
   assert.match(await vote(next, 60_000, "b"), /another node/);
@@ -82,6 +82,6 @@ Deno.test("a member votes for one node per due time, also after a restart", asyn
   assert.equal(await vote(next, 60_000, "a"), "", "the oldest vote is evicted");
   await Deno.writeTextFile(path, "");
   const damaged = await RunVotes.open(path, 80_000);
-  assert.match(await vote(damaged, 80_000 + MAX_CLOCK_AHEAD_MS, "b"), /lost its votes/);
+  assert.match(await vote(damaged, 80_000 + MAX_CLOCK_AHEAD_MS, "b"), /lost its record of which runs/);
   assert.equal(await vote(damaged, 120_000, "b"), "");
 });

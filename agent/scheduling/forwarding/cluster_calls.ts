@@ -133,7 +133,7 @@ export class ClusterCalls {
       driver.tombstone({ id, generation });
       throw new RuntimeError(
         "unavailable",
-        `Cannot reach node "${nodeName}": workload "${id}" ends as soon as it can be reached`,
+        `Cannot reach node "${nodeName}": workload "${id}" will be stopped as soon as the node is back`,
         { cause: error },
       );
     }

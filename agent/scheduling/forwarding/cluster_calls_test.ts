@@ -19,7 +19,7 @@ Deno.test("a workload is stopped for good even if its node does not answer the c
     } as unknown as ClusterCallsOptions);
     await assert.rejects(calls.stop("w"), {
       code: "unavailable",
-      message: /ends as soon as it can be reached$/,
+      message: /will be stopped as soon as the node is back$/,
     });
     assert.deepEqual(stopped, ["w"], code);
   }

@@ -29,7 +29,7 @@ export interface LocalFilesOptions {
 
 /** Returns the file service for calls from other nodes. It covers only this node's workloads. */
 export function localFiles({ engine: { files } }: LocalFilesOptions): Files {
-  const copies = new Slots("copies of files", MAX_FILE_COPIES);
+  const copies = new Slots("file transfers", MAX_FILE_COPIES);
   return {
     async stat({ id, path }) {
       return create(StatFileResponseSchema, { type: await files.typeOf(id, path) });
@@ -94,7 +94,7 @@ async function begin(
   const rest = requests[Symbol.asyncIterator]();
   const first = await rest.next();
   if (first.done || first.value.request.case !== "start") {
-    throw new RuntimeError("invalid", "Cannot copy files: the first message must be its start");
+    throw new RuntimeError("invalid", "Cannot copy files: the first message must be a start message");
   }
   return { start: first.value.request.value, rest };
 }

@@ -99,8 +99,10 @@ export class LogSearch {
         throw new RuntimeError(
           "unavailable",
           isLost
-            ? `Cannot follow the log of workload "${id}": its node is unreachable, and the workload runs on no other`
-            : `Cannot follow the log of workload "${id}": it has ended on its node, and the workload runs on no other yet`,
+            ? `Cannot follow the log of workload "${id}": its node is unreachable, ` +
+              "and no other node runs the workload"
+            : `Cannot follow the log of workload "${id}": it has ended on its node, ` +
+              "and no other node runs the workload yet",
         );
       }
       await delay(NEXT_LOG_POLL_MS, undefined, { signal }).catch(() => {});

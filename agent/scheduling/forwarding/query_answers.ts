@@ -168,6 +168,6 @@ export class QueryAnswers {
 }
 
 function required<T>(value: T | undefined): T {
-  if (value === undefined) throw new Error("Cannot answer the query: its content is not what its kind says");
+  if (value === undefined) throw new Error("Cannot answer the query: its content does not match its kind");
   return value;
 }

@@ -64,7 +64,7 @@ export async function takeStart<R extends { request: { case: string | undefined 
   const first = await iterator.next();
   if (first.done || first.value.request.case !== "start") {
     throw new ConnectError(
-      "Cannot open the session: the first message must be its start",
+      "Cannot open the session: the first message must be a start message",
       Code.InvalidArgument,
     );
   }
@@ -117,7 +117,7 @@ async function feed(
         if (request.value) return DETACHED;
         break;
       case "start":
-        throw new ConnectError("Cannot start the session again: it runs", Code.InvalidArgument);
+        throw new ConnectError("Cannot start the session again: it is already running", Code.InvalidArgument);
       case undefined:
         throw new ConnectError("Cannot accept an empty message", Code.InvalidArgument);
     }

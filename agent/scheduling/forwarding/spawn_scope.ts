@@ -104,7 +104,8 @@ function contained(...fields: (keyof Privileges)[]): Rules<Privileges> {
     if (option === undefined) return;
     throw new RuntimeError(
       "denied",
-      `Cannot use ${option}: with this token workloads must keep their containment; use a token without a scope`,
+      `Cannot use ${option}: with this token workloads cannot weaken their isolation; ` +
+        "use a token without a scope",
     );
   }]));
 }
@@ -118,7 +119,7 @@ function keyAboutOthers(policyJson: string): string | undefined {
   try {
     file = JSON.parse(policyJson);
   } catch (cause) {
-    throw new RuntimeError("invalid", "Cannot accept policy_json: it is no JSON", { cause });
+    throw new RuntimeError("invalid", "Cannot accept policy_json: it is not valid JSON", { cause });
   }
   const keys = ["beside", "not_beside", "prefer_beside", "prefer_not_beside", "spread"] as const;
   return keys.find((key) => file?.rules?.[key] !== undefined) ??

@@ -232,7 +232,7 @@ function positionOf(after: string): number {
   if (Number.isSafeInteger(offset)) return offset;
   throw new RuntimeError(
     "invalid",
-    `Cannot accept after "${after.slice(0, 64)}": it is no position in a log`,
+    `Cannot accept after "${after.slice(0, 64)}": it is not a position in a log`,
   );
 }
 
@@ -340,7 +340,7 @@ async function* session<R extends ExecRequest | AttachRequest | ForwardPortReque
   const first = await iterator.next();
   if (first.done || first.value.request.case !== "start") {
     throw new ConnectError(
-      "Cannot open the session: the first message must be its start",
+      "Cannot open the session: the first message must be a start message",
       Code.InvalidArgument,
     );
   }

@@ -215,7 +215,9 @@ export class ClusterMoves {
   node(node: string): TargetNode {
     const { id, name, life, kind } = this.#options.view.node(node);
     if (life !== "live") return { id, name, refusal: "is unreachable" };
-    return kind === "hypercore" ? { id, name } : { id, name, refusal: "takes no workloads with an id" };
+    return kind === "hypercore"
+      ? { id, name }
+      : { id, name, refusal: "runs the original Hypercore or plain Serf, and cannot take part in a move" };
   }
 
   /** Returns the generation of a workload's copy on its node; undefined if that copy has ended or is being stopped. */
@@ -247,7 +249,7 @@ export class ClusterMoves {
       headers: onBehalfOf(by),
     });
     if (request === undefined) {
-      throw new RuntimeError("not-found", `Cannot move workload "${id}": it has no request`);
+      throw new RuntimeError("not-found", `Cannot move workload "${id}": its configuration is unknown`);
     }
     return request;
   }

@@ -74,7 +74,7 @@ Deno.test("a group that moves back takes along a member that has started meanwhi
     attempts.push(companions.map(({ id }) => id));
     if (attempts.length > 1) return Promise.reject(new Error("seen enough"));
     started.push("backup");
-    return Promise.reject(new RuntimeError("precondition", "backup is running with its volumes"));
+    return Promise.reject(new RuntimeError("precondition", "backup shares its volumes and is running"));
   };
   const moves = new ClusterMoves({ core, view, placer: { putBack } } as unknown as ClusterMovesOptions);
   const [workload, ...companions] = ["db", "app", "backup"].map((id) =>

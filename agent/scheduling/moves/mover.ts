@@ -148,8 +148,12 @@ export class Mover {
     yield { id, step: "waiting", detail: `${awaited} is not healthy` };
     const name = await this.#sets.awaitOthers(workload, signal);
     if (name === undefined) return;
-    const remedy = `repair it, or run "hypercore move ${id}" to have both down`;
-    throw refusal(id, "precondition", `${name} of its stateful set is not healthy; ${remedy}`);
+    const remedy = `repair it, or run "hypercore move ${id}" if both may be down at once`;
+    throw refusal(
+      id,
+      "precondition",
+      `${name}, another member of its stateful set, is not healthy; ${remedy}`,
+    );
   }
 
   /**
@@ -176,7 +180,7 @@ export class Mover {
           by,
         };
         await this.#cluster.evict({ ...workload, nodeId: node.id }, all).catch((error) => {
-          reason += `; the copy there may be left: ${reasonOf(error)}`;
+          reason += `; the instance there may still exist: ${reasonOf(error)}`;
         });
       }
     }

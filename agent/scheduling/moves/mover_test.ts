@@ -229,6 +229,9 @@ Deno.test("a drain leaves a member whose stateful set stays unhealthy, and a mov
   );
   const steps = await drain();
   assert.deepEqual([steps.map(({ step }) => step), deeds], [["waiting", "failed"], []]);
-  assert.match(steps[1].detail!, /kv\/etcd2\.1 of its stateful set is not healthy; .* "hypercore move web"/);
+  assert.match(
+    steps[1].detail!,
+    /kv\/etcd2\.1, another member of its stateful set, is not healthy; .* "hypercore move web"/,
+  );
   assert.equal((await move()).at(-1)!.step, "moved");
 });

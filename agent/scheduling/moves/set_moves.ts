@@ -40,7 +40,7 @@ export class SetMoves {
     const { locks, otherMembers } = this.#options;
     if (replica === undefined || otherMembers(replica).length === 0) return undefined;
     return await patiently(
-      () => locks.take(setsLockKey(replica.application), "a member is being moved"),
+      () => locks.take(setsLockKey(replica.application), "another replica is being moved"),
       signal,
     );
   }

@@ -46,7 +46,10 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
         each.id !== id && !companionIds.includes(each.id)
       );
       if (other !== undefined) {
-        throw groupChanged(id, `${listedName(other.spec) ?? other.id} is ${other.phase} with its volumes`);
+        throw groupChanged(
+          id,
+          `${listedName(other.spec) ?? other.id} shares its volumes and is ${other.phase}`,
+        );
       }
       await requireRsync();
       const found = await pathsOf(manager, names);
@@ -81,7 +84,7 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       const lease = { ...successor, leaseMs: Math.min(leaseMs, MAX_LEASE_MS) };
       const names = await movedVolumes(options, { id, companionIds });
       if (new Set(names).symmetricDifference(new Set(copied)).size > 0) {
-        throw groupChanged(id, "its group has other volumes now");
+        throw groupChanged(id, "the volumes that move with it have changed");
       }
       return { generation: BigInt(await manager.hold(id, { ...lease, companionIds, volumes: names })) };
     },

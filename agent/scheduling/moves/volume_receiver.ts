@@ -110,7 +110,7 @@ export class VolumeReceiver implements IncomingVolumes {
     // Their registers could not change in one step.
     const plain = switched && volumes.find((volume) => volume.id !== "");
     if (plain !== undefined) {
-      throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others of its group`);
+      throw refusal(id, `volume "${plain.name}" is not mirrored yet, unlike others that move with it`);
     }
     const check = () => manager.dryRun(withoutVolumes(request));
     // The checks and the image pull come first, so that their failure does not interrupt the workload.

@@ -31,7 +31,7 @@ export async function evictLocal(
     ) {
       throw new RuntimeError(
         "precondition",
-        `Cannot end a copy of workload "${id}": it has replaced the earlier one`,
+        `Cannot end this instance of workload "${id}": it has already replaced the earlier one`,
       );
     }
   }

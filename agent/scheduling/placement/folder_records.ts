@@ -66,7 +66,7 @@ export class FolderRecords {
     const take = () => locks.take(`folders/${user.owner}`, "a placement");
     const lock = await takeWithin(take, { timeoutMs: LOCK_WAIT_MS, signal });
     if (lock.kind === "held") {
-      const message = `Cannot choose a node for "${user.owner}": another placement has not ended`;
+      const message = `Cannot choose a node for "${user.owner}": another placement is still in progress`;
       throw new RuntimeError("unavailable", message);
     }
     stack.defer(() => lock.release(nodeId));

@@ -212,7 +212,7 @@ export class LocalNode {
       }
       if (present.record.generation >= generation && present.phase !== "stopping") return this.#answer(id);
       // An older copy that was replaced while this node was down, or one that is being stopped.
-      await manager.stop(id, { replaced: "a newer copy starts here" });
+      await manager.stop(id, { replaced: "a newer instance starts here" });
     }
     const ending = manager.list().find(({ phase, spec }) =>
       phase === "stopping" && spec.name === request.name

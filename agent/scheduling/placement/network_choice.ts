@@ -35,7 +35,7 @@ export function chooseByNetwork<N extends { id: string }>(
   if (left.length > 0) return left;
   throw new RuntimeError(
     "precondition",
-    `Cannot choose another node than "${homes[0].nodeName}": it shares a network there`,
+    `Cannot choose a node other than "${homes[0].nodeName}": it shares the network of a workload there`,
   );
 }
 

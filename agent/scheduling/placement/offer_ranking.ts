@@ -250,7 +250,7 @@ export class OfferRanking {
       const more = names.length - shown.length;
       parts.push(`${shown.join(", ")}${more > 0 ? ` and ${more} more` : ""}: ${reason}`);
     }
-    return new Error(`${what}: no node takes it (${parts.join("; ")})`);
+    return new Error(`${what}: no node can run it (${parts.join("; ")})`);
   }
 
   /**
@@ -260,11 +260,11 @@ export class OfferRanking {
   #refusalBefore(candidate: PlacementCandidate, constraints: readonly Constraint[]): string | undefined {
     const { request, policy } = this.#options;
     if (request.node !== "" && !isCalled(candidate, request.node)) {
-      return `only node "${request.node}" may have it`;
+      return `the workload is restricted to node "${request.node}"`;
     }
     if (candidate.cordoned) return "it is cordoned";
     const broken = brokenConstraint(constraints, candidate);
-    if (broken !== undefined) return `constraint "${broken}" does not hold`;
+    if (broken !== undefined) return `constraint "${broken}" is not met`;
     const judgement = policy?.judge(request, candidate, undefined);
     return judgement !== undefined && "refused" in judgement ? judgement.refused : undefined;
   }

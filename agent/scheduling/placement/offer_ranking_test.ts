@@ -109,8 +109,8 @@ Deno.test("ineligible nodes are not asked", () => {
   assert.deepEqual(placing.ask(), ["c"]);
   placing.refused("c", "the port 80 is taken");
   const reasons =
-    '(name-a: it is cordoned; name-b: constraint "disk=ssd" does not hold; name-c: the port 80 is taken)';
-  assert.equal(placing.error().message, `Cannot place "example/web:1": no node takes it ${reasons}`);
+    '(name-a: it is cordoned; name-b: constraint "disk=ssd" is not met; name-c: the port 80 is taken)';
+  assert.equal(placing.error().message, `Cannot place "example/web:1": no node can run it ${reasons}`);
   // The message does not depend on the order of the nodes.
   const turned = placement(nodes.toReversed(), { constraints: ["disk=ssd"] });
   turned.ask();

@@ -81,20 +81,20 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       if (request === undefined) {
         throw new RuntimeError(
           "not-found",
-          `Cannot find the request of workload "${id.slice(0, 40)}" on this node`,
+          `Cannot find the configuration of workload "${id.slice(0, 40)}" on this node`,
         );
       }
       return await Promise.resolve({ request });
     },
     async installKeys({ keys, records }) {
       if (options.keyring === undefined || keys === undefined) {
-        throw new RuntimeError("precondition", "Cannot install keys: this node runs without enrolment");
+        throw new RuntimeError("precondition", "Cannot install keys: this node does not use join tokens");
       }
       await options.records.merge(records, { isVouched: true });
       await options.keyring.install(keys);
       // A revoked node may know them.
       if (options.keyring.supersedes(keys)) {
-        throw new RuntimeError("precondition", "Cannot install keys: this node has later ones");
+        throw new RuntimeError("precondition", "Cannot install keys: this node has newer ones");
       }
       return {};
     },
@@ -122,7 +122,10 @@ async function* place(
 ): AsyncGenerator<MessageInitShape<typeof SpawnEventSchema>> {
   const { dataFrom, lostNodeId, minUptimeMs, returning, siblings, companions } = options;
   if (request === undefined || !ID.test(id)) {
-    throw new RuntimeError("invalid", `Cannot place workload "${id.slice(0, 40)}": no request, or no id`);
+    throw new RuntimeError(
+      "invalid",
+      `Cannot place workload "${id.slice(0, 40)}": the request or a valid id is missing`,
+    );
   }
   const placed = streamProgress((report) =>
     local.start(request, {

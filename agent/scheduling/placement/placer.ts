@@ -356,7 +356,7 @@ export class Placer {
     if (nodeId === this.#options.nodeId) return local.start(request, options);
     const member = membership.members().get(nodeId);
     if (member === undefined) {
-      throw new RuntimeError("unavailable", `Cannot reach node "${nodeId}": it is no member any more`);
+      throw new RuntimeError("unavailable", `Cannot reach node "${nodeId}": it is no longer a member`);
     }
     if (isForeign(member)) return new OriginalNodes(membership).spawn(member, request, options.signal);
     return this.#startByCall(nodeId, request, options);
@@ -386,7 +386,7 @@ export class Placer {
     }
     throw new RuntimeError(
       "unavailable",
-      `Cannot start workload "${options.id}": the node's answer broke off`,
+      `Cannot start workload "${options.id}": the node's response ended early`,
     );
   }
 }

@@ -322,5 +322,5 @@ export function plannedCompanions({ replica }: VmSpawnRequest, groups: ServiceGr
 }
 
 function refusal(reason: string): RuntimeError {
-  return new RuntimeError("exhausted", `Cannot take the group: ${reason}`);
+  return new RuntimeError("exhausted", `Cannot run the services together: ${reason}`);
 }

@@ -49,7 +49,11 @@ export class VolumeNodes {
     if (others.length === 0) return candidates;
     left = having(wanted, others.flatMap((volume) => this.#holders(volume)));
     if (left.length > 0) return left;
-    throw refusal(`Cannot start apart from volume "${others[0]}" of its group`, this.#holders(others[0]));
+    throw refusal(
+      `Cannot start on a node without volume "${others[0]}", ` +
+        "because services that share volumes run together",
+      this.#holders(others[0]),
+    );
   }
 
   /**

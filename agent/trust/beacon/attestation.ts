@@ -60,7 +60,7 @@ export function decodeChallenge(
 ): Challenge | { reason: string } {
   const type = ATTESTATION_TYPES.find((each) => each === asked.attestationType);
   if (type === undefined) {
-    return { reason: `there is no attestation "${asked.attestationType.slice(0, 40)}"` };
+    return { reason: `unknown attestation type "${asked.attestationType.slice(0, 40)}"` };
   }
   const fields = readObject(asked.attestationData);
   if ("reason" in fields) return fields;
@@ -117,22 +117,22 @@ export function verifyAttestation(
   if (publicKey === undefined || signatureBytes === undefined) {
     return { reason: "its key or signature cannot be read" };
   }
-  if (claim.nodeId !== challenge.nodeId) return { reason: "the key known is another node's" };
+  if (claim.nodeId !== challenge.nodeId) return { reason: "the key on record belongs to another node" };
   if (!isSameBytes(publicKey, claim.publicKey)) {
-    return { reason: "its key is not the one that the node is known by" };
+    return { reason: "its key differs from the one on record for the node" };
   }
   const bytes = new TextEncoder().encode(text);
   if (!verify(publicKey, "hypercore/attest/1", bytes, signatureBytes)) {
-    return { reason: "its signature is not good" };
+    return { reason: "its signature is invalid" };
   }
   const parsed = readObject(bytes);
   if ("reason" in parsed) return parsed;
   const statement = parsed.value;
-  if (statement.node !== challenge.nodeId) return { reason: "it is another node's" };
-  if (statement.nonce !== challenge.nonce.toBase64()) return { reason: "it does not answer this question" };
+  if (statement.node !== challenge.nodeId) return { reason: "it comes from another node" };
+  if (statement.nonce !== challenge.nonce.toBase64()) return { reason: "it does not answer this challenge" };
   if (statement.type !== challenge.type) return { reason: "it attests something else" };
-  if (statement.workload !== challenge.workload) return { reason: "it is of another workload" };
-  if (!Number.isSafeInteger(statement.at_ms)) return { reason: "it does not say when it was made" };
+  if (statement.workload !== challenge.workload) return { reason: "it belongs to another workload" };
+  if (!Number.isSafeInteger(statement.at_ms)) return { reason: "it has no valid timestamp" };
   return { statement, text, signature: signatureBytes, publicKey };
 }
 
@@ -159,7 +159,7 @@ function readObject(bytes: Uint8Array): { value: Record<string, CanonicalValue> 
   if ("reason" in parsed) return parsed;
   const { value } = parsed;
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    return { reason: "it is no object" };
+    return { reason: "it is not an object" };
   }
   return { value: value as Record<string, CanonicalValue> };
 }

@@ -52,11 +52,11 @@ Deno.test("a replayed attestation is refused by its nonce", () => {
   const first = challengeFor(identity);
   const answer = attest(first, { identity, attributes, nowMs: 1 });
   assert.equal(judge(answer, first, identity), "");
-  assert.equal(judge(answer, challengeFor(identity), identity), "it does not answer this question");
+  assert.equal(judge(answer, challengeFor(identity), identity), "it does not answer this challenge");
   const other = challengeFor(identity, { nonce: first.nonce, type: "NODE_IDENTITY" });
   assert.equal(judge(answer, other, identity), "it attests something else");
   const workload = challengeFor(identity, { nonce: first.nonce, workload: "x" });
-  assert.equal(judge(answer, workload, identity), "it is of another workload");
+  assert.equal(judge(answer, workload, identity), "it belongs to another workload");
 });
 
 Deno.test("an attestation signed with another key is refused", async () => {
@@ -65,11 +65,11 @@ Deno.test("an attestation signed with another key is refused", async () => {
   assert.equal(judge(attest(challenge, { identity, attributes, nowMs: 1 }), challenge, identity), "");
   const forger = memoryIdentity();
   const byItself = attest(challenge, { identity: forger, attributes, nowMs: 1 });
-  assert.match(judge(byItself, challenge, identity), /its key is not the one/);
+  assert.match(judge(byItself, challenge, identity), /its key differs from the one/);
   const inItsName = { ...claimOf(identity), sign: forger.sign } as NodeIdentity;
   assert.equal(
     judge(attest(challenge, { identity: inItsName, attributes, nowMs: 1 }), challenge, identity),
-    "its signature is not good",
+    "its signature is invalid",
   );
   const otherContext = {
     ...claimOf(identity),
@@ -77,11 +77,11 @@ Deno.test("an attestation signed with another key is refused", async () => {
   } as NodeIdentity;
   assert.equal(
     judge(attest(challenge, { identity: otherContext, attributes, nowMs: 1 }), challenge, identity),
-    "its signature is not good",
+    "its signature is invalid",
   );
   const lying = { ...claimOf(forger), nodeId: identity.nodeId };
   const answered = verifyAttestation(byItself, { challenge: challengeFor(forger), claim: lying });
-  assert.deepEqual(answered, { reason: "the key known is another node's" });
+  assert.deepEqual(answered, { reason: "the key on record belongs to another node" });
 
   const before = claimOf(identity);
   await identity.rotate(2);
@@ -119,10 +119,10 @@ Deno.test("an invalid challenge is refused", () => {
   assert.ok(!("reason" in ask("NODE_IDENTITY", { nonce })));
   for (
     const [type, data, reason] of [
-      ["EVERYTHING", { nonce }, /no attestation "EVERYTHING"/],
+      ["EVERYTHING", { nonce }, /unknown attestation type "EVERYTHING"/],
       ["NODE_IDENTITY", { nonce: "AAAA" }, /nonce is not 32 bytes/],
       ["NODE_IDENTITY", {}, /nonce/],
-      ["NODE_IDENTITY", [], /no object/],
+      ["NODE_IDENTITY", [], /not an object/],
       ["NODE_IDENTITY", "{", /not JSON/],
       ["NODE_IDENTITY", ` {"nonce":"${nonce}"}`, /canonical/],
       ["NODE_IDENTITY", { nonce, workload: "x" }, /wrong or missing/],

@@ -89,7 +89,7 @@ export class Attestations {
     const startMs = elapsedMs();
     const claim = claimOf(nodeId);
     const result = claim === undefined
-      ? { reason: "it is not known here by a signed state" }
+      ? { reason: "this node has not received a signed state from it" }
       : await this.#challenge({ nodeId, type, workload }, claim, signal);
     const latencyMs = elapsedMs() - startMs;
     const judged = "reason" in result ? result : this.#compare(result, { nodeId, type, workload });
@@ -137,11 +137,14 @@ export class Attestations {
     if (type === undefined) {
       throw new RuntimeError(
         "invalid",
-        `Cannot attest "${text.slice(0, 40)}": it is none of ${ATTESTATION_TYPES.join(", ")}`,
+        `Cannot attest "${text.slice(0, 40)}": it must be one of ${ATTESTATION_TYPES.join(", ")}`,
       );
     }
     if ((type === "WORKLOAD") !== (request.workload !== "")) {
-      throw new RuntimeError("invalid", "Cannot attest: WORKLOAD and a workload go together");
+      throw new RuntimeError(
+        "invalid",
+        "Cannot attest: the type WORKLOAD needs a workload, and other types take none",
+      );
     }
     if (type !== "WORKLOAD") return { nodeId: view.nodeId(request.node), type, workload: undefined };
     const found = view.find(request.workload);
@@ -168,11 +171,11 @@ export class Attestations {
       if (answer === undefined) continue;
       if ("reason" in answer) return answer;
       if (answer.nodeId !== target.nodeId || answer.attestationType !== target.type) {
-        return { reason: "it answers another question" };
+        return { reason: "it answers another challenge" };
       }
       return verifyAttestation(answer.attestationData, { challenge, claim });
     }
-    return { reason: `it did not answer, ${ATTEST_TRIES} times` };
+    return { reason: `it did not answer in ${ATTEST_TRIES} attempts` };
   }
 
   async #query(
@@ -243,17 +246,18 @@ export class Attestations {
     const attributes = attributesOf(attested);
     if (target.type === "STATE_HASH") {
       const known = this.#options.rootOf(target.nodeId);
-      if (known === undefined) return { ...attested, remark: "no state of it is known here" };
+      if (known === undefined) return { ...attested, remark: "this node has not received its state" };
       const isSameVersion = attributes.incarnation === String(known.incarnation) &&
         attributes.version === String(known.version);
       if (!isSameVersion) {
         return {
           ...attested,
-          remark: `version ${known.version} is known here, it is at ${attributes.version}`,
+          remark: `this node has version ${known.version} of its state, ` +
+            `and it is at version ${attributes.version}`,
         };
       }
       if (attributes.root !== known.root.toHex()) {
-        return { reason: `it announced another state of version ${known.version}` };
+        return { reason: `it announced a different state as version ${known.version}` };
       }
       return { ...attested, remark: "the same state is known here" };
     }

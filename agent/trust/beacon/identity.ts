@@ -212,7 +212,7 @@ export function verifyClaim(claim: IdentityClaim): { keys: Uint8Array[] } | { re
 
 /** Parses the records of key rotations without verifying their signatures. Returns the reason if they are invalid. */
 export function parseRotations(value: unknown): { rotations: RotationRecord[] } | { reason: string } {
-  if (!Array.isArray(value)) return { reason: "its rotations are no list" };
+  if (!Array.isArray(value)) return { reason: "its key rotations are not a list" };
   if (value.length > MAX_ROTATIONS) return { reason: `it has more than ${MAX_ROTATIONS} rotations` };
   const isWhole = value.every((each) =>
     typeof each === "object" && each !== null && Object.keys(each).sort().join() === FIELDS &&
@@ -258,10 +258,10 @@ function checkRecord(
   if (!oldKey || !newKey || !oldSignature || !newSignature) {
     return { reason: "a key or signature cannot be read" };
   }
-  if (record.node_id !== expected.nodeId) return { reason: "it is of another node" };
+  if (record.node_id !== expected.nodeId) return { reason: "it belongs to another node" };
   if (record.seq !== expected.seq) return { reason: "it is out of order" };
   if (expected.oldKey !== undefined && !isSameBytes(expected.oldKey, oldKey)) {
-    return { reason: "it does not follow from the key before" };
+    return { reason: "it does not follow from the previous key" };
   }
   const { new_signature: _new, old_signature: _old, ...body } = record;
   let bytes: Uint8Array;

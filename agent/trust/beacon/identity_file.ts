@@ -148,7 +148,7 @@ export async function rotateIdentity(
     const current = await readIdentity(path);
     if (current === undefined) throw new Error(NONE);
     if (options.nodeId !== undefined && current.nodeId !== options.nodeId) {
-      throw new Error(`it is of node ${current.nodeId} by now; start the agent anew`);
+      throw new Error(`it now belongs to node ${current.nodeId}; restart the agent`);
     }
     const next = current.rotated(PrivateKey.generate(), options.nowMs);
     await writeAtomically(path, next.text());
@@ -169,7 +169,7 @@ export async function readIdentity(path: string): Promise<FileIdentity | undefin
   if (info.ino !== before.ino || info.dev !== before.dev) {
     throw new Error("somebody replaced it while it was read");
   }
-  if ((info.mode! & 0o077) !== 0) throw new Error("others may read it; its mode must be 0600");
+  if ((info.mode! & 0o077) !== 0) throw new Error("other users can read it; its mode must be 0600");
   if (info.uid !== Deno.uid() && info.uid !== 0) throw new Error("it belongs to another user");
   if (info.size > MAX_IDENTITY_BYTES) throw new Error(`it is larger than ${MAX_IDENTITY_BYTES} bytes`);
   return FileIdentity.parse(await new Response(file.readable).text());

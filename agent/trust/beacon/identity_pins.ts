@@ -66,10 +66,13 @@ export class PinnedPeers {
     if ("reason" in verdict) return { accepted: false, reason: verdict.reason };
     if (pin !== undefined) {
       if (claim.rotations.length <= pin.rotations) {
-        return { accepted: false, reason: "it has rotated away from this key, or the key is not its own" };
+        return {
+          accepted: false,
+          reason: "it has replaced this key with a newer one, or the key is not its own",
+        };
       }
       if (!isSameBytes(verdict.keys[pin.rotations], pin.publicKey)) {
-        return { accepted: false, reason: "its rotations do not lead from the pinned key" };
+        return { accepted: false, reason: "its key rotations do not start from the pinned key" };
       }
     }
     return { accepted: true, change: pin === undefined ? "new" : "rotated" };

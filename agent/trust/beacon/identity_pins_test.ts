@@ -27,14 +27,14 @@ Deno.test("a rotation updates the pin and refuses old keys and forged histories"
   const fork = first.rotated(PrivateKey.generate(), 3);
   assert(pins.accept(first, 0).accepted);
   assert.deepEqual(pins.accept(second, 1), { accepted: true, change: "rotated" });
-  assert.match(refusal(pins.accept(first, 2)), /rotated away/);
-  assert.match(refusal(pins.accept(fork, 2)), /rotated away/);
+  assert.match(refusal(pins.accept(first, 2)), /replaced this key/);
+  assert.match(refusal(pins.accept(fork, 2)), /replaced this key/);
   assert.match(
     refusal(pins.accept(fork.rotated(PrivateKey.generate(), 4), 2)),
-    /do not lead from the pinned key/,
+    /do not start from the pinned key/,
   );
   assert.deepEqual(pins.accept(third, 3), { accepted: true, change: "rotated" });
-  assert.match(refusal(pins.accept(second, 4)), /rotated away/);
+  assert.match(refusal(pins.accept(second, 4)), /replaced this key/);
 });
 
 Deno.test("pins and rotations survive a dump and load", () => {

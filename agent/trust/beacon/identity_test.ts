@@ -129,7 +129,7 @@ Deno.test("rotations cannot be dropped, reordered, copied or exceed the limit", 
     ["middle", rotations.toSpliced(3, 1), /rotation 4: it is out of order/],
     ["all", [], /its id does not belong/],
     ["too many", [...rotations, rotations[0]], /more than/],
-    ["foreign", fresh().rotated(PrivateKey.generate(), 1).rotations, /of another node/],
+    ["foreign", fresh().rotated(PrivateKey.generate(), 1).rotations, /belongs to another node/],
   ];
   for (const [what, records, reason] of refused) {
     const verdict = verifyClaim({ nodeId, publicKey, rotations: records });

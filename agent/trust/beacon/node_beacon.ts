@@ -185,7 +185,7 @@ export class NodeBeacon implements AsyncDisposable {
   /** Detects the capabilities of this machine again. The next {@linkcode refresh} publishes them. */
   detectAgain(): void {
     this.#detect().catch((error) => {
-      this.#options.log.warn("cannot look at what this machine can do", { error: String(error) });
+      this.#options.log.warn("cannot detect this machine's capabilities", { error: String(error) });
     });
   }
 

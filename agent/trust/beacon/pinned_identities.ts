@@ -107,7 +107,7 @@ export async function loadPins(dataDir: string, options: { log: Log }): Promise<
     const { size } = await Deno.lstat(path);
     if (size > MAX_PINS_BYTES) throw new SyntaxError(`it is larger than ${MAX_PINS_BYTES} bytes`);
     entries = JSON.parse(await Deno.readTextFile(path));
-    if (!Array.isArray(entries)) throw new SyntaxError("it holds no list");
+    if (!Array.isArray(entries)) throw new SyntaxError("it does not contain a list");
     const { unreadable } = pins.load(entries);
     if (unreadable > 0) options.log.warn("some pinned keys of peers cannot be read", { path, unreadable });
   } catch (error) {

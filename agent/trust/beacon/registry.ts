@@ -92,7 +92,7 @@ export class Registry implements AsyncDisposable {
     this.#wasConnected = isConnected;
     const { log, endpoint, onState } = this.#options;
     const registry = endpointText(endpoint);
-    if (state.kind === "connected") log.info("the beacon registry knows this node", { registry });
+    if (state.kind === "connected") log.info("registered with the beacon registry", { registry });
     else log.warn("no beacon registry: going on without it", { registry, reason: state.reason });
     onState?.(isConnected);
   }

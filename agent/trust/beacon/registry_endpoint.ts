@@ -11,7 +11,7 @@ export function parseRegistryEndpoint(text: string): RegistryEndpoint {
   if (protocol === "http:" || protocol === "https:") {
     return { kind: "http", base: origin + pathname.replace(/\/+$/, "") };
   }
-  if (protocol !== "tcp:") throw new Error(`"${shown}" is none of http://, https:// and tcp://`);
+  if (protocol !== "tcp:") throw new Error(`"${shown}" must begin with http://, https:// or tcp://`);
   if (hostname === "" || port === "" || port === "0" || (pathname !== "" && pathname !== "/")) {
     throw new Error(`"${shown}" is not tcp://host:port`);
   }

@@ -70,7 +70,7 @@ Deno.test("only http, https and tcp endpoints are accepted", () => {
   for (
     const [text, reason] of [
       ["registry", /not a URL/],
-      ["ftp://x:1", /none of http/],
+      ["ftp://x:1", /must begin with http/],
       ["tcp://x", /not tcp:\/\/host:port/],
       ["tcp://x:1/y", /not tcp:\/\/host:port/],
       ["http://u:p@x", /more than/],

@@ -71,7 +71,7 @@ export class PinningVerifier implements StateVerifier {
     }
     const signatureBytes = fromBase64(signature, SIGNATURE_BYTES);
     if (signatureBytes === undefined || !verify(publicKey, "hypercore/state/1", bytes, signatureBytes)) {
-      return { refused: "its signature is not good" };
+      return { refused: "its signature is invalid" };
     }
     const parsed = parseRecords(header.rotations);
     if ("reason" in parsed) return { refused: parsed.reason };

@@ -34,7 +34,7 @@ export class SignedCalls {
     ) return;
     throw new RuntimeError(
       "denied",
-      `Cannot follow the command for workload "${command.id}": it is not signed`,
+      `Cannot accept the command for workload "${command.id}": it is not signed`,
     );
   }
 }

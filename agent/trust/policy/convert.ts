@@ -119,7 +119,7 @@ function convertPermissions(file: PermissionsFile, report: Report): Permissions 
   for (const key of ["required_image_digests", "required_signatures"] as const) {
     for (const repository of Object.keys(file[key] ?? {})) {
       if (repository.lastIndexOf(":") <= repository.lastIndexOf("/")) continue;
-      report(`/permissions/${key}/${escapePointer(repository)}`, "names a repository, so it has no tag");
+      report(`/permissions/${key}/${escapePointer(repository)}`, "must name a repository without a tag");
     }
   }
   for (const [repository, keys] of Object.entries(file.required_signatures ?? {})) {
@@ -133,7 +133,7 @@ function convertPermissions(file: PermissionsFile, report: Report): Permissions 
     if (
       quota.max_workloads === undefined && quota.max_cores === undefined && quota.max_memory_mib === undefined
     ) {
-      report(`/permissions/quotas/${index}`, "names no maximum");
+      report(`/permissions/quotas/${index}`, "must set at least one maximum");
     }
   });
   return {

@@ -220,7 +220,7 @@ export function judgements(evaluation: Evaluation): (nodeId: string) => Judgemen
     });
     byId.set(node.id, { refused: firstOf(texts) });
   }
-  return (nodeId) => byId.get(nodeId) ?? { refused: "its attributes are unknown to the policy" };
+  return (nodeId) => byId.get(nodeId) ?? { refused: "the policy was not evaluated for this node" };
 }
 
 /** Throws `denied` if the request itself violates a rule. */

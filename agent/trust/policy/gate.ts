@@ -75,7 +75,8 @@ export class PolicyGate {
     if (bytes > MAX_SPAWN_POLICY_BYTES) {
       throw new RuntimeError(
         "invalid",
-        `Cannot use policy "${policy.name}": it has ${bytes} bytes, a spawn takes ${MAX_SPAWN_POLICY_BYTES}`,
+        `Cannot use policy "${policy.name}": it has ${bytes} bytes, ` +
+          `the limit for a spawn is ${MAX_SPAWN_POLICY_BYTES}`,
       );
     }
     return { own: policy, policyJson: text };

@@ -156,7 +156,7 @@ Deno.test("a spawn's own policy tightens the cluster's, by text or by name", asy
 Deno.test("a policy too large for a request is refused", async () => {
   const { gate } = gateOf(undefined);
   const policyJson = JSON.stringify({ name: "a", mode: "enforce" }) + " ".repeat(MAX_SPAWN_POLICY_BYTES);
-  await assert.rejects(gate.choose({ policy: "", policyJson }), /a spawn takes 65536/);
+  await assert.rejects(gate.choose({ policy: "", policyJson }), /the limit for a spawn is 65536/);
 });
 
 Deno.test("a failed evaluation refuses unless the policy permits it", () => {
@@ -219,7 +219,7 @@ Deno.test("a ranking puts permissive violations last and logs the chosen node", 
   const [near, far, farther, gone] = ["id-near", "id-far", "id-farther", "id-gone"].map(judge);
   assert.ok("score" in near && "score" in far && near.score > far.score && near.score > 0 && far.score < 0);
   assert.ok("refused" in farther && /cordon: it takes no new workloads/.test(farther.refused));
-  assert.deepEqual(gone, { refused: "its attributes are unknown to the policy" });
+  assert.deepEqual(gone, { refused: "the policy was not evaluated for this node" });
   assert.equal(observed.filter(({ kind }) => kind === "violation").length, 3);
   assert.deepEqual(logged, []);
   chosen("id-near");

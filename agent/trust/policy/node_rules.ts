@@ -91,16 +91,17 @@ export function nodeChecks(
   for (const patterns of rules.nodes) {
     const matches = anyOf(patterns.map(glob));
     checks.push((node) =>
-      matches(node.name) || matches(node.id)
-        ? undefined
-        : { rule: "rules.nodes", reason: `it is none of ${patterns.join(", ") || "none"}` }
+      matches(node.name) || matches(node.id) ? undefined : {
+        rule: "rules.nodes",
+        reason: `it is not among the allowed nodes (${patterns.join(", ") || "none"})`,
+      }
     );
   }
   for (const pattern of rules.notNodes) {
     const matches = glob(pattern);
     checks.push((node) =>
       matches(node.name) || matches(node.id)
-        ? { rule: "rules.not_nodes", reason: `it is one of ${pattern}` }
+        ? { rule: "rules.not_nodes", reason: `it is excluded by ${pattern}` }
         : undefined
     );
   }
@@ -142,8 +143,9 @@ export function spreadChecks(
       if (ahead <= maxSkew) return undefined;
       return {
         rule,
-        reason: `${spread.tag}=${domain} would have ${ahead} more than the value with the fewest, at most ` +
-          `${maxSkew} are allowed`,
+        reason:
+          `${spread.tag}=${domain} would have ${ahead} more workloads than the tag value with the fewest, ` +
+          `at most ${maxSkew} are allowed`,
       };
     };
   });
@@ -193,7 +195,7 @@ function tagCheck({ tag, values }: TagRule): NodeCheck {
     if (!Object.hasOwn(tags, tag)) return { rule, reason: `it has no tag ${tag}` };
     return matches(tags[tag])
       ? undefined
-      : { rule, reason: `${tag} is "${tags[tag]}", none of ${values.join(", ")}` };
+      : { rule, reason: `${tag} is "${tags[tag]}", not one of ${values.join(", ")}` };
   };
 }
 
@@ -218,7 +220,12 @@ function besideCheck(
     // A node without the tag is in no domain.
     const found = domain === undefined ? 0 : count(domain);
     if (wanted ? found > 0 : found === 0) return undefined;
-    return { rule, reason: wanted ? `no workload is there like ${text}` : `${found} there are like ${text}` };
+    return {
+      rule,
+      reason: wanted
+        ? `no workload there matches ${text}`
+        : `${found} of the workloads there ${found === 1 ? "matches" : "match"} ${text}`,
+    };
   };
 }
 
@@ -308,6 +315,6 @@ function kvmCheck({ capabilities }: Candidate): Finding | undefined {
   if (capabilities?.includes("kvm")) return undefined;
   return {
     rule: "permissions.require_vm_except",
-    reason: "it has no KVM, and emulation is no security boundary",
+    reason: "it has no KVM, and emulation is not a security boundary",
   };
 }

@@ -84,19 +84,23 @@ const rows: Record<string, Row> = {
   "node names and ids": {
     rule: { nodes: ["db-*", "id-n7"] },
     admits: [{ id: "id-n7" }, { id: "db-7" }],
-    refuses: [[{ id: "x" }, /rules\.nodes: it is none of db-\*, id-n7/]],
+    refuses: [[{ id: "x" }, /rules\.nodes: it is not among the allowed nodes \(db-\*, id-n7\)/]],
   },
-  "no node at all": { rule: { nodes: [] }, admits: [], refuses: [[{}, /rules\.nodes: it is none of none/]] },
+  "no node at all": {
+    rule: { nodes: [] },
+    admits: [],
+    refuses: [[{}, /rules\.nodes: it is not among the allowed nodes \(none\)/]],
+  },
   "excluded nodes": {
     rule: { not_nodes: ["bad*"] },
     admits: [{ id: "good" }],
-    refuses: [[{ id: "bad1" }, /not_nodes: it is one of bad\*/]],
+    refuses: [[{ id: "bad1" }, /not_nodes: it is excluded by bad\*/]],
   },
   "node tags": {
     rule: { node_tags: { zone: ["eu-*", "us-1"], disk: "*" } },
     admits: [{ tags: { zone: "eu-2", disk: "ssd" } }, { tags: { zone: "us-1", disk: "" } }],
     refuses: [
-      [{ tags: { zone: "us-2", disk: "ssd" } }, /node_tags\.zone: zone is "us-2", none of eu-\*, us-1/],
+      [{ tags: { zone: "us-2", disk: "ssd" } }, /node_tags\.zone: zone is "us-2", not one of eu-\*, us-1/],
       [{ tags: { zone: "us-1" } }, /node_tags\.disk: it has no tag disk/],
       [{ tags: {} }, /it has no tag zone/],
     ],
@@ -112,7 +116,7 @@ const rows: Record<string, Row> = {
   "a neighbour by name or id": {
     rule: { beside: [{ workload: "db" }] },
     admits: [{ workloads: [placed({ name: "db" })] }, { workloads: [placed({ id: "db" })] }],
-    refuses: [[{}, /beside\[0\]: no workload is there like db/], [
+    refuses: [[{}, /beside\[0\]: no workload there matches db/], [
       { workloads: [placed({ name: "db2" })] },
       /no workload/,
     ]],
@@ -123,10 +127,13 @@ const rows: Record<string, Row> = {
       workloads: [placed({ name: "web" }), placed({ image: "batch:1", labels: { tier: "high" } })],
     }],
     refuses: [
-      [{ workloads: [placed({ name: "noisy-1" })] }, /not_beside\[0\]: 1 there are like noisy-\*/],
+      [
+        { workloads: [placed({ name: "noisy-1" })] },
+        /not_beside\[0\]: 1 of the workloads there matches noisy-\*/,
+      ],
       [
         { workloads: [placed({ image: "batch:9", labels: { tier: "low" } })] },
-        /not_beside\[1\]: 1 there are like image batch, tier=low/,
+        /not_beside\[1\]: 1 of the workloads there matches image batch, tier=low/,
       ],
     ],
   },
@@ -159,7 +166,7 @@ Deno.test("affinity counts other workloads by label and domain", () => {
   ];
   assert.match(
     reasons(rules, { tags: { zone: "a" } }, { request, nodes })[0],
-    /1 there are like the same app by zone/,
+    /1 of the workloads there matches the same app by zone/,
   );
   assert.deepEqual(reasons(rules, { tags: { zone: "b" } }, { request, nodes }), []);
   assert.deepEqual(reasons(rules, { tags: {} }, { request, nodes }), []);
@@ -180,7 +187,7 @@ Deno.test("a spread limit refuses the domain with too many workloads", () => {
   ];
   assert.match(
     reasons(rules, { tags: { zone: "a" } }, { nodes })[0],
-    /spread\[0\]: zone=a would have 2 more than the value with the fewest, at most 1/,
+    /spread\[0\]: zone=a would have 2 more workloads than the tag value with the fewest, at most 1/,
   );
   assert.deepEqual(reasons(rules, { tags: { zone: "b" } }, { nodes }), []);
   const full = nodes.map((node) => node.name === "b1" ? { ...node, workloads: [web] } : node);

@@ -59,7 +59,7 @@ export class PolicyParser {
 function decode(text: string | Uint8Array): string | Problem {
   const bytes = typeof text === "string" ? new TextEncoder().encode(text) : text;
   if (bytes.length > MAX_POLICY_BYTES) {
-    return { path: "", message: `it has ${bytes.length} bytes, at most ${MAX_POLICY_BYTES} are read` };
+    return { path: "", message: `it has ${bytes.length} bytes, the limit is ${MAX_POLICY_BYTES}` };
   }
   if (typeof text === "string") return text;
   try {
@@ -76,7 +76,7 @@ function problemOf(error: ErrorObject, source: SourceText): Problem {
     const pointer = `${instancePath}/${escapePointer(key)}`;
     const near = keyword === "propertyNames" ? undefined : nearest(key, error.parentSchema);
     const message = keyword === "propertyNames"
-      ? "is not a key that can stand here"
+      ? "is not a valid key here"
       : `is not a known key${near === undefined ? "" : `; did you mean ${near}?`}`;
     return { ...source.placeOfKey(pointer), path: pathText(pointer), message };
   }
@@ -104,7 +104,7 @@ function words({ keyword, params, message, instancePath, schemaPath }: ErrorObje
     case "minItems":
       return "must not be empty";
     case "minProperties":
-      return params.limit === 1 ? "must not be empty" : "names no maximum";
+      return params.limit === 1 ? "must not be empty" : "must set at least one maximum";
     case "maxProperties":
       return `has more than ${params.limit} keys`;
     case "maxLength":

@@ -74,12 +74,12 @@ const bad: [string, string, RegExp][] = [
   [
     "a quota of nothing",
     lines('  "permissions": {"quotas": [{"label": "a", "value": "b"}]}'),
-    /quotas\[0\]: names no maximum/,
+    /quotas\[0\]: must set at least one maximum/,
   ],
   [
     "a tagged repository",
     lines('  "permissions": {"required_image_digests": {"web:1": "sha256:' + "0".repeat(64) + '"}}'),
-    /required_image_digests\.web:1: names a repository/,
+    /required_image_digests\.web:1: must name a repository/,
   ],
   [
     "a short digest",
@@ -89,7 +89,7 @@ const bad: [string, string, RegExp][] = [
   [
     "a signature of a tag",
     lines('  "permissions": {"required_signatures": {"web:1": {"a": ""}}}'),
-    /required_signatures\.web:1: names a repository/,
+    /required_signatures\.web:1: must name a repository/,
   ],
   [
     "a private key",
@@ -107,8 +107,16 @@ const bad: [string, string, RegExp][] = [
     /required_labels\[0\]: must be a label's key/,
   ],
   ["a key twice", '{\n"name":"a",\n"mode":"enforce",\n"mode":"permissive"}', /line 4, mode: is listed twice/],
-  ["a prototype", '{"name":"a","mode":"enforce","__proto__":{}}', /line 1, __proto__: is not a key/],
-  ["a prototype as a tag", lines('  "rules": {"node_tags": {"__proto__": "x"}}'), /__proto__: is not a key/],
+  [
+    "a prototype",
+    '{"name":"a","mode":"enforce","__proto__":{}}',
+    /line 1, __proto__: is not allowed as a key/,
+  ],
+  [
+    "a prototype as a tag",
+    lines('  "rules": {"node_tags": {"__proto__": "x"}}'),
+    /__proto__: is not allowed as a key/,
+  ],
   [
     "a comma too many",
     '{"name":"a",\n"mode":"enforce",\n}',
@@ -125,7 +133,7 @@ const bad: [string, string, RegExp][] = [
   ],
   ["half a character in a key", '{"name":"a","mode":"enforce","\\ud800":1}', /holds half a surrogate/],
   ["too deep a nest", "[".repeat(100_000), new RegExp(`nested deeper than ${MAX_POLICY_DEPTH}`)],
-  ["too much", " ".repeat(MAX_POLICY_BYTES + 1), /has 262145 bytes, at most 262144 are read/],
+  ["too much", " ".repeat(MAX_POLICY_BYTES + 1), /has 262145 bytes, the limit is 262144/],
   [
     "too long a list",
     lines(`  "rules": {"nodes": [${Array(257).fill('"n"').join(",")}]}`),

@@ -67,7 +67,8 @@ export function requestFindings(
     if (!runtimes.some((pattern) => glob(pattern)(request.runtime.name))) {
       add(
         "allowed_runtimes",
-        `runtime "${shown(request.runtime.name)}" is none of ${runtimes.join(", ") || "none"}`,
+        `runtime "${shown(request.runtime.name)}" is not allowed (allowed: ` +
+          `${runtimes.join(", ") || "none"})`,
       );
     }
   }
@@ -75,13 +76,13 @@ export function requestFindings(
     add("require_vm_except", `image "${shown(request.image)}" must run in a virtual machine (--runtime vm)`);
   }
   if (permissions.denyHostUserns && request.hasHostUsers) {
-    add("deny_host_userns", "root in the workload would be the host's (--userns host)");
+    add("deny_host_userns", "root in the workload would be root on the host (--userns host)");
   }
   const { name: runtime } = request.runtime;
   if (permissions.denyHostUserns && runtime.includes(".") && !hasOwnKernel(runtime)) {
     add(
       "deny_host_userns",
-      `runtime "${shown(runtime)}" is named as in containerd, and may have no user namespace`,
+      `runtime "${shown(runtime)}" is a containerd runtime name, and may run without a user namespace`,
     );
   }
   securityFindings(permissions, request.security, add);
@@ -89,7 +90,10 @@ export function requestFindings(
     if (request.security?.isPrivileged) add("allowed_devices", "a privileged workload has all devices");
     for (const { source } of request.devices ?? []) {
       if (anyOf(patterns.map(glob))(source)) continue;
-      add("allowed_devices", `device "${shown(source)}" is none of ${patterns.join(", ") || "none"}`);
+      add(
+        "allowed_devices",
+        `device "${shown(source)}" is not allowed (allowed: ${patterns.join(", ") || "none"})`,
+      );
     }
   }
   for (const keys of permissions.allowedEnvKeys) {
@@ -132,19 +136,22 @@ function imageFindings(permissions: Permissions, text: string, add: Add): void {
   if (image === undefined) return add("allowed_images", `image "${shown(text)}" is not an image reference`);
   for (const patterns of allowedImages) {
     if (!patterns.some((pattern) => imagePattern(pattern)(image))) {
-      add("allowed_images", `image "${shown(image.name)}" is none of ${patterns.join(", ") || "none"}`);
+      add(
+        "allowed_images",
+        `image "${shown(image.name)}" is not allowed (allowed: ${patterns.join(", ") || "none"})`,
+      );
     }
   }
   for (const pattern of deniedImages) {
     if (imagePattern(pattern, { anySpelling: true })(image)) {
-      add("denied_images", `image "${shown(image.name)}" is one of ${pattern}`);
+      add("denied_images", `image "${shown(image.name)}" is denied by ${pattern}`);
     }
   }
   for (const registries of allowedRegistries) {
     if (!registries.some((pattern) => glob(pattern)(image.registry))) {
       add(
         "allowed_registries",
-        `registry "${shown(image.registry)}" is none of ${registries.join(", ") || "none"}`,
+        `registry "${shown(image.registry)}" is not allowed (allowed: ${registries.join(", ") || "none"})`,
       );
     }
   }
@@ -156,7 +163,7 @@ function imageFindings(permissions: Permissions, text: string, add: Add): void {
     if (image.digest === undefined || !digests.includes(image.digest)) {
       add(
         "required_image_digests",
-        `image "${shown(image.name)}" is not given by a digest that is required of ${pattern}`,
+        `image "${shown(image.name)}" is not pinned to one of the digests required for ${pattern}`,
       );
     }
   }
@@ -183,7 +190,10 @@ function securityFindings(
   for (const patterns of allowedCapabilities) {
     const refused = added.filter((name) => !anyOf(patterns.map(glob))(name));
     if (refused.length === 0) continue;
-    add("allowed_capabilities", `${refused.join(", ")} is none of ${patterns.join(", ") || "none"}`);
+    add(
+      "allowed_capabilities",
+      `${refused.join(", ")} is not allowed (allowed: ${patterns.join(", ") || "none"})`,
+    );
   }
 }
 
@@ -197,7 +207,7 @@ function portFindings(
     return [];
   });
   for (const port of new Set(refused)) {
-    add(`${asked.what} ${port} is none of ${formatPorts(ranges) || "none"}`);
+    add(`${asked.what} ${port} is not allowed (allowed: ${formatPorts(ranges) || "none"})`);
   }
 }
 

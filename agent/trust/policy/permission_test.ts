@@ -41,12 +41,12 @@ const rows: Record<
       { image: "registry.example/base/os/debian:12" },
     ],
     refuses: [
-      [{ image: "webx" }, /allowed_images: image ".*\/webx:latest" is none of web, /],
-      [{ image: "evil.example/library/web" }, /is none of/],
-      [{ image: "localhost/web" }, /is none of/],
-      [{ image: "registry.example/team/api:v2" }, /is none of/],
-      [{ image: "registry.example/team/api/x:v1.4" }, /is none of/],
-      [{ image: `registry.example/team/api:v1.4@${DIGEST}` }, /is none of/],
+      [{ image: "webx" }, /allowed_images: image ".*\/webx:latest" is not allowed \(allowed: web, /],
+      [{ image: "evil.example/library/web" }, /is not allowed/],
+      [{ image: "localhost/web" }, /is not allowed/],
+      [{ image: "registry.example/team/api:v2" }, /is not allowed/],
+      [{ image: "registry.example/team/api/x:v1.4" }, /is not allowed/],
+      [{ image: `registry.example/team/api:v1.4@${DIGEST}` }, /is not allowed/],
     ],
   },
   "denied images": {
@@ -54,20 +54,20 @@ const rows: Record<
     admits: [{ image: "web:2" }],
     refuses: [[
       { image: "evil.example/x/miner:3" },
-      /denied_images: image "evil\.example\/x\/miner:3" is one of/,
+      /denied_images: image "evil\.example\/x\/miner:3" is denied by/,
     ], [
       { image: "web:1" },
-      /is one of web:1/,
+      /is denied by web:1/,
     ]],
   },
   "official images by their full name": {
     rule: { denied_images: ["docker.io/miner", "index.docker.io/team/*", "docker.io/**:1"] },
     admits: [{ image: "x/miner" }, { image: "x/y:2" }],
     refuses: [
-      [{ image: "miner" }, /is one of docker\.io\/miner/],
-      [{ image: "docker.io/miner:3" }, /is one of docker\.io\/miner/],
-      [{ image: "team/x" }, /is one of index/],
-      [{ image: "x/y:1" }, /is one of docker\.io\/\*\*/],
+      [{ image: "miner" }, /is denied by docker\.io\/miner/],
+      [{ image: "docker.io/miner:3" }, /is denied by docker\.io\/miner/],
+      [{ image: "team/x" }, /is denied by index/],
+      [{ image: "x/y:1" }, /is denied by docker\.io\/\*\*/],
     ],
   },
   "allowed registries": {
@@ -86,9 +86,9 @@ const rows: Record<
   "no root of the host": {
     rule: { deny_host_userns: true },
     admits: [{}, { hasHostUsers: false }],
-    refuses: [[{ hasHostUsers: true }, /deny_host_userns: root in the workload would be the host's/], [
+    refuses: [[{ hasHostUsers: true }, /deny_host_userns: root in the workload would be root on the host/], [
       { runtime: { name: "example.other.v1" } },
-      /deny_host_userns: runtime "example.other.v1" .* may have no user namespace/,
+      /deny_host_userns: runtime "example.other.v1" .* may run without a user namespace/,
     ]],
   },
   "the default confinement": {
@@ -105,7 +105,7 @@ const rows: Record<
     admits: [{}, { security: { capabilities: ["CAP_CHOWN", "CAP_NET_ADMIN"] } }],
     refuses: [[
       { security: { capabilities: ["CAP_SYS_ADMIN"] } },
-      /allowed_capabilities: SYS_ADMIN is none of/,
+      /allowed_capabilities: SYS_ADMIN is not allowed/,
     ]],
   },
   "no devices but GPUs": {
@@ -113,7 +113,7 @@ const rows: Record<
     admits: [{}, { devices: [{ source: "nvidia.com/gpu=0" }] }],
     refuses: [[
       { devices: [{ source: "/dev/kvm" }] },
-      /allowed_devices: device "\/dev\/kvm" is none of nvidia/,
+      /allowed_devices: device "\/dev\/kvm" is not allowed \(allowed: nvidia/,
     ]],
   },
   "other spellings of a denied registry": {
@@ -140,7 +140,10 @@ const rows: Record<
   "one digest of an image": {
     rule: { required_image_digests: { web: DIGEST } },
     admits: [{ image: `web@${DIGEST}` }, { image: `web:1@${DIGEST}` }, { image: "other:1" }],
-    refuses: [[{ image: "web:1" }, /required_image_digests/], [{ image: `web@${OTHER}` }, /required of web/]],
+    refuses: [[{ image: "web:1" }, /required_image_digests/], [
+      { image: `web@${OTHER}` },
+      /required for web/,
+    ]],
   },
   "the most vCPUs": {
     rule: { max_cores: 1.5 },
@@ -172,19 +175,28 @@ const rows: Record<
     rule: { allowed_host_ports: [443, "8000-8099"] },
     admits: [ports([443, 1], [8000, 1], [8099, 1])],
     refuses: [
-      [ports([80, 443]), /allowed_host_ports: host port 80 is none of 443, 8000-8099/],
-      [{ published: [{ hostPort: 22, containerPort: 22 }] }, /allowed_host_ports: host port 22 is none of/],
+      [ports([80, 443]), /allowed_host_ports: host port 80 is not allowed \(allowed: 443, 8000-8099/],
+      [
+        { published: [{ hostPort: 22, containerPort: 22 }] },
+        /allowed_host_ports: host port 22 is not allowed/,
+      ],
     ],
   },
   "allowed container ports": {
     rule: { allowed_container_ports: [8080] },
     admits: [ports([80, 8080])],
-    refuses: [[ports([8080, 80]), /allowed_container_ports: container port 80 is none of 8080/]],
+    refuses: [[
+      ports([8080, 80]),
+      /allowed_container_ports: container port 80 is not allowed \(allowed: 8080/,
+    ]],
   },
   "allowed runtimes": {
     rule: { allowed_runtimes: ["runc", "io.containerd.*"] },
     admits: [{}, { runtime: { name: "io.containerd.kata.v2" } }],
-    refuses: [[{ runtime: { name: "runsc" } }, /allowed_runtimes: runtime "runsc" is none of runc/]],
+    refuses: [[
+      { runtime: { name: "runsc" } },
+      /allowed_runtimes: runtime "runsc" is not allowed \(allowed: runc/,
+    ]],
   },
   "required VMs": {
     rule: { require_vm_except: ["registry.example/team/**"] },

@@ -56,7 +56,7 @@ export function policyService(options: PolicyServiceOptions): ServiceImpl<typeof
       }
       const { own } = await gate.choose(request);
       if (alone && own === undefined) {
-        throw new RuntimeError("invalid", "Cannot explain a policy alone: the request has none");
+        throw new RuntimeError("invalid", "Cannot explain the request's own policy: it has none");
       }
       return explanation((alone ? own : gate.effective(own)) ?? NO_POLICY, parse(request), candidates());
     },

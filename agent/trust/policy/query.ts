@@ -104,7 +104,8 @@ function findings(
     }
     default:
       throw new Error(
-        `Cannot answer policy query "${type.slice(0, 64)}": it is none of SCHEDULING, PERMISSION, NETWORK`,
+        `Cannot answer policy query "${type.slice(0, 64)}": it must be one of SCHEDULING, PERMISSION, ` +
+          "NETWORK",
       );
   }
 }
@@ -154,7 +155,8 @@ function described(context: Record<string, string>): VmSpawnRequest {
   for (const key of Object.keys(context)) {
     if (!CONTEXT_KEYS.includes(key)) {
       throw new Error(
-        `Cannot read the query's context "${key.slice(0, 64)}": it is none of ${CONTEXT_KEYS.join(", ")}`,
+        `Cannot read the query's context "${key.slice(0, 64)}": ` +
+          `it must be one of ${CONTEXT_KEYS.join(", ")}`,
       );
     }
   }

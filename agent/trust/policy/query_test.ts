@@ -59,7 +59,10 @@ Deno.test("a permission query returns the violations of a described workload", a
   );
   assert.equal(found.decision, "REFUSE");
   assert.equal(found["reason.0"], "permissions.max_cores: 4 vCPUs are asked for, at most 2 are allowed");
-  assert.equal(found["reason.1"], "permissions.allowed_host_ports: host port 80 is none of 443");
+  assert.equal(
+    found["reason.1"],
+    "permissions.allowed_host_ports: host port 80 is not allowed (allowed: 443)",
+  );
   assert.equal(found.enforcement_level, "enforce");
 });
 
@@ -97,9 +100,19 @@ Deno.test("a policy query without a policy admits", async () => {
 });
 
 const bad: [string, string, Parameters<typeof ask>[2], RegExp][] = [
-  ["an unknown type", "DNS", { workloadId: "known" }, /"DNS": it is none of SCHEDULING, PERMISSION, NETWORK/],
+  [
+    "an unknown type",
+    "DNS",
+    { workloadId: "known" },
+    /"DNS": it must be one of SCHEDULING, PERMISSION, NETWORK/,
+  ],
   ["an unknown workload", "NETWORK", { workloadId: "gone" }, /"gone": it is not known to this node/],
-  ["an unknown key", "PERMISSION", { context: { image: "web" } }, /context "image": it is none of image_ref/],
+  [
+    "an unknown key",
+    "PERMISSION",
+    { context: { image: "web" } },
+    /context "image": it must be one of image_ref/,
+  ],
   ["no image", "PERMISSION", { context: {} }, /image_ref "": it is empty/],
   ["ports of words", "PERMISSION", { context: { image_ref: "web", ports: "a:b" } }, /ports "a:b"/],
   ["labels of nothing", "PERMISSION", { context: { image_ref: "web", labels: "=x" } }, /labels "=x"/],

@@ -6,7 +6,7 @@ import type { NodeRules, Policy } from "./policy.ts";
 /** Formats the node rules of a policy for users, one string per rule, such as `max_latency_ms 80`. */
 export function ruleTexts(policy: Policy): string[] {
   return layersOf(policy).flatMap((layer) => {
-    const note = layer.mode === "permissive" ? " (noted only)" : "";
+    const note = layer.mode === "permissive" ? " (not enforced)" : "";
     return textsOf(layer.rules).map((text) => text + note);
   });
 }

@@ -96,7 +96,7 @@ class SourceReader {
       const place = placeAt(name.loc.start);
       if (this.#keyPlaces.has(at)) this.#report(place, at, "is listed twice");
       // The schema cannot detect this key, because assigning it would set the object's prototype.
-      if (key === "__proto__") this.#report(place, at, "is not a key");
+      if (key === "__proto__") this.#report(place, at, "is not allowed as a key");
       if (!key.isWellFormed()) this.#report(place, at, "holds half a surrogate pair");
       this.#keyPlaces.set(at, place);
       if (key !== "__proto__") object[key] = this.read(value, at);

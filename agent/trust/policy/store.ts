@@ -58,7 +58,7 @@ export class PolicyStore implements AsyncDisposable {
     this.#current = await this.#read(file);
     const { policy: { name, mode, id }, notes } = this.#current;
     log.info("policy in force", { policy: name, mode, id, file });
-    for (const note of notes) log.warn("the policy may be meant otherwise", { file, note });
+    for (const note of notes) log.warn("the policy may not do what was intended", { file, note });
     this.#watch();
   }
 
@@ -98,7 +98,7 @@ export class PolicyStore implements AsyncDisposable {
     if (!/^[A-Za-z0-9][A-Za-z0-9._-]{0,127}$/.test(name) || name.includes("..")) {
       throw new RuntimeError(
         "invalid",
-        `Cannot use policy "${name.slice(0, 100)}": it is not a policy's name`,
+        `Cannot use policy "${name.slice(0, 100)}": it is not a valid policy name`,
       );
     }
     const file = `${this.#options.policyDir}/${name}.json`;
@@ -146,7 +146,7 @@ export class PolicyStore implements AsyncDisposable {
     } catch (error) {
       this.#reloadError = reasonOf(error);
       observe?.({ kind: "reload", outcome: "failed" });
-      log.error("the new policy is not taken, the old one stays", {
+      log.error("the new policy is refused, the old one stays", {
         error: this.#reloadError,
         policy: before?.policy.name,
         id: before?.policy.id,
@@ -157,7 +157,7 @@ export class PolicyStore implements AsyncDisposable {
     observe?.({ kind: "reload", outcome: "ok" });
     const { policy: { name, mode, id }, notes } = this.#current;
     log.info("policy reloaded", { policy: name, mode, id, changed: id !== before?.policy.id });
-    for (const note of notes) log.warn("the policy may be meant otherwise", { file, note });
+    for (const note of notes) log.warn("the policy may not do what was intended", { file, note });
     if (id !== before?.policy.id) { for (const listener of this.#listeners) listener(); }
   }
 
@@ -168,7 +168,7 @@ export class PolicyStore implements AsyncDisposable {
       const { size } = await Deno.stat(file);
       // If the file grows after this check, the parser refuses it.
       if (size > MAX_POLICY_BYTES) {
-        throw new Error(`it has ${size} bytes, at most ${MAX_POLICY_BYTES} are read`);
+        throw new Error(`it has ${size} bytes, the limit is ${MAX_POLICY_BYTES}`);
       }
       bytes = await Deno.readFile(file);
     } catch (error) {

@@ -79,7 +79,7 @@ Deno.test("an invalid or removed file leaves the policy in force and is logged o
   assert.equal(store.current?.policy.name, "first");
   assert.match(store.reloadError, /line 3, mode: must be "enforce" or "permissive"/);
   assert.equal(errors.length, 1);
-  assert.match(errors[0], /the new policy is not taken, the old one stays: .*line 3, mode/);
+  assert.match(errors[0], /the new policy is refused, the old one stays: .*line 3, mode/);
   await Deno.remove(file);
   await test.look();
   await test.look();
@@ -115,7 +115,7 @@ Deno.test("an invalid policy at start is an error with file, line and key", asyn
 
 Deno.test("a policy file above the size limit is refused", async () => {
   await using test = await setUp(" ".repeat(MAX_POLICY_BYTES + 1));
-  await assert.rejects(test.store.start(), /at most 262144 are read/);
+  await assert.rejects(test.store.start(), /the limit is 262144/);
 });
 
 Deno.test("without a file there is no policy", async () => {

@@ -143,20 +143,22 @@ export function parseBody(
   value: CanonicalValue,
 ): { body: ProofBody } | { checkpoint: CheckpointBody } | { reason: string } {
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    return { reason: "it is no object" };
+    return { reason: "it is not an object" };
   }
   const fields = value as Record<string, CanonicalValue>;
-  if (fields.v !== 1) return { reason: "it is of an unknown version" };
+  if (fields.v !== 1) return { reason: "it has an unknown version" };
   if (fields.kind === "checkpoint") return parseCheckpoint(fields);
   const { exit_code, ...rest } = fields;
-  if (Object.keys(rest).sort().join() !== BODY_FIELDS) return { reason: "fields are missing or too many" };
+  if (Object.keys(rest).sort().join() !== BODY_FIELDS) return { reason: "it has missing or unknown fields" };
   if (!KINDS.includes(fields.kind as string)) return { reason: "it is of an unknown kind" };
-  if (!["live", "last", "none"].includes(fields.measured as string)) return { reason: "measured is unknown" };
+  if (!["live", "last", "none"].includes(fields.measured as string)) {
+    return { reason: "measured has an unknown value" };
+  }
   const wrong = wrongField(fields, COUNT_FIELDS, isCount) ?? wrongField(fields, TEXT_FIELDS, isText) ??
     wrongField(fields, HASH_FIELDS, isHash);
-  if (wrong !== undefined) return { reason: `${wrong} is not what it should be` };
+  if (wrong !== undefined) return { reason: `${wrong} has an invalid value` };
   if ("exit_code" in fields && !(isCount(exit_code) && exit_code <= MAX_EXIT_CODE)) {
-    return { reason: "exit_code is not what it should be" };
+    return { reason: "exit_code has an invalid value" };
   }
   return { body: fields as unknown as ProofBody };
 }
@@ -165,12 +167,12 @@ function parseCheckpoint(
   fields: Record<string, CanonicalValue>,
 ): { checkpoint: CheckpointBody } | { reason: string } {
   if (Object.keys(fields).sort().join() !== CHECKPOINT_FIELDS) {
-    return { reason: "fields are missing or too many" };
+    return { reason: "it has missing or unknown fields" };
   }
   const wrong = wrongField(fields, CHECKPOINT_COUNTS, isCount) ??
     wrongField(fields, ["workload", "node"], isText) ??
     wrongField(fields, ["prev", "through", "dropped"], isHash);
-  if (wrong !== undefined) return { reason: `${wrong} is not what it should be` };
+  if (wrong !== undefined) return { reason: `${wrong} has an invalid value` };
   return { checkpoint: fields as unknown as CheckpointBody };
 }
 
@@ -377,7 +379,7 @@ export function contradiction(body: ProofBody): string | undefined {
  */
 export function contradictionBetween(previous: ProofBody, next: ProofBody): string | undefined {
   const other = SAME_LOG.find((field) => previous[field] !== next[field]);
-  if (other !== undefined) return `${other} is another one`;
+  if (other !== undefined) return `${other} differs from the previous proof`;
   if (previous.kind === "stop") {
     // After a stop, only a run with a higher generation may follow, for example when the workload moves back to this node.
     if (next.generation <= previous.generation) return "it follows the end of the workload";
@@ -388,7 +390,7 @@ export function contradictionBetween(previous: ProofBody, next: ProofBody): stri
     const changed = CONSTANT.find((field) =>
       previous[field] !== next[field] && !(isNewBoot && field === "hypervisor_type")
     );
-    if (changed !== undefined) return `${changed} is not as the workload was spawned`;
+    if (changed !== undefined) return `${changed} has changed since the workload was spawned`;
   }
   const lower = MONOTONIC.find((field) => next[field] < previous[field]);
   if (lower !== undefined) return `${lower} is lower than before`;

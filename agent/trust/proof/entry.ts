@@ -75,16 +75,16 @@ export function readLine(line: string): ReadEntry | { reason: string } {
   const shape = readShape(line);
   if ("reason" in shape) return shape;
   const { fields, parsed } = shape;
-  if (hashOf(fields.body) !== fields.hash) return { reason: "its hash is not that of its body" };
+  if (hashOf(fields.body) !== fields.hash) return { reason: "its hash does not match its body" };
   const key = fromBase64(fields.key, PUBLIC_KEY_BYTES);
   const signature = fromBase64(fields.signature, SIGNATURE_BYTES);
   if (key === undefined || signature === undefined) return { reason: "its key or signature cannot be read" };
   if (!isSigned(fields.hash as string, { key, signature })) {
-    return { reason: "its signature is not of its key" };
+    return { reason: "its signature does not match its key" };
   }
   if ("checkpoint" in parsed) return { key, checkpoint: fields as unknown as CheckpointEntry };
   if ("spec" in fields && hashOf(fields.spec) !== parsed.body.spec_hash) {
-    return { reason: "its spec is not what spec_hash says" };
+    return { reason: "its spec does not match spec_hash" };
   }
   return { key, entry: fields as unknown as ProofEntry };
 }
@@ -108,16 +108,16 @@ function readShape(line: string): Shape | { reason: string } {
   if ("reason" in read) return read;
   const { value } = read;
   if (typeof value !== "object" || value === null || Array.isArray(value)) {
-    return { reason: "it is no object" };
+    return { reason: "it is not an object" };
   }
   const fields = value as Record<string, CanonicalValue>;
   const names = Object.keys(fields).join();
   if (names !== "body,hash,key,signature" && names !== "body,hash,key,signature,spec") {
-    return { reason: "fields are missing or too many" };
+    return { reason: "it has missing or unknown fields" };
   }
   const parsed = parseBody(fields.body);
   if ("reason" in parsed) return parsed;
-  if ("checkpoint" in parsed && "spec" in fields) return { reason: "fields are missing or too many" };
-  if (typeof fields.hash !== "string") return { reason: "its hash is no text" };
+  if ("checkpoint" in parsed && "spec" in fields) return { reason: "it has missing or unknown fields" };
+  if (typeof fields.hash !== "string") return { reason: "its hash is not a string" };
   return { fields, parsed };
 }

@@ -44,29 +44,29 @@ export function parseExport(bytes: Uint8Array): ProofExport | { reason: string }
   try {
     text = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true }).decode(bytes);
   } catch {
-    return { reason: "it is no text" };
+    return { reason: "it is not text" };
   }
   if (!text.endsWith("\n")) return { reason: "it is cut off" };
   const [first, ...lines] = text.slice(0, -1).split("\n");
   const header = parseHeader(first);
   return "reason" in header
-    ? { reason: `its first line is no header of proofs: ${header.reason}` }
+    ? { reason: `its first line is not the header of a proof export: ${header.reason}` }
     : { ...header, lines };
 }
 
 function parseHeader(line: string): Omit<ProofExport, "lines"> | { reason: string } {
   const read = parseCanonical(line);
   if ("reason" in read) return read;
-  if (typeof read.value !== "object" || read.value === null) return { reason: "it is no object" };
+  if (typeof read.value !== "object" || read.value === null) return { reason: "it is not an object" };
   const fields = read.value as Record<string, CanonicalValue>;
   if (fields.format !== EXPORT_FORMAT) return { reason: `format is not "${EXPORT_FORMAT}"` };
   if (Object.keys(fields).join() !== "format,node_id,public_key,rotations,workload") {
-    return { reason: "fields are missing or too many" };
+    return { reason: "it has missing or unknown fields" };
   }
   const { node_id, public_key, workload } = fields;
   const publicKey = fromBase64(public_key, PUBLIC_KEY_BYTES);
   if (publicKey === undefined) return { reason: "public_key is not 32 bytes in base64" };
-  if (typeof node_id !== "string" || typeof workload !== "string") return { reason: "an id is no text" };
+  if (typeof node_id !== "string" || typeof workload !== "string") return { reason: "an id is not a string" };
   const parsed = parseRotations(fields.rotations);
   if ("reason" in parsed) return parsed;
   return { claim: { nodeId: node_id, publicKey, rotations: parsed.rotations }, workload };
@@ -102,7 +102,7 @@ export async function verifyExport(file: Uint8Array, source: RemoteLogSource): P
   const claim = source.claim === undefined ? given : newerClaim(source.claim, given);
   if ("reason" in read) return { verdict: { result: "INVALID", reason: read.reason }, claim };
   if (claim !== undefined && claim.nodeId !== nodeId) {
-    return { verdict: { result: "INVALID", reason: "it is of another node" }, claim };
+    return { verdict: { result: "INVALID", reason: "it belongs to another node" }, claim };
   }
   return {
     verdict: await verifyInPortions(read.lines, { claim, workload, announcedHash, wantedHash }),

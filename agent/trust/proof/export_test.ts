@@ -44,10 +44,10 @@ Deno.test("an invalid export is refused with the reason", () => {
   };
   assert.match(reason(""), /cut off/);
   assert.match(reason("x\n"), /not JSON/);
-  assert.match(reason("null\n"), /no object/);
+  assert.match(reason("null\n"), /not an object/);
   assert.match(reason('{"format":"other"}\n'), /format is not/);
-  assert.match(reason('{"format":"hypercore-proof/1"}\n'), /missing or too many/);
-  assert.match(reason(new Uint8Array([0xff, 0x0a])), /no text/);
+  assert.match(reason('{"format":"hypercore-proof/1"}\n'), /missing or unknown fields/);
+  assert.match(reason(new Uint8Array([0xff, 0x0a])), /not text/);
   assert.match(reason(new Uint8Array(MAX_EXPORT_BYTES + 1)), /larger than/);
 });
 

@@ -41,7 +41,8 @@ export class ProofLogs {
     await makeDirectory(this.dir, { mode: 0o700 });
     return await ProofLog.open(path, {
       maxBytes: this.#maxLogBytes,
-      onTorn: (bytes) => this.#log.warn("the end of a proof log was torn and is cut off", { path, bytes }),
+      onTorn: (bytes) =>
+        this.#log.warn("removed an incomplete entry from the end of a proof log", { path, bytes }),
     });
   }
 
@@ -100,7 +101,7 @@ export class ProofLogs {
     if (isId(id)) return `${this.dir}/${id}${SUFFIX}`;
     throw new RuntimeError(
       "invalid",
-      `Cannot find proofs of "${id.slice(0, MAX_ID_LENGTH)}": it is no workload id`,
+      `Cannot find proofs of "${id.slice(0, MAX_ID_LENGTH)}": it is not a workload id`,
     );
   }
 }

@@ -95,7 +95,7 @@ Deno.test("a modified log continues and stays invalid", () =>
     const verdict = await verdictOf(path);
     assert.deepEqual(verdict.result === "INVALID" && [verdict.line, verdict.reason], [
       3,
-      "its hash is not that of its body",
+      "its hash does not match its body",
     ]);
   }));
 
@@ -188,8 +188,8 @@ Deno.test("an invalid id never becomes a path", () =>
   inTempDir(async (dir) => {
     const logs = new ProofLogs({ dir, log: silentLog });
     for (const id of ["", "..", "../x", "a/b", "a\0", "x".repeat(77)]) {
-      await assert.rejects(logs.open(id), /no workload id/);
-      await assert.rejects(logs.lines(id), /no workload id/);
+      await assert.rejects(logs.open(id), /not a workload id/);
+      await assert.rejects(logs.lines(id), /not a workload id/);
     }
     assert.equal(entryLine(signBody(firstBody(identity.nodeId), identity)).includes("\n"), false);
   }));

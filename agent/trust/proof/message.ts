@@ -44,7 +44,7 @@ export function bodyOfMessage(proof: WorkloadProof): { body: ProofBody } | { rea
     hypervisor_type: proof.hypervisorType,
   };
   for (const [field, text] of entries) {
-    if (OWN_FIELDS.has(field)) return { reason: `${field} stands twice` };
+    if (OWN_FIELDS.has(field)) return { reason: `${field} appears twice` };
     fields[field] = NUMBER_FIELDS.has(field) && /^(0|[1-9][0-9]{0,15})$/.test(text) ? Number(text) : text;
   }
   const parsed = parseBody(fields);
@@ -65,11 +65,11 @@ export function verifyMessage(
   if ("reason" in read) return read;
   const { body } = read;
   const { claim, workload, known } = options;
-  if (body.workload !== workload) return { reason: "it is of another workload" };
-  if (body.node !== claim.nodeId) return { reason: "it is of another node" };
-  if (hashOf({ ...body }) !== proof.proofHash) return { reason: "its hash is not that of its body" };
+  if (body.workload !== workload) return { reason: "it belongs to another workload" };
+  if (body.node !== claim.nodeId) return { reason: "it belongs to another node" };
+  if (hashOf({ ...body }) !== proof.proofHash) return { reason: "its hash does not match its body" };
   const verdict = verifyClaim(claim);
-  if ("reason" in verdict) return { reason: `the node's identity does not hold: ${verdict.reason}` };
+  if ("reason" in verdict) return { reason: `the node's identity is invalid: ${verdict.reason}` };
   const signature = proof.proofSignature;
   // Tries the newest key first, which is usually the right one.
   const isGenuine = signature.length === SIGNATURE_BYTES &&

@@ -71,13 +71,16 @@ Deno.test("a proof of another node or workload, or a contradicting one, is refus
     return "reason" in verdict ? verdict.reason : "accepted";
   };
   assert.equal(reason({}), "accepted");
-  assert.match(reason({ claim: other }), /of another node/);
+  assert.match(reason({ claim: other }), /belongs to another node/);
   assert.match(
     reason({ claim: { ...other, nodeId: identity.nodeId, publicKey: other.publicKey } }),
-    /identity does not hold/,
+    /identity is invalid/,
   );
-  assert.match(reason({ workload: "00000000000b" }), /of another workload/);
-  assert.match(reason({ known: { ...first.body, image_digest: "sha256:2" } }), /image_digest is not as/);
+  assert.match(reason({ workload: "00000000000b" }), /belongs to another workload/);
+  assert.match(
+    reason({ known: { ...first.body, image_digest: "sha256:2" } }),
+    /image_digest has changed since/,
+  );
   assert.equal(reason({ known: { ...second.body, seq: 9, cpu_us: 1e12 } }), "accepted");
   const impossible = proofMessage(signBody(firstBody(identity.nodeId, { cpu_us: 9e9 }), identity));
   assert.match("reason" in verifyMessage(impossible, options) ? "refused" : "accepted", /refused/);

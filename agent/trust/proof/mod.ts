@@ -159,7 +159,7 @@ function remoteVerifier(
         return { verdict: { result: "INVALID", reason: newest.reason }, claim };
       }
       const reason = reasonOf(error);
-      return { verdict: { result: "UNKNOWN", reason: `the proofs cannot be had: ${reason}` }, claim };
+      return { verdict: { result: "UNKNOWN", reason: `the proofs cannot be fetched: ${reason}` }, claim };
     }
   };
 }

@@ -96,16 +96,16 @@ Deno.test("a remote log is verified by the requesting node", async () => {
 
 Deno.test("a remote node's false verdict has no effect", async () => {
   const cases: [Parameters<typeof asker>[0], string, RegExp][] = [
-    [{ lines: lines.toSpliced(1, 1) }, "INVALID", /number 3 where 2 was due/],
+    [{ lines: lines.toSpliced(1, 1) }, "INVALID", /number 3 where 2 was expected/],
     [{ lines: lines.slice(0, 2), announcedHash: hashes[3] }, "INVALID", /announced is missing/],
-    [{ claim: other, lines: testLog(other, 2) }, "INVALID", /of another node/],
-    [{ file: "nonsense\n" }, "INVALID", /no header of proofs/],
+    [{ claim: other, lines: testLog(other, 2) }, "INVALID", /belongs to another node/],
+    [{ file: "nonsense\n" }, "INVALID", /not the header of a proof export/],
     [{ lines: [] }, "UNKNOWN", /no proofs/],
     [{ lines: testLog(owner, 2, () => ({ workload: "00000000000b" })) }, "INVALID", /another workload/],
     [
       { claimOf: { ...other, nodeId: owner.nodeId, publicKey: other.publicKey } },
       "INVALID",
-      /identity does not hold/,
+      /identity is invalid/,
     ],
   ];
   for (const [options, result, reason] of cases) {

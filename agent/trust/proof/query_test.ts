@@ -65,7 +65,7 @@ Deno.test("a tampered log is invalid, with the first bad proof", async () => {
   assert.deepEqual([own.verificationResult, own.badSeq], ["INVALID", 2n]);
   const other = await ask(there);
   assert.deepEqual([other.verificationResult, other.badSeq], ["INVALID", 3n]);
-  assert.match(other.reason, /number 3 where 2 was due/);
+  assert.match(other.reason, /number 3 where 2 was expected/);
 });
 
 Deno.test("verification queries beyond the limit return UNKNOWN", async () => {

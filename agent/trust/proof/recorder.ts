@@ -110,7 +110,7 @@ export class ProofRecorder implements AsyncDisposable {
       await this.#sweep();
       this.#noteGone(await logs.ids());
     } catch (error) {
-      log.warn("cannot look through the proofs of an earlier agent", { error: reasonOf(error) });
+      log.warn("cannot read the proofs from before the agent's restart", { error: reasonOf(error) });
     }
     this.#arm();
   }
@@ -175,7 +175,7 @@ export class ProofRecorder implements AsyncDisposable {
         for await (const event of events) this.#heard(event);
       } catch (error) {
         if (this.#closing.signal.aborted) return;
-        log.warn("the proofs fell behind what happens to workloads", { error: reasonOf(error) });
+        log.warn("the proof recorder fell behind the workload events", { error: reasonOf(error) });
       }
       if (this.#closing.signal.aborted) return;
       await new Promise<void>((resolve) => {
@@ -321,7 +321,7 @@ export class ProofRecorder implements AsyncDisposable {
       observe?.({ kind: "aggregated", durationMs: monotonicMs() - beganMs });
       await this.#sweep();
     } catch (error) {
-      log.warn("a round of proofs broke off", { error: reasonOf(error) });
+      log.warn("a round of proofs failed", { error: reasonOf(error) });
     } finally {
       this.#isTicking = false;
     }
@@ -333,7 +333,7 @@ export class ProofRecorder implements AsyncDisposable {
     this.#sweptMs = monotonicMs();
     const live = new Set([...workloads.list().map(({ id }) => id), ...this.#tracked.keys()]);
     const removed = await logs.sweep(live, { nowMs: nowMs() });
-    if (removed > 0) log.info("proof logs of stopped workloads have had their time", { removed });
+    if (removed > 0) log.info("removed expired proof logs of stopped workloads", { removed });
   }
 }
 

@@ -76,7 +76,7 @@ class LogVerifier {
     }
     const claim = verifyClaim(options.claim);
     if ("keys" in claim) this.#keys = claim.keys;
-    else this.#verdict = { result: "INVALID", reason: `the node's identity does not hold: ${claim.reason}` };
+    else this.#verdict = { result: "INVALID", reason: `the node's identity is invalid: ${claim.reason}` };
   }
 
   /**
@@ -138,7 +138,7 @@ class LogVerifier {
   #signerProblem(key: Uint8Array): string | undefined {
     const index = this.#keys.findIndex((each) => isSameBytes(each, key));
     if (index < 0) return "it is signed by a key that is not the node's";
-    if (index < this.#keyIndex) return "it is signed by a key that the node had given up";
+    if (index < this.#keyIndex) return "it is signed by a key that the node had already replaced";
     this.#keyIndex = index;
     return undefined;
   }
@@ -162,13 +162,13 @@ class LogVerifier {
 
   #chainProblem({ body, spec }: ProofEntry): string | undefined {
     const { claim, workload } = this.#options;
-    if (body.node !== claim!.nodeId) return "it is of another node";
-    if (workload !== undefined && body.workload !== workload) return "it is of another workload";
+    if (body.node !== claim!.nodeId) return "it belongs to another node";
+    if (workload !== undefined && body.workload !== workload) return "it belongs to another workload";
     const checkpoint = this.#checkpoint;
     const expected = checkpoint === undefined
       ? { seq: this.#nextSeq, prev: this.#last?.hash ?? ZERO_HASH }
       : { seq: checkpoint.to_seq + 1, prev: checkpoint.through };
-    if (body.seq !== expected.seq) return `it is number ${body.seq} where ${expected.seq} was due`;
+    if (body.seq !== expected.seq) return `it is number ${body.seq} where ${expected.seq} was expected`;
     if (body.prev !== expected.prev) return "it does not follow from the proof before";
     if ((spec !== undefined) !== (body.seq === 1)) {
       return spec === undefined ? "the first proof lacks the spec" : "only the first proof carries the spec";
@@ -182,15 +182,15 @@ class LogVerifier {
   #bridge(checkpoint: CheckpointBody): string | undefined {
     const last = this.#last;
     if (last === undefined || last !== this.#first || this.#checkpoint !== undefined) {
-      return "a checkpoint stands elsewhere than after the first proof";
+      return "a checkpoint is not directly after the first proof";
     }
     if (checkpoint.node !== last.body.node || checkpoint.workload !== last.body.workload) {
-      return "the checkpoint is of something else";
+      return "the checkpoint belongs to another node or workload";
     }
     if (checkpoint.prev !== last.hash || checkpoint.from_seq !== last.body.seq + 1) {
       return "the checkpoint does not follow from the first proof";
     }
-    if (checkpoint.to_seq < checkpoint.from_seq) return "the checkpoint stands for nothing";
+    if (checkpoint.to_seq < checkpoint.from_seq) return "the checkpoint covers no proofs";
     if (checkpoint.at_ms < last.body.at_ms) return "the checkpoint is older than the first proof";
     this.#checkpoint = checkpoint;
     return undefined;

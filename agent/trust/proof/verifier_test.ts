@@ -82,10 +82,10 @@ Deno.test("a flipped bit makes a log invalid", () => {
 
 Deno.test("a missing, repeated or moved proof breaks the hash chain", () => {
   const lines = testLog(identity, 5);
-  assert.match(reasonOf(lines.toSpliced(2, 1)), /number 4 where 3 was due/);
-  assert.match(reasonOf(lines.toSpliced(2, 0, lines[1])), /number 2 where 3 was due/);
-  assert.match(reasonOf(lines.slice(1)), /number 2 where 1 was due/);
-  assert.match(reasonOf([lines[0], lines[2], lines[1]]), /number 3 where 2 was due/);
+  assert.match(reasonOf(lines.toSpliced(2, 1)), /number 4 where 3 was expected/);
+  assert.match(reasonOf(lines.toSpliced(2, 0, lines[1])), /number 2 where 3 was expected/);
+  assert.match(reasonOf(lines.slice(1)), /number 2 where 1 was expected/);
+  assert.match(reasonOf([lines[0], lines[2], lines[1]]), /number 3 where 2 was expected/);
   const fork = testLog(identity, 5, (seq) => seq === 2 ? { pids: 9 } : {});
   assert.match(reasonOf([...lines.slice(0, 2), ...fork.slice(2)]), /does not follow from the proof before/);
   assert.match(reasonOf(lines, { lastHash: peekLine(lines[3])!.hash }), /does not end with the newest proof/);
@@ -100,9 +100,9 @@ Deno.test("a missing, repeated or moved proof breaks the hash chain", () => {
 Deno.test("a log is valid only for its node and workload", () => {
   const lines = testLog(identity, 2);
   assert.match(reasonOf(lines, { claim: other }), /signed by a key that is not the node's/);
-  assert.match(reasonOf(lines, { workload: "00000000000b" }), /of another workload/);
+  assert.match(reasonOf(lines, { workload: "00000000000b" }), /belongs to another workload/);
   const claim = { nodeId: other.nodeId, publicKey: identity.publicKey, rotations: [] };
-  assert.match(reasonOf(lines, { claim }), /identity does not hold: its id does not belong to its first key/);
+  assert.match(reasonOf(lines, { claim }), /identity is invalid: its id does not belong to its first key/);
 });
 
 Deno.test("proofs by a rotated key are invalid after the rotation", async () => {
@@ -122,7 +122,7 @@ Deno.test("proofs by a rotated key are invalid after the rotation", async () => 
     [before, second, third].map(entryLine).concat(entryLine(byOldKey)),
     { claim: node },
   );
-  assert.match(verdict.result === "INVALID" ? verdict.reason : "", /given up/);
+  assert.match(verdict.result === "INVALID" ? verdict.reason : "", /already replaced/);
   // Without the rotation record, the new key is not trusted.
   assert.equal(
     verifyLines([entryLine(before), entryLine(second), entryLine(third)], {
@@ -153,11 +153,11 @@ Deno.test("an inconsistent proof is invalid despite its signature", () => {
     ],
     [/another run has the same generation/, (seq) => seq === 3 ? { started_at_ms: 1_000_001 } : {}],
     [
-      /image_digest is not as the workload was spawned/,
+      /image_digest has changed since the workload was spawned/,
       (seq) => seq === 3 ? { image_digest: "sha256:2" } : {},
     ],
-    [/spec_hash is not as/, (seq) => seq === 3 ? { spec_hash: "2".repeat(64) } : {}],
-    [/milli_cpus is not as/, (seq) => seq === 3 ? { milli_cpus: 501 } : {}],
+    [/spec_hash has changed since/, (seq) => seq === 3 ? { spec_hash: "2".repeat(64) } : {}],
+    [/milli_cpus has changed since/, (seq) => seq === 3 ? { milli_cpus: 501 } : {}],
     [/follows the end of the workload/, (seq) => seq === 2 ? { kind: "stop" } : {}],
     [/memory_bytes is beyond its peak/, (seq) => seq === 3 ? { memory_bytes: 2_001 } : {}],
     [
@@ -228,13 +228,13 @@ Deno.test("only a valid checkpoint replaces removed proofs", () => {
   const hashes = whole.slice(1, to_seq).map((line) => peekLine(line)!.hash);
   assert.equal(dropped, hashes.reduce(foldHash, "0".repeat(64)));
 
-  assert.match(reasonOf([twice[0], ...twice.slice(2)]), /where 2 was due/);
-  assert.match(reasonOf([...twice.slice(0, 2), ...twice.slice(3)]), /was due/);
-  assert.match(reasonOf([twice[0], twice[1], twice[1], ...twice.slice(2)]), /elsewhere than after the first/);
-  assert.match(reasonOf([...twice, twice[1]]), /elsewhere than after the first/);
-  assert.match(reasonOf([twice[1], ...twice.slice(2)]), /elsewhere than after the first/);
+  assert.match(reasonOf([twice[0], ...twice.slice(2)]), /where 2 was expected/);
+  assert.match(reasonOf([...twice.slice(0, 2), ...twice.slice(3)]), /was expected/);
+  assert.match(reasonOf([twice[0], twice[1], twice[1], ...twice.slice(2)]), /not directly after the first/);
+  assert.match(reasonOf([...twice, twice[1]]), /not directly after the first/);
+  assert.match(reasonOf([twice[1], ...twice.slice(2)]), /not directly after the first/);
   assert.match(reasonOf(twice.slice(0, 2)), /nothing follows the checkpoint/);
-  assert.match(reasonOf([twice[0], once[1], ...twice.slice(2)]), /was due/);
+  assert.match(reasonOf([twice[0], once[1], ...twice.slice(2)]), /was expected/);
   const forged = signBody(JSON.parse(twice[1]).body, other);
   assert.match(reasonOf([twice[0], entryLine(forged), ...twice.slice(2)]), /not the node's/);
 });

@@ -74,7 +74,7 @@ export function renewHold(
   { leaseMs, ...successor }: Successor & { leaseMs: number },
 ): void {
   const members = heldFor(context, workload.id, successor);
-  if (!members.includes(workload)) throw refusal(workload.id, "its node has taken it back");
+  if (!members.includes(workload)) throw refusal(workload.id, "its node has canceled the move");
   // Each has a timer, because the stop of a workload cancels its own.
   for (const { hold } of members) {
     hold!.cancel();
@@ -167,5 +167,5 @@ function dropHold(workload: Workload): void {
 }
 
 function refusal(id: string, reason: string): RuntimeError {
-  return new RuntimeError("precondition", `Cannot hold workload "${id}": ${reason}`);
+  return new RuntimeError("precondition", `Cannot hand over workload "${id}": ${reason}`);
 }

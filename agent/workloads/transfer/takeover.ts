@@ -53,7 +53,7 @@ export async function takeOver(
     decideLater(context, workload);
     throw new UndecidedMove("unavailable", `Cannot complete the move yet: ${reasonOf(cause)}`, { cause });
   }
-  if (!isGiven) throw refusal(workload, "its former node has taken it back");
+  if (!isGiven) throw refusal(workload, "its former node has canceled the move");
   await context.syncRoutes();
 }
 
@@ -67,21 +67,21 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
   const { engine } = context.options;
   workload.isUndecided = true;
   context.background(
-    "cannot end a copy that may belong to another node",
+    "cannot end an instance that may belong to another node",
     id,
     () =>
       context.queue.run(id, async () => {
         if (workload.phase === "stopping") return;
         workload.enter(
           "backing-off",
-          `waits for node "${record.takenFrom}", which decides whether it has moved`,
+          `waits for node "${record.takenFrom}" to confirm the move`,
         );
         // Short, because the former node may start the workload again before this copy has stopped.
         const graceMs = Math.min(workload.spec.stopGraceMs, UNDECIDED_GRACE_MS);
         await engine.end(id, { graceMs, signal: context.closing.signal });
       }),
   );
-  context.background("cannot decide a move", id, () => decide(context, workload, 0));
+  context.background("cannot determine whether a move has completed", id, () => decide(context, workload, 0));
 }
 
 /** A move to this node whose outcome is unknown. */
@@ -129,7 +129,7 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
       } else {
         // The stop is queued behind this operation, so it must not be awaited here.
         context.background(
-          "cannot remove a copy yet",
+          "cannot remove an instance yet",
           id,
           () => stopWorkload(context, workload, { graceMs: 0 }),
         );
@@ -137,10 +137,14 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
     });
   } catch (error) {
     if (context.closing.signal.aborted || workload.phase === "stopping") return;
-    workload.enter(workload.phase, `waits for the decision of its former node: ${reasonOf(error)}`);
+    workload.enter(workload.phase, `waits for its former node to confirm the move: ${reasonOf(error)}`);
     const delayMs = Math.min(ASK_AGAIN_MS * 2 ** failures, ASK_MAX_MS);
     workload.setTimer(context.options.setTimer(() => {
-      context.background("cannot decide a move", id, () => decide(context, workload, failures + 1));
+      context.background(
+        "cannot determine whether a move has completed",
+        id,
+        () => decide(context, workload, failures + 1),
+      );
     }, delayMs));
   }
 }

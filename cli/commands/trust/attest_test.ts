@@ -9,7 +9,7 @@ Deno.test("attest prints a node's statement and exits by its verification", asyn
       attest({ node, type, workload }) {
         asked.push({ node, type, workload });
         const facts = { nodeName: "n2", nodeId: "id-2", type: "NODE_IDENTITY", latencyMs: 2.5 };
-        if (node === "bad") return { ...facts, reason: "its signature is not good" };
+        if (node === "bad") return { ...facts, reason: "its signature is invalid" };
         return {
           ...facts,
           verified: true,
@@ -32,7 +32,7 @@ Deno.test("attest prints a node's statement and exits by its verification", asyn
   assert.deepEqual([json.verified, json.statement.name, json.signature], [true, "n2", "AQ=="]);
   const bad = await attest("bad");
   assert.equal(bad.code, 1);
-  assert.match(bad.out, /result +REFUSED: its signature is not good/);
+  assert.match(bad.out, /result +REFUSED: its signature is invalid/);
   await attest("--workload", "web");
   assert.deepEqual(asked, [
     { node: "n2", type: "", workload: "" },

@@ -70,7 +70,10 @@ Deno.test("proof verify prints the verdict and exits accordingly", async () => {
   assert.deepEqual([unknown.code, unknown.out], [1, "UNKNOWN: no proof that is kept has this hash\n"]);
   await using bad = await serve(lines.toSpliced(1, 1));
   const invalid = await runCli(["proof", "verify", workload, "--api", bad.address]);
-  assert.deepEqual([invalid.code, invalid.out], [1, "INVALID at proof 3: it is number 3 where 2 was due\n"]);
+  assert.deepEqual([invalid.code, invalid.out], [
+    1,
+    "INVALID at proof 3: it is number 3 where 2 was expected\n",
+  ]);
   const json = await runCli(["proof", "verify", workload, "--json", "--api", bad.address]);
   assert.deepEqual([json.code, JSON.parse(json.out).result, JSON.parse(json.out).badSeq], [1, "INVALID", 3]);
 });

@@ -21,7 +21,7 @@ Deno.test("mounts are written as in Docker", () => {
       ["./srv:/www", /neither a volume nor an absolute path/],
       ["pg", /not NAME:\/path/],
       ["pg:/a:rx", /"rx" is no option/],
-      ["p g:/a", /"p g" is no name of a volume/],
+      ["p g:/a", /"p g" is not a valid volume name/],
       ["pg:data", /not an absolute path/],
     ] as const
   ) assert.throws(() => parseVolume(text), reason);
@@ -32,11 +32,11 @@ Deno.test("mounts are written as in Docker", () => {
   });
   assert.throws(
     () => parseMount("src=a,dst=/a,volume-subpath=b/../.."),
-    /no relative path within the volume/,
+    /normalized relative path within the volume/,
   );
   assert.throws(() => parseVolume("/srv/dev:/dev"), /belongs to the kernel/);
   assert.throws(() => parseMount("type=bind,from=/srv"), /"from" is none of/);
-  assert.throws(() => parseMount("type=nfs,source=a,target=/a"), /"nfs" is none of/);
+  assert.throws(() => parseMount("type=nfs,source=a,target=/a"), /unknown type "nfs"/);
 });
 
 Deno.test("volumes are listed, and unreachable ones are reported", async () => {

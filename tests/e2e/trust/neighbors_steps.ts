@@ -58,7 +58,10 @@ export const steps: Steps = async (test, { agents: [n1, n2, n3], cluster }) => {
       assert.match(await refusal(...spawn, "--domain", domain), /belongs to application "bakery"/);
     }
     assert.match(await refusal(...spawn, "--domain", "*.example.com"), /belongs to the cluster/);
-    assert.match(await refusal(...spawn, "--name", "bakery--bank"), /only host names of services/);
+    assert.match(
+      await refusal(...spawn, "--name", "bakery--bank"),
+      /reserved for the host names of services/,
+    );
     assert.match(await refusal(...spawn, "--publish", "443:8080"), /belongs to application "bakery"/);
   });
 

@@ -27,11 +27,11 @@ export function AppBackups({ application }: { application: string }) {
           setMadeAtMs(moment!.atMs);
           return [
             `${application} is backed up on ${moment!.nodes.join(", ")}`,
-            ...folders.map((path) => `${path} is a folder of a node, and in no backup`),
+            ...folders.map((path) => `${path} is a bind mount, which backups do not include`),
           ].join("; ");
         }}
       >
-        <p>All its volumes are stored as of one moment.</p>
+        <p>All its volumes are backed up at the same point in time.</p>
       </ActionButton>
       {problem && <p class="problem" role="alert">{problem}</p>}
       {value?.unreachable.map((reason) => <p key={reason} class="problem">Backups may be missing: {reason}
@@ -57,12 +57,13 @@ function Moment(
         <ActionButton
           label="Restore"
           isDestructive
-          title={`Put the data of ${application} back to ${date.toLocaleString()}?`}
+          title={`Restore the data of ${application} from the backup of ${date.toLocaleString()}?`}
           confirm={`Restore ${application}`}
           run={async (_form, { signal }) => {
             const done = await api.apps.restore({ application, atMs }, { signal });
             return [
-              `${application} has its data of ${new Date(Number(done.atMs)).toLocaleString()}`,
+              `${application} was restored from the backup of ` +
+              `${new Date(Number(done.atMs)).toLocaleString()}`,
               ...done.problems,
               ...done.volumes.flatMap(({ keptAs }) => keptAs ? `replaced data is kept as ${keptAs}` : []),
               ...done.unchanged.map((name) => `${name} is not in this backup, and stays as it is`),

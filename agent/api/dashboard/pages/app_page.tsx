@@ -127,7 +127,7 @@ function Revision({ name, revision, nowMs }: { name: string; revision: RevisionS
             confirm="Roll back"
             run={async (_form, { report, signal }) => {
               await follow(api.apps.rollback({ application: name, revision: number }, { signal }), report);
-              return `${name} runs as in revision ${number}`;
+              return `${name} was rolled back to revision ${number}`;
             }}
           >
             <p>New replicas start first. The current ones serve until they are healthy.</p>

@@ -119,7 +119,7 @@ function describeEvent({ node, event }: ClusterEvent, cluster: Cluster): EventTe
       };
     }
     case "user":
-      return { tone: "idle", subject: event.value.name, text: "event of an operator" };
+      return { tone: "idle", subject: event.value.name, text: "custom event" };
     case "note":
       return { ...toNode, tone: "busy", text: event.value };
     default:

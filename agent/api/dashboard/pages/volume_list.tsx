@@ -38,7 +38,7 @@ export function VolumeList({ cluster }: { cluster: Cluster }) {
       value: (item) => item.usedBy,
       cell: (item) => {
         if (item.usedBy === "") {
-          return <small>nothing{item.workload !== "" && `, before by ${item.workload}`}</small>;
+          return <small>nothing{item.workload !== "" && `, last used by ${item.workload}`}</small>;
         }
         return <a href={linkTo("workloads", item.usedBy)}>{cluster.workloadTitle(item.usedBy)}</a>;
       },

@@ -143,10 +143,10 @@ function SpawnButton({ cluster }: { cluster: Cluster }) {
       </label>
       <div class="pair">
         <label>
-          Port of the nodes <input name="hostPort" type="number" min="1" max="65535" placeholder="80" />
+          Host port <input name="hostPort" type="number" min="1" max="65535" placeholder="80" />
         </label>
         <label>
-          Port in the container <input name="port" type="number" min="1" max="65535" placeholder="80" />
+          Container port <input name="port" type="number" min="1" max="65535" placeholder="80" />
         </label>
       </div>
       <div class="pair">

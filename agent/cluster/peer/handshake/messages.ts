@@ -138,15 +138,15 @@ const REFUSALS = {
   "key-needed": { code: 2, text: "its cluster has a key, and this node runs without one" },
   "no-key": { code: 3, text: "it runs without a cluster key, and this node has one" },
   proof: { code: 4, text: "the two nodes hold different cluster keys" },
-  malformed: { code: 5, text: "it does not speak the handshake" },
+  malformed: { code: 5, text: "it does not speak Hypercore's protocol between nodes" },
   busy: { code: 6, text: "it has too many connections open" },
   closing: { code: 7, text: "it is shutting down" },
   "wrong-node": { code: 8, text: "another node answers at its address" },
   timeout: { code: 9, text: "it did not finish the handshake in time" },
   closed: { code: 10, text: "it closed the connection during the handshake" },
   certificate: { code: 11, text: "its certificate is not the one it announces" },
-  identity: { code: 12, text: "the signature of its identity is not good" },
-  "not-enrolled": { code: 13, text: "it is no member of this cluster" },
+  identity: { code: 12, text: "the signature of its identity is invalid" },
+  "not-enrolled": { code: 13, text: "it is not a member of this cluster" },
 } as const;
 
 /** Reason of a failed handshake. */
@@ -181,9 +181,10 @@ function fromAfar(refusal: HandshakeRefusal): string {
     case "malformed":
       return "it could not read what this node sent";
     case "identity":
-      return "it knows this node's id with another key";
+      return "it has a different key on record for this node's id";
     case "not-enrolled":
-      return "this node is no member of its cluster; create a join token there: hypercore join-token create";
+      return "this node is not a member of its cluster; " +
+        "create a join token there: hypercore join-token create";
     case "timeout":
       return "this node did not finish the handshake in time";
     default:

@@ -78,12 +78,14 @@ export class Batch {
     if (before !== undefined && compareRecords(record, before) <= 0) return { kind: "known" };
     if (before?.value === undefined && isExpired(record, nowMs)) return { kind: "known" };
     if (value === undefined && key.startsWith(DENIED_PREFIX)) {
-      return { kind: "refused", reason: "an exclusion cannot be removed" };
+      return { kind: "refused", reason: "a revocation cannot be removed" };
     }
     // Otherwise a member could hide a writer that it has enrolled, whose records would stay in force where they have arrived.
     const isMember = key.startsWith(MEMBER_PREFIX) &&
       !this.get(DENIED_PREFIX + key.slice(MEMBER_PREFIX.length));
-    if (value === undefined && isMember) return { kind: "refused", reason: "its node was not revoked" };
+    if (value === undefined && isMember) {
+      return { kind: "refused", reason: "it removes a member that was not revoked" };
+    }
     if (counter > this.#counter + MAX_COUNTER_STEP) {
       return { kind: "refused", reason: `its counter ${counter} is implausible` };
     }

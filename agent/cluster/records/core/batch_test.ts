@@ -76,7 +76,7 @@ Deno.test("a record names its earlier writers, so that missed revisions are no c
 Deno.test("an exclusion cannot be removed, and fits while other records are refused", () => {
   const { table: own, merge } = table();
   merge(record("denied/x", 1));
-  assert.deepEqual(merge(record("denied/x", 2, { value: undefined })), ["an exclusion cannot be removed"]);
+  assert.deepEqual(merge(record("denied/x", 2, { value: undefined })), ["a revocation cannot be removed"]);
   assert.deepEqual(merge(record("app/x", 2), record("app/x", 3, { value: undefined })), ["taken", "taken"]);
   assert.equal(own.expire(40 * 24 * 3_600_000), 1);
   assert.equal(own.usage.general.size, 1);

@@ -165,11 +165,11 @@ export class CopyIndex {
     const [first] = live;
     const other = live.find((copy) => copy.nodeId === nodeId)!;
     if (compareGenerations(first, other) > 0) {
-      return "the copy there ran or was started with a majority of the members";
+      return "the instance there ran or was started on the majority's side of the cluster";
     }
     return first.state.generation > other.state.generation
-      ? "the copy there was started later"
-      : "one copy must end";
+      ? "the instance there was started later"
+      : "only one instance may run";
   }
 
   /** Reports whether another node has confirmed since `sinceMs` that this node has its latest state. */

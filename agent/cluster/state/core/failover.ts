@@ -70,8 +70,8 @@ export class Failover implements RescheduleView {
   majorityLost({ alive, known }: Headcount): void {
     if (!this.#needsMajority) return;
     const rest = known === 2
-      ? "with two members that takes --respawn-quorum any"
-      : "that takes more than half of them";
+      ? "with two members that requires --respawn-quorum any"
+      : "that requires more than half of them";
     this.#context.note(
       this.#context.selfId,
       `Cannot reschedule workloads: ${alive} of ${known} members can be reached; ${rest}`,
@@ -117,7 +117,7 @@ export class Failover implements RescheduleView {
       else {
         this.#context.note(
           lost.from,
-          `Cannot start workload "${lost.id}" elsewhere: this node does not have its request`,
+          `Cannot start workload "${lost.id}" elsewhere: this node does not have its configuration`,
         );
       }
     }
@@ -193,7 +193,7 @@ export class Failover implements RescheduleView {
       this.#context.note(
         this.#context.selfId,
         `Cannot reschedule workloads: ${alive} of ${all.known} members can be reached; ` +
-          `that takes more than half of them, so revoke those that are gone for good`,
+          "that requires more than half of them, so revoke those that are gone for good",
       );
     }
     this.#hasReportedUnseen = !isEnough;

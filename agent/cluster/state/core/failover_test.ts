@@ -107,7 +107,7 @@ Deno.test("a workload whose secrets were not stored is not rescheduled", () => {
   bench.requests.nodes.clear();
   bench.advance(120_000);
   assert.deepEqual(started(bench), []);
-  assert.equal(notes(bench, "b").match(/does not have its request/g)?.length, 1);
+  assert.equal(notes(bench, "b").match(/does not have its configuration/g)?.length, 1);
 });
 
 Deno.test("only requests of workloads that can fail over are stored, until these end", () => {

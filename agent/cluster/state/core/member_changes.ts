@@ -119,7 +119,7 @@ function byId(context: CoreContext, members: readonly ClusterMember[]): Map<stri
     const [first, second] = [member, other].sort(aliveFirst);
     found.set(member.id, first);
     if (second.status === "alive") {
-      context.note(member.id, `Cannot tell "${second.name}" from another member: both have this node id`);
+      context.note(member.id, `Node "${second.name}" has the same node id as another member`);
     }
   }
   return found;

@@ -22,7 +22,7 @@ Deno.test("of two live members with the same id, that with the lower name is use
     const notes = a.members(START_MS, members).filter((effect) => effect.kind === "note");
     assert.equal(a.nodes()[1].name, "b1");
     assert.deepEqual(notes.map(({ text }) => text), [
-      'Cannot tell "b2" from another member: both have this node id',
+      'Node "b2" has the same node id as another member',
     ]);
   }
 });

@@ -247,13 +247,13 @@ export function decodeFragment(payload: Uint8Array): Fragment | Error {
   try {
     state = fromBinary(NodeStateResponseSchema, payload);
   } catch (cause) {
-    return new Error("Cannot read a state fragment: it is no NodeStateResponse", { cause });
+    return new Error("Cannot read a state fragment: it is not a NodeStateResponse", { cause });
   }
   const name = state.node?.id ?? "";
   const match = IP.exec(state.node?.ip ?? "");
   if (name === "") return new Error("Cannot read a state fragment: it names no node");
   if (match === null) {
-    return new Error(`Cannot read a state fragment of "${name}": node.ip does not say which it is`);
+    return new Error(`Cannot read a state fragment of "${name}": node.ip lacks the fragment's position`);
   }
   return { name, uuid: match[1], kind: match[2] as FragmentKind, state };
 }
@@ -292,20 +292,20 @@ export class FragmentAssembler {
     const assembly = this.#assembly(name, uuid, nowMs);
     if (assembly === undefined) {
       return new Error(
-        `Cannot take a state fragment of "${name}": ${MAX_BROADCASTING_NODES} nodes broadcast already`,
+        `Cannot accept a state fragment of "${name}": ${MAX_BROADCASTING_NODES} nodes broadcast already`,
       );
     }
     if (++assembly.fragments > MAX_FRAGMENTS) {
       this.#drop(name, uuid);
       return new Error(
-        `Cannot take a state fragment of "${name}": it has more than ${MAX_FRAGMENTS} fragments`,
+        `Cannot accept a state fragment of "${name}": it has more than ${MAX_FRAGMENTS} fragments`,
       );
     }
     for (const workload of state.workloads) assembly.workloads.set(workload.id, workload);
     if (assembly.workloads.size > MAX_STATE_WORKLOADS) {
       this.#drop(name, uuid);
       return new Error(
-        `Cannot take a state fragment of "${name}": more than ${MAX_STATE_WORKLOADS} workloads`,
+        `Cannot accept a state fragment of "${name}": more than ${MAX_STATE_WORKLOADS} workloads`,
       );
     }
     assembly.beacon = state.beacon ?? assembly.beacon;

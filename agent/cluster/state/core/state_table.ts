@@ -164,7 +164,7 @@ export class StateTable {
   apply(update: StateUpdate, via: Via): Outcome {
     const given = update.state;
     const view = this.#nodes.get(given?.node?.id ?? "");
-    if (given === undefined || view === undefined) return refuse("it is of no member");
+    if (given === undefined || view === undefined) return refuse("it does not come from a member");
     if (view.kind === "foreign") return refuse("that member speaks another protocol");
     const old = view.state;
     if (old !== undefined && isOlder(given, old)) return { kind: "old" };
@@ -182,7 +182,7 @@ export class StateTable {
     if (rootHash(root) !== update.hash && via !== "owner") {
       return via === "event"
         ? { kind: "missing", since: undefined }
-        : refuse("its hash is not that of its content");
+        : refuse("its hash does not match its content");
     }
     const verdict = this.#verifier?.verify({
       nodeId: view.id,
@@ -223,7 +223,7 @@ export class StateTable {
   /** Applies the state of a node that runs the Go original. Such a state is always complete and unsigned. */
   applyForeign(nodeId: string, given: NodeStateResponse): Outcome {
     const view = this.#nodes.get(nodeId);
-    if (view === undefined) return refuse("it is of no member");
+    if (view === undefined) return refuse("it does not come from a member");
     if (view.kind !== "foreign") return refuse("that member speaks a newer protocol");
     const next = this.#next(create(StateUpdateSchema, { state: given }), undefined);
     if (typeof next === "string") return refuse(next);

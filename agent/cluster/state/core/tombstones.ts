@@ -132,7 +132,7 @@ export class Tombstones {
   load(text: string, wallMs: number): void {
     try {
       const { version, tombstones, away } = JSON.parse(text);
-      if (version !== 1 || !Array.isArray(tombstones)) throw new Error("it is of another version");
+      if (version !== 1 || !Array.isArray(tombstones)) throw new Error("the file has an unsupported version");
       for (const id of away) this.expectReturn(String(id));
       for (const [id, generation, stoppedAtMs, isOwn, isMissed, from] of tombstones) {
         if (typeof id !== "string" || !Number.isFinite(stoppedAtMs)) throw new Error("a row is damaged");

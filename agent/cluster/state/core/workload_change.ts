@@ -67,7 +67,7 @@ export function changeOf(
 function backupChange(before: WorkloadState, { backupProblem }: WorkloadState): WorkloadChange | undefined {
   if (backupProblem === before.backupProblem) return undefined;
   return backupProblem === ""
-    ? { type: "backed-up", detail: "its volumes were backed up again" }
+    ? { type: "backed-up", detail: "backups of its volumes succeed again" }
     : { type: "backup-failed", detail: backupProblem };
 }
 

@@ -247,7 +247,7 @@ function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[
       status: free < probe.diskReserve ? "critical" : "warning",
       topic: "disk",
       subject,
-      text: `${Math.floor(free * 100)} % of its disk are free (${probe.diskFreeBytes >> 20n} MiB)`,
+      text: `${Math.floor(free * 100)} % of its disk is free (${probe.diskFreeBytes >> 20n} MiB)`,
       remedy: "remove unused volumes and images, move workloads away, or enlarge the disk",
     });
   }
@@ -400,7 +400,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         status: "warning",
         topic: "restore",
         subject,
-        text: `it went back to a backup that is ${durationText(snapshot.nowMs - restoredAtMs)} old now`,
+        text: `it was restored from a backup that is ${durationText(snapshot.nowMs - restoredAtMs)} old now`,
         remedy: `look at its data, and run "hypercore volume acknowledge ${subject}"`,
       });
     }
@@ -412,7 +412,7 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         topic: "copies",
         subject,
         text,
-        remedy: `if that lasts, see "hypercore volume list"`,
+        remedy: `if that persists, see "hypercore volume list"`,
       });
     }
     for (const text of mirrorWarnings(volume.register)) {

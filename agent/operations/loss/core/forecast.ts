@@ -163,24 +163,30 @@ export class Forecast {
       id !== nodeId && (workload.request.replica !== undefined || tags[TAG.respawn] === "1");
     if (!this.#live.some(isRescheduler)) {
       const remedy = "run the agents with --respawn-on-node-failure";
-      return { reason: "no other node reschedules workloads of spawn", remedy };
+      return { reason: "no other node reschedules workloads that were started with spawn", remedy };
     }
     if (
       !isMajority({ alive: alive - 1, known }) &&
       !this.#live.some((node) => isRescheduler(node) && node.probe?.needsNoMajority)
     ) {
-      return { reason: `${alive - 1} of ${known} members are no majority`, remedy: `${ADD_NODE}; ${lost}` };
+      return {
+        reason: `${alive - 1} of ${known} members are not a majority`,
+        remedy: `${ADD_NODE}; ${lost}`,
+      };
     }
     for (const { register } of workload.volumes) {
       const left = register.voters.filter((voter) =>
         voter.nodeId !== nodeId && isLiveVoter(this.#snapshot, voter)
       );
       if ((register.leaseMs > 0 || isMirrored(register)) && left.length >= majorityOf(register)) continue;
-      const reason = `volume ${register.name} has too few voters on other nodes`;
+      const reason = `too few other nodes can vote on a failover of volume ${register.name}`;
       return { reason, remedy: `${ADD_NODE}; ${lost}` };
     }
     if (!workload.isComplete) {
-      return { reason: "no other node has its request yet", remedy: `if that lasts, see "hypercore events"` };
+      return {
+        reason: "no other node has its configuration yet",
+        remedy: `if that persists, see "hypercore events"`,
+      };
     }
   }
 
@@ -194,7 +200,7 @@ export class Forecast {
     );
     if (image !== undefined) {
       const reason = `no other node has its image ${image.request.imageRef} yet`;
-      return { reason, remedy: `if that lasts, run "hypercore image load" on another node` };
+      return { reason, remedy: `if that persists, run "hypercore image load" on another node` };
     }
     const needed = resourcesOf(group);
     // Policies are expensive, and evaluated only where they can change the outcome.
@@ -223,7 +229,7 @@ export class Forecast {
     for (const { register } of workload.volumes) {
       const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
       if (register.leaseMs === 0 || live.length !== majorityOf(register)) continue;
-      const reason = `too few voters are left to renew the lease of volume ${register.name}`;
+      const reason = `too few nodes are left to confirm which node may use volume ${register.name}`;
       for (const { nodeId } of live) {
         fates.set(nodeId, { workload, nodeId, outcome: "waits", reason, remedy: ADD_NODE });
       }
@@ -237,7 +243,7 @@ function folderObstacle({ request }: WorkloadInfo): Obstacle | undefined {
   const [folder] = pinnedFolders(request);
   if (folder === undefined) return undefined;
   return {
-    reason: `the folder ${folder} pins it`,
+    reason: `the folder ${folder} pins it to its node`,
     remedy: "copy the folder to other nodes, and set pinned=false",
   };
 }
@@ -246,8 +252,12 @@ function folderObstacle({ request }: WorkloadInfo): Obstacle | undefined {
 function ownObstacle({ state, request }: WorkloadInfo): Obstacle | undefined {
   if (state.status === "stopped") return { reason: "it is stopped", remedy: `run "hypercore start"` };
   const node = namedNode(request);
-  if (node !== undefined) return { reason: `it may run only on ${node}`, remedy: "do not name its node" };
-  if (request.restart === "no") return { reason: `its restart policy is "no"`, remedy: "choose another one" };
+  if (node !== undefined) {
+    return { reason: `it may run only on ${node}`, remedy: "do not restrict it to one node" };
+  }
+  if (request.restart === "no") {
+    return { reason: `its restart policy is "no"`, remedy: "choose another restart policy" };
+  }
   if (restoreDelay(state) === undefined) {
     const setting = request.replica === undefined
       ? "restore-after in --backup"
@@ -263,12 +273,12 @@ function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) 
   const policy = judge?.();
   return (node) => {
     const refuse = (why: string, remedy: string) => ({
-      reason: `no other node takes it (${node.name}: ${why})`,
+      reason: `no other node can run it (${node.name}: ${why})`,
       remedy,
     });
     const broken = brokenConstraint(constraints, node);
     if (broken !== undefined) {
-      return refuse(`constraint "${broken}" does not hold`, "add a node for which it holds");
+      return refuse(`constraint "${broken}" is not met`, "add a node that meets it");
     }
     if (isVm(request) && !node.capabilities?.includes(`runtime:vm/${providerOf(request)}`)) {
       return refuse(

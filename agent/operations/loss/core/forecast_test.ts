@@ -50,18 +50,18 @@ Deno.test("check predicts for each kind of workload what the death of its node d
     [/^waits: .* only on n1/, (s) => web(s, { constraints: ["node.name=n1"] })],
     [/^waits: .* restart policy/, (s) => web(s, { restart: "no" })],
     [/^waits: .* no other node$/, web, 1],
-    [/^waits: .* 1 of 2 members are no majority/, web, 2],
+    [/^waits: .* 1 of 2 members are not a majority/, web, 2],
     [/^returns/, (s) => [web(s), s.set(["n2"], { probe: { needsNoMajority: true } })], 2],
     [/^waits: .* 1 of 3 members/, (s) => [web(s), s.set(["n3"], { life: "unreachable" })]],
-    [/^waits: .* too few voters/, (s) => database(s).volumes[0].register.leaseMs = 0],
+    [/^waits: .* too few other nodes can vote/, (s) => database(s).volumes[0].register.leaseMs = 0],
     [
-      /^waits: if n1 dies, .* too few voters on other/,
+      /^waits: if n1 dies, .* too few other nodes can vote/,
       (s) => [database(s), s.set(["n3"], { life: "unreachable" })],
       5,
     ],
     [/^returns/, (s) => s.run("solo")],
-    [/^waits: .* workloads of spawn/, (s) => [s.run("solo"), s.set(OTHERS, { tags: {} })]],
-    [/^waits: .* its request/, (s) => s.run("solo", {}, { isComplete: false })],
+    [/^waits: .* started with spawn/, (s) => [s.run("solo"), s.set(OTHERS, { tags: {} })]],
+    [/^waits: .* its configuration/, (s) => s.run("solo", {}, { isComplete: false })],
     [/^waits: .* its image web:1/, (s) => web(s, { imageDigest: "d" }, { hasLoadedImage: true })],
     [
       /^returns/,
@@ -115,7 +115,7 @@ Deno.test("the death of a voter stops a database elsewhere whose lease needs its
   database(scene);
   assert.deepEqual(new Forecast(scene).ofNode("n2"), []);
   scene.set(["n3"], { life: "unreachable" });
-  assert.match(new Forecast(scene).ofNode("n2")[0].reason!, /renew the lease of volume pg/);
+  assert.match(new Forecast(scene).ofNode("n2")[0].reason!, /confirm which node may use volume pg/);
 });
 
 Deno.test("check reports disks, clocks, versions, ports, late backups and restores", () => {
@@ -139,14 +139,14 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
     problems.map(({ status, topic, subject, text }) => `${status} ${topic} ${subject}: ${text}`),
     [
       "warning unreachable n5: it is unreachable",
-      "critical disk n1: 4 % of its disk are free (4096 MiB)",
-      "warning disk n2: 9 % of its disk are free (9216 MiB)",
+      "critical disk n1: 4 % of its disk is free (4096 MiB)",
+      "warning disk n2: 9 % of its disk is free (9216 MiB)",
       "warning clock n1: its clock is 30s behind the others",
       "warning version cluster: the agents have different versions: 0.9 on n1; 1.0 on n2, n3, n4",
       "warning port n2: its UDP port 7946 cannot be reached from this node",
       "warning port n4: its TCP port 7947 cannot be reached from n3",
       "warning backup shop/db.1: its newest backup is 31m old, and one is due every 15m",
-      "warning restore pg: it went back to a backup that is 1h old now",
+      "warning restore pg: it was restored from a backup that is 1h old now",
       "warning volume old: no workload uses it, and it is lost if n1 dies",
     ],
   );

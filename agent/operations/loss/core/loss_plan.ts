@@ -82,7 +82,9 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
   );
   const away = members.filter(({ id, life }) => life !== "live" && !ids.has(id)).map(({ id }) => id);
   const alive = members.filter(({ life }) => life === "live").length;
-  if (!isMajority({ alive, known: alive + away.length })) throw needs("a majority of the others needs", away);
+  if (!isMajority({ alive, known: alive + away.length })) {
+    throw needs("a majority of the remaining nodes requires", away);
+  }
   const groups = groupPlans(loss);
   const others = snapshot.volumes.filter(({ register }) =>
     snapshot.nodes.get(register.holder)?.life === "live"
@@ -301,9 +303,8 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
 function mirrorWarnings({ register, mirror }: VolumePlan, outvoted: readonly Register[]): string[] {
   if (!outvoted.includes(register)) return [];
   return [
-    `volume ${register.name} lacks the latest writes if the lost nodes had gone on without ${
-      mirror!.nodeName
-    }`,
+    `volume ${register.name} lacks the latest writes if the lost nodes kept writing ` +
+    `without ${mirror!.nodeName}`,
   ];
 }
 
@@ -316,5 +317,5 @@ function obstacleOf({ request, isComplete }: WorkloadInfo): string | undefined {
   if (node !== undefined) return `it may run only on ${node}; ${again} for another node`;
   if (anonymous !== undefined) return `its anonymous volume ${anonymous} is gone; ${again}`;
   if (request.restart === "no" && request.replica === undefined) return `its restart policy is "no"`;
-  if (!isComplete) return `no other node has its request; ${again}`;
+  if (!isComplete) return `no other node has its configuration; ${again}`;
 }

@@ -25,7 +25,10 @@ Deno.test("only nodes that are named and not alive are declared lost", () => {
   const scene = sceneWithout(3, "n1", "n2");
   assert.throws(() => planLoss(scene, ["n9"]), /no node has this name/);
   assert.throws(() => planLoss(scene, ["n1", "n3"]), /"n3" lost: it is alive/);
-  assert.throws(() => planLoss(scene, ["n1"]), /a majority of the others needs n2, .* name it as lost too/);
+  assert.throws(
+    () => planLoss(scene, ["n1"]),
+    /a majority of the remaining nodes requires n2, .* name it as lost too/,
+  );
   assert(planLoss(scene, ["n1", "n2"]).overridesMajority);
   assert(!planLoss(sceneWithout(3, "n1"), ["n1"]).overridesMajority);
 });
@@ -99,7 +102,7 @@ Deno.test("the plan says which workloads do not start again", () => {
     undefined,
     "its folder /srv is gone",
     "it may run only on n1",
-    "no other node has its request",
+    "no other node has its configuration",
   ]);
 });
 

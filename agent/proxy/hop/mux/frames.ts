@@ -52,7 +52,7 @@ export function writeHeader(
 export function readHeader(view: DataView, at: number, into: FrameHeader): void {
   const type = view.getUint16(at);
   if (type > FrameType.goAway) {
-    throw new MuxProtocolError(`a frame is of version ${type >> 8} and type ${type & 0xff}`);
+    throw new MuxProtocolError(`a frame has an unsupported version (${type >> 8}) or type (${type & 0xff})`);
   }
   into.type = type;
   into.flags = view.getUint16(at + 2);

@@ -26,7 +26,7 @@ Deno.test("headers with another version or an unknown type are rejected", () => 
   for (const [version, type] of [[0, 4], [0, 255], [1, 0], [255, 3]]) {
     assert.throws(refusal(version, type), (error) => {
       assert.ok(error instanceof MuxProtocolError);
-      assert.match(error.message, new RegExp(`version ${version} and type ${type}$`));
+      assert.match(error.message, new RegExp(`version \\(${version}\\) or type \\(${type}\\)$`));
       return true;
     });
   }

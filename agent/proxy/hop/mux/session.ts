@@ -179,7 +179,7 @@ export class MuxSession implements StreamCarrier, Watched {
   onDeadline(): void {
     const { deadlines: { nowMs }, silenceMs } = this.options;
     const silentMs = nowMs - (this.#askedMs ?? nowMs);
-    if (silentMs >= silenceMs) return this.fail(new Deno.errors.TimedOut("the node is silent"));
+    if (silentMs >= silenceMs) return this.fail(new Deno.errors.TimedOut("the node has stopped responding"));
     if (nowMs - this.#heardMs >= silenceMs / ASK_SHARE) this.#ask();
     this.deadlineMs = Math.min(nowMs + silenceMs / ASK_SHARE, (this.#askedMs ?? Infinity) + silenceMs);
   }
@@ -295,14 +295,14 @@ export class MuxSession implements StreamCarrier, Watched {
       this.#receiver = undefined;
       if (!stream) return;
       this.forget(stream);
-      return stream.break(new Deno.errors.ConnectionReset("the node broke the stream off"));
+      return stream.break(new Deno.errors.ConnectionReset("the node reset the stream"));
     }
     if (!stream && (flags & Flag.syn || (isData && length > 0))) this.#refuse(streamId);
     if (!isData) stream?.widen(length);
     if (isData && length > 0) {
       if (stream?.isEnded) throw new MuxProtocolError(`stream ${streamId} sends more after its end`);
       if (stream && !stream.state.window.take(length)) {
-        throw new MuxProtocolError(`stream ${streamId} sends more than it may`);
+        throw new MuxProtocolError(`stream ${streamId} exceeds its flow control window`);
       }
       this.#receiver = stream;
       this.#left = length;

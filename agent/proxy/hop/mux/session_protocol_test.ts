@@ -166,17 +166,17 @@ Deno.test("a stream id reused after a reset is a new stream", async () => {
 const opened: RawFrame = { type: data, flags: syn, id: 1, content: "x" };
 const tooMuch = "x".repeat(INITIAL_WINDOW_BYTES);
 const violations: [name: string, frames: RawFrame[], reason: RegExp][] = [
-  ["an unknown type", [{ type: 4, id: 1 }], /version 0 and type 4/],
-  ["another version", [{ version: 1, type: data, id: 1 }], /version 1 and type 0/],
+  ["an unknown type", [{ type: 4, id: 1 }], /version \(0\) or type \(4\)/],
+  ["another version", [{ version: 1, type: data, id: 1 }], /version \(1\) or type \(0\)/],
   [
     "more than it may send",
     [opened, { type: data, id: 1, content: tooMuch }],
-    /stream 1 sends more than it may/,
+    /stream 1 exceeds its flow control window/,
   ],
   [
     "more at once than there will ever be",
     [{ ...opened, length: 0xffff_ffff }],
-    /stream 1 sends more than it may/,
+    /stream 1 exceeds its flow control window/,
   ],
   [
     "data after the end",

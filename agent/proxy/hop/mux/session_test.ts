@@ -188,7 +188,7 @@ Deno.test("an unresponsive peer is pinged, gets no new streams and is disconnect
   assert.equal(await isPending(read), true);
   await time.pass(1_000);
   await assert.rejects(read, SessionLost);
-  assert.match(String(dialler.failure), /^TimedOut: the node is silent$/);
+  assert.match(String(dialler.failure), /^TimedOut: the node has stopped responding$/);
   await worker.end();
 });
 
@@ -201,7 +201,7 @@ Deno.test("an unresponsive peer is disconnected without new streams as well", as
   await time.pass(SILENCE_MS);
   assert.equal(server.failure, undefined);
   await time.pass(SILENCE_MS / 2 + 500);
-  assert.match(String(server.failure), /^TimedOut: the node is silent$/);
+  assert.match(String(server.failure), /^TimedOut: the node has stopped responding$/);
   assert.match(String(dialler.failure), /the node closed the connection/);
   await worker.end();
 });

@@ -38,9 +38,8 @@ export function planRoom(
   const torn = bundles.find(({ nodeIds }) => nodeIds.length === 0);
   if (torn !== undefined) {
     return {
-      problem: `the replicas of ${
-        namesOf([torn])
-      } share data or a network, and no node takes them all; give them the same constraints`,
+      problem: `the replicas of ${namesOf([torn])} share data or a network, and no node can run them all; ` +
+        "give them the same constraints",
     };
   }
   for (

@@ -27,7 +27,7 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
   return services.flatMap(({ service, replicaIds, nodes }): Trouble | [] => {
     const { name } = service!;
     if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
-      return { status: "down", text: `"${name}" is down: no open node meets its constraints` };
+      return { status: "down", text: `"${name}" is down: no schedulable node meets its constraints` };
     }
     const absent = replicaIds.filter((id) => !isAvailable(id, observed) && !isSuspended(id, observed));
     if (absent.length > 0) {
