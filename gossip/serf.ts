@@ -448,7 +448,6 @@ function toBytes(payload: Uint8Array | string): Uint8Array {
   return typeof payload === "string" ? utf8(payload) : payload;
 }
 
-/** Options for a query. */
 export interface AskOptions {
   payload?: Uint8Array | string;
   /** Only members that match all filters respond. Absent: all members. */

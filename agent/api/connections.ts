@@ -6,7 +6,6 @@ import { UnauthenticatedConnections } from "../../gossip/mod.ts";
 /** Fraction of the connections that authorized clients leave to new ones, which have yet to show their tokens. */
 const OPENING_FRACTION = 1 / 8;
 
-/** Options for {@linkcode Connections}. */
 export interface ConnectionsOptions {
   /** Maximum number of open connections. */
   max: number;

@@ -63,7 +63,6 @@ export interface AccessRefusal {
   reason: string;
 }
 
-/** Result of {@linkcode authorize}. */
 export interface Access {
   /** Absent if the request is accepted. */
   refusal?: AccessRefusal;

@@ -67,7 +67,6 @@ const ACCEPTED_COMPRESSION = ["accept-encoding", "connect-accept-encoding", "grp
 
 type UniversalHandler = ReturnType<typeof createConnectRouter>["handlers"][number];
 
-/** Options for {@linkcode apiHandler}. */
 export interface ApiHandlerOptions {
   apis: readonly ClientApi[];
   guard: GuardPolicy;

@@ -36,7 +36,6 @@ const HEAD_CHECK_MS = 1_000;
 /** Interval for polling the certificate files for changes, in milliseconds. */
 export const CERTIFICATE_POLL_MS = 2_000;
 
-/** Options for {@linkcode listenApi}. */
 export interface ApiListenerOptions {
   address: HostPort;
   /** Files of the certificate and its key, reloaded after a change; absent if TLS is disabled. */

@@ -24,7 +24,6 @@ import { groupKey, type ServiceGroups } from "../spec/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { StopOptions } from "../workloads/stopper.ts";
 
-/** Dependencies of {@linkcode ClusterEffects}. */
 export interface ClusterEffectsOptions {
   config: Pick<ClusterConfig, "profile">;
   core: ClusterCore;

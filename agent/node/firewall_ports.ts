@@ -15,7 +15,6 @@ export const MAX_NODE_PORTS = 256;
 const FIRST_UNPRIVILEGED_PORT = 1_024;
 const ALLOWLIST_POLL_MS = 2_000;
 
-/** Options of {@linkcode FirewallPorts}. */
 export interface FirewallPortsOptions {
   networks: Pick<Network, "setHostAccess">;
   agentPorts: readonly AgentPorts[];

@@ -26,7 +26,6 @@ const SENT_ROUTES = 512;
 /** First and maximum delay of the exponential backoff between attempts to join, milliseconds. */
 const [FIRST_RETRY_MS, LAST_RETRY_MS] = [200, 10_000];
 
-/** Options of {@linkcode openKeys}. */
 export interface NodeKeysOptions {
   identity: NodeIdentity;
   log: Log;

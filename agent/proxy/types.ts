@@ -113,7 +113,6 @@ export interface Outage extends Destination {
   isLost?: boolean;
 }
 
-/** Options of {@linkcode Proxy.apply}. */
 export interface ApplyOptions {
   outages?: readonly Outage[];
   services?: readonly Service[];

@@ -33,7 +33,6 @@ const MIN_RESERVE_INODES = 32_768;
 const NEVER = { atMs: -Infinity, tookMs: 0, hasFailed: false };
 const RESOURCES = ["bytes", "inodes"] as const;
 
-/** Options of {@linkcode DiskWatch}. */
 export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
   reserve: number;

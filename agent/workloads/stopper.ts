@@ -7,7 +7,6 @@ import { isExposed } from "./routes.ts";
 import { discardVolumes, removeVolumesOfRun, withdrawVolumes } from "./workload_volumes.ts";
 import type { Workload } from "./workload.ts";
 
-/** Options of a stop. */
 export interface StopOptions {
   /** Time between stop signal and SIGKILL, in milliseconds; by default the workload's own grace period. */
   graceMs?: number;

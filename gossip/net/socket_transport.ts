@@ -8,7 +8,6 @@ export const MAX_SEND_QUEUE = 8_192;
 /** Maximum number of attempts to find a port that is free for both UDP and TCP. */
 const BIND_TRIES = 16;
 
-/** Options for {@linkcode SocketTransport.bind}. */
 export interface SocketTransportOptions {
   /** IP address to bind; `0.0.0.0` and `::` bind all addresses. */
   host: string;

@@ -11,7 +11,6 @@ import type { Members } from "./members.ts";
 import type { Queries } from "./queries.ts";
 import type { SeenMessages } from "./seen.ts";
 
-/** Options for {@linkcode Inbox}. */
 export interface InboxOptions {
   members: Members;
   queries: Queries;

@@ -8,7 +8,6 @@ import { equalBytes } from "../codec/text.ts";
 /** Operations on the gossip keys of all members, each performed by a query. */
 export type KeyOperation = "install-key" | "use-key" | "remove-key" | "list-keys";
 
-/** Options for {@linkcode KeyManager}. */
 export interface KeyManagerOptions {
   keyring: Keyring | undefined;
   /** If set, queries cannot change the ring, and get this text as their error. */

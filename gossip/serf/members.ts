@@ -21,7 +21,6 @@ interface Intent {
   atMs: number;
 }
 
-/** Dependencies of {@linkcode Members}. */
 export interface MembersOptions {
   selfName: string;
   /** Returns the node table, which keeps members after memberlist has removed them. */

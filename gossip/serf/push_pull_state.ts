@@ -13,7 +13,6 @@ import type { Members } from "./members.ts";
 import type { QueryLog } from "./query_log.ts";
 import type { UserEvents } from "./user_events.ts";
 
-/** Options for {@linkcode PushPullState}. */
 export interface PushPullStateOptions {
   members: Members;
   userEvents: UserEvents;

@@ -65,7 +65,6 @@ interface Unanswered {
   deadlineMs: number;
 }
 
-/** Dependencies of {@linkcode Queries}. */
 export interface QueriesOptions {
   config: SerfConfig;
   memberlist: Memberlist;

@@ -16,7 +16,6 @@ const FAILED_SHARE = 0.8;
 /** Delays before the rounds of {@linkcode Reconnector.hurry}, milliseconds. Several, because routes follow an address with a delay. */
 const HURRY_DELAYS_MS = [0, 1_000, 2_000, 4_000, 8_000];
 
-/** Dependencies of {@linkcode Reconnector}. */
 export interface ReconnectorOptions {
   /** Maximum number of stored addresses of removed members. */
   remembered: number;
@@ -158,7 +157,6 @@ const BINDING_PAUSES_MS = [1_000, 2_000, 4_000, 8_000, 16_000];
 /** Maximum number of random picks among the former members to find one that is still absent. */
 const LOOKS = 16;
 
-/** Dependencies of {@linkcode Rejoiner}. */
 export interface RejoinerOptions {
   members: Members;
   random: Random;

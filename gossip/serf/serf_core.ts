@@ -26,7 +26,6 @@ import type { Address } from "./rejoin.ts";
 import { SeenMessages } from "./seen.ts";
 import { PushPullState } from "./push_pull_state.ts";
 
-/** Options for {@linkcode SerfCore}. */
 export interface SerfCoreOptions extends WrapOptions {
   serf: SerfConfig;
   memberlist: MemberlistConfig;

@@ -26,7 +26,6 @@ export const MAX_QUEUED_AUDIT_BYTES = 1 << 20;
 /** Size to which a full log or queue is trimmed, as a fraction of its maximum size. */
 const KEPT = 0.75;
 
-/** Options of {@linkcode AuditLog.open}. */
 export interface AuditLogOptions {
   /** The agent's log, which gets each entry too. */
   log: Log;

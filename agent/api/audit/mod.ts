@@ -40,7 +40,6 @@ export function serveAudit({ nodeName, audit, core, view, network }: ClusterAudi
   };
 }
 
-/** Dependencies of {@linkcode localAudit}. */
 export interface LocalAuditOptions {
   nodeName: string;
   audit: Pick<AuditLog, "read">;
@@ -60,7 +59,6 @@ export function localAudit({ nodeName, audit }: LocalAuditOptions): Audits {
   };
 }
 
-/** Dependencies of {@linkcode clusterAudit}. */
 export interface ClusterAuditOptions extends LocalAuditOptions {
   core: Pick<ClusterCore, "nodes">;
   view: Pick<ClusterView, "node" | "nodeName">;

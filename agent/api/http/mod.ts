@@ -35,7 +35,6 @@ import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } f
 /** Maximum size of a request body, bytes. */
 export const MAX_BODY_BYTES = 1 << 20;
 
-/** Options for {@linkcode httpApp}. */
 export interface HttpAppOptions {
   api: Pick<ClusterCalls, "spawn" | "stop" | "list" | "logs">;
   view: Pick<ClusterView, "find">;

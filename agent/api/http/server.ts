@@ -6,7 +6,6 @@ import { peerHost } from "../guard.ts";
 import type { ApiHandler } from "../handler.ts";
 import type { Bindings } from "./mod.ts";
 
-/** Options for {@linkcode listenHttp}. */
 export interface HttpListenerOptions extends Omit<ApiListenerOptions, "handler" | "http2"> {
   /** Handles API calls of the dashboard. Their paths are the same as on the API port. */
   calls?: ApiHandler;

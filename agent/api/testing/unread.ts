@@ -15,7 +15,6 @@ export interface Frame {
   payload: Buffer;
 }
 
-/** Options for {@linkcode UnreadClient.connect}. */
 export interface UnreadClientOptions {
   port: number;
   /** Certificate to trust; without it the connection uses no TLS. */

@@ -14,7 +14,6 @@ import {
 /** Timeout for connecting, milliseconds. */
 const CONNECT_MS = 15_000;
 
-/** Options of {@linkcode ApiSession}. */
 export interface ApiSessionOptions extends Http2LinkOptions {
   /** Pin of the server's key; undefined if the server has no TLS, or needs a trusted certificate. */
   pin?: string;

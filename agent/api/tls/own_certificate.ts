@@ -22,7 +22,6 @@ export interface ApiCertificate extends TlsFiles {
   isOwn: boolean;
 }
 
-/** Options of {@linkcode apiCertificate}. */
 export interface ApiCertificateOptions {
   /** Address at which clients and other nodes reach this node. */
   address: string;

@@ -11,7 +11,6 @@ import { EnrolError, type Enrolment, requestEnrolment } from "./enrol_client.ts"
 /** Maximum number of concurrent requests to members. */
 export const MAX_CONCURRENT_QUESTIONS = 32;
 
-/** Options of {@linkcode catchUp}. */
 export interface CatchUpOptions {
   node: { id: string; name: string; instanceId?: string };
   identity: IdentityProver;
@@ -28,7 +27,6 @@ export interface CatchUpOptions {
   log: Log;
 }
 
-/** Result of {@linkcode catchUp}. */
 export interface CaughtUp {
   /** Responses of members, without those of revoked nodes. */
   answers: Enrolment[];
@@ -94,7 +92,6 @@ export interface ReportedDenial {
   reporter: string;
 }
 
-/** Result of {@linkcode judgeDenials}. */
 export interface Verdict {
   revoked: ReadonlySet<string>;
   /** Nodes that revoke each other, without a majority for either side. */

@@ -31,7 +31,6 @@ function idOf({ version, secrets: [current] }: Pick<ClusterKeys, "version" | "se
   return { version, digest: createHash("sha256").update(current).digest().readBigUInt64LE() };
 }
 
-/** Options of {@linkcode ClusterKeyring}. */
 export interface ClusterKeyringOptions {
   secrets: ClusterSecrets;
   gossip: GossipKeyring;

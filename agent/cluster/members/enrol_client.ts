@@ -65,7 +65,6 @@ export class NoSubnetError extends Error {
   override readonly name = "NoSubnetError";
 }
 
-/** Options of {@linkcode requestEnrolment}. */
 export interface EnrolOptions {
   node: { id: string; name: string; instanceId?: string };
   identity: IdentityProver;

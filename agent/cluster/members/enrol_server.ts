@@ -30,7 +30,6 @@ import { memberDigest, memberRecords } from "./member_records.ts";
 /** Maximum length of a node name, characters. */
 const MAX_NAME_LENGTH = 128;
 
-/** Options of {@linkcode EnrolServer}. */
 export interface EnrolServerOptions {
   nodeId: string;
   identity: IdentityProver;

@@ -34,7 +34,6 @@ export interface JoinTokenInfo extends Pick<JoinTokenRecord, "uses" | "expiresAt
   usedBy: string[];
 }
 
-/** Options of {@linkcode EnrolledNodes}. */
 export interface EnrolledNodesOptions {
   records: Records & Pick<RecordStore, "table">;
   /** The cluster's secrets. Absent in a cluster without enrolment, where every node that takes part in gossip is a member. */

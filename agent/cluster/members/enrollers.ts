@@ -9,7 +9,6 @@ import type { RecordStore } from "../records/records.ts";
 /** Maximum number of members whose enrollers a node remembers. Members beyond it count as suspicious when a node is revoked. */
 export const MAX_ENROLLED = 16_384;
 
-/** Options of {@linkcode Enrollers}. */
 export interface EnrollersOptions {
   /** Id of this node. */
   nodeId: string;

@@ -14,7 +14,6 @@ export const KEY_CHANGE_REFUSAL =
 
 const MAX_FILE_BYTES = 64 * 1024;
 
-/** Options of {@linkcode gossipKeys}. */
 export interface GossipKeyOptions {
   dataDir: string;
   /** Gossip key set by the operator with `--encrypt` or in a join address. */

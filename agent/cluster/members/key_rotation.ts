@@ -8,7 +8,6 @@ import { newSecret } from "./cluster_secrets.ts";
 /** Cluster keys to install in one step of a rotation. */
 type Keys = MessageInitShape<typeof ClusterKeysSchema>;
 
-/** Options of {@linkcode rotateKeys}. */
 export interface KeyRotationOptions {
   keyring: ClusterKeyring;
   /** Ids of the other members that can be reached. */

@@ -80,7 +80,6 @@ type TakeLock = (
   holder: string,
 ) => Promise<{ kind: "held" } | { kind: "granted"; release(): Promise<void> }>;
 
-/** Options of {@linkcode Members.open}. */
 export interface MembersOptions {
   keys: NodeKeys;
   /** `instanceId` is the random id of this run of the agent. */

@@ -9,7 +9,6 @@ import { DIAL_TIMEOUT_MS, type PeerAddress, PROTOCOL } from "./handshake/dial.ts
 /** Length of the ticket in {@linkcode StreamTicket}, bytes. */
 const TICKET_BYTES = 32;
 
-/** Options of {@linkcode ByteStreams}. */
 export interface ByteStreamsOptions {
   /** This node's certificate. */
   certificate: Pick<PeerCertificate, "certPem">;

@@ -19,7 +19,6 @@ import { AUTHORITY, KEY_GONE, PeerSession, type PeerSessionOptions } from "./ses
 /** Value of `timeoutMs` for a unary call without a deadline; only its `signal` can cancel it. */
 export const NO_TIMEOUT = 0;
 
-/** Options for {@linkcode PeerClients}. */
 export interface PeerClientsOptions {
   /** This node's id. */
   nodeId: string;

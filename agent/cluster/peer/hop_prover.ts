@@ -5,7 +5,6 @@ import { ClientProof, refused, ServerProof, type Step } from "./handshake/member
 import { HandshakeError, NONCE_BYTES } from "./handshake/messages.ts";
 import type { PeerKeys } from "./handshake/peer_keys.ts";
 
-/** Options of {@linkcode hopProver}. */
 export interface HopProverOptions {
   nodeId: string;
   keys: Pick<PeerKeys, "current">;

@@ -28,7 +28,6 @@ export interface Instance {
   host: string;
 }
 
-/** Options of {@linkcode Instances}. */
 export interface InstancesOptions {
   /** Random id of this run of the agent. */
   id: string;

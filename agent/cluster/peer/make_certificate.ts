@@ -39,7 +39,6 @@ export function makeKey(): Uint8Array {
   return new Uint8Array(privateKey);
 }
 
-/** Options of {@linkcode makeCertificate}. */
 export interface CertificateContent {
   /** Private key for ECDSA P-256, PKCS#8 in DER. */
   key: Uint8Array;

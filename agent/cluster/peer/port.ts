@@ -24,7 +24,6 @@ const TLS_HANDSHAKE = 0x16;
 /** Maximum number of attempts to find a port that is free for UDP and TCP. */
 const BIND_TRIES = 16;
 
-/** Options of {@linkcode PeerPort.open}. */
 export interface PeerPortOptions {
   /** Listen address for gossip and calls. Port 0 selects a port that is free for UDP and TCP. */
   bind: HostPort;

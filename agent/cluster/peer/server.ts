@@ -27,7 +27,6 @@ export const STREAM_WINDOW_BYTES = 256 << 10;
 export const SESSION_WINDOW_BYTES = 1 << 20;
 const SESSION_MEBIBYTES = 32;
 
-/** Options for {@linkcode PeerServer}. */
 export interface PeerServerOptions {
   /** Registers the services for other nodes. Handlers identify the caller with `callerOf(context)`. */
   routes: (router: ConnectRouter) => void;

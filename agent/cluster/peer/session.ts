@@ -17,7 +17,6 @@ export const AUTHORITY = "http://node.hypercore.internal";
  */
 export const KEY_GONE = 421;
 
-/** Options for {@linkcode PeerSession}. */
 export interface PeerSessionOptions {
   /** This node's id. */
   nodeId: string;

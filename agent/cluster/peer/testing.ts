@@ -29,7 +29,6 @@ export async function makePeerCertificate(): Promise<PeerCertificate> {
   }
 }
 
-/** Options for {@linkcode startPeer}. */
 export interface TestPeerOptions {
   nodeId: string;
   routes?: (router: ConnectRouter) => void;

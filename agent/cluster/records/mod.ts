@@ -19,7 +19,6 @@ import type { RecordAuthor, VerifyRecord } from "./signing.ts";
 
 const RECORD_FILE = "records";
 
-/** Options of {@linkcode openRecords}. */
 export interface NodeRecordsOptions {
   /** Directory with the cluster's persistent state. */
   dir: string;

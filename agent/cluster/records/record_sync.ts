@@ -27,7 +27,6 @@ const MERGE_RECORDS = 128;
 /** Interval at which expired tombstones are removed, milliseconds. */
 const EXPIRE_MS = 3_600_000;
 
-/** Options of {@linkcode RecordSync}. */
 export interface RecordSyncOptions {
   store: RecordStore;
   /** Returns a client for another member. */

@@ -30,7 +30,6 @@ const REWRITE_BYTES = 1 << 20;
 /** Maximum number of changes in one batch. Preparing a batch blocks the event loop. */
 const BATCH_CHANGES = 128;
 
-/** Options of {@linkcode Records.put}. */
 export interface PutOptions {
   /** Encrypts the value with a key that only members have. */
   isSecret?: boolean;
@@ -71,7 +70,6 @@ export interface Records {
   listen(prefix: string, changed: (record: StoredRecord) => void): () => void;
 }
 
-/** Options of {@linkcode RecordStore}. */
 export interface RecordStoreOptions {
   disk: RecordDisk;
   author: RecordAuthor;
@@ -476,7 +474,6 @@ export class RecordListeners {
   }
 }
 
-/** Result of {@linkcode loadTable}. */
 export interface LoadedTable {
   table: RecordTable;
   /** Size of the file; undefined if there is none. */

@@ -3,7 +3,6 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { SignedRecord } from "./core/record.ts";
 import type { RecordStore } from "./records.ts";
 
-/** Options of {@linkcode takeOver}. */
 export interface TakeOverOptions {
   /** Selects the records, including tombstones. */
   isAffected: (record: SignedRecord) => boolean;

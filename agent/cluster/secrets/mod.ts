@@ -18,7 +18,6 @@ import { SecretRecords } from "./secret_records.ts";
 /** Maximum number of workloads, services and schedules that an error lists as users of a secret. */
 const MAX_NAMED_USERS = 8;
 
-/** Options of {@linkcode openSecrets}. */
 export interface SecretsOptions {
   records: RecordStore;
   /** Throws unless a registry accepts the credentials. */

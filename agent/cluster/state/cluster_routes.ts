@@ -5,7 +5,6 @@ import { isForeign, TAG } from "./core/tags.ts";
 import type { RouteSet } from "./route_set.ts";
 import type { SerfMember } from "./serf_member.ts";
 
-/** Dependencies of {@linkcode ClusterRoutes}. */
 export interface ClusterRoutesOptions {
   core: Pick<ClusterCore, "isStopped" | "routePlan" | "routes">;
   membership: Pick<SerfMember, "members">;

@@ -10,7 +10,6 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 /** Number of random ports to try if the default port is in use. */
 const OTHER_PORTS = 4;
 
-/** Options of {@linkcode HopPort}. */
 export interface HopPortOptions {
   nodeId: string;
   proxy: HopEnd;

@@ -19,7 +19,6 @@ const POLL_MS = 250;
 /** The same for {@linkcode takeWithin}. */
 const SHORT_POLL_MS = 50;
 
-/** Dependencies of {@linkcode Locks}. */
 export interface LocksOptions {
   nodeId: string;
   core: Pick<ClusterCore, "arbiters">;

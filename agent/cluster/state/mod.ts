@@ -43,7 +43,6 @@ export const MAX_JOIN_WAIT_MS = 5_000;
 const JOIN_POLL_MS = 20;
 const SNAPSHOT_FILE = "gossip.snapshot";
 
-/** Options of {@linkcode openCluster}. */
 export interface ClusterOptions {
   config: AgentConfig;
   nodeId: string;

@@ -19,7 +19,6 @@ import { publishedWorkload } from "./core/published_workload.ts";
 /** Last part of the key of the record by which a node says that its agent was stopped gracefully. */
 const LEFT = "left";
 
-/** Dependencies of {@linkcode RequestRecords}. */
 export interface RequestRecordsOptions {
   nodeId: string;
   nodeName: string;

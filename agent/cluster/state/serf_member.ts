@@ -31,7 +31,6 @@ export const USER_EVENT_LIMIT = 2_048;
  */
 export const NAME_DISPUTE_MS = 60_000;
 
-/** Options of {@linkcode SerfMember.open}. */
 export interface SerfMemberOptions {
   name: string;
   nodeId: string;

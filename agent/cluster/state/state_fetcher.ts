@@ -13,7 +13,6 @@ const FETCH_ALL_MS = 60_000;
 /** Timeout for fetching the state of a node after an operation on it, milliseconds. */
 const CATCH_UP_MS = 2_000;
 
-/** Dependencies of {@linkcode StateFetcher}. */
 export interface StateFetcherOptions {
   core: ClusterCore;
   driver: CoreDriver;

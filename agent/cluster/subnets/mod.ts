@@ -25,7 +25,6 @@ interface SubnetGossip {
   listen(listener: { memberEvent(member: unknown, what: string): void }): () => void;
 }
 
-/** Options of {@linkcode Subnets.open}. */
 export interface SubnetsOptions {
   config: AgentConfig;
   nodeId: string;

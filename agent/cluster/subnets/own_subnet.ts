@@ -18,7 +18,6 @@ export interface StoredSubnet extends Claim {
   former?: { cidr: string; reason: string };
 }
 
-/** Options of {@linkcode OwnSubnet.open}. */
 export interface OwnSubnetOptions {
   /** Networks to which the machine has routes of its own, IPv4 CIDR. */
   routes: readonly string[];

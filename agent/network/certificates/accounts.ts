@@ -18,7 +18,6 @@ const OTHER_NODE_MS = 30_000;
 /** Types of the errors with which authorities refuse a key that is not that of an account. */
 const WRONG_KEY = ["malformed", "unauthorized", "accountDoesNotExist"];
 
-/** Options of {@linkcode Accounts}. */
 export interface AccountsOptions {
   config: Pick<AcmeConfig, "directory" | "email" | "external">;
   client: Pick<AcmeClient, "newAccount" | "changeKey">;

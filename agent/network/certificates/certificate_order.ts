@@ -24,7 +24,6 @@ const UNRELATED: ReadonlySet<string> = new Set([
   ...["", "accountDoesNotExist", "badNonce", "rateLimited", "serverInternal"],
 ]);
 
-/** Options of {@linkcode CertificateOrder}. */
 export interface CertificateOrderOptions {
   client: Pick<AcmeClient, "newOrder" | "order" | "authorization" | "validate" | "finalize" | "certificate">;
   accounts: Pick<Accounts, "id" | "open" | "restore">;
@@ -227,7 +226,6 @@ export class CertificateOrder {
 const COMMAND_MS = 600_000;
 const MAX_REASON_LENGTH = 300;
 
-/** Options of {@linkcode changeDns}. */
 export interface DnsChange {
   /** Path of the operator's program. */
   program: string;

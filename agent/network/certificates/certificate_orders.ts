@@ -41,7 +41,6 @@ const SETTLE_MS = 2_000;
 /** Maximum number of node addresses that an error message suggests for a domain's DNS records. */
 const SUGGESTED_NODES = 3;
 
-/** Options of {@linkcode CertificateOrders}. */
 export interface CertificateOrdersOptions {
   nodeId: string;
   nodeName: string;

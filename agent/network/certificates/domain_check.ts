@@ -30,7 +30,6 @@ export const DOMAIN_NETWORK: DomainNetwork = {
   fetch,
 };
 
-/** Options of {@linkcode checkDomain}. */
 export interface DomainCheckOptions {
   /** URL path at which only the nodes of this cluster return `response`. */
   path: string;

@@ -29,7 +29,6 @@ import { type DomainStatus, domainStatuses } from "./domain_statuses.ts";
 import { ProxyCertificates } from "./proxy_certificates.ts";
 import { replicate } from "./replication.ts";
 
-/** Options of {@linkcode Certificates}. */
 export interface CertificatesOptions {
   config: AgentConfig;
   nodeId: string;

@@ -9,7 +9,6 @@ import type { CertificateRecords } from "./certificate_records.ts";
 /** Minimum interval between updates of the proxy's certificates, in milliseconds. Changes within this interval are batched. */
 const INTERVAL_MS = 1_000;
 
-/** Options of {@linkcode ProxyCertificates}. */
 export interface ProxyCertificatesOptions {
   certificateRecords: CertificateRecords;
   proxy: Pick<Proxy, "setCertificates" | "setChallenges">;

@@ -20,7 +20,6 @@ const MAX_ASK_MS = 86_400_000;
 const MIN_AGE_MS = 21_600_000;
 const MIN_AGE_SHARE = 0.1;
 
-/** Options of {@linkcode RenewalTimes}. */
 export interface RenewalTimesOptions {
   client: Pick<AcmeClient, "renewalWindow">;
   nowMs: () => number;

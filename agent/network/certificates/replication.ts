@@ -11,7 +11,6 @@ const CONFIRM_MS = 10_000;
 /** Maximum number of concurrent calls to members. */
 const MAX_CALLS = 32;
 
-/** Dependencies of {@linkcode replicate}. */
 export interface ReplicationOptions {
   core: Pick<ClusterCore, "nodes" | "headcount">;
   network: Pick<PeerNetwork, "client">;

@@ -9,7 +9,6 @@ import type { AgentConfig } from "../../config.ts";
 import type { NameServer } from "./name_server.ts";
 import { PrivateNetworks, type PrivateNetworksOptions } from "./private_networks.ts";
 
-/** Options of {@linkcode openDiscovery}. */
 export interface DiscoveryOptions extends Pick<PrivateNetworksOptions, "networks" | "manager" | "log"> {
   config: AgentConfig;
   nameServer: Pick<NameServer, "resolveBy">;

@@ -13,7 +13,6 @@ const WAIT_MS = 5_000;
 
 type Resolver = Pick<PrivateNetworks, "resolve">;
 
-/** Options of {@linkcode NameServer.open}. */
 export interface NameServerOptions extends Pick<AgentConfig, "stateDir" | "subnet"> {
   log: Log;
 }

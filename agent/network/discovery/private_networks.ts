@@ -28,7 +28,6 @@ const START_POLL_MS = 10;
 /** Interval at which the previous agent's members are compared with what this one has learned, milliseconds. */
 const REMEMBERED_POLL_MS = 500;
 
-/** Options of {@linkcode PrivateNetworks}. */
 export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
   networks: Pick<ContainerNetworks, "setPrivateNetworks">;
   manager: Pick<WorkloadManager, "find" | "at">;

@@ -34,7 +34,6 @@ const RECHECK_MS = 500;
 /** `count` host ports, from `hostPort`, that a workload cannot have. */
 type Conflict = PortFailure & { count: number };
 
-/** Options of {@linkcode PublishedPorts}. */
 export interface PublishedPortsOptions {
   proxy: Pick<Proxy, "applyRelays" | "checkPort">;
   kernel: Pick<PortForwarding, "set" | "foreignSockets">;

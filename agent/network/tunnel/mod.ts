@@ -33,7 +33,6 @@ const PATH_PAUSE_MS = 5;
 /** Minimum interval between two writes of this node's record, milliseconds. Another node may keep replacing it. */
 const ANNOUNCE_MS = 2_000;
 
-/** Options of {@linkcode NodeTunnel}. */
 export interface NodeTunnelOptions {
   config: Pick<ClusterConfig, "tunnel" | "advertise">;
   identity: NodeIdentity;

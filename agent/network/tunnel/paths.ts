@@ -34,7 +34,6 @@ interface Path {
   isDead?: boolean;
 }
 
-/** Options of {@linkcode Paths}. */
 export interface PathsOptions {
   tunnel: Pick<Tunnel, "mtu" | "echo" | "verify">;
   lifeOf: (nodeId: string) => Life;

@@ -40,7 +40,6 @@ const NEW_KEY_BYTES = 32;
 /** Delay before the agent stops after a `leave` call, in milliseconds. It is long enough to send the response. */
 const LEAVE_ANSWER_MS = 200;
 
-/** Dependencies of {@linkcode adminService}. */
 export interface AdminServiceOptions {
   membership: SerfMember;
   core: Pick<ClusterCore, "nodes">;

@@ -26,7 +26,6 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { adminService } from "./admin_service.ts";
 import { Revocation } from "./revocation.ts";
 
-/** Options of {@linkcode openAdmin}. */
 export interface AdminOptions {
   config: AgentConfig;
   nodeId: string;

@@ -25,7 +25,6 @@ import {
 /** Name of the distributed lock that serializes rotations of the cluster's keys. */
 const LOCK = "cluster-keys";
 
-/** Dependencies of {@linkcode Revocation}. */
 export interface RevocationOptions extends UnconfirmedRecordsOptions {
   nodeName: string;
   enrolled: EnrolledNodes;
@@ -40,7 +39,6 @@ export interface RevocationOptions extends UnconfirmedRecordsOptions {
   log: Log;
 }
 
-/** Result of {@linkcode Revocation.revoke}. */
 export interface Revoked {
   nodeId: string;
   /** Names of the members that have not received the new keys yet. */
@@ -173,7 +171,6 @@ const INSTALL_MS = 5_000;
 /** Maximum number of members that receive keys at once. Must be lower than the number of connections that a node can have. */
 const MAX_INSTALLS = 32;
 
-/** Dependencies of {@linkcode distributeKeys}. */
 interface KeyDistributionOptions {
   records: RecordStore;
   membership: SerfMember;

@@ -8,7 +8,6 @@ import type { RecordKinds, RecordSubject } from "../../rpc/mod.ts";
 /** Something that a revoked node was the last to write; see the message `Unconfirmed`. */
 export type UnconfirmedItem = Omit<Unconfirmed, "$typeName">;
 
-/** Dependencies of {@linkcode UnconfirmedRecords}. */
 export interface UnconfirmedRecordsOptions {
   records: Pick<RecordStore, "table" | "writers" | "open" | "signAgain" | "remove">;
   enrolled: Pick<EnrolledNodes, "everyone" | "revoked">;

@@ -20,7 +20,6 @@ import { LOOK_MS, Notifier, type NotifierOptions } from "./notifier.ts";
 import { assess } from "./troubles.ts";
 import { payloadOf, post } from "./webhook.ts";
 
-/** Options of {@linkcode openAlerts}. */
 export interface AlertsOptions {
   config: AgentConfig;
   nodeId: string;

@@ -10,7 +10,6 @@ export const LOOK_MS = 5_000;
 /** Upper bound of the exponential backoff after failed deliveries, milliseconds. */
 const LONGEST_BACKOFF_MS = 300_000;
 
-/** Dependencies of {@linkcode Notifier}. */
 export interface NotifierOptions {
   records: AlertRecords;
   isSender: () => boolean;

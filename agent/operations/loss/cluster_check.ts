@@ -47,7 +47,6 @@ const MAX_TRIED_PEERS = 4;
 /** Timeout of a connection to a member's port, milliseconds. */
 const CONNECT_MS = 5_000;
 
-/** Options of {@linkcode ClusterCheck}. */
 export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
   snapshots: Snapshots;
@@ -189,7 +188,6 @@ export class ClusterCheck {
   }
 }
 
-/** Options of {@linkcode probeNode}. */
 export interface ProbeOptions {
   config: Pick<ClusterConfig, "quorum">;
   dataDir: string;

@@ -33,7 +33,6 @@ import { lossPeerService, lossService } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
 
-/** Options of {@linkcode openLoss}. */
 export interface LossOptions {
   config: AgentConfig;
   nodeId: string;

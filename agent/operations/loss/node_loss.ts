@@ -58,7 +58,6 @@ const RETRY_MS = 1_000;
 /** Maximum number of registers that begin a new generation, and of nodes that are asked for their moves, at once. */
 const MAX_AT_ONCE = 64;
 
-/** Options of {@linkcode NodeLoss}. */
 export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesOptions {
   nodeName: string;
   volumes: AbandonedVolumesOptions["volumes"] & ReceivedMovesOptions["volumes"];
@@ -85,7 +84,6 @@ export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesO
   events: Pick<ClusterEvents, "emit">;
 }
 
-/** Options of {@linkcode NodeLoss.declare}. */
 export interface DeclareOptions extends OnBehalf {
   /** Ids of the volumes that the operator has agreed to give up without a backup. */
   goneIds: readonly string[];
@@ -446,7 +444,6 @@ export class NodeLoss {
   }
 }
 
-/** Options of {@linkcode restoreAbandoned}. */
 export interface AbandonedVolumesOptions {
   nodeId: string;
   registers: Pick<Registers, "records" | "read">;
@@ -491,7 +488,6 @@ export async function restoreAbandoned(
   if (planned.length > 0) await volumes.restores.failOver(planned, () => {});
 }
 
-/** Options of {@linkcode listMoves} and {@linkcode endMove}. */
 export interface ReceivedMovesOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "undecidedMoves" | "decideMove">;

@@ -36,7 +36,6 @@ import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from 
 /** Maximum number of nodes that are asked for their backups at once. */
 const MAX_ASKED = 32;
 
-/** Options of {@linkcode Snapshots}. */
 export interface SnapshotsOptions {
   core: Pick<ClusterCore, "nodes" | "list" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;

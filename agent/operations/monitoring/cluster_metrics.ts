@@ -21,7 +21,6 @@ const MAX_LINKED_NODES = 32;
 /** Number of measurement rounds between updates of the round-trip times. */
 const LINK_ROUNDS = 6;
 
-/** Dependencies of {@linkcode ClusterMetrics}. */
 export interface ClusterMetricsOptions {
   core: Pick<ClusterCore, "nodes">;
   network: Pick<PeerNetwork, "client">;

@@ -18,7 +18,6 @@ import { scopeOf } from "../../rpc/principal.ts";
 import { Scope } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";
 
-/** Dependencies of {@linkcode dashboardService}. */
 export interface DashboardOptions extends ClusterFeedOptions {
   metrics: ClusterMetrics;
   createLogin: ServiceImpl<typeof DashboardService>["createLogin"];
@@ -98,7 +97,6 @@ interface ClusterChanges {
   links: readonly Link[];
 }
 
-/** Dependencies of {@linkcode ClusterFeed}. */
 export interface ClusterFeedOptions {
   core: Pick<ClusterCore, "nodes" | "list">;
   events: Pick<ClusterEvents, "after">;

@@ -18,7 +18,6 @@ export const LIVE_MS = 5_000;
 /** Length of a clock tick, the unit of CPU times in /proc/stat, milliseconds. */
 const TICK_MS = 10;
 
-/** Dependencies of {@linkcode LocalMetrics}. */
 export interface LocalMetricsOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "list">;

@@ -18,7 +18,6 @@ import { ClusterMetrics } from "./cluster_metrics.ts";
 import { type DashboardOptions, dashboardService } from "./dashboard_service.ts";
 import { LocalMetrics, type LocalMetricsOptions } from "./local_metrics.ts";
 
-/** Options of {@linkcode openMonitoring}. */
 export interface MonitoringOptions
   extends Omit<LocalMetricsOptions, "core">, Pick<DashboardOptions, "createLogin"> {
   cluster: Cluster;

@@ -53,7 +53,6 @@ const MAX_UPLOADS = 16;
 /** Maximum number of applications whose snapshots are taken at once. */
 const MAX_STAGED = 4;
 
-/** Options of {@linkcode Coordinator}. */
 export interface CoordinatorOptions extends ClusterSources {
   /** This node's directory for offsite backups. */
   dir: string;
@@ -239,7 +238,6 @@ export interface ClusterSources extends SavedImagesOptions {
   nowMs: () => number;
 }
 
-/** Options of {@linkcode backUpCluster}. */
 export interface ClusterBackupOptions {
   repository: TargetRepository;
   settings: Settings;

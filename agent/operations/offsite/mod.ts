@@ -37,7 +37,6 @@ import { Uploader } from "./uploader.ts";
 /** Name of the directory for offsite backups, in the data directory. */
 const OFFSITE_DIR = "offsite";
 
-/** Options of {@linkcode openOffsite}. */
 export interface NodeOffsiteOptions {
   config: AgentConfig;
   nodeId: string;

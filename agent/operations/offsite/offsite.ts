@@ -15,7 +15,6 @@ import { claimTarget, mayWrite, newOwnership, TargetRepository } from "./target_
 import { backupsIn, type ClusterSnapshot, isPartOf, newestMark, type Snapshot, tagOf } from "./snapshots.ts";
 import { newRecoveryKey, parseTargetAddress, type Target, targetError } from "./target.ts";
 
-/** Options of {@linkcode Offsite}. */
 export interface OffsiteOptions {
   dataDir: string;
   /** This node's directory for offsite backups. */

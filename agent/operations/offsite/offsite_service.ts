@@ -16,7 +16,6 @@ import type { OffsiteRecords } from "./offsite_records.ts";
 import type { Recovery } from "./recovery.ts";
 import type { Uploader } from "./uploader.ts";
 
-/** Dependencies of {@linkcode offsiteService}. */
 export interface OffsiteServiceOptions {
   nodeId: string;
   nodeName: string;

@@ -31,7 +31,6 @@ import type { Target } from "./target.ts";
 /** Interval at which the rollouts of the recovered applications are checked, milliseconds. */
 const POLL_MS = 200;
 
-/** Options of {@linkcode Recovery}. */
 export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOptions {
   /** This node's directory for offsite backups. */
   dir: string;
@@ -49,7 +48,6 @@ export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOpt
   signal: AbortSignal;
 }
 
-/** Options of {@linkcode Recovery.run}. */
 export interface RecoverOptions {
   /** Selects the newest backup up to this time, milliseconds since the epoch. */
   atMs?: number;

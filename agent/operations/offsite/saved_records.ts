@@ -27,7 +27,6 @@ const COPIED = [
   "schedule/",
 ];
 
-/** Dependencies of {@linkcode recoverRecords}. */
 export interface RecoveredRecordsOptions {
   records: Pick<Records, "put">;
   apps: Pick<AppStore, "record" | "revisions" | "rollout" | "addRevision" | "putRollout" | "putRecord">;

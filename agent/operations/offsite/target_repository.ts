@@ -57,7 +57,6 @@ const MISSING = /does not exist|no such file|not found|\(404\)/i;
 const RETRY = /^(.+?) returned error, retrying after [^:]+: /;
 const MAX_REASON_LENGTH = 300;
 
-/** Options of {@linkcode TargetRepository.open}. */
 export interface TargetRepositoryOptions {
   /** This node's directory for offsite backups. */
   dir: string;

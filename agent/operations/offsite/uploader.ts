@@ -33,7 +33,6 @@ import { TargetRepository } from "./target_repository.ts";
 /** File in the repository with the id of each volume's newest snapshot, by volume id. It also shows that the repository is complete. */
 const NEWEST_FILE = "newest.json";
 
-/** Options of {@linkcode Uploader}. */
 export interface UploaderOptions extends StagingOptions {
   manager: Pick<WorkloadManager, "list" | "volumes" | "usersOf" | "whilePaused">;
   volumes: Pick<NodeVolumes, "confirm">;
@@ -253,7 +252,6 @@ export function isRecoverable({ replica, job, restart }: VmSpawnRequest): boolea
   return replica === undefined && job === undefined && restart !== "no";
 }
 
-/** Options of {@linkcode Staging.open}. */
 interface StagingOptions {
   /** This node's directory for offsite backups. */
   dir: string;

@@ -21,7 +21,6 @@ export const MAX_DIALS = 3;
 /** Retry delay after a failed attempt to open an additional session, milliseconds. */
 const AHEAD_RETRY_MS = 1_000;
 
-/** Options of {@linkcode HopSessions}. */
 export interface HopSessionsOptions {
   dialer: HopDialer;
   limits: ProxyLimits;

@@ -13,7 +13,6 @@ export interface Load {
   retryMs: number;
 }
 
-/** Dependencies of {@linkcode Balancer}. */
 export interface BalancerOptions {
   /** Monotonic clock, milliseconds. */
   now: () => number;

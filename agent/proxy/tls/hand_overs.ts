@@ -4,7 +4,6 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { isWithin } from "../io/deadlines.ts";
 
-/** Options of {@linkcode HandOvers}. */
 export interface HandOversOptions {
   /** Time for which replaced listeners stay open, milliseconds. */
   openMs: number;

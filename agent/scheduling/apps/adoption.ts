@@ -23,7 +23,6 @@ import type { AppStore } from "./app_store.ts";
 import { applicationAddresses, checkApplication } from "./check_application.ts";
 import { usesDefaultHostname } from "./core/host_names.ts";
 
-/** Dependencies of {@linkcode Adoption}. */
 export interface AdoptionOptions {
   store: AppStore;
   core: Pick<ClusterCore, "hasMajority">;

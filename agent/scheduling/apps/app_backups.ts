@@ -16,7 +16,6 @@ import { notFound, refusal } from "./check_application.ts";
 
 const WAY_OUT = `bring it back, or run "hypercore node lost" if it does not return`;
 
-/** Dependencies of {@linkcode AppBackups}. */
 export interface AppBackupsOptions {
   nodeId: string;
   recordSync: Pick<RecordSync, "catchUpAll">;

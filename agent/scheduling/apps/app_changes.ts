@@ -61,7 +61,6 @@ import type { Preflight } from "./preflight.ts";
 /** Length of the key for the names of contents, bytes. */
 const KEY_BYTES = 32;
 
-/** Dependencies of {@linkcode AppChanges}. */
 export interface AppChangesOptions {
   store: AppStore;
   view: Pick<AppsView, "liveNodes">;
@@ -88,7 +87,6 @@ export interface ChangeOptions extends OnBehalf {
   client?: Principal;
 }
 
-/** Options of a deployment. */
 interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
   pullPolicy?: string;
   /** Names of the services to deploy; the others stay as they are. Empty for the whole application. */
@@ -623,7 +621,6 @@ export function withKeyedNames(
   };
 }
 
-/** Options of {@linkcode dataNotes}. */
 interface DataNotesOptions {
   changes: readonly ServiceChange[];
   /** Nodes on which the application has used pinned folders. */

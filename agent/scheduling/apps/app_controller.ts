@@ -56,7 +56,6 @@ export interface WorkloadCalls {
   removeVolume(volume: { name: string; nodeId: string }, options: OnBehalf): Promise<unknown>;
 }
 
-/** Dependencies of {@linkcode AppController}. */
 export interface AppControllerOptions {
   nodeId: string;
   nodeName: string;
@@ -243,7 +242,6 @@ const RANKING_MS = 1_000;
 /** Number of best-ranked live nodes that can take over an application. */
 const MAX_RANK = 3;
 
-/** Dependencies of {@linkcode LiveAppsView}. */
 export interface LiveAppsViewOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;

@@ -7,7 +7,6 @@ import { refusal } from "./check_application.ts";
 /** Maximum wait for a concurrent change of the same application, milliseconds. */
 const WAIT_MS = 10_000;
 
-/** Dependencies of {@linkcode AppLocks}. */
 export interface AppLocksOptions {
   store: Pick<AppStore, "keysOf" | "missingOf">;
   locks: Pick<Locks, "take">;

@@ -20,7 +20,6 @@ import { followRemoval, followRollout, type RolloutMessage, type RolloutSources 
 import type { ServiceJobs } from "./service_jobs.ts";
 import type { Suspensions } from "./suspensions.ts";
 
-/** Dependencies of {@linkcode appService}. */
 export interface AppServiceOptions {
   changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "revive" | "setImage" | "remove">;
   adoption: Pick<Adoption, "serviceOf">;

@@ -29,7 +29,6 @@ import { replicaCount } from "./core/releases.ts";
 import { isAvailable, isSuspended, observe, type Observed, TROUBLES, troublesOf } from "./core/troubles.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
-/** Dependencies of {@linkcode AppStates}. */
 export interface AppStatesOptions {
   store: AppStore;
   core: Pick<ClusterCore, "replicas" | "unreachable">;
@@ -189,7 +188,6 @@ function revisionState(
   return create(RevisionStateSchema, { number, createdAtMs, createdBy, cause, status, problem, changes });
 }
 
-/** Dependencies of {@linkcode AppUrls}. */
 export interface AppUrlsOptions {
   store: AppStore;
   manager: Pick<WorkloadManager, "url" | "domainUrl">;

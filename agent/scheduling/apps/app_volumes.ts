@@ -9,7 +9,6 @@ import type { AppStore } from "./app_store.ts";
 import { onNode } from "./core/global_services.ts";
 import { desiredReplicas, slotIdOf } from "./core/situation.ts";
 
-/** Dependencies of {@linkcode AppVolumes}. */
 export interface AppVolumesOptions {
   store: Pick<AppStore, "record" | "rollout" | "revision" | "revisions" | "releases" | "owner">;
   volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot">;

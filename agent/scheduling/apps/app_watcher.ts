@@ -5,7 +5,6 @@ import type { AppController } from "./app_controller.ts";
 import type { AppStore } from "./app_store.ts";
 import type { ReplicaBackups } from "./replica_backups.ts";
 
-/** Dependencies of {@linkcode AppWatcher}. */
 export interface AppWatcherOptions {
   store: Pick<AppStore, "names" | "record" | "rollout" | "watch">;
   controller: Pick<AppController, "wake">;

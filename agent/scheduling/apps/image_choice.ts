@@ -16,7 +16,6 @@ import {
 } from "./core/image_versions.ts";
 import type { ImageVersionRecords } from "./image_version_records.ts";
 
-/** Dependencies of {@linkcode ImageChoice}. */
 export interface ImageChoiceOptions {
   versions: ImageVersionRecords;
   images: Pick<Images, "resolve" | "names">;

@@ -14,7 +14,6 @@ import type { ImageVersionRecords } from "./image_version_records.ts";
 /** Interval at which one node asks the registries about an application's tags, milliseconds. */
 export const IMAGE_CHECK_MS = 3_600_000;
 
-/** Dependencies of {@linkcode ImageUpdates}. */
 export interface ImageUpdatesOptions {
   nodeId: string;
   store: Pick<AppStore, "names" | "releases">;

@@ -79,7 +79,6 @@ const CHANGE = {
   isOverridable: true,
 } as const;
 
-/** Options of {@linkcode openApps}. */
 export interface AppsOptions {
   config: AgentConfig;
   identity: NodeIdentity;

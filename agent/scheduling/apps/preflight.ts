@@ -24,7 +24,6 @@ import { type NewReplica, planRoom, type RoomPlan } from "./core/room_plan.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
 
-/** Dependencies of {@linkcode Preflight}. */
 export interface PreflightOptions {
   nodeId: string;
   store: Pick<AppStore, "rollout" | "revision">;

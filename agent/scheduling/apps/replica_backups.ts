@@ -14,7 +14,6 @@ import type { AppVolumes } from "./app_volumes.ts";
 /** Delay before a failed change of a replica's settings is repeated, milliseconds. */
 const RETRY_MS = 5_000;
 
-/** Dependencies of {@linkcode ReplicaBackups}. */
 export interface ReplicaBackupsOptions {
   nodeId: string;
   store: Pick<AppStore, "adopted" | "groupOf" | "releases">;

@@ -16,7 +16,6 @@ import type { Suspensions } from "./suspensions.ts";
 /** Interval at which the uptime of a restarted replica is checked, milliseconds. */
 const POLL_MS = 250;
 
-/** Dependencies of {@linkcode Restarts}. */
 export interface RestartsOptions extends RolloutSources {
   changes: Pick<AppChanges, "rerun">;
   suspensions: Pick<Suspensions, "control" | "start">;
@@ -24,7 +23,6 @@ export interface RestartsOptions extends RolloutSources {
   volumeRecords: Pick<VolumeRecords, "declaredBy">;
 }
 
-/** Options of {@linkcode Restarts.restart}. */
 export interface RestartOptions extends ChangeOptions {
   /** Empty for all. */
   services: readonly string[];

@@ -31,7 +31,6 @@ const RECOVERY_MS = 5_000;
 /** The same while a replica is starting or about to, as after a failed update. */
 const START_MS = 60_000;
 
-/** Dependencies of {@linkcode followRollout}. */
 export interface RolloutSources {
   store: AppStore;
   core: Pick<ClusterCore, "replicas">;

@@ -30,7 +30,6 @@ import {
 import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
-/** Dependencies of {@linkcode ServiceJobs}. */
 export interface ServiceJobsOptions {
   nodeId: string;
   store: AppStore;

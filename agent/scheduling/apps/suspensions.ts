@@ -15,7 +15,6 @@ import { inStages, withDependencies } from "./core/releases.ts";
 import { meets, observe, type Observed, troublesOf } from "./core/troubles.ts";
 import { outcomeOf, POLL_MS, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
 
-/** Dependencies of {@linkcode Suspensions}. */
 export interface SuspensionsOptions extends Omit<RolloutSources, "urls" | "manager"> {
   manager: Pick<WorkloadManager, Verb>;
   network: Pick<PeerNetwork, "client">;

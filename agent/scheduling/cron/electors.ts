@@ -24,7 +24,6 @@ const VOTE_MS = 5_000;
  */
 const MAX_RANK = 6;
 
-/** Dependencies of {@linkcode Electors}. */
 export interface ElectorsOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;

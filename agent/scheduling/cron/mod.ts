@@ -29,7 +29,6 @@ export function openRunVotes(dir: string): Promise<RunVotes> {
   return RunVotes.open(`${dir}/${VOTE_FILE}`);
 }
 
-/** Options of {@linkcode openSchedules}. */
 export interface SchedulesOptions
   extends
     Pick<SchedulerOptions, "spawn" | "stop">,

@@ -17,7 +17,6 @@ import { clientName } from "../../rpc/principal.ts";
 /** Maximum number of schedules in the cluster. */
 export const MAX_SCHEDULES = 256;
 
-/** Dependencies of {@linkcode scheduleService}. */
 export interface ScheduleServiceOptions {
   schedules: Pick<ScheduleRecords, "list" | "add">;
   /** Reserves a name for a schedule until its record is stored. Throws if it is taken; see `Uniqueness.lock`. */

@@ -13,7 +13,6 @@ import type { ListedCopy } from "../../cluster/state/core/reads.ts";
 import { redactRequest } from "../../spec/redaction.ts";
 import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 
-/** Dependencies of {@linkcode ScheduleStates}. */
 export interface ScheduleStatesOptions {
   schedules: Pick<ScheduleRecords, "list" | "find" | "lastRun">;
   core: Pick<ClusterCore, "list">;

@@ -37,7 +37,6 @@ export const CLOCK_WAIT_MS = 300_000;
  */
 const RECENT_MS = 600_000;
 
-/** Dependencies of {@linkcode Scheduler}. */
 export interface SchedulerOptions {
   nodeId: string;
   nodeName: string;

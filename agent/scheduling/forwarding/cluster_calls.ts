@@ -30,7 +30,6 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { logOwner, type WorkloadManager } from "../../workloads/manager.ts";
 import type { LogSearch } from "./log_search.ts";
 
-/** Dependencies of {@linkcode ClusterCalls}. */
 export interface ClusterCallsOptions {
   localCalls: LocalCalls;
   view: Pick<ClusterView, "find" | "list">;
@@ -166,7 +165,6 @@ export const MAX_LOG_RESPONSE_BYTES = 3 << 20;
 
 const NEWLINE = 0x0a;
 
-/** Dependencies of {@linkcode LocalCalls}. */
 export interface LocalCallsOptions {
   manager: Pick<WorkloadManager, "get" | "stop" | "volumes" | "volumesOf" | "removeVolume">;
   engine: Pick<ContainerEngine, "logs" | "findLog">;

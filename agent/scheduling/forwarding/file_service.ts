@@ -22,7 +22,6 @@ export const MAX_FILE_COPIES = 16;
 
 type Files = ServiceImpl<typeof FileService>;
 
-/** Dependencies of {@linkcode localFiles}. */
 export interface LocalFilesOptions {
   engine: Pick<ContainerEngine, "files">;
 }
@@ -49,7 +48,6 @@ export function localFiles({ engine: { files } }: LocalFilesOptions): Files {
   };
 }
 
-/** Dependencies of {@linkcode clusterFiles}. */
 export interface ClusterFilesOptions {
   local: Files;
   view: Pick<ClusterView, "locate">;

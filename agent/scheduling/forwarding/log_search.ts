@@ -33,7 +33,6 @@ export interface LogLocation extends Location {
   isGone?: true;
 }
 
-/** Dependencies of {@linkcode LogSearch}. */
 export interface LogSearchOptions {
   core: Pick<ClusterCore, "find" | "isStopped">;
   view: Pick<ClusterView, "locate">;
@@ -158,7 +157,6 @@ export class LogSearch {
  */
 const STABLE_MS = 30_000;
 
-/** Dependencies of {@linkcode clusterLogs}. */
 export interface ClusterLogsOptions {
   /** Locates the log of a workload. The log remains available for a day after the workload is removed. */
   logs: Pick<LogSearch, "locate" | "locateNext">;

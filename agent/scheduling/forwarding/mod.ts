@@ -83,7 +83,6 @@ const EXEC_FIELDS = [
   rules(WindowSizeSchema, all("free", "columns rows")),
 ];
 
-/** Options of {@linkcode openForwarding}. */
 export interface ForwardingOptions {
   nodeName: string;
   cluster: Cluster;

@@ -37,7 +37,6 @@ export interface QueryAnswerer {
   answer(message: ClusterMessage): Promise<Uint8Array | undefined>;
 }
 
-/** Dependencies of {@linkcode QueryAnswers}. */
 export interface QueryAnswersOptions {
   nodeName: string;
   local: Pick<LocalNode, "offer" | "start">;

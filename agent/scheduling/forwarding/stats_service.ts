@@ -16,7 +16,6 @@ import { askNodes } from "../../rpc/ask_nodes.ts";
 
 type Stats = ServiceImpl<typeof StatsService>;
 
-/** Dependencies of {@linkcode localStats}. */
 export interface LocalStatsOptions {
   nodeName: string;
   manager: Pick<WorkloadManager, "list">;
@@ -56,7 +55,6 @@ export function localStats({ nodeName, manager, engine }: LocalStatsOptions): St
   };
 }
 
-/** Dependencies of {@linkcode clusterStats}. */
 export interface ClusterStatsOptions {
   local: Stats;
   core: Pick<ClusterCore, "nodes">;

@@ -38,7 +38,6 @@ export const MAX_LOG_STREAMS = 256;
 /** Maximum length of the user name and of the working directory in an exec request, characters. */
 const MAX_EXEC_FIELD = 4_096;
 
-/** Dependencies of {@linkcode WorkloadApi}. */
 export interface WorkloadApiOptions {
   localCalls: Pick<LocalCalls, "node">;
   manager: WorkloadManager;
@@ -243,7 +242,6 @@ function textField(field: string, text: string): string | undefined {
   return text === "" ? undefined : text;
 }
 
-/** Dependencies of {@linkcode clusterWorkloads}. */
 export interface ClusterWorkloadsOptions {
   view: Pick<ClusterView, "locate" | "unreachable">;
   logs: Pick<LogSearch, "locate" | "locateNext">;

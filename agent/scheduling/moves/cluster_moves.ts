@@ -45,7 +45,6 @@ const MAX_GROUP_RESTARTS = 3;
 /** Timeout of a call that stops a workload's copy on another node, milliseconds; longer than any grace period. */
 const EVICT_MS = MAX_GRACE_MS + 60_000;
 
-/** Dependencies of {@linkcode ClusterMoves}. */
 export interface ClusterMovesOptions {
   nodeId: string;
   manager: WorkloadManager;
@@ -102,7 +101,6 @@ export interface Target {
   tookVolumes: boolean;
 }
 
-/** Options of a move. */
 export interface MoveOptions extends OnBehalf {
   signal: AbortSignal;
   /** Time that a workload without a health check must run on the new node, milliseconds; `MIN_UPTIME_MS` by default. */
@@ -120,7 +118,6 @@ export interface WatchOptions {
   signal: AbortSignal;
 }
 
-/** Options of {@linkcode ClusterMoves.place}. */
 export interface PlaceMoved extends MoveOptions {
   workload: Movable;
   /** The other workloads of its group. The node must have room for them, and takes their volumes too. */

@@ -18,7 +18,6 @@ const POLL_MS = 100;
 /** Maximum wait for canceled moves, milliseconds. The other nodes remove the new copies also if this one does not wait. */
 const CANCEL_MS = 1_000;
 
-/** Dependencies of {@linkcode handOver}. */
 export interface HandOverOptions {
   nodeId: string;
   core: Pick<ClusterCore, "nodes">;

@@ -25,7 +25,6 @@ import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
 import { transferService } from "./transfer_service.ts";
 import { TransferCalls, VolumeReceiver, type VolumeReceiverOptions } from "./volume_receiver.ts";
 
-/** Options of {@linkcode openTransfers}. */
 export interface TransfersOptions extends VolumeReceiverOptions {
   core: ClusterCore;
   network: PeerNetwork;
@@ -82,7 +81,6 @@ export function openTransfers(options: TransfersOptions): Transfers {
   };
 }
 
-/** Options of {@linkcode openMoves}. */
 export interface MovesOptions {
   identity: NodeIdentity;
   cluster: Cluster;

@@ -9,7 +9,6 @@ import { MEMBER_WAIT_MS, type SetReplica } from "../../storage/volumes/stateful_
 /** Interval at which the health of the other members is polled, milliseconds. */
 const POLL_MS = 100;
 
-/** Dependencies of {@linkcode SetMoves}. */
 export interface SetMovesOptions {
   core: Pick<ClusterCore, "replicas">;
   locks: Pick<Locks, "take">;

@@ -22,7 +22,6 @@ export const MAX_SENT_VOLUMES = 16;
  */
 const MAX_LEASE_MS = 60_000;
 
-/** Dependencies of {@linkcode transferService}. */
 export interface TransferServiceOptions {
   signedCalls: Pick<SignedCalls, "require">;
   manager: Pick<

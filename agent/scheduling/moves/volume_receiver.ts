@@ -46,7 +46,6 @@ const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
  */
 const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
 
-/** Dependencies of {@linkcode VolumeReceiver}. */
 export interface VolumeReceiverOptions {
   network: Pick<PeerNetwork, "client" | "streams">;
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
@@ -306,7 +305,6 @@ class CopyProgress {
  */
 const ANSWER_MS = 5_000;
 
-/** Dependencies of {@linkcode TransferCalls}. */
 export interface TransferCallsOptions {
   core: Pick<ClusterCore, "nodes">;
   network: Pick<PeerNetwork, "client">;

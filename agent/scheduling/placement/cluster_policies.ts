@@ -28,7 +28,6 @@ import { parseSpawn } from "../../spec/mod.ts";
 import { couldTake, type PlacementPolicy } from "./offer_ranking.ts";
 import type { RequestFinder } from "./request_finder.ts";
 
-/** Dependencies of {@linkcode ClusterPolicies}. */
 export interface ClusterPoliciesOptions {
   nodeId: string;
   nodeName: string;
@@ -135,7 +134,6 @@ function parse(request: VmSpawnRequest): PlacementRequest {
   return parseSpawn({ ...request, node: "" }, { nodeName: "", reservedPorts: new Set() });
 }
 
-/** Dependencies of {@linkcode PolicyNodes}. */
 export interface PolicyNodesOptions {
   core: { nodes(): NodeSummary[]; list(): ListedCopy[] };
   /** Returns this node as a candidate. */

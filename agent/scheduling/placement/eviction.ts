@@ -4,7 +4,6 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
-/** Dependencies of {@linkcode evictLocal}. */
 export interface EvictionOptions {
   core: ClusterCore;
   manager: WorkloadManager;

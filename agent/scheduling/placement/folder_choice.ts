@@ -22,7 +22,6 @@ export interface FolderChoice<N> {
   reason?: string;
 }
 
-/** Options of {@linkcode chooseByFolders}. */
 export interface FolderChoiceOptions<N> {
   /** All known uses of folders in the cluster. */
   uses: readonly FolderUse[];

@@ -16,7 +16,6 @@ export const MAX_FORMER_USES = 1_024;
 /** Maximum wait for another placement that chooses a node for folders of the same owner, milliseconds. */
 const LOCK_WAIT_MS = 60_000;
 
-/** Dependencies of {@linkcode FolderRecords}. */
 export interface FolderRecordsOptions {
   nodeId: string;
   records: Pick<Records, "get" | "list" | "put" | "remove">;

@@ -6,7 +6,6 @@ import { askNodes } from "../../rpc/ask_nodes.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { CALL_WAIT_MS } from "./offers.ts";
 
-/** Dependencies of {@linkcode nodesWithSources}. */
 export interface SurveyContext {
   core: Pick<ClusterCore, "nodes">;
   manager: Pick<WorkloadManager, "findSources">;

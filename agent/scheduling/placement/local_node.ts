@@ -29,7 +29,6 @@ import { spawnWarnings, type WorkloadStart } from "../../workloads/spawner.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
 
-/** Dependencies of {@linkcode LocalNode}. */
 export interface LocalNodeOptions {
   nodeId: string;
   nodeName: string;
@@ -54,7 +53,6 @@ export interface Adopters {
   adopted(workload: { id: string; name?: string }): Replica | undefined;
 }
 
-/** Options of {@linkcode LocalNode.start}. */
 export interface LocalStart extends CreateOptions, WorkloadStart {
   id: string;
   /** In a move: id of the node from which the workload's volumes are transferred. */
@@ -76,7 +74,6 @@ export interface IncomingVolumes {
   receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined>;
 }
 
-/** Options of {@linkcode IncomingVolumes.receive}. */
 export interface ReceiveOptions extends CreateOptions {
   id: string;
   /** Generation of this node's copy. */

@@ -40,7 +40,6 @@ import { Spreading, type SpreadingOptions } from "./spreading.ts";
 import { type AddressOwners, Uniqueness } from "./uniqueness.ts";
 import { VolumeNodes } from "./volume_nodes.ts";
 
-/** Options of {@linkcode openPlacement}. */
 export interface PlacementOptions {
   config: AgentConfig;
   identity: NodeIdentity;

@@ -34,7 +34,6 @@ export interface PlacementPolicy {
   judge(request: VmSpawnRequest, candidate: PlacementCandidate, offer: Offer | undefined): Judgement;
 }
 
-/** Options of {@linkcode OfferRanking}. */
 export interface OfferRankingOptions {
   request: VmSpawnRequest;
   candidates: readonly PlacementCandidate[];

@@ -41,7 +41,6 @@ export type OfferAnswer =
  */
 export type Wait = "settled" | "enough" | "open";
 
-/** Options of {@linkcode askForOffers}. */
 export interface AskForOffers {
   /** Members from which to request offers, excluding this node. */
   members: readonly ClusterMember[];

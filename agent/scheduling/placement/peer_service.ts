@@ -26,7 +26,6 @@ const MAX_LOCK_TEXT = 512;
 /** Maximum lease time of a distributed lock, milliseconds. */
 const MAX_LEASE_MS = 60_000;
 
-/** Dependencies of {@linkcode peerService}. */
 export interface PeerServiceOptions extends EvictionOptions {
   driver: Pick<CoreDriver, "input">;
   signedCalls: Pick<SignedCalls, "require">;

@@ -55,7 +55,6 @@ const FINAL: readonly RuntimeError["code"][] = [
   "already-exists",
 ];
 
-/** Dependencies of {@linkcode Placer}. */
 export interface PlacerOptions {
   nodeId: string;
   local: Pick<LocalNode, "offer" | "start">;
@@ -83,7 +82,6 @@ export interface PlacerOptions {
   newId(): string;
 }
 
-/** Options of {@linkcode Placer.place}. */
 export interface PlaceOptions extends LocalStart, OnBehalf {
   /** Ids of excluded nodes. */
   exclude?: ReadonlySet<string>;

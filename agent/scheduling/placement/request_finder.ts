@@ -4,7 +4,6 @@ import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { KnownWorkload } from "../../trust/policy/query.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 
-/** Dependencies of {@linkcode RequestFinder}. */
 export interface RequestFinderOptions {
   manager: Pick<WorkloadManager, "list">;
   view: Pick<ClusterView, "find">;

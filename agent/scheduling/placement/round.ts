@@ -24,7 +24,6 @@ export const ASK_AGAIN_MS: readonly number[] = [1_000, 4_000];
 /** Codes of errors with which a registry rejects a pull. Nodes that already have the image are still tried. */
 export const NO_IMAGE: readonly RuntimeError["code"][] = ["not-found", "unauthenticated"];
 
-/** Dependencies of {@linkcode Round}. */
 interface RoundContext {
   nodeId: string;
   local: Pick<LocalNode, "offer">;
@@ -33,7 +32,6 @@ interface RoundContext {
   random: Random;
 }
 
-/** Options of {@linkcode Round}. */
 export interface RoundOptions {
   signal?: AbortSignal;
   exclude?: ReadonlySet<string>;
@@ -239,7 +237,6 @@ export class Round {
   }
 }
 
-/** Options of {@linkcode GroupRoom}. */
 export interface GroupRoomOptions {
   /** Requests of the other workloads of the group. */
   companions: readonly VmSpawnRequest[];

@@ -15,7 +15,6 @@ export interface SiblingLimit {
   max: number;
 }
 
-/** Dependencies of {@linkcode Spreading}. */
 export interface SpreadingOptions {
   core: Pick<ClusterCore, "replicas">;
   apps: {

@@ -22,7 +22,6 @@ export const STOP_WAIT_MS = 60_000;
 export const SAME_NAME_MS = 1_000;
 const POLL_MS = 100;
 
-/** Dependencies of {@linkcode Uniqueness}. */
 export interface UniquenessOptions {
   locks: Pick<Locks, "take">;
   core: Pick<ClusterCore, "isStopped" | "named">;

@@ -10,7 +10,6 @@ import type { Register } from "../../storage/volumes/core/register.ts";
 import { dataIsOn } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 
-/** Dependencies of {@linkcode VolumeNodes}. */
 export interface VolumeNodesOptions {
   volumeRecords: Pick<VolumeRecords, "holders" | "ofSlot" | "registers">;
   view: Pick<ClusterView, "nodeName" | "withVolume">;

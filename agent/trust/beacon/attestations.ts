@@ -41,7 +41,6 @@ export const MAX_ATTEST_CALLS = 16;
  */
 const MAX_ATTRIBUTE_LENGTH = 160;
 
-/** Dependencies of {@linkcode Attestations}. */
 export interface AttestationsOptions {
   node: { id: string; name: string; version: string };
   identity: NodeIdentity;

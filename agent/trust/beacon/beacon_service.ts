@@ -12,7 +12,6 @@ import { rotationText } from "./identity.ts";
 import type { RotatableIdentity } from "./identity_file.ts";
 import type { NodeBeacon } from "./node_beacon.ts";
 
-/** Dependencies of {@linkcode beaconService}. */
 export interface BeaconServiceOptions {
   attestations: Attestations;
   /** Returns all nodes, including this one. */

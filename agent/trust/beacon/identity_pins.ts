@@ -12,7 +12,6 @@ export interface Pin {
   seenAtMs: number;
 }
 
-/** Result of {@linkcode PinnedPeers.accept}. */
 export type PinVerdict =
   | { accepted: true; change: "none" | "new" | "rotated" }
   | { accepted: false; reason: string };

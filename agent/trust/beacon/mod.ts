@@ -25,7 +25,6 @@ import type { RotatableIdentity } from "./identity_file.ts";
 import { type BeaconSources, NodeBeacon } from "./node_beacon.ts";
 import type { BeaconObservation } from "./observation.ts";
 
-/** Options of {@linkcode openBeacon}. */
 export interface BeaconOptions {
   config: AgentConfig;
   version: string;

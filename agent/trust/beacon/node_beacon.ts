@@ -58,7 +58,6 @@ export interface BeaconSources {
   sampleProof?(): { nodeId: string; deed: Deed } | undefined;
 }
 
-/** Options for {@linkcode NodeBeacon}. */
 export interface NodeBeaconOptions {
   identity: NodeIdentity;
   nodeName: string;

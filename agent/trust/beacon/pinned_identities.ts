@@ -134,7 +134,6 @@ export async function savePins(dataDir: string, pins: PinnedPeers): Promise<void
   }
 }
 
-/** Options of {@linkcode HandshakeIdentity}. */
 export interface HandshakeIdentityOptions {
   identity: NodeIdentity;
   pins: PinnedPeers;

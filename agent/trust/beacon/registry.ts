@@ -9,7 +9,6 @@ import type { RegistryEndpoint } from "../../config.ts";
 import { type NodeIdentity, rotationText } from "./identity.ts";
 import { endpointText } from "./registry_endpoint.ts";
 
-/** Options for {@linkcode Registry}. */
 export interface RegistryOptions {
   endpoint: RegistryEndpoint;
   /** Returns the registration as JSON. Called for each registration, so that it contains the current beacon. */

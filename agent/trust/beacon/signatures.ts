@@ -39,7 +39,6 @@ export class IdentitySigner implements StateSigner {
   }
 }
 
-/** Options for {@linkcode PinningVerifier}. */
 export interface PinningOptions {
   pins: PinnedPeers;
   /** Reports whether unsigned states of a node are refused. */

@@ -4,7 +4,6 @@ import { type Command, isSignedCommand } from "./signed_command.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 
-/** Dependencies of {@linkcode SignedCalls}. */
 export interface SignedCallsOptions {
   nodeId: string;
   enrolled: Pick<EnrolledNodes, "isEnforced">;

@@ -127,7 +127,6 @@ export type Measured = Pick<Candidate, "latencyMs" | "jitterMs" | "packetLossPer
 
 const MEBIBYTE = 1_048_576;
 
-/** Options for {@linkcode remoteCandidate}. */
 export interface RemoteCandidateOptions {
   name: string;
   /** Whether the node signed its state. The reputation in an unsigned state is ignored. */

@@ -38,7 +38,6 @@ export const CAPACITY_RULE = "capacity";
 /** Name of the rule that refuses cordoned nodes; enforced even if the policy is permissive. */
 export const CORDON_RULE = "cordon";
 
-/** Options for {@linkcode evaluate}. */
 export interface EvaluateOptions {
   /** Selects the nodes to evaluate; all by default. Workloads on the other nodes still count for affinity, spread and quotas. */
   only?: (node: Candidate) => boolean;

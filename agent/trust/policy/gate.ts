@@ -21,7 +21,6 @@ import { requiredSignatures } from "./signatures.ts";
 import type { PolicyStore } from "./store.ts";
 import { tighten } from "./tighten.ts";
 
-/** Options for {@linkcode PolicyGate}. */
 export interface PolicyGateOptions {
   store: Pick<PolicyStore, "current" | "named" | "parse">;
   /** Id of this node. */

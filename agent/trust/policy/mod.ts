@@ -21,7 +21,6 @@ import type { PolicyObservation } from "./observation.ts";
 import { policyService } from "./policy_service.ts";
 import { PolicyStore } from "./store.ts";
 
-/** Options of {@linkcode openPolicies}. */
 export interface PoliciesOptions {
   config: AgentConfig;
   nodeId: string;

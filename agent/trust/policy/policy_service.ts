@@ -10,7 +10,6 @@ import { NO_RULES, type Policy, UNRESTRICTED } from "./policy.ts";
 import { networkTexts, ruleTexts } from "./rule_texts.ts";
 import type { PolicyStore } from "./store.ts";
 
-/** Dependencies of {@linkcode policyService}. */
 export interface PolicyServiceOptions {
   store: Pick<PolicyStore, "current" | "reloadError">;
   gate: Pick<PolicyGate, "choose" | "effective">;

@@ -29,7 +29,6 @@ export interface KnownWorkload {
   request: VmSpawnRequest;
 }
 
-/** Dependencies of {@linkcode answerPolicyQuery}. */
 export interface PolicyQueriesOptions {
   /** This node. */
   node: { id: string; name: string };

@@ -7,7 +7,6 @@ import type { ParsedPolicy, PolicyParser } from "./parse.ts";
 /** Interval for checking the cluster's policy file, milliseconds. */
 export const POLICY_POLL_MS = 1_000;
 
-/** Options for {@linkcode PolicyStore}. */
 export interface PolicyStoreOptions {
   /** File of the cluster's policy; absent for none. */
   clusterPolicyFile?: string;

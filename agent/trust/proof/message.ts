@@ -85,7 +85,6 @@ function contradictionToKnown(known: ProofBody, body: ProofBody): string | undef
   return contradictionBetween(known, body);
 }
 
-/** Dependencies of {@linkcode sampleProof}. */
 export interface ProofSampleOptions {
   /** Returns the workloads of the cluster. */
   list(): readonly ListedCopy[];

@@ -43,7 +43,6 @@ const EXPORT_MS = 10_000;
  */
 const DEED_OF_LOG = { VALID: "proof-valid", INVALID: "log-invalid", UNKNOWN: undefined } as const;
 
-/** Options of {@linkcode openProofs}. */
 export interface ProofsOptions {
   config: AgentConfig;
   identity: NodeIdentity;

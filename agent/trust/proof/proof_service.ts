@@ -18,7 +18,6 @@ export const MAX_PROOF_CALLS = 16;
 /** Maximum number of proofs in a response. A workload always has fewer, because the size of its proof log is limited. */
 export const MAX_SHOWN_PROOFS = 4_096;
 
-/** Dependencies of {@linkcode proofService}. */
 export interface ProofServiceOptions {
   recorder: ProofRecorder;
   identity: NodeIdentity;
@@ -103,7 +102,6 @@ async function find({ get, recorder }: ProofServiceOptions, idOrName: string): P
 
 type Proofs = ServiceImpl<typeof ProofService>;
 
-/** Dependencies of {@linkcode clusterProofs}. */
 export interface ClusterProofsOptions {
   view: Pick<ClusterView, "locate">;
   network: Pick<PeerNetwork, "client">;

@@ -20,7 +20,6 @@ export const MAX_CONCURRENT_QUERIES = 8;
 /** Maximum length of the reason in a response, characters. A response must fit into a single packet. */
 const MAX_REASON_LENGTH = 200;
 
-/** Dependencies of {@linkcode ProofQueries}. */
 export interface ProofQueriesOptions {
   recorder: Pick<ProofRecorder, "verify" | "has">;
   identity: IdentityClaim;

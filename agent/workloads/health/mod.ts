@@ -13,7 +13,6 @@ import type { Workload } from "../workload.ts";
 import { HealthSchedule } from "./schedule.ts";
 import { openProbe, type Probe } from "./probes.ts";
 
-/** Options of {@linkcode HealthChecks}. */
 export interface HealthChecksOptions {
   engine: Pick<ContainerEngine, "exec">;
   /** Returns the current time, milliseconds since the epoch. */

@@ -36,7 +36,6 @@ export function openProbe(
   return { run: (signal) => httpCheck({ ...test, hostname }, signal) };
 }
 
-/** Dependencies of {@linkcode CommandProbe}. */
 interface CommandProbeOptions {
   engine: Pick<ContainerEngine, "exec">;
   /** Id of the container. */

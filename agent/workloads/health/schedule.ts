@@ -17,7 +17,6 @@ export interface CheckAction {
   check: number;
 }
 
-/** Options of {@linkcode HealthSchedule}. */
 export interface HealthScheduleOptions {
   /** Initial status: "starting" for a new container; the stored status if the agent was restarted. */
   status: HealthStatus;

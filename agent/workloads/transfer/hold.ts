@@ -12,7 +12,6 @@ const STORE_AGAIN_MS = 1_000;
 /** Codes of errors after which it is unknown whether a write was applied. */
 const UNANSWERED: readonly RuntimeError["code"][] = ["unavailable", "timeout", "canceled"];
 
-/** Options of {@linkcode holdWorkload}. */
 export interface HoldOptions extends Successor, Partial<Pick<Hold, "volumes">> {
   /** Ids of the other workloads of its group. */
   companionIds?: readonly string[];

@@ -6,7 +6,6 @@ import { Icon, type IconName } from "./icon.tsx";
 /** Maximum number of displayed progress messages. Older ones are removed. */
 const MAX_STEPS = 12;
 
-/** Properties of an {@linkcode ActionButton}. */
 export interface ActionProps {
   label: string;
   icon?: IconName;

@@ -5,7 +5,6 @@ import { memo } from "./memo.ts";
 const WIDTH = 240;
 const HEIGHT = 64;
 
-/** Properties of {@linkcode Chart} and {@linkcode Spark}. */
 export interface ChartProps {
   title: string;
   /** One value per minute, oldest first. */

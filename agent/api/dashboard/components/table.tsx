@@ -17,7 +17,6 @@ export interface Column<Item> {
   isNumber?: boolean;
 }
 
-/** Properties of a {@linkcode Table}. */
 export interface TableProps<Item> {
   /** Describes the table for screen readers. */
   caption: string;

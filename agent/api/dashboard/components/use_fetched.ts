@@ -4,7 +4,6 @@ import { reasonOf } from "../api.ts";
 /** Minimum interval between two calls from the same component to the agent, in milliseconds. */
 const PAUSE_MS = 1_000;
 
-/** Result of {@linkcode useFetched}. */
 export interface Fetched<T> {
   /** Response to the latest successful call; absent before the first one. */
   value?: T;

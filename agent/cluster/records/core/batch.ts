@@ -11,7 +11,6 @@ import {
 } from "./record.ts";
 import { isExpired, type LostRecord, type RecordTable, type TableEntry, type Usage } from "./table.ts";
 
-/** Result of {@linkcode Batch.merge}. */
 export type MergeOutcome = { kind: "taken" } | { kind: "known" } | { kind: "refused"; reason: string };
 
 /**

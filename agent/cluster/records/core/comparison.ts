@@ -20,7 +20,6 @@ export interface Listing {
   isComplete: boolean;
 }
 
-/** Result of {@linkcode compareWith}. */
 export interface Difference {
   /** Keys of the records to fetch from the other member. */
   wanted: string[];

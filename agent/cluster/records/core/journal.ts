@@ -4,7 +4,6 @@ import { crc32 } from "node:zlib";
 const MARK = Uint8Array.of(0xf5, 0x48, 0x43, 0x52);
 const HEAD_BYTES = MARK.length + 8;
 
-/** Result of {@linkcode readJournal}. */
 export interface JournalContent {
   /** Undamaged entries in order. */
   entries: Uint8Array[];

@@ -20,7 +20,6 @@ import { TAG } from "./tags.ts";
 import { Tombstones } from "./tombstones.ts";
 import { changeOf } from "./workload_change.ts";
 
-/** Options of `ClusterCore`. */
 export interface ClusterCoreOptions {
   node: { id: string; name: string; ip: string };
   agentVersion: string;

@@ -29,7 +29,6 @@ import type { LocalState, StateSigner, StateVersion } from "./contract.ts";
 import { headerDigest, rootHash, signedBytes, stateRoot } from "./state_digest.ts";
 import { type PublishedWorkload, publishedWorkload } from "./published_workload.ts";
 
-/** Options of {@linkcode OwnState}. */
 export interface OwnStateOptions {
   node: { id: string; name: string; ip: string };
   agentVersion: string;

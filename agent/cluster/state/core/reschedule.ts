@@ -71,7 +71,6 @@ interface Case {
 /** Time after which the backoff of a recovered workload is reset, in milliseconds. */
 const FORGET_FAILURES_MS = 120_000;
 
-/** Options of {@linkcode Rescheduler}. */
 export interface ReschedulerOptions {
   selfId: string;
   random: Random;

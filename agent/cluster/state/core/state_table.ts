@@ -301,7 +301,6 @@ export interface KnownState extends StateVersion {
   isVerified: boolean;
 }
 
-/** Result of {@linkcode nextState}. */
 interface NextState {
   state: KnownState;
   /** Ids of the workloads that the update adds, changes or removes. */

@@ -12,7 +12,6 @@ const MAX_NONCES = 16;
 /** Upper limit for `Retry-After` delays, milliseconds. The longest rate limits of Let's Encrypt last a week. */
 const MAX_RETRY_AFTER_MS = 604_800_000;
 
-/** Options of {@linkcode AcmeClient}. */
 export interface AcmeClientOptions {
   /** URL of the certificate authority's ACME directory. */
   directory: string;
@@ -285,7 +284,6 @@ export interface RenewalWindow {
 
 const PREFIX = "urn:ietf:params:acme:error:";
 
-/** Options of {@linkcode AcmeError}. */
 export interface AcmeErrorOptions extends ErrorOptions {
   /** ACME error type without its prefix, such as `rateLimited` (RFC 8555 §6.7); empty after a server or connection error. */
   type?: string;

@@ -34,7 +34,6 @@ export type Resolution =
   | { type: "forward"; servers: readonly string[] }
   | undefined;
 
-/** Options of {@linkcode DnsServer}. */
 export interface DnsServerOptions {
   hostname: string;
   port: number;

@@ -9,7 +9,6 @@ const DNS_PORT = 53;
 /** Response codes after which the next name server is tried, as C libraries do: SERVFAIL, NOTIMP and REFUSED (RFC 1035 §4.1.1). */
 const FAILURES: readonly number[] = [2, 4, 5];
 
-/** Options of {@linkcode forward}. */
 export interface ForwardOptions {
   /** IP addresses of the name servers, which are tried in this order. */
   servers: readonly string[];

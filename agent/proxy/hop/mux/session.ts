@@ -27,7 +27,6 @@ export const MAX_STREAMS = 256;
  */
 const ASK_SHARE = 4, ASK_NOW_SHARE = 20, SUSPECT_SHARE = 10;
 
-/** Options of a {@linkcode MuxSession}. */
 export interface MuxSessionOptions {
   conn: WriteHalf;
   buffers: BufferPool;

@@ -4,7 +4,6 @@ import type { Conn } from "../../io/conn.ts";
 /** Default capacity of each direction, bytes. Writes block when this amount of data is in flight. */
 const CAPACITY_BYTES = 64 * 1024;
 
-/** Options of {@linkcode pipe}. */
 export interface PipeOptions {
   /** Returns the maximum size of the next read or write, to simulate fragmented data. */
   piece?: () => number;

@@ -136,7 +136,6 @@ export function isNoChange(changes: readonly ServiceChange[]): boolean {
   return changes.every(({ action }) => action === "keep");
 }
 
-/** Options of a rollback. */
 export interface Restoring {
   /** Throws if the client may not replace the present services by those of the earlier revision. */
   check?: (restored: readonly Service[], present: readonly Service[]) => void;

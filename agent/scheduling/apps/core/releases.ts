@@ -14,7 +14,6 @@ import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { type LiveNode, nodesFor } from "./global_services.ts";
 import { desiredReplicas, replicaOn } from "./situation.ts";
 
-/** Options of {@linkcode releasesOf}. */
 export interface ReleaseOptions {
   /** Earlier revisions whose replicas the new revision can reuse for unchanged services, in order of preference. */
   bases: readonly { services: readonly ServiceRelease[] }[];

@@ -20,7 +20,6 @@ export type RestartStep =
    */
   | { kind: "begin" | "wait" | "restart"; replica: DesiredReplica; takesOver?: boolean };
 
-/** Input of {@linkcode restartSteps}. */
 export interface RestartRequest extends Observed {
   /** Names of the services to restart; empty for all. */
   services: readonly string[];
