@@ -2,7 +2,6 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { ProxyLimits } from "./limits.ts";
 import type { AccessLogOptions } from "./telemetry/access_log.ts";
 
-/** Options of `openProxy` (`agent/proxy/mod.ts`). */
 export interface ProxyOptions {
   /** Addresses that each host port listens on; `::` includes IPv4. */
   bindHosts: readonly string[];

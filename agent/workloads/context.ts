@@ -30,7 +30,6 @@ import type { VolumeProvider } from "./volume_provider.ts";
 import type { Workload, WorkloadEvent, WorkloadHealth } from "./workload.ts";
 import type { Allowlist } from "../../runtime/allowlist.ts";
 
-/** Options of `WorkloadManager` (`agent/workloads/manager.ts`). */
 export interface WorkloadManagerOptions {
   engine: ContainerEngine;
   ports: WorkloadPorts;

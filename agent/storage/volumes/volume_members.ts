@@ -19,7 +19,6 @@ const MAX_ASKED = 9;
 /** Timeout of a member's response, milliseconds. */
 const ANSWER_MS = 2_000;
 
-/** Dependencies of {@linkcode VolumeMembers}. */
 export interface VolumeMembersOptions {
   nodeId: string;
   config: Pick<ClusterConfig, "quorum">;
