@@ -116,5 +116,5 @@ function kill(child: Deno.ChildProcess): void {
 /** Throws an Error if tar has failed. Exit code 1 only means that files changed while tar read them. */
 function check({ code }: Deno.CommandStatus, errors: string): void {
   if (code <= 1) return;
-  throw new Error(printable(errors.split("\n")[0].replace(/^tar: /, "")) || `tar ended with ${code}`);
+  throw new Error(printable(errors.split("\n")[0].replace(/^tar: /, "")) || `tar exited with code ${code}`);
 }

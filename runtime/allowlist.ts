@@ -98,7 +98,7 @@ export function parseAllowance(text: string): string {
   if (allowedPort(text) !== undefined) return text;
   if (/^device:./.test(text) || HOST_PRIVILEGES.some((each) => each === text)) return text;
   throw new Error(
-    `it is none of /PATH, /PATH:ro, /PATH:suid, device:NAME, port:NUMBER, ${HOST_PRIVILEGES.join(", ")}`,
+    `it is not one of /PATH, /PATH:ro, /PATH:suid, device:NAME, port:NUMBER, ${HOST_PRIVILEGES.join(", ")}`,
   );
 }
 

@@ -157,7 +157,7 @@ type MustRun = (program: string, ...args: string[]) => Promise<string>;
 function mustRun(run: RunCommand): MustRun {
   return async (program, ...args) => {
     const { code, stdout, stderr } = await run({ program, args, timeoutMs: TIMEOUT_MS });
-    if (code !== 0) throw new RuntimeError("failed", stderr.trim() || `${program} exits with ${code}`);
+    if (code !== 0) throw new RuntimeError("failed", stderr.trim() || `${program} exited with code ${code}`);
     return stdout;
   };
 }

@@ -46,7 +46,7 @@ wait_for() {
   local what=$1 deadline=$((SECONDS + EVENT_SECONDS))
   shift
   until "$@" >/dev/null 2>&1; do
-    if [ "$SECONDS" -ge "$deadline" ]; then die "it took more than $EVENT_SECONDS s: $what (logs: $data/*/agent.log)"; fi
+    if [ "$SECONDS" -ge "$deadline" ]; then die "timed out after $EVENT_SECONDS s waiting for: $what (logs: $data/*/agent.log)"; fi
     sleep 0.5 # each check starts a process, and the nodes need the CPU too
   done
 }
@@ -57,7 +57,7 @@ wait_for() {
 on_node() {
   local node=$1 keeper
   shift
-  keeper=$(live_pid "$data/n$node/mounts.pid") || die "node n$node is not there"
+  keeper=$(live_pid "$data/n$node/mounts.pid") || die "node n$node is not running"
   nsenter --net="/run/netns/$(netns "$node")" --mount="/proc/$keeper/ns/mnt" -- "$@"
 }
 
@@ -216,16 +216,16 @@ start() {
     [ "$node" != 1 ] || wait_ready 1
   done
   for node in $NODES; do wait_ready "$node"; done
-  for node in $NODES; do wait_for "node n$node sees all" sees "$node" 3; done
+  for node in $NODES; do wait_for "node n$node sees all members" sees "$node" 3; done
   hc 1 members
 
   say "a sample image, made here and loaded on each node (no registry is needed)"
   make_image "$work"
   for node in $NODES; do image=$(hc "$node" image load "$work/image.tar" | sed -n '1s/ .*//p'); done
-  [ -n "$image" ] || die "the agents took no image from the archive"
+  [ -n "$image" ] || die "the sample image could not be loaded"
   echo "$image"
 
-  say "hypercore spawn, asked of node n1; the cluster chooses where it runs"
+  say "hypercore spawn on node n1; the cluster chooses where the workload runs"
   hc 1 stop "$name" >/dev/null 2>&1 || true # left by an earlier run, like the application
   hc 1 remove guestbook >/dev/null 2>&1 || true
   wait_for "node n1 knows that the name is free" is_gone 1
@@ -240,7 +240,7 @@ start() {
 
   say "a guest book from its Compose file: a web server, and PostgreSQL with its data on two nodes"
   HYPERCORE="$data/hc 1" run "$root/examples/deploy.sh" guestbook --copies 2
-  wait_for "the guest book can lose any node" hc 1 check guestbook
+  wait_for "the guest book would survive the loss of any node" hc 1 check guestbook
   victim=$(node_of guestbook/db.1)
   [ "$(node_of "$name")" = "$victim" ] || run hc 1 move "$name" --to "n$victim"
   hc 1 list
@@ -248,7 +248,7 @@ start() {
   guestbook 1 --data-urlencode "text=$entry" >/dev/null
   show_entry 1
 
-  say "node n$victim dies: cable out, agent killed"
+  say "node n$victim dies: its network is cut and its agent is killed"
   ip -n "$(netns "$victim")" link set lan0 down
   kill_agent "$victim"
   local other=1 began=$SECONDS
@@ -266,8 +266,8 @@ start() {
   ip -n "$(netns "$victim")" link set lan0 up
   start_agent "$victim"
   wait_ready "$victim"
-  for node in $NODES; do wait_for "node n$node sees all" sees "$node" 3; done
-  wait_for "one copy is left" sh -c "[ \"\$('$data/hc' $victim info | sed -n 's/^workloads *\([0-9]*\) here.*/\1/p')\" = 0 ]"
+  for node in $NODES; do wait_for "node n$node sees all members" sees "$node" 3; done
+  wait_for "node n$victim has removed its outdated instances" sh -c "[ \"\$('$data/hc' $victim info | sed -n 's/^workloads *\([0-9]*\) here.*/\1/p')\" = 0 ]"
   hc "$victim" list
   show_pages
 
@@ -280,8 +280,8 @@ It works. Go on with:
   hc 1 list                    what runs
   hc 2 exec -it $name sh        a shell inside, from any node
   hc 3 logs -f $name            its log
-  hc 1 move $name --to n3       move it; curl goes on
-  hc 1 events                  what happens, as it happens
+  hc 1 move $name --to n3       move it; its URL keeps working
+  hc 1 events                  follow the cluster's events
   hc 1 stop $name               stop it
   hc 1 apps guestbook          the application; hc 1 logs guestbook, scale guestbook/web=3, remove guestbook
   make demo-stop               end the demo and leave the machine as it was

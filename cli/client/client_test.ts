@@ -22,7 +22,7 @@ Deno.test("the token comes from the flag, the environment or the data directory"
   assert.equal(without.code, 1);
   assert.match(
     without.err,
-    /^hypercore: Cannot list workloads: .* wants a valid token: --token, HYPERCORE_TOKEN/,
+    /^hypercore: Cannot list workloads: .* requires a valid token; pass --token, set HYPERCORE_TOKEN/,
   );
 });
 

@@ -68,6 +68,6 @@ async function* chunksOf({ body }: Response): AsyncGenerator<Uint8Array> {
   try {
     yield* body ?? [];
   } catch (cause) {
-    throw new Error("it was closed during the response", { cause });
+    throw new Error("it was closed before the response was complete", { cause });
   }
 }

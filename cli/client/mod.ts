@@ -158,7 +158,7 @@ export function apiUrl(options: Pick<ClientOptions, "api" | "grpcBindAddr">): UR
       throw new UsageError(`--api: "${printable(options.api)}" is not an http, https or ssh URL`);
     }
     if (url.pathname !== "/" || url.search !== "" || url.username !== "") {
-      throw new UsageError(`--api: "${printable(options.api)}" has more than scheme, host and port`);
+      throw new UsageError(`--api: "${printable(options.api)}" must have only a scheme, host and port`);
     }
     return url;
   }
@@ -203,7 +203,9 @@ function callReason(error: ConnectError, api: Api): string {
   if (/ECONNREFUSED|connection refused/i.test(text)) {
     return `no agent answers at ${api.address}; start one with "hypercore agent" or name another with --api`;
   }
-  if (/ENOTFOUND|EAI_AGAIN|failed to lookup/i.test(text)) return `the host of ${api.address} is not known`;
+  if (/ENOTFOUND|EAI_AGAIN|failed to lookup/i.test(text)) {
+    return `the host name of ${api.address} cannot be resolved`;
+  }
   if (
     /ECONNRESET|EPIPE|socket hang up|ended by the other|closed|GOAWAY|missing trailer/i.test(text) &&
     error.code !== Code.InvalidArgument
@@ -223,7 +225,7 @@ function callReason(error: ConnectError, api: Api): string {
   }
   switch (error.code) {
     case Code.Unauthenticated:
-      return `${api.address} wants a valid token: --token, HYPERCORE_TOKEN, or on its machine sudo`;
+      return `${api.address} requires a valid token; pass --token, set HYPERCORE_TOKEN, or use sudo on that machine`;
     case Code.Unimplemented:
       return `the agent at ${api.address} does not offer this call (another version?)`;
     case Code.DeadlineExceeded:

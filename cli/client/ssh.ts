@@ -30,7 +30,7 @@ export function asRoot(command: string, { mayAsk = false } = {}): string {
 export function sshReason(code: number | null, stderr: string): string {
   const line = stderr.trim().split("\n").at(-1)!.replace(/^hypercore: /, "");
   if (line.startsWith("Host key verification failed")) {
-    return "Host key verification failed; log in once with ssh, which says why";
+    return "Host key verification failed; log in once with ssh to see why";
   }
   return printable(line, 500) || `ssh ended with ${code ?? "a signal"}`;
 }

@@ -44,7 +44,7 @@ async function connect(destination: SshDestination, options: SshApiOptions): Pro
       const { socket, authorization } = unused.pop() ?? await dial(destination, options);
       if (authorization === first.authorization) return socket;
       socket.destroy();
-      throw new Error("another program has the port of the agent now");
+      throw new Error("another program is now listening on the agent's port");
     },
   });
   options.io.onConnect?.(() => session.close());

@@ -35,7 +35,7 @@ export function buildProgram(io: Io, finish: Finish): Command {
     .addHelpText(
       "after",
       "\nIn the folder of a Compose file, commands take the names of its services.\n" +
-        "Every flag is also HYPERCORE_<FLAG> and a key of the TOML file given by --config.",
+        "Flags can also be set as HYPERCORE_<FLAG>, or in the TOML file given by --config.",
     );
 
   const agent = addAgentCommand(program, io, finish);

@@ -29,8 +29,8 @@ export function addSpellings(command: CommandUnknownOpts): void {
 
 /** Commands by the name that users of Docker, Kubernetes or Serf try. */
 const OTHER_NAMES = new Map(Object.entries({
-  "build": "deploy, which builds",
-  "compose": "the same without it, such as up",
+  "build": "deploy, which also builds images",
+  "compose": "the command without 'compose', such as 'hypercore up'",
   "config": "deploy --dry-run",
   "create": "spawn",
   "delete": "remove",
@@ -46,7 +46,7 @@ const OTHER_NAMES = new Map(Object.entries({
   "rmi": "image rm",
   "status": "info",
   "unpause": "start",
-  "volume create": "volume import, or just to mount it",
+  "volume create": "volume import (an empty volume is created when it is first mounted)",
   "volume move": '"hypercore move ID --to NODE", which moves a workload with its volumes',
   ...Object.fromEntries(
     ["force-leave", "keygen", "keys", "query", "reachability", "rtt"].map((name) => [name, `gossip ${name}`]),

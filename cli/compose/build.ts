@@ -64,7 +64,7 @@ export const BUILD_FLAGS: Readonly<Record<string, ReadArguments>> = {
   pull: (value) => booleanOf(value) ? ["--pull"] : [],
   platforms(value) {
     const platforms = itemsOf(value).map(textOf);
-    if (platforms.length > 1) throw invalid(value, "an image is built for one platform");
+    if (platforms.length > 1) throw invalid(value, "multi-platform builds are not supported");
     return platforms.flatMap((text) => ["--platform", text]);
   },
 };
@@ -89,7 +89,7 @@ export function buildOf(
   const inline = entryOf(value, "dockerfile_inline");
   const file = entryOf(value, "dockerfile");
   if (inline !== undefined && file !== undefined) {
-    throw invalid(inline, "a build has either dockerfile or dockerfile_inline");
+    throw invalid(inline, "dockerfile and dockerfile_inline cannot be used together");
   }
   if (file !== undefined) given.push("--file", dockerfileOf(file, { folder, project }));
   for (const name of isUrl(folder) ? [] : IMPLIED_FILES) addIfLink(resolve(folder, name), { value, project });
@@ -138,7 +138,9 @@ function secretOf(item: Value, { model, variables, reaches }: Project): string {
   const name = textOf(isLong ? requiredEntry(item, "source") : item);
   const target = isLong ? entryOf(item, "target") : undefined;
   const definition = entriesOf(entryOf(model, "secrets")).get(name);
-  if (definition === undefined) throw invalid(item, `there is no "${printable(name)}" below secrets`);
+  if (definition === undefined) {
+    throw invalid(item, `there is no "${printable(name)}" in the top-level secrets`);
+  }
   const id = fieldOf(target ?? item, target === undefined ? name : textOf(target));
   const variable = entryOf(definition, "environment");
   if (variable !== undefined) {

@@ -49,7 +49,7 @@ Deno.test("a Compose file becomes spawn requests of an application", async () =>
   assert.equal(db.health!.intervalMs, 90_000);
   assert.match(
     notes.join("\n"),
-    /^clients of published ports .*: web\nwithout restart, .*: db\nwithout mem_limit or .*: web, db\nunlike in Docker, .*$/,
+    /^clients of published ports .*: web\nwithout a restart policy, .*: db\nwithout mem_limit or .*: web, db\nunlike in Docker, .*$/,
   );
 });
 
@@ -108,7 +108,7 @@ Deno.test("limits and replicas have the same meaning in deploy and in the servic
     true,
   ]);
   const both = "services:\n  a: {image: x, mem_limit: 1g, deploy: {resources: {limits: {memory: 2g}}}}";
-  assert.match(await errorOf(both), /limits\.memory: another key of the service gives another value for it$/);
+  assert.match(await errorOf(both), /limits\.memory: it conflicts with another key of the service$/);
 });
 
 Deno.test("a size of zero selects the default", async () => {
@@ -136,7 +136,7 @@ Deno.test("ports of the nodes belong to a service, other ports are served at its
   assert.deepEqual([template.domains, template.backup!.everySeconds], [["shop.example.org"], 900]);
   assert.match(
     notes[0],
-    /ports\[3\]: no port of the nodes is given, so it is served at the service's URL, for HTTP only$/,
+    /ports\[3\]: no host port is given, so it is served at the service's URL, for HTTP only$/,
   );
 });
 
@@ -160,7 +160,10 @@ Deno.test("a port is published per protocol and address", async () => {
     `ports: ${JSON.stringify([...ports, "0.0.0.0:53:53", "[::]:53:53", mail])}`,
   );
   assert.deepEqual(template.publish.map(publishedText), [...ports, "25:25/proxy"]);
-  await assert.rejects(serviceOf("ports: [1-9:11-19, '127.0.0.1:5:5']"), /port 5 also leads to port 15/);
+  await assert.rejects(
+    serviceOf("ports: [1-9:11-19, '127.0.0.1:5:5']"),
+    /port 5 is already mapped to port 15/,
+  );
   await assert.rejects(serviceOf("ports: ['localhost:5:5']"), /"localhost" is not an IP address/);
 });
 
@@ -176,11 +179,11 @@ Deno.test("a port of the nodes belongs to one service", async () => {
     `services:\n  web: {image: x, ports: ["80:80"]}\n  api: {image: x, ${other}}`;
   assert.match(
     await errorOf(read("ports: ['80:3000']")),
-    /^compose\.yaml:3:19: services\.api\.ports: port 80\/tcp also belongs to the service web$/,
+    /^compose\.yaml:3:19: services\.api\.ports: port 80\/tcp is also published by the service web$/,
   );
   assert.match(
     await errorOf(read("ports: [3000], x-hypercore: {domains: [example.org]}")),
-    /its domains need port 80, which belongs to the service web$/,
+    /its domains need port 80, which is published by the service web$/,
   );
   const { application, notes } = await readFiles({ "compose.yaml": read("ports: [3000]") });
   assert.deepEqual(application.services[1].template!.ports, { 443: 3000 });
@@ -190,7 +193,7 @@ Deno.test("a port of the nodes belongs to one service", async () => {
   );
   assert.match(
     notes[2],
-    /services\.api\.ports: it is not served on port 80, which belongs to the service web$/,
+    /services\.api\.ports: it is not served on port 80, which is published by the service web$/,
   );
 });
 
@@ -236,9 +239,9 @@ Deno.test("each key that has no effect is noted, and each that cannot work is re
   assert.deepEqual(template.capAdd, ["NET_ADMIN"]);
   for (
     const [line, reason] of [
-      ["network_mode: container:vpn", '"vpn" is no active service of this application'],
-      ["network_mode: service:web", "the services have each other's network"],
-      ["pid: service:web", "services share only networks with each other"],
+      ["network_mode: container:vpn", '"vpn" is not an active service of this application'],
+      ["network_mode: service:web", "the services refer to each other in network_mode"],
+      ["pid: service:web", "services can share only their network namespace"],
       ["depends_on: [web]", "the services wait for each other: web → web"],
       ["depends_on: [other]", 'there is no service "other", or its profile is not active'],
       ["deploy: {mode: daily}", "it must be replicated or global"],
@@ -287,7 +290,7 @@ Deno.test("a command ends at an operator of a shell, with a note", async () => {
     "compose.yaml": "services: {web: {image: web, command: sleep 999 > /dev/null 2>&1}}",
   });
   assert.deepEqual(application.services[0].template!.args, ["sleep", "999"]);
-  assert.match(notes.join(), /services.web.command: it ends before its first ">"/);
+  assert.match(notes.join(), /services.web.command: the command is cut off at the first ">"/);
 });
 
 Deno.test("an empty text counts as not given where it does in Docker Compose", async () => {

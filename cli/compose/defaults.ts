@@ -13,7 +13,7 @@ export function noteDefaults(services: readonly ReadService[], notes: Notes): vo
     if (names.length > 0) notes.addText(`${text}: ${names.join(", ")}`);
   };
   add(
-    "without restart, a service is restarted if it fails, and completed if it ends with exit code 0",
+    "without a restart policy, a service is restarted if it fails, and completed if it ends with exit code 0",
     ({ restart }) => restart === "",
   );
   add(
@@ -37,7 +37,9 @@ export function noteDefaults(services: readonly ReadService[], notes: Notes): vo
     .filter(({ condition }) => condition === "completed").map(({ service }) => service);
   if (jobs.length > 0) {
     notes.addText(
-      `a completed service runs again only when it changes, or by restart: ${[...new Set(jobs)].join(", ")}`,
+      `a completed service runs again only when it changes, or with "hypercore restart": ${
+        [...new Set(jobs)].join(", ")
+      }`,
     );
   }
   notes.addText(

@@ -27,7 +27,7 @@ function dependencyOf(service: string, options: Value): Dependency {
   if (condition !== undefined) {
     const text = textOf(condition);
     if (!Object.hasOwn(CONDITIONS, text)) {
-      throw invalid(condition, `"${printable(text)}" is none of ${Object.keys(CONDITIONS).join(", ")}`);
+      throw invalid(condition, `"${printable(text)}" is not one of ${Object.keys(CONDITIONS).join(", ")}`);
     }
     dependency.condition = CONDITIONS[text];
   }

@@ -149,7 +149,7 @@ services:
   const other = { ...files, "infra/compose.yaml": "services: {web: {image: x}}" };
   assert.match(
     await errorOf(other),
-    /^compose\.yaml:6:3: services\.web: the included file infra\/compose\.yaml:1 has/,
+    /^compose\.yaml:6:3: services\.web: the included file infra\/compose\.yaml:1 defines it differently/,
   );
 });
 

@@ -15,7 +15,7 @@ export function readText(path: string, { shown, maxBytes }: { shown: string; max
   try {
     return new TextDecoder("utf-8", { fatal: true }).decode(bytes);
   } catch (error) {
-    throw fail("it is no text in UTF-8", error);
+    throw fail("it is not UTF-8 text", error);
   }
 }
 
@@ -57,7 +57,7 @@ export function isLink(path: string): boolean {
 /** Describes why a file could not be read, without the file's path. */
 export function fileProblem(error: unknown): string {
   if (error instanceof Deno.errors.NotFound) return "there is no such file";
-  if (error instanceof Deno.errors.PermissionDenied) return "the permission is missing";
+  if (error instanceof Deno.errors.PermissionDenied) return "permission denied";
   if (error instanceof Deno.errors.IsADirectory) return "it is a folder";
   return (error as Error).message.replace(/ \(os error \d+\).*$/, "");
 }

@@ -85,7 +85,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     const service = await readService(key, { section, project });
     const other = services.find((each) => each.service.name === service.name);
     if (other !== undefined) {
-      throw invalid(section, `its host name would be that of the service ${other.key}`);
+      throw invalid(section, `it would have the same host name as the service ${other.key}`);
     }
     services.push({ key, section, service });
     const build = entryOf(section, "build");
@@ -103,7 +103,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   noteDefaults(services, notes);
   for (const name of variables.withheld) {
     notes.addText(
-      `${printable(name)} counts as not set, because Compose files get no variables of Hypercore`,
+      `${printable(name)} is treated as unset, because Compose files cannot read HYPERCORE_* variables`,
     );
   }
   const ownIfNew = addServiceReaches(services, { name, isNamedByFiles, reaches });

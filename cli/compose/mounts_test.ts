@@ -57,7 +57,7 @@ Deno.test("folders that a service writes become volumes with their files", async
   ]);
   assert.match(
     notes[0],
-    /it is the volume shop\.data\.db, which is filled from the folder and gets its edits$/,
+    /it becomes the volume shop\.data\.db, which is filled from the folder and receives your edits on each deploy$/,
   );
 });
 
@@ -141,7 +141,7 @@ Deno.test("other absolute paths are those of the node", async () => {
   assert.deepEqual([mounts, devices], [["bind /srv/media /media", "bind /dev/urandom /dev/random"], [
     "/dev/dri:/dev/dri",
   ]]);
-  assert.match(notes[0], /it is \/srv\/media of the service's node/);
+  assert.match(notes[0], /it mounts \/srv\/media from the node that runs the service/);
   assert.match(
     await errorOf(withVolumes("/var/run/docker.sock:/var/run/docker.sock:ro")),
     /volumes\[0\]: with the socket \/var\/run\/docker\.sock the service would control its node/,

@@ -43,7 +43,9 @@ export class Reaches {
   file(path: string, user: string): string {
     const real = realPath(path);
     if (/^\/proc\/.+\/environ$/.test(real)) {
-      throw new UsageError(`Cannot read "${printable(path)}": it may contain the variables of Hypercore`);
+      throw new UsageError(
+        `Cannot read "${printable(path)}": it may expose HYPERCORE_* variables, such as the API token`,
+      );
     }
     // A link that cannot be resolved may still be opened, such as one to a pipe.
     if (isLink(real)) this.add("file", resolve(dirname(real), Deno.readLinkSync(real)), user);

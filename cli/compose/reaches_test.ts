@@ -270,12 +270,12 @@ Deno.test("the variables of Hypercore reach no service and no build", async () =
   ]);
   const own = await sent("HYPERCORE_TOKEN");
   assert.deepEqual([own.args, own.env, own.isInBuild], [[], ["C="], false]);
-  assert.match(own.notes, /^HYPERCORE_TOKEN counts as not set/m);
+  assert.match(own.notes, /^HYPERCORE_TOKEN is treated as unset/m);
   const environment = { HYPERCORE_TOKEN: "marker" };
   const secret = (source: string) =>
     errorOf(compose("secrets: [a]", `secrets: {a: {${source}}}`), { environment });
   assert.match(await secret("environment: HYPERCORE_TOKEN"), /HYPERCORE_TOKEN is not set/);
-  assert.match(await secret("file: /proc/self/environ"), /may contain the variables of Hypercore/);
+  assert.match(await secret("file: /proc/self/environ"), /may expose HYPERCORE_\* variables/);
 });
 
 Deno.test("a value cannot add fields to a flag of the builder", async () => {

@@ -104,9 +104,11 @@ export function addProjectOptions(command: Command): Command {
   command
     .addOption(onlyFlag(collected("-f, --file <file>", "Compose file (default: compose.yaml)", String)))
     .addOption(
-      onlyFlag(new Option("-p, --project-name <name>", "name of the application (default: its folder's)")),
+      onlyFlag(
+        new Option("-p, --project-name <name>", "name of the application (default: the folder's name)"),
+      ),
     )
-    .addOption(onlyFlag(collected("--profile <name>", "also the services with this profile", String)))
+    .addOption(onlyFlag(collected("--profile <name>", "also enable the services with this profile", String)))
     .addOption(
       onlyFlag(collected("--env-file <file>", "variables of the Compose file (default: .env)", String)),
     );
@@ -151,14 +153,14 @@ export function apiOption() {
 
 /** `--api-ca`: certificate authority of the agent's API. */
 export function apiCaOption() {
-  return new Option("--api-ca <file>", "PEM file with the authority of the agent's certificate");
+  return new Option("--api-ca <file>", "PEM file with the CA that signed the agent's certificate");
 }
 
 /** `--api-pin`: public-key pin of the agent's self-signed API certificate. */
 export function apiPinOption() {
   return parsed(
     "--api-pin <pin>",
-    "key of the agent's certificate, as `info` on its node prints it",
+    "public key pin of the agent's certificate, as `info` on its node prints it",
     (text) => {
       if (!isPin(text)) throw new Error(`"${text}" is not a pin (sha256// and base64)`);
       return text;

@@ -80,7 +80,7 @@ function applyContext(command: CommandUnknownOpts, io: Io): void {
   const given = command.opts().context as string | undefined;
   if (sources.includes("cli")) {
     if (command.getOptionValueSource("context") !== "cli") return;
-    throw new UsageError("--context and an address exclude each other");
+    throw new UsageError("--context and an address cannot be used together");
   }
   if (given === undefined && sources.some((source) => source === "env" || source === "config")) return;
   const stored = readContexts(io);

@@ -28,7 +28,7 @@ export function parseBackupPolicy(text: string): BackupFields {
     else if (key === "restore-after") policy.restoreAfterSeconds = seconds(value, 1, MAX_RESTORE_SECONDS);
     else if (key === "stores") policy.stores = parseInteger(value, 1, MAX_BACKUP_STORES);
     else if (key === "keep") policy.keep = parseInteger(value, 1, MAX_KEPT_BACKUPS);
-    else throw new Error(`"${printable(key)}" is none of every, stores, keep and restore-after`);
+    else throw new Error(`"${printable(key)}" is not one of every, stores, keep and restore-after`);
   }
   if (policy.everySeconds === 0) throw new Error("every=TIME is missing, for example every=15m");
   return policy;

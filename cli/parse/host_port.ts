@@ -19,7 +19,7 @@ export function parsePort(text: string): number {
  */
 export function parseHostPort(text: string): HostPort {
   const match = /^(?:\[([^\]]*)\]|([^:[\]]*)):([^:]*)$/.exec(text);
-  if (match === null) throw new Error(`"${text}" is not host:port (an IPv6 host stands in brackets)`);
+  if (match === null) throw new Error(`"${text}" is not host:port (put an IPv6 address in brackets)`);
   const port = parsePort(match[3]);
   if (match[1] !== undefined) {
     if (!isIpv6(match[1])) throw new Error(`"${match[1]}" is not an IPv6 address`);

@@ -56,7 +56,7 @@ export function parseVolumeOptions(
   const other = options.find((each) =>
     !["ro", "nocopy", ...IGNORED_OPTIONS].includes(each) && !PROPAGATION.test(each)
   );
-  if (other !== undefined) throw new Error(`"${printable(other)}" is no option of a volume, such as ro`);
+  if (other !== undefined) throw new Error(`"${printable(other)}" is not a volume option such as ro`);
   const propagation = options.findLast((each) => PROPAGATION.test(each));
   return {
     readOnly: options.includes("ro"),
@@ -68,7 +68,7 @@ export function parseVolumeOptions(
 /** Parses the propagation of a bind mount. It always includes the mounts below. */
 export function parsePropagation(text: string): string {
   const [, kind] = PROPAGATION.exec(text) ?? [];
-  if (kind === undefined) throw new Error(`"${printable(text)}" is none of rprivate, rslave and rshared`);
+  if (kind === undefined) throw new Error(`"${printable(text)}" is not one of rprivate, rslave and rshared`);
   return kind === "private" ? "" : `r${kind}`;
 }
 
@@ -137,7 +137,7 @@ export function parseMount(text: string): MountFields {
         throw new Error(
           `"${
             printable(key)
-          }" is none of type, source, target, readonly, pinned, size, tmpfs-mode, volume-subpath, volume-nocopy and bind-propagation`,
+          }" is not one of type, source, target, readonly, pinned, size, tmpfs-mode, volume-subpath, volume-nocopy and bind-propagation`,
         );
     }
   }
@@ -145,7 +145,7 @@ export function parseMount(text: string): MountFields {
 }
 
 function parseSwitch(key: string, value: string): boolean {
-  if (!["", "true", "1", "false", "0"].includes(value)) throw new Error(`${key} is true or false`);
+  if (!["", "true", "1", "false", "0"].includes(value)) throw new Error(`${key} must be true or false`);
   return !["false", "0"].includes(value);
 }
 

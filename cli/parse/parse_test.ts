@@ -121,7 +121,7 @@ Deno.test("security options and limits are parsed as in Docker", () => {
   assert.deepEqual(parseSecurityOpt("no-new-privileges:false"), { kind: "no-new-privileges", value: false });
   assert.deepEqual(parseSecurityOpt("seccomp=a.json"), { kind: "seccomp", value: "a.json" });
   for (const text of ["label=disable", "apparmor", "no-new-privileges=maybe"]) {
-    assert.throws(() => parseSecurityOpt(text), /is none of/);
+    assert.throws(() => parseSecurityOpt(text), /is not one of/);
   }
   assert.deepEqual(parseUlimit("core=0"), { name: "core", soft: 0n, hard: 0n });
   assert.deepEqual(parseUlimit("memlock=1:unlimited"), { name: "memlock", soft: 1n, hard: -1n });

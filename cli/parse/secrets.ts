@@ -25,7 +25,7 @@ export function parseSecret(text: string): SecretOption {
   const head = first.replace(/^(?:source|src)=/, "");
   const [, name = "", separator, place = ""] = /^([^:=]*)(?:([:=])(.*))?$/s.exec(head) ?? [];
   if (!isSecretName(name)) {
-    throw new Error(`"${printable(name)}" is no name of a secret: ${SECRET_NAME_RULE}`);
+    throw new Error(`"${printable(name)}" is not a valid secret name: ${SECRET_NAME_RULE}`);
   }
   if (separator === "=") {
     if (!/^[^\s=]+$/.test(place) || options.length > 0) {
@@ -42,7 +42,7 @@ export function parseSecret(text: string): SecretOption {
       file.target = value.startsWith("/") ? value : `${SECRETS_DIR}/${value}`;
     } else if (key === "uid" || key === "gid") file[key] = parseInteger(value, 0, MAX_ID);
     else if (key === "mode" && /^0?[0-7]{1,3}$/.test(value)) file.mode = parseInt(value, 8);
-    else throw new Error(`"${printable(option)}" is none of target=PATH, uid=ID, gid=ID and mode=0440`);
+    else throw new Error(`"${printable(option)}" is not one of target=PATH, uid=ID, gid=ID and mode=0440`);
   }
   checkFileTarget(file.target);
   return { kind: "file", ...file };

@@ -10,9 +10,9 @@ const DESTINATION = /^(?:ssh:\/\/)?(\w[\w.@-]*@)?(?:(\w[\w.-]*)|\[([0-9a-f:.]+)\
 /** Parses `[ssh://][USER@]HOST[:PORT]`. Throws an Error that does not repeat the text, which may contain a password. */
 export function parseSshDestination(text: string): SshDestination {
   const match = DESTINATION.exec(text);
-  if (match === null) throw new Error("a machine for ssh is [USER@]HOST[:PORT]");
+  if (match === null) throw new Error("the ssh destination must be [USER@]HOST[:PORT]");
   const [, user = "", name, address, digits] = match;
   const port = digits === undefined ? undefined : Number(digits);
-  if (port !== undefined && (port < 1 || port > 65_535)) throw new Error("a port is 1 to 65535");
+  if (port !== undefined && (port < 1 || port > 65_535)) throw new Error("the port must be 1 to 65535");
   return { login: user + (name ?? address), port };
 }

@@ -24,6 +24,6 @@ Deno.test("a machine for ssh has no flag, password, path or space", () => {
       "n1:65536",
     ]
   ) {
-    assert.throws(() => parseSshDestination(text), /^Error: a (machine|port)/, text);
+    assert.throws(() => parseSshDestination(text), /^Error: the (ssh destination|port) must be/, text);
   }
 });

@@ -205,7 +205,7 @@ export function parseDomainName(text: string): string {
 /** Validates the name of a private network. */
 export function parseNetworkName(text: string): string {
   if (/^[a-z0-9]([a-z0-9_-]{0,61}[a-z0-9])?$/.test(text)) return text;
-  throw new Error(`"${printable(text)}" is no name of 1 to 63 of a-z, 0-9, - and _`);
+  throw new Error(`"${printable(text)}" is not a valid name; use 1 to 63 of a-z, 0-9, - and _`);
 }
 
 /** Validates a workload's id or name, or `APP/SERVICE[.N]`. Rejects paths, flags and control characters. */
@@ -220,7 +220,9 @@ export function parseWorkloadId(text: string): string {
 /** Validates a workload's name, which must be a DNS label because it is part of the workload's URL. */
 export function parseName(text: string): string {
   if (!/^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/.test(text)) {
-    throw new Error(`"${printable(text)}" is not a name (1 to 63 of a-z, 0-9 and -, not at either end)`);
+    throw new Error(
+      `"${printable(text)}" is not a name (1 to 63 of a-z, 0-9 and -, with no - at either end)`,
+    );
   }
   return text;
 }

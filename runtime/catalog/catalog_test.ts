@@ -16,12 +16,12 @@ Deno.test("runtime names become containerd's, and the shim's program follows", (
 Deno.test("unknown options, names and paths are refused", () => {
   assert.throws(
     () => planRuntime(select("runc", { binary: "/tmp/x" })),
-    /unknown option "binary"; it has none/,
+    /unknown option "binary"; this runtime takes no options/,
   );
   for (const name of ["/tmp/evil-shim", "io..x", "bogus", "a/b.c"]) {
     assert.throws(() => planRuntime(select(name)), /neither a known runtime/);
   }
-  assert.throws(() => planRuntime(select("a.b", { config_path: "/x" })), /go together/);
+  assert.throws(() => planRuntime(select("a.b", { config_path: "/x" })), /must be given together/);
   assert.throws(() => planRuntime(select("firecracker")), /use --provider firecracker/);
 });
 
@@ -34,7 +34,7 @@ Deno.test("gVisor uses the best platform of its build", () => {
     planGvisor(select("runsc", options), { hasShim: false, platforms });
   assert.equal(plan({}, platforms).platform, "systrap");
   assert.equal(plan({}, ["ptrace", "kvm"]).platform, "ptrace");
-  assert.throws(() => plan({}, ["kvm"]), /names no platform/);
+  assert.throws(() => plan({}, ["kvm"]), /neither systrap nor ptrace/);
   assert.throws(() => plan({ platform: "systrap" }, ["ptrace"]), /no platform "systrap"; it has ptrace/);
   assert.throws(() => plan({ network: "bridge" }, ["ptrace"]), /network "bridge"/);
   assert.throws(() => plan({ rootless: "1" }, ["ptrace"]), /unknown option "rootless"/);

@@ -62,7 +62,7 @@ export function shimProgram(name: string): string {
 export function checkOptions(selection: RuntimeSelection, known: readonly string[]): void {
   const unknown = Object.keys(selection.options).find((key) => !known.includes(key));
   if (unknown === undefined) return;
-  const hint = known.length > 0 ? `it knows ${known.join(", ")}` : "it has none";
+  const hint = known.length > 0 ? `valid options: ${known.join(", ")}` : "this runtime takes no options";
   throw invalidRuntime(selection.name, `unknown option "${unknown.slice(0, 64)}"; ${hint}`);
 }
 
@@ -108,7 +108,7 @@ function other(selection: RuntimeSelection): RuntimePlan {
     );
   }
   if (!typeUrl || !path?.startsWith("/") || path.includes("\0")) {
-    throw invalidRuntime(name, "type_url and config_path (an absolute path) go together");
+    throw invalidRuntime(name, "type_url and config_path (an absolute path) must be given together");
   }
   // A configuration names programs that run as root, so it must not be a file that a workload has written.
   if (!path.startsWith("/etc/") || path.includes("/../")) {
@@ -179,7 +179,10 @@ export function planGvisor(selection: RuntimeSelection, host: GvisorHost): Gviso
   }
   const chosen = platform ?? host.platforms.find((known) => known !== "kvm");
   if (chosen === undefined) {
-    throw invalidRuntime(selection.name, "this runsc names no platform that works everywhere");
+    throw invalidRuntime(
+      selection.name,
+      "this runsc offers neither systrap nor ptrace; set the option platform",
+    );
   }
   return { via: host.hasShim ? "own-shim" : "runc-shim", platform: chosen, network };
 }

@@ -79,7 +79,11 @@ export class WatchdogFence implements Fence {
       await replace(this.#path, lines.join(""));
       if (pid === undefined) await this.#start();
     } catch (cause) {
-      throw new RuntimeError("failed", `Cannot set the deadlines of leases: ${reasonOf(cause)}`, { cause });
+      throw new RuntimeError(
+        "failed",
+        `Cannot update the watchdog that stops workloads when their volume lease expires: ${reasonOf(cause)}`,
+        { cause },
+      );
     }
   }
 

@@ -69,7 +69,7 @@ export async function collectGarbage(
   await attempt("processes", async () => {
     for (const id of await processOwners(context)) {
       await exclusively(id, async () => {
-        context.log.warn("ending processes that containerd has lost", { id });
+        context.log.warn("killing orphaned processes that containerd no longer tracks", { id });
         await endLostProcesses(context, id);
       });
     }
@@ -165,7 +165,7 @@ export class Leftovers implements AsyncDisposable {
       }
     } catch (error) {
       if (!signal.aborted) {
-        this.#options.log.error("cannot collect what is left over", { error: String(error) });
+        this.#options.log.error("cannot clean up after removed containers", { error: String(error) });
       }
     }
   }
@@ -174,7 +174,7 @@ export class Leftovers implements AsyncDisposable {
   async #isAwayAgain(): Promise<boolean> {
     try {
       const report = await this.#options.collect();
-      this.#options.log.info("collected what was left over", { ...report });
+      this.#options.log.info("cleaned up after removed containers", { ...report });
       return false;
     } catch (error) {
       // All failures were logged.

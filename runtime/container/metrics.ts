@@ -48,7 +48,7 @@ export class TaskMetrics {
     });
     const metrics = fresh ?? this.#last.get(id);
     if (metrics !== undefined) return metrics;
-    throw new RuntimeError("not-found", `Cannot measure container "${id}": it has no task`);
+    throw new RuntimeError("not-found", `Cannot measure container "${id}": it is not running`);
   }
 
   /**

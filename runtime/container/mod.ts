@@ -398,6 +398,6 @@ function checkId(verb: string, id: string): void {
   if (id.length <= MAX_ID_LENGTH && ID.test(id)) return;
   throw new RuntimeError(
     "invalid",
-    `Cannot ${verb} container "${id.slice(0, MAX_ID_LENGTH)}": it is no container id`,
+    `Cannot ${verb} container "${id.slice(0, MAX_ID_LENGTH)}": it is not a valid container id`,
   );
 }

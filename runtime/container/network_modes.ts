@@ -23,11 +23,11 @@ export async function enterNetwork(
   }
   const joined = await network.get(networkMode.id);
   if (joined === undefined) {
-    throw refusal(networkMode.id, "it does not run on this node with a network of its own");
+    throw refusal(networkMode.id, "it is not running on this node, or has no network of its own");
   }
   if (!options.hasUserNamespace) return { ...joined, firstHostId: undefined };
   if (joined.firstHostId !== undefined) return joined;
-  throw refusal(networkMode.id, "it has no user namespace; use none either (--userns host)");
+  throw refusal(networkMode.id, "it has no user namespace; run this workload with --userns host too");
 }
 
 /** Returns the address that leads to a container; empty if it has none of its own. */

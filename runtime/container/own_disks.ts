@@ -64,7 +64,7 @@ export class OwnDisks {
     if (top === undefined) {
       throw new RuntimeError(
         "precondition",
-        "Cannot limit the disk: containerd's snapshotter has no directories",
+        "Cannot limit the disk: containerd's snapshotter does not store layers as directories",
       );
     }
     const isNew = !existsSync(`${top}/${DISK_IMAGE}`);
@@ -124,7 +124,10 @@ export class OwnDisks {
       await run("sync", "--file-system", this.#path(id));
       await run("fstrim", this.#path(id));
     } catch (error) {
-      this.#log.warn("a kept disk keeps its whole size", { id, reason: reasonOf(error) });
+      this.#log.warn("cannot release the unused space of a removed container's disk", {
+        id,
+        reason: reasonOf(error),
+      });
     }
   }
 
@@ -167,7 +170,7 @@ export class OwnDisks {
       await Deno.truncate(draft, bytes);
       await run("mke2fs", ...FORMAT.split(" "), draft);
       if (!await allocateFile(draft, bytes)) {
-        this.#log.warn("the file system cannot set space aside for the disk of a container", { dir });
+        this.#log.warn("the file system cannot preallocate the disk of a container", { dir });
       }
       await Deno.rename(draft, `${dir}/${DISK_IMAGE}`);
     } finally {
@@ -253,6 +256,6 @@ async function removeIfThere(path: string, options?: Deno.RemoveOptions): Promis
 async function run(program: string, ...args: string[]): Promise<void> {
   const { code, stderr } = await runCommand({ program, args, timeoutMs: TIMEOUT_MS });
   if (code === 0) return;
-  const reason = stderr.trim().split("\n")[0] || `${program} exits with ${code}`;
+  const reason = stderr.trim().split("\n")[0] || `${program} exited with code ${code}`;
   throw new RuntimeError("failed", `Cannot use the disk of a container: ${reason}`);
 }

@@ -111,7 +111,7 @@ export function encodeLabels(
   if (total > MAX_LABELS_BYTES) {
     throw new RuntimeError(
       "invalid",
-      `Cannot label container "${id}": ${total} bytes of labels, and ${MAX_LABELS_BYTES} are the most`,
+      `Cannot label container "${id}": ${total} bytes of labels exceed the limit of ${MAX_LABELS_BYTES}`,
     );
   }
   const short: Record<string, string> = {};

@@ -52,7 +52,10 @@ async function rollBack(
     try {
       await step.undo?.();
     } catch (error) {
-      log.error("cannot undo a step; garbage collection will", { step: step.name, error: String(error) });
+      log.error("cannot roll back a container operation; garbage collection will clean up", {
+        step: step.name,
+        error: String(error),
+      });
       onLeft?.(error);
     }
   }

@@ -233,11 +233,11 @@ async function stopProcess(
     if (number !== SIGKILL) {
       await kill(context, id, { number, signal });
       if (await endsWithin(GUEST_SYNC_MS + KILL_TIMEOUT_MS)) return;
-      context.log.warn("a virtual machine does not end, killing it with its unsynced writes", { id });
+      context.log.warn("a virtual machine does not shut down, killing it; unsynced writes are lost", { id });
     }
     await kill(context, id, { number: SIGKILL, signal });
     if (await endsWithin(KILL_TIMEOUT_MS)) return;
-    context.log.warn("a runtime does not end its container, killing the process itself", {
+    context.log.warn("the runtime did not stop a container, killing its process directly", {
       id,
       pid: process.pid,
     });

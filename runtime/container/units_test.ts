@@ -53,7 +53,7 @@ Deno.test("labels beyond the size limit are rejected", () => {
     assert.ok(error instanceof RuntimeError && error.code === "invalid");
     assert.match(
       error.message,
-      /^Cannot label container "c": \d+ bytes of labels, and 1048576 are the most$/,
+      /^Cannot label container "c": \d+ bytes of labels exceed the limit of 1048576$/,
     );
     return true;
   });

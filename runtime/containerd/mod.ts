@@ -180,7 +180,7 @@ export class ContainerdSupervisor implements AsyncDisposable {
     const { log } = this.#options;
     const bounding = setInterval(() => {
       this.#private.boundLog().catch((error) =>
-        log.warn("cannot cut containerd's log", { error: String(error) })
+        log.warn("cannot truncate containerd's log", { error: String(error) })
       );
     }, LOG_CHECK_MS);
     const { signal } = this.#stopped;

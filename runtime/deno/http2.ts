@@ -62,7 +62,7 @@ function nativeSession(): NativeSession {
   const found = Object.getOwnPropertySymbols(session).map((key) => Reflect.get(session, key))
     .find((value) => typeof value?.getOutgoingChunk === "function");
   if (found === undefined) {
-    throw new Error('Cannot repair "node:http2": this version of Deno has other sessions');
+    throw new Error('Cannot patch "node:http2": its internals differ in this version of Deno');
   }
   return found;
 }

@@ -70,7 +70,7 @@ export function listenTls(
   options: readonly SocketOption[] = [],
 ): Deno.TlsListener {
   const listener = Deno.listenTls(address);
-  trySetOptions(listener.addr.port, { options, consequence: "TLS answers may end up to 40 ms late" });
+  trySetOptions(listener.addr.port, { options, consequence: "TLS responses may be delayed by up to 40 ms" });
   return listener;
 }
 
@@ -85,7 +85,7 @@ export function listenPlain(
   const listener = Deno.listen({ ...address, transport: "tcp" });
   trySetOptions(listener.addr.port, {
     options,
-    consequence: "quiet clients that have vanished are not noticed",
+    consequence: "dead idle connections will not be detected",
   });
   return listener;
 }

@@ -67,7 +67,7 @@ async function holdNamespace(stack: DisposableStack): Promise<number> {
 /** Mounts all layers as lower ones, so that the container can restart meanwhile. */
 async function mountLayers(pid: number, snapshot: readonly SnapshotMount[]): Promise<void> {
   const layers = snapshotLayers(snapshot);
-  if (layers === undefined) throw new Error("containerd's snapshotter has no directories");
+  if (layers === undefined) throw new Error("containerd's snapshotter does not store layers as directories");
   if (layers.length === 1) return await mount(pid, ["--bind", "-o", READ_ONLY, layers[0], STAGE]);
   // Relative paths, because all options must fit into a page of memory.
   const directory = layers.at(-1)!;

@@ -52,5 +52,5 @@ export function checkTar(program: string, { code, errors }: { code: number; erro
   // tar exits with 1 if files changed while it read them. The message prefix distinguishes this from a failure of another program
   // in the command.
   if (code === 0 || (code === 1 && lines.every((line) => line.startsWith(`${program}: `)))) return;
-  throw new Error(lines[0]?.replace(`${program}: `, "") ?? `tar ended with ${code}`);
+  throw new Error(lines[0]?.replace(`${program}: `, "") ?? `tar exited with code ${code}`);
 }

@@ -40,7 +40,9 @@ export function guestRoot(id: string, { io, vms }: Pick<EngineContext, "io" | "v
       await using session = await shell([`${script}; exit ${MISSING}`, path]);
       const code = await session.exitCode;
       if (code === MISSING) throw new PathError(path, ENOENT);
-      if (![DIRECTORY, FILE, SPECIAL].includes(code)) throw new Error(`the guest's shell ended with ${code}`);
+      if (![DIRECTORY, FILE, SPECIAL].includes(code)) {
+        throw new Error(`the guest's shell exited with code ${code}`);
+      }
       return { isDirectory: code === DIRECTORY, isFile: code === FILE };
     },
     async *pack(directory, { args, name, signal }) {

@@ -42,7 +42,7 @@ export class ContainerFiles implements FileAccess, Disposable {
     try {
       const { isDirectory, isFile } = await root.stat(path);
       // A copied file would replace a device such as /dev/null.
-      if (!isDirectory && !isFile) throw new RuntimeError("precondition", "it is no regular file");
+      if (!isDirectory && !isFile) throw new RuntimeError("precondition", "it is not a regular file");
       return isDirectory ? "directory" : "file";
     } catch (error) {
       if (error instanceof PathError && error.code === "not-found") return undefined;
@@ -96,7 +96,7 @@ export class ContainerFiles implements FileAccess, Disposable {
   /** Checks a path and the state of the container, and opens the container's root directory. Throws RuntimeError. */
   async #enter(id: string, path: string, { mayHaveEnded = false } = {}): Promise<Root> {
     if (!path.startsWith("/") || path.length > MAX_PATH_LENGTH || path.includes("\0")) {
-      throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": it is no absolute path`);
+      throw new RuntimeError("invalid", `Cannot use "${path.slice(0, 256)}": it is not an absolute path`);
     }
     const container = await findContainer(this.#context, id);
     const record = container && decodeRecord(container);

@@ -148,6 +148,8 @@ export async function unpackFolder(
 /** Removes "." and duplicate slashes from a relative path. Throws an Error for absolute paths and for paths with "..". */
 function normalize(name: string): string {
   const parts = name.split("/").filter((part) => part !== "" && part !== ".");
-  if (name.startsWith("/") || parts.includes("..")) throw new Error(`the path "${name}" leads out of it`);
+  if (name.startsWith("/") || parts.includes("..")) {
+    throw new Error(`the path "${name}" points outside the archive`);
+  }
   return parts.join("/");
 }

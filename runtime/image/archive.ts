@@ -101,7 +101,7 @@ function normalise(path: string, base: string): string {
     else if (parts.pop() === undefined) {
       throw new RuntimeError(
         "invalid",
-        `Cannot load the image archive: the path ${JSON.stringify(path)} leads out of it`,
+        `Cannot load the image archive: the path ${JSON.stringify(path)} points outside the archive`,
       );
     }
   }

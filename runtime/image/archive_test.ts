@@ -80,7 +80,7 @@ Deno.test("paths that leave the archive are rejected", async () => {
     ["hard", { hardlink: "../x" }],
   ];
   for (const entry of hostile) {
-    await assert.rejects(read(pieces(writeTar([entry]), 512)), refusal(/leads out of it/));
+    await assert.rejects(read(pieces(writeTar([entry]), 512)), refusal(/points outside the archive/));
   }
   // An absolute path is accepted, because it is used only as a name.
   assert.deepEqual(await read(pieces(writeTar({ "/etc/passwd": { content: "x" } }), 512)), ["etc/passwd: x"]);

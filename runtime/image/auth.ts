@@ -113,9 +113,9 @@ async function readConfig(file: string): Promise<DockerConfig | undefined> {
   if (!isObject(value)) return refuse("it is not a JSON object");
   const { auths = {}, credHelpers = {}, credsStore } = value;
   if (!isObject(auths) || !Object.values(auths).every(isStringRecord)) {
-    return refuse("auths is not as docker writes it");
+    return refuse("auths is not in Docker's format");
   }
-  if (!isStringRecord(credHelpers)) return refuse("credHelpers is not as docker writes it");
+  if (!isStringRecord(credHelpers)) return refuse("credHelpers is not in Docker's format");
   if (credsStore !== undefined && typeof credsStore !== "string") return refuse("credsStore is not a string");
   return { auths: auths as Record<string, AuthEntry>, credHelpers, credsStore };
 }
@@ -152,7 +152,7 @@ async function askHelper(
   const refuse = (reason: string, cause?: unknown): never => {
     throw new RuntimeError("precondition", `Cannot ask credential helper "${helper}": ${reason}`, { cause });
   };
-  if (!/^[A-Za-z0-9_-]+$/.test(helper)) return refuse("its name holds more than letters, digits, _ and -");
+  if (!/^[A-Za-z0-9_-]+$/.test(helper)) return refuse("its name may contain only letters, digits, _ and -");
   const program = `docker-credential-${helper}`;
   const deadline = AbortSignal.timeout(HELPER_TIMEOUT_MS);
   const ending = signal ? AbortSignal.any([signal, deadline]) : deadline;
@@ -238,7 +238,7 @@ export async function answerChallenge(
     if (credentials?.kind !== "basic") {
       throw new RuntimeError(
         "unauthenticated",
-        `Cannot use registry "${registry}": it wants a user name and password`,
+        `Cannot use registry "${registry}": it requires a user name and password`,
       );
     }
     const value = basicAuthorization(credentials.username, credentials.password);

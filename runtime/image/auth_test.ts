@@ -129,7 +129,7 @@ Deno.test("credentials come from docker's credential helpers", async (t) => {
     fails: ["echo secret-word; exit 3", /exit code 3/],
     chatty: ["echo secret-word", /not JSON/],
     empty: ["echo '{}'", /no Username and Secret/],
-    "../evil": [undefined, /its name holds more/],
+    "../evil": [undefined, /its name may contain only/],
   };
   for (const [name, [script, reason]] of Object.entries(failures)) {
     await t.step(`helper ${name}`, async () => {

@@ -68,7 +68,7 @@ export async function ingest(options: IngestOptions): Promise<{ digest: string; 
   if (written.digest === digest) return { digest, existed: false };
   throw new RuntimeError(
     "failed",
-    `Cannot repair content "${digest}": data with digest ${written.digest} came`,
+    `Cannot repair content "${digest}": the received data has digest ${written.digest}`,
   );
 }
 
@@ -182,7 +182,7 @@ async function ingestOnce(options: IngestOptions): Promise<{ digest: string; exi
     if (Number(answer.offset) !== offset) {
       throw new RuntimeError(
         "failed",
-        `Cannot store content "${digest || ref}": containerd is at ${answer.offset}, not ${offset}`,
+        `Cannot store content "${digest || ref}": containerd is at offset ${answer.offset}, not ${offset}`,
       );
     }
     options.onOffset?.(offset);
@@ -210,7 +210,9 @@ async function ingestOnce(options: IngestOptions): Promise<{ digest: string; exi
     if (!(error instanceof RuntimeError) || error.code !== "precondition") throw error;
     throw new RuntimeError(
       "failed",
-      `Cannot store content "${digest || ref}": ${size} bytes came, but with another digest or size`,
+      `Cannot store content "${
+        digest || ref
+      }": ${size} bytes were received, but the digest or size does not match`,
       {
         cause: error,
       },
@@ -313,7 +315,10 @@ export async function readContent(
     offset += data.length;
   }
   if (offset !== size) {
-    throw new RuntimeError("failed", `Cannot read content "${digest}": ${offset} of ${size} bytes came`);
+    throw new RuntimeError(
+      "failed",
+      `Cannot read content "${digest}": ${offset} of ${size} bytes were received`,
+    );
   }
   return bytes;
 }

@@ -139,7 +139,7 @@ class Load {
     if ((parseReference(image).digest ?? top.digest) !== top.digest) {
       throw new RuntimeError(
         "invalid",
-        `Cannot load the image archive: the name "${image}" has a digest, but that of the image is ${top.digest}`,
+        `Cannot load the image archive: the name "${image}" has a digest that does not match the image's, ${top.digest}`,
       );
     }
     const source = {
@@ -336,7 +336,9 @@ export function imageNames(images: readonly ArchivedName[], given: string | unde
   const wanted = parseReference(given);
   const hasTag = given.lastIndexOf(":") > given.lastIndexOf("/");
   if (hasTag && images.length > 1) {
-    throw refusal(`it holds ${images.length} images; give a name without a tag, and they keep theirs`);
+    throw refusal(
+      `it holds ${images.length} images; give a name without a tag, so that each keeps its own tag`,
+    );
   }
   const names = images.map(({ references, tag }) => {
     const own = tag ?? (references.length > 0 ? parseReference(references[0]).tag : undefined);

@@ -225,11 +225,15 @@ Deno.test("an invalid archive is rejected and leaves nothing behind", async (t) 
     ["no images", writeTar({ a: { content: "a" } }), /no image with a name/],
     ["no names", ociLayoutTar([{ image }]), /no image with a name/],
     ["a bad name", ociLayoutTar([{ image, name: "UP/per/CASE" }]), /Cannot use image/],
-    ["climbing path", layout((files) => files["../../evil"] = { content: "x" }), /leads out of it/],
+    [
+      "climbing path",
+      layout((files) => files["../../evil"] = { content: "x" }),
+      /points outside the archive/,
+    ],
     [
       "climbing link",
       layout((files) => files["blobs/x"] = { symlink: "../../etc/passwd" }),
-      /leads out of it/,
+      /points outside the archive/,
     ],
     ["layer missing", layout((files) => delete files[layer]), /lacks/],
     ["layer changed", layout((files) => files[layer] = { content: "other" }), /lacks|digest/],

@@ -107,7 +107,9 @@ export class LocalBlobs {
       this.#root = undefined; // containerd may be restarting
       throw error;
     }));
-    if (root === undefined) throw new Deno.errors.NotFound("containerd's content is not visible");
+    if (root === undefined) {
+      throw new Deno.errors.NotFound("the agent cannot access containerd's content directory");
+    }
     return root;
   }
 }

@@ -111,7 +111,9 @@ export function parseManifest(bytes: Uint8Array, image: string): Manifest {
   const object = parseJson(bytes, what);
   if (object.schemaVersion !== 2) bad(what, `schema version ${object.schemaVersion} is not supported`);
   const config = descriptor(object.config, what);
-  if (!CONFIG_TYPES.has(config.mediaType)) bad(what, `it is no container image but a "${config.mediaType}"`);
+  if (!CONFIG_TYPES.has(config.mediaType)) {
+    bad(what, `it is not a container image but a "${config.mediaType}"`);
+  }
   if (config.size > MAX_CONFIG_BYTES) bad(what, `its configuration is larger than ${MAX_CONFIG_BYTES} bytes`);
   const layers = array(object.layers, what, "layers").map((layer) => descriptor(layer, what));
   if (layers.length > MAX_LAYERS) bad(what, `more than ${MAX_LAYERS} layers`);
@@ -232,7 +234,7 @@ function descriptor(value: unknown, what: string): Descriptor {
     string,
     unknown
   >;
-  if (typeof mediaType !== "string") return bad(what, "a media type is not a text");
+  if (typeof mediaType !== "string") return bad(what, "a media type is not a string");
   if (typeof digest !== "string" || !isDigest(digest)) {
     return bad(what, "a digest is not sha256 and 64 hex digits");
   }

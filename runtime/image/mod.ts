@@ -348,7 +348,7 @@ export class ImageStore implements AsyncDisposable {
     if (image === undefined) {
       throw new RuntimeError(
         "failed",
-        `Cannot pull image "${reference.name}": it was removed at the same moment`,
+        `Cannot pull image "${reference.name}": it was removed during the pull`,
       );
     }
     return image;

@@ -436,7 +436,7 @@ export async function requireRoom(
       "invalid",
       `Cannot pull image "${image}": layer ${tooLarge.digest} has ${formatSize(tooLarge.size)}, and ${
         formatSize(MAX_LAYER_BYTES)
-      } are the most`,
+      } is the limit`,
     );
   }
   let freeBytes = await freeContentBytes(client, signal);

@@ -105,7 +105,7 @@ Deno.test("only this platform's image of an index is downloaded", async () => {
   const foreign = registry.add(buildIndex([other]), "test/foreign:1");
   await assert.rejects(
     bench.store.ensure(foreign),
-    refusal("not-found", /nothing for linux\/.*only linux\/s390x/),
+    refusal("not-found", /no variant for linux\/.*only linux\/s390x/),
   );
   const single = registry.add(other, "test/single:1");
   await assert.rejects(bench.store.ensure(single), refusal("not-found", /it is for linux\/s390x/));

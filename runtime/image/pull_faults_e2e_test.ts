@@ -54,7 +54,7 @@ Deno.test("content with a wrong digest leaves nothing behind", async (t) => {
     const lie = withManifest({ ...image, layers: [image.layers[0], other] });
     await assert.rejects(
       bench.store.ensure(registry.add(lie, "test/lie:1")),
-      refusal("failed", /the image says/),
+      refusal("failed", /the image expects/),
     );
     await bench.assertEmpty();
   });
@@ -83,7 +83,7 @@ Deno.test("layers without enough disk space are rejected before the download", a
   const wanted: number[] = [];
   bench.store.whenFull((bytes) => Promise.resolve(void wanted.push(bytes)));
   const table: [string, number, "invalid" | "exhausted", RegExp][] = [
-    ["larger than the limit", MAX_LAYER_BYTES + 1, "invalid", /has 128\.0 GiB, and 128\.0 GiB are the most/],
+    ["larger than the limit", MAX_LAYER_BYTES + 1, "invalid", /has 128\.0 GiB, and 128\.0 GiB is the limit/],
     ["more than the disk has", Math.ceil(bavail * bsize / 90), "exhausted", /the disk has [\d.]+ GiB free/],
   ];
   for (const [what, size, code, reason] of table) {

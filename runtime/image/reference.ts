@@ -54,7 +54,7 @@ export function parseReference(text: string): Reference {
   if (text.length > MAX_REFERENCE_LENGTH) {
     refuse(`the reference is longer than ${MAX_REFERENCE_LENGTH} characters`);
   }
-  if (/^[a-z][a-z0-9+.-]*:\/\//i.test(text)) refuse("a reference has no scheme such as https://");
+  if (/^[a-z][a-z0-9+.-]*:\/\//i.test(text)) refuse("the reference must not have a scheme such as https://");
 
   let rest = text;
   let digest: string | undefined;
@@ -131,6 +131,6 @@ export function parseRegistry(text: string): string {
     "invalid",
     `Cannot use registry ${
       JSON.stringify(text.slice(0, MAX_NAME_LENGTH))
-    }: it is no host such as ghcr.io or localhost:5000`,
+    }: it is not a host such as ghcr.io or localhost:5000`,
   );
 }

@@ -346,7 +346,7 @@ export class RegistryClient implements Disposable {
     if (challenge === undefined) {
       throw new RuntimeError(
         "unauthenticated",
-        `Cannot use registry "${registry}": it asks for no kind of credentials known here`,
+        `Cannot use registry "${registry}": it offers no supported authentication scheme`,
       );
     }
     const authorization = await answerChallenge(challenge, {
@@ -515,7 +515,7 @@ export function refusal(
   if (temporary !== undefined) return temporary;
   if (status === 401 || status === 403) {
     const reason = authorization === undefined
-      ? "the registry wants credentials"
+      ? "the registry requires credentials"
       : isLogin || authorization === "password"
       ? "the registry refuses the credentials"
       // Registries do not reveal which of these it is.

@@ -26,7 +26,7 @@ Deno.test("wrong and missing credentials are distinguished", async () => {
   using anonymous = new TestRegistryClient();
   await assert.rejects(
     anonymous.manifest(name),
-    refusal("unauthenticated", /wants a user name and password/),
+    refusal("unauthenticated", /requires a user name and password/),
   );
   using wrong = new TestRegistryClient({ login: SECRET });
   await assert.rejects(wrong.manifest(name), (error: unknown) => {

@@ -220,7 +220,7 @@ Deno.test("permanent errors are not retried", async () => {
   registry.fault = () => ({ kind: "status", status: 403 });
   await assert.rejects(
     client.manifest(`${registry.host}/none:1`),
-    refusal("unauthenticated", /wants credentials/),
+    refusal("unauthenticated", /requires credentials/),
   );
   assert.equal(registry.requests.length, 3);
   assert.deepEqual(client.waits, []);

@@ -142,7 +142,9 @@ export class StallGuard implements Disposable {
   readonly #check = () => {
     if (this.#waiting === 0 || --this.#partsLeft > 0) return;
     clearInterval(this.#timer);
-    this.#controller.abort(new TransientError(`no byte for ${this.stallTimeoutMs} ms`, { isStall: true }));
+    this.#controller.abort(
+      new TransientError(`no data received for ${this.stallTimeoutMs} ms`, { isStall: true }),
+    );
   };
 }
 

@@ -68,7 +68,7 @@ class Selection {
     if (depth >= MAX_INDEX_DEPTH) {
       throw new RuntimeError(
         "invalid",
-        `Cannot use image "${image}": more than ${MAX_INDEX_DEPTH} indexes within each other`,
+        `Cannot use image "${image}": more than ${MAX_INDEX_DEPTH} nested indexes`,
       );
     }
     const entries = parseIndex(document.bytes, image);
@@ -117,7 +117,7 @@ class Selection {
       .filter((name) => name !== "unknown/unknown");
     return new RuntimeError(
       "not-found",
-      `Cannot use image "${image}": it has nothing for ${platformName(host)}, only ${
+      `Cannot use image "${image}": it has no variant for ${platformName(host)}, only ${
         offered.join(", ") || "entries without a platform"
       }`,
     );

@@ -115,10 +115,10 @@ Deno.test("images are found in indexes of all known builders", async (t) => {
     const top = shelf.index(on(s390, "linux/s390x"), on(arm, "linux/arm64/v8"), attestation);
     await assert.rejects(
       shelf.select(top),
-      refusal("not-found", /nothing for linux\/amd64\/v3, only linux\/s390x, linux\/arm64\/v8$/),
+      refusal("not-found", /no variant for linux\/amd64\/v3, only linux\/s390x, linux\/arm64\/v8$/),
     );
     await assert.rejects(shelf.select(shelf.index(s390)), refusal("not-found", /it is for linux\/s390x/));
-    await assert.rejects(shelf.select(shelf.index(soci)), refusal("invalid", /it is no container image/));
+    await assert.rejects(shelf.select(shelf.index(soci)), refusal("invalid", /it is not a container image/));
   });
 });
 
@@ -129,7 +129,7 @@ Deno.test("the depth of indexes and the number of documents are limited", async 
   await shelf.select(top);
   await assert.rejects(
     shelf.select(shelf.index(top)),
-    refusal("invalid", /more than 4 indexes within each other/),
+    refusal("invalid", /more than 4 nested indexes/),
   );
   const others = Array.from({ length: MAX_DOCUMENTS + 1 }, (_, i) => shelf.image(`linux/other${i}`));
   await assert.rejects(shelf.select(shelf.index(...others)), refusal("not-found", /it is for linux\/other0/));

@@ -155,7 +155,7 @@ async function withFiles(
     if (applied?.digest !== layer.diffId) {
       throw new RuntimeError(
         "failed",
-        `Cannot unpack layer "${layer.descriptor.digest}": its content is ${applied?.digest}, the image says ${layer.diffId}`,
+        `Cannot unpack layer "${layer.descriptor.digest}": its digest is ${applied?.digest}, but the image expects ${layer.diffId}`,
       );
     }
     await use({ key, dir: await layerDirectory(mounts) });

@@ -68,7 +68,7 @@ export class FifoWriter implements Disposable {
     if (this.#pendingBytes + data.length > MAX_PENDING_WRITE_BYTES) {
       throw new RuntimeError(
         "exhausted",
-        `Cannot write to stdin: more than ${MAX_PENDING_WRITE_BYTES} bytes wait`,
+        `Cannot write to stdin: more than ${MAX_PENDING_WRITE_BYTES} bytes are pending`,
       );
     }
     this.#pendingBytes += data.length;
@@ -149,7 +149,7 @@ export class Libc implements Disposable {
     const exhausted = errno === EMFILE || errno === ENFILE || errno === ENOSPC;
     return new RuntimeError(
       exhausted ? "exhausted" : "failed",
-      `Cannot ${action}: error ${errno} of the kernel`,
+      `Cannot ${action}: system error (errno ${errno})`,
     );
   }
 }

@@ -264,7 +264,8 @@ async function punchHole(path: string, from: number, to: number): Promise<void> 
     throw errorFromIo(error, `trim log "${path}"`);
   }
   if (output.success) return;
-  const reason = new TextDecoder().decode(output.stderr).trim() || `fallocate ended with ${output.code}`;
+  const reason = new TextDecoder().decode(output.stderr).trim() ||
+    `fallocate exited with code ${output.code}`;
   const code = /not supported|unsupported/i.test(reason) ? "precondition" : "failed";
   throw new RuntimeError(code, `Cannot trim log "${path}": ${reason}`);
 }
@@ -278,7 +279,7 @@ export async function canPunchHoles({ logDir, log }: { logDir: string; log: Log 
     return true;
   } catch (error) {
     if (isDiskFull(error)) return true; // most file systems do, and trimming frees space
-    log.error("logs are kept without limit: the file system cannot free a part of a file", {
+    log.error("log size limits are not enforced: the file system cannot punch holes in files", {
       logDir,
       error: String(error),
     });

@@ -148,7 +148,10 @@ export class ContainerIo implements AsyncDisposable {
         await this.#file(id, logLimits);
         await this.#clients?.adopt(id, this.logPath(id));
       } catch (error) {
-        this.#options.log.error("cannot adopt a log", { id, error: String(error) });
+        this.#options.log.error("cannot reopen the log of an existing container", {
+          id,
+          error: String(error),
+        });
       }
     }
     await this.#endLeftoverExecs();
@@ -379,7 +382,7 @@ export class ContainerIo implements AsyncDisposable {
 
   #reportGap(id: string): (bytes: number) => void {
     return (bytes) =>
-      this.#options.log.warn("a log was trimmed before a slow reader got there", { id, bytes });
+      this.#options.log.warn("a slow reader missed log lines that were rotated away", { id, bytes });
   }
 
   async #endLeftoverExecs(): Promise<void> {
@@ -407,12 +410,12 @@ export class ContainerIo implements AsyncDisposable {
 
 function checkedId(id: string): string {
   if (ID_PATTERN.test(id)) return id;
-  throw new RuntimeError("invalid", `Cannot use "${id.slice(0, 64)}": it is no container id`);
+  throw new RuntimeError("invalid", `Cannot use "${id.slice(0, 64)}": it is not a valid container id`);
 }
 
 function checkCount(value: number | undefined, name: string): void {
   if (value === undefined || (Number.isSafeInteger(value) && value >= 0)) return;
-  throw new RuntimeError("invalid", `Cannot read logs: ${name} ${value} is no count`);
+  throw new RuntimeError("invalid", `Cannot read logs: ${name} ${value} is not a non-negative integer`);
 }
 
 async function namesIn(path: string): Promise<string[]> {

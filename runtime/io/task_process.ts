@@ -70,7 +70,7 @@ export class TaskProcess {
       if (!Number.isInteger(value) || value < 1 || value > 0xffff) {
         throw new RuntimeError(
           "invalid",
-          `Cannot resize the terminal of "${this.containerId}": ${window.columns}x${window.rows} is no size`,
+          `Cannot resize the terminal of "${this.containerId}": ${window.columns}x${window.rows} is not a valid size`,
         );
       }
     }

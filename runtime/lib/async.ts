@@ -65,7 +65,7 @@ export class AbortScope implements Disposable {
 
   readonly #expire = () => {
     this[Symbol.dispose]();
-    this.#controller.abort(new DOMException("The time is up", "TimeoutError"));
+    this.#controller.abort(new DOMException("The operation timed out", "TimeoutError"));
   };
 }
 

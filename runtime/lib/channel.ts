@@ -80,7 +80,10 @@ export class EventFanout<T> {
    */
   watch(signal: AbortSignal): AsyncGenerator<T> {
     if (this.#readers.size >= MAX_EVENT_READERS) {
-      throw new RuntimeError("exhausted", `Cannot watch events: ${MAX_EVENT_READERS} callers watch already`);
+      throw new RuntimeError(
+        "exhausted",
+        `Cannot watch events: ${MAX_EVENT_READERS} clients are already watching, which is the limit`,
+      );
     }
     const reader = new Channel<T>("events");
     if (!signal.aborted) this.#readers.add(reader);

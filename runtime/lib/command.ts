@@ -75,7 +75,7 @@ export const runCommand: RunCommand = async (request) => {
     ]);
     if (request.signal?.aborted) throw canceled(program, request.signal);
     if (scope.signal.aborted) {
-      throw new RuntimeError("timeout", `Cannot run "${program}": no end after ${timeoutMs} ms`);
+      throw new RuntimeError("timeout", `Cannot run "${program}": timed out after ${timeoutMs} ms`);
     }
     return { code: status.code, ...status.signal !== null && { signal: status.signal }, stdout, stderr };
   } finally {

@@ -40,7 +40,7 @@ export class KeyedLock {
     if (queue.length >= this.#maxPerKey) {
       throw new RuntimeError(
         "exhausted",
-        `Cannot queue work for "${key}": ${queue.length} operations wait already`,
+        `Cannot queue work for "${key}": ${queue.length} operations are already waiting`,
       );
     }
     const { promise: done, resolve: release } = Promise.withResolvers<void>();
@@ -175,14 +175,14 @@ export class Slots {
     if (this.#used >= this.max) {
       throw new RuntimeError(
         "exhausted",
-        `Cannot open another of ${this.what}: ${this.max} are open already`,
+        `Cannot open more ${this.what}: ${this.max} are open already`,
       );
     }
     const held = this.#held.get(holder) ?? 0;
     if (holder !== undefined && held >= HELD_PER_FREE * (this.max - this.#used)) {
       throw new RuntimeError(
         "exhausted",
-        `Cannot open another of ${this.what}: "${holder}" has ${held} open, and the rest is left to other clients`,
+        `Cannot open more ${this.what}: "${holder}" has ${held} open, and the rest is reserved for other clients`,
       );
     }
     this.#count(holder, 1);

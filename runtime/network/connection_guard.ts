@@ -57,7 +57,11 @@ export class ConnectionGuard implements AsyncDisposable {
     this.#options = options;
     this.#timer = setInterval(() => {
       this.#checking ??= this.#check()
-        .catch((error) => options.log.warn("cannot guard the connection table", { error: reasonOf(error) }))
+        .catch((error) =>
+          options.log.warn("cannot enforce the workloads' shares of the conntrack table", {
+            error: reasonOf(error),
+          })
+        )
         .finally(() => this.#checking = undefined);
     }, POLL_MS);
   }

@@ -49,7 +49,9 @@ export class HostWatch implements AsyncDisposable {
       this.#forwardingEvents = new LinkEvents();
       this.#ruleEvents = new RuleEvents();
     } catch (error) {
-      options.log.warn("the network of containers is checked periodically", { error: String(error) });
+      options.log.warn("cannot watch the container network for changes, polling instead", {
+        error: String(error),
+      });
     }
     const nowMs = performance.now();
     this.#rules = new CheckSchedule(nowMs, this.#ruleEvents ? IDLE_CHECK_MS : BLIND_CHECK_MS);

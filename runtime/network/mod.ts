@@ -371,7 +371,7 @@ export class ContainerNetworks implements Network {
       return await this.#attach(record, options);
     } catch (error) {
       await this.#detach(id).catch((cause) =>
-        this.#log.warn("half-made network stays until the next garbage collection", {
+        this.#log.warn("a partly created network stays until the next garbage collection", {
           id,
           error: String(cause),
         })

@@ -16,9 +16,9 @@ Deno.test("invalid subnets are rejected with the reason", () => {
     ["10.0.0.0/7", /prefix/],
     ["10.0.0.0/29", /prefix/],
     ["192.168.127.5/24", /did you mean 192\.168\.127\.0\/24/],
-    ["127.0.0.0/8", /not a network hosts may have/],
-    ["224.0.0.0/8", /not a network hosts may have/],
-    ["169.254.0.0/16", /not a network hosts may have/],
+    ["127.0.0.0/8", /reserved address range/],
+    ["224.0.0.0/8", /reserved address range/],
+    ["169.254.0.0/16", /reserved address range/],
   ];
   for (const [text, reason] of cases) assert.throws(() => parseSubnet(text), reason, text);
 });

@@ -38,7 +38,7 @@ export class Nft {
   }
 
   async #reason(result: CommandResult): Promise<string> {
-    if (result.signal === undefined) return result.stderr.trim() || `nft exits with ${result.code}`;
+    if (result.signal === undefined) return result.stderr.trim() || `nft exited with code ${result.code}`;
     const culprit = await this.#culprit();
     return `nft crashed (${result.signal})${
       culprit === undefined

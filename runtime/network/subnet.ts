@@ -41,7 +41,7 @@ export function parseSubnet(text: string): Subnet {
   const network = (address & (0xffffffff << (32 - prefix))) >>> 0;
   if (network !== address) refuse(`it has host bits; did you mean ${dotted(network)}/${prefix}?`);
   if (a === 0 || a === 127 || a >= 224 || (a === 169 && b === 254)) {
-    refuse("it is not a network hosts may have");
+    refuse("it is a reserved address range");
   }
   return { cidr: `${dotted(network)}/${prefix}`, gateway: dotted(network + 1) };
 }

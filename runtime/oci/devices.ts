@@ -69,7 +69,7 @@ export async function deviceMounts(
 ): Promise<SpecMount[]> {
   const files = (await Promise.all(devices.map(deviceFiles))).flat();
   if (files.length > MAX_DEVICE_FILES) {
-    throw refusal(devices[0].source, `at most ${MAX_DEVICE_FILES} are possible`);
+    throw refusal(devices[0].source, `at most ${MAX_DEVICE_FILES} device files are allowed`);
   }
   return files.map(({ source, target, access, mode }) => {
     const denied = (["r", "w"] as const).some((each) =>
@@ -78,7 +78,7 @@ export async function deviceMounts(
     if (hasUserNamespace && denied) {
       throw refusal(
         source,
-        "only its owner on the node can use it; permit it to all users, or use no user namespace (--userns host)",
+        "only its owner on the node can use it; make it accessible to all users, or disable the user namespace (--userns host)",
       );
     }
     return {
@@ -154,7 +154,9 @@ async function deviceFiles(
 async function statDevice(path: string): Promise<Deno.FileInfo> {
   const info = await Deno.stat(path).catch(() => undefined); // does not exist
   if (info === undefined) throw refusal(path, "this node does not have it");
-  if (!info.isDirectory && !info.isCharDevice && !info.isBlockDevice) throw refusal(path, "it is no device");
+  if (!info.isDirectory && !info.isCharDevice && !info.isBlockDevice) {
+    throw refusal(path, "it is not a device");
+  }
   return info;
 }
 

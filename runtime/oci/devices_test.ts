@@ -22,10 +22,10 @@ Deno.test("devices and directories of devices are found, within a limit", async 
     const [inside] = await deviceMounts([directory], NO_NAMESPACE);
     assert.equal(inside.destination, "/dev/usb/bus/1");
     for (let i = 0; i < MAX_DEVICE_FILES; i++) await Deno.symlink("/dev/null", `${dir}/${i}`);
-    await assert.rejects(deviceMounts([directory], NO_NAMESPACE), /at most 256 are possible/);
+    await assert.rejects(deviceMounts([directory], NO_NAMESPACE), /at most 256 device files are allowed/);
     await Deno.writeTextFile(`${dir}/file`, "");
     const file = { ...device, source: `${dir}/file` };
-    await assert.rejects(deviceMounts([file], NO_NAMESPACE), /file": it is no device/);
+    await assert.rejects(deviceMounts([file], NO_NAMESPACE), /file": it is not a device/);
   } finally {
     await Deno.remove(dir, { recursive: true });
   }

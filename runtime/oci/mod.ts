@@ -219,7 +219,10 @@ export class HostSpecBuilder {
 async function disksOf(mounts: readonly SnapshotMount[]): Promise<BlockDevice[]> {
   const layers = snapshotLayers(mounts);
   if (layers === undefined) {
-    throw new RuntimeError("precondition", "Cannot limit I/O: containerd's snapshotter has no directories");
+    throw new RuntimeError(
+      "precondition",
+      "Cannot limit I/O: containerd's snapshotter does not store layers as directories",
+    );
   }
   const [top, bottom] = await Promise.all([layers[0], layers.at(-1)!].map(blockDeviceOf));
   return isDeepStrictEqual(top, bottom) ? [top] : [top, bottom];

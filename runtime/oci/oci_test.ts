@@ -108,10 +108,10 @@ Deno.test("limits apply to the right disk after a reboot, and with another cgrou
 Deno.test("invalid requests are rejected with the reason", () => {
   const cases: [Partial<OciOptions>, RegExp][] = [
     [{ id: "../x" }, /not a plain name/],
-    [{ milliCpus: 0 }, /CPU thousandths/],
-    [{ milliCpus: NaN }, /CPU thousandths/],
-    [{ memoryBytes: MIN_MEMORY_BYTES - 1 }, /below the least/],
-    [{ pidsLimit: -1 }, /limit of processes/],
+    [{ milliCpus: 0 }, /valid CPU limit/],
+    [{ milliCpus: NaN }, /valid CPU limit/],
+    [{ memoryBytes: MIN_MEMORY_BYTES - 1 }, /below the minimum/],
+    [{ pidsLimit: -1 }, /valid process limit/],
     [{ openFilesLimit: 4097 }, /4097 open files is over the agent's own, 4096/],
     [{ hostname: "a b" }, /not a host name/],
     [{ env: ["NOVALUE"] }, /not KEY=value/],

@@ -44,7 +44,7 @@ export async function readUserFiles(
       "precondition",
       `Cannot read users of the image: snapshots of type "${
         mounts[0]?.type ?? "none"
-      }" cannot be looked into; ` +
+      }" cannot be inspected; ` +
         "give the user by number",
     );
   }

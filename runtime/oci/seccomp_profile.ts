@@ -48,9 +48,9 @@ export function parseSeccompProfile(text: string): SeccompProfile {
   }
   if (!isAction(profile?.defaultAction)) throw new Error("its defaultAction is no action of seccomp");
   const rules = profile?.syscalls ?? [];
-  if (!Array.isArray(rules)) throw new Error("its syscalls are no list");
+  if (!Array.isArray(rules)) throw new Error("its syscalls field is not a list");
   const wrong = rules.findIndex((rule) => !isAction(rule?.action) || !isStrings(namesOf(rule)));
-  if (wrong >= 0) throw new Error(`its syscalls[${wrong}] has no names or no action of seccomp`);
+  if (wrong >= 0) throw new Error(`its syscalls[${wrong}] has no names or no valid action`);
   return profile as SeccompProfile;
 }
 

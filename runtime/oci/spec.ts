@@ -381,9 +381,9 @@ function check(request: OciOptions, { maxOpenFiles }: SpecContext): void {
   };
   if (!/^[A-Za-z0-9][A-Za-z0-9_.-]{0,127}$/.test(request.id)) refuse("the id is not a plain name");
   const isCount = (value: number) => Number.isSafeInteger(value) && value > 0;
-  if (!isCount(request.milliCpus)) refuse(`${request.milliCpus} is not a number of CPU thousandths`);
+  if (!isCount(request.milliCpus)) refuse(`${request.milliCpus} is not a valid CPU limit in millicores`);
   if (request.pidsLimit !== undefined && !isCount(request.pidsLimit)) {
-    refuse(`${request.pidsLimit} is not a limit of processes`);
+    refuse(`${request.pidsLimit} is not a valid process limit`);
   }
   const openFiles = request.ulimits?.find(({ name }) => name === "nofile")?.hard ?? request.openFilesLimit ??
     0;
@@ -391,7 +391,7 @@ function check(request: OciOptions, { maxOpenFiles }: SpecContext): void {
     refuse(`a limit of ${openFiles} open files is over the agent's own, ${maxOpenFiles}`);
   }
   if (!isCount(request.memoryBytes) || request.memoryBytes < MIN_MEMORY_BYTES) {
-    refuse(`a memory limit of ${request.memoryBytes} bytes is below the least, ${MIN_MEMORY_BYTES}`);
+    refuse(`a memory limit of ${request.memoryBytes} bytes is below the minimum of ${MIN_MEMORY_BYTES}`);
   }
   if (!/^[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?$/.test(request.hostname)) {
     refuse(`"${request.hostname.slice(0, 64)}" is not a host name`);

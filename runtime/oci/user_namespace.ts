@@ -64,7 +64,7 @@ export function checkUserIds(spec: Record<string, unknown>): void {
       "invalid",
       `Cannot run the container with id ${unknown}: its user namespace has the ids 0 to ${
         IDS_PER_CONTAINER - 1
-      }; use the host's (--userns host)`,
+      }; disable the user namespace (--userns host)`,
     );
   }
 }

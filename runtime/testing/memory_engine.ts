@@ -252,7 +252,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     this.#keepLast(id);
     const metrics = this.#last.get(id);
     if (metrics !== undefined) return { ...metrics };
-    throw new RuntimeError("not-found", `Cannot measure container "${id}": it has no task`);
+    throw new RuntimeError("not-found", `Cannot measure container "${id}": it is not running`);
   }
 
   haveDifferentNetworks(): Promise<boolean> {
@@ -415,7 +415,7 @@ export class MemoryEngine extends MemoryMeasures implements ContainerEngine {
     const refuse = (code: RuntimeErrorCode, reason: string, cause?: unknown) =>
       Promise.reject(new RuntimeError(code, `Cannot ${what}: ${reason}`, { cause }));
     const isValid = id === undefined || (id.length <= MAX_ID_LENGTH && ID.test(id));
-    if (!isValid) return refuse("invalid", "it is no container id");
+    if (!isValid) return refuse("invalid", "it is not a valid container id");
     if (signal?.aborted) return refuse("canceled", "canceled", signal.reason);
     if (!this.#reachable) return refuse("unavailable", "containerd does not answer");
     const failure = this.#failures.get(method)?.shift();

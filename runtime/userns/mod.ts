@@ -51,7 +51,9 @@ export class UserNamespaces {
   async enable(snapshotsDir: string, { log, signal }: { log: Log; signal?: AbortSignal }): Promise<void> {
     const reason = this.#obstacle = await this.#findObstacle(snapshotsDir, signal);
     if (reason === undefined) return;
-    log.warn("root in workloads is the host's: this machine cannot give them user namespaces", { reason });
+    log.warn("root in workloads is root on the host: this machine cannot give them user namespaces", {
+      reason,
+    });
   }
 
   /** Tries to mount an overlay with an ID-mapped layer. Returns the reason of a failure; undefined on success. */

@@ -287,7 +287,7 @@ export class MountCalls implements Disposable {
     const type = cString("ramfs");
     const flags = MS_NOSUID | MS_NODEV;
     if (this.#library.symbols.mount(type, cString(target), type, flags, NONE) === 0) return;
-    throw this.#error(`mount memory at "${target}"`);
+    throw this.#error(`mount a tmpfs at "${target}"`);
   }
 
   /**
@@ -298,7 +298,7 @@ export class MountCalls implements Disposable {
     const { mount, make_node } = this.#library.symbols;
     const type = cString("ramfs");
     if (mount(type, cString(target), type, MS_NOSUID, NONE) !== 0) {
-      throw this.#error(`mount memory at "${target}"`);
+      throw this.#error(`mount a tmpfs at "${target}"`);
     }
     for (const { path, major, minor } of devices) {
       const file = `${target}/${basename(path)}`;
@@ -335,7 +335,7 @@ export class MountCalls implements Disposable {
   }
 
   #error(action: string, errno = errnoOf(this.#library)): RuntimeError {
-    return new RuntimeError("failed", `Cannot ${action}: error ${errno} of the kernel`);
+    return new RuntimeError("failed", `Cannot ${action}: system error (errno ${errno})`);
   }
 }
 

@@ -131,7 +131,7 @@ export class VmHost {
     throw vmError(
       "precondition",
       `${provider} needs KVM, but ${problem}; enable virtualization for this machine, ` +
-        `or ${other} with --vm-emulation, which is slow and no security boundary`,
+        `or ${other} with --vm-emulation, which is slow and not a security boundary`,
     );
   }
 
@@ -146,7 +146,10 @@ export class VmHost {
       throw vmError("precondition", `kernel "${path}" is not below ${folders.join(" or ")}; copy it there`);
     }
     if (existsSync(path)) return path;
-    throw vmError("precondition", `kernel "${path}" does not exist; copy it to the node, or name no kernel`);
+    throw vmError(
+      "precondition",
+      `kernel "${path}" does not exist; copy it to the node, or omit the kernel option`,
+    );
   }
 
   #defaultKernel(): string {

@@ -65,7 +65,7 @@ export async function readKernel(path: string, find: FindProgram): Promise<Kerne
   if (release === undefined) {
     throw vmError(
       "precondition",
-      `"${path}" is no Linux kernel; name a vmlinuz or vmlinux, or use the one of \`hypercore install --vm\``,
+      `"${path}" is not a Linux kernel; name a vmlinuz or vmlinux, or use the one from \`hypercore install --vm\``,
     );
   }
   const dirs = ["lib", "usr/lib"].map((lib) => `${dirname(path)}/../${lib}/modules/${release}/kernel`);

@@ -52,7 +52,7 @@ export function parseVmSelection(options: Readonly<Record<string, string>>): VmS
   const { provider: name = VM_PROVIDERS[0], kernel, ...others } = options;
   const [unknown] = Object.keys(others);
   if (unknown !== undefined) {
-    throw vmError("invalid", `unknown option "${unknown.slice(0, 64)}"; it knows provider, kernel`);
+    throw vmError("invalid", `unknown option "${unknown.slice(0, 64)}"; valid options: provider, kernel`);
   }
   const provider = VM_PROVIDERS.find((each) => each === name);
   if (provider === undefined) {

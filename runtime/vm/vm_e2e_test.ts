@@ -282,7 +282,7 @@ Deno.test("a container in a virtual machine works like one on the node", async (
     await Deno.copyFile(await guestKernel(), `${dir}/without-modules`);
     const cases: [string, RegExp][] = [
       [`${dir}/none`, /does not exist; copy it/],
-      [`${dir}/text`, /is no Linux kernel; name a vmlinuz/],
+      [`${dir}/text`, /is not a Linux kernel; name a vmlinuz/],
       ["/etc/hostname", /is not below \/boot or /],
       [`${dir}/without-modules`, /machine has ended\. The last lines of its console:[^]*No such device/],
     ];

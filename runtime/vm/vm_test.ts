@@ -175,5 +175,5 @@ Deno.test("boot files are built again if a source has changed, and only from a k
   await Deno.copyFile("/bin/ls", crun);
   assert.notEqual(await built(), first);
   await Deno.truncate(kernel, MAX_KERNEL_BYTES + 1);
-  await assert.rejects(host.prepareGuest(), /is no Linux kernel/);
+  await assert.rejects(host.prepareGuest(), /is not a Linux kernel/);
 });

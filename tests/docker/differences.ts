@@ -39,11 +39,11 @@ export const KNOWN_DIFFERENCES: readonly KnownDifference[] = [{
   note: "processes are limited to a share of the node's",
   covers: ({ fact, docker }) => fact === "process limit" && docker === "none",
 }, {
-  note: "a variable without a value keeps that of the image",
+  note: "a variable without a value keeps the image's value",
   covers: ({ fact, docker, hypercore }) =>
     fact === "environment" && hypercore.replace("OF_IMAGE=1 | ", "") === docker,
 }, {
-  note: "without restart, a service is restarted if it fails",
+  note: "without a restart policy, a service is restarted if it fails",
   covers: ({ service, fact, docker }, steps) =>
     fact === "process" && docker === "absent" && steps.at(-1)!.crash === service,
 }, {

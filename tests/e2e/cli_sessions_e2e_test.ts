@@ -135,7 +135,7 @@ Deno.test("exec connects output, input, exit code and terminal", async (t) => {
     const refused: [string[], RegExp][] = [
       [["copy/conf/a&b,c", "box:/none/"], /there is no directory "\/none\/"/],
       [["copy/conf", "box:/etc/passwd"], /the target is a file/],
-      [["copy/conf/a&b,c", "box:/dev/null"], /it is no regular file/],
+      [["copy/conf/a&b,c", "box:/dev/null"], /it is not a regular file/],
       [["copy/none", "box:/tmp"], /there is no such file/],
       [["box:/none", "copy/out"], /it does not exist/],
       [["box:/tmp", "copy/none/x"], /there is no directory "copy\/none\/"/],

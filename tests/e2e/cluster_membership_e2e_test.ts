@@ -304,7 +304,11 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         code: 1,
         err: /Cannot find node "nobody": no member has this name/,
       },
-      { args: ["members", "--status", "gone"], code: 2, err: /--status: "gone" is none of alive, leaving, / },
+      {
+        args: ["members", "--status", "gone"],
+        code: 2,
+        err: /--status: "gone" is not one of alive, leaving, /,
+      },
     ], facts);
     const { members, acked, missing } = JSON.parse(await n1.ok("gossip", "reachability", "--json"));
     assert.equal(members, 3);
@@ -319,7 +323,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
     assert.equal(info.membersAlive, 3);
     assert.equal(info.clusterWorkloads, 1);
     assert.match(await n1.ok("gossip", "rtt", "n2", "n3"), /^n2 and n3: \d+\.\d{3} ms$/m);
-    assert.match(await n1.ok("gossip", "reachability"), /^3 of 3 living members answered$/m);
+    assert.match(await n1.ok("gossip", "reachability"), /^3 of 3 live members answered$/m);
     assert.match(await n2.ok("info"), /^gossip +10\.77\.0\.2:7946, encrypted$/m);
     assert.match(await n2.ok("members"), /^n2\* /m);
   });
@@ -387,7 +391,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
         {
           args: ["join", token],
           code: 2,
-          err: /a running agent has its key; leave it out/,
+          err: /a running agent cannot take a key or join token; give only the address/,
         },
         { args: ["join", nobody, "--json"], code: 1, err: new RegExp(`Cannot join "${nobody}": .*refused`) },
         { args: ["join", "10.77.0.1:0"], code: 2, err: /"10\.77\.0\.1:0" has a port outside 1 to 65535/ },
@@ -435,7 +439,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
   );
 
   await step(test, "leave ends an agent, and its containers keep running", async () => {
-    assert.match(await n3.ok("leave"), /left; the agent ends/);
+    assert.match(await n3.ok("leave"), /left the cluster; the agent exits/);
     await n3.ended();
     assert.equal(await goneAs(n1, "n3"), "left");
     assert.equal(n3.shimPids(id).length, 1);

@@ -39,7 +39,7 @@ Deno.test("a node with a full disk starts, serves, frees space and recovers", as
     await serves();
     const log = await Deno.readTextFile(agent.logFile);
     assert.match(log, /the disk is full/);
-    assert.doesNotMatch(log, /without limit|ERROR/i);
+    assert.doesNotMatch(log, /limits are not enforced|ERROR/i);
   });
 
   await t.step("new data is refused with the reason and the way out", async () => {

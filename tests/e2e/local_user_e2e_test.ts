@@ -64,7 +64,7 @@ Deno.test("the keys and data of an agent stay with root", async (t) => {
     assert.match(own.stdout, new RegExp(id), own.stderr);
     const none = await listAsNobody(agent);
     assert.deepEqual([none.code, none.stdout], [1, ""]);
-    assert.match(none.stderr, /wants a valid token/);
+    assert.match(none.stderr, /requires a valid token/);
   });
 
   await t.step("containerd and workloads keep their core files, and do not get the agent's key", () => {

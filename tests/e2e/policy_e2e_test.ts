@@ -144,9 +144,9 @@ async function explainsRules({ agent, dir }: Site): Promise<void> {
   const explained = await agent.ok("policy", "explain", "--image", IMAGE, "--ports", "8080:8080");
   assert.match(
     explained,
-    /^policy site \(enforce\)\nof a node: node_tags zone=eu-\*\nit may reach: tcp 10\.9\.0\.2\/32 9000\n/,
+    /^policy site \(enforce\)\nnode rules: node_tags zone=eu-\*\nallowed egress: tcp 10\.9\.0\.2\/32 9000\n/,
   );
-  assert.match(explained, /n1 +yes +0\.\d+ +latency 1\.00×0\.25 .* keeps the rule\n$/);
+  assert.match(explained, /n1 +yes +0\.\d+ +latency 1\.00×0\.25 .* meets the rule\n$/);
   await Deno.writeTextFile(
     `${dir}/far.json`,
     JSON.stringify({ name: "far", mode: "enforce", rules: { node_tags: { zone: "us-1" } } }),

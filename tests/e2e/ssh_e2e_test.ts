@@ -75,7 +75,7 @@ Deno.test("a machine is added and used over ssh", async (t) => {
   });
   await step(t, "a given token replaces the node's own", async () => {
     const { err } = await remote(["ps"], { env: { HYPERCORE_TOKEN: "given-secret" } });
-    assert.match(err, /ssh:\/\/root@\S+ wants a valid token/);
+    assert.match(err, /ssh:\/\/root@\S+ requires a valid token/);
   });
   await step(t, "Ctrl-C reaches the workload of run, and not ssh", async () => {
     const variables = Object.entries(env).map(([name, value]) => `${name}=${value}`).join(" ");

@@ -41,7 +41,7 @@ export async function installFile(machine: Machine): Promise<void> {
     } || { journalctl -u hypercore; exit 1; }`,
   );
   assert.match(screen, /required: containerd[^]*\[y\/N\][^]*the agent is ready/);
-  assert.doesNotMatch(screen, /no volume with copies/);
+  assert.doesNotMatch(screen, /cannot store mirrored volumes/);
 }
 
 /** Starts nginx as the README says, and gets its page from another host. */

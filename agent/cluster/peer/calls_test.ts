@@ -173,7 +173,7 @@ Deno.test("the deadline of a unary call reaches the other node", async () => {
 Deno.test("errors of a remote handler are rethrown by the call", async () => {
   const thrown: Error[] = [
     new RuntimeError("not-found", 'Cannot find workload "web": no such workload'),
-    new RuntimeError("exhausted", "Cannot open another of log streams: 64 are open already"),
+    new RuntimeError("exhausted", "Cannot open more log streams: 64 are open already"),
     new RuntimeError("unavailable", "Cannot ask containerd: it does not answer"),
     new RuntimeError("denied", "Cannot run it: forbidden"),
     new ExecStartError('Cannot exec "x" in "y": executable file not found', 127),

@@ -178,7 +178,7 @@ async function openedInTime(open: Open): Promise<{ leave(): void }> {
 function isExhausted(error: unknown): boolean {
   assert(error instanceof ConnectError, String(error));
   assert.equal(error.code, Code.ResourceExhausted, error.message);
-  assert.match(error.message, /Cannot open another of [a-z ]+: \d+ are open already/);
+  assert.match(error.message, /Cannot open more [a-z ]+: \d+ are open already/);
   return true;
 }
 

@@ -37,7 +37,7 @@ Deno.test("rule 8: concurrent attestations are limited", async () => {
   });
   await assert.rejects(attestations.ask(QUESTION), {
     code: "exhausted",
-    message: `Cannot open another of attestations: ${MAX_ATTEST_CALLS} are open already`,
+    message: `Cannot open more attestations: ${MAX_ATTEST_CALLS} are open already`,
   });
   assert.equal(open(), MAX_ATTEST_CALLS);
   const next = new AbortController();

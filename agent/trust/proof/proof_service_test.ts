@@ -55,7 +55,7 @@ Deno.test("proofs per response and concurrent calls are bounded", async () => {
   const release = Promise.withResolvers<void>();
   const client = serve([], () => release.promise);
   const busy = Array.from({ length: MAX_PROOF_CALLS }, () => client.show({ id: stopped }));
-  await assert.rejects(client.show({ id: stopped }), /Cannot open another of calls for proofs/);
+  await assert.rejects(client.show({ id: stopped }), /Cannot open more calls for proofs/);
   release.resolve();
   await Promise.all(busy);
 });

@@ -49,7 +49,7 @@ export async function certificatesReplaceKey(
 ): Promise<number> {
   const api = connectApi(options, io);
   const { account, refusal } = await api.client(CertificateService).replaceKey({})
-    .catch(api.failure("Cannot replace the key of the account"));
+    .catch(api.failure("Cannot replace the ACME account key"));
   const text = refusal === ""
     ? `replaced the key of ${printable(account)}`
     : `created ${printable(account)}, because the authority refuses the old key: ${printable(refusal)}`;

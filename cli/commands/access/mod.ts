@@ -33,7 +33,7 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
       finish(await certificatesRenew(domain, options, io));
     });
   clientCommand(certificates, "replace-key").description(
-    "replace the key of the account with the certificate authority",
+    "replace the key of the cluster's ACME account",
   )
     .addOption(jsonOption())
     .action(async (options) => {
@@ -67,18 +67,24 @@ export function addAccessCommands(program: Command, io: Io, finish: Finish): voi
 function addTokenCommands(program: Command, io: Io, finish: Finish): void {
   const token = program.command("token").description("create, list and remove API tokens");
   clientCommand(token, "create").description("print a new API token, valid on every node")
-    .argument("<name>", "of the person or program that uses it")
+    .argument("<name>", "name of the person or program that uses the token")
     .addOption(
       new Option("--role <role>", "what it permits; each role includes those before it")
         .choices(["read", "operate", "admin"] as const).makeOptionMandatory(),
     )
-    .option("--scope <name>", "only for workloads with this name, or whose name begins with it and -")
-    .addOption(collected("--domain <name>", "with --scope: a domain or wildcard that they may have", String))
+    .option("--scope <name>", "only for workloads with this name, or whose name begins with it and a hyphen")
+    .addOption(
+      collected("--domain <name>", "with --scope: a domain or wildcard that these workloads may use", String),
+    )
     .addOption(
       collected("--port <ports>", "with --scope: host ports besides 80 and 443, e.g. 9000-9099", String),
     )
     .addOption(
-      collected("--image <pattern>", "with --scope: images that they may run, e.g. 'ghcr.io/shop/*'", String),
+      collected(
+        "--image <pattern>",
+        "with --scope: images that these workloads may run, e.g. 'ghcr.io/shop/*'",
+        String,
+      ),
     )
     .addOption(
       parsed(
@@ -98,8 +104,8 @@ function addTokenCommands(program: Command, io: Io, finish: Finish): void {
       const { tokenList } = await import("./token.ts");
       finish(await tokenList(options, io));
     });
-  clientCommand(token, "remove").description("remove an API token, and end its open calls")
-    .argument("<name>", "of the token")
+  clientCommand(token, "remove").description("remove an API token, and cancel its requests in progress")
+    .argument("<name>", "token name")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { tokenRemove } = await import("./token.ts");

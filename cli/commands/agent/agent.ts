@@ -20,12 +20,12 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   const config = agentConfig(address, options, Deno.hostname(), io.readTextFile);
   const log = stderrLog(config);
   if (!hideSecretArguments(Deno.args)) {
-    log.warn("the process list shows a key or token of this command line; --encrypt @FILE keeps it out");
+    log.warn("a key or token on this command line is visible in the process list; use --encrypt @FILE");
   }
   try {
     disableCoreDumps();
   } catch (error) {
-    log.warn("a core file of the agent would contain its keys", { error: reasonOf(error) });
+    log.warn("cannot disable core dumps, which would contain the agent's keys", { error: reasonOf(error) });
   }
   // containerd and its shims would inherit these secrets, and can dump core.
   for (const flag of ["encrypt", "join", "token"]) Deno.env.delete(envName(flag));
@@ -63,7 +63,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
         await notifying; // `install` reads the status as soon as the service has started
         await notifyReady(notifySocket);
         await io.onReady?.().catch((error) => {
-          log.warn("cannot store compiled code, so that the next start takes longer", {
+          log.warn("cannot cache compiled code; the next start will be slower", {
             error: reasonOf(error),
           });
         });

@@ -33,7 +33,7 @@ export function agentConfig(
   }
   const apiTls = tlsFiles("--api-tls", options.apiTlsCert, options.apiTlsKey);
   if (options.token !== undefined && !/^[\x21-\x7e]{16,512}$/.test(options.token)) {
-    throw new UsageError("--token: 16 to 512 printable characters without spaces");
+    throw new UsageError("--token: must be 16 to 512 printable characters without spaces");
   }
   if (options.dns !== undefined && options.dns.length > MAX_DNS_SERVERS) {
     throw new UsageError(`--dns: at most ${MAX_DNS_SERVERS} name servers`);
@@ -115,14 +115,16 @@ function clusterConfig(
   if (options.encrypt !== undefined) keys.unshift(encryptKey(options.encrypt, readTextFile));
   const key = keys.at(0);
   if (keys.some((other) => other.toBase64() !== key?.toBase64())) {
-    throw new UsageError("--join and --encrypt: the gossip keys given differ; a cluster has one");
+    throw new UsageError(
+      "--join and --encrypt: the gossip keys given differ; all nodes must use the same key",
+    );
   }
   const tokens = new Set(joins.flatMap(({ token }) => token ?? []));
   if (tokens.size > 1) throw new UsageError("--join: the join tokens given differ; one is enough");
   const tags = Object.fromEntries(options.tag ?? []);
   for (const name of Object.keys(tags)) {
     if (Object.values<string>(TAG).includes(name)) {
-      throw new UsageError(`--tag: "${name}" is the agent's own`);
+      throw new UsageError(`--tag: "${name}" is reserved for the agent`);
     }
   }
   return {
@@ -185,7 +187,7 @@ function encryptKey(text: string, readTextFile: (path: string) => string): Uint8
 function tlsFiles(flags: string, certFile: string | undefined, keyFile: string | undefined) {
   if (certFile === undefined && keyFile === undefined) return undefined;
   if (certFile === undefined || keyFile === undefined) {
-    throw new UsageError(`${flags}-cert and ${flags}-key go together`);
+    throw new UsageError(`${flags}-cert and ${flags}-key must be given together`);
   }
   return { certFile, keyFile };
 }

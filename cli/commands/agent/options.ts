@@ -82,20 +82,27 @@ function addApiOptions(command: Command) {
         .default(parseHostPort("127.0.0.1:8001"), "127.0.0.1:8001"),
     )
     .addOption(
-      new Option("--api-tls-cert <file>", "certificate of both APIs (default off loopback: the agent's own)"),
+      new Option(
+        "--api-tls-cert <file>",
+        "certificate of both APIs (default: the agent generates one, except on loopback)",
+      ),
     )
-    .addOption(new Option("--api-tls-key <file>", "its key"))
+    .addOption(new Option("--api-tls-key <file>", "private key of that certificate"))
     .addOption(
       new Option("--token <token>", "API token (default: made at first start, kept in the data dir)"),
     )
-    .addOption(new Option("--insecure", "API without token"));
+    .addOption(new Option("--insecure", "serve the API without requiring a token"));
 }
 
 /** Adds the options for this node: its identity, data and log. */
 function addNodeOptions(command: Command) {
   return command
-    .addOption(new Option("--data-dir <dir>", "persistent data").default(DEFAULT_DATA_DIR))
-    .addOption(new Option("--state-dir <dir>", "data that a reboot may delete").default(DEFAULT_STATE_DIR))
+    .addOption(new Option("--data-dir <dir>", "directory for persistent data").default(DEFAULT_DATA_DIR))
+    .addOption(
+      new Option("--state-dir <dir>", "directory for runtime state, which a reboot may delete").default(
+        DEFAULT_STATE_DIR,
+      ),
+    )
     .addOption(
       new Option(
         "--identity-key <file>",
@@ -105,20 +112,21 @@ function addNodeOptions(command: Command) {
     .addOption(parsed("--node-name <name>", "name of this node (default: host name)", parseNodeName))
     .addOption(collected("--tag <K=V>", "tag of this node", parsePair))
     .addOption(
-      new Option("--log-level <level>", "of the agent's own log").choices(
+      new Option("--log-level <level>", "level of the agent's own log").choices(
         ["debug", "info", "warn", "error"] as const,
       ).default("info" as const),
     )
     .addOption(
-      new Option("--log-format <format>", "of the agent's own log").choices(["text", "json"] as const)
+      new Option("--log-format <format>", "format of the agent's own log").choices(["text", "json"] as const)
         .default("text" as const),
     )
     .addOption(
-      new Option("--provider <name>", "accepted for the original's command lines; has no effect here")
+      new Option("--provider <name>", "ignored; accepted for compatibility with the original Hypercore in Go")
         .hideHelp(),
     )
     .addOption(
-      new Option("--hac <file>", "accepted for the original's command lines; has no effect here").hideHelp(),
+      new Option("--hac <file>", "ignored; accepted for compatibility with the original Hypercore in Go")
+        .hideHelp(),
     );
 }
 
@@ -128,7 +136,7 @@ function addContainerOptions(command: Command) {
     .addOption(
       new Option(
         "--containerd-socket <path>",
-        "containerd; one is started if none answers at the first start (default: in the data dir)",
+        "containerd's socket; the agent runs its own containerd if none answers at the first start (default: in the data dir)",
       ),
     )
     .addOption(new Option("--containerd-ns <name>", "containerd namespace").default(DEFAULT_CONTAINERD_NS))
@@ -149,7 +157,7 @@ function addContainerOptions(command: Command) {
     .addOption(
       parsed(
         "--subnet-pool <cidr>",
-        `set the network from which joining nodes get their subnets (at first ${DEFAULT_POOL})`,
+        `set the network from which joining nodes get their subnets (initially ${DEFAULT_POOL})`,
         parseSubnet,
       ),
     )
@@ -180,7 +188,7 @@ function addContainerOptions(command: Command) {
     .addOption(
       new Option(
         "--userns <mode>",
-        "auto: workloads have user namespaces if this machine supports them; host: their root is this machine's",
+        "auto: workloads have user namespaces if this machine supports them; host: root in a workload is root on this machine",
       ).choices(["auto", "host"] as const).default("auto" as const),
     )
     .addOption(collected("--registry-mirror <host=url>", "mirror tried before a registry", parseMirror))
@@ -210,7 +218,7 @@ function addCapacityOptions(command: Command) {
     .addOption(
       parsed(
         "--connection-share <percent>",
-        "share of the free connection table that one workload may hold; 100 for no check",
+        "share of the free conntrack entries that one workload may use; 100 for no check",
         (text) => parseInteger(text, 1, 100),
       ).default(50),
     )
@@ -231,7 +239,7 @@ function addCapacityOptions(command: Command) {
     .addOption(
       parsed(
         "--proof-interval <duration>",
-        "time between two proofs of what a workload uses, e.g. 30s or 5m",
+        "interval between signed records (proofs) of a workload's resource use, e.g. 30s or 5m",
         (text) => parseDuration(text, { minMs: 100, maxMs: 86_400_000 }),
       ).default(60_000, "60s"),
     )
@@ -244,12 +252,12 @@ function addCapacityOptions(command: Command) {
     .addOption(
       new Option(
         "--policy-dir <dir>",
-        "folder with the policies spawns may name (default: policies in the data dir)",
+        "folder with the policies that spawn --policy can name (default: policies in the data dir)",
       ),
     )
     .addOption(parsed(
       "--beacon-endpoint <url>",
-      "external registry of beacons, http://, https:// or tcp://host:port; optional for operation",
+      "optional external registry for beacons (signed node measurements): http://, https:// or tcp://host:port",
       parseRegistryEndpoint,
     ))
     .addOption(
@@ -279,7 +287,7 @@ function addProxyOptions(command: Command) {
     .addOption(
       new Option("--cluster-tls-cert <file>", "certificate of the workload proxy (port 80 stays plain)"),
     )
-    .addOption(new Option("--cluster-tls-key <file>", "its key"))
+    .addOption(new Option("--cluster-tls-key <file>", "private key of that certificate"))
     .addOption(
       collected(
         "--proxy-bind-addr <host>",
@@ -315,15 +323,15 @@ function addCertificateOptions(command: Command) {
         parseAuthority,
       ),
     )
-    .addOption(parsed("--acme-email <address>", "contact for the authority", parseEmail))
+    .addOption(parsed("--acme-email <address>", "contact address for the ACME account", parseEmail))
     .addOption(
       parsed(
         "--acme-eab <kid:key>",
-        "account with the authority (external account binding), or @file",
+        "ACME external account binding, or @file",
         (text) => text,
       ),
     )
-    .addOption(new Option("--acme-ca <file>", "root certificates of a private authority"))
+    .addOption(new Option("--acme-ca <file>", "root certificates of a private ACME server"))
     .addOption(
       parsed(
         "--acme-dns-command <file>",
@@ -351,7 +359,11 @@ function addMembershipOptions(command: Command) {
       ),
     )
     .addOption(
-      parsed("--cluster-bind-addr <host:port>", "gossip and calls between nodes, UDP and TCP", parseHostPort)
+      parsed(
+        "--cluster-bind-addr <host:port>",
+        "listen address for gossip and calls between nodes, UDP and TCP",
+        parseHostPort,
+      )
         .default(parseHostPort(DEFAULT_CLUSTER_BIND), DEFAULT_CLUSTER_BIND),
     )
     .addOption(
@@ -369,7 +381,7 @@ function addMembershipOptions(command: Command) {
     .addOption(
       new Option(
         "--respawn-on-node-failure",
-        "also reschedule a dead node's workloads of spawn, not only replicas",
+        "when a node dies, also reschedule workloads started with spawn, not only replicas",
       ),
     )
     .addOption(
@@ -393,18 +405,18 @@ function addMembershipOptions(command: Command) {
       ),
     )
     .addOption(
-      new Option("--require-signed", "ignore states without a valid signature"),
+      new Option("--require-signed", "ignore workload lists from other nodes that lack a valid signature"),
     );
 }
 
 /** Adds the options for virtual machines. */
 function addVmOptions(command: Command) {
   return command
-    .option("--vm-emulation", "without KVM, emulate virtual machines: slow, and no security boundary")
+    .option("--vm-emulation", "without KVM, emulate virtual machines: slow, and not a security boundary")
     .addOption(
       parsed(
         "--vm-kernel <path>",
-        "kernel of virtual machines (default: that of install --vm, or this machine's)",
+        "kernel of virtual machines (default: the one from install --vm, or this machine's)",
         parseAbsolute,
       ),
     )
@@ -427,7 +439,7 @@ function parseAuthority(text: string): string {
   const url = Object.hasOwn(AUTHORITIES, text) ? AUTHORITIES[text] : text;
   if (!URL.canParse(url) || new URL(url).protocol !== "https:") {
     throw new Error(
-      `"${text}" is neither ${Object.keys(AUTHORITIES).join(", ")} nor the https:// URL of a directory`,
+      `"${text}" is neither ${Object.keys(AUTHORITIES).join(", ")} nor the https:// URL of an ACME directory`,
     );
   }
   return url;

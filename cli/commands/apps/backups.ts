@@ -24,7 +24,9 @@ export async function backup(given: string | undefined, options: Options, io: Io
       ? `${JSON.stringify({ application, at, volumes, nodes, folders })}\n`
       : formatLines([`${at}: ${volumes.join(", ")} on ${nodes.join(", ")}`]),
   );
-  await io.err(formatLines(folders.map((path) => `note: ${path} is a folder of a node, and in no backup`)));
+  await io.err(
+    formatLines(folders.map((path) => `note: ${path} is a bind mount from a node, and is not backed up`)),
+  );
   return exitCode.ok;
 }
 
@@ -78,7 +80,7 @@ export async function restore(
       }`
     ),
     ...unchanged.map((name) => `${name} is not in this backup, and stays as it is`),
-    `${application} has its data of ${at}; acknowledge with: hypercore acknowledge ${application}`,
+    `${application} is restored as of ${at}; acknowledge with: hypercore acknowledge ${application}`,
   ];
   await io.out(
     options.json

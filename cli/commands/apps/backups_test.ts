@@ -11,7 +11,7 @@ Deno.test("backup prints the time and the folders that it lacks, and backups lis
   };
   const made = await against({ apps }, ["backup", "shop"]);
   assert.deepEqual([made.code, made.out], [0, `${AT}: shop_db, shop_files on n2\n`]);
-  assert.match(made.err, /\/srv\/x is a folder of a node, and in no backup/);
+  assert.match(made.err, /\/srv\/x is a bind mount from a node, and is not backed up/);
   assert.match(
     (await against({ apps }, ["backups", "shop"])).out,
     /\n2026-01-31T12:00:00.000Z .* n2 +shop_db, shop_files\n$/,
@@ -34,7 +34,7 @@ Deno.test("restore says where the replaced data is, and fails if a service does 
   assert.deepEqual(restored.out.trimEnd().split("\n"), [
     "shop_db on n1 is restored; the replaced data is kept as shop_db-20260201-080000",
     "shop_new is not in this backup, and stays as it is",
-    `shop has its data of ${AT}; acknowledge with: hypercore acknowledge shop`,
+    `shop is restored as of ${AT}; acknowledge with: hypercore acknowledge shop`,
   ]);
   problems.push("shop/db.1 is unhealthy");
   const failed = await against({ apps }, ["restore", "shop"]);

@@ -22,7 +22,7 @@ export async function buildahArguments(build: ImageBuild): Promise<{ args: strin
     const cache = rest.shift()!, repository = REPOSITORY.exec(cache)?.[1];
     if (repository !== undefined) args.push(flag, repository);
     else {notes.push(
-        `${flag} ${cache} is ignored: the cache of buildah and podman is a repository without a tag`,
+        `${flag} ${cache} is ignored: buildah and podman accept only a repository without a tag as a cache`,
       );}
   }
   const reason = args.includes("--no-cache") ? undefined : await whyUncached(build);

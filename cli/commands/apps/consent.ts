@@ -48,11 +48,11 @@ export class Consent {
     if (!io.stdinIsTerminal) {
       const isTaken = this.reaches.some(({ kind }) => kind === "application");
       throw new UsageError(
-        `${action}: it needs your consent to what is marked with !, and there is no terminal to ask; --yes gives it` +
+        `${action}: it needs your consent to the items marked with !, and there is no terminal to ask; --yes allows them` +
           (isTaken ? ", and -p NAME selects the application" : ""),
       );
     }
-    if (!await isConfirmed("Allow what is marked with !, now and for later deployments?", io)) {
+    if (!await isConfirmed("Allow the items marked with !, now and for later deployments?", io)) {
       throw new CommandError(`${action}: nothing was changed`);
     }
   }
@@ -86,7 +86,7 @@ const REACHES: Readonly<Record<Reach["kind"], string>> = {
   network: "joins the cluster's network",
   folder: "mounts the node's folder",
   device: "uses the node's device",
-  privilege: "weakens its containment by",
+  privilege: "weakens its isolation with",
 };
 
 /** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */

@@ -52,7 +52,7 @@ Deno.test("deploy asks once for consent, before it sends anything", async (t) =>
     assert.deepEqual([unasked.code, unasked.calls], [2, ""]);
     assert.match(
       unasked.err,
-      /^! reads your variable KEY .*\nhypercore: Cannot deploy "shop": .*--yes gives it/m,
+      /^! reads your variable KEY .*\nhypercore: Cannot deploy "shop": .*--yes allows them/m,
     );
     const refused = await deploy(first, { answer: "n" });
     assert.deepEqual([refused.code, refused.calls, world.files], [1, "", undefined]);
@@ -65,7 +65,7 @@ Deno.test("deploy asks once for consent, before it sends anything", async (t) =>
     assert.equal((await deploy(first, { flags: ["-p", "blog"] })).code, 2);
     assert.match(
       (await deploy(second)).err,
-      /^= .* KEY .*\n! weakens its containment by user namespace "host"/m,
+      /^= .* KEY .*\n! weakens its isolation with user namespace "host"/m,
     );
     assert.equal((await deploy(second, { flags: ["--yes"] })).calls, "deploy");
     assert.equal((await deploy(second)).calls, "deploy");

@@ -61,13 +61,15 @@ export async function deployProject(
   const unknown = overwritten.find((path) => !seeds.some((seed) => sourceOf(seed) === path));
   if (unknown !== undefined) {
     throw new UsageError(
-      `--overwrite: "${printable(unknown)}" is no folder with a volume; give the one that a warning names`,
+      `--overwrite: "${
+        printable(unknown)
+      }" is not a project folder that is synced to a volume; use the path from the warning`,
     );
   }
   const { backup, pull: pullPolicy } = options;
   settleCopies(application, options.copies);
   const declaring = application.services.filter(({ template }) => backup && template!.backup);
-  const kept = declaring.map(({ name }) => `${name} keeps the backup settings of its x-hypercore`);
+  const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
   const shown = new ProjectNotes(project, { io, printsAll: options.dryRun === true });
   await shown.print([...notes, ...kept]);
   const api = connectApi(options, io);

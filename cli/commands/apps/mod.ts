@@ -28,8 +28,8 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
   composeCommand(program, "deploy").alias("up").description(
     "create or update an application from its Compose file",
   )
-    .argument("[services...]", "only these, and those that they depend on")
-    .option("--no-deps", "leave those that they depend on as they are")
+    .argument("[services...]", "deploy only these services and their dependencies")
+    .option("--no-deps", "do not deploy the dependencies of the named services")
     .addOption(onlyFlag(new Option("--force-recreate", "replace the replicas even if nothing has changed")))
     .addOption(impliedOption("-d, --detach"))
     .addOption(impliedOption("--build"))
@@ -43,7 +43,13 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       )),
     )
     .addOption(
-      onlyFlag(parsed("--copies <count>", "nodes that have each write to its volumes, 1 to 3", parseCopies)),
+      onlyFlag(
+        parsed(
+          "--copies <count>",
+          "number of nodes that keep a live copy of each volume, 1 to 3",
+          parseCopies,
+        ),
+      ),
     )
     .addOption(
       onlyFlag(
@@ -53,7 +59,11 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     )
     .addOption(
       onlyFlag(
-        collected("--overwrite <folder>", "send its edits even if they delete or replace data", String),
+        collected(
+          "--overwrite <folder>",
+          "sync this folder to its volume even if that deletes or replaces data",
+          String,
+        ),
       ),
     )
     .option("--dry-run", "print the changes, and change nothing")
@@ -63,7 +73,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await deploy(services, options, io));
     });
   composeCommand(program, "pull").description("download the newest images of services, for the next deploy")
-    .argument("[services...]", "all without them")
+    .argument("[services...]", "services to pull (default: all)")
     .addOption(jsonOption())
     .action(async (services, options) => {
       const { pull } = await import("./pull.ts");
@@ -77,11 +87,11 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       finish(await apps(app, options, io));
     });
   clientCommand(program, "rollback").description("return an application to an earlier revision")
-    .addArgument(argument("[app]", "its name; the project's by default", parseName))
+    .addArgument(argument("[app]", "application name (default: the current project)", parseName))
     .addArgument(
       argument(
         "[revision]",
-        "number; the one before the current one without it",
+        "revision number (default: the previous revision)",
         (text) => parseInteger(text, 1, Number.MAX_SAFE_INTEGER),
       ),
     )
@@ -113,25 +123,25 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
 function composeCommand(program: Command, name: string) {
   return addClientOptions(addProjectOptions(program.command(name)))
     .addOption(
-      onlyFlag(new Option("-y, --yes", "allow what it reaches outside the project or the application")),
+      onlyFlag(new Option("-y, --yes", "allow access outside the project or the application without asking")),
     );
 }
 
 function addBackupCommands(program: Command, io: Io, finish: Finish): void {
   const command = (name: string, description: string) =>
     clientCommand(program, name).description(description)
-      .addArgument(argument("[app]", "its name; the project's by default", parseName))
+      .addArgument(argument("[app]", "application name (default: the current project)", parseName))
       .addOption(jsonOption());
   const load = () => import("./backups.ts");
-  command("backup", "back up all volumes of an application now, as of one moment")
+  command("backup", "back up all volumes of an application now, at one point in time")
     .action(async (app, options) => finish(await (await load()).backup(app, options, io)));
   command("backups", "list the restore points of an application")
     .action(async (app, options) => finish(await (await load()).backups(app, options, io)));
-  command("restore", "put the volumes of an application back to a backup; the replaced data is kept")
+  command("restore", "restore the volumes of an application from a backup; the replaced data is kept")
     .addOption(
       onlyFlag(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime)),
     )
     .action(async (app, options) => finish(await (await load()).restore(app, options, io)));
-  command("acknowledge", "end the announcement that an application was restored")
+  command("acknowledge", "dismiss the notice that an application was restored")
     .action(async (app, options) => finish(await (await load()).acknowledge(app, options, io)));
 }

@@ -43,7 +43,9 @@ export class ProjectNotes {
       await this.#io.writePrivateFile(this.#path, text);
     } catch (error) {
       await this.#io.err(
-        `note: the next deploy repeats these notes: ${printable((error as Error).message)}\n`,
+        `note: cannot save these notes, so the next deploy repeats them: ${
+          printable((error as Error).message)
+        }\n`,
       );
     }
   }

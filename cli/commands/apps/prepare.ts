@@ -145,5 +145,7 @@ export async function buildImage(
     dockerfile === undefined ? undefined : write(dockerfile),
   ]);
   const { code } = await child.status;
-  if (code !== 0) throw new CommandError(`Cannot build "${image}": ${builder.program} ended with ${code}`);
+  if (code !== 0) {
+    throw new CommandError(`Cannot build "${image}": ${builder.program} exited with code ${code}`);
+  }
 }

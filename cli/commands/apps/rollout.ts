@@ -63,7 +63,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
   if (rollout.json) await io.out(`${JSON.stringify(resultJson(rollout, { plan, outcome }), null, 2)}\n`);
   if (outcome !== undefined && outcome.problem !== "") return await reportFailure(rollout, outcome, io);
   if (outcome === undefined && !rollout.isDryRun) {
-    throw new CommandError(`${action}: the agent's answer has no outcome`);
+    throw new CommandError(`${action}: the agent did not report a result`);
   }
   if (!rollout.json && outcome !== undefined) {
     await io.out(outcome.urls.map((url) => `${printable(url)}\n`).join("") + volumesText(outcome.volumes));

@@ -33,7 +33,9 @@ export async function startServiceJob(
     io: Io;
   },
 ): Promise<VmSpawnResponse> {
-  if (given.name !== undefined) throw new UsageError("--name: the job of a service is named after it");
+  if (given.name !== undefined) {
+    throw new UsageError("--name: cannot be used with a service; the job is named after the service");
+  }
   // Standard output belongs to the job.
   const io = { ...streams, out: streams.err };
   const options = { ...given, envFile: given.project?.envFile, backup: undefined };
@@ -48,7 +50,7 @@ export async function startServiceJob(
   service.isDisabled = true;
   service.dependsOn = service.dependsOn.map((each) => ({ ...each, optional: true }));
   if (await provide(project, { name, dependencies, action, options, api, io }) !== exitCode.ok) {
-    throw new CommandError(`${action}: a service that it needs does not run; --no-deps runs it alone`);
+    throw new CommandError(`${action}: a service that it depends on is not running; --no-deps runs it alone`);
   }
   using interrupt = untilInterrupted(io);
   const needed = neededBy([name], project);

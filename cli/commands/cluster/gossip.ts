@@ -75,7 +75,7 @@ export async function query(message: Message, options: QueryOptions, io: Io): Pr
       }
     }
   } catch (error) {
-    throw apiError(`Cannot ask "${name}"`, api, error);
+    throw apiError(`Cannot send query "${name}"`, api, error);
   }
   await io.out(
     options.json
@@ -113,11 +113,11 @@ export async function rtt(
 export async function reachability(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const { members, acked, missing } = await api.client(ClusterAdminService).reachability({})
-    .catch(api.failure("Cannot ask the members"));
+    .catch(api.failure("Cannot check which members respond"));
   if (options.json) {
     await io.out(`${JSON.stringify({ members, acked, missing }, null, 2)}\n`);
   } else {
-    await io.out(`${acked.length} of ${members} living members answered\n`);
+    await io.out(`${acked.length} of ${members} live members answered\n`);
     for (const name of missing) await io.out(`no answer: ${name}\n`);
   }
   return missing.length === 0 ? exitCode.ok : exitCode.failed;

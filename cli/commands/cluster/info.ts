@@ -9,7 +9,7 @@ import { formatAttributes, formatBytes } from "../../output/mod.ts";
 export async function info(options: ClientOptions & { json?: true }, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const answer = await api.client(NodeService).info({})
-    .catch(api.failure("Cannot ask the agent about itself"));
+    .catch(api.failure("Cannot get the agent's status"));
   const status = {
     node: answer.nodeName,
     nodeId: answer.nodeId,
@@ -75,7 +75,7 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
     ],
     [
       "userns",
-      status.userns.enabled ? "on" : `OFF, root in workloads is the host's: ${status.userns.obstacle}`,
+      status.userns.enabled ? "on" : `OFF, root in workloads is root on the host: ${status.userns.obstacle}`,
     ],
   ];
   await io.out(formatAttributes(rows));
@@ -86,9 +86,9 @@ export async function info(options: ClientOptions & { json?: true }, io: Io): Pr
 function respawnText({ rule, members, alive }: { rule: string; members: number; alive: number }): string {
   if (rule === "any") return "also without a majority";
   if (members === 2) {
-    return "never with two members, of which one is no majority, unless --respawn-quorum is any";
+    return "never with two members, because one survivor is not a majority, unless --respawn-quorum is any";
   }
   return alive * 2 > members
     ? "while more than half of the members can be reached"
-    : `paused: ${alive} of ${members} members can be reached, which is no majority`;
+    : `paused: ${alive} of ${members} members can be reached, which is not a majority`;
 }

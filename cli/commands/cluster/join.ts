@@ -14,7 +14,7 @@ export async function join(given: readonly string[], options: Options, io: Io): 
     try {
       return parseJoin(text).map((each) => {
         if (each.key !== undefined || each.token !== undefined) {
-          throw new Error("a running agent has its key; leave it out");
+          throw new Error("a running agent cannot take a key or join token; give only the address");
         }
         return each.address;
       });
@@ -36,7 +36,9 @@ export async function leave(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   await api.client(ClusterAdminService).leave({}).catch(api.failure("Cannot leave the cluster"));
   await io.out(
-    options.json ? `${JSON.stringify({ left: true })}\n` : "left; the agent ends, its containers run on\n",
+    options.json
+      ? `${JSON.stringify({ left: true })}\n`
+      : "left the cluster; the agent exits, and its containers keep running\n",
   );
   return exitCode.ok;
 }

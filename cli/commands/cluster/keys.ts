@@ -75,7 +75,7 @@ export async function keys(
   const reasons = failed.map(([node, reason]) => `${node}: ${reason}`);
   if (answers < members) reasons.push(`${members - answers} gave no answer`);
   const advice = operation === "rotate"
-    ? `; stopped at "${step}", nobody is cut off; see to them, then: hypercore gossip keys rotate ${
+    ? `; stopped at "${step}", and all nodes can still communicate; fix the failing nodes, then run: hypercore gossip keys rotate ${
       answer.keys[0]?.key
     }`
     : "";

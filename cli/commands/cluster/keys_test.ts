@@ -89,8 +89,8 @@ Deno.test("keys rotate reports where it stopped and how to resume", async () => 
   const { code, err } = await runCli(["gossip", "keys", "rotate", FRESH.toBase64(), "--api", api.address]);
   assert.equal(code, 1);
   assert(err.includes(
-    `Cannot rotate the key everywhere: 1 gave no answer; stopped at "install", nobody is cut off; see to them, ` +
-      `then: hypercore gossip keys rotate ${FRESH.toBase64()}`,
+    `Cannot rotate the key everywhere: 1 gave no answer; stopped at "install", and all nodes can still communicate; fix the failing nodes, ` +
+      `then run: hypercore gossip keys rotate ${FRESH.toBase64()}`,
   ));
 });
 
@@ -151,15 +151,15 @@ Deno.test("members revoke prints what the node wrote and could read, and whom it
   assert.equal(code, 0, err);
   assert.deepEqual(out.split("\n"), [
     "revoked id-3; the other members have new keys",
-    "it enrolled these members, revoke those that you do not know:",
+    "it added these members; revoke any that you do not recognize:",
     "  id-5 n5?",
-    'it wrote these, which are suspended until "hypercore members confirm n3":',
+    'it made these changes, which are suspended until you run "hypercore members confirm n3":',
     "  api-token/ci: role admin?",
-    "it wrote these, which stay in force; check them:",
+    "it made these changes, which stay in force; check them:",
     "  app/shop",
-    "its workloads can start elsewhere, stop those that you do not know:",
+    "its workloads can start elsewhere; stop any that you do not recognize:",
     "  web",
-    "it could read these, replace them:",
+    "it could read these secrets; replace them:",
     "  secret/x: hypercore secret set x",
     "",
   ]);

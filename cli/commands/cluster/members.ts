@@ -18,7 +18,7 @@ export async function members(
   io: Io,
 ): Promise<number> {
   if (options.status !== undefined && !STATUSES.includes(options.status)) {
-    throw new UsageError(`--status: "${options.status}" is none of ${STATUSES.join(", ")}`);
+    throw new UsageError(`--status: "${options.status}" is not one of ${STATUSES.join(", ")}`);
   }
   const api = connectApi(options, io);
   const answer = await api.client(ClusterAdminService).members({}).catch(api.failure("Cannot list members"));
@@ -109,14 +109,14 @@ export async function revoke(node: string, options: Options, io: Io): Promise<nu
     await io.out([
       `revoked ${nodeId}; the other members have new keys\n`,
       section(
-        "it enrolled these members, revoke those that you do not know",
+        "it added these members; revoke any that you do not recognize",
         enrolled.map(({ id, name }) => `${id} ${name}`),
       ),
-      section(`it wrote these, which are suspended until ${confirm}`, written(true)),
-      section("it wrote these, which stay in force; check them", written(false)),
-      section("its workloads can start elsewhere, stop those that you do not know", workloads),
+      section(`it made these changes, which are suspended until you run ${confirm}`, written(true)),
+      section("it made these changes, which stay in force; check them", written(false)),
+      section("its workloads can start elsewhere; stop any that you do not recognize", workloads),
       section(
-        "it could read these, replace them",
+        "it could read these secrets; replace them",
         exposed.map(({ subject, remedy }) => `${subject}: ${remedy}`),
       ),
     ].join(""));

@@ -26,7 +26,9 @@ const MAX_QUERY_MS = 600_000;
 
 /** Adds the commands for members, join tokens, events, queries, gossip keys and nodes. */
 export function addClusterCommands(program: Command, io: Io, finish: Finish): void {
-  const gossip = program.command("gossip").description("Serf's commands: keys, events, queries, round trips");
+  const gossip = program.command("gossip").description(
+    "low-level gossip commands, as in Serf: keys, events, queries, round trips",
+  );
   addMemberCommands(program, io, finish);
   addProbeCommands(gossip, io, finish);
   addJoinTokenCommands(program, io, finish);
@@ -38,8 +40,8 @@ export function addClusterCommands(program: Command, io: Io, finish: Finish): vo
 function addMemberCommands(program: Command, io: Io, finish: Finish): void {
   const members = clientCommand(program, "members").description("list the cluster's members")
     .addOption(jsonOption())
-    .option("--status <status>", "only those: alive, leaving, left or failed")
-    .option("--detailed", "tags too")
+    .option("--status <status>", "only members with this status: alive, leaving, left or failed")
+    .option("--detailed", "also show tags")
     .action(async (options) => {
       const { members } = await import("./members.ts");
       finish(await members(options, io));
@@ -71,7 +73,7 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
       const { info } = await import("./info.ts");
       finish(await info(options, io));
     });
-  clientCommand(program, "dashboard").description("print a link to the dashboard that logs a browser in once")
+  clientCommand(program, "dashboard").description("print a one-time login link for the dashboard")
     .action(async (options) => {
       const { dashboard } = await import("./dashboard.ts");
       finish(await dashboard(options, io));
@@ -87,7 +89,7 @@ function addMemberCommands(program: Command, io: Io, finish: Finish): void {
 
 function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
   clientCommand(gossip, "force-leave").description("remove a failed member")
-    .argument("<node>", "its name")
+    .argument("<node>", "node name")
     .option("--prune", "remove it permanently")
     .addOption(jsonOption())
     .action(async (node, options) => {
@@ -96,7 +98,7 @@ function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
     });
   clientCommand(gossip, "rtt").description("estimate the round-trip time between two members")
     .argument("<node>", "name")
-    .argument("[other]", "name; this agent's node without it")
+    .argument("[other]", "node name (default: this agent's node)")
     .addOption(jsonOption())
     .action(async (node, other, options) => {
       const { rtt } = await import("./gossip.ts");
@@ -111,7 +113,7 @@ function addProbeCommands(gossip: Command, io: Io, finish: Finish): void {
 }
 
 function addReviewCommands(members: Command, io: Io, finish: Finish): void {
-  clientCommand(members, "review").description("list what revoked nodes wrote, and nobody has confirmed")
+  clientCommand(members, "review").description("list the unconfirmed changes that revoked nodes made")
     .argument("[node]", "name or id of a revoked node; all by default")
     .addOption(jsonOption())
     .action(async (node, options) => {
@@ -119,8 +121,8 @@ function addReviewCommands(members: Command, io: Io, finish: Finish): void {
       finish(await review(node, options, io));
     });
   const descriptions = {
-    confirm: "accept what a revoked node wrote; what is suspended applies again",
-    discard: "remove what is suspended because a revoked node wrote it",
+    confirm: "accept a revoked node's changes; suspended ones take effect again",
+    discard: "discard a revoked node's suspended changes",
   };
   for (const verb of ["confirm", "discard"] as const) {
     clientCommand(members, verb).description(descriptions[verb])
@@ -165,8 +167,8 @@ function addJoinTokenCommands(program: Command, io: Io, finish: Finish): void {
       const { listJoinTokens } = await import("./join.ts");
       finish(await listJoinTokens(options, io));
     });
-  clientCommand(tokens, "remove").description("make a join token useless")
-    .argument("<token>", "its id")
+  clientCommand(tokens, "remove").description("revoke a join token")
+    .argument("<token>", "id of the join token")
     .addOption(jsonOption())
     .action(async (id, options) => {
       const { removeJoinToken } = await import("./join.ts");
@@ -176,7 +178,7 @@ function addJoinTokenCommands(program: Command, io: Io, finish: Finish): void {
 
 function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
   clientCommand(gossip, "event").description("send a user event to every member")
-    .argument("<name>", "of the event")
+    .argument("<name>", "event name")
     .argument("[payload]", "text; - reads standard input")
     .option("--no-coalesce", "deliver it separately from other events with this name")
     .addOption(jsonOption())
@@ -185,7 +187,7 @@ function addMessageCommands(gossip: Command, io: Io, finish: Finish): void {
       finish(await event({ name, payload }, options, io));
     });
   clientCommand(gossip, "query").description("send a query to the members and print the responses")
-    .argument("<name>", "of the query")
+    .argument("<name>", "query name")
     .argument("[payload]", "text; - reads standard input")
     .addOption(collected("--node <name>", "only this member", (text) => text))
     .addOption(collected("--tag <K=regexp>", "only members with such a tag", parsePair))
@@ -226,7 +228,10 @@ function addKeyCommands(gossip: Command, io: Io, finish: Finish): void {
         ["show", "list", "ls", "install", "use", "remove", "rm", "rotate"] as const,
       ),
     )
-    .argument("[key]", "base64, or @file; for install, use and remove; rotate makes one without it")
+    .argument(
+      "[key]",
+      "base64, or @file; for install, use and remove; rotate generates a key if none is given",
+    )
     .addOption(jsonOption())
     .action(async (word, key, options) => {
       const operation = word === "ls" ? "list" : word === "rm" ? "remove" : word;
@@ -260,24 +265,26 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
     "show what happens if a node dies now, and what needs attention",
   )
     .argument("[app]", "only this application, or the workload with this name")
-    .option("--all", "all lines, also of many similar ones")
+    .option("--all", "show every finding, without collapsing similar ones")
     .addOption(jsonOption())
     .action(async (app, options) => {
       const { check } = await import("./check.ts");
       finish(await check(app, options, io));
     });
-  const node = program.command("node").description("add nodes, and decide about them");
+  const node = program.command("node").description("add nodes, declare them lost, and control host access");
   addSshCommands(node, io, finish);
   const allowances =
     "/PATH, /PATH:ro, /PATH:suid, device:NAME, port:NUMBER, host-network, host-pid or privileged";
-  node.command("allow").description("let workloads use something of this machine, and list what they may use")
+  node.command("allow").description(
+    "allow workloads a path, device, port or privilege of this machine, and list what is allowed",
+  )
     .argument("[what...]", allowances)
     .addOption(dataDirOption())
     .action(async (texts, options) => {
       const { changeAllowlist } = await import("./node_allow.ts");
       finish(await changeAllowlist(texts, { ...options, isAllowed: true }, io));
     });
-  node.command("disallow").description("take back what workloads may use of this machine")
+  node.command("disallow").description("withdraw a permission given with `node allow`")
     .argument("<what...>", allowances)
     .addOption(dataDirOption())
     .action(async (texts, options) => {
@@ -285,10 +292,10 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
       finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));
     });
   clientCommand(node, "lost")
-    .description("give up nodes that will not return, and continue their workloads from backups")
+    .description("give up nodes that will not return, and restart their workloads from mirrors or backups")
     .argument("<node...>", "names or ids")
     // Not set by a variable or a file, which would confirm every later loss too.
-    .addOption(onlyFlag(new Option("-y, --yes", "do not ask")))
+    .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
     .option("--dry-run", "print what would be restored and what is gone, and change nothing")
     .addOption(jsonOption())
     .action(async (nodes, options) => {
@@ -297,7 +304,7 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
     });
   clientCommand(program, "move").description("move a workload to another node; its id and URL stay")
     .argument("<id>", "id or name")
-    .option("--to <node>", "name or id of the node; the best other one without it")
+    .option("--to <node>", "name or id of the target node (default: chosen by the scheduler)")
     .addOption(minUptimeOption())
     .addOption(jsonOption())
     .action(async (id, options) => {
@@ -312,7 +319,7 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
       argument("<machine>", "[user@]host[:port]; the user is root or may use sudo", parseSshDestination),
     )
     .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "private key to log in with")))
-    .addOption(onlyFlag(new Option("--binary <file>", "another executable than this one")))
+    .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
     .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
     .action(async (destination, options) => {
       const { nodeAdd } = await import("./node_add.ts");

@@ -77,9 +77,12 @@ async function checkMachine({ login, options, io, signal }: Addition): Promise<v
   )
     .catch((cause) => {
       if (!reasonOf(cause).includes("Permission denied") || io.env("SUDO_USER") === undefined) throw cause;
-      throw new Error(`${reasonOf(cause)} With sudo, ssh uses the keys of root; --ssh-key names another`, {
-        cause,
-      });
+      throw new Error(
+        `${reasonOf(cause)} With sudo, ssh uses the keys of root; pass your key with --ssh-key`,
+        {
+          cause,
+        },
+      );
     });
   const [platform, init] = facts.toLowerCase().split(" ");
   if (init !== "systemd") {
@@ -88,7 +91,9 @@ async function checkMachine({ login, options, io, signal }: Addition): Promise<v
   const own = versionInfo().platform;
   if (options.binary === undefined && platform !== own) {
     throw new Error(
-      `it is ${printable(platform)}, and this executable is for ${own}; name one for it with --binary`,
+      `it is ${
+        printable(platform)
+      }, and this executable is for ${own}; pass a matching executable with --binary`,
     );
   }
 }
@@ -132,5 +137,7 @@ async function joinedMember(tokenId: string, { cluster, io, signal }: Addition):
     if (member !== undefined) return member;
     await io.sleep(POLL_INTERVAL_MS, signal);
   }
-  throw new Error('its agent runs, but is no live member; "journalctl -u hypercore" there says why');
+  throw new Error(
+    'its agent runs, but has not become a live member; "journalctl -u hypercore" there says why',
+  );
 }

@@ -47,7 +47,7 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
   }
   if (options.json) await io.out(`${JSON.stringify({ ...planJson(plan), steps }, null, 2)}\n`);
   if (steps.some(({ failed }) => failed)) {
-    throw new CommandError(`not all was done; remove the cause, and ${again}`);
+    throw new CommandError(`some steps failed; fix the cause, and ${again}`);
   }
   return exitCode.ok;
 }
@@ -74,8 +74,8 @@ function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, w
   ];
   if (overridesMajority) {
     lines.push(
-      "The remaining nodes are no majority. Make sure that the lost ones are switched off: " +
-        "if they are only cut off, they may be serving, and their changes will not count.",
+      "The remaining nodes are not a majority. Make sure that the lost ones are switched off: " +
+        "if they are only cut off, they may be serving, and their changes will be lost.",
     );
   }
   return formatLines(lines);

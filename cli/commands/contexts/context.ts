@@ -20,7 +20,7 @@ export async function contextAdd(name: string, given: Partial<Context>, io: Io):
   if (api === undefined) {
     throw new UsageError("which cluster? Give the address of one of its nodes with --api");
   }
-  if (name === LOCAL_CONTEXT) throw new UsageError(`"${name}" is always the agent on this machine`);
+  if (name === LOCAL_CONTEXT) throw new UsageError(`"${name}" is reserved for the agent on this machine`);
   if (sshDestination(given) === undefined) apiUrl({ api, grpcBindAddr: DEFAULT_API });
   const { current, contexts } = readContexts(io);
   const context = { api, apiCa: apiCa && resolve(apiCa), apiPin, token };

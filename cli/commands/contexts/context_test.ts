@@ -32,7 +32,7 @@ Deno.test("invalid contexts are refused and change nothing", async () => {
   for (
     const [args, message] of [
       [["add", "home"], /which cluster\?/],
-      [["add", "local", "--api", "n1:8000"], /"local" is always the agent on this machine/],
+      [["add", "local", "--api", "n1:8000"], /"local" is reserved for the agent on this machine/],
       [["add", "home", "--api", "ftp://n1"], /--api: "ftp:\/\/n1" is not an http, https or ssh URL/],
       [["add", "a b", "--api", "n1:8000"], /"a b" is not a name/],
       [["use", "home"], /Cannot find context "home": there is none/],
@@ -44,7 +44,7 @@ Deno.test("invalid contexts are refused and change nothing", async () => {
   }
   assert.equal(world.files, undefined);
   const both = await runCli(["list", "--context", "home", "--api", "n1:8000"], world);
-  assert.match(both.err, /--context and an address exclude each other/);
+  assert.match(both.err, /--context and an address cannot be used together/);
 });
 
 Deno.test("contexts of a newer format are neither used nor overwritten", async () => {

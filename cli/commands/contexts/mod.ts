@@ -39,13 +39,13 @@ export function addContextCommands(program: Command, io: Io, finish: Finish): vo
       finish(await contextList(options, io));
     });
   context.command("use").description("make commands use a context; local is the agent on this machine")
-    .argument("<context>", "its name")
+    .argument("<context>", "context name")
     .action(async (name) => {
       const { contextUse } = await import("./context.ts");
       finish(await contextUse(name, io));
     });
   context.command("remove").description("forget a context")
-    .argument("<context>", "its name")
+    .argument("<context>", "context name")
     .action(async (name) => {
       const { contextRemove } = await import("./context.ts");
       finish(await contextRemove(name, io));

@@ -20,15 +20,18 @@ export function addImageCommands(program: Command, io: Io, finish: Finish): void
       finish(await imagePull(ref, options, io));
     });
   clientCommand(image, "load").description("load a docker-archive or OCI-layout tar")
-    .argument("[file]", "the archive; standard input without it")
-    .option("--name <ref>", "name of the image, or repository of several, which keep their tags")
+    .argument("[file]", "archive file (default: standard input)")
+    .option(
+      "--name <ref>",
+      "name for the image; with several images, a repository in which they keep their tags",
+    )
     .addOption(jsonOption())
     .action(async (file, options) => {
       const { imageLoad } = await import("./image.ts");
       finish(await imageLoad(file, options, io));
     });
   clientCommand(image, "push").description(
-    "load an image of docker or podman, without layers that a node has",
+    "upload a local docker or podman image, skipping layers that the cluster has",
   )
     .argument("<ref>", "image")
     .option("--archive <file>", "OCI archive with the image, instead of docker and podman")

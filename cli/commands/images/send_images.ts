@@ -218,7 +218,7 @@ async function* output(
   }
   const { code } = await child.status;
   if (code === 0) return undefined;
-  const reason = printable((await errors).trim().split("\n").at(-1)!) || `ended with ${code}`;
+  const reason = printable((await errors).trim().split("\n").at(-1)!) || `exited with code ${code}`;
   if (hasOutput) throw new CommandError(`Cannot push the image: ${program}: ${reason}`);
   return reason;
 }

@@ -89,7 +89,7 @@ export async function readVerified(path: string, expected?: string): Promise<Can
   const sums = await Deno.readTextFile(list).catch((cause) => {
     const reason = cause instanceof Deno.errors.NotFound ? `there is no ${list}` : cause.message;
     throw new CommandError(
-      `Cannot verify "${path}": ${reason}; get that file of the release, or give --sha256`,
+      `Cannot verify "${path}": ${reason}; download that file from the release, or give --sha256`,
       1,
       { cause },
     );

@@ -55,26 +55,26 @@ export async function networkAdvice(
   const lines: string[] = [];
   if (/^ENABLED=yes$/m.test(read("/etc/ufw/ufw.conf") ?? "")) {
     lines.push(
-      "ufw is active and keeps other machines out until you open ports",
+      "ufw is active and blocks connections from other machines until you open ports",
       `  ${published}`,
       "    ufw allow 8080/tcp",
       "  for the other nodes of a cluster:",
       `    ${cluster.map((port) => `ufw allow ${port}`).join(" && ")}`,
-      "  for volumes with copies:",
+      "  for mirrored volumes:",
       `    ufw allow ${MIRROR_PORTS.first}:${MIRROR_PORTS.last}/tcp`,
     );
   }
   if (await isActive(machine, "firewalld.service")) {
     const change = (flags: string) => `    firewall-cmd --permanent ${flags} && firewall-cmd --reload`;
     lines.push(
-      "firewalld is active and keeps workloads in and other machines out until you open ports",
+      "firewalld is active and blocks connections from workloads and other machines until you open ports",
       "  for the connections of workloads:",
       change(`--zone=trusted --add-interface=${INTERFACE_PREFIX}+`),
       `  ${published}`,
       change("--add-port=8080/tcp"),
       "  for the other nodes of a cluster:",
       change(cluster.map((port) => `--add-port=${port}`).join(" ")),
-      "  for volumes with copies:",
+      "  for mirrored volumes:",
       change(`--add-port=${MIRROR_PORTS.first}-${MIRROR_PORTS.last}/tcp`),
     );
   }

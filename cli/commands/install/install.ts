@@ -98,7 +98,7 @@ export async function install(
   if (advice !== "") await io.out(advice);
   if (options.dryRun) return exitCode.ok;
   const lack = machine.root === "" && steps.length > 0 ? await missingForCopies() : undefined;
-  if (lack !== undefined) await io.out(`this node can hold no volume with copies: ${lack}\n`);
+  if (lack !== undefined) await io.out(`this node cannot store mirrored volumes: ${lack}\n`);
   if (await serviceState(machine) === undefined) {
     const start = `sh -ac '. ${SETTINGS_PATH}; exec hypercore agent'`;
     await io.out(`installed; systemd does not run here, so start the agent with: ${start}\n`);
@@ -117,7 +117,9 @@ export async function uninstall(
 ): Promise<number> {
   checkRoot(machine, options);
   if (hasPackage(machine, options)) {
-    throw new CommandError('Cannot uninstall: it is a package here; run "apt-get remove hypercore"');
+    throw new CommandError(
+      'Cannot uninstall: hypercore was installed as a package; run "apt-get remove hypercore"',
+    );
   }
   const service = await serviceState(machine);
   if (service?.isActive && !options.force) {
@@ -162,7 +164,9 @@ export async function upgrade(
 ): Promise<number> {
   checkRoot(machine, options);
   if (hasPackage(machine, options)) {
-    throw new CommandError('Cannot upgrade: it is a package here; run "apt-get install ./FILE.deb"');
+    throw new CommandError(
+      'Cannot upgrade: hypercore was installed as a package; run "apt-get install ./FILE.deb"',
+    );
   }
   const [binary, to] = [resolve(options.binary), executablePath(options)];
   if (!existsSync(machine.root + to)) {
@@ -204,7 +208,7 @@ async function forPackage<T extends Layout>(
   { io, machine }: { io: Io; machine: Machine },
 ): Promise<T> {
   const path = executablePath(PACKAGE_LAYOUT);
-  await io.out(`the agent is ${path} of the package hypercore\n`);
+  await io.out(`the agent runs ${path}, from the package hypercore\n`);
   return { ...options, ...PACKAGE_LAYOUT, binary: machine.root + path };
 }
 

@@ -312,7 +312,7 @@ Deno.test("beside the Debian package, no command replaces or hides its files", a
   Deno.mkdirSync(`${machine.root}/var/lib/dpkg/info`, { recursive: true });
   Deno.writeTextFileSync(`${machine.root}/var/lib/dpkg/info/hypercore.list`, "");
   const binary = machine.build("2.0.0");
-  assert.match(await machine.run(install, { binary }), /of the package hypercore\nnothing to change/);
+  assert.match(await machine.run(install, { binary }), /from the package hypercore\nnothing to change/);
   await assert.rejects(machine.run(upgrade, { binary }), /apt-get install/);
   await assert.rejects(machine.run(uninstall, {}), /apt-get remove/);
 });

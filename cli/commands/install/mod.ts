@@ -45,7 +45,7 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     )
     .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))
     .addOption(onlyFlag(new Option("--vm", "also install or update what virtual machines need")))
-    .addOption(onlyFlag(new Option("--binary <file>", "another executable than this one")))
+    .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
     .action(async (options) => {
       const { install } = await import("./install.ts");
       finish(await install(options, io));
@@ -54,7 +54,10 @@ export function addInstallCommands(program: Command, io: Io, finish: Finish): vo
     "remove the service and the executable; data stays",
   );
   const layout = addLayoutOptions(removal);
-  addLocalOptions(removal).option("--force", "also while workloads run, which then continue without an agent")
+  addLocalOptions(removal).option(
+    "--force",
+    "uninstall even if workloads are running; they continue without an agent",
+  )
     .action(async (options) => {
       const { uninstall } = await import("./install.ts");
       finish(await uninstall({ ...options, ...layout.opts() }, io));
@@ -77,7 +80,9 @@ function addLayoutOptions(command: Command) {
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(
       onlyFlag(
-        parsed("--prefix <dir>", "directory of bin and share", absolutePath).default(DEFAULT_LAYOUT.prefix),
+        parsed("--prefix <dir>", "installation prefix, which contains bin and share", absolutePath).default(
+          DEFAULT_LAYOUT.prefix,
+        ),
       ),
     )
     .addOption(
@@ -87,5 +92,7 @@ function addLayoutOptions(command: Command) {
         ),
       ),
     )
-    .addOption(onlyFlag(new Option("--root <dir>", "directory that stands for /, to build packages")));
+    .addOption(
+      onlyFlag(new Option("--root <dir>", "install under this directory instead of /, to build packages")),
+    );
 }

@@ -29,7 +29,9 @@ export async function installPackages(options: PackageOptions): Promise<boolean>
   const hasApt = program("apt-get").some(exists);
   if (!hasApt || !await agrees(options)) {
     if (required.length === 0) return false;
-    const wayOut = hasApt ? "--yes installs them" : "there is no apt-get, so install what Debian calls that";
+    const wayOut = hasApt
+      ? "--yes installs them"
+      : "there is no apt-get, so install your distribution's equivalents of these Debian packages";
     throw new CommandError(`Cannot install: this machine lacks ${required.join(", ")}; ${wayOut}`);
   }
   await aptUpdate(options);
@@ -56,10 +58,10 @@ function missingRecommended(
       purpose: "your own certificate authorities",
       paths: program("update-ca-certificates"),
     },
-    { name: "wireguard-tools", purpose: "further nodes", paths: program("wg") },
+    { name: "wireguard-tools", purpose: "clusters of several nodes", paths: program("wg") },
     { name: "openssh-client", purpose: '"node add" and SFTP', paths: program("ssh") },
     { name: "restic", purpose: "backups", paths: program("restic") },
     { name: "catatonit", purpose: "--init", paths: program("catatonit") },
-    ...qemu.map((name) => ({ name, purpose: "volumes with copies", paths: program("qemu-storage-daemon") })),
+    ...qemu.map((name) => ({ name, purpose: "mirrored volumes", paths: program("qemu-storage-daemon") })),
   ].filter(({ paths }) => !paths.some(exists));
 }

@@ -72,7 +72,7 @@ export async function installVm(machine: VmMachine, options: Options): Promise<v
   await io.out(
     `this machine has no KVM: ${problem}\n` +
       `virtual machines start only with "agent --vm-emulation" (HYPERCORE_VM_EMULATION=true in ${SETTINGS_PATH}), ` +
-      "which is slow and no security boundary\n",
+      "which is slow and not a security boundary\n",
   );
 }
 
@@ -81,7 +81,9 @@ async function installPackages(machine: VmMachine, { io, dryRun }: Options): Pro
   if (!machine.hasApt) {
     if (missing.length === 0) return;
     throw new Error(
-      `there is no apt-get; install what Debian calls ${missing.join(", ")}, and repeat the command`,
+      `there is no apt-get; install the equivalents of the Debian packages ${
+        missing.join(", ")
+      }, and repeat the command`,
     );
   }
   const apt = { run: machine.run, io, dryRun };

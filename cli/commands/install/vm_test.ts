@@ -76,7 +76,7 @@ Deno.test("install --vm only names packages in a dry run, without apt, and with 
   using machine = new FakeMachine();
   assert.match(await machine.install({ dryRun: true }), /apt-get install .* crun\ndownload linux-image/);
   machine.hasApt = false;
-  await assert.rejects(machine.install(), /install what Debian calls crun/);
+  await assert.rejects(machine.install(), /equivalents of the Debian packages crun/);
   Object.assign(machine, { hasApt: true, root: "/mnt" });
   assert.match(await machine.install(), /need the packages crun/);
   assert.deepEqual([...machine.calls, ...Deno.readDirSync(machine.dataDir)], []);

@@ -19,7 +19,7 @@ export async function kill(
     [name, name.slice(3), `${number}`].includes(given)
   )?.[1];
   if (signal === undefined) {
-    throw new UsageError(`--signal: "${printable(options.signal)}" is no signal such as HUP or 1`);
+    throw new UsageError(`--signal: "${printable(options.signal)}" is not a signal such as HUP or 1`);
   }
   const isFinal = signal === constants.signals.SIGKILL;
   const targets = await findTargets(names, { verb: "kill", options, io });

@@ -13,21 +13,21 @@ import { parseWorkloadId } from "../../parse/values.ts";
 
 /** Adds `stop` to `parent`: the top level or, as in the Go original, `cluster`. */
 export function addStopCommand(parent: Command, io: Io, finish: Finish): void {
-  targetCommand(parent, "stop").description("stop services until start; stop and remove single workloads")
+  targetCommand(parent, "stop").description("stop services; stop and remove standalone workloads")
     .addOption(graceOption())
-    .option("-v, --volumes", "also delete the volumes of a single workload")
+    .option("-v, --volumes", "also delete the volumes of a standalone workload")
     .action(async (ids, options) => finish(await (await import("./stop.ts")).stop(ids, options, io)));
 }
 
 /** Adds the other commands of this folder. */
 export function addLifecycleCommands(program: Command, io: Io, finish: Finish): void {
-  targetCommand(program, "start").description("start what is stopped")
+  targetCommand(program, "start").description("start stopped services or workloads")
     .action(async (ids, options) => finish(await (await import("./restart.ts")).start(ids, options, io)));
   targetCommand(program, "restart").description("restart in place, one replica at a time")
     .addOption(graceOption())
     .action(async (ids, options) => finish(await (await import("./restart.ts")).restart(ids, options, io)));
-  targetCommand(program, "kill").description("stop at once until start, or send a signal")
-    .addOption(onlyFlag(new Option("-s, --signal <signal>", "such as HUP").default("KILL")))
+  targetCommand(program, "kill").description("force-stop services or workloads, or send them a signal")
+    .addOption(onlyFlag(new Option("-s, --signal <signal>", "signal to send, e.g. HUP").default("KILL")))
     .action(async (ids, options) => finish(await (await import("./kill.ts")).kill(ids, options, io)));
   const removals = {
     down: "remove the project's application; its volumes stay",

@@ -34,7 +34,7 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(
       parsed(
         "--keep-daily <n>",
-        "also keep the last one of N days (default: 30)",
+        "also keep one backup per day for N days (default: 30)",
         (text) => parseCount(text, 0),
       ),
     )
@@ -42,7 +42,11 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
       "--key-file <file>",
       "recovery key, or - for standard input (default: the known one, or a new one)",
     )
-    .addOption(onlyFlag(new Option("--take-over", "write to a target of another cluster, which then stops")))
+    .addOption(
+      onlyFlag(
+        new Option("--take-over", "take over another cluster's target; that cluster stops backing up to it"),
+      ),
+    )
     .addOption(jsonOption())
     .action(async (target, options) => finish(await (await commands()).offsiteSet(target, options, io)));
   clientCommand(offsite, "status").description("show the target and its backups; fails if they are late")
@@ -52,11 +56,11 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).offsiteBackup(options, io)));
   clientCommand(offsite, "restore").description("create a new volume from an offsite backup")
-    .argument("<name>", "or id of the volume that was backed up", storedVolumeName)
+    .argument("<name>", "name or id of the volume that was backed up", storedVolumeName)
     .addOption(at())
     .option(
       "--as <name>",
-      "name of the new volume (default: the same, or with the backup's time if it exists)",
+      "name of the new volume (default: the original name, plus the backup's time if that is taken)",
       storedVolumeName,
     )
     .addOption(jsonOption())
@@ -74,7 +78,9 @@ export function addOffsiteCommands(program: Command, io: Io, finish: Finish): vo
     .option("--key-file <file>", "recovery key (default: asked for, or read from standard input)")
     .addOption(at())
     .addOption(
-      onlyFlag(new Option("--read-only", "never write to the target, for a drill beside the real cluster")),
+      onlyFlag(
+        new Option("--read-only", "never write to the target, to test recovery while the real cluster runs"),
+      ),
     )
     .addOption(jsonOption())
     .action(async (target, options) => finish(await (await commands()).recover(target, options, io)));

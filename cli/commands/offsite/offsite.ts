@@ -59,9 +59,9 @@ export async function offsiteStatus(options: Options, io: Io): Promise<number> {
   const lines = {
     target,
     every: intervalText(everySeconds),
-    keeps: `the newest ${keep}, and the last one of ${keepDaily} days`,
+    keeps: `the newest ${keep}, and one per day for ${keepDaily} days`,
     verified: verifiedAt ?? "not yet",
-    backups: backups.length === 0 ? "none" : `${backups.length}, the oldest of ${backups[0]}`,
+    backups: backups.length === 0 ? "none" : `${backups.length}, the oldest from ${backups[0]}`,
     complete: `${completeAt ?? "none yet"}${late ? " (late)" : ""}`,
     ...problem && { problem },
   };
@@ -156,7 +156,7 @@ export async function recover(
   } catch (error) {
     throw interrupt.error("Cannot recover", () => apiError("Cannot recover", api, error));
   }
-  if (outcome === undefined) throw new CommandError("Cannot recover: the agent's answer has no outcome");
+  if (outcome === undefined) throw new CommandError("Cannot recover: the agent did not report a result");
   const { running, urls, warnings, problems } = outcome;
   const at = formatTime(outcome.atMs);
   const volumes = Object.entries(outcome.volumesAtMs).map(([name, atMs]) => ({ name, at: formatTime(atMs) }))

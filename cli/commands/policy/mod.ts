@@ -44,7 +44,10 @@ export function addPolicyCommands(program: Command, io: Io, finish: Finish): voi
     });
   clientCommand(policy, "explain")
     .description("show which nodes would run a workload, and why others refuse; start nothing")
-    .argument("[file]", "policy file, or the name of a policy on the agent; the cluster's alone without it")
+    .argument(
+      "[file]",
+      "policy file, or the name of a policy on the agent (default: only the cluster's policy)",
+    )
     .addOption(parsed("--image-ref <ref>", "image", parseImageRef))
     .addOption(parsed("--image <ref>", "the same as --image-ref", parseImageRef))
     .addOption(parsed("--cpu <count>", "vCPUs (default: 1)", parseMilliCpus))

@@ -58,7 +58,11 @@ export async function policyShow(options: ClientOptions & { json?: true }, io: I
   if (description !== "") await io.out(`${printable(description, MAX_LINE)}\n`);
   await io.out(`${source}, read ${formatTime(loadedAtMs)}\n`);
   if (reloadError !== "") {
-    await io.err(`hypercore: the file is not in force as it is now: ${printable(reloadError, MAX_LINE)}\n`);
+    await io.err(
+      `hypercore: the policy file could not be reloaded, so its last valid version applies: ${
+        printable(reloadError, MAX_LINE)
+      }\n`,
+    );
   }
   return exitCode.ok;
 }
@@ -86,9 +90,9 @@ export async function policyExplain(
   options: ExplainOptions,
   io: Io,
 ): Promise<number> {
-  if ((options.imageRef ?? options.image) === undefined) throw new UsageError("of which image? Give --image");
+  if ((options.imageRef ?? options.image) === undefined) throw new UsageError("which image? Give --image");
   if (options.alone && file === undefined) {
-    throw new UsageError("--alone: there is no policy file to take alone");
+    throw new UsageError("--alone: needs a policy file");
   }
   const policy = await readPolicy(file, io);
   const api = connectApi(options, io);
@@ -119,7 +123,7 @@ function checkFile(file: string, parser: PolicyParser, io: Io) {
 function explainText(answer: ExplainResponse): string {
   const { name, mode, rules, requestViolations, nodes } = answer;
   const header = name === "" ? "no policy" : `policy ${name} (${mode})`;
-  const asked = rules.length === 0 ? [] : [`of a node: ${rules.join("; ")}`];
+  const asked = rules.length === 0 ? [] : [`node rules: ${rules.join("; ")}`];
   const lines = [
     header,
     ...asked,
@@ -128,7 +132,7 @@ function explainText(answer: ExplainResponse): string {
     ...nodes.length === 0 ? ["there is no node"] : [],
   ].map((line) => `${printable(line, MAX_LINE)}\n`);
   const table = formatTable(
-    ["NODE", "TAKES IT", "SCORE", "BY TERM", "WHY"],
+    ["NODE", "ACCEPTS", "SCORE", "BREAKDOWN", "WHY"],
     nodes.map((node) => [
       node.name,
       node.admitted ? "yes" : "no",
@@ -147,22 +151,22 @@ function whyText(
   { rules, requestViolations }: Pick<ExplainResponse, "rules" | "requestViolations">,
 ): string {
   if (violations.length > 0) return violations.map(violationText).join("; ");
-  if (!admitted && requestViolations.length > 0) return "see the request";
+  if (!admitted && requestViolations.length > 0) return "the request violates the policy";
   return rules.length === 0
-    ? "nothing is asked of it"
-    : `keeps ${rules.length === 1 ? "the rule" : `all ${rules.length} rules`}`;
+    ? "no rules apply"
+    : `meets ${rules.length === 1 ? "the rule" : `all ${rules.length} rules`}`;
 }
 
 function violationText({ rule, reason, advisory }: PolicyViolation): string {
-  return `${rule}: ${reason}${advisory ? " (noted only)" : ""}`;
+  return `${rule}: ${reason}${advisory ? " (not enforced)" : ""}`;
 }
 
 function networkLines(network: NetworkGrant | undefined): string[] {
   if (network === undefined) return [];
   const { limitsEgress, egress, limitsIngress, ingressPorts } = network;
   return [
-    ...limitsEgress ? [`it may reach: ${egress.join("; ") || "nothing"}`] : [],
-    ...limitsIngress ? [`its open ports: ${ingressPorts.join(", ") || "none"}`] : [],
+    ...limitsEgress ? [`allowed egress: ${egress.join("; ") || "nothing"}`] : [],
+    ...limitsIngress ? [`allowed ingress ports: ${ingressPorts.join(", ") || "none"}`] : [],
   ];
 }
 

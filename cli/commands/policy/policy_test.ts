@@ -113,10 +113,10 @@ Deno.test(
     assert.deepEqual(asked, { alone: false, env: ["A="], policyJson: GOOD, image: "web:1" });
     assert.equal(
       out,
-      "policy good (enforce)\nof a node: max_latency_ms 80; nodes n*\nit may reach: nothing\n\n" +
-        "NODE  TAKES IT  SCORE  BY TERM            WHY\n" +
-        "n1    yes       0.750  latency 0.75×1.00  keeps all 2 rules\n" +
-        "n2    no        0.000  -                  rules.max_latency_ms: latency is not known\n",
+      "policy good (enforce)\nnode rules: max_latency_ms 80; nodes n*\nallowed egress: nothing\n\n" +
+        "NODE  ACCEPTS  SCORE  BREAKDOWN          WHY\n" +
+        "n1    yes      0.750  latency 0.75×1.00  meets all 2 rules\n" +
+        "n2    no       0.000  -                  rules.max_latency_ms: latency is not known\n",
     );
     const json = JSON.parse((await against({ policies }, [...args, "--json", "--alone"])).out);
     assert.equal(json.nodes[1].violations[0].rule, "rules.max_latency_ms");
@@ -140,10 +140,10 @@ Deno.test({
   const { code, out } = await against({ policies }, ["policy", "explain", "--image", "web:1"]);
   assert.equal(code, 1);
   assert.match(out, /the request: permissions\.max_cores: too many\n/);
-  assert.match(out, /see the request\n$/);
+  assert.match(out, /the request violates the policy\n$/);
   const bare = await runCli(["policy", "explain", "good.json"], { files });
   assert.equal(bare.code, 2);
-  assert.match(bare.err, /of which image\? Give --image/);
+  assert.match(bare.err, /which image\? Give --image/);
   assert.equal((await runCli(["policy", "explain", "--alone", "--image", "a"], { files })).code, 2);
 });
 
@@ -162,7 +162,7 @@ Deno.test({ ...leaks, name: "policy show prints the policy in force and reload e
   };
   const { out, err } = await against({ policies }, ["policy", "show"]);
   assert.equal(out, "good (enforce) sha256:1\nFor most.\n/etc/p.json, read 2023-11-14T22:13:20.000Z\n");
-  assert.match(err, /the file is not in force as it is now: line 3: bad/);
+  assert.match(err, /the policy file could not be reloaded, so its last valid version applies: line 3: bad/);
   const json = JSON.parse((await against({ policies }, ["policy", "show", "--json"])).out);
   assert.deepEqual(json.policy, JSON.parse(GOOD));
   const none = await against({ policies: { get: () => ({}) } }, ["policy", "show"]);

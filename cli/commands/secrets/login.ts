@@ -69,7 +69,7 @@ async function readCredentials(
     return { username, password: new TextDecoder().decode(input).replace(/\r?\n$/, "") };
   }
   if (!io.stdinIsTerminal) {
-    throw new UsageError("standard input is no terminal: give --username and --password-stdin");
+    throw new UsageError("standard input is not a terminal: give --username and --password-stdin");
   }
   return {
     username: username ?? await readLine("Username: ", io),

@@ -13,8 +13,8 @@ import { clientCommand, jsonOption } from "../../options/mod.ts";
 export function addSecretCommands(program: Command, io: Io, finish: Finish): void {
   const secret = program.command("secret").description("manage the secrets of workloads");
   clientCommand(secret, "set").description("create a secret or replace its value, from standard input")
-    .argument("<name>", "of the secret")
-    .option("--from-file <file>", "read the value from a file, byte by byte")
+    .argument("<name>", "secret name")
+    .option("--from-file <file>", "read the value from a file, exactly as it is")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { secretSet } = await import("./secret.ts");
@@ -27,14 +27,14 @@ export function addSecretCommands(program: Command, io: Io, finish: Finish): voi
       finish(await secretList(options, io));
     });
   clientCommand(secret, "remove").description("remove a secret that nothing uses")
-    .argument("<name>", "of the secret")
+    .argument("<name>", "secret name")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { secretRemove } = await import("./secret.ts");
       finish(await secretRemove(name, options, io));
     });
   clientCommand(program, "login").description("store credentials with which all nodes pull from a registry")
-    .argument("[registry]", "its host (default: docker.io)")
+    .argument("[registry]", "registry host (default: docker.io)")
     .option("-u, --username <name>", "user name; asked for on a terminal")
     .option("--password-stdin", "read the password or token from standard input")
     .option("--list", "list the registries with stored credentials")
@@ -44,7 +44,7 @@ export function addSecretCommands(program: Command, io: Io, finish: Finish): voi
       finish(await (options.list ? loginList(options, io) : login(registry, options, io)));
     });
   clientCommand(program, "logout").description("remove the credentials for a registry")
-    .argument("[registry]", "its host (default: docker.io)")
+    .argument("[registry]", "registry host (default: docker.io)")
     .addOption(jsonOption())
     .action(async (registry, options) => {
       const { logout } = await import("./login.ts");

@@ -24,7 +24,9 @@ export async function secretSet(
   if (name.includes("=")) {
     throw new UsageError("give only the name: the value is read from standard input or --from-file");
   }
-  if (!isSecretName(name)) throw new UsageError(`"${printable(name)}" is no name: ${SECRET_NAME_RULE}`);
+  if (!isSecretName(name)) {
+    throw new UsageError(`"${printable(name)}" is not a valid secret name: ${SECRET_NAME_RULE}`);
+  }
   const value = options.fromFile === undefined
     ? await readValue(name, io)
     : await readFile(options.fromFile, name);

@@ -20,7 +20,7 @@ export async function attest(node: string | undefined, options: AttestOptions, i
     throw new UsageError("--type workload needs --workload ID");
   }
   if (type !== undefined && type !== "workload" && workload !== undefined) {
-    throw new UsageError(`--workload and --type ${type} exclude each other`);
+    throw new UsageError(`--workload and --type ${type} cannot be used together`);
   }
   const api = connectApi(options, io);
   const answer = await api.client(BeaconService).attest(

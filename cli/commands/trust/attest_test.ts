@@ -44,7 +44,7 @@ Deno.test("attest prints a node's statement and exits by its verification", asyn
     const [args, message] of [
       [[], /which node\?/],
       [["n2", "--type", "workload"], /--type workload needs --workload/],
-      [["n2", "--type", "state-hash", "--workload", "w"], /exclude each other/],
+      [["n2", "--type", "state-hash", "--workload", "w"], /cannot be used together/],
       [["n2", "--type", "all"], /Allowed choices are node-identity, state-hash, workload/],
     ] as [string[], RegExp][]
   ) {

@@ -54,7 +54,7 @@ function addAttestCommand(program: Command, io: Io, finish: Finish): void {
   addLocalOptions(program.command("attest")).description(
     "request a signed statement from a node and verify it",
   )
-    .argument("[node]", "name or id; where the workload runs, when one is given")
+    .argument("[node]", "node name or id (default with --workload: the workload's node)")
     .addOption(new Option("--type <type>", "kind of statement (default: node-identity)").choices(types))
     .addOption(parsed("--workload <id>", "workload to attest, by id or name", parseWorkloadId))
     .addOption(jsonOption())

@@ -72,7 +72,7 @@ export async function proofVerify(
     return await printVerdict(await verifyFile(options.file, options, io), options, io);
   }
   for (const [flag, value] of [["--public-key", options.publicKey], ["--node-id", options.nodeId]]) {
-    if (value !== undefined) throw new UsageError(`${flag} goes with --file only`);
+    if (value !== undefined) throw new UsageError(`${flag} requires --file`);
   }
   const id = requireId(given ?? options.id);
   const api = connectApi(options, io);
@@ -135,7 +135,7 @@ async function printVerdict(verdict: ShownVerdict, options: { json?: true }, io:
         `workload  ${workloadId}`,
         `node      ${nodeId}`,
         `proofs    ${summary.count}${
-          summary.dropped > 0n ? `, and ${summary.dropped} behind a checkpoint` : ""
+          summary.dropped > 0n ? `, and ${summary.dropped} summarized in a checkpoint` : ""
         }`,
         `time      ${seconds(Number(summary.wallMs), 1e3)}, up to generation ${summary.generation}`,
         `cpu       ${seconds(Number(summary.cpuUs), 1e6)}`,

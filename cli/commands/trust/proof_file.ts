@@ -46,7 +46,7 @@ export async function verifyFile(
     badSeq: message.badSeq ?? 0n,
     ...(!isAnchored && {
       note:
-        `that ${subject.nodeId} is the node you mean is for you to know: see "hypercore identity show" on it, and --node-id`,
+        `the signer ${subject.nodeId} was not compared with a node you trust; get that node's id with "hypercore identity show", and pass it as --node-id`,
     }),
   };
 
@@ -54,7 +54,7 @@ export async function verifyFile(
     if ("reason" in read) return { result: "INVALID", reason: read.reason };
     const { claim, workload, lines } = read;
     if (options.nodeId !== undefined && claim.nodeId !== options.nodeId) {
-      return { result: "INVALID", reason: `it is of node ${claim.nodeId}` };
+      return { result: "INVALID", reason: `it comes from node ${claim.nodeId}` };
     }
     const identity = verifyClaim(claim);
     if (key !== undefined && !("keys" in identity && identity.keys.some((each) => isSameBytes(each, key)))) {

@@ -88,7 +88,7 @@ Deno.test("an exported file is verified without an agent", async () => {
       });
     const bare = await verify();
     assert.deepEqual([bare.code, bare.out.split("\n")[0]], [0, "VALID"]);
-    assert.match(bare.err, /is for you to know/);
+    assert.match(bare.err, /was not compared with a node you trust/);
     for (
       const anchor of [["--public-key", identity.publicKey.toBase64()], ["--public-key", "/k.pem"], [
         "--node-id",
@@ -103,7 +103,7 @@ Deno.test("an exported file is verified without an agent", async () => {
       (await verify("--public-key", other.publicKey.toBase64())).out,
       /^INVALID: its node never had the given key/,
     );
-    assert.match((await verify("--node-id", other.nodeId)).out, /^INVALID: it is of node/);
+    assert.match((await verify("--node-id", other.nodeId)).out, /^INVALID: it comes from node/);
     assert.equal((await verify("--public-key", "/none")).code, 2);
     assert.equal((await verify("--hash", "xyz")).code, 2);
   });
@@ -134,7 +134,7 @@ Deno.test("proof commands refuse missing and extra arguments", async () => {
     const [args, message] of [
       [["proof", "verify"], /which workload/],
       [["proof", "show"], /which workload/],
-      [["proof", "verify", "w", "--public-key", "x"], /--public-key goes with --file only/],
+      [["proof", "verify", "w", "--public-key", "x"], /--public-key requires --file/],
       [["proof", "verify", "w", "--file", "x"], /an id or --file, not both/],
     ] as [string[], RegExp][]
   ) {

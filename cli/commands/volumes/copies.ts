@@ -40,9 +40,9 @@ export async function volumeDefault(options: Options, io: Io): Promise<number> {
   const api = connectApi(options, io);
   const client = api.client(MirrorService);
   const { copies } = options.copies === undefined
-    ? await client.getDefault({}).catch(api.failure("Cannot read the default of volumes"))
+    ? await client.getDefault({}).catch(api.failure("Cannot read the default number of copies"))
     : await client.setDefault({ copies: options.copies }).catch(
-      api.failure("Cannot set the default of volumes"),
+      api.failure("Cannot set the default number of copies"),
     );
   await io.out(options.json ? `${JSON.stringify({ copies })}\n` : `copies of new volumes: ${copies}\n`);
   return exitCode.ok;

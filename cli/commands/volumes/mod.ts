@@ -23,7 +23,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeList(options, io));
     });
   clientCommand(volume, "inspect").description("print everything known about a volume, as JSON")
-    .argument("<name>", "of the volume", storedVolumeName)
+    .argument("<name>", "volume name", storedVolumeName)
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeInspect } = await import("./volume.ts");
@@ -31,7 +31,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
     });
   addCopyCommands(volume, io, finish);
   clientCommand(volume, "backup").description("back up a volume to another node now")
-    .argument("<name>", "of the volume", storedVolumeName)
+    .argument("<name>", "volume name", storedVolumeName)
     .option("--node <node>", "its node, if several have a volume with this name")
     .addOption(jsonOption())
     .action(async (name, options) => {
@@ -39,11 +39,11 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       finish(await volumeBackup(name, options, io));
     });
   clientCommand(volume, "restore").description("create a new volume from a backup")
-    .argument("<name>", "or id of the volume that was backed up", storedVolumeName)
+    .argument("<name>", "name or id of the volume that was backed up", storedVolumeName)
     .addOption(parsed("--at <time>", "the newest backup up to this time (default: the newest)", parseTime))
     .option(
       "--as <name>",
-      "name of the new volume (default: the same, or with the backup's time if it exists)",
+      "name of the new volume (default: the original name, plus the backup's time if that is taken)",
       storedVolumeName,
     )
     .option("--node <node>", "node of the new volume (default: this agent's)")
@@ -52,17 +52,17 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
       const { volumeRestore } = await import("./volume.ts");
       finish(await volumeRestore(name, options, io));
     });
-  clientCommand(volume, "acknowledge").description("end the announcement that a volume was restored")
-    .argument("<name>", "of the volume", storedVolumeName)
+  clientCommand(volume, "acknowledge").description("dismiss the notice that a volume was restored")
+    .argument("<name>", "volume name", storedVolumeName)
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeAcknowledge } = await import("./volume.ts");
       finish(await volumeAcknowledge(name, options, io));
     });
   clientCommand(volume, "remove").description("delete a volume and its data")
-    .argument("<name>", "of the volume", storedVolumeName)
+    .argument("<name>", "volume name", storedVolumeName)
     .option("--node <node>", "its node, if several have a volume with this name")
-    .option("--lost", "give it up although its data is missing on its node, so that the name is free")
+    .option("--lost", "forget a volume whose data is missing on its node, to free its name")
     .option("--backups", "delete its backups, and not the volume")
     .addOption(jsonOption())
     .action(async (name, options) => {
@@ -72,7 +72,7 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(volume, "export").description(
     "write the files of a volume to standard output, as a tar archive",
   )
-    .argument("<name>", "of the volume", storedVolumeName)
+    .argument("<name>", "volume name", storedVolumeName)
     .option("--node <node>", "its node, if several have a volume with this name")
     .action(async (name, options) => {
       const { volumeExport } = await import("./volume.ts");
@@ -81,8 +81,8 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
   clientCommand(volume, "import").description(
     "create a volume with the files of a tar archive from standard input",
   )
-    .argument("<name>", "of the new volume", storedVolumeName)
-    .option("--node <node>", "node for it; the agent's own by default")
+    .argument("<name>", "name of the new volume", storedVolumeName)
+    .option("--node <node>", "node of the new volume (default: this agent's)")
     .addOption(jsonOption())
     .action(async (name, options) => {
       const { volumeImport } = await import("./volume.ts");
@@ -93,15 +93,15 @@ export function addVolumeCommands(program: Command, io: Io, finish: Finish): voi
 function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
   const load = () => import("./copies.ts");
   const copies = () =>
-    onlyFlag(parsed("--copies <count>", "nodes that have each write, 1 to 3", parseCopies));
-  clientCommand(volume, "set").description("mirror a volume to other nodes, end that, or enlarge it")
-    .argument("<name>", "of the volume", storedVolumeName)
+    onlyFlag(parsed("--copies <count>", "number of nodes that keep a live copy, 1 to 3", parseCopies));
+  clientCommand(volume, "set").description("change a volume's number of copies, or enlarge a mirrored volume")
+    .argument("<name>", "volume name", storedVolumeName)
     .addOption(copies())
     .addOption(onlyFlag(parsed("--size <bytes>", "size of a mirrored volume, e.g. 50g", parseVolumeSize)))
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));
   clientCommand(volume, "compare").description("compare the copies of a mirrored volume now")
-    .argument("<name>", "of the volume", storedVolumeName)
+    .argument("<name>", "volume name", storedVolumeName)
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeCompare(name, options, io)));
   clientCommand(volume, "default").description("show or set the number of copies of new volumes")

@@ -143,7 +143,7 @@ export async function volumeExport(
   io: Io,
 ): Promise<number> {
   if (io.stdoutIsTerminal) {
-    throw new UsageError("an archive is no text: redirect standard output to a file");
+    throw new UsageError("cannot write an archive to a terminal: redirect standard output to a file");
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);

@@ -20,7 +20,7 @@ Deno.test("mounts are written as in Docker", () => {
     const [text, reason] of [
       ["./srv:/www", /neither a volume nor an absolute path/],
       ["pg", /not NAME:\/path/],
-      ["pg:/a:rx", /"rx" is no option/],
+      ["pg:/a:rx", /"rx" is not a volume option/],
       ["p g:/a", /"p g" is not a valid volume name/],
       ["pg:data", /not an absolute path/],
     ] as const
@@ -35,7 +35,7 @@ Deno.test("mounts are written as in Docker", () => {
     /normalized relative path within the volume/,
   );
   assert.throws(() => parseVolume("/srv/dev:/dev"), /belongs to the kernel/);
-  assert.throws(() => parseMount("type=bind,from=/srv"), /"from" is none of/);
+  assert.throws(() => parseMount("type=bind,from=/srv"), /"from" is not one of/);
   assert.throws(() => parseMount("type=nfs,source=a,target=/a"), /unknown type "nfs"/);
 });
 

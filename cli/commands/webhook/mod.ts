@@ -18,7 +18,7 @@ export function addWebhookCommands(program: Command, io: Io, finish: Finish): vo
     .addOption(
       parsed(
         "--after <time>",
-        "report what lasts this long",
+        "report only problems that last this long",
         (text) => parseDuration(text, { minMs: 1_000, maxMs: 86_400_000 }),
       ).default(30_000, "30s"),
     )
@@ -29,7 +29,7 @@ export function addWebhookCommands(program: Command, io: Io, finish: Finish): vo
   )
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).webhookStatus(options, io)));
-  clientCommand(webhook, "remove").description("end the reports, and forget the URL")
+  clientCommand(webhook, "remove").description("stop reporting, and forget the URL")
     .addOption(jsonOption())
     .action(async (options) => finish(await (await commands()).webhookRemove(options, io)));
 }

@@ -47,7 +47,7 @@ function statusText(status: WebhookStatus, { json }: Options): string {
     return `${toJsonString(WebhookStatusSchema, status, { alwaysEmitImplicit: true, prettySpaces: 2 })}\n`;
   }
   return formatLines([
-    `${status.sender} reports what lasts ${status.afterSeconds}s`,
+    `${status.sender} reports problems that last ${status.afterSeconds}s`,
     status.problem || "the last message was delivered",
     ...status.reported.map(({ kind, subject, text }) => `reported: ${kind} ${subject}: ${text}`),
   ]);

@@ -41,7 +41,7 @@ interface Copy {
 export async function cp(source: string, target: string, options: CopyOptions, io: Io): Promise<number> {
   const [from, to] = [parsePlace(source), parsePlace(target)];
   if ((from === undefined) === (to === undefined)) {
-    throw new UsageError("one of the two must be in a workload, such as web:/etc/hosts");
+    throw new UsageError("either the source or the target must be in a workload, such as web:/etc/hosts");
   }
   const place = (from ?? to)!;
   [place.id] = await resolveNames([place.id], { options, io });
@@ -227,5 +227,5 @@ async function typeOf(path: string): Promise<LocalTarget["type"]> {
   if (found === undefined) return "nothing";
   if (found.isDirectory) return "directory";
   if (found.isFile) return "file";
-  throw new Error(`"${path}" is no regular file`);
+  throw new Error(`"${path}" is not a regular file`);
 }

@@ -26,7 +26,7 @@ Deno.test("cp writes to the target of a link, and replaces no device", async () 
 
     await new Deno.Command("mkfifo", { args: [`${dir}/fifo`] }).output();
     const refused = await against({ files }, ["cp", "web:/conf", `${dir}/fifo`]);
-    assert.match(refused.err, /fifo" is no regular file/);
+    assert.match(refused.err, /fifo" is not a regular file/);
     assert.equal((await Deno.stat(`${dir}/fifo`)).isFifo, true);
   } finally {
     await Deno.remove(dir, { recursive: true });

@@ -29,7 +29,7 @@ export async function readEnvironment(
     const value = entry.includes("=") ? undefined : io.env(entry);
     if (entry.includes("=")) entries.push(entry);
     else if (value !== undefined) entries.push(`${entry}=${value}`);
-    else await io.err(`hypercore: ${entry} is not set here, so it is not passed on\n`);
+    else await io.err(`hypercore: ${entry} is not set in your environment, so it is not passed on\n`);
   }
   return entries;
 }

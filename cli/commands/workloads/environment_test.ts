@@ -26,7 +26,9 @@ Deno.test("files and flags set variables; a name alone copies its value", async 
     await readEnvironment({ env: ["D=flag", "SECRET"], envFile: ["a.env", "b.env"] }, world),
     ["A=2", "B='quoted' # kept", "C=from here", "E=", "D=flag", "SECRET=s3cret"],
   );
-  assert.deepEqual(world.warnings, ["hypercore: MISSING is not set here, so it is not passed on\n"]);
+  assert.deepEqual(world.warnings, [
+    "hypercore: MISSING is not set in your environment, so it is not passed on\n",
+  ]);
 });
 
 Deno.test("an error in an environment file names file and line, not the value", async () => {

@@ -38,7 +38,7 @@ export function parseHac(text: string): HacFile {
     const keys = Object.hasOwn(SECTIONS, section) ? SECTIONS[section] : undefined;
     if (keys === undefined) throw new Error(`unknown section [${printable(section)}]`);
     if (typeof table !== "object" || table === null || Array.isArray(table)) {
-      throw new Error(`${section} is no table`);
+      throw new Error(`${section} is not a table`);
     }
     for (const [key, value] of Object.entries(table)) {
       if (!Object.hasOwn(keys, key)) throw new Error(`unknown key ${section}.${printable(key)}`);

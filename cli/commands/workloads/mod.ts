@@ -32,7 +32,7 @@ export const FREQUENT_COMMANDS: ReadonlyMap<string, typeof addList> = new Map(
 export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): void {
   const spawn = parent.command("spawn").description("start a workload");
   const readSpawnOptions = addSpawnOptions(spawn);
-  addClientOptions(spawn).argument("[image...]", "the image, and after -- what replaces its command")
+  addClientOptions(spawn).argument("[image...]", "the image, optionally followed by -- and a command")
     .usage("[options] IMAGE [-- ARGUMENT…]")
     .action(async (words, options) => {
       const { spawn } = await import("./spawn.ts");
@@ -43,9 +43,11 @@ export function addWorkloadCommands(parent: Command, io: Io, finish: Finish): vo
 }
 
 function addList(parent: Command, io: Io, finish: Finish): void {
-  clientCommand(parent, "list").alias("ps").description("list workloads; in a project's folder, its own")
+  clientCommand(parent, "list").alias("ps").description(
+    "list workloads; in a project's folder, only that project's",
+  )
     .argument("[ids...]", "only these services, applications or workloads")
-    .option("-A, --all-apps", "those of the whole cluster, also in a project's folder")
+    .option("-A, --all-apps", "list all workloads of the cluster, even in a project's folder")
     .addOption(impliedOption("-a, --all"))
     .addOption(jsonOption())
     .option("-q, --quiet", "ids only")
@@ -86,7 +88,7 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
     "show the resource use of workloads, refreshed on a terminal",
   )
     .argument("[ids...]", "ids or names; all workloads by default")
-    .option("--no-stream", "print it once")
+    .option("--no-stream", "print once instead of refreshing")
     .addOption(jsonOption())
     .action(async (ids, options) => {
       const { stats } = await import("./stats.ts");
@@ -106,7 +108,7 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
       const { inspect } = await import("./inspect.ts");
       finish(await inspect(id ?? options.id, options, io));
     });
-  clientCommand(program, "port-forward").description("reach ports of a workload at 127.0.0.1 of this machine")
+  clientCommand(program, "port-forward").description("forward local ports (127.0.0.1) to a workload")
     .argument("<id>", "service of the project, APP/SERVICE, or a workload")
     .argument("<ports...>", "PORT, LOCAL:PORT, or :PORT for any free local port")
     .action(async (id, ports, options) => {
@@ -129,7 +131,7 @@ export function addRunningWorkloadCommands(program: Command, io: Io, finish: Fin
 }
 
 function addRun(parent: Command, io: Io, finish: Finish): void {
-  const run = parent.command("run").description("run a command in a new container until its end");
+  const run = parent.command("run").description("run a one-off command in a new container");
   const readRunOptions = addRunOptions(run);
   addClientOptions(run).passThroughOptions()
     .argument("[image...]", "a service of the project or an image, and the command")
@@ -145,15 +147,18 @@ function addExec(parent: Command, io: Io, finish: Finish): void {
     .addOption(parsed("--id <id>", "the workload, instead of the first argument", parseWorkloadId))
     .option("-i, --interactive", "connect standard input")
     .option("-t, --tty", "allocate a terminal")
-    .option("-T, --no-tty", "allocate none, which a service of the project gets on a terminal")
+    .option(
+      "-T, --no-tty",
+      "do not allocate a terminal (a service gets one by default when run from a terminal)",
+    )
     .addOption(
       collected(
         "-e, --env <K=V|K>",
-        "environment variable; K alone takes its value from here",
+        "environment variable; K alone takes its value from your environment",
         parseEnvEntry,
       ),
     )
-    .option("-u, --user <user[:group]>", "run as, by name or number")
+    .option("-u, --user <user[:group]>", "user to run as, by name or uid")
     .option("-w, --workdir <dir>", "working directory")
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q")
     .passThroughOptions()

@@ -160,7 +160,9 @@ export function spawnRequest(
 function networkFields(names?: string[]): Pick<SpawnMessage, "networks" | "networkMode"> {
   const networkMode = names?.find(isNetworkMode);
   if (networkMode === undefined) return { networks: names };
-  if (names!.length > 1) throw new UsageError(`--network ${printable(networkMode)} excludes other networks`);
+  if (names!.length > 1) {
+    throw new UsageError(`--network ${printable(networkMode)} cannot be combined with other networks`);
+  }
   return { networkMode };
 }
 
@@ -180,10 +182,13 @@ export function addRunOptions(command: Command): () => RunOptions {
   addKernelOptions(command);
   addPlacementOptions(command);
   addResourceOptions(command);
-  command.option("-T, --no-tty", "allocate no terminal, which a service gets on one");
-  const whole = command.option("--rm", "remove the container after its end")
+  command.option(
+    "-T, --no-tty",
+    "do not allocate a terminal (a service gets one by default when run from a terminal)",
+  );
+  const whole = command.option("--rm", "remove the container when it exits")
     .option("--no-deps", "do not start the services that a service depends on")
-    .addOption(onlyFlag(new Option("-y, --yes", "allow what the project reaches outside itself")))
+    .addOption(onlyFlag(new Option("-y, --yes", "allow access outside the project without asking")))
     .addOption(impliedOption("--build"))
     .option("--detach-keys <keys>", "key sequence that detaches", "ctrl-p,ctrl-q");
   return () => whole.opts();
@@ -221,7 +226,7 @@ function addProgramOptions(command: Command) {
     .addOption(
       collected(
         "-e, --env <K=V|K>",
-        "environment variable; K alone takes its value from here",
+        "environment variable; K alone takes its value from your environment",
         parseEnvEntry,
       ),
     )
@@ -243,10 +248,10 @@ function addProgramOptions(command: Command) {
     )
     .addOption(collected("--runtime-option <K=V>", "option of the runtime", parsePair))
     .addOption(
-      new Option("--provider <name>", `run it in a virtual machine of ${VM_PROVIDERS.join(", ")}`),
+      new Option("--provider <name>", `run it in a virtual machine, with one of ${VM_PROVIDERS.join(", ")}`),
     )
     .addOption(
-      new Option("--userns <mode>", "host: root in the workload is the host's, for images that need it")
+      new Option("--userns <mode>", "host: root in the workload is root on the host, for images that need it")
         .choices(["host"] as const),
     )
     .addOption(new Option("-t, --tty", "allocate a terminal"))
@@ -275,12 +280,12 @@ function addSecurityOptions(command: Command) {
     .addOption(namespaceOption("--pid <mode>", "processes"))
     .addOption(namespaceOption("--ipc <mode>", "shared memory"))
     .addOption(namespaceOption("--uts <mode>", "host name"))
-    .addOption(namespaceOption("--cgroupns <mode>", "view of the cgroups"))
+    .addOption(namespaceOption("--cgroupns <mode>", "cgroup namespace"))
     .option("--read-only", "make its root file system read-only; volumes stay writable")
     .addOption(
       collected(
         "--security-opt <key=value>",
-        "no-new-privileges=false, seccomp=FILE, apparmor=PROFILE, or unconfined for these two and systempaths",
+        "no-new-privileges=false, seccomp=FILE|unconfined, apparmor=PROFILE|unconfined or systempaths=unconfined",
         parseSecurityOpt,
       ),
     );
@@ -321,7 +326,7 @@ function addKernelOptions(command: Command) {
     .addOption(
       parsed(
         "--memory-reservation <bytes>",
-        "memory that it keeps when the node runs out, e.g. 256m (default: none)",
+        "memory guaranteed to it when the node runs low, e.g. 256m (default: none)",
         parseBytes,
       ),
     );
@@ -335,7 +340,7 @@ function addPlacementOptions(command: Command) {
     .addOption(
       new Option(
         "--policy <file|name>",
-        "policy that tightens the cluster's: a file, or a name on the agent",
+        "policy to apply in addition to the cluster's: a file, or a name on the agent",
       ),
     )
     .addOption(new Option("--node <name>", "run on this node only, by name or id"))
@@ -385,7 +390,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       parsed(
         "--connections-limit <count>",
-        "maximum number of open connections to others (default: a share of the node)",
+        "maximum number of open outgoing connections (default: a share of the node)",
         (text) => parseInteger(text, 1, 32_768),
       ),
     )
@@ -414,7 +419,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       collected(
         "-v, --volume <name:path[:ro]>",
-        "volume, which keeps its data; also :copies=2,size=10g",
+        "mount a persistent volume; append :copies=2,size=10g to mirror it",
         parseVolume,
       ),
     )
@@ -425,7 +430,7 @@ function addResourceOptions(command: Command) {
         parseMount,
       ),
     )
-    .addOption(collected("--tmpfs <path[:options]>", "folder in memory, e.g. /run:exec,size=64m", parseTmpfs))
+    .addOption(collected("--tmpfs <path[:options]>", "mount a tmpfs, e.g. /run:exec,size=64m", parseTmpfs))
     .addOption(
       parsed(
         "--backup <every=…,stores=…,keep=…,restore-after=…>",
@@ -476,7 +481,7 @@ function addRequestOptions(command: Command) {
     .addOption(
       parsed(
         "--sleep-after <duration>",
-        "stops it after this time without requests, until the next one (default: never)",
+        "stop it after this time without requests; the next request wakes it (default: never)",
         parseSleepAfter,
       ),
     )
@@ -491,7 +496,7 @@ function addHealthOptions(command: Command) {
     .addOption(
       parsed(
         "--restart <policy>",
-        "no, on-failure[:N] or always; exit code 0 completes it unless always (default: on-failure)",
+        "no, on-failure[:N] or always; only always restarts it after exit code 0 (default: on-failure)",
         parseRestart,
       ),
     )
@@ -586,12 +591,12 @@ function healthRequest(
     name.startsWith("health") && value !== undefined
   );
   if (healthcheck === false) {
-    if (isGiven) throw new UsageError("--no-healthcheck and the --health flags exclude each other");
+    if (isGiven) throw new UsageError("--no-healthcheck and the --health flags cannot be used together");
     return { test: ["NONE"] };
   }
   if (!isGiven) return undefined;
   if (healthCmd !== undefined && healthHttp !== undefined) {
-    throw new UsageError("--health-cmd and --health-http exclude each other");
+    throw new UsageError("--health-cmd and --health-http cannot be used together");
   }
   return {
     test: healthCmd === undefined ? [] : ["CMD-SHELL", healthCmd],
@@ -625,7 +630,7 @@ export function parseSecurityOpt(text: string): SecurityOpt {
   throw new Error(
     `"${
       printable(text)
-    }" is none of no-new-privileges=true|false, seccomp=unconfined|FILE, apparmor=unconfined|PROFILE, systempaths=unconfined`,
+    }" is not one of no-new-privileges=true|false, seccomp=unconfined|FILE, apparmor=unconfined|PROFILE, systempaths=unconfined`,
   );
 }
 

@@ -83,7 +83,7 @@ export class ModelReader {
         throw new Error(`the variables make the files longer than ${MAX_EXPANDED_LENGTH} characters`);
       }
       for (const name of missing) {
-        this.options.notes.add(value, `the variable ${name} is not set, and replaced by nothing`);
+        this.options.notes.add(value, `the variable ${name} is not set, and defaults to an empty string`);
       }
       return result;
     });
@@ -176,7 +176,7 @@ export class ModelReader {
           if (other !== undefined && JSON.stringify(plain(other)) !== JSON.stringify(plain(value))) {
             throw invalid(
               other,
-              `the included file ${printable(value.source.file)}:${value.line} has another one`,
+              `the included file ${printable(value.source.file)}:${value.line} defines it differently`,
             );
           }
           entries.set(name, value);

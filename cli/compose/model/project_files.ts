@@ -94,7 +94,7 @@ export function parseApplicationName(text: string): string {
   throw new Error(
     `"${
       printable(text)
-    }" is no name for an application: up to ${MAX_NAME_LENGTH} of a-z, 0-9 and -, not at either end`,
+    }" is not a valid application name: up to ${MAX_NAME_LENGTH} of a-z, 0-9 and -, with no - at either end`,
   );
 }
 

@@ -226,7 +226,7 @@ function closingBrace(text: string, start: number): number {
     if (text[at] === "{") open++;
     if (text[at] === "}" && --open === 0) return at;
   }
-  throw new Error(`"${printable(text.slice(start - 2))}" has no closing brace; a $ itself is written $$`);
+  throw new Error(`"${printable(text.slice(start - 2))}" has no closing brace; write $$ for a literal $`);
 }
 
 /** Returns the value of a `${…}` expression, given without `${` and `}`. */
@@ -241,7 +241,7 @@ function substitute(
   const name = nameAt(expression, 0);
   const [, colon, operator, operand] = /^(:?)([-?+])([^]*)$/.exec(expression.slice(name.length)) ?? [];
   if (name === "" || (operator === undefined && name !== expression)) {
-    throw new Error(`"\${${printable(expression)}}" is no variable; a $ itself is written $$`);
+    throw new Error(`"\${${printable(expression)}}" is not a valid variable; write $$ for a literal $`);
   }
   if (operator === undefined) return read(name);
   const value = lookup(name);

@@ -31,9 +31,9 @@ Deno.test("invalid and required variables are refused with the reason", () => {
   for (
     const [text, reason] of [
       ["${FOO", "has no closing brace"],
-      ["${}", "is no variable"],
-      ["${ FOO }", "is no variable"],
-      ["${FOO:bar}", "is no variable"],
+      ["${}", "is not a valid variable"],
+      ["${ FOO }", "is not a valid variable"],
+      ["${FOO:bar}", "is not a valid variable"],
       ["${NO:?give ${FOO}}", "the variable NO is not set: give foo"],
       ["${EMPTY:?}", "the variable EMPTY is not set"],
       ["${NO:-".repeat(40) + "}".repeat(40), "more than 32 variables are nested"],

@@ -39,7 +39,9 @@ function readContents(
     const target = isLong ? entryOf(item, "target") : undefined;
     const path = target === undefined ? name : textOf(target);
     const definition = entriesOf(entryOf(draft.project.model, section)).get(name);
-    if (definition === undefined) throw invalid(item, `there is no "${printable(name)}" below ${section}`);
+    if (definition === undefined) {
+      throw invalid(item, `there is no "${printable(name)}" in the top-level ${section}`);
+    }
     const access = isLong ? givenAccess(item) : {};
     const file = path.startsWith("/") ? path : `${folder}${path}`;
     draft.template.files.push(

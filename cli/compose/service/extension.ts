@@ -48,7 +48,7 @@ export const EXTENSION_KEYS: KeyReaders = {
 export function readExtension(value: Value, draft: ServiceDraft): void {
   for (const [key, entry] of entriesOf(value)) {
     if (!Object.hasOwn(EXTENSION_KEYS, key)) {
-      throw invalid(entry, `it is none of ${Object.keys(EXTENSION_KEYS).join(", ")}`);
+      throw invalid(entry, `it is not one of ${Object.keys(EXTENSION_KEYS).join(", ")}`);
     }
     if (!isNull(entry)) EXTENSION_KEYS[key](entry, draft);
   }

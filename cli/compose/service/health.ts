@@ -48,7 +48,7 @@ function testOf(value: Value): HealthCheck["test"] {
   // As in Docker, words after the shell command become its positional parameters.
   if (test[0] === "CMD-SHELL" && test.length > 2) return ["CMD", "/bin/sh", "-c", ...test.slice(1)];
   if (["CMD", "CMD-SHELL"].includes(test[0]) && test.length > 1) return test;
-  throw invalid(value, "a list begins with CMD, CMD-SHELL or NONE, and has a command after the first two");
+  throw invalid(value, "the list must be NONE, or CMD or CMD-SHELL followed by a command");
 }
 
 /**
@@ -58,6 +58,6 @@ function testOf(value: Value): HealthCheck["test"] {
 function timeOf(value: Value, { notes }: ServiceDraft["project"]): number {
   const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: MAX_HEALTH_MS }));
   if (ms === 0 || ms >= MIN_HEALTH_MS) return ms;
-  notes.add(value, `the shortest time is ${MIN_HEALTH_MS / 1000} s, which is used`);
+  notes.add(value, `it is raised to the minimum of ${MIN_HEALTH_MS / 1000} s`);
   return MIN_HEALTH_MS;
 }

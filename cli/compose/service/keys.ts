@@ -101,7 +101,7 @@ export const PROCESS_KEYS: KeyReaders = {
     const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: 366 * 86_400_000 }));
     template.stopGraceMs = Math.min(ms, MAX_GRACE_MS);
     if (ms > MAX_GRACE_MS) {
-      project.notes.add(value, `a service gets at most ${MAX_GRACE_MS / 60_000} minutes to end`);
+      project.notes.add(value, `a service gets at most ${MAX_GRACE_MS / 60_000} minutes to stop`);
     }
   },
   restart(value, { section, template }) {
@@ -140,7 +140,7 @@ export const SECURITY_KEYS: KeyReaders = {
   security_opt(value, { project, template }) {
     const options = itemsOf(value).filter((item) => {
       const isLabel = /^label[:=]/.test(textOf(item));
-      if (isLabel) project.notes.add(item, "labels of SELinux have no effect");
+      if (isLabel) project.notes.add(item, "SELinux labels have no effect");
       return !isLabel;
     });
     const readTextFile = (path: string) =>
@@ -253,13 +253,13 @@ export const DEPLOY_KEYS: KeyReaders = {
     if (job !== undefined) {
       project.notes.add(
         value,
-        `it counts as ${mode}; the restart policy decides whether a replica completes`,
+        `it is treated as ${mode}; the restart policy decides whether a replica completes`,
       );
     }
   },
   endpoint_mode() {},
   labels(value, { project }) {
-    project.notes.add(value, "policies select by the service's own labels, not by these");
+    project.notes.add(value, "policies ignore deploy.labels; they match the service's labels");
   },
   resources(value, draft) {
     for (const [key, entry] of entriesOf(entryOf(value, "limits"))) {
@@ -279,7 +279,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     const attempts = entryOf(value, "max_attempts");
     const text = condition === undefined ? "any" : textOf(condition);
     if (!Object.hasOwn(RESTART_POLICIES, text)) {
-      throw invalid(condition!, `"${printable(text)}" is none of none, on-failure and any`);
+      throw invalid(condition!, `"${printable(text)}" is not valid; use none, on-failure or any`);
     }
     const policy = RESTART_POLICIES[text];
     template.restart = policy;
@@ -288,14 +288,17 @@ export const DEPLOY_KEYS: KeyReaders = {
     }
     for (const key of ["delay", "window"]) {
       const entry = entryOf(value, key);
-      if (entry !== undefined) project.notes.add(entry, "the time between restarts grows from 1 s to 5 min");
+      if (entry !== undefined) {
+        project.notes.add(entry, "it has no effect; the time between restarts grows from 1 s to 5 min");
+      }
     }
   },
   placement(value, { project, template }) {
     for (const item of itemsOf(entryOf(value, "constraints"))) {
       const constraint = constraintOf(item);
-      if (constraint === undefined) project.notes.add(item, "it has no effect, because all nodes are equal");
-      else template.constraints.push(constraint);
+      if (constraint === undefined) {
+        project.notes.add(item, "it has no effect, because there are no manager or worker nodes");
+      } else template.constraints.push(constraint);
     }
     for (const item of itemsOf(entryOf(value, "preferences"))) {
       const spread = requiredEntry(item, "spread");
@@ -322,27 +325,27 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
   attach: "it has no effect; `hypercore logs -f` follows the output",
   blkio_config: "it has no effect",
   cgroup_parent: "it has no effect",
-  cpu_count: "it has no effect; cpus limits the CPU time",
-  cpu_percent: "it has no effect; cpus limits the CPU time",
-  cpu_period: "it has no effect; cpus limits the CPU time",
-  cpu_quota: "it has no effect; cpus limits the CPU time",
+  cpu_count: "it has no effect; use cpus to limit CPU time",
+  cpu_percent: "it has no effect; use cpus to limit CPU time",
+  cpu_period: "it has no effect; use cpus to limit CPU time",
+  cpu_quota: "it has no effect; use cpus to limit CPU time",
   cpu_rt_period: "it has no effect",
   cpu_rt_runtime: "it has no effect",
-  cpu_shares: "it has no effect; cpus limits the CPU time",
-  cpuset: "it has no effect; cpus limits the CPU time",
+  cpu_shares: "it has no effect; use cpus to limit CPU time",
+  cpuset: "it has no effect; use cpus to limit CPU time",
   develop: "it has no effect",
-  device_cgroup_rules: "they have no effect; devices gives access to devices",
+  device_cgroup_rules: "they have no effect; use devices instead",
   dns_opt: "they have no effect",
   dns_search: "it has no effect",
   domainname: "it has no effect",
   external_links: "they have no effect; services reach others by name in a common network",
-  group_add: "it has no effect; user sets the group",
-  label_file: "it has no effect; labels sets labels",
+  group_add: "it has no effect; set the group with user: UID:GID",
+  label_file: "it has no effect; use labels instead",
   mac_address: "it has no effect",
-  mem_swappiness: "services do not swap",
-  memswap_limit: "services do not swap",
+  mem_swappiness: "it has no effect; services do not swap",
+  memswap_limit: "it has no effect; services do not swap",
   oom_kill_disable: "it has no effect",
-  oom_score_adj: "it has no effect; mem_reservation keeps memory for a service",
+  oom_score_adj: "it has no effect; use mem_reservation to protect a service's memory",
   storage_opt: "it has no effect",
 };
 
@@ -351,11 +354,11 @@ const REFUSED: Readonly<Record<string, string>> = {
   credential_spec: "only services for Linux are supported",
   isolation: "only services for Linux are supported",
   models: "language models are not supported",
-  post_start: "commands after the start are not supported",
-  pre_start: "commands before the start are not supported",
-  pre_stop: "commands before the stop are not supported",
+  post_start: "post_start hooks are not supported",
+  pre_start: "pre_start hooks are not supported",
+  pre_stop: "pre_stop hooks are not supported",
   provider: "only services with an image are supported",
-  use_api_socket: "a service cannot control its node",
+  use_api_socket: "services cannot access the container engine's API socket",
 };
 
 /** Readers for unsupported keys of Compose: they ignore the key with a note, or reject it. */
@@ -379,7 +382,7 @@ function wordsOf(value: Value, notes: Notes): string[] {
   if (operator !== undefined) {
     notes.add(
       value,
-      `it ends before its first "${operator}", as in Docker Compose; quote that, or run a shell: sh -c '…'`,
+      `the command is cut off at the first "${operator}", as in Docker Compose; quote that, or run a shell: sh -c '…'`,
     );
   }
   return words;
@@ -403,7 +406,7 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
     if (text !== undefined) variables.set(name, text);
     else {
       variables.delete(name);
-      project.notes.add(value, "a variable without a value keeps that of the image, if there is one");
+      project.notes.add(value, "a variable without a value keeps the image's value, if there is one");
     }
     try {
       parseEnvEntry(`${name}=${text ?? ""}`);
@@ -423,7 +426,9 @@ function readFile(
   if (path === undefined) throw invalid(item, "path is missing");
   const required = isLong ? entryOf(item, "required") : undefined;
   const format = isLong ? entryOf(item, "format") : undefined;
-  if (format !== undefined && textOf(format) !== "raw") throw invalid(format, "the only other format is raw");
+  if (format !== undefined && textOf(format) !== "raw") {
+    throw invalid(format, "the format must be raw, or omitted");
+  }
   const file = resolve(item.source.folder, textOf(path));
   if (required !== undefined && !booleanOf(required) && statOf(file) === undefined) return new Map();
   let text: string;

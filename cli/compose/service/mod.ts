@@ -77,7 +77,7 @@ export async function readService(key: string, { section, project }: { section: 
 function parseServiceName(key: string, section: Value): string {
   const name = serviceNameOf(key);
   if (/^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$/.test(name)) return name;
-  throw invalid(section, `"${printable(key)}" is no name for a service, which has letters, digits, - and _`);
+  throw invalid(section, `"${printable(key)}" is not a valid service name; use letters, digits, - and _`);
 }
 
 /** Maps fields of a spawn request to Compose keys, where the names differ. */

@@ -14,7 +14,7 @@ const OPEN_DEVICES = /^\/dev\/(net\/tun|fuse|null|zero|full|u?random)(:|$)/;
 export const NAMESPACE_KEYS: KeyReaders = {
   network_mode(value, { section, project, template }) {
     if (entriesOf(entryOf(section, "networks")).size > 0) {
-      throw invalid(value, "a service has either network_mode or networks");
+      throw invalid(value, "network_mode and networks cannot be used together");
     }
     template.networkMode = networkModeOf(value, { project, trail: [section] });
   },
@@ -36,24 +36,27 @@ export function completeNamespaces(draft: ServiceDraft): void {
   const { networkMode } = template;
   if (networkMode === "host" || networkMode === "none") {
     const reason = networkMode === "host"
-      ? "the service listens on its node itself"
+      ? "the service uses the host network"
       : "the service has no network";
     drop("ports", { fields: { ports: {}, publish: [], ownPorts: [], http2Ports: [] }, reason });
   } else if (networkMode !== "") {
-    const reason = "that of the service with the network applies";
+    const reason = "the service shares another service's network, and uses that one's setting";
     drop("hostname", { fields: { hostname: "" }, reason });
     drop("dns", { fields: { dns: [] }, reason });
     drop("extra_hosts", { fields: { extraHosts: [] }, reason });
   }
-  const opening = "only after this command there: sudo hypercore node allow port:NUMBER";
+  const opening = "only after you run this on that node: sudo hypercore node allow port:NUMBER";
   if (networkMode === "host") {
-    notes.add(entryOf(section, "network_mode")!, `other services on its node reach a port of it ${opening}`);
+    notes.add(entryOf(section, "network_mode")!, `other services on its node can reach its ports ${opening}`);
   } else if (template.extraHosts.some((entry) => entry.endsWith("=host-gateway"))) {
-    notes.add(entryOf(section, "extra_hosts")!, `the service reaches a program of its node ${opening}`);
+    notes.add(entryOf(section, "extra_hosts")!, `the service can reach a port of its host ${opening}`);
   }
   for (const [name, entry] of entriesOf(entryOf(section, "sysctls"))) {
     if (isOwnSysctl(name, template)) continue;
-    notes.add(entry, "it is not set, because it belongs to the node; set it there, in /etc/sysctl.d");
+    notes.add(
+      entry,
+      "it is ignored, because it would affect the whole node; set it on the node, in /etc/sysctl.d",
+    );
     delete template.sysctls[name];
   }
   if (!hasHostUsers(template)) settleUsers(draft);
@@ -65,13 +68,13 @@ function settleUsers({ section, project: { notes }, template }: ServiceDraft): v
     template.userns = "host";
     notes.add(
       entryOf(section, "devices") ?? section,
-      "to open them, root in the service is the node's (userns_mode: host)",
+      "to open these devices, the service runs without a user namespace: its root is root on the node (userns_mode: host)",
     );
     return;
   }
   const idle = idleCapabilities(template);
   for (const item of itemsOf(entryOf(section, "cap_add")).filter((each) => idle.includes(textOf(each)))) {
-    notes.add(item, "the service gets it only with userns_mode: host");
+    notes.add(item, "this capability is granted only with userns_mode: host");
   }
   template.capAdd = template.capAdd.filter((name) => !idle.includes(name));
 }
@@ -111,7 +114,7 @@ function networkModeOf(
   if (kind === undefined) {
     throw invalid(
       value,
-      `"${printable(text)}" is none of bridge, host, none and service:NAME; name a network in networks`,
+      `"${printable(text)}" is not one of bridge, host, none and service:NAME; name a network in networks`,
     );
   }
   const [key, section] = [...entriesOf(entryOf(project.model, "services"))].find(([key, section]) => {
@@ -121,11 +124,11 @@ function networkModeOf(
   if (section === undefined || !project.sections.some(({ path }) => path === section.path)) {
     throw invalid(
       value,
-      `"${printable(name)}" is no active service of this application; deploy both together`,
+      `"${printable(name)}" is not an active service of this application; deploy both together`,
     );
   }
   if (trail.some(({ path }) => path === section.path)) {
-    throw invalid(value, "the services have each other's network");
+    throw invalid(value, "the services refer to each other in network_mode");
   }
   const next = entryOf(section, "network_mode");
   const mode = next === undefined ? "" : networkModeOf(next, { project, trail: [...trail, section] });
@@ -140,7 +143,7 @@ function namespaceReader(name: string, own: readonly string[]): KeyReaders[strin
     else if (!own.includes(text)) {
       throw invalid(
         value,
-        `services share only networks with each other; give both "${name}: host" and one node`,
+        `services can share only their network namespace; set "${name}: host" on both, and place them on the same node`,
       );
     }
   };

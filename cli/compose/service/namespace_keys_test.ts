@@ -28,7 +28,7 @@ services:
 `,
   });
   assert.deepEqual([isGlobal, template!.publish, template!.sysctls], [true, [], { "kernel.shmmax": "9" }]);
-  assert.match(notes.join(), /ports: it has no effect.*ip_forward.*belongs to the node/);
+  assert.match(notes.join(), /ports: it has no effect.*ip_forward.*would affect the whole node/);
 });
 
 Deno.test("a global service cannot write to a folder of the project", async () => {

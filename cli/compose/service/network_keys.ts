@@ -95,7 +95,7 @@ function isInternal(key: string, { model }: Project): boolean {
 function networkOf(value: Value, key: string, { name, model, notes }: Project): string {
   const definition = entriesOf(entryOf(model, "networks")).get(key);
   if (definition === undefined && key !== "default") {
-    throw invalid(value, "there is no such network below networks");
+    throw invalid(value, "there is no such network in the top-level networks");
   }
   const own = `${name}_${key.replace(/[^A-Za-z0-9_-]/g, "-")}`;
   if (definition === undefined || isNull(definition)) return parsedName(value, own);

@@ -62,7 +62,7 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
     else if (!isIP(entry.address)) throw invalid(item, `"${printable(entry.address)}" is not an IP address`);
     if (entry.published !== "") publish(item, entry, draft);
     else if (entry.protocol === "udp" || entry.address !== "" || entry.proxyProtocol) {
-      notes.add(item, "the port is not opened, because no port of the nodes is given");
+      notes.add(item, "the port is not opened, because no host port is given");
     } else served.push([item, entry]);
   }
   // Last, because the service's URL only gets the ports 80 and 443 if no other entry publishes them.
@@ -83,7 +83,10 @@ function publish(item: Value, entry: PortEntry, draft: ServiceDraft): void {
   if (other !== undefined) {
     if (publishedText(other) === publishedText(port)) return;
     const common = Math.max(other.hostPort, port.hostPort);
-    throw invalid(item, `port ${common} also leads to port ${other.port + common - other.hostPort}`);
+    throw invalid(
+      item,
+      `host port ${common} is already mapped to port ${other.port + common - other.hostPort}`,
+    );
   }
   if (hostAddress !== "" && !isLoopback(hostAddress)) {
     notes.add(item, `the port is open only on a node that has the address ${hostAddress}`);
@@ -143,8 +146,8 @@ function serveAtUrl(item: Value, { target }: PortEntry, { template, project }: S
   project.notes.add(
     item,
     free.length === 0 || count > 1
-      ? "the port is not opened, because no port of the nodes is given"
-      : "no port of the nodes is given, so it is served at the service's URL, for HTTP only",
+      ? "the port is not opened, because no host port is given"
+      : "no host port is given, so it is served at the service's URL, for HTTP only",
   );
 }
 
@@ -160,7 +163,7 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
       if (other === each) continue;
       throw invalid(
         portsOf(each),
-        `port ${ports.hostPort}/${ports.protocol} also belongs to the service ${other.key}`,
+        `port ${ports.hostPort}/${ports.protocol} is also published by the service ${other.key}`,
       );
     }
     notePorts(each, notes);
@@ -173,11 +176,14 @@ export function settlePorts(services: readonly ReadService[], notes: Notes): voi
       if (domains.length > 0) {
         throw invalid(
           portsOf(each),
-          `its domains need port ${port}, which belongs to the service ${owner.key}`,
+          `its domains need port ${port}, which is published by the service ${owner.key}`,
         );
       }
       delete ports[port];
-      notes.add(portsOf(each), `it is not served on port ${port}, which belongs to the service ${owner.key}`);
+      notes.add(
+        portsOf(each),
+        `it is not served on port ${port}, which is published by the service ${owner.key}`,
+      );
     }
   }
   const masked = services.filter(({ service }) =>
@@ -258,7 +264,7 @@ function longForm(item: Value): PortEntry {
 function wantsProxyProtocol(extension: Value | undefined): boolean {
   if (extension === undefined) return false;
   return [...entriesOf(extension)].map(([key, value]) => {
-    if (key !== "proxy_protocol") throw invalid(value, "the only setting of a port is proxy_protocol");
+    if (key !== "proxy_protocol") throw invalid(value, "the only supported port setting is proxy_protocol");
     return booleanOf(value);
   }).includes(true);
 }

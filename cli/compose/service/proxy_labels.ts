@@ -23,7 +23,7 @@ const PUBLIC_ENTRY_POINTS = ["web", "websecure", "web-secure", "http", "https"];
 /** Middlewares of Traefik and directives of Caddy that neither restrict clients nor change paths. */
 const DISPENSABLE = ["redirectscheme", "compress", "headers", "retry", "encode", "header", "log"];
 const DEFAULT_PORT = 80;
-const WAY_OUT = "x-hypercore: {domains: […]} serves a domain to everybody";
+const WAY_OUT = "x-hypercore: {domains: […]} publishes a domain without access restrictions";
 
 /**
  * Gives services the host names of their labels for Traefik or caddy-docker-proxy as domains, with a note for each. A host name for which
@@ -44,20 +44,23 @@ export function readProxyLabels(services: readonly ReadService[], notes: Notes):
       const obstacle = common || route.obstacle ||
         (rivals.some((other) => other.obstacle || !own.includes(other)) &&
           "another route has the same host") ||
-        ((route.port ?? port) !== port && "all domains of a service lead to one port") ||
+        ((route.port ?? port) !== port && "all domains of a service must use the same port") ||
         (domains.length > MAX_DOMAINS && `a service has at most ${MAX_DOMAINS} domains`);
       if (obstacle) {
-        notes.add(route.label, `it gives no domain, because ${obstacle}${common ? "" : `; ${WAY_OUT}`}`);
+        notes.add(
+          route.label,
+          `no domain is created from this label, because ${obstacle}${common ? "" : `; ${WAY_OUT}`}`,
+        );
         continue;
       }
       template.domains = domains;
       for (const hostPort of URL_PORTS) template.ports[hostPort] = port ?? DEFAULT_PORT;
       const target = port ?? `${DEFAULT_PORT} (name another in expose)`;
-      notes.add(route.label, `everybody reaches port ${target} at ${route.hosts.join(", ")}`);
+      notes.add(route.label, `port ${target} is publicly reachable at ${route.hosts.join(", ")}`);
     }
     const [first] = labels[index].values();
     if (first) {
-      notes.add(first, "of a reverse proxy's labels, only host names and ports for HTTP have an effect");
+      notes.add(first, "only HTTP host names and ports are taken from Traefik and Caddy labels");
     }
   }
 }
@@ -111,10 +114,10 @@ function traefikRoutes(labels: Labels, names: readonly string[]): Route[] {
       port: get(`${server}.port`),
       obstacles: [
         /[^\s|()]/.test(rule.replace(host, "")) && "the rule has other conditions than Host",
-        middleware && `the middleware ${middleware} would be missing`,
+        middleware && `the middleware ${middleware} would not be applied`,
         entryPoint && `the entry point ${entryPoint} may be private`,
-        get(`${router}.tls.options`) && "its TLS options would be missing",
-        service?.includes("@") && `it leads to ${service}`,
+        get(`${router}.tls.options`) && "its TLS options would not be applied",
+        service?.includes("@") && `it routes to ${service}`,
         !["", "http"].includes(get(`${server}.scheme`)) && "its scheme is not http",
       ],
     });
@@ -134,7 +137,7 @@ function caddyRoutes(labels: Labels): Route[] {
       hosts: wordsOf(text(label)).map((address) => address.replace(/^https?:\/\/|:(80|443)$/g, "")),
       port: upstreams?.[1] ?? `${DEFAULT_PORT}`,
       obstacles: [
-        directive && `${directive} would be missing`,
+        directive && `${directive} would not be applied`,
         !upstreams && `${proxy} is not {{upstreams PORT}}`,
       ],
     });
@@ -149,7 +152,7 @@ function routeOf(
   const obstacle = [
     ...obstacles,
     hosts.length === 0 && "it names no host",
-    port !== "" && portOf(port) === undefined && `${port} is no port`,
+    port !== "" && portOf(port) === undefined && `${port} is not a port`,
   ].find(Boolean) || undefined;
   try {
     return { label, hosts: hosts.map(parseDomainName), port: portOf(port), obstacle };

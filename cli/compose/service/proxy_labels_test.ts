@@ -24,7 +24,7 @@ Deno.test("host labels of Traefik and Caddy become domains", async () => {
   for (const [web, port] of cases) {
     const { domains, ports, notes } = await read(web);
     assert.deepEqual([domains, ports], [["a.example.org"], { 80: port, 443: port }], notes);
-    assert.match(notes, new RegExp(`everybody reaches port ${port} .*at a.example.org`));
+    assert.match(notes, new RegExp(`port ${port} .*is publicly reachable at a.example.org`));
   }
   const rule = "(Host(`a.test`, `B.test`) || Host(`c.test`)) && PathPrefix(`/`)";
   assert.deepEqual((await read({ labels: { [`${ROUTER}.rule`]: rule } })).domains, [
@@ -37,14 +37,14 @@ Deno.test("host labels of Traefik and Caddy become domains", async () => {
 Deno.test("a host is not served if its proxy would do more than forwarding", async () => {
   const admin = { "traefik.http.routers.admin.rule": "Host(`a.example.org`) && PathPrefix(`/admin`)" };
   const cases: [labels: object, note: RegExp, other?: object][] = [
-    [{ ...HOST, "traefik.enable": false }, /only host names and ports/],
-    [{ ...HOST, [`${ROUTER}.middlewares`]: "auth@file" }, /middleware auth@file would be missing/],
+    [{ ...HOST, "traefik.enable": false }, /only HTTP host names and ports/],
+    [{ ...HOST, [`${ROUTER}.middlewares`]: "auth@file" }, /middleware auth@file would not be applied/],
     [{ ...HOST, [`${ROUTER}.entrypoints`]: "vpn" }, /vpn may be private/],
     [{ ...HOST, [`${ROUTER}.tls.options`]: "clients@file" }, /TLS options/],
     [{ ...HOST, ...admin }, /another route has the same host[^]*other conditions than Host/],
-    [{ ...HOST, [PORT]: 70_000 }, /70000 is no port/],
+    [{ ...HOST, [PORT]: 70_000 }, /70000 is not a port/],
     [{ [`${ROUTER}.rule`]: "Host(`a..b`)" }, /because of "a\.\.b"/],
-    [{ ...CADDY, "caddy.basic_auth.admin": "hash" }, /basic_auth.admin would be missing/],
+    [{ ...CADDY, "caddy.basic_auth.admin": "hash" }, /basic_auth.admin would not be applied/],
     [HOST, /another route has the same host/, { labels: CADDY }],
     [HOST, /other publishes port 80 or 443/, { ports: ["443:443"] }],
   ];

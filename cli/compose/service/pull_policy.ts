@@ -33,7 +33,7 @@ function refreshSeconds(policy: Value, after: Value | undefined): number {
   if (text.startsWith("every_")) return parseInterval(text.slice("every_".length), policy);
   throw invalid(
     policy,
-    `"${printable(text)}" is none of always, never, missing, build, refresh, daily, weekly and every_TIME`,
+    `"${printable(text)}" is not one of always, never, missing, build, refresh, daily, weekly and every_TIME`,
   );
 }
 

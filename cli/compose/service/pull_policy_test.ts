@@ -21,6 +21,6 @@ Deno.test("all pull policies of the Compose specification are read", async () =>
     "refresh, pull_refresh_after: 2h": 7_200,
   };
   for (const [policy, value] of Object.entries(expected)) assert.equal(await read(policy), value);
-  await assert.rejects(read("often"), /"often" is none of always/);
+  await assert.rejects(read("often"), /"often" is not one of always/);
   await assert.rejects(read("every_day"), /"day" is not a time/);
 });

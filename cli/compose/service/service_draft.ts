@@ -50,7 +50,7 @@ export function setLimit(
 ): void {
   const { template } = draft;
   if (template[field] !== 0 && template[field] !== limit) {
-    throw invalid(value, "another key of the service gives another value for it");
+    throw invalid(value, "it conflicts with another key of the service");
   }
   template[field] = limit;
 }

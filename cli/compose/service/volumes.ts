@@ -54,7 +54,7 @@ export async function mountEntry(
     case "volume":
       return await mountVolume(entry, { draft, owner });
     default:
-      throw invalid(entry.item, `the type "${printable(entry.type)}" is none of volume, bind and tmpfs`);
+      throw invalid(entry.item, `the type "${printable(entry.type)}" is not one of volume, bind and tmpfs`);
   }
 }
 
@@ -71,7 +71,7 @@ async function mountVolume(
   }
   const definition = entriesOf(entryOf(draft.project.model, "volumes")).get(source);
   if (definition === undefined) {
-    throw invalid(item, `there is no volume "${printable(source)}" below volumes`);
+    throw invalid(item, `there is no volume "${printable(source)}" in the top-level volumes`);
   }
   const folder = boundFolder(definition);
   if (folder !== undefined) {
@@ -159,7 +159,7 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
       item,
       `with the socket ${
         printable(path)
-      } the service would control its node, and see no workload; ${INSTEAD_OF_SOCKET}`,
+      } the service would control its node, yet see none of Hypercore's containers; ${INSTEAD_OF_SOCKET}`,
     );
   }
   if (!isBeside(source, { item, path }) && !TIME_ZONE_FILES.includes(path)) {
@@ -258,7 +258,7 @@ function isDevice(path: string, { section }: ServiceDraft): boolean {
 function mountFromNode(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
   const { item, source, bind } = entry;
   if (!isPublicPath(source)) {
-    draft.project.notes.add(item, `it is ${printable(source)} of the service's node`);
+    draft.project.notes.add(item, `it mounts ${printable(source)} from the node that runs the service`);
   }
   // A folder in the place of a socket would keep its server from starting.
   const createSource = bind.createSource && !/[._]sock(et)?$/.test(source);
@@ -290,7 +290,7 @@ function sendFile(
     addMount(draft, entry, { type: "volume", source: volume, subpath: basename(path) });
     project.notes.add(
       entry.item,
-      `the file is kept in the volume ${volume}; with :ro the service needs none, and is updated without a gap`,
+      `the file is kept in the volume ${volume}; with :ro the service needs no volume, and is updated without downtime`,
     );
   } else if (!entry.isReadOnly && !TIME_ZONE_FILES.includes(path)) {
     project.notes.add(entry.item, "the file is sent to each replica; the service cannot change it");
@@ -355,7 +355,7 @@ function keepFolder(
   if (root !== undefined) project.folderVolumes.push({ folder: path, volume, candidates: around(path) });
   const part = subpath === "" ? "" : `${printable(subpath)} in `;
   if (statOf(folder) === undefined) {
-    return project.notes.add(entry.item, `it is ${part}the new volume ${volume}`);
+    return project.notes.add(entry.item, `it becomes ${part}the new volume ${volume}`);
   }
   const mode = entryOf(entryOf(draft.section, "deploy"), "mode");
   if (mode !== undefined && textOf(mode).startsWith("global")) {
@@ -368,7 +368,7 @@ function keepFolder(
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
   project.notes.add(
     entry.item,
-    `it is ${part}the volume ${volume}, which is filled from the folder and gets its edits`,
+    `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy`,
   );
 }
 

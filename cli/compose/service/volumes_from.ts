@@ -59,7 +59,10 @@ export async function inheritVolumes(
 function sourceOf(item: Value): { key: string; isReadOnly: boolean } {
   const [, key, mode] = /^([^:]+)(?::(ro|rw))?$/.exec(textOf(item)) ?? [];
   if (key === undefined) {
-    throw invalid(item, "it must be SERVICE or SERVICE:ro; applications share no volumes");
+    throw invalid(
+      item,
+      "it must be SERVICE or SERVICE:ro; the volumes of other containers cannot be mounted this way",
+    );
   }
   return { key, isReadOnly: mode === "ro" };
 }

@@ -95,7 +95,7 @@ export class SleepRules {
       maxOutputBytes: MAX_LISTING_BYTES,
     });
     if (code === 0) return stdout;
-    const reason = stderr.trim() || `${program} exits with ${code}`;
+    const reason = stderr.trim() || `${program} exited with code ${code}`;
     throw new RuntimeError("failed", `Cannot watch the connections of workloads that sleep: ${reason}`);
   }
 }

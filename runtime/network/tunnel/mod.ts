@@ -84,7 +84,9 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
     try {
       events = stack.use(new LinkEvents());
     } catch (error) {
-      this.#options.log.warn("the tunnel is checked periodically", { reason: reasonOf(error) });
+      this.#options.log.warn("cannot watch the tunnel for changes, polling instead", {
+        reason: reasonOf(error),
+      });
     }
     const poll = () => {
       if (this.#pending > 0) return;
@@ -109,7 +111,9 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
         this.#schedule.checked(performance.now(), isRestored ? "restored" : "intact");
       } catch (error) {
         const reason = `Cannot set up the tunnel on UDP port ${plan.port}: ${reasonOf(error)}`;
-        if (reason !== this.failure) log.error("workloads may not reach those of other nodes", { reason });
+        if (reason !== this.failure) {
+          log.error("workloads may be unable to reach workloads on other nodes", { reason });
+        }
         this.failure = reason;
         this.#schedule.checked(performance.now(), "failed");
       }

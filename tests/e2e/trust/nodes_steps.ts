@@ -68,7 +68,7 @@ export const steps: Steps = async (test, trust) => {
     assert.equal((await clientWith(token).cli(n3, "exec", id, "true")).code, 0);
     const entries = await n1.ok("audit", "--node", "n2");
     assert.match(entries, new RegExp(` local .*\\(n3\\) +WorkloadService/Exec +${id} `));
-    assert.match((await clientWith(token).cli(n2, "list")).err, /wants a valid token/);
+    assert.match((await clientWith(token).cli(n2, "list")).err, /requires a valid token/);
     /** Reports whether a file of a node contains a text. */
     const has = async ({ host, dataDir }: LiveAgent, text: string) => {
       const args = ["-rqF", "--exclude-dir=containerd", "--exclude=reserve", "--", text, dataDir];

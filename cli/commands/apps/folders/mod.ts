@@ -45,7 +45,7 @@ export async function sendFolders(
     throw new CommandError(
       `Cannot mount "${
         printable(folder)
-      }" from the volume ${volume}: its data is in the volume ${existing}; mount the folders around it as before, ` +
+      }" from the volume ${volume}: its data is in the volume ${existing}; mount its parent folders as before, ` +
         `or bring the data into the project with "hypercore volume export ${existing}" and remove that volume`,
     );
   }

@@ -72,7 +72,7 @@ export async function sendEdits(seed: VolumeSeed, options: FolderOptions): Promi
   await io.err(formatLines([
     `${
       isDryRun ? "would update" : "updated"
-    } volume ${volume} from ${source}: ${sent.length} new or edited, ${removed.length} deleted; this restarts no service`,
+    } volume ${volume} from ${source}: ${sent.length} new or edited, ${removed.length} deleted; no service is restarted for this`,
   ]));
 }
 
