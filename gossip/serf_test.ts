@@ -27,7 +27,7 @@ function next<K extends SerfEvent["kind"]>(serf: Serf, kind: K): Promise<Extract
       if (event.kind !== kind) return;
       clearTimeout(timer);
       stop();
-      resolve(event as unknown as Extract<SerfEvent, { kind: K }>);
+      resolve(event as Extract<SerfEvent, { kind: K }>);
     });
   });
 }

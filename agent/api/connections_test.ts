@@ -3,6 +3,7 @@ import { EventEmitter } from "node:events";
 import type net from "node:net";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { fake } from "../../tests/support/fake.ts";
 import { writeCertificate } from "../proxy/testing/certificate.ts";
 import { Connections } from "./connections.ts";
 import { localToken } from "./guard.ts";
@@ -107,8 +108,8 @@ function fakes() {
   const destroyed: net.Socket[] = [];
   const socket = (remotePort: number) => {
     const ends = { localAddress: "10.0.0.1", remoteAddress: "10.0.0.2", remotePort };
-    const fake = Object.assign(new EventEmitter(), ends) as unknown as net.Socket;
-    return Object.assign(fake, { destroy: () => (destroyed.push(fake), fake) });
+    const made = fake<net.Socket>(Object.assign(new EventEmitter(), ends));
+    return Object.assign(made, { destroy: () => (destroyed.push(made), made) });
   };
   return { socket, destroyed };
 }

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { KEPT_IMAGE_MS } from "../../runtime/image/records.ts";
 import { ImageBench } from "../../runtime/image/testing.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { fake } from "../../tests/support/fake.ts";
 import { buildImage, ociLayoutTar, type TestImage } from "../../tests/support/images.ts";
 import { startRegistry } from "../../tests/support/registry.ts";
 import { ImageGarbage, type ImageGarbageOptions } from "../storage/images/image_garbage.ts";
@@ -31,17 +32,17 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
   const revisions = [[app3, built3], [app2, built2], [app2, built2], [app1, built1]] as const;
   const used = { percent: 90 };
   const notes: unknown[] = [];
-  const garbage = new ImageGarbage({
+  const garbage = new ImageGarbage(fake<ImageGarbageOptions>({
     nodeName: "n1",
     images: bench.newStore(),
     imageRecords: { digests: () => new Set([build("copy:1").manifest.digest]) },
     engine: { diskSpace: () => Promise.resolve({ freeBytes: 100 - used.percent, totalBytes: 100 }) },
     manager: { list: () => [{ record: { request: request("any", build("running:1").manifest.digest) } }] },
-    events: { emit: (_node: string, { value }: { value: unknown }) => notes.push(value) },
+    events: { emit: (_node, event) => notes.push(event?.value) },
     imageDiskLimit: 0.85,
     required: () =>
       requiredImages(
-        {
+        fake<Parameters<typeof requiredImages>[0]>({
           core: {
             list:
               () => [{ workload: { sourceRequest: request("any", build("elsewhere:1").manifest.digest) } }],
@@ -59,12 +60,12 @@ Deno.test("a nearly full node keeps only images of workloads, schedules, rollbac
                 },
               })),
           },
-        } as unknown as Parameters<typeof requiredImages>[0],
+        }),
       ),
     nowMs: () => Date.now() + KEPT_IMAGE_MS + 1,
     signal: new AbortController().signal,
     log: silentLog,
-  } as unknown as ImageGarbageOptions);
+  }));
   const present = async () => new Set((await bench.holdings()).images);
   const all = await present();
 

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { Registry } from "prom-client";
+import { fake } from "../../tests/support/fake.ts";
 import { Bench, local, START_MS, workload } from "../cluster/state/core/testing.ts";
 import { addClusterMetrics, type Cluster } from "../cluster/state/mod.ts";
 import { Counters, sumStats } from "../proxy/telemetry/counters.ts";
@@ -19,7 +20,7 @@ Deno.test("cluster metrics count the core's events", async () => {
   const registry = new Registry();
   const membership = { members: () => new Map(), serf: { queueDepth: { total: 3 } } };
   const events = { readers: 2, cutOff: 5 };
-  addClusterMetrics(registry, { membership, core: a, events } as unknown as Cluster);
+  addClusterMetrics(registry, fake<Cluster>({ membership, core: a, events }));
   const body = await registry.metrics();
   const value = (name: string) => Number(body.match(new RegExp(`^${name} (.*)$`, "m"))?.[1]);
   assert.equal(value("hypercore_serf_queue_depth"), 3);

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { fake } from "../../tests/support/fake.ts";
 import { freePort } from "../../tests/support/free_port.ts";
 import { openProxy } from "./mod.ts";
 import {
@@ -141,11 +142,13 @@ Deno.test("a port stays open if its listener cannot be replaced", async () => {
   const opened: (readonly number[])[] = [];
   let failures: PortFailure[] = [];
   const createWorker = () =>
-    new StubWorker((request) => {
-      if (request.type !== "apply") return [];
-      opened.push((request.args[0] as WorkerRoutes).ports);
-      return failures;
-    }) as unknown as Worker;
+    fake<Worker>(
+      new StubWorker((request) => {
+        if (request.type !== "apply") return [];
+        opened.push((request.args[0] as WorkerRoutes).ports);
+        return failures;
+      }),
+    );
   await using proxied = await proxyTo(undefined, { createWorker });
   const routes = [appRoute(port, 1)];
   assert.deepEqual(await proxied.proxy.apply(routes), []);
@@ -161,7 +164,7 @@ Deno.test("a worker that is still starting receives no other request", async () 
     const isFirst = workers.length === 0;
     const worker = new StubWorker(() => isFirst ? [] : undefined);
     workers.push(worker);
-    return worker as unknown as Worker;
+    return fake<Worker>(worker);
   };
   await using proxied = await proxyTo(undefined, { createWorker });
   workers[0].crash();
@@ -175,7 +178,7 @@ Deno.test("a worker that is still starting receives no other request", async () 
 Deno.test("a failed replacement of crowded listeners is logged", async () => {
   let reply: PortFailure[] = [];
   const worker = new StubWorker(({ type }) => type === "setCertificates" ? reply : []);
-  await using proxied = await proxyTo(undefined, { createWorker: () => worker as unknown as Worker });
+  await using proxied = await proxyTo(undefined, { createWorker: () => fake<Worker>(worker) });
   reply = [undefined!]; // an unexpected error
   worker.send({ type: "crowded" });
   await until(
@@ -283,7 +286,7 @@ Deno.test("WebSocket messages and closes are relayed in both directions", async 
   // The client sends "localhost" as Host, so that is the workload's name.
   await proxied.proxy.apply([{ ...appRoute(proxied.port, served.addr.port), id: "localhost" }]);
   const socket = new WebSocket(`ws://localhost:${proxied.port}/`, "chat");
-  await once(socket as unknown as EventTarget & NodeJS.EventEmitter, "open");
+  await once(socket, "open");
   assert.equal(socket.protocol, "chat");
   for (const message of ["hello", "x".repeat(300_000)]) {
     const received = new Promise((resolve) => socket.onmessage = (event) => resolve(event.data));

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../tests/support/fake.ts";
 import { workloadState } from "./convert.ts";
 import { KEEP_DISK_LABEL } from "../../runtime/engine.ts";
 import { drain, request, settle, startManager } from "./testing.ts";
@@ -56,7 +57,7 @@ Deno.test("the warning about volumes is limited in length", () => {
   const volumes = Array.from({ length: MAX_NAMED_VOLUMES + 2 }, (_, index) => `/data${index}`);
   const warnings = (paths: string[]) =>
     spawnWarnings({
-      container: { volumes: paths } as unknown as Parameters<typeof spawnWarnings>[0]["container"],
+      container: fake<Parameters<typeof spawnWarnings>[0]["container"]>({ volumes: paths }),
     });
   assert.deepEqual(warnings([]), []);
   assert.match(warnings(["/data"])[0], /\(\/data\): their data stays on this node/);

@@ -30,7 +30,7 @@ const random = seededRandom(1);
 const reader = new MsgpackReader();
 
 function fromHex(hex: string): Uint8Array {
-  return (Uint8Array as unknown as { fromHex(hex: string): Uint8Array }).fromHex(hex);
+  return Uint8Array.fromHex(hex);
 }
 
 /** Decodes one unwrapped memberlist message and encodes it again. */

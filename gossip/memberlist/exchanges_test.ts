@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../tests/support/fake.ts";
 import { seededRandom } from "../random.ts";
 import { TimerHeap } from "../timers.ts";
 import { AntiEntropy } from "./exchanges.ts";
@@ -11,7 +12,7 @@ function setUp(size: number) {
   const ctx = { nowMs: 0, random: seededRandom(1), config: PROFILES.lan, timers, table: { size } };
   const times: number[] = [];
   let exchanged = () => {};
-  const antiEntropy = new AntiEntropy(ctx as unknown as Context, () => {
+  const antiEntropy = new AntiEntropy(fake<Context>(ctx), () => {
     times.push(ctx.nowMs);
     exchanged();
   });

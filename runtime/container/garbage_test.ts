@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../tests/support/fake.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { GarbageReport } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -16,7 +17,7 @@ function scene(collect: (nth: number) => Promise<GarbageReport>, answersFrom = 1
   const seen = { looks: 0, collections: 0 };
   const version = () => ++seen.looks < answersFrom ? Promise.reject(away) : Promise.resolve({ version: "1" });
   const leftovers = new Leftovers({
-    client: { socket: "/dev/null", version: { version } } as unknown as ContainerdClient,
+    client: fake<ContainerdClient>({ socket: "/dev/null", version: { version } }),
     collect: () => collect(++seen.collections),
     log: silentLog,
   });

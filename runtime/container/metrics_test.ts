@@ -5,6 +5,7 @@ import { AnySchema } from "@bufbuild/protobuf/wkt";
 import * as v1 from "../../proto/gen/containerd/cgroups/v1/metrics_pb.ts";
 import * as v2 from "../../proto/gen/containerd/cgroups/v2/metrics_pb.ts";
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import { fake } from "../../tests/support/fake.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
@@ -95,10 +96,10 @@ Deno.test("a process's age is parsed regardless of its name", () => {
 });
 
 Deno.test("rule 8: the last metrics of a limited number of tasks are kept", async () => {
-  const fake = fakeTasks();
-  const metrics = new TaskMetrics({ client: fake.client, log: silentLog });
+  const containerd = fakeTasks();
+  const metrics = new TaskMetrics({ client: containerd.client, log: silentLog });
   for (let i = 0; i <= MAX_LAST_METRICS; i++) await metrics.keepLast(`c${i}`, 1);
-  fake.areGone = true;
+  containerd.areGone = true;
   assert.equal((await metrics.read("c1")).isLast, true);
   await assert.rejects(
     metrics.read("c0"),
@@ -107,10 +108,10 @@ Deno.test("rule 8: the last metrics of a limited number of tasks are kept", asyn
 });
 
 Deno.test("without a response of the shim the last metrics are returned", async () => {
-  const fake = fakeTasks();
-  const metrics = new TaskMetrics({ client: fake.client, log: silentLog });
+  const containerd = fakeTasks();
+  const metrics = new TaskMetrics({ client: containerd.client, log: silentLog });
   const first = await metrics.read("c1");
-  fake.failure = new RuntimeError("timeout", "Cannot call: no answer");
+  containerd.failure = new RuntimeError("timeout", "Cannot call: no answer");
   assert.deepEqual(await metrics.read("c1"), first);
   await assert.rejects(metrics.read("c2"), /no answer/);
   await metrics.keepLast("c1", 1);
@@ -119,13 +120,13 @@ Deno.test("without a response of the shim the last metrics are returned", async 
 });
 
 Deno.test("a container whose process is known to run is measured with one call", async () => {
-  const fake = fakeTasks();
-  const metrics = new TaskMetrics({ client: fake.client, log: silentLog });
+  const containerd = fakeTasks();
+  const metrics = new TaskMetrics({ client: containerd.client, log: silentLog });
   assert.equal((await metrics.read("c1", { pid: Deno.pid })).pid, Deno.pid);
-  assert.equal(fake.gets, 0);
+  assert.equal(containerd.gets, 0);
   const endedPid = 2 ** 30; // above the kernel's maximum
   assert.equal((await metrics.read("c1", { pid: endedPid })).pid, 1);
-  assert.equal(fake.gets, 1);
+  assert.equal(containerd.gets, 1);
 });
 
 Deno.test("a running runc container is measured without containerd", async () => {
@@ -142,13 +143,13 @@ Deno.test("a running runc container is measured without containerd", async () =>
   for (const [name, text] of Object.entries(files)) {
     await Deno.writeTextFile(`${cgroupRoot}/ns/c1/${name}`, text);
   }
-  const fake = fakeTasks();
-  const metrics = new TaskMetrics({ client: fake.client, log: silentLog }, { cgroupRoot });
+  const containerd = fakeTasks();
+  const metrics = new TaskMetrics({ client: containerd.client, log: silentLog }, { cgroupRoot });
   const read = (runtime: string, pid = Deno.pid) => metrics.read("c1", { pid, runtime });
   assert.equal((await read("runsc")).cpuUs, 0);
   const endedPid = 2 ** 30; // above the kernel's maximum
   assert.equal((await read("runc", endedPid)).cpuUs, 0);
-  fake.failure = new RuntimeError("timeout", "Cannot call: no answer");
+  containerd.failure = new RuntimeError("timeout", "Cannot call: no answer");
   const { cpuUs, pid, isLast, ageMs } = await read("runc");
   assert.deepEqual([cpuUs, pid, isLast], [70, Deno.pid, false]);
   assert.ok(ageMs !== undefined);
@@ -158,26 +159,24 @@ Deno.test("a running runc container is measured without containerd", async () =>
 /** Simulates a containerd whose tasks all have the same metrics. */
 function fakeTasks() {
   const data = create(AnySchema, { typeUrl: "io.containerd.cgroups.v2.Metrics" });
-  const fake = {
+  const containerd = {
     areGone: false,
     gets: 0,
     failure: undefined as Error | undefined,
-    client: undefined as unknown as ContainerdClient,
   };
   const answer = <T>(value: T) => {
-    if (fake.failure !== undefined) return Promise.reject(fake.failure);
-    if (fake.areGone) return Promise.reject(new RuntimeError("not-found", "Cannot call: not found"));
+    if (containerd.failure !== undefined) return Promise.reject(containerd.failure);
+    if (containerd.areGone) return Promise.reject(new RuntimeError("not-found", "Cannot call: not found"));
     return Promise.resolve(value);
   };
   const tasks = {
     metrics: ({ filters }: { filters: string[] }) => answer({ metrics: [{ id: filters[0].slice(4), data }] }),
     get: () => {
-      fake.gets++;
+      containerd.gets++;
       return answer({ process: { pid: 1, status: Status.RUNNING, exitStatus: 0 } });
     },
   };
-  fake.client = { namespace: "ns", tasks } as unknown as ContainerdClient;
-  return fake;
+  return Object.assign(containerd, { client: fake<ContainerdClient>({ namespace: "ns", tasks }) });
 }
 
 /** Creates files below a temporary directory and reads the metrics of container `a` in namespace `ns` from there. */

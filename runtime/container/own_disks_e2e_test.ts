@@ -4,6 +4,7 @@ import { create } from "@bufbuild/protobuf";
 import { MountSchema } from "../../proto/gen/containerd/types/types_pb.ts";
 import { containerdVersions } from "../../tests/support/containerd_versions.ts";
 import { loopDevices } from "../../tests/support/disk.ts";
+import { fake } from "../../tests/support/fake.ts";
 import { until } from "../../tests/support/until.ts";
 import { KEEP_DISK_LABEL, KEPT_DISK_MS } from "../engine.ts";
 import { runCommand } from "../lib/command.ts";
@@ -150,7 +151,7 @@ Deno.test("an own disk works on a full btrfs, with a snapshot that is a plain di
   await run("mkfs.ext4", "-q", "-d", `${host}/snapshot`, `${dir}/other`, "1M");
   await Deno.symlink(`${dir}/other`, `${host}/snapshot/${DISK_IMAGE}`);
   const client = { snapshots: { prepare: () => Promise.resolve({ mounts: snapshot }) } };
-  const context = { client, ownDisks: disks } as unknown as EngineContext;
+  const context = fake<EngineContext>({ client, ownDisks: disks });
   await prepareSnapshot(context, { id: "a", chainId: "", signal: new AbortController().signal });
   const { mounts: [{ options }] } = await disks.open("a", { snapshot, bytes: diskBytes });
   assert(!existsSync(`${dir}/disks/a/bin`), "a file system that the image names is mounted");

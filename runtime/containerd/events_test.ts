@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { TaskExitSchema } from "../../proto/gen/containerd/events/events_pb.ts";
 import { EnvelopeSchema } from "../../proto/gen/containerd/services/events/v1/events_pb.ts";
+import { fake } from "../../tests/support/fake.ts";
 import { silentLog } from "../lib/log.ts";
 import { anyMessage } from "./any.ts";
 import { type EventSource, MAX_EARLY_EVENTS, type TaskEvent, taskEvents } from "./events.ts";
@@ -32,7 +33,7 @@ function containerd(early: number[], late: number[]): EventSource {
       if (!signal.aborted) await ended.promise;
     },
   };
-  return { namespace: "test", events: events as unknown as EventSource["events"] };
+  return { namespace: "test", events: fake<EventSource["events"]>(events) };
 }
 
 async function take(source: EventSource, count: number): Promise<TaskEvent[]> {

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { fake } from "../../tests/support/fake.ts";
 import { AttachSession } from "./attach_session.ts";
 import { LogFile } from "./log_file.ts";
 import type { TaskProcess } from "./task_process.ts";
@@ -15,7 +16,7 @@ Deno.test("a session that missed the exit of its process ends with it at the res
     await once(waiting = signal, "abort");
     throw signal.reason;
   };
-  const process = { wait } as unknown as TaskProcess;
+  const process = fake<TaskProcess>({ wait });
   await using session = new AttachSession({
     process,
     pid: 1,

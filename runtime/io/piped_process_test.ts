@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
+import { fake } from "../../tests/support/fake.ts";
 import type { FifoReader } from "./fifo.ts";
 import { PipedProcess } from "./piped_process.ts";
 import type { TaskProcess } from "./task_process.ts";
@@ -12,12 +13,12 @@ class TestProcess extends PipedProcess {
 
 Deno.test("a pipe that breaks while its process runs fails the session, not the agent", async () => {
   const exited = Promise.withResolvers<number>();
-  const stdout = {
+  const stdout = fake<FifoReader>({
     async *chunks() {
       yield await Promise.reject(new Error("the pipe broke"));
     },
     [Symbol.dispose]() {},
-  } as unknown as FifoReader;
+  });
   const process = {} as TaskProcess;
   const session = new TestProcess({ process, pid: 1, tty: true, stdout, exited: exited.promise });
   await setImmediate();
@@ -33,12 +34,12 @@ Deno.test("output is complete although the disk with the log stalls when the pro
     }
   }
   let isOpen = true;
-  const stdout = {
+  const stdout = fake<FifoReader>({
     async *chunks() {
       for (let byte = 1; byte <= 3 && isOpen; byte++) yield await Promise.resolve(new Uint8Array([byte]));
     },
     [Symbol.dispose]: () => void (isOpen = false),
-  } as unknown as FifoReader;
+  });
   const { setTimeout } = globalThis;
   // Time passes quickly.
   globalThis.setTimeout = ((work: () => void) => setTimeout(work, 0)) as typeof setTimeout;

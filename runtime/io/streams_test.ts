@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../tests/support/fake.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { mergeEnv } from "../oci/spec.ts";
@@ -264,7 +265,7 @@ Deno.test("a log that was just trimmed is checked again before the usual interva
     if (++trims === 2) stop.abort();
     return Promise.resolve(1);
   };
-  const files = () => [{ path: "flood", removed: false, trim } as unknown as LogFile];
+  const files = () => [fake<LogFile>({ path: "flood", removed: false, trim })];
   await new LogRotator({ files, log: silentLog, intervalMs: 3_600_000 }).run(stop.signal);
   assert.equal(trims, 2);
 });

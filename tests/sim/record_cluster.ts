@@ -9,6 +9,7 @@ import { MemoryMeasures } from "../../agent/cluster/records/testing.ts";
 import { type Random } from "../../gossip/random.ts";
 import { RecordService } from "../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { fake } from "../support/fake.ts";
 
 /** Interval of heartbeats, milliseconds of virtual time. */
 const HEARTBEAT_MS = 5_000;
@@ -48,14 +49,14 @@ export class RecordCluster {
   /** Adds a member without records. */
   async add(name: string): Promise<RecordMember> {
     this.#authors.set(name, recordAuthor(memoryIdentity()));
-    const member = {
+    const member = fake<RecordMember>({
       name,
       disk: new MemoryMeasures(),
       isUp: true,
       side: 0,
       skewMs: 0,
       lost: [],
-    } as unknown as RecordMember;
+    });
     await this.restart(member);
     this.members.push(member);
     return member;

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { type Client, createClient, createRouterTransport } from "@connectrpc/connect";
 import { AuditService } from "../../../proto/gen/hypercore/v1/audit_pb.ts";
+import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import type { AuditEntry } from "../../rpc/audit_entry.ts";
 import { clusterAudit, type ClusterAuditOptions, localAudit, MAX_AUDIT_ENTRIES } from "./mod.ts";
 
@@ -33,21 +34,21 @@ Deno.test("audit entries of all nodes are merged and limited in number", async (
     life: "live",
     kind: "hypercore",
     ...rest,
-  });
+  } as const);
   const nodes = [
     node("n1", { isSelf: true }),
     node("n2"),
     node("n3", { life: "failed" }),
     node("n4", { life: "left" }),
   ];
-  const options = {
+  const options = fake<ClusterAuditOptions>({
     nodeName: "n1",
     audit: logOf(even),
     core: { nodes: () => nodes },
     view: { node: () => nodes[1], nodeName: (id: string) => `n${id.slice(1)}` },
-    network: { client: () => other },
-  };
-  const client = clientOf(clusterAudit(options as unknown as ClusterAuditOptions));
+    network: { client: fakeClients(AuditService, () => other) },
+  });
+  const client = clientOf(clusterAudit(options));
   const all = await client.read({ limit: 1_000_000 });
   assert.equal(all.entries.length, MAX_AUDIT_ENTRIES);
   assert.deepEqual(all.entries.slice(-3).map(({ atMs, node }) => [Number(atMs), node]), [

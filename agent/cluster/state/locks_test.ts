@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { MAX_LOCKS, RELEASED_LOCK_MS } from "./core/limits.ts";
 import { type LockAnswer, type LockRequest, Locks, type LocksOptions, LockTable } from "./locks.ts";
@@ -12,11 +13,11 @@ function take() {
     signal.addEventListener("abort", () => response.reject(signal.reason));
     return response.promise;
   };
-  const locks = new Locks({
+  const locks = new Locks(fake<LocksOptions>({
     nodeId: "self",
     core: { arbiters: () => ["first", "self"] },
     network: { peer: () => ({ lock }) },
-  } as unknown as LocksOptions);
+  }));
   return { taken: locks.take("name/web", "mine"), respond: response.resolve };
 }
 

@@ -1,17 +1,23 @@
 import assert from "node:assert/strict";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { StateFetcher, type StateFetcherOptions } from "./state_fetcher.ts";
 
 /** Asks a witness about the node "dead". Returns the answers that reach the core. */
 async function witnessed(checkNodes: () => Promise<{ unreachableNodeIds: string[] }>): Promise<string[][]> {
   const answers: string[][] = [];
-  const fetcher = new StateFetcher({
-    core: { witnessed: (_nowMs: number, _question: unknown, answer: string[]) => answers.push(answer) },
+  const fetcher = new StateFetcher(fake<StateFetcherOptions>({
+    core: {
+      witnessed(_nowMs, _question, answer) {
+        answers.push([...answer]);
+        return [];
+      },
+    },
     driver: { input: (give: (nowMs: number) => void) => give(0) },
     network: { peer: () => ({ checkNodes }) },
     log: silentLog,
-  } as unknown as StateFetcherOptions);
+  }));
   await fetcher.askWitness({ kind: "ask-witness", nodeId: "witness", about: ["dead"] });
   return answers;
 }

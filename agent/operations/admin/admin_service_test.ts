@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { translateErrors } from "../../rpc/errors.ts";
 import { MAX_JOIN_ADDRESSES } from "../../cluster/members/join_address.ts";
 import {
@@ -16,16 +17,16 @@ import {
 function start() {
   const joins: string[][] = [], timeouts: (number | undefined)[] = [];
   const membership = {
-    join(addresses: string[]) {
-      joins.push(addresses);
+    join(addresses: readonly string[]) {
+      joins.push([...addresses]);
       return Promise.resolve(addresses.length);
     },
     ask(_name: string, { timeoutMs }: { timeoutMs?: number }) {
       timeouts.push(timeoutMs);
-      return Promise.resolve();
+      return Promise.resolve({});
     },
   };
-  const options = { membership, prepareJoin() {} } as unknown as AdminServiceOptions;
+  const options = fake<AdminServiceOptions>({ membership, async prepareJoin() {} });
   const transport = createRouterTransport(
     ({ service }) => void service(ClusterAdminService, adminService(options)),
     { router: { interceptors: [translateErrors(silentLog)] } },

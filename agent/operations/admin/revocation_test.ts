@@ -3,6 +3,7 @@ import { setImmediate } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
 import { RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { member } from "../../cluster/state/core/testing.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { ClusterKeyring } from "../../cluster/members/cluster_keyring.ts";
@@ -32,7 +33,7 @@ Deno.test("members do not lose sight of those that a revoked node has enrolled",
     self: member("self"),
     members: () => members,
     participants: () => members,
-    serf: { forceLeave() {} },
+    serf: { async forceLeave() {} },
   };
   const asked = new Set<string>();
   const peer = (id: string) => ({
@@ -47,7 +48,7 @@ Deno.test("members do not lose sight of those that a revoked node has enrolled",
     // From now on, the other member can receive the denial, and then drops what the revoked node has signed.
     if (key.startsWith("denied/")) writers.push(other.get("member/other")?.version.writer, ...asked);
   };
-  const revocation = new Revocation({
+  const revocation = new Revocation(fake<RevocationOptions>({
     nodeName: "self",
     enrolled: new EnrolledNodes({
       records,
@@ -76,7 +77,7 @@ Deno.test("members do not lose sight of those that a revoked node has enrolled",
       },
     },
     log: silentLog,
-  } as unknown as RevocationOptions);
+  }));
   await revocation.revoke(revokedId, { by: "ann" });
   assert.equal(records.get("api-token/ann"), undefined, "a token that replaces the operator's is suspended");
   assert.deepEqual(writers, [records.get("member/other")!.version.writer, "other"]);
@@ -99,8 +100,8 @@ Deno.test("new keys reach more members than a node can have connections", async 
   };
   const missing = await distributeKeys({
     records: await memoryStore(),
-    membership: membership as unknown as SerfMember,
-    network: { peer: () => ({ installKeys }) } as unknown as Pick<PeerNetwork, "peer">,
+    membership: fake<SerfMember>(membership),
+    network: fake<Pick<PeerNetwork, "peer">>({ peer: () => ({ installKeys }) }),
     log: silentLog,
   }, {
     keyring: new ClusterKeyring({ secrets, gossip, changed: () => Promise.resolve() }),

@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { LossPeerService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import { ClusterCheck, type ClusterCheckOptions, MAX_JUDGED } from "./cluster_check.ts";
 import { Scene } from "./core/testing.ts";
 
@@ -16,14 +18,14 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     return Promise.resolve({ ...scene.nodes.get(nodeId)!.probe, nowMs: BigInt(Date.now()) });
   };
   const judge = () => (count.evaluations++, () => void count.looks++);
-  const check = new ClusterCheck({
+  const check = new ClusterCheck(fake<ClusterCheckOptions>({
     nodeId: "another",
     snapshots: { take: () => scene, addBackups: () => Promise.resolve() },
     apps: { names: new Set() },
     policies: { judges: () => () => Promise.resolve(judge) },
     membership: { serf: { reachability: () => Promise.resolve({ missing: [] }) } },
-    network: { client: (_service: unknown, nodeId: string) => ({ probe: probe(nodeId) }) },
-  } as unknown as ClusterCheckOptions);
+    network: { client: fakeClients(LossPeerService, (nodeId) => ({ probe: probe(nodeId) })) },
+  }));
   const { signal } = new AbortController();
   const findings = await check.all(signal);
   assert.deepEqual([findings.length, findings.every(({ status }) => status === "ok")], [8_000, true]);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { Snapshots, type SnapshotsOptions } from "./snapshots.ts";
 
 Deno.test("the volumes of a group share its fate also if no workload mounts them", () => {
@@ -8,17 +9,17 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
   const registers = Object.entries(holders).map(([name, holder]) => ({ id: name, name, holder }));
   const sourceRequest = { replica: { service: "php" }, mounts: [{ type: "volume", source: "html" }] };
   const workload = create(WorkloadStateSchema, { status: "running", sourceRequest });
-  const { workloads } = new Snapshots({
+  const { workloads } = new Snapshots(fake<SnapshotsOptions>({
     core: { nodes: () => [], list: () => [{ nodeId: "n1", workload }] },
     enrolled: { everyone: [], isDenied: () => false },
-    apps: { names: [], groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }) },
+    apps: { names: new Set(), groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }) },
     volumeRecords: { registers: () => registers },
     backupRecords: { places: () => [] },
     records: { writers: { suspendedKeys: () => new Set() } },
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
-  } as unknown as SnapshotsOptions).take();
+  })).take();
   assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
 });
 
@@ -29,16 +30,16 @@ Deno.test("a snapshot has the outcome of an interrupted move, and its copy on th
     nodeId,
     workload: create(WorkloadStateSchema, { status, sourceRequest: {} }),
   }));
-  const { workloads, volumes } = new Snapshots({
+  const { workloads, volumes } = new Snapshots(fake<SnapshotsOptions>({
     core: { nodes: () => [], list: () => copies.slice(0, 1), find: () => ({ kind: "found", copies }) },
     enrolled: { everyone: [], isDenied: () => false },
-    apps: { names: [] },
+    apps: { names: new Set() },
     volumeRecords: { registers: () => [register], get: () => register },
     backupRecords: { places: () => [] },
     imageRecords: { get: () => undefined },
     folders: { uses: () => [] },
     offsite: { state: () => undefined },
     records: { writers: { suspendedKeys: () => new Set() } },
-  } as unknown as SnapshotsOptions).take();
+  })).take();
   assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
 });

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { createContextValues, type HandlerContext } from "@connectrpc/connect";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { tokenScope } from "../../api/scope.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { CLIENT, type Principal } from "../../rpc/principal.ts";
@@ -10,14 +11,14 @@ const NONE = { cpus: [0], memoryMib: [0], requests: [0], errors: [0], p95Ms: [0]
 
 Deno.test("a token's scope omits histories of other ids, but keeps those of its workloads", async () => {
   const names: Record<string, string> = { a1: "web", b2: "db" };
-  const view = {
+  const view = fake<ClusterView>({
     find(id: string) {
       if (names[id] === undefined) throw new RuntimeError("not-found", `Cannot find workload "${id}"`);
       return { workload: { id, sourceRequest: { name: names[id] } } };
     },
-  } as unknown as ClusterView;
-  const metrics = { readHistory: (ids: string[]) => ids.map((id) => ({ id, ...NONE })) };
-  const service = dashboardService({ metrics } as unknown as DashboardOptions);
+  });
+  const metrics = { readHistory: (ids: string[]) => Promise.resolve(ids.map((id) => ({ id, ...NONE }))) };
+  const service = dashboardService(fake<DashboardOptions>({ metrics }));
   const read = async (principal: Principal) => {
     const values = createContextValues().set(CLIENT, {
       principal,

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { runCli } from "../../../cli/testing/run_cli.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { backUpCluster, type ClusterBackupOptions, type ClusterSources, isDue } from "./coordinator.ts";
 import { MAX_CREDENTIAL_BYTES, MAX_FORMER_OWNERS, MAX_TARGET_RETRIES } from "./limits.ts";
 import { isHopeless, mayWrite, newOwnership, resticFailure } from "./target_repository.ts";
@@ -103,11 +104,11 @@ Deno.test("a cluster writes only under its own mark, or one that it has succeede
 
 Deno.test("a node without a majority does not write after a backup that it does not know", async () => {
   const snapshots = [{ id: "mark", tags: markTags({ generation: 1, owner: "a" }) }, ...backup("1.2")];
-  const options = {
+  const options = fake<ClusterBackupOptions>({
     repository: { target: S3, list: () => Promise.resolve(snapshots) },
     settings: { target: S3, owner: "a", formerOwners: [] },
     knownLabel: "1.1",
-  } as unknown as ClusterBackupOptions;
+  });
   const sources = { core: { hasMajority: false } } as ClusterSources;
   await assert.rejects(
     backUpCluster(sources, options),

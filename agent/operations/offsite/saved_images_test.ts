@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { SavedImageSchema } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { ImageRecords } from "../../storage/images/image_records.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { loadedVersions, loadImage, type SavedImagesOptions } from "./saved_images.ts";
@@ -11,12 +12,12 @@ Deno.test("an earlier version of an image is saved with each repository that use
   const names = ["r.example/web:1", "r.example/worker:1"];
   for (const name of names) await imageRecords.put({ name, digest: "new", nodeId: "a", nodeName: "a" });
   const requests = [...names, ...names].map((imageRef) => ({ request: { imageRef, imageDigest: "old" } }));
-  const versions = loadedVersions({
+  const versions = loadedVersions(fake<SavedImagesOptions>({
     core: { list: () => [] },
     apps: { names: new Set() },
     schedules: { list: () => requests },
     imageRecords,
-  } as unknown as SavedImagesOptions);
+  }));
   assert.deepEqual(versions.map(({ digest, names }) => [digest, names.toSorted()]), [
     ["new", names],
     ["old", ["r.example/web@old", "r.example/worker@old"]],

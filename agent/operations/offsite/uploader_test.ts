@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import type { PauseWork } from "../../workloads/pause.ts";
 import { newRecoveryKey } from "./target.ts";
 import { TargetRepository } from "./target_repository.ts";
@@ -36,7 +37,7 @@ Deno.test("a volume whose data is replaced during its snapshot is not uploaded",
   await Deno.mkdir(volume.path, { recursive: true });
   const register = { copyId: "old" };
   const uploader = stack.use(
-    new Uploader({
+    new Uploader(fake<UploaderOptions>({
       dir,
       diskReserve: 0,
       manager: {
@@ -51,7 +52,7 @@ Deno.test("a volume whose data is replaced during its snapshot is not uploaded",
       offsiteRecords: { required: () => ({ target }), requireConfirmed() {} },
       nowMs: Date.now,
       log: silentLog,
-    } as unknown as UploaderOptions),
+    })),
   );
 
   const { volumes, problems } = await uploader.upload("1.1", signal);

@@ -82,7 +82,7 @@ Deno.test("WebSocket messages and closes are relayed through two proxies", async
   // The client sends "localhost" as Host, so that is an alias of the workload.
   await nodes.a.proxy.apply([{ ...nodes.a.route(nodes.b.asUpstream()), aliases: ["localhost"] }]);
   const socket = new WebSocket(`ws://localhost:${nodes.port}/`, "chat");
-  await once(socket as unknown as EventTarget & NodeJS.EventEmitter, "open");
+  await once(socket, "open");
   assert.equal(socket.protocol, "chat");
   for (const message of ["hello", "x".repeat(300_000)]) {
     const received = new Promise((resolve) => socket.onmessage = (event) => resolve(event.data));

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
+import { fake } from "../../../tests/support/fake.ts";
 import { HttpError } from "../http_error.ts";
 import { BufferPool, LARGE_BUFFER_BYTES } from "../io/buffers.ts";
 import { Source } from "../io/source.ts";
@@ -11,14 +12,14 @@ const RECORD_BYTES = 16 * 1024;
 Deno.test("TLS records of a body that are available are written together", async () => {
   const body = new Uint8Array(20_000).map((_, i) => i);
   const records = [body.subarray(0, RECORD_BYTES), body.subarray(RECORD_BYTES)];
-  const conn = {
+  const conn = fake<Deno.TlsConn>({
     handshake: () => Promise.resolve({}),
     read(into: Uint8Array): Promise<number | null> {
       const record = records.shift();
       if (record !== undefined) into.set(record);
       return Promise.resolve(record?.length ?? null);
     },
-  } as unknown as Deno.TlsConn;
+  });
   const source = new Source(conn, new BufferPool());
   await source.fill();
   const written: Uint8Array[] = [];
@@ -41,14 +42,14 @@ Deno.test("the end of a body is relayed if it arrives while earlier data is writ
   for (const [framing, ...records] of bodies) {
     const whole = records.join("");
     const writing = Promise.withResolvers<void>();
-    const conn = {
-      handshake() {},
+    const conn = fake<Deno.TlsConn>({
+      handshake: () => Promise.resolve({}),
       async read(into: Uint8Array): Promise<number> {
         assert.ok(records.length > 0, "the client sends nothing more before the response");
         if (records.length < 2) await writing.promise;
         return new TextEncoder().encodeInto(records.shift()!, into).written;
       },
-    } as unknown as Deno.TlsConn;
+    });
     const source = new Source(conn, new BufferPool());
     source.resize(LARGE_BUFFER_BYTES);
     let written = "";

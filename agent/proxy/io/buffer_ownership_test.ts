@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
 import type { WorkerContext } from "../context.ts";
 import { HopDialer } from "../hop/dialer.ts";
 import { WindowBudget } from "../hop/mux/windows.ts";
@@ -122,7 +123,7 @@ function relay(): Relay {
   class FakeUpstreams extends UpstreamPool {
     override connect(): Promise<UpstreamConnection> {
       const target = { idle: [], places: new Shares(1), retired: false, workload: workloads.of("a") };
-      const conn = upstream as unknown as Deno.Conn;
+      const conn = fake<Deno.Conn>(upstream);
       return Promise.resolve(new UpstreamConnection(conn, target, this, buffers));
     }
   }
@@ -152,7 +153,7 @@ function relay(): Relay {
     now,
     isTrustedProxy: () => false,
   };
-  const conn = client as unknown as Deno.Conn;
+  const conn = fake<Deno.Conn>(client);
   const connection = new Http1Connection(conn, new Source(conn, buffers), {
     context,
     client: { address: "127.0.0.1", hostPort: 80, secure: true },

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
 import { BufferPool } from "./buffers.ts";
 import { ConnectionSink } from "./sink.ts";
 
@@ -10,7 +11,7 @@ function recorder(most = Infinity) {
     writes.push(String.fromCharCode(...taken));
     return Promise.resolve(taken.length);
   };
-  return { writes, conn: { write } as unknown as Deno.Conn };
+  return { writes, conn: fake<Deno.Conn>({ write }) };
 }
 
 const HEAD = "HTTP/1.1 200 OK\r\n\r\n";

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { setImmediate } from "node:timers/promises";
 import { seededRandom } from "../../../gossip/random.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { BufferPool, LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "./buffers.ts";
 import { HttpError } from "../http_error.ts";
 import { Source } from "./source.ts";
@@ -16,7 +17,7 @@ function sourceOf(text: string, step = Infinity): Source {
     at += piece.length;
     return Promise.resolve(piece.length === 0 ? null : piece.length);
   };
-  return new Source({ read } as unknown as Deno.Conn, new BufferPool());
+  return new Source(fake<Deno.Conn>({ read }), new BufferPool());
 }
 
 Deno.test("a full buffer pauses reading until there is room", async () => {
@@ -69,7 +70,10 @@ function secureSourceOf(results: (number | Error | Promise<number | null>)[]): S
     const result = results.shift() ?? null;
     return result instanceof Error ? Promise.reject(result) : Promise.resolve(result);
   };
-  const source = new Source({ read, handshake() {} } as unknown as Deno.Conn, new BufferPool());
+  const source = new Source(
+    fake<Deno.TlsConn>({ read, handshake: () => Promise.resolve({}) }),
+    new BufferPool(),
+  );
   source.resize(256 * 1024);
   return source;
 }
@@ -130,7 +134,10 @@ Deno.test("every byte is delivered once, whenever reads complete and the source 
       sent += piece.length;
       return piece.length === 0 ? null : piece.length;
     };
-    const source = new Source({ read, handshake() {} } as unknown as Deno.Conn, new BufferPool());
+    const source = new Source(
+      fake<Deno.TlsConn>({ read, handshake: () => Promise.resolve({}) }),
+      new BufferPool(),
+    );
     const parts: Uint8Array[] = [];
     const steps = [
       () => source.fill(),

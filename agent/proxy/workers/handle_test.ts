@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
 import { Counters } from "../telemetry/counters.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import type { ProxyStats } from "../types.ts";
@@ -23,7 +24,7 @@ class CrashingWorker extends EventTarget {
 Deno.test("the counters of a worker that crashes while they are fetched are reported once", async () => {
   const reported: (ProxyStats | undefined)[] = [];
   const handle = new WorkerHandle({
-    createWorker: () => new CrashingWorker() as unknown as Worker,
+    createWorker: () => fake<Worker>(new CrashingWorker()),
     onDeath: (_reason, last) => reported.push(last),
     onNotice() {},
     onWanted() {},

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { AppRevisionSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { nameWithTime, slotId, slotPrefix, slotVolumeName } from "../../../runtime/volumes/names.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { AppVolumes, type AppVolumesOptions } from "./app_volumes.ts";
 
 Deno.test("copies that were set aside are neither removed nor backed up with their application", () => {
@@ -12,7 +13,7 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
     services: [{ service: { name: "db", template: { mounts } }, replicaIds: ["a"] }],
   });
   const holders = own.flatMap((name) => [name, nameWithTime(name, 0)]).map((name) => ({ id: name, name }));
-  const volumes = new AppVolumes({
+  const volumes = new AppVolumes(fake<AppVolumesOptions>({
     store: {
       record: () => ({ revision: "r" }),
       rollout() {},
@@ -26,7 +27,7 @@ Deno.test("copies that were set aside are neither removed nor backed up with the
       ofSlot: (id: string) => holders.filter(({ name }) => name.startsWith(slotPrefix(id))),
     },
     view: { withVolume() {} },
-  } as unknown as AppVolumesOptions);
+  }));
 
   const all = volumes.of("shop")();
   assert.equal(all.length, holders.length);

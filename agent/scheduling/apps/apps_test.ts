@@ -10,6 +10,7 @@ import {
   type Service,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Record as RecordMessage, RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { type Address, applicationId } from "../placement/uniqueness.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { toWire } from "../../cluster/records/wire.ts";
@@ -120,18 +121,18 @@ Deno.test("a boot follows the dependencies of the revision that serves, not of a
 
 Deno.test("rule 8: the number of applications is limited", async () => {
   const names = new Set(Array.from({ length: MAX_APPLICATIONS }, (_, i) => `app-${i}`));
-  const changes = new AppChanges({
-    store: { names, record: () => undefined } as unknown as AppStore,
+  const changes = new AppChanges(fake<AppChangesOptions>({
+    store: { names, record: () => undefined },
     locks: { take: granted },
 
     workloadSecrets: { check: () => Promise.resolve() },
-  } as unknown as AppChangesOptions);
+  }));
   const deploy = changes.deploy(application([{ name: "web", template }]));
   await assert.rejects(deploy, /Cannot deploy "shop": the limit of 1024 applications is reached/);
 });
 
 function changesOf(store: AppStore): AppChanges {
-  return new AppChanges({
+  return new AppChanges(fake<AppChangesOptions>({
     view: { liveNodes: () => [] },
     store,
     locks: { take: granted },
@@ -142,11 +143,14 @@ function changesOf(store: AppStore): AppChanges {
     uniqueness: { lockAll: async function* () {} },
     imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },
-    preflight: { check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }), checkRebuilds: () => [] },
+    preflight: {
+      check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }),
+      checkRebuilds: () => Promise.resolve([]),
+    },
     nodeId: "n1",
     newId: () => crypto.randomUUID().slice(0, 8),
     nowMs: () => 0,
-  } as unknown as AppChangesOptions);
+  }));
 }
 
 Deno.test("a replica of 0.1.0 is not replaced, and its successors inherit its host name", async () => {
@@ -296,7 +300,7 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
   for (let number = 1; number <= MAX_REVISIONS + 2; number++) {
     const digest = String(number).padStart(32, "0");
     const files = [{ record: `content/shop/${digest}`, target: "/a" }];
-    const service = { name: "web", template: { ...template, files } } as unknown as Service;
+    const service = fake<Service>({ name: "web", template: { ...template, files } });
     const previous = number === 1 ? "" : `${number - 1}-a`;
     const value = create(AppRevisionSchema, { number: BigInt(number), services: [{ service }], previous });
     await store.addRevision("shop", { key: `${number}-a`, value }, [
@@ -322,7 +326,7 @@ Deno.test("rule 8: the newest revisions of an application are kept, with their c
 
 Deno.test("a completed job is ready after the removal of its container", async () => {
   const store = new AppStore(await memoryStore());
-  const service = { name: "migrate", template } as unknown as Service;
+  const service = fake<Service>({ name: "migrate", template });
   const value = create(AppRevisionSchema, { number: 1n, services: [{ service, replicaIds: ["a"] }] });
   await store.addRevision("shop", { key: "1-a", value }, []);
   await store.putRecord("shop", { revision: "1-a" } as never);

@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { RunVoteService } from "../../../proto/gen/hypercore/v1/schedule_pb.ts";
+import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import { Electors, type ElectorsOptions, MAX_ELECTORS, RunVotes } from "./electors.ts";
+import { Electors, MAX_ELECTORS, RunVotes } from "./electors.ts";
 
 /** Creates the electors of `count` members that reach each other, except for the `dead` first ones. */
 async function cluster(dir: string, { count, dead = 0 }: { count: number; dead?: number }) {
@@ -17,22 +19,22 @@ async function cluster(dir: string, { count, dead = 0 }: { count: number; dead?:
         hasMajority: true,
         headcount: { alive: count, known: count },
         nodes: () =>
-          ids.map((id) => ({
+          ids.map((id) => (fake<NodeSummary>({
             id,
             isSelf: id === nodeId,
             life: ids.indexOf(id) < dead ? "failed" : "live",
             member: { tags: { hc: "1" } },
-          } as unknown as NodeSummary)),
+          }))),
       },
       network: {
-        client: (_service: unknown, id: string) => ({
+        client: fakeClients(RunVoteService, (id) => ({
           vote: async ({ scheduleId, dueMs }: { scheduleId: string; dueMs: bigint }) => {
             asked.add(id);
             if (ids.indexOf(id) < dead) throw new Error("unreachable");
             return await votes.get(id)!.vote(scheduleId, { dueMs: Number(dueMs), nodeId }, 0);
           },
-        }),
-      } as unknown as ElectorsOptions["network"],
+        })),
+      },
       runVotes: votes.get(nodeId)!,
       scheduleClock: () => 0,
       log: silentLog,

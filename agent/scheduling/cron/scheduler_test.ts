@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import type { ListedCopy } from "../../cluster/state/core/reads.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { CronTimes } from "./cron_times.ts";
@@ -33,7 +34,7 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
     core: { list: () => runs, unreachable: () => [] },
     spawn({ job, requestId }) {
       const workload = { id: requestId, status: "completed", sourceRequest: { job } };
-      runs.push({ isLive: true, workload } as unknown as ListedCopy);
+      runs.push(fake<ListedCopy>({ isLive: true, workload }));
       return Promise.resolve();
     },
     stop(id) {

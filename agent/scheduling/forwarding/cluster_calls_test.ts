@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import type { CallOptions } from "@connectrpc/connect";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import type { ListedCopy } from "../../cluster/state/core/reads.ts";
 import { member, workload } from "../../cluster/state/core/testing.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
@@ -10,13 +12,17 @@ Deno.test("a workload is stopped for good even if its node does not answer the c
   for (const code of ["unavailable", "timeout"] as const) {
     const stopped: string[] = [];
     const copy = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
-    const calls = new ClusterCalls({
+    const calls = new ClusterCalls(fake<ClusterCallsOptions>({
       view: { find: () => copy as ListedCopy },
       membership: { members: () => new Map([["b", member("b")]]) },
-      network: { client: () => ({ stop: () => Promise.reject(new RuntimeError(code, "Cannot stop it")) }) },
+      network: {
+        client: fakeClients(ClusterService, () => ({
+          stop: () => Promise.reject(new RuntimeError(code, "Cannot stop it")),
+        })),
+      },
       driver: { tombstone: ({ id }: { id: string }) => stopped.push(id) },
       schedules: { find: () => undefined },
-    } as unknown as ClusterCallsOptions);
+    }));
     await assert.rejects(calls.stop("w"), {
       code: "unavailable",
       message: /will be stopped as soon as the node is back$/,
@@ -32,13 +38,13 @@ Deno.test("a stop that removes volumes on another node takes as long as it needs
     timeouts.push(timeoutMs);
     return Promise.resolve({});
   };
-  const calls = new ClusterCalls({
+  const calls = new ClusterCalls(fake<ClusterCallsOptions>({
     view: { find: () => copy as ListedCopy },
     membership: { members: () => new Map([["b", member("b")]]) },
-    network: { client: () => ({ stop }) },
+    network: { client: fakeClients(ClusterService, () => ({ stop })) },
     states: { catchUp: () => Promise.resolve() },
     schedules: { find: () => undefined },
-  } as unknown as ClusterCallsOptions);
+  }));
   await calls.stop("w", { removeVolumes: true });
   assert.deepEqual(timeouts, [NO_TIMEOUT]);
 });

@@ -8,6 +8,7 @@ import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts"
 import type { ProcessSession } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { listenApi } from "../../api/listener.ts";
 import { testHandler } from "../../api/testing/no_audit.ts";
 import { type ClientImages, imageService, MAX_IMAGE_TRANSFERS } from "../../storage/images/image_service.ts";
@@ -107,7 +108,7 @@ async function start() {
     list: () => Promise.resolve([]),
     remove: () => Promise.resolve(),
   };
-  const localCalls = new LocalCalls({ manager, engine } as unknown as LocalCallsOptions);
+  const localCalls = new LocalCalls(fake<LocalCallsOptions>({ manager, engine }));
   const undo = new AsyncDisposableStack();
   undo.use(manager);
   const handler = testHandler((serve) => {

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { AskOptions, Query } from "../../../gossip/mod.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { member } from "../../cluster/state/core/testing.ts";
 import { LOG_SEARCH_MS, LogSearch, type LogSearchOptions } from "./log_search.ts";
@@ -19,7 +20,7 @@ function scene() {
   const unknown = (name: string) => {
     throw new RuntimeError("not-found", `no workload "${name}"`);
   };
-  const search = new LogSearch({
+  const search = new LogSearch(fake<LogSearchOptions>({
     view: { locate: unknown },
     manager: { get: unknown },
     engine: {
@@ -32,12 +33,12 @@ function scene() {
       answer: (_query: Query, payload: Uint8Array) => answers.push(new TextDecoder().decode(payload)),
       ask: (_name: string, options: AskOptions) =>
         new Promise((resolve) => {
-          setTimeout(resolve, options.timeoutMs);
-          options.signal?.addEventListener("abort", resolve);
+          setTimeout(() => resolve({}), options.timeoutMs);
+          options.signal?.addEventListener("abort", () => resolve({}));
           asked.resolve(options);
         }),
     },
-  } as unknown as LogSearchOptions);
+  }));
   const respond = async (from: string, text: string) =>
     (await asked.promise).onResponse?.(from, new TextEncoder().encode(text));
   return { search, respond, answers };

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { returnFreeMemory } from "../../../runtime/deno/free_memory.ts";
 import type { ProcessSession } from "../../../runtime/engine.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { until } from "../../../tests/support/until.ts";
 import { bridge } from "./session.ts";
 
@@ -10,10 +11,10 @@ Deno.test("an open session does not retain the output that it has passed on", as
     for (;;) {
       const data = new Uint8Array(8);
       first ??= new WeakRef(data);
-      yield { stream: "stdout", data };
+      yield { stream: "stdout", data } as const;
     }
   }
-  const session = { output: output(), async [Symbol.asyncDispose]() {} } as unknown as ProcessSession;
+  const session = fake<ProcessSession>({ output: output(), async [Symbol.asyncDispose]() {} });
   const chunks = bridge(session, ReadableStream.from([]), new AbortController().signal);
   await until("the first chunk is collected", async () => {
     assert.equal((await chunks.next()).done, false);

@@ -5,6 +5,7 @@ import {
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { ClusterMoves, type ClusterMovesOptions, type Member, type Moved } from "./cluster_moves.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
@@ -19,13 +20,13 @@ function healthFailure(...states: State[]): Promise<string | undefined> {
 function movesWith(states: State[]): ClusterMoves {
   const find = () => {
     const state = states.length > 1 ? states.shift() : states[0];
-    if (state === "gone") return { kind: "none" };
+    if (state === "gone") return { kind: "none" } as const;
     const isLive = state !== "unreachable";
     const workload = create(WorkloadStateSchema, isLive ? state : {});
-    return { kind: "found", copies: [{ nodeId: "b", isLive, workload }] };
+    return { kind: "found", copies: [{ nodeId: "b", isLive, workload }] } as const;
   };
   return new ClusterMoves(
-    { core: { find, isStopped: () => false, unreachable: () => [] } } as unknown as ClusterMovesOptions,
+    fake<ClusterMovesOptions>({ core: { find, isStopped: () => false, unreachable: () => [] } }),
   );
 }
 
@@ -70,13 +71,13 @@ Deno.test("a group that moves back takes along a member that has started meanwhi
     workload: create(WorkloadStateSchema, { id, status: "running", sourceRequest: request }),
   });
   const [core, view] = [{ list: () => started.map(copyOf) }, { find: copyOf }];
-  const putBack = (_request: unknown, { companions }: { companions: { id: string }[] }) => {
+  const putBack = (_request: unknown, { companions = [] }: { companions?: readonly { id: string }[] }) => {
     attempts.push(companions.map(({ id }) => id));
     if (attempts.length > 1) return Promise.reject(new Error("seen enough"));
     started.push("backup");
     return Promise.reject(new RuntimeError("precondition", "backup shares its volumes and is running"));
   };
-  const moves = new ClusterMoves({ core, view, placer: { putBack } } as unknown as ClusterMovesOptions);
+  const moves = new ClusterMoves(fake<ClusterMovesOptions>({ core, view, placer: { putBack } }));
   const [workload, ...companions] = ["db", "app", "backup"].map((id) =>
     ({ id, nodeId: "a", request }) as Moved
   );

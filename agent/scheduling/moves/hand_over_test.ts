@@ -3,6 +3,7 @@ import { once } from "node:events";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { handOver, type HandOverOptions } from "./hand_over.ts";
 import type { Mover } from "./mover.ts";
@@ -30,9 +31,11 @@ async function scene(
   const headers = Array.from({ length: others }, () => ({ cordoned: false }));
   const attempts: Options[] = [];
   let isClosed = false;
-  await handOver({
+  await handOver(fake<HandOverOptions>({
     nodeId: "n1",
-    core: { nodes: () => headers.map((header, id) => ({ id, header, kind: "hypercore", life: "live" })) },
+    core: {
+      nodes: () => headers.map((header, i) => ({ id: `${i}`, header, kind: "hypercore", life: "live" })),
+    },
     membership: { self: { tags } },
     manager: {
       isMirrored: () => false,
@@ -52,7 +55,7 @@ async function scene(
     },
     maxMs,
     log: silentLog,
-  } as unknown as HandOverOptions);
+  }));
   assert(isClosed);
   return attempts;
 }

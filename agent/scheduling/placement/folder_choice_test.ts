@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { fromJson, type JsonObject } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
 import { chooseByFolders, type FolderUse } from "./folder_choice.ts";
@@ -21,7 +22,7 @@ function use(nodeId: string, fields: Partial<FolderUse> = {}): FolderUse {
 }
 
 async function folderRecords(exists: (owner: string) => boolean): Promise<FolderRecords> {
-  return new FolderRecords({ records: await memoryStore(), exists } as unknown as FolderRecordsOptions);
+  return new FolderRecords(fake<FolderRecordsOptions>({ records: await memoryStore(), exists }));
 }
 
 /** Returns the allowed nodes and, in parentheses, the preferred ones. */
@@ -110,16 +111,16 @@ Deno.test("a start that has failed leaves no record of a new node", async () => 
 Deno.test("a first placement waits for another of its application, and learns its node", async () => {
   const [records, remote] = [await memoryStore(), await memoryStore()];
   const db = request("/srv/db", replica("db"));
-  await new FolderRecords({ records: remote } as unknown as FolderRecordsOptions).add(db, NODES[1]);
+  await new FolderRecords(fake<FolderRecordsOptions>({ records: remote })).add(db, NODES[1]);
   const released: (string | undefined)[] = [];
   const release = (nodeId?: string) => Promise.resolve(void released.push(nodeId));
-  const answers = [{ kind: "held" }, { kind: "granted", changedOn: "n3", release }];
-  const folders = new FolderRecords({
+  const answers = [{ kind: "held" as const }, { kind: "granted" as const, changedOn: "n3", release }];
+  const folders = new FolderRecords(fake<FolderRecordsOptions>({
     nodeId: "n1",
     records,
-    locks: { take: () => Promise.resolve(answers.shift()) },
+    locks: { take: () => Promise.resolve(answers.shift()!) },
     recordSync: { catchUpAll: () => records.put(remote.list("")[0].key, remote.list("")[0].value!) },
-  } as unknown as FolderRecordsOptions);
+  }));
   {
     await using _lock = await folders.lock(db);
     assert.equal(choice("/srv/db", replica("db"), ...folders.uses()), "n2");

@@ -11,6 +11,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { type AskOptions, seededRandom } from "../../../gossip/mod.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { member } from "../../cluster/state/core/testing.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
@@ -38,7 +39,7 @@ function scene(heard: number, answer = OFFER) {
       return Promise.resolve({ acks: [], responses: [] });
     },
   };
-  const placer = new Placer({
+  const placer = new Placer(fake<PlacerOptions>({
     nodeId: "self",
     local: { offer: () => Promise.reject(new Error("no memory is left")) },
     membership,
@@ -47,10 +48,10 @@ function scene(heard: number, answer = OFFER) {
       nodes: () =>
         ["self", "other"].map((id) => ({ id, name: `name-${id}`, kind: "hypercore", life: "live" })),
     },
-    volumes: { withData: (_request: VmSpawnRequest, candidates: unknown) => candidates },
+    volumes: { withData: <T>(_request: VmSpawnRequest, candidates: readonly T[]) => candidates },
     policies: { judge: (request: VmSpawnRequest) => Promise.resolve({ request }) },
     random: seededRandom(1),
-  } as unknown as PlacerOptions);
+  }));
   return { placer, waits };
 }
 
@@ -77,12 +78,12 @@ Deno.test("a placement on another node leaves no listener on its signal", async 
       yield { event: { case: "result" as const, value: {} } };
     })
   );
-  const placer = new Placer({
+  const placer = new Placer(fake<PlacerOptions>({
     membership: { members: () => new Map([["other", member("other")]]) },
     network: { peer: () => createClient(PeerService, transport) },
     identity: { nodeId: "self", sign: () => new Uint8Array(64) },
     records: await memoryStore(),
-  } as unknown as PlacerOptions);
+  }));
   const { signal } = new AbortController();
   await placer.putBack(REQUEST, { id: "0123456789ab", to: "other", signal });
   assert.deepEqual(getEventListeners(signal, "abort"), []);

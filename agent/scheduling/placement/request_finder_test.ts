@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { spawnRequest, workload } from "../../cluster/state/core/testing.ts";
 import { RequestFinder, type RequestFinderOptions } from "./request_finder.ts";
 
 Deno.test("a truncated request is fetched from its node", async () => {
   const fetched: string[] = [];
-  const finder = new RequestFinder({
+  const finder = new RequestFinder(fake<RequestFinderOptions>({
     manager: {
       list: () => [{ id: "w0", spec: { name: "mine" }, record: { request: spawnRequest({ name: "mine" }) } }],
     },
@@ -23,7 +24,7 @@ Deno.test("a truncated request is fetched from its node", async () => {
         },
       }),
     },
-  } as unknown as RequestFinderOptions);
+  }));
   assert.equal((await finder.find("mine"))?.id, "w0");
   assert.equal((await finder.find("whole"))?.request.policyJson, "");
   assert.equal((await finder.find("cut"))?.request.policyJson, "{}");

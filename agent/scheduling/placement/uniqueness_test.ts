@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import type { Lock } from "../../cluster/state/locks.ts";
 import {
@@ -19,7 +20,7 @@ const STEP_MS = 50;
  */
 async function lock(holderAt: (elapsedMs: number) => string | undefined) {
   using time = new FakeTime();
-  const uniqueness = new Uniqueness({
+  const uniqueness = new Uniqueness(fake<UniquenessOptions>({
     locks: {
       take() {
         const holder = holderAt(time.nowMs);
@@ -29,7 +30,7 @@ async function lock(holderAt: (elapsedMs: number) => string | undefined) {
     core: { named: () => undefined, isStopped: (id: string) => id === "stopped" },
     schedules: { find: () => undefined },
     apps: { owner: () => undefined },
-  } as unknown as UniquenessOptions);
+  }));
   let result: Lock | string | undefined;
   uniqueness.lock({ kind: "name", value: "web" }, "self")
     .then((lock) => result = lock, (error) => result = error.message);

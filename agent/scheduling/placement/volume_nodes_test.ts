@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { nameWithTime, slotVolumeName } from "../../../runtime/volumes/names.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { isOfGroup } from "../../spec/service_groups.ts";
 import { VolumeNodes, type VolumeNodesOptions } from "./volume_nodes.ts";
 
@@ -11,10 +12,10 @@ const ASIDE = nameWithTime(DATA, 0);
 
 Deno.test("a copy of an image's volume that was set aside does not tie its replica to a node", () => {
   const all = [{ name: DATA, nodeId: "n2" }, { name: ASIDE, nodeId: "n1" }];
-  const volumes = new VolumeNodes({
+  const volumes = new VolumeNodes(fake<VolumeNodesOptions>({
     volumeRecords: { ofSlot: () => all, holders: (name: string) => all.filter((each) => each.name === name) },
     view: { nodeName: (id: string) => id },
-  } as unknown as VolumeNodesOptions);
+  }));
   const request = create(VmSpawnRequestSchema, { replica: { slotId: SLOT } });
   const [n1, n2] = ["n1", "n2"].map((id) => ({ id, name: id }));
   assert.deepEqual(volumes.withData(request, [n1, n2]), [n2]);
@@ -28,10 +29,10 @@ Deno.test("a copy that was set aside is not of its group, whose failover would n
 
 Deno.test("a service chooses between two volumes of one name by a constraint, as advised", () => {
   const nodes = ["n1", "n2"].map((id) => ({ id, name: id, nodeId: id }));
-  const volumes = new VolumeNodes({
+  const volumes = new VolumeNodes(fake<VolumeNodesOptions>({
     volumeRecords: { ofSlot: () => [], holders: () => nodes },
     view: { nodeName: (id: string) => id },
-  } as unknown as VolumeNodesOptions);
+  }));
   const request = create(VmSpawnRequestSchema, { replica: {}, mounts: [{ type: "volume", source: "pg" }] });
   assert.throws(() => volumes.withData(request, nodes), /without the placement constraint/);
   assert.deepEqual(volumes.withData({ ...request, constraints: ["node.name=n2"] }, nodes), [nodes[1]]);

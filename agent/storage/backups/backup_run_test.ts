@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { until } from "../../../tests/support/until.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import type { PauseWork } from "../../workloads/pause.ts";
@@ -32,17 +33,23 @@ async function scene() {
   const problems: Record<string, string> = {};
   const register = { name: "n1", holder: "n1", replacedAfterMs: 0, replacedUntilMs: 0, keptSpans: [] };
   const [moved, revoked] = [new Set<string>(), new Set<string>()];
-  const stored = { place: { volume: "n1", nodeId: "n3" }, catalog: { backups: [] as { atMs: number }[] } };
+  const stored = { place: { volume: "n1", nodeId: "n3" }, catalog: { backups: [] as { atMs: bigint }[] } };
   for (const [name, skewMs] of [["n1", 0], ["n2", 60_000]] as const) {
     const volume = { id: name, name, path: `${dir}/${name}/data` };
     await Deno.mkdir(volume.path, { recursive: true });
-    const spec = { mounts: [{ type: "volume", name }], backup: plan };
-    const workload = { id: name, spec, record: {}, phase: "running", backup: {} as Partial<WorkloadBackup> };
+    const spec = { mounts: [{ type: "volume" as const, name }], backup: plan };
+    const workload = {
+      id: name,
+      spec,
+      record: {},
+      phase: "running" as const,
+      backup: {} as Partial<WorkloadBackup>,
+    };
     const step = async (kind: string) => {
       await hooks.before?.(`${kind} ${name}`);
       steps.push(`${kind} ${name}`);
     };
-    const options = {
+    const options = fake<BackupsOptions>({
       nodeId: name,
       manager: {
         list: () => [workload],
@@ -65,7 +72,7 @@ async function scene() {
             volume,
             places: [],
             catalog: { backups: [] },
-            files: { list: () => [], remove() {} },
+            files: { async *list() {}, async remove() {} },
           })),
         add: (_open: OpenRepository, { atMs }: { atMs: number }) =>
           step("add").then(() => times[name].push(atMs)),
@@ -80,7 +87,7 @@ async function scene() {
           return { isComplete: true, snapshots: ["1"] };
         },
       },
-      backupRecords: { places: () => [stored.place], key() {} },
+      backupRecords: { places: () => [stored.place], key: () => undefined },
       enrolled: { isDenied: (id: string) => revoked.has(id) },
       volumes: { confirm: () => Promise.resolve() },
       volumeRecords: { get: () => register },
@@ -88,8 +95,8 @@ async function scene() {
       connect,
       nowMs: () => Date.now() + skewMs,
       log: silentLog,
-    };
-    nodes.set(name, new Backups(options as unknown as BackupsOptions));
+    });
+    nodes.set(name, new Backups(options));
   }
   return {
     n1: nodes.get("n1")!,
@@ -176,7 +183,7 @@ Deno.test("a backup after a restore is later than the replaced data, whatever th
 
 Deno.test("a backup is due at once if a node with backups is revoked", async () => {
   await using at = await scene();
-  at.stored.catalog.backups.push({ atMs: Date.now() });
+  at.stored.catalog.backups.push({ atMs: BigInt(Date.now()) });
   at.revoked.add("n3");
   at.n1.start();
   await until("the backup is complete", () => at.n1.counters.completed > 0);
@@ -184,7 +191,7 @@ Deno.test("a backup is due at once if a node with backups is revoked", async () 
 
 Deno.test("a backup is due at once if the newest one has replaced data", async () => {
   await using at = await scene();
-  at.stored.catalog.backups.push({ atMs: Date.now() });
+  at.stored.catalog.backups.push({ atMs: BigInt(Date.now()) });
   at.register.replacedUntilMs = Date.now();
   at.n1.start();
   await until("the backup is complete", () => at.n1.counters.completed > 0);

@@ -3,6 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { BackupCatalogSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import type { BackupPlace } from "./backup_records.ts";
 import { Backups, type BackupsOptions, LostPlaces, type LostPlacesOptions } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
@@ -50,9 +51,9 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
     removePlace: ({ nodeId }: BackupPlace) => Promise.resolve(void places.delete(nodeId)),
   };
   const volumes = { confirm: () => Promise.resolve() };
-  const volumeRecords = { get() {} };
+  const volumeRecords = { get: () => undefined };
   const options = { backupRecords, restic, volumes, volumeRecords, nowMs: () => nowMs++, log: silentLog };
-  const repositories = new VolumeRepositories({
+  const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
     ...options,
     nodeId: "n1",
     enrolled: { isDenied: () => false },
@@ -71,7 +72,9 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
           ? Promise.reject(new Error("no answer"))
           : Promise.resolve([catalogs.get(nodeId) ?? []].flat()),
       files: (nodeId: string) => ({
-        list: (type: string) => type === "config" && catalogs.has(nodeId) ? [{ type, name: "" }] : [],
+        async *list(type) {
+          if (type === "config" && catalogs.has(nodeId)) yield { type, name: "", size: 0 };
+        },
         write: () => write(nodeId),
       }),
       change(nodeId: string, { added, removed }: CatalogChange) {
@@ -79,7 +82,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
           !removed?.includes(each.snapshot)
         );
         catalogs.set(nodeId, { ...empty, backups: [...kept, added ?? []].flat() });
-        return Promise.resolve(catalogs.get(nodeId));
+        return Promise.resolve(catalogs.get(nodeId)!);
       },
       async mirror(nodeId: string, { from }: { from: string }) {
         await write(nodeId);
@@ -87,7 +90,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       },
       remove: (nodeId: string) => Promise.resolve(void catalogs.delete(nodeId)),
     },
-  } as unknown as VolumeRepositoriesOptions);
+  }));
   const volume = { id: "pg", name: "pg", path: "/pg/data", createdAtMs: 1, workload: "", target: "" };
   const manager = { volumes: () => Promise.resolve([volume]), usersOf: () => [] };
   const connect: Connect = (_nodeId, { orders, signal }) =>
@@ -97,7 +100,7 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
       signal,
     });
   const backups: Backups = new Backups(
-    { ...options, nodeId: "n1", repositories, manager, connect } as unknown as BackupsOptions,
+    fake<BackupsOptions>({ ...options, nodeId: "n1", repositories, manager, connect }),
   );
   const stored = () => {
     return Object.fromEntries([...catalogs].map(([id, catalog]) => {
@@ -170,31 +173,34 @@ Deno.test("a node that returns keeps its earlier backups, which its replacement 
 });
 
 Deno.test("a workload that is still moving to this node is not scheduled yet", async () => {
-  const spec = { backup: { everySeconds: 60 }, mounts: [{ type: "volume", source: "pg", target: "/data" }] };
+  const spec = {
+    backup: { everySeconds: 60 },
+    mounts: [{ type: "volume", name: "pg", target: "/data" }],
+  } as const;
   const scheduled = Promise.withResolvers<string>();
-  const manager = {
+  const manager = fake<BackupsOptions["manager"]>({
     list: () => [
       { id: "moving", spec, phase: "running", record: { takenFrom: "n2" } },
       { id: "settled", spec, phase: "running", record: {} },
     ],
     volumes: () => Promise.resolve([]),
     backedUp: scheduled.resolve,
-  };
-  await using backups = new Backups({
+  });
+  await using backups = new Backups(fake<BackupsOptions>({
     manager,
     restic: { cleanCache: () => Promise.resolve() },
     backupRecords: { places: () => [] },
     scopesOf: () => ({ group: { volumes: [] } }),
     nowMs: () => 0,
     log: silentLog,
-  } as unknown as BackupsOptions);
+  }));
   backups.start();
   assert.equal(await scheduled.promise, "settled");
 });
 
 Deno.test("each revoked or lost node with backups is reported once", () => {
   const places = new Set(["revoked", "lost", "live"]), denied = new Set<string>();
-  const lostPlaces = new LostPlaces({
+  const lostPlaces = new LostPlaces(fake<LostPlacesOptions>({
     nodeId: "n1",
     core: { nodes: () => [{ id: "live", life: "live" }] },
     enrolled: { isDenied: (id: string) => denied.has(id) },
@@ -203,7 +209,7 @@ Deno.test("each revoked or lost node with backups is reported once", () => {
         ["own", "other"].flatMap((volume) => Array.from(places, (nodeId) => ({ volume, nodeId }))),
     },
     volumeRecords: { get: (name: string) => ({ name, holder: name === "own" ? "n1" : "n2" }) },
-  } as unknown as LostPlacesOptions);
+  }));
   assert.deepEqual(lostPlaces.take(), []);
   denied.add("revoked");
   assert.deepEqual([lostPlaces.take(), lostPlaces.take()], [["own"], []]);

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { until } from "../../../tests/support/until.ts";
 import { type VolumeNode, volumeScene } from "../volumes/testing.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
@@ -235,8 +236,9 @@ Deno.test("a prepared holder waits for a silent one until that is revoked", asyn
 Deno.test("a failover after a restore does not bring back the replaced data", async () => {
   await using at = await scene();
   const times = [AT_MS, AT_MS + 1];
-  const catalogs = () => Promise.resolve([{ catalog: { backups: times.map((atMs) => ({ atMs })) } }]);
-  const restorer = new Restorer({ repositories: { catalogs } } as unknown as RestorerOptions);
+  const catalogs = () =>
+    Promise.resolve([{ catalog: { backups: times.map((atMs) => ({ atMs: BigInt(atMs) })) } }]);
+  const restorer = new Restorer(fake<RestorerOptions>({ repositories: { catalogs } }));
   const newestMoment = () => restorer.newestMoment(at.registers(), new AbortController().signal);
   assert.equal(await newestMoment(), AT_MS + 1);
   await at.restore();

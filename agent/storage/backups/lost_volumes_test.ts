@@ -4,6 +4,7 @@ import {
   VmSpawnRequestSchema,
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { firstValue } from "../volumes/core/epochs.ts";
 import type { Restore } from "../volumes/restores.ts";
 import { LostVolumes, type LostVolumesOptions } from "./lost_volumes.ts";
@@ -17,7 +18,7 @@ Deno.test("a late member of a group does not take its volumes from the node that
   });
   const listed = [{ nodeId: "n1", workload: state }, { nodeId: "n2", workload: state }];
   let failovers = 0;
-  const lostVolumes = new LostVolumes({
+  const lostVolumes = new LostVolumes(fake<LostVolumesOptions>({
     nodeId: "n3",
     restorer: { newestMoment: () => Promise.resolve(1), open: () => Promise.resolve({}) },
     restores: { failOver: () => Promise.resolve(failovers++) },
@@ -27,7 +28,7 @@ Deno.test("a late member of a group does not take its volumes from the node that
     },
     core: { nodes: () => [{ id: "n1", life: "failed" }, { id: "n2", life: "left" }], list: () => listed },
     view: { nodeName: (id: string) => id },
-  } as unknown as LostVolumesOptions);
+  }));
   const restoreFrom = (lostNodeId: string) => lostVolumes.restore(state.sourceRequest!, { lostNodeId });
 
   await assert.rejects(restoreFrom("n1"), /"pg": the services that share it have moved to node "n2"/);
@@ -43,7 +44,7 @@ Deno.test("a replica that has not started yet gets the volumes that its image ha
   const volume = { id: "1", name: "slot", createdAtMs: 1, holder: "n1", holderName: "n1", copyId: "c" };
   const register = { ...firstValue(volume, []), leaseMs: 25_000 };
   const restored: Restore[] = [];
-  const lostVolumes = new LostVolumes({
+  const lostVolumes = new LostVolumes(fake<LostVolumesOptions>({
     nodeId: "n2",
     restorer: { newestMoment: () => Promise.resolve(1), open: () => Promise.resolve({}) },
     restores: { failOver: (all: Restore[]) => Promise.resolve(restored.push(...all)) },
@@ -53,7 +54,7 @@ Deno.test("a replica that has not started yet gets the volumes that its image ha
     },
     apps: { groupOf: () => ({ volumes: [], slotIds: [] }) },
     core: { nodes: () => [], list: () => [] },
-  } as unknown as LostVolumesOptions);
+  }));
   await lostVolumes.restore(create(VmSpawnRequestSchema, { replica: {} }), { lostNodeId: "n1" });
   assert.deepEqual(restored, [{ register }]);
 });

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
 import { volumeScene } from "../volumes/testing.ts";
 import { Restorer, type RestorerOptions } from "./restorer.ts";
 
@@ -6,13 +7,13 @@ const { signal } = new AbortController();
 
 /** Returns a restorer that reaches backups of these times. */
 function restorerOf(times: readonly number[]): Restorer {
-  const catalog = { backups: times.map((atMs) => ({ atMs })) };
-  return new Restorer({
+  const catalog = { backups: times.map((atMs) => ({ atMs: BigInt(atMs) })) };
+  return new Restorer(fake<RestorerOptions>({
     repositories: { catalogs: () => Promise.resolve([{ place: {}, catalog }]) },
     backupRecords: { key: () => ({}) },
-    repositoryNodes: { files() {} },
-    restic: { require() {}, sizeOf: () => 0 },
-  } as unknown as RestorerOptions);
+    repositoryNodes: { files: () => ({}) },
+    restic: { async require() {}, sizeOf: () => Promise.resolve(0) },
+  }));
 }
 
 Deno.test("a failover skips the data that earlier restores have replaced", async () => {

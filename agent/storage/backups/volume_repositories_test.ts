@@ -4,6 +4,7 @@ import { create } from "@bufbuild/protobuf";
 import { type Backup, BackupCatalogSchema, BackupSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { DEFAULT_BACKUPS } from "../../spec/backup_plan.ts";
 import { PRUNE_MS } from "./limits.ts";
 import type { RepositoryFiles } from "./repository.ts";
@@ -27,7 +28,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
       list: async function* () {},
       write: () => Promise.reject(new RuntimeError("exhausted", "Cannot reach node: too many calls")),
     };
-    const repositories = new VolumeRepositories({
+    const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
       nodeId: "n1",
       core: {
         arbiters: () => ["n2", "n3"],
@@ -38,7 +39,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
       restic: { run: () => Promise.resolve({ isComplete: true, snapshots: [] }) },
       nowMs: () => 10,
       log: silentLog,
-    } as unknown as VolumeRepositoriesOptions);
+    }));
     const open = () => repositories.open(volume, DEFAULT_BACKUPS, signal);
     const fail = async () => {
       const { files, places: [{ nodeId }] } = await open();
@@ -58,7 +59,7 @@ Deno.test("a node loses its backups to another one only if its disk is full", as
 Deno.test("the next backup waits for an unreachable node, but not for a revoked one", async () => {
   const places = new Set(["n2"]);
   let isRevoked = false;
-  const repositories = new VolumeRepositories({
+  const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
     nodeId: "n1",
     core: { arbiters: () => ["n3"], nodes: () => ["n1", "n3"].map((id) => ({ id, name: id, life: "live" })) },
     enrolled: { isDenied: () => isRevoked },
@@ -71,7 +72,7 @@ Deno.test("the next backup waits for an unreachable node, but not for a revoked 
     restic: { run: () => Promise.resolve({ isComplete: true, snapshots: [] }) },
     nowMs: () => 10,
     log: silentLog,
-  } as unknown as VolumeRepositoriesOptions);
+  }));
   const volume = { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" };
   const open = () => repositories.open(volume, DEFAULT_BACKUPS, new AbortController().signal);
   await assert.rejects(open(), /its backups are on "n2", which cannot be reached/);
@@ -86,29 +87,29 @@ Deno.test("backups on a node that was replaced while it was away are kept until 
   const catalogOf = (backups: Backup[]) =>
     create(BackupCatalogSchema, { repository: REPOSITORY, backups, prunedAtMs: 1n });
   const stored = new Map([["n2", catalogOf([backup(1), backup(2)])], ["n3", catalogOf([backup(3)])]]);
-  const repositories = new VolumeRepositories({
+  const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
     repositoryNodes: {
-      catalogs: (nodeId: string) => Promise.resolve([stored.get(nodeId)]),
+      catalogs: (nodeId: string) => Promise.resolve([stored.get(nodeId)!]),
       change(nodeId: string, { added, removed }: CatalogChange) {
         const kept = stored.get(nodeId)!.backups.filter(({ snapshot }) => !removed?.includes(snapshot));
         stored.set(nodeId, catalogOf([...kept, added ?? []].flat()));
-        return Promise.resolve(stored.get(nodeId));
+        return Promise.resolve(stored.get(nodeId)!);
       },
       remove: (nodeId: string) => Promise.resolve(void stored.delete(nodeId)),
     },
     backupRecords: { addPlace: () => Promise.resolve(), removePlace: () => Promise.resolve() },
     nowMs: () => 10,
     log: silentLog,
-  } as unknown as VolumeRepositoriesOptions);
+  }));
   for (const atMs of [4, 5]) {
     assert.deepEqual([...stored.keys()], ["n2", "n3"]);
-    const open = {
+    const open = fake<OpenRepository>({
       repository: REPOSITORY,
       volume: { id: "pg", name: "pg", createdAtMs: 1, workload: "", target: "" },
       places: [{ volume: "pg", nodeId: "n3", nodeName: "n3" }],
       surplus: ["n2"],
       catalog: stored.get("n3"),
-    } as unknown as OpenRepository;
+    });
     const { signal } = new AbortController();
     await repositories.add(open, { snapshot: `${atMs}`, atMs, volumes: ["pg"], signal });
     await repositories.complete(open, { keep: 3, removed: [], signal });
@@ -134,13 +135,13 @@ Deno.test("after the daily pruning, a backup stores the data of a lost file agai
   const { snapshots: [snapshot] } = await restic.run(["backup", "file"], run);
   await files.remove((await Array.fromAsync(files.list("data"))).sort((a, b) => b.size - a.size)[0]);
   const catalog = create(BackupCatalogSchema, { backups: [{ snapshot }], prunedAtMs: 1n });
-  const repositories = new VolumeRepositories({
+  const repositories = new VolumeRepositories(fake<VolumeRepositoriesOptions>({
     repositoryNodes: { change: () => Promise.resolve(catalog) },
     restic,
     nowMs: () => 1 + PRUNE_MS,
     log: silentLog,
-  } as unknown as VolumeRepositoriesOptions);
-  const open = { ...run, places: [{ nodeId: "n2" }], surplus: [] } as unknown as OpenRepository;
+  }));
+  const open = fake<OpenRepository>({ ...run, places: [{ nodeId: "n2" }], surplus: [] });
   await repositories.complete(open, { keep: 1, removed: [], signal });
   await restic.run(["backup", "--parent", snapshot, "file"], run);
   assert.equal((await restic.run(["dump", "latest", "file"], run)).output, content);

@@ -6,6 +6,7 @@ import {
   type ReadBlobRequest,
 } from "../../../proto/gen/hypercore/v1/blob_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { startPeer } from "../../cluster/peer/testing.ts";
 import {
   blobService,
@@ -43,7 +44,7 @@ Deno.test("rule 8: the known fetchers of images are limited", () => {
 Deno.test("rule 8: a node sends a limited number of blobs at the same time", async () => {
   const opened = Promise.withResolvers<never>();
   const blobs = { open: () => opened.promise };
-  const { read, find } = blobService({ blobs } as unknown as BlobServiceOptions);
+  const { read, find } = blobService(fake<BlobServiceOptions>({ blobs }));
   const open = (digest = DIGEST) =>
     (read({ digest, offset: 0n } as ReadBlobRequest, context) as AsyncGenerator).next();
   await assert.rejects(open("sha256:../../etc"), { code: "invalid" });
@@ -52,7 +53,7 @@ Deno.test("rule 8: a node sends a limited number of blobs at the same time", asy
   opened.reject(new Error("gone"));
   for (const each of waiting) await assert.rejects(each, /gone/);
   const digests = Array(MAX_ASKED_BLOBS + 1).fill(DIGEST);
-  const question = { image: DIGEST, digests } as unknown as FindBlobsRequest;
+  const question = fake<FindBlobsRequest>({ image: DIGEST, digests });
   await assert.rejects(Promise.try(() => find(question, context)), { code: "invalid" });
 });
 

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { ImageRecords } from "./image_records.ts";
@@ -23,15 +24,15 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
   await imageRecords.put({ name: "web:1", digest: "loaded", nodeId: "n0", nodeName: "n0" });
   const nodes = Array.from({ length: size }, (_, i) => ({
     id: `n${i}`,
-    kind: "hypercore",
-    life: "live",
+    kind: "hypercore" as const,
+    life: "live" as "live" | "failed",
     member: { tags: { [TAG.arch]: "amd64" } as Record<string, string> },
   }));
   const state = { nowMs: 0, isFailing: false, names: [] as string[] };
   const fetched: string[] = [];
   const whole = (request: Request) => create(VmSpawnRequestSchema, request);
   const spares = nodes.map(({ id }) =>
-    new SpareImages({
+    new SpareImages(fake<SpareImagesOptions>({
       nodeId: id,
       core: {
         nodes: () => nodes,
@@ -49,7 +50,7 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
       steadyMs: () => state.nowMs,
       signal: new AbortController().signal,
       log: silentLog,
-    } as unknown as SpareImagesOptions)
+    }))
   );
   /** Lets time pass. Returns the downloads of the live nodes. */
   const after = async (ms: number) => {
@@ -65,7 +66,7 @@ Deno.test("a few nodes keep a loaded image, and another one replaces a failed ke
   const keepers = await after(0);
   assert.equal(new Set(keepers).size, IMAGE_HOLDERS);
   assert.deepEqual(await after(SPARE_INTERVAL_MS), []);
-  nodes.find(({ id }) => keepers[0].startsWith(id))!.life = "dead";
+  nodes.find(({ id }) => keepers[0].startsWith(id))!.life = "failed";
   const successors = await after(SPARE_INTERVAL_MS);
   assert.equal(successors.length, 1);
   assert.deepEqual(await after(SPARE_AGAIN_MS), [...keepers.slice(1), ...successors].sort());

@@ -4,7 +4,9 @@ import { type CallOptions, createContextValues, type HandlerContext } from "@con
 import {
   ListVolumesRequestSchema,
   RemoveVolumeRequestSchema,
+  VolumeService,
 } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { fake, fakeClients } from "../../../tests/support/fake.ts";
 import { listBackups } from "../backups/repository_nodes.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import { PEER_LIMITS } from "../../cluster/peer/limits.ts";
@@ -16,15 +18,17 @@ import {
   MAX_ARCHIVES,
 } from "./volume_service.ts";
 
-const context = { signal: new AbortController().signal, values: { get() {} } } as unknown as HandlerContext;
+const context = fake<HandlerContext>({ signal: new AbortController().signal, values: { get() {} } });
 
 /** Returns the volume service of a cluster in which each of the other nodes has a volume and its backup. */
 function scene(nodes: number) {
   const names = Array.from({ length: nodes }, (_, i) => `n${i}`);
   const deadlines: (number | undefined)[] = [];
   let calls = 0;
-  const core = { nodes: () => names.map((id) => ({ id, name: id, life: "live", kind: "hypercore" })) };
-  const stored = {
+  const core = {
+    nodes: () => names.map((id) => ({ id, name: id, life: "live", kind: "hypercore" } as const)),
+  };
+  const stored = fake<Parameters<typeof listBackups>[0]>({
     core,
     backupRecords: { places: () => names.map((nodeId) => ({ nodeId, volume: `v-${nodeId}` })) },
     repositoryNodes: {
@@ -35,21 +39,25 @@ function scene(nodes: number) {
         return [{ repository: `v-${id}@1`, backups: [{ atMs: 1n }] }];
       },
     },
-  } as unknown as Parameters<typeof listBackups>[0];
-  const volumes = clusterVolumes({} as never, {
-    core,
-    network: {
-      client: (_service: unknown, id: string) => ({
-        list: () => Promise.resolve({ volumes: [{ id: `v-${id}`, name: `v-${id}`, node: id, nodeId: id }] }),
-        remove(_request: unknown, { timeoutMs }: CallOptions) {
-          deadlines.push(timeoutMs);
-          return Promise.resolve({});
-        },
-      }),
-    },
-    volumeRecords: { holders: () => [], registers: () => [] },
-    backups: { list: (wanted: { signal: AbortSignal }) => listBackups(stored, wanted) },
-  } as unknown as ClusterVolumesOptions);
+  });
+  const volumes = clusterVolumes(
+    {} as never,
+    fake<ClusterVolumesOptions>({
+      core,
+      network: {
+        client: fakeClients(VolumeService, (id) => ({
+          list: () =>
+            Promise.resolve({ volumes: [{ id: `v-${id}`, name: `v-${id}`, node: id, nodeId: id }] }),
+          remove(_request: unknown, { timeoutMs }: CallOptions) {
+            deadlines.push(timeoutMs);
+            return Promise.resolve({});
+          },
+        })),
+      },
+      volumeRecords: { holders: () => [], registers: () => [] },
+      backups: { list: (wanted: { signal: AbortSignal }) => listBackups(stored, wanted) },
+    }),
+  );
   return { volumes, deadlines };
 }
 
@@ -85,12 +93,15 @@ Deno.test("a volume is listed although a node takes it over after its answer", a
     nodeId = "mirror";
     return Promise.resolve({ volumes: [] });
   };
-  const volumes = clusterVolumes({} as never, {
-    core: { nodes: () => [{ id: "mirror", life: "live", kind: "hypercore" }] },
-    network: { client: () => ({ list }) },
-    volumeRecords: { get() {}, holders: () => [{ id: "v", nodeId, createdAtMs: 0, restoredAtMs: 0 }] },
-    backups: { list: () => new Map() },
-  } as unknown as ClusterVolumesOptions);
+  const volumes = clusterVolumes(
+    {} as never,
+    fake<ClusterVolumesOptions>({
+      core: { nodes: () => [{ id: "mirror", life: "live", kind: "hypercore" }] },
+      network: { client: fakeClients(VolumeService, () => ({ list })) },
+      volumeRecords: { get() {}, holders: () => [{ id: "v", nodeId, createdAtMs: 0, restoredAtMs: 0 }] },
+      backups: { list: () => Promise.resolve(new Map()) },
+    }),
+  );
   const listed = await volumes.list(create(ListVolumesRequestSchema), context);
   assert.deepEqual(listed.volumes?.map(({ problem }) => problem), [
     "it has just moved to another node; list it again",

@@ -3,6 +3,7 @@ import { createClient, createRouterTransport } from "@connectrpc/connect";
 import { ProofService } from "../../../proto/gen/hypercore/v1/proof_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
 import type { ProofRecorder } from "./recorder.ts";
 import { translateErrors } from "../../rpc/errors.ts";
@@ -15,12 +16,12 @@ const identity = memoryIdentity();
 const stopped = "00000000000a";
 
 function serve(lines: string[], hold: () => Promise<void> = () => Promise.resolve()) {
-  const recorder = {
+  const recorder = fake<ProofRecorder>({
     has: (id: string) => Promise.resolve(id === stopped),
     lines: () => hold().then(() => lines),
     verify: (workload: string, options: { wantedHash?: string }) =>
       Promise.resolve(verifyLines(lines, { claim: identity, workload, ...options })),
-  } as unknown as ProofRecorder;
+  });
   const get = (id: string): Workload => {
     if (id === "web") return { id: stopped } as Workload;
     throw new RuntimeError("not-found", `Cannot find workload "${id}"`);

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
+import { fake } from "../../../tests/support/fake.ts";
 import { CommandError } from "../../exit.ts";
 import { install, type InstallOptions, uninstall, upgrade } from "./install.ts";
 import { PACKAGE_LAYOUT } from "./layout.ts";
@@ -68,7 +69,7 @@ class FakeMachine implements Machine {
     given: T,
   ) {
     const out: string[] = [];
-    const io = { out: (text: string) => Promise.resolve(void out.push(text)) } as unknown as Io;
+    const io = fake<Io>({ out: (text: string) => Promise.resolve(void out.push(text)) });
     const layout = { prefix: "/usr/local", unitDir: "/etc/systemd/system" };
     const client = { dataDir: "/var/lib/hypercore", grpcBindAddr: "127.0.0.1:8000" };
     assert.equal(await command({ ...layout, ...client, ...given }, io, this), 0);

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { basename } from "node:path";
+import { fake } from "../../../tests/support/fake.ts";
 import type { Io } from "../../io.ts";
 import { installPackages, type PackageOptions } from "./packages.ts";
 
@@ -12,7 +13,7 @@ async function outcome(
   const print = () => Promise.resolve();
   const stdin = () => new Blob([`${typed}\n`]).stream();
   await installPackages({
-    io: { out: print, err: print, stdin, stdinIsTerminal: typed !== undefined } as unknown as Io,
+    io: fake<Io>({ out: print, err: print, stdin, stdinIsTerminal: typed !== undefined }),
     exists: (path) => !lacks.split(" ").includes(basename(path)),
     needsWireGuard: false,
     run({ args }) {

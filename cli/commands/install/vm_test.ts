@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import type { CommandRequest } from "../../../runtime/lib/command.ts";
 import { kernelDir } from "../../../runtime/vm/host.ts";
+import { fake } from "../../../tests/support/fake.ts";
 import type { Io } from "../../io.ts";
 import { installVm, type VmMachine } from "./vm.ts";
 
@@ -44,7 +45,7 @@ class FakeMachine implements VmMachine {
   async install({ dryRun = false } = {}): Promise<string> {
     let text = "";
     const out = (more: string) => Promise.resolve(void (text += more));
-    await installVm(this, { io: { out, err: out } as unknown as Io, dryRun });
+    await installVm(this, { io: fake<Io>({ out, err: out }), dryRun });
     return text;
   }
 

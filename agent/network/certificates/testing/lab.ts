@@ -1,6 +1,7 @@
 import { X509Certificate } from "node:crypto";
 import type { Record } from "../../../../proto/gen/hypercore/v1/record_pb.ts";
 import { silentLog } from "../../../../runtime/lib/log.ts";
+import { fake } from "../../../../tests/support/fake.ts";
 import { type Locks, LockTable } from "../../../cluster/state/locks.ts";
 import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
 import type { AcmeConfig } from "../../../config.ts";
@@ -108,13 +109,14 @@ export class Lab {
     const { signal } = closing;
     const records = new CertificateRecords(store);
     const notes: string[] = [];
-    const summary = (other: string) => ({
-      id: other,
-      name: other,
-      isSelf: other === id,
-      life: "live",
-      member: { tags: { acme: "1" }, address: { host: "192.0.2.9" } },
-    });
+    const summary = (other: string) =>
+      fake<NodeSummary>({
+        id: other,
+        name: other,
+        isSelf: other === id,
+        life: "live",
+        member: { tags: { acme: "1" }, address: { host: "192.0.2.9" } },
+      });
     const hasMajority = () => this.#groupOf(id).length * 2 > this.nodes.length;
     const { directory } = this.remote ?? this.authority;
     const orders = new CertificateOrders({
@@ -136,7 +138,7 @@ export class Lab {
       }),
       certificateRecords: records,
       core: {
-        nodes: () => this.#groupOf(id).map(summary) as unknown as NodeSummary[],
+        nodes: () => this.#groupOf(id).map(summary),
         get hasMajority() {
           return hasMajority();
         },
@@ -192,7 +194,7 @@ export class Lab {
   #connect(): Promise<Deno.Conn> {
     if (this.response === undefined) return Promise.reject(new Error("connection refused"));
     const chunks = [new TextEncoder().encode(this.response)];
-    return Promise.resolve({
+    return Promise.resolve(fake<Deno.Conn>({
       write: (bytes: Uint8Array) => {
         this.lastRequest = new TextDecoder().decode(bytes);
         return Promise.resolve(bytes.length);
@@ -204,6 +206,6 @@ export class Lab {
       },
       close: () => {},
       [Symbol.dispose]: () => {},
-    } as unknown as Deno.Conn);
+    }));
   }
 }
