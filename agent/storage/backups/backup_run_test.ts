@@ -212,6 +212,6 @@ Deno.test("rule 8: a node backs up a limited number of volumes at one moment", a
   const volumes = Array.from({ length: MAX_MOMENT_VOLUMES + 1 }, (_, i) => ({ name: `v${i}`, nodeId: "n1" }));
   await assert.rejects(
     at.n1.lead({ volumes, isWhole: true }, { signal }),
-    /has 33 of them, and can back up 32/,
+    /has 33 of them, and can back up at most 32/,
   );
 });
