@@ -3,7 +3,6 @@ import { printable } from "./output/mod.ts";
 /** Command prefix that removes CAP_MKNOD, so that tar cannot create device nodes from a workload's archive. */
 const WITHOUT_DEVICES = ["setpriv", "--bounding-set=-mknod"];
 
-/** Options of {@linkcode extract}. */
 export interface ExtractOptions {
   /**
    * Whether files keep the owners and permissions from the archive. Otherwise they belong to the current user, whose umask applies.
@@ -38,7 +37,6 @@ export async function extract(
   check(await child.status, await errors);
 }
 
-/** Options of {@linkcode pack}. */
 export interface PackOptions {
   /** Name in the archive; "." for the content of a directory. */
   name: string;

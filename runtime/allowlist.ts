@@ -11,7 +11,6 @@ export interface AllowedPath {
   access: "ro" | "rw" | "suid";
 }
 
-/** Settings of an {@linkcode Allowlist}. */
 export interface AllowlistOptions {
   dataDir: string;
   /** Values of the agent's flags `--allow-mount` and `--allow-device`. */

@@ -10,7 +10,6 @@ import type { VmInfo } from "./vm/selection.ts";
 
 export * from "./container_options.ts";
 
-/** Options of {@linkcode ContainerEngine.metrics}. */
 export interface MetricsOptions {
   signal?: AbortSignal;
   /** Process of the container, if the caller knows that it runs. This halves the calls to containerd. */
@@ -215,7 +214,6 @@ export interface CreateOptions {
   mountDeclared?: (targets: readonly string[]) => Promise<readonly ContainerMount[]>;
 }
 
-/** Options of {@linkcode ContainerEngine.restart}. */
 export interface RestartOptions extends CreateOptions {
   labels?: Record<string, string>;
   /** In-memory files, as in {@linkcode ContainerSpec.files}. Pass them at each restart, because the engine does not store them. */

@@ -34,7 +34,6 @@ import { FolderMounts } from "./volumes/folder_mounts.ts";
 import { VOLUMES_DIR, VolumeStore } from "./volumes/mod.ts";
 import { Allowlist } from "./allowlist.ts";
 
-/** Options of {@linkcode openRuntime}. */
 export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   /** Absolute path of the directory for persistent data: images, logs, network records, and a private containerd's data. */
   dataDir: string;
@@ -80,7 +79,6 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   observe?: EngineContext["observe"];
 }
 
-/** Dependencies of an image store. */
 export interface OpenImagesOptions {
   client: ContainerdClient;
   snapshotter: string;

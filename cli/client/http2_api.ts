@@ -6,7 +6,6 @@ import { ApiSession, type ApiSessionOptions } from "../../agent/api/tls/api_sess
 /** Interval of HTTP/2 keepalive pings during long calls, in milliseconds. */
 const PING_INTERVAL_MS = 30_000;
 
-/** Options of {@linkcode openHttp2Api}. */
 export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
   interceptors: Interceptor[];
   /** Receives a function that closes the connection. */

@@ -13,7 +13,6 @@ export function isShortStream({ name }: DescMethod): boolean {
   return SHORT_STREAMS.includes(name);
 }
 
-/** Options of {@linkcode localTransport}. */
 export interface LocalTransportOptions {
   /** Host of the URL, without the brackets of IPv6. */
   hostname: string;

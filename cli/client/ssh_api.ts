@@ -19,7 +19,6 @@ const DIAL = "hypercore node dial-stdio";
 /** The agent accepts this name in the Host header. */
 const URL_OF_AGENT = "http://localhost";
 
-/** Options of {@linkcode openSshApi}. */
 export interface SshApiOptions extends Pick<Http2ApiOptions, "interceptors"> {
   io: Io;
   /** API token. Without one the node's own is used, which needs root there. */

@@ -45,7 +45,6 @@ export interface ResolvedRuntime {
   hasUserNamespaces: boolean;
 }
 
-/** Options for {@linkcode RuntimeCatalog}. */
 export interface RuntimeCatalogOptions {
   /** Directory for generated wrapper scripts and shim configurations. Its file system must not be mounted with `noexec`. */
   dir: string;

@@ -37,7 +37,6 @@ export interface Fence {
   set(deadlines: ReadonlyMap<string, number>): Promise<void>;
 }
 
-/** Options of {@linkcode WatchdogFence}. */
 export interface WatchdogOptions {
   stateDir: string;
   containerdNamespace: string;

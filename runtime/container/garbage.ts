@@ -122,7 +122,6 @@ async function unfinished(context: EngineContext, live: Set<string>): Promise<st
   return [...ids, ...tasks.map((task) => task.id).filter((id) => !known.has(id))];
 }
 
-/** Options of {@linkcode Leftovers}. */
 export interface LeftoversOptions {
   client: ContainerdClient;
   collect(): Promise<GarbageReport>;

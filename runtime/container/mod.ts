@@ -57,7 +57,6 @@ import { KeptFiles, measureContainers } from "./usage.ts";
 /** Maximum length of a container id in containerd. */
 export const MAX_ID_LENGTH = 76;
 
-/** Options of {@linkcode ContainerdEngine}. */
 export interface ContainerdEngineOptions extends Omit<EngineContext, "metrics" | "onLeft"> {
   /** Whether the agent has its own containerd instance. False if it uses an existing one. */
   isPrivate: boolean;

@@ -33,7 +33,6 @@ export interface Restarted {
   isDiskNew: boolean;
 }
 
-/** Options of {@linkcode restartContainer}. */
 export interface RestartContainerOptions extends RestartOptions {
   signal: AbortSignal;
   /** Whether to create the new task without starting it. */

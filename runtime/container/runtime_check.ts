@@ -36,7 +36,6 @@ const PROBE_SPEC: ContainerSpec = {
   labels: {},
 };
 
-/** Options of {@linkcode RuntimeCheck}. */
 export interface RuntimeCheckOptions {
   /** Returns the path of the default runtime. Throws if it or its shim is missing. */
   findProgram(): string;

@@ -12,7 +12,6 @@ export interface Step {
 /** Called before each step; an exception fails the step. For tests and progress messages. */
 export type StepObserver = (step: string) => void | Promise<void>;
 
-/** Options of {@linkcode runOrRollBack}. */
 export interface StepOptions {
   signal: AbortSignal;
   log: Log;

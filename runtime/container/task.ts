@@ -86,7 +86,6 @@ export async function startTask(
   return pid;
 }
 
-/** Options of {@linkcode endTask}. */
 export interface EndTaskOptions {
   /** Number of the stop signal. */
   stopSignal: number;

@@ -48,7 +48,6 @@ const APPLETS = [
   "httpd",
 ];
 
-/** Options of {@linkcode EngineBench}. */
 export interface EngineBenchOptions {
   /** Directory with the containerd to test; by default, containerd is taken from PATH. */
   binDir?: string;

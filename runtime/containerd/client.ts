@@ -32,7 +32,6 @@ export const MAX_MESSAGE_BYTES = 16 << 20;
 /** Base URL of all calls. Arbitrary, because containerd ignores the authority on its unix socket. */
 const BASE_URL = "http://localhost";
 
-/** Options for {@linkcode ContainerdClient}. */
 export interface ContainerdClientOptions {
   /** Path of containerd's gRPC socket. */
   socket: string;

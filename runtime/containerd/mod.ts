@@ -13,7 +13,6 @@ import { type ContainerdProcess, PrivateContainerd, readIfThere } from "./privat
 import { moveToCgroup, removeIfEmpty } from "./shim_cgroup.ts";
 import { probe, waitUntilReady } from "./retries.ts";
 
-/** Options for {@linkcode ContainerdSupervisor}. */
 export interface ContainerdSupervisorOptions {
   /** Socket of an existing containerd, used if it responds. */
   socket: string;

@@ -5,7 +5,6 @@ import { setTimeout as delay } from "node:timers/promises";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory, overwriteFile } from "../lib/files.ts";
 
-/** Options for {@linkcode PrivateContainerd}. */
 export interface PrivateContainerdOptions {
   dataDir: string;
   stateDir: string;

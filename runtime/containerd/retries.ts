@@ -9,7 +9,6 @@ const CONTAINERD_ABSENCE_MS = 30_000;
 /** Exponential backoff between attempts while containerd is unreachable, milliseconds. */
 const RETRY_MS = { first: 20, last: 500 };
 
-/** Options for {@linkcode untilDone}. */
 export interface UntilDoneOptions {
   signal?: AbortSignal;
   /** Time limit for retries, milliseconds; {@linkcode CONTAINERD_ABSENCE_MS} by default. */

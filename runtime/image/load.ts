@@ -24,7 +24,6 @@ import type { Wait } from "./retry.ts";
 import { selectImage } from "./select.ts";
 import { labelLayer, unpackLayer } from "./unpack.ts";
 
-/** Dependencies of {@linkcode loadArchive}. */
 export interface LoadContext {
   client: ContainerdClient;
   snapshotter: string;
@@ -36,7 +35,6 @@ export interface LoadContext {
   wait: Wait;
 }
 
-/** Options of {@linkcode loadArchive}. */
 export interface LoadOptions {
   /** Replaces the names in the archive; see {@linkcode imageNames}. */
   name?: string;

@@ -88,7 +88,6 @@ export interface PullOptions {
   onProgress?: (progress: PullProgress) => void;
 }
 
-/** Options of {@linkcode ImageStore.ensure}. */
 export interface EnsureOptions extends PullOptions {
   /** Digest of the index or manifest to use; by default, the one that the name refers to. */
   digest?: string;

@@ -222,7 +222,6 @@ function rejectionOf(promise: Promise<unknown>): Promise<never> {
   return new Promise((_, reject) => promise.catch(reject));
 }
 
-/** Dependencies of {@linkcode ImageSource}. */
 export interface ImageSourceOptions {
   registry: RegistryClient;
   members?: ImageMembers;

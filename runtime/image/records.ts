@@ -183,7 +183,6 @@ const ORIGIN_LABEL = "hypercore.engine/origin";
 /** Minimum time since the last use of an image before it is deleted, milliseconds. */
 export const KEPT_IMAGE_MS = 2 * 3_600_000;
 
-/** Options of {@linkcode removeUnusedImages}. */
 export interface RemoveUnusedOptions {
   /** Reports whether an image must be kept. */
   isNeeded: (image: StoredImage) => boolean;

@@ -18,7 +18,6 @@ import {
 import type { ImageMembers } from "./types.ts";
 import { MAX_INDEX_DEPTH } from "./select.ts";
 
-/** Dependencies of {@linkcode saveImage}. */
 export interface SaveContext {
   blobs: Pick<LocalBlobs, "present" | "open">;
   /** Other nodes of the cluster, which provide the blobs that this node lacks. */

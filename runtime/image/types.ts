@@ -63,7 +63,6 @@ export type SignatureResult =
     | { reason: string; isUnknown: boolean }
   );
 
-/** Options of {@linkcode ImageMembers.find}. */
 export interface FindOptions {
   /** Whether this node is about to download the image. If so, announces this node to the other nodes as a source of the image. */
   isStarting: boolean;
@@ -92,7 +91,6 @@ export interface MemberBlobs {
   read(digest: string, options: ReadOptions): AsyncIterable<Uint8Array>;
 }
 
-/** Options of {@linkcode MemberBlobs.read}. */
 export interface ReadOptions {
   offset: number;
   endBytes: number;

@@ -17,7 +17,6 @@ import type { Descriptor } from "./manifest.ts";
 /** Label of a layer's snapshot with the {@linkcode fingerprintOf} its files when they were unpacked. */
 const FINGERPRINT_LABEL = "hypercore.engine/fingerprint";
 
-/** Dependencies of {@linkcode unpackLayer}. */
 export interface UnpackContext {
   client: ContainerdClient;
   snapshotter: string;

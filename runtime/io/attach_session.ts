@@ -6,7 +6,6 @@ import { readLog } from "./log_reader.ts";
 import type { OutputChunk } from "./piped_process.ts";
 import { LOST_EXIT_CODE, type TaskProcess } from "./task_process.ts";
 
-/** Dependencies of {@linkcode AttachSession}. */
 export interface AttachSessionOptions {
   process: TaskProcess;
   pid: number;

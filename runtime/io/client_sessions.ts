@@ -9,7 +9,6 @@ import { PipedProcess, type PipedProcessOptions } from "./piped_process.ts";
 import type { StdioOptions, TaskStdio } from "./stdio.ts";
 import { TaskProcess } from "./task_process.ts";
 
-/** Dependencies of {@linkcode ClientSessions}. */
 export interface ClientSessionsOptions {
   client: ContainerdClient;
   /** See {@linkcode TaskProcess}. */

@@ -27,7 +27,6 @@ export interface ExecRelay {
   release(execId: string): Promise<void>;
 }
 
-/** Dependencies of {@linkcode startExec}. */
 export interface ExecContext {
   client: ContainerdClient;
   libc: Libc;

@@ -11,7 +11,6 @@ const QUIET_MS = 150;
 
 const NEWLINE = 10;
 
-/** Options of {@linkcode readLog}. */
 export interface ReadLogOptions {
   /** Offset of the first byte to return. */
   from?: number;
@@ -182,7 +181,6 @@ async function readFully(file: Deno.FsFile, into: Uint8Array): Promise<boolean> 
 /** Maximum delay of a timer, milliseconds. */
 const MAX_TIMER_MS = 2 ** 31 - 1;
 
-/** Options of {@linkcode readDatedLog}. */
 export interface DatedLogOptions extends LogOptions {
   /** Called when trimming has discarded data that this reader had not read yet. Receives the number of lost bytes. */
   onGap?: (bytes: number) => void;

@@ -35,7 +35,6 @@ const LOG_SUFFIX = ".log";
 const SIGKILL = 9;
 const TASK_STOPPED = 3;
 
-/** Options of {@linkcode ContainerIo}. */
 export interface ContainerIoOptions {
   client: ContainerdClient;
   /** Absolute path of the directory with the logs, `<id>.log`. */

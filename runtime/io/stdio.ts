@@ -11,7 +11,6 @@ export interface TaskStdio {
   terminal: boolean;
 }
 
-/** Options of a container's streams. */
 export interface StdioOptions {
   tty: boolean;
   /** Whether the container has a stdin, to which `attach` can write. */

@@ -23,7 +23,6 @@ const APPLETS = "sh cat echo sleep stty id pwd env seq yes head wc true false ki
 /** Maximum number of exec processes of an {@linkcode IoBench}. */
 export const MAX_TEST_EXECS = 52;
 
-/** Options of a test container. */
 export interface TestContainerOptions {
   args: string[];
   tty?: boolean;

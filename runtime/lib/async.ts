@@ -3,7 +3,6 @@ import { RuntimeError } from "./errors.ts";
 /** Step in which a timeout that ignores stalls is counted, milliseconds. A stall of any length counts as one step. */
 const STEP_MS = 100;
 
-/** Options of {@linkcode AbortScope}. */
 export interface AbortScopeOptions {
   /** Timeout, milliseconds; none if absent or infinite. */
   timeoutMs?: number;

@@ -15,7 +15,6 @@ const MAX_PATH_BYTES = 4_095;
 const LIST = `{ find "$1" -type f,d -printf '%y%p\\0' || printf '!\\0'; } | head -zn "$2"`;
 const ALLOCATE_TIMEOUT_MS = 5 * 60_000;
 
-/** Options of {@linkcode writeAtomically}. */
 export interface AtomicWriteOptions {
   /** Mode of the file; 0600 by default. */
   mode?: number;

@@ -4,7 +4,6 @@ import { RuntimeError } from "./errors.ts";
 /** Number of readings of the counter within one timeout. Counting them, and not the time, ignores stalls of this process. */
 const READINGS = 30;
 
-/** Options of {@linkcode whileProgressing}. */
 export interface ProgressOptions {
   /** Returns a value that changes whenever the work advances. */
   counter: () => Promise<string | number>;

@@ -23,7 +23,6 @@ export interface TableLevel {
   max: number;
 }
 
-/** Settings of {@linkcode ConnectionGuard}. */
 export interface ConnectionGuardSettings {
   /** Fraction that a container may hold of the entries that all others leave free; 1 for no check. */
   share: number;

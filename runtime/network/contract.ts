@@ -12,7 +12,6 @@ export interface ContainerNetwork {
   firstHostId?: number;
 }
 
-/** Options of {@linkcode Network.attach}. */
 export interface NetworkAttachOptions {
   /** Whether to add a tap device, for runtimes that run the container in a virtual machine. */
   tap?: boolean;

@@ -14,7 +14,6 @@ const MAX_LOGGED = 10;
  */
 const CONTAINER_CHAIN = /^(egress|ingress)_/;
 
-/** Options of {@linkcode HostWatch}. */
 export interface HostWatchOptions {
   /** Name of the agent's nft table. */
   table: string;

@@ -79,7 +79,6 @@ export function hostsFile(
     .join("\n") + "\n";
 }
 
-/** Options of {@linkcode containerResolvConf}. */
 export interface ResolvConfOptions {
   /** Contents of the host's resolv.conf and of {@linkcode UPSTREAM_RESOLV_CONF}. */
   candidates: readonly string[];

@@ -51,7 +51,6 @@ export interface ResolvedVm {
   boot: BootFiles;
 }
 
-/** Options of {@linkcode VmHost}. */
 export interface VmHostOptions {
   dataDir: string;
   /** Directories searched for programs. */

@@ -43,7 +43,6 @@ const REPORT_MS = 30_000;
 /** Time that a guest gets to write its caches after its process was killed, milliseconds. Its supervisor then ends the VMM. */
 export const GUEST_SYNC_MS = 30_000;
 
-/** Options of {@linkcode VirtualMachines}. */
 export interface VirtualMachinesOptions {
   /** Directory in memory that all users can enter. */
   stateDir: string;

@@ -55,7 +55,6 @@ export function guestProcess({ apparmorProfile: _, ...process }: ProcessSpec): P
   return process;
 }
 
-/** Options of {@linkcode vmmSpec}. */
 export interface VmmOptions {
   architecture: Architecture;
   /** Directory of the node that has only the mount points. */

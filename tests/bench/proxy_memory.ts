@@ -8,7 +8,6 @@ import { rssMiB, wrk } from "./support/measure.ts";
 import type { MemoryProcessOptions, ProxyMemory } from "./support/proxy_memory_process.ts";
 import { startUpstream } from "./support/proxy_peers.ts";
 
-/** Options of {@linkcode proxyMemoryBench}. */
 export interface ProxyMemoryOptions {
   /** Duration, with two readings per minute; 5 by default. */
   minutes?: number;

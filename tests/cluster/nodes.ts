@@ -38,7 +38,6 @@ import { until } from "../support/until.ts";
 
 const POLL_MS = 20;
 
-/** Options of a test node. */
 export interface TestNodeOptions {
   config?: Partial<Omit<AgentConfig, "cluster">>;
   cluster?: Partial<ClusterConfig>;

@@ -27,7 +27,6 @@ export interface Outcome {
   err: string;
 }
 
-/** Options of {@linkcode LiveAgent.start}. */
 export interface LiveAgentOptions {
   /** Additional flags of `hypercore agent`. */
   flags?: readonly string[];
@@ -57,7 +56,6 @@ export interface LiveAgentOptions {
   bundle?: string;
 }
 
-/** Options of {@linkcode LiveAgent.cli}. */
 export interface CliOptions {
   stdin?: string | Uint8Array;
   env?: Record<string, string>;

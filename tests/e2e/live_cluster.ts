@@ -4,7 +4,6 @@ import { type ListedMember, listedMembers } from "./listed.ts";
 import { LiveAgent, type LiveAgentOptions } from "./live_agent.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 
-/** Options of {@linkcode LiveCluster.start}. */
 export interface LiveClusterOptions {
   /** Additional flags of every agent. */
   flags?: readonly string[];

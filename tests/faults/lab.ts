@@ -34,7 +34,6 @@ until echo "$KEY $(cat /www/disk) $(cat /proc/sys/kernel/random/uuid)" >/www/ind
 exec /bin/start
 `;
 
-/** Options of {@linkcode Lab.start}. */
 export interface LabOptions {
   size: Size;
   builds?: MixedBuilds;

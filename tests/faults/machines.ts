@@ -16,7 +16,6 @@ const COMMAND_MS = 180_000;
 /** Time in which an agent must be ready, milliseconds. After an outage all start at once, also on a busy machine. */
 export const BOOT_MS = 180_000;
 
-/** Options of {@linkcode Machines.start}. */
 export interface MachinesOptions {
   count: number;
   image: TestImage;

@@ -16,7 +16,6 @@ const TIMELINE = 150;
 /** Characters of each agent's log in the message of a failure. */
 const LOG_CHARACTERS = 3_000;
 
-/** Options of {@linkcode runFaults}. */
 export interface FaultOptions {
   seed: number;
   size: Size;

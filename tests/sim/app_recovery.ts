@@ -5,7 +5,6 @@ import { AppCluster } from "./app_cluster.ts";
 import { Violation } from "./checks.ts";
 import { ClusterWorld } from "./cluster_world.ts";
 
-/** Options of {@linkcode measureRecovery}. */
 export interface RecoveryOptions {
   seed: number;
   nodes: number;

@@ -3,7 +3,6 @@ import { Violation } from "./checks.ts";
 import type { SimAgent } from "./cluster_agent.ts";
 import { ClusterWorld } from "./cluster_world.ts";
 
-/** Options of {@linkcode runAppScenario}. */
 export interface AppScenarioOptions {
   seed: number;
   nodes: number;

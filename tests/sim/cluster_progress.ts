@@ -6,7 +6,6 @@ const LOOK_MS = 100;
 const LINE_MS = 10_000;
 const MIB = 1 << 20;
 
-/** Options of {@linkcode Progress}. */
 export interface ProgressOptions {
   /** Wall time, milliseconds. */
   nowMs: () => number;

@@ -32,7 +32,6 @@ export interface SimWorkload extends Record {
   stateOf?: { version: number; state: WorkloadState };
 }
 
-/** Options of {@linkcode SimRuntime}. */
 export interface SimRuntimeOptions {
   memoryMiB: number;
   random: Random;

@@ -4,7 +4,6 @@ import { ClusterChecks } from "./cluster_checks.ts";
 import { type Canary, ClusterWorld, type ClusterWorldOptions } from "./cluster_world.ts";
 import { CALM } from "./network.ts";
 
-/** Options of {@linkcode runClusterScenario}. */
 export interface ClusterScenarioOptions extends ClusterWorldOptions {
   /** Duration of the phase with random faults, simulated minutes. */
   minutes: number;

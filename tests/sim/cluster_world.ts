@@ -30,7 +30,6 @@ export type Canary = typeof CANARIES[number];
 /** Size of a TCP segment without data, bytes. */
 const SEGMENT_BYTES = 40;
 
-/** Options of {@linkcode ClusterWorld}. */
 export interface ClusterWorldOptions {
   seed: number;
   nodes: number;

@@ -15,7 +15,6 @@ import {
 import { CALM } from "./network.ts";
 import { World } from "./world.ts";
 
-/** Options of {@linkcode measurePlacement}. */
 export interface PlacementScaleOptions {
   nodes: number;
   profile: Profile;

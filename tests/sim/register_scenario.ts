@@ -51,7 +51,6 @@ const FENCE_MS = 1_000;
 /** Duration of the faults, and maximum time until the workload runs again afterwards, milliseconds. */
 const [FAULTS_MS, HEALING_MS] = [1_800_000, 600_000];
 
-/** Options of {@linkcode runRegisterScenario}. */
 export interface RegisterOptions {
   seed: number;
   canary?: RegisterCanary;

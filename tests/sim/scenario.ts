@@ -10,7 +10,6 @@ import { World } from "./world.ts";
 /** Interval between two faults, milliseconds. */
 const TROUBLE_MS = 30_000;
 
-/** Options of {@linkcode runScenario}. */
 export interface ScenarioOptions {
   seed: number;
   nodes: number;

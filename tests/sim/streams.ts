@@ -6,7 +6,6 @@ import type { TimerHeap } from "../../gossip/timers.ts";
 import type { Network } from "./network.ts";
 import type { SimNode } from "./node.ts";
 
-/** Dependencies of {@linkcode SimStreams}. */
 export interface StreamSurroundings {
   network: Network;
   timers: TimerHeap;

@@ -25,7 +25,6 @@ const CLAIM_SLOTS = 32_768;
 /** Maximum rounds of effects after one input; more of them indicate an endless loop. */
 const MAX_ROUNDS = 1_000;
 
-/** Options of {@linkcode World}. */
 export interface WorldOptions {
   seed: number;
   nodes: number;

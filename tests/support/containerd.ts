@@ -3,7 +3,6 @@ import { containerdConfig } from "../../runtime/containerd/private_containerd.ts
 import { waitUntilReady } from "../../runtime/containerd/retries.ts";
 import { makeStateDir } from "./state_dir.ts";
 
-/** Options of {@linkcode startContainerd}. */
 export interface TestContainerdOptions {
   /** Directory with `containerd` and its shims; those on the PATH by default. */
   binDir?: string;

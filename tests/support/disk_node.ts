@@ -4,7 +4,6 @@ import { TestDisk } from "./disk.ts";
 import type { TestHost } from "./host.ts";
 import { makeStateDir } from "./state_dir.ts";
 
-/** Options of {@linkcode DiskNode.create}. */
 export interface DiskNodeOptions extends Omit<LiveAgentOptions, "dataDir" | "dir" | "host" | "namespace"> {
   /** Size of the disk, bytes; 1 GiB by default. */
   sizeBytes?: number;

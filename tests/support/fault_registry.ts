@@ -52,7 +52,6 @@ export type RegistryAuth =
     expiresInSeconds?: number;
   };
 
-/** Options of {@linkcode startFaultRegistry}. */
 export interface FaultRegistryOptions {
   auth?: RegistryAuth;
   /** Returns the fault of a request; undefined for a normal response. */

@@ -29,7 +29,6 @@ export interface TestPlatform {
   variant?: string;
 }
 
-/** Options of {@linkcode buildImage}. */
 export interface ImageOptions {
   /** Layers from the lowest to the highest: entries by path, or the bytes of a tar. */
   layers: readonly (Readonly<Record<string, TarEntry>> | Uint8Array<ArrayBuffer>)[];

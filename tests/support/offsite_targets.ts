@@ -19,7 +19,6 @@ export interface TestTarget extends AsyncDisposable {
   stop(): Promise<void>;
 }
 
-/** Options of {@linkcode startTarget}. */
 export interface TestTargetOptions {
   /** Host on which an SFTP server listens at port 22 of `address`; a free port on loopback by default. */
   on?: { host: TestHost; address: string };

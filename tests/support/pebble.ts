@@ -11,7 +11,6 @@ const DAY_MS = 86_400_000;
 /** Share of valid nonces that it rejects. */
 const REJECTED_PERCENT = 25;
 
-/** Options of {@linkcode Pebble.create}. */
 export interface PebbleOptions {
   /** Address at which it will run. */
   address: string;

@@ -5,7 +5,6 @@ import { until } from "./until.ts";
 /** Timeout of the registry's start on a busy machine, milliseconds. */
 const START_TIMEOUT_MS = 60_000;
 
-/** Options of {@linkcode startRegistry}. */
 export interface TestRegistryOptions {
   auth?: { user: string; password: string };
 }

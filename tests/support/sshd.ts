@@ -2,7 +2,6 @@ import { existsSync } from "node:fs";
 import { runCommand } from "../../runtime/lib/command.ts";
 import { DEADLINE_MS, until } from "./until.ts";
 
-/** Options of {@linkcode startSshd}. */
 export interface SshdOptions {
   /** Further lines of its configuration. */
   settings: readonly string[];

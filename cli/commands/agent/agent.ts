@@ -124,7 +124,6 @@ function stderrLog({ logLevel, logFormat }: AgentConfig) {
 
 const LEVELS = ["debug", "info", "warn", "error"] as const;
 
-/** Options for {@linkcode agentLog}. */
 export interface AgentLogOptions {
   level: typeof LEVELS[number];
   format: "text" | "json";

@@ -20,7 +20,6 @@ import { ProjectNotes } from "./notes.ts";
 import { followRollout } from "./rollout.ts";
 import { sourceOf } from "./folders/local_folder.ts";
 
-/** Options of `hypercore deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions {
   deps?: boolean;
   forceRecreate?: true;

@@ -37,7 +37,6 @@ export async function event(
   return exitCode.ok;
 }
 
-/** Options of `hypercore gossip query`. */
 export interface QueryOptions extends ClientOptions {
   json?: true;
   node?: string[];

@@ -21,7 +21,6 @@ const TOKEN_TTL_MS = 3_600_000n;
 const JOIN_TIMEOUT_MS = 120_000;
 const POLL_INTERVAL_MS = 250;
 
-/** Options of `hypercore node add`. */
 export interface NodeAddOptions extends ClientOptions {
   binary?: string;
   sshKey?: string;

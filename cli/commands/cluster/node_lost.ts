@@ -7,7 +7,6 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { formatAge, formatLines, formatTime, printable } from "../../output/mod.ts";
 
-/** Options of `hypercore node lost`. */
 export interface NodeLostOptions extends ClientOptions {
   yes?: true;
   dryRun?: true;

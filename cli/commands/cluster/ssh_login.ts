@@ -5,7 +5,6 @@ import type { SshDestination } from "../../parse/ssh_destination.ts";
 /** Time after which ssh closes a shared connection that a killed command has left, seconds. */
 const IDLE_SECONDS = 120;
 
-/** Options of {@linkcode SshLogin.open}. */
 export interface SshLoginOptions {
   io: Io;
   /** File with a private key; those of ssh's configuration by default. */

@@ -16,7 +16,6 @@ export const LOAD_CHUNK_BYTES = 1 << 20;
 /** Minimum interval between progress updates, in milliseconds. */
 const REDRAW_MS = 100;
 
-/** Options of {@linkcode sendImages}. */
 export interface SendOptions {
   api: Api;
   interrupt: Interrupt;
@@ -96,7 +95,6 @@ async function* watched<T extends { data?: Uint8Array }>(
  */
 const MIN_BLOB_BYTES = 64 << 10;
 
-/** Options of {@linkcode missingBlobs}. */
 export interface MissingBlobsOptions {
   /** Reports whether the receiver has a blob. */
   has: (digest: string) => Promise<boolean>;

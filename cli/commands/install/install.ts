@@ -46,7 +46,6 @@ import { firstAllowlist } from "../../../agent/node/allowances.ts";
 
 const NO_CHANGE = "nothing to change\n";
 
-/** Options of `install`, `uninstall` and `upgrade`. */
 export interface InstallOptions extends Layout {
   root?: string;
   dryRun?: true;

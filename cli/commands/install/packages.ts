@@ -4,7 +4,6 @@ import { isConfirmed } from "../../input.ts";
 import { aptInstall, type AptOptions, aptUpdate } from "./apt.ts";
 import { missingPackages, program } from "./machine.ts";
 
-/** Options of {@linkcode installPackages}. */
 export interface PackageOptions extends AptOptions {
   exists: (path: string) => boolean;
   /** Content of `/etc/debian_version`, if any. */

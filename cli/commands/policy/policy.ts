@@ -67,7 +67,6 @@ export async function policyShow(options: ClientOptions & { json?: true }, io: I
   return exitCode.ok;
 }
 
-/** Options of `hypercore policy explain`. */
 export interface ExplainOptions extends ClientOptions {
   imageRef?: string;
   image?: string;

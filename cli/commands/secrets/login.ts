@@ -9,7 +9,6 @@ import { formatAge, formatTable, formatTime } from "../../output/mod.ts";
 /** Maximum size of a password from standard input, bytes. */
 const MAX_PASSWORD_BYTES = 16_384;
 
-/** Options of `hypercore login`. */
 type LoginOptions = ClientOptions & { username?: string; passwordStdin?: true; json?: true };
 
 /**

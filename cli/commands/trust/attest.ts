@@ -5,7 +5,6 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
 
-/** Options of `hypercore attest`. */
 export interface AttestOptions extends ClientOptions {
   json?: true;
   type?: "node-identity" | "state-hash" | "workload";

@@ -5,7 +5,6 @@ import { CommandError, exitCode } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 
-/** Options of the identity commands. */
 export interface IdentityOptions extends ClientOptions {
   json?: true;
   /** Whether to use the identity file directly instead of calling the agent. */

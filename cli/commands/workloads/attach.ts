@@ -11,7 +11,6 @@ import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { detachKeysOf, runSession, type SessionInput } from "./session.ts";
 import { resolveName } from "../project.ts";
 
-/** Options of `hypercore attach`. */
 export interface AttachCommandOptions extends ClientOptions {
   stdin: boolean;
   sigProxy: boolean;

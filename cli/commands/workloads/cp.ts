@@ -14,7 +14,6 @@ import { resolveNames } from "../project.ts";
 /** Maximum size of an archive chunk in an upload, bytes. */
 const MESSAGE_BYTES = 128 << 10;
 
-/** Options of `hypercore cp`. */
 export interface CopyOptions extends ClientOptions {
   /** Whether to keep the owners and permissions of files. */
   archive?: true;

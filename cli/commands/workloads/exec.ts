@@ -13,7 +13,6 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { resolveName } from "../project.ts";
 
-/** Options of `hypercore exec`. */
 export interface ExecCommandOptions extends ClientOptions {
   id?: string;
   interactive?: true;

@@ -10,7 +10,6 @@ import type { Io } from "../../io.ts";
 import { type ClientOptions, requireId } from "../../options/mod.ts";
 import { resolveNames } from "../project.ts";
 
-/** Options of `hypercore logs`. */
 export interface LogsOptions extends ClientOptions {
   follow?: true;
   tail?: number;
@@ -276,7 +275,6 @@ interface PrintedLines {
   writtenMs?: number;
 }
 
-/** Options of {@linkcode LogPrinter}. */
 interface LogPrinterOptions {
   /** Whether to print one JSON object per line. */
   json: boolean;

@@ -21,7 +21,6 @@ const PROXIED_SIGNALS = { SIGINT: 2, SIGTERM: 15, SIGHUP: 1, SIGQUIT: 3, SIGUSR1
 /** Outcome of an exec or attach session. */
 export type SessionEnd = { type: "exited"; code: number } | { type: "detached" };
 
-/** Options for {@linkcode runSession}. */
 export interface SessionOptions {
   io: Io;
   stdin: boolean;

@@ -44,7 +44,6 @@ import {
 } from "../../parse/values.ts";
 import { type HacFile, workloadName } from "./hac.ts";
 
-/** Options of `hypercore spawn`. */
 export type SpawnOptions = Partial<
   & OptionsOf<typeof addImageOptions>
   & OptionsOf<typeof addProgramOptions>
@@ -58,7 +57,6 @@ export type SpawnOptions = Partial<
   & OptionsOf<typeof addHealthOptions>
 >;
 
-/** Options of `hypercore run`. */
 export type RunOptions =
   & Partial<
     & OptionsOf<typeof addProgramOptions>

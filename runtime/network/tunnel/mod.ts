@@ -26,7 +26,6 @@ const ETHERNET_MTU = 1_500;
 /** Lowest port that a peer can close to containers. Otherwise it could take DNS from them. */
 const FIRST_UNPRIVILEGED_PORT = 1_024;
 
-/** Options of {@linkcode KernelTunnel}. */
 export interface KernelTunnelOptions {
   /** The tunnel's own nft table. */
   table: Table;

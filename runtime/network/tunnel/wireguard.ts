@@ -16,7 +16,6 @@ const OVERHEAD = 80, PADDING = 16, USUAL_MTU = 1_420;
 /** Enters the cgroups whose `cgroup.procs` are the arguments, and starts the daemon for the interface `$0` in its own session. */
 const START = 'for procs; do echo $$ >"$procs" || exit; done; exec setsid --wait wireguard-go "$0"';
 
-/** Options of {@linkcode WireGuard}. */
 export interface WireGuardOptions {
   commands: Commands;
   /** Top-level cgroup for wireguard-go; that of this process by default. */

@@ -32,7 +32,6 @@ export async function serves(address: string): Promise<void> {
 /** Runs one step of a start. */
 type RunStep = <T>(name: string, work: () => Promise<T>) => Promise<T>;
 
-/** Options of {@linkcode Floor}. */
 export interface FloorOptions {
   client: ContainerdClient;
   cniPath: readonly string[];

@@ -24,7 +24,6 @@ const OF_ROLE: Record<"holder" | "mirror", readonly FaultName[]> = {
   mirror: ["killed export"],
 };
 
-/** Options of a {@linkcode Soak}. */
 export interface SoakOptions {
   shop: Shop;
   seed: number;
