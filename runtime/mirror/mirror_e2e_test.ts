@@ -15,7 +15,7 @@ import {
   TRAILER_BYTES,
 } from "./contract.ts";
 import { missingForCopies } from "./requirements.ts";
-import { type CopyNode, copyNodes, FULL_SPEED, raiseError } from "./testing.ts";
+import { type CopyNode, copyNodes, FULL_SPEED, raiseError } from "./testing/qemu_nodes.ts";
 
 const sizeBytes = 64 << 20;
 const RECORD_BYTES = 4_096;

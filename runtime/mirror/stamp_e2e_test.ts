@@ -5,7 +5,7 @@ import { type Peer, TRAILER_BYTES } from "./contract.ts";
 import { Image } from "./image.ts";
 import { encodeStamp, STAMP_BYTES } from "./stamp.ts";
 import { SystemCalls } from "./system_calls.ts";
-import { type CopyNode, copyNodes, FULL_SPEED } from "./testing.ts";
+import { type CopyNode, copyNodes, FULL_SPEED } from "./testing/qemu_nodes.ts";
 
 const sizeBytes = 16 << 20;
 const { signal } = FULL_SPEED;

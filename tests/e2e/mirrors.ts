@@ -6,7 +6,7 @@ import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { TRAILER_BYTES } from "../../runtime/mirror/contract.ts";
 import { QemuBlockStore } from "../../runtime/mirror/mod.ts";
-import { raiseError } from "../../runtime/mirror/testing.ts";
+import { raiseError } from "../../runtime/mirror/testing/qemu_nodes.ts";
 import { startNodes } from "../cluster/nodes.ts";
 import { Browser } from "../support/browser.ts";
 import { vmFlags } from "../support/guest_kernel.ts";

@@ -1,13 +1,13 @@
 import { readdirSync } from "node:fs";
-import { loopDevices, TestDisk } from "../../tests/support/disk.ts";
-import { TestHost } from "../../tests/support/host.ts";
-import { inNetwork } from "../../tests/support/local_request.ts";
-import { makeStateDir } from "../../tests/support/state_dir.ts";
-import { DEADLINE_MS } from "../../tests/support/until.ts";
-import { directories } from "../lib/files.ts";
-import { silentLog } from "../lib/log.ts";
-import type { BlockCopy, PassOptions, Peer } from "./contract.ts";
-import { type BlockStoreOptions, QemuBlockStore } from "./mod.ts";
+import { loopDevices, TestDisk } from "../../../tests/support/disk.ts";
+import { TestHost } from "../../../tests/support/host.ts";
+import { inNetwork } from "../../../tests/support/local_request.ts";
+import { makeStateDir } from "../../../tests/support/state_dir.ts";
+import { DEADLINE_MS } from "../../../tests/support/until.ts";
+import { directories } from "../../lib/files.ts";
+import { silentLog } from "../../lib/log.ts";
+import type { BlockCopy, PassOptions, Peer } from "../contract.ts";
+import { type BlockStoreOptions, QemuBlockStore } from "../mod.ts";
 
 /** Options of a pass without limits. */
 export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
