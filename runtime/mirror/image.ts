@@ -25,6 +25,12 @@ const CHECKSUM_BYTES = 32;
 /** Position of `s_blocks_count_lo` in an image; see the kernel's Documentation/filesystems/ext4/super.rst. */
 const BLOCK_COUNT_OFFSET = 1_028;
 
+/** What a catch-up or a comparison needs of an image. */
+export type BlockImage = Pick<
+  Image,
+  "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "read" | "write" | "checksums"
+>;
+
 /** The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. */
 export class Image {
   readonly #calls: SystemCalls;
@@ -208,18 +214,22 @@ export function checkSize(sizeBytes: number): void {
   );
 }
 
-function blocksOf({ first, count }: BlockRange): number[] {
+/** Returns the numbers of the blocks in a range. */
+export function blocksOf({ first, count }: BlockRange): number[] {
   return Array.from({ length: count }, (_, index) => first + index);
 }
 
-function blockOf(data: Uint8Array, index: number): Uint8Array {
+/** Returns a view of one of several concatenated blocks. */
+export function blockOf(data: Uint8Array, index: number): Uint8Array {
   return data.subarray(index * BLOCK_BYTES, (index + 1) * BLOCK_BYTES);
 }
 
-function holeChecksums(count: number): Uint8Array {
+/** Returns the concatenated checksums of `count` blocks of zeros. */
+export function holeChecksums(count: number): Uint8Array {
   return Buffer.alloc(count * CHECKSUM_BYTES, checksum(new Uint8Array(BLOCK_BYTES)));
 }
 
-function checksum(block: Uint8Array): Uint8Array {
+/** Returns the SHA-256 of a block. */
+export function checksum(block: Uint8Array): Uint8Array {
   return createHash("sha256").update(block).digest();
 }

@@ -6,20 +6,20 @@ import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 import { writeAll } from "../lib/files.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { run } from "./context.ts";
-import {
-  BLOCK_BYTES,
-  type HolderState,
-  MAX_CHECKSUM_BLOCKS,
-  MAX_WRITE_BLOCKS,
-  type Peer,
-  TRAILER_BYTES,
-} from "./contract.ts";
+import { BLOCK_BYTES, type HolderState, type Peer } from "./contract.ts";
 import { missingForCopies } from "./requirements.ts";
-import { type CopyNode, copyNodes, FULL_SPEED, raiseError } from "./testing/qemu_nodes.ts";
+import { type CopyNode, copyNodes, raiseError } from "./testing/qemu_nodes.ts";
+import { storeContract } from "./testing/store_contract.ts";
+import { FULL_SPEED } from "./testing/store_node.ts";
 
 const sizeBytes = 64 << 20;
 const RECORD_BYTES = 4_096;
 const { signal } = FULL_SPEED;
+
+Deno.test("the block store of QEMU meets the contract", async (t) => {
+  await using nodes = await copyNodes(2, { hasOwnDisks: false });
+  await storeContract(t, nodes);
+});
 
 Deno.test("copies stay equal through faults, and no confirmed write is lost", async (t) => {
   await using nodes = await copyNodes(3, { hasOwnDisks: true });
@@ -171,7 +171,7 @@ Deno.test("copies stay equal through faults, and no confirmed write is lost", as
     await b.copy.holder.catchUp(a, FULL_SPEED);
     await b.copy.holder.serve([a]);
     assert.equal(await b.copy.holder.unmount(), true);
-    await assertSound(a, b);
+    await a.assertEqualTo(b);
   });
 });
 
@@ -179,36 +179,8 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
   const [a, b] = nodes, { holder } = a.copy;
   for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: node !== a });
-
-  await t.step("a catch-up keeps to its rate, and reports its progress", async () => {
-    const startedMs = performance.now(), reports: unknown[] = [], bytesPerSecond = 1 << 20;
-    await holder.catchUp(b, { bytesPerSecond, signal, onProgress: (progress) => reports.push(progress) });
-    assert.ok(performance.now() - startedMs > 900 * b.asked.writtenBytes / bytesPerSecond);
-    assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes });
-  });
-
-  await t.step("an export refuses a holder with another key", async () => {
-    const stranger: Peer = { ...b, open: (request) => b.open({ ...request, key: "0".repeat(64) }, signal) };
-    await assert.rejects(holder.mount([stranger]), { peerId: b.id, message: /TLS/ });
-    assert.deepEqual(await a.store.active(), []);
-  });
+  await holder.catchUp(b, FULL_SPEED);
   await a.mount([b]);
-
-  await t.step("invalid requests change nothing", async () => {
-    const key = "0".repeat(64), { mirror } = b.copy;
-    const write = (blocks: number[]) =>
-      mirror.write({ key, blocks, data: new Uint8Array(blocks.length * BLOCK_BYTES) });
-    await assert.rejects(write([0]), /another key/);
-    await assert.rejects(mirror.read({ key, blocks: [0] }), /another key/);
-    await assert.rejects(write([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /out of range/);
-    await assert.rejects(write(Array(MAX_WRITE_BLOCKS + 1).fill(0)), /number of blocks/);
-    await assert.rejects(mirror.checksums({ first: 0, count: MAX_CHECKSUM_BLOCKS + 1 }), /number of blocks/);
-    await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });
-    await assert.rejects(a.open({ key, sizeBytes, isContinued: false }, signal), /it is mounted/);
-    await assert.rejects(holder.grow(sizeBytes / 2, [b]), /can only grow/);
-    await assert.rejects(a.copy.create({ sizeBytes }), { code: "already-exists" });
-    assert.throws(() => a.store.copy("../x", a.image), { code: "invalid" });
-  });
 
   await t.step("files are copied in and out, also a change that keeps size and time", async () => {
     const [dir, out] = [`${a.site.dir}/in`, `${a.site.dir}/out`];
@@ -311,7 +283,7 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await a.mount([b]);
     await writer.assertIn(`${a.data}/log`);
     await a.store.end(a.id);
-    await assertSound(a, b);
+    await a.assertEqualTo(b);
     assert.deepEqual(loopDevices(a.site.dir), []);
   });
 
@@ -421,9 +393,4 @@ function random(path: string, mebibytes: number): Promise<void> {
   const written = run(["dd", "if=/dev/urandom", `of=${path}`, "bs=1M", `count=${mebibytes}`, "conv=fsync"]);
   written.catch(() => {}); // before it is awaited, a rejection would end the process without any clean-up
   return written;
-}
-
-async function assertSound(a: CopyNode, b: CopyNode): Promise<void> {
-  await run(["cmp", a.image, b.image]);
-  await run(["e2fsck", "-f", "-n", a.image]);
 }

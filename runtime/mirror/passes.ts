@@ -16,7 +16,7 @@ import {
   PeerError,
 } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
-import { differingBlocks, type Image } from "./image.ts";
+import { type BlockImage, differingBlocks } from "./image.ts";
 import { blaming, openLink, type PeerLink, sendBlocks, sendStamp } from "./peer_link.ts";
 import { incompleteStamp } from "./stamp.ts";
 import type { Stamper } from "./stamper.ts";
@@ -27,7 +27,7 @@ const SHORT_PASS_MS = 1_000;
 const PASSES = 20;
 
 /** Options of a pass, with the holder's file. */
-type Options = PassOptions & { image: Image };
+type Options = PassOptions & { image: BlockImage };
 
 /** Makes a peer equal to the unmounted image. */
 export async function equalize(link: PeerLink, options: Options): Promise<void> {
@@ -39,7 +39,7 @@ export async function equalize(link: PeerLink, options: Options): Promise<void> 
 /** Makes the unmounted image equal to a peer's; see `Holder.fetch`. */
 export async function fetchDifferences(
   peer: Peer,
-  { isOutdated, image, signal }: { isOutdated: boolean; image: Image; signal: AbortSignal },
+  { isOutdated, image, signal }: { isOutdated: boolean; image: BlockImage; signal: AbortSignal },
 ): Promise<void> {
   const options = { image, signal, bytesPerSecond: Infinity };
   const inspect = () => blaming(peer, (signal) => peer.inspect(signal), options);
@@ -69,7 +69,7 @@ export async function fetchDifferences(
 }
 
 /** Sends a peer all blocks whose checksums differ. */
-async function sendDifferences(link: PeerLink, options: Options): Promise<void> {
+export async function sendDifferences(link: PeerLink, options: Options): Promise<void> {
   const onSent = pacer(options);
   for await (const range of ranges(options)) {
     await sendBlocks(link, (await compareRange(link.peer, range, options)).blocks, { ...options, onSent });
@@ -131,7 +131,8 @@ export async function compare(peer: Peer, front: FrontEnd, options: Options): Pr
   return found;
 }
 
-async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Options) {
+/** Returns the blocks of a range in which a peer differs, and whether both copies have only a hole there. */
+export async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Options) {
   const sums = await allDone([
     image.checksums(range),
     blaming(peer, (signal) => peer.checksums(range, signal), { signal }),
@@ -140,7 +141,7 @@ async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Op
 }
 
 /** Yields the image without its stamp in ranges, and reports the progress after each. */
-async function* ranges({ image, onProgress }: Options): AsyncGenerator<BlockRange> {
+export async function* ranges({ image, onProgress }: Options): AsyncGenerator<BlockRange> {
   const end = await image.dataBlocks(), totalBytes = end * BLOCK_BYTES;
   for (let first = 0; first < end; first += MAX_CHECKSUM_BLOCKS) {
     const count = Math.min(MAX_CHECKSUM_BLOCKS, end - first);

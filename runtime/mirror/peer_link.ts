@@ -4,7 +4,7 @@ import { isIP } from "node:net";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { checkedId } from "./context.ts";
 import { BLOCK_BYTES, type ExportRequest, MAX_WRITE_BLOCKS, type Peer, PeerError } from "./contract.ts";
-import type { Image } from "./image.ts";
+import type { BlockImage } from "./image.ts";
 import { encodeStamp, type Stamp } from "./stamp.ts";
 
 /** Timeout of a call to a peer that does not block the workload's writes, milliseconds. */
@@ -59,7 +59,7 @@ export function openLink(
 export async function sendStamp(
   { peer, key }: PeerLink,
   stamp: Stamp,
-  { image, signal }: { image: Image; signal: AbortSignal },
+  { image, signal }: { image: BlockImage; signal: AbortSignal },
 ): Promise<void> {
   const blocks = [await image.dataBlocks()],
     data = Buffer.from(encodeStamp(stamp).padStart(BLOCK_BYTES, "\0"));
@@ -70,7 +70,11 @@ export async function sendStamp(
 export async function sendBlocks(
   { peer, key }: PeerLink,
   wanted: readonly number[],
-  { image, signal, onSent }: { image: Image; signal: AbortSignal; onSent?: (bytes: number) => Promise<void> },
+  { image, signal, onSent }: {
+    image: BlockImage;
+    signal: AbortSignal;
+    onSent?: (bytes: number) => Promise<void>;
+  },
 ): Promise<void> {
   if (wanted.length === 0) return;
   const end = await image.dataBlocks(), all = wanted.filter((block) => block < end);

@@ -5,7 +5,8 @@ import { type Peer, TRAILER_BYTES } from "./contract.ts";
 import { Image } from "./image.ts";
 import { encodeStamp, STAMP_BYTES } from "./stamp.ts";
 import { SystemCalls } from "./system_calls.ts";
-import { type CopyNode, copyNodes, FULL_SPEED } from "./testing/qemu_nodes.ts";
+import { type CopyNode, copyNodes } from "./testing/qemu_nodes.ts";
+import { FULL_SPEED } from "./testing/store_node.ts";
 
 const sizeBytes = 16 << 20;
 const { signal } = FULL_SPEED;
@@ -44,7 +45,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
   });
 
   await step("a bitmap does not count for a mirror from before its checkpoint", async () => {
-    const restore = await snapshot(b);
+    const restore = await b.snapshot();
     await write("one");
     await until("a checkpoint has ended", async () => {
       await holder.check(DEADLINE_MS);
@@ -58,7 +59,7 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
     await holder.serve([]);
     await holder.catchUp(b, FULL_SPEED);
     assert.ok((await stampOf(b))!.isIncomplete);
-    const restore = await snapshot(b);
+    const restore = await b.snapshot();
     await write("two");
     b.asked.checksums = 0;
     await holder.catchUp(b, FULL_SPEED);
@@ -74,49 +75,15 @@ Deno.test("a copy that returns from a snapshot gets all writes again", async (t)
     );
   });
 
-  await step("a holder from before a growth fetches the mirror's data", async () => {
-    const restore = await snapshot(a);
-    await write("three");
-    if (!await holder.grow(2 * sizeBytes, [b])) {
-      assert.ok(await holder.unmount());
-      await a.mount([b]);
-    }
-    const { counter } = (await stampOf(b))!;
-    assert.ok(await holder.unmount());
-    assert.equal((await stampOf(b))!.counter, counter + 1);
-    await restore();
-    const failing = { ...b, read: () => Promise.reject(new Error("it is cut off")) };
-    await assert.rejects(holder.fetch(failing, { isOutdated: true, signal }), { peerId: b.id });
-    assert.ok((await stampOf(a))!.isIncomplete);
-    await holder.fetch(b, { isOutdated: true, signal });
-    await run(["cmp", a.image, b.image]);
-    await run(["e2fsck", "-f", "-n", a.image]);
-  });
-
-  await step("an export that was opened again proves nothing", async () => {
-    assert.ok((await b.inspect(signal)).isUninterrupted);
-    await b.store.abort(b.id);
-    await holder.catchUp(b, FULL_SPEED);
-    assert.ok(!(await b.inspect(signal)).isUninterrupted);
-  });
-
   await step("an image with a damaged superblock does not grow with each mount", async () => {
+    await holder.abort();
     await run(["dd", `of=${a.image}`, "bs=1", "seek=1028", "conv=notrunc"], { stdin: "huge" });
     using calls = new SystemCalls();
     await new Image(a.image, calls).addTrailer({ mountId: "next", epoch: 2 });
-    assert.equal((await a.inspect(signal)).sizeBytes, 2 * sizeBytes + TRAILER_BYTES);
+    assert.equal((await a.inspect(signal)).sizeBytes, sizeBytes + TRAILER_BYTES);
   });
 });
 
 async function stampOf(node: CopyNode) {
   return (await node.inspect(signal)).stamp;
-}
-
-/** Copies a node's image. Returns a function that ends its daemons and brings that copy back. */
-async function snapshot({ id, image, store }: CopyNode): Promise<() => Promise<void>> {
-  await run(["cp", image, `${image}.snapshot`]);
-  return async () => {
-    await store.abort(id);
-    await Deno.rename(`${image}.snapshot`, image);
-  };
 }

@@ -5,7 +5,8 @@ import { ForeignTrees } from "../files/foreign_trees.ts";
 import { LayerFiles } from "../oci/layer_files.ts";
 import { fillIfEmpty, seedFile } from "../volumes/fill.ts";
 import { run } from "./context.ts";
-import { copyNodes, FULL_SPEED } from "./testing/qemu_nodes.ts";
+import { copyNodes } from "./testing/qemu_nodes.ts";
+import { FULL_SPEED } from "./testing/store_node.ts";
 
 const sizeBytes = 16 << 20;
 /** Connects from a stranger's address, and then from the holder's. */

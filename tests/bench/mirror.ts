@@ -5,7 +5,8 @@ import { Daemon } from "../../runtime/mirror/daemon.ts";
 import { FileSystem } from "../../runtime/mirror/file_system.ts";
 import { Image } from "../../runtime/mirror/image.ts";
 import { SystemCalls } from "../../runtime/mirror/system_calls.ts";
-import { copyNodes, FULL_SPEED } from "../../runtime/mirror/testing/qemu_nodes.ts";
+import { copyNodes } from "../../runtime/mirror/testing/qemu_nodes.ts";
+import { FULL_SPEED } from "../../runtime/mirror/testing/store_node.ts";
 import { pgbench, startPostgres } from "./support/postgres_server.ts";
 import { median } from "./support/stats.ts";
 

@@ -32,6 +32,7 @@ import { FakePortForwarding } from "../../agent/network/ports/testing.ts";
 import { createSerf, type Serf } from "../../gossip/mod.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
+import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
 import { MemoryEngine } from "../../runtime/testing/memory_engine.ts";
 import type { NodeOptions } from "../../agent/node/mod.ts";
 import { until } from "../support/until.ts";
@@ -259,14 +260,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
     runtimeCheck: { failure: undefined, hasResult: true },
     images: NO_IMAGES,
     fence: new MemoryFence(),
-    blocks: {
-      lacks: () => Promise.resolve("qemu-storage-daemon is missing"),
-      copy: () => {
-        throw new Error("this machine has no copies");
-      },
-      active: () => Promise.resolve([]),
-      abort: done,
-    },
+    blocks: Object.assign(new MemoryBlockStore(), { lacking: "qemu-storage-daemon is missing" }),
     proxy: new FakeProxy(),
     networks: {
       gateway: "127.0.0.1",

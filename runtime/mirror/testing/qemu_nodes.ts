@@ -6,11 +6,9 @@ import { makeStateDir } from "../../../tests/support/state_dir.ts";
 import { DEADLINE_MS } from "../../../tests/support/until.ts";
 import { directories } from "../../lib/files.ts";
 import { silentLog } from "../../lib/log.ts";
-import type { BlockCopy, PassOptions, Peer } from "../contract.ts";
+import { run } from "../context.ts";
 import { type BlockStoreOptions, QemuBlockStore } from "../mod.ts";
-
-/** Options of a pass without limits. */
-export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
+import { StoreNode } from "./store_node.ts";
 
 /** Nodes with one copy each. The first is connected to all others. Needs root. */
 export async function copyNodes(
@@ -46,38 +44,20 @@ interface Site {
   cable?: string;
 }
 
-/** A node whose daemons run in a network namespace. As a {@linkcode Peer}, it is called directly. */
-export class CopyNode implements Peer, AsyncDisposable {
+/** A node whose daemons run in a network namespace. */
+export class CopyNode extends StoreNode implements AsyncDisposable {
   readonly host: TestHost;
-  readonly image: string;
-  /** Where {@linkcode mount} shows the volume's files. */
-  readonly data: string;
-  /** What it has been asked for as a peer. */
-  asked = { writtenBytes: 0, checksums: 0 };
-  /** Address from which its exports accept connections; by default the other end of its first cable. */
-  holderHost: string;
   store: QemuBlockStore;
 
-  constructor(readonly id: string, readonly site: Site) {
+  constructor(id: string, readonly site: Site) {
+    super(id, site);
     this.host = site.host;
-    this.holderHost = site.address.replace(/\d$/, (last) => last === "1" ? "2" : "1");
-    this.image = `${site.disk?.path ?? site.dir}/image`;
-    this.data = `${site.dir}/data`;
     this.store = this.#newStore();
-  }
-
-  get copy(): BlockCopy {
-    return this.store.copy(this.id, this.image);
   }
 
   /** The front end's file. */
   get device(): string {
     return `${this.site.dir}/mirrors/${this.id}/device`;
-  }
-
-  async mount(peers: readonly Peer[]): Promise<void> {
-    await this.copy.holder.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 });
-    await this.copy.holder.bind(this.data);
   }
 
   /** Forgets all that is in the agent's memory. */
@@ -98,24 +78,18 @@ export class CopyNode implements Peer, AsyncDisposable {
     return parseInt(await Deno.readTextFile(`${dir}/${file}`));
   }
 
-  open: Peer["open"] = async (request) => {
-    const host = this.site.address;
-    return { host, port: await this.copy.mirror.open(request, { host, holderHost: this.holderHost }) };
-  };
+  async snapshot(): Promise<() => Promise<void>> {
+    await run(["cp", this.image, `${this.image}.snapshot`]);
+    return async () => {
+      await this.store.abort(this.id);
+      await Deno.rename(`${this.image}.snapshot`, this.image);
+    };
+  }
 
-  checksums: Peer["checksums"] = (range) => {
-    this.asked.checksums++;
-    return this.copy.mirror.checksums(range);
-  };
-
-  inspect: Peer["inspect"] = () => this.copy.mirror.inspect();
-
-  read: Peer["read"] = (request) => this.copy.mirror.read(request);
-
-  write: Peer["write"] = (request) => {
-    this.asked.writtenBytes += request.data.length;
-    return this.copy.mirror.write(request);
-  };
+  async assertEqualTo(other: this): Promise<void> {
+    await run(["cmp", this.image, other.image]);
+    await run(["e2fsck", "-f", "-n", this.image]);
+  }
 
   async [Symbol.asyncDispose](): Promise<void> {
     using store = this.store;

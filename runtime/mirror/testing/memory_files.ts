@@ -1,0 +1,44 @@
+/**
+ * What stands in for ext4 in a {@linkcode MemoryImage}: from block 0 on, the length of a JSON list of paths and contents, and that list.
+ * It has only folders and regular files, without owners or times.
+ *
+ * @module
+ */
+import { Buffer } from "node:buffer";
+import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { BLOCK_BYTES } from "../contract.ts";
+import { blocksOf } from "../image.ts";
+import type { MemoryImage } from "./memory_image.ts";
+
+const LENGTH_BYTES = 4;
+
+/** A relative path, and the file's content in base64; null for a folder. */
+type Entry = [path: string, content: string | null];
+
+/** Returns the blocks of an image that has the files of a directory. */
+export function packDirectory(dir: string): { blocks: number[]; data: Uint8Array } {
+  const entries = readdirSync(dir, { recursive: true, encoding: "utf8" }).sort().map((path): Entry => {
+    const file = `${dir}/${path}`;
+    return [path, statSync(file).isDirectory() ? null : readFileSync(file, "base64")];
+  });
+  const list = Buffer.from(JSON.stringify(entries)), blocks = blocksFor(list.length);
+  const data = Buffer.alloc(blocks.length * BLOCK_BYTES);
+  list.copy(data, data.writeUInt32LE(list.length));
+  return { blocks, data };
+}
+
+/** Replaces a directory, which need not exist, by one with the files of an image. */
+export async function unpackImage(image: MemoryImage, dir: string): Promise<void> {
+  const length = (await image.read([0])).readUInt32LE();
+  const list = (await image.read(blocksFor(length))).toString("utf8", LENGTH_BYTES, LENGTH_BYTES + length);
+  rmSync(dir, { recursive: true, force: true });
+  mkdirSync(dir);
+  for (const [path, content] of JSON.parse(list || "[]") as Entry[]) {
+    if (content === null) mkdirSync(`${dir}/${path}`);
+    else writeFileSync(`${dir}/${path}`, content, "base64");
+  }
+}
+
+function blocksFor(listBytes: number): number[] {
+  return blocksOf({ first: 0, count: Math.ceil((LENGTH_BYTES + listBytes) / BLOCK_BYTES) });
+}

@@ -1,0 +1,249 @@
+import assert from "node:assert/strict";
+import { rmSync } from "node:fs";
+import { until } from "../../../tests/support/until.ts";
+import { allDone, untilAborted } from "../../lib/async.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { Semaphore } from "../../lib/locks.ts";
+import {
+  type FileSystemState,
+  type Holder,
+  type HolderState,
+  type Mirror,
+  type PassOptions,
+  type Peer,
+  PeerError,
+  TRAILER_BYTES,
+} from "../contract.ts";
+import { compareRange, equalize, fetchDifferences, ranges, sendDifferences } from "../passes.ts";
+import { blaming, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
+import { incompleteStamp, isSameStamp, type MountIdentity } from "../stamp.ts";
+import { packDirectory, unpackImage } from "./memory_files.ts";
+import type { MemoryImage } from "./memory_image.ts";
+
+interface Copy {
+  readonly image: MemoryImage;
+  readonly mirror: Mirror;
+}
+
+interface Mount {
+  /** The exports that must confirm each write. */
+  links: PeerLink[];
+  /** Whether `links` is being replaced, for which writes wait. */
+  isChanging: boolean;
+  /** Ids of the peers that may join. */
+  caughtUp: Set<string>;
+  filledBytes: number;
+  /** The directory of `bind`. */
+  dir?: string;
+  ended: AbortController;
+}
+
+/** The mount of a copy in memory; see `MemoryBlockStore`. */
+export class MemoryHolder implements Holder {
+  readonly #copy: Copy;
+  readonly #connect: (key: string) => MemoryImage | undefined;
+  readonly #writes = new Semaphore(1);
+  #mount: Mount | undefined;
+
+  /** `connect` returns the image behind the export with a key; undefined if that is closed or unreachable. */
+  constructor(copy: Copy, connect: (key: string) => MemoryImage | undefined) {
+    this.#copy = copy;
+    this.#connect = connect;
+  }
+
+  get isActive(): boolean {
+    return this.#mount !== undefined;
+  }
+
+  async mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
+    if (this.isActive) throw refusal("it is mounted already");
+    const { image, mirror } = this.#copy, filledBytes = image.capacityBytes;
+    const ended = new AbortController(), { signal } = ended;
+    const mount: Mount = this.#mount = {
+      links: [],
+      isChanging: true,
+      caughtUp: new Set(),
+      filledBytes,
+      ended,
+    };
+    try {
+      await mirror.close();
+      if (identity !== undefined && !image.layout.hasTrailer) {
+        await image.setStamp({ ...identity, counter: 0, atMs: Date.now() }, filledBytes + TRAILER_BYTES);
+      }
+      mount.links = await this.#open(peers, { isContinued: false, signal });
+      for (const peer of peers) {
+        const { stamp } = await blaming(peer, () => peer.inspect(signal), { signal });
+        if (stamp && !isSameStamp(stamp, await image.stamp())) {
+          throw new PeerError(peer.id, "it has another stamp");
+        }
+      }
+      this.#requireReachable(mount.links);
+      mount.isChanging = false;
+      // Two steps, like `Stamper.begin`.
+      await this.#advanceStamp(identity);
+      await this.#advanceStamp();
+    } catch (error) {
+      await this.abort();
+      throw error;
+    }
+  }
+
+  fileSystem(): Promise<FileSystemState | undefined> {
+    return Promise.resolve(this.#mount && { filledBytes: this.#mount.filledBytes, isDamaged: false });
+  }
+
+  async bind(target: string): Promise<void> {
+    const mount = this.#requireMount();
+    if (mount.dir === target) return;
+    assert.equal(mount.dir, undefined, "a copy in memory appears in only one directory");
+    await unpackImage(this.#copy.image, target);
+    mount.dir = target;
+  }
+
+  async serve(peers: readonly Peer[]): Promise<void> {
+    const mount = this.#requireMount(), { signal } = mount.ended;
+    const behind = peers.find((peer) => !this.#serves(peer) && !mount.caughtUp.has(peer.id));
+    if (behind !== undefined) throw new PeerError(behind.id, "it has not caught up");
+    mount.isChanging = true;
+    try {
+      const links = await this.#open(peers, { isContinued: true, signal });
+      this.#requireReachable(links);
+      for (const link of links.filter(({ peer }) => mount.caughtUp.delete(peer.id))) {
+        await equalize(link, { image: this.#copy.image, bytesPerSecond: Infinity, signal });
+      }
+      mount.links = links;
+    } finally {
+      mount.isChanging = false;
+    }
+  }
+
+  check(): Promise<HolderState> {
+    if (this.#mount === undefined) return Promise.resolve({ kind: "unmounted" });
+    const { links, isChanging } = this.#mount, peers = links.map(({ peer }) => peer.id);
+    return Promise.resolve(
+      isChanging ? { kind: "changing" } : { kind: "serving", peers, stalled: this.#stalled(links) },
+    );
+  }
+
+  async catchUp(peer: Peer, options: PassOptions): Promise<void> {
+    if (this.#serves(peer)) throw refusal("the peer is served");
+    const { image, mirror } = this.#copy, mount = this.#mount, pass = { ...options, image };
+    await mirror.close();
+    const [link] = await this.#open([peer], { isContinued: false, signal: options.signal });
+    if (mount === undefined) return await equalize(link, pass);
+    await untilAborted(this.#advanceStamp(), options.signal);
+    if (image.layout.hasTrailer) await sendStamp(link, incompleteStamp(crypto.randomUUID()), pass);
+    await sendDifferences(link, pass);
+    mount.caughtUp.add(peer.id);
+  }
+
+  async fetch(...[peer, options]: Parameters<Holder["fetch"]>): Promise<void> {
+    if (this.isActive) throw refusal("it is mounted");
+    await this.#copy.mirror.close();
+    await fetchDifferences(peer, { ...options, image: this.#copy.image });
+  }
+
+  async compare(peer: Peer, options: PassOptions): Promise<number[]> {
+    if (!this.#serves(peer)) throw refusal("the peer is not served");
+    const pass = { ...options, image: this.#copy.image }, found: number[] = [];
+    await this.#writes.run(async () => {
+      for await (const range of ranges(pass)) found.push(...(await compareRange(peer, range, pass)).blocks);
+    }, options.signal);
+    return found;
+  }
+
+  async grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean> {
+    const mount = this.#requireMount(), { image } = this.#copy, { layout, capacityBytes } = image;
+    if (sizeBytes < capacityBytes) throw refusal("it can only grow", "invalid");
+    image.resize(layout.sizeBytes + sizeBytes - capacityBytes, layout);
+    await this.serve(peers);
+    await this.#advanceStamp();
+    mount.filledBytes = sizeBytes;
+    return true;
+  }
+
+  async copyFiles(direction: "in" | "out", { dir }: { dir: string }): Promise<void> {
+    const bound = this.#requireMount().dir;
+    const [from, to] = direction === "in" ? [dir, bound] : [bound, dir];
+    if (from !== undefined) await this.#writeFiles(from);
+    if (to !== undefined) await unpackImage(this.#copy.image, to);
+  }
+
+  async flush(signal?: AbortSignal): Promise<void> {
+    if (this.#mount?.dir !== undefined) await untilAborted(this.#writeFiles(this.#mount.dir), signal);
+  }
+
+  async unmount(): Promise<boolean> {
+    if (this.#mount === undefined) return false;
+    // Where a real flush would wait for half a minute first.
+    if (this.#stalled(this.#mount.links).length > 0) throw refusal("its flush makes no progress", "timeout");
+    await this.flush();
+    await this.#advanceStamp();
+    await this.abort();
+    return true;
+  }
+
+  abort(): Promise<void> {
+    const { ended, dir } = this.#mount ?? {};
+    this.#mount = undefined;
+    ended?.abort(refusal("it is being unmounted", "canceled"));
+    if (dir !== undefined) rmSync(dir, { recursive: true, force: true });
+    return Promise.resolve();
+  }
+
+  async #writeFiles(dir: string): Promise<void> {
+    const { blocks, data } = packDirectory(dir);
+    if (data.length > this.#requireMount().filledBytes) throw refusal("it is full", "exhausted");
+    await this.#write((image) => image.write(blocks, data));
+  }
+
+  async #advanceStamp(identity?: MountIdentity): Promise<void> {
+    const last = await this.#copy.image.stamp();
+    if (last === undefined) return;
+    const next = { ...last, ...identity, counter: last.counter + 1, atMs: Date.now() };
+    await this.#write((image) => image.setStamp(next));
+  }
+
+  /** Repeats a write until all served copies have it. Those that are reachable get it at once, although it is not confirmed. */
+  async #write(apply: (image: MemoryImage) => Promise<void>): Promise<void> {
+    const mount = this.#requireMount();
+    await this.#writes.run(() =>
+      until("all copies have confirmed a write", async () => {
+        mount.ended.signal.throwIfAborted();
+        if (mount.isChanging) return false;
+        const images = [this.#copy.image, ...mount.links.map(({ key }) => this.#connect(key))];
+        await Promise.all(images.map((image) => image && apply(image)));
+        return !images.includes(undefined);
+      })
+    );
+  }
+
+  #open(peers: readonly Peer[], { isContinued, signal }: { isContinued: boolean; signal: AbortSignal }) {
+    return allDone(
+      peers.map((peer) => openLink(peer, { ...this.#copy.image.layout, isContinued }, { signal })),
+    );
+  }
+
+  #serves({ id }: Peer): boolean {
+    return this.#mount?.links.some(({ peer }) => peer.id === id) === true;
+  }
+
+  #stalled(links: readonly PeerLink[]): string[] {
+    return links.filter(({ key }) => this.#connect(key) === undefined).map(({ peer }) => peer.id);
+  }
+
+  #requireReachable(links: readonly PeerLink[]): void {
+    const [id] = this.#stalled(links);
+    if (id !== undefined) throw new PeerError(id, "no export accepts its TLS key");
+  }
+
+  #requireMount(): Mount {
+    if (this.#mount === undefined) throw refusal("it is not mounted");
+    return this.#mount;
+  }
+}
+
+function refusal(reason: string, code: RuntimeError["code"] = "precondition"): RuntimeError {
+  return new RuntimeError(code, `Cannot use a copy in memory: ${reason}`);
+}

@@ -1,0 +1,97 @@
+import { RuntimeError } from "../../lib/errors.ts";
+import {
+  BLOCK_BYTES,
+  type BlockRange,
+  type BlockRead,
+  type BlockWrite,
+  type CopyReport,
+  type ExportRequest,
+  MAX_CHECKSUM_BLOCKS,
+  MAX_WRITE_BLOCKS,
+  type Mirror,
+} from "../contract.ts";
+import { blocksOf } from "../image.ts";
+import { MIRROR_PORTS } from "../requirements.ts";
+import { isSameStamp, type Stamp } from "../stamp.ts";
+import type { MemoryImage } from "./memory_image.ts";
+
+interface Copy {
+  readonly image: MemoryImage;
+  readonly holder: { isActive: boolean };
+}
+
+/** The export of a copy in memory. Nothing listens: a holder finds it by its key. */
+export class MemoryMirror implements Mirror {
+  /** Absent while the export is closed. */
+  key: string | undefined;
+  readonly #copy: Copy;
+  /** The stamp that the copy had when its export was last closed. */
+  #firstStamp: Stamp | undefined;
+
+  constructor(copy: Copy) {
+    this.#copy = copy;
+  }
+
+  async open({ key, sizeBytes, hasTrailer, isContinued }: ExportRequest): Promise<number> {
+    const { image, holder } = this.#copy, stamp = await image.stamp();
+    if (!/^[0-9a-f]{64}$/.test(key)) throw refusal("invalid", "the key is invalid");
+    if (holder.isActive) throw refusal("precondition", "it is mounted");
+    if (isContinued) this.#requireOpen();
+    image.resize(sizeBytes, { hasTrailer });
+    if (this.key === undefined) this.#firstStamp = stamp;
+    this.key = key;
+    return MIRROR_PORTS.first;
+  }
+
+  async checksums(range: BlockRange): Promise<Uint8Array> {
+    this.#requireBlocks(blocksOf(range), MAX_CHECKSUM_BLOCKS);
+    return await this.#copy.image.checksums(range);
+  }
+
+  async inspect(): Promise<CopyReport> {
+    const { image } = this.#copy, stamp = await image.stamp();
+    const isRenewed = stamp !== undefined && !isSameStamp(stamp, this.#firstStamp);
+    return { stamp, isUninterrupted: this.key !== undefined && isRenewed, sizeBytes: image.layout.sizeBytes };
+  }
+
+  async read(request: BlockRead): Promise<Uint8Array> {
+    this.#requireAccess(request);
+    return await this.#copy.image.read(request.blocks);
+  }
+
+  async write(request: BlockWrite): Promise<void> {
+    this.#requireAccess(request);
+    await this.#copy.image.write(request.blocks, request.data);
+  }
+
+  close(): Promise<void> {
+    this.key = undefined;
+    return Promise.resolve();
+  }
+
+  state(): ReturnType<Mirror["state"]> {
+    return Promise.resolve({ kind: this.key === undefined ? "closed" : "open" });
+  }
+
+  #requireAccess({ key, blocks }: BlockRead): void {
+    this.#requireBlocks(blocks, MAX_WRITE_BLOCKS);
+    this.#requireOpen();
+    if (key !== this.key) throw refusal("precondition", "its export has another key");
+  }
+
+  #requireOpen(): void {
+    if (this.key === undefined) throw refusal("precondition", "its export is closed");
+  }
+
+  #requireBlocks(blocks: readonly number[], most: number): void {
+    if (blocks.length > most) throw refusal("invalid", "the number of blocks is invalid");
+    const count = this.#copy.image.layout.sizeBytes / BLOCK_BYTES;
+    if (blocks.some((block) => block < 0 || block >= count)) {
+      throw refusal("invalid", "a block is out of range");
+    }
+  }
+}
+
+function refusal(code: RuntimeError["code"], reason: string): RuntimeError {
+  return new RuntimeError(code, `Cannot mirror to this copy: ${reason}`);
+}

@@ -1,0 +1,95 @@
+import { writeFile } from "node:fs/promises";
+import { RuntimeError } from "../../lib/errors.ts";
+import { exists } from "../../lib/files.ts";
+import { checkedId } from "../context.ts";
+import type { BlockCopy, BlockStore, CopyUsage } from "../contract.ts";
+import { MemoryHolder } from "./memory_holder.ts";
+import { MemoryImage } from "./memory_image.ts";
+import { MemoryMirror } from "./memory_mirror.ts";
+
+/**
+ * A {@linkcode BlockStore} for tests, which needs neither root nor any program. It passes the same suite as the real one
+ * (`store_contract.ts`), and catches up through the same calls of its peers, but always by checksums.
+ *
+ * The blocks are in memory; a copy's file is an empty placeholder. `bind` unpacks the files into an ordinary directory, and what a
+ * test writes there reaches the copies only with `flush`, which thus stands for the workload's `fsync`.
+ */
+export class MemoryBlockStore implements BlockStore {
+  /** What {@linkcode lacks} answers. */
+  lacking: string | undefined;
+  /** Whether the mirrored writes from and to this machine wait. Calls between agents take another way. */
+  isCutOff = false;
+  readonly #network: Set<MemoryBlockStore>;
+  readonly #copies = new Map<string, MemoryCopy>();
+
+  /** Joins `network`, whose stores reach each other's exports. */
+  constructor(network = new Set<MemoryBlockStore>()) {
+    this.#network = network.add(this);
+  }
+
+  lacks = () => Promise.resolve(this.lacking);
+
+  copy(id: string, image: string): MemoryCopy {
+    const copy = this.#copies.get(checkedId(id)) ?? new MemoryCopy((key) => this.#connect(key));
+    this.#copies.set(id, copy);
+    copy.path = image;
+    return copy;
+  }
+
+  active(): Promise<string[]> {
+    const active = [...this.#copies].filter(([, { holder, mirror }]) => holder.isActive || mirror.key);
+    return Promise.resolve(active.map(([id]) => id));
+  }
+
+  async abort(id: string): Promise<void> {
+    await this.#copies.get(id)?.holder.abort();
+    await this.#copies.get(id)?.mirror.close();
+  }
+
+  /** Flushes all mounted copies, like `sync`. */
+  async sync(): Promise<void> {
+    await Promise.all(this.#copies.values().map(({ holder }) => holder.flush()));
+  }
+
+  #connect(key: string): MemoryImage | undefined {
+    if (this.isCutOff) return undefined;
+    return this.#network.values().filter(({ isCutOff }) => !isCutOff)
+      .flatMap((store) => store.#copies.values()).find(({ mirror }) => mirror.key === key)?.image;
+  }
+}
+
+class MemoryCopy implements BlockCopy {
+  path = "";
+  readonly holder: MemoryHolder;
+  readonly mirror: MemoryMirror = new MemoryMirror(this);
+  #image: MemoryImage | undefined;
+
+  constructor(connect: (key: string) => MemoryImage | undefined) {
+    this.holder = new MemoryHolder(this, connect);
+  }
+
+  get image(): MemoryImage {
+    if (this.#image !== undefined) return this.#image;
+    throw new RuntimeError("not-found", `Cannot use "${this.path}": it does not exist`);
+  }
+
+  set image(image: MemoryImage) {
+    this.#image = image;
+  }
+
+  async create({ sizeBytes }: { sizeBytes: number }): Promise<void> {
+    if (await exists(this.path)) {
+      throw new RuntimeError("already-exists", `Cannot create "${this.path}": it exists already`);
+    }
+    this.#image = new MemoryImage(sizeBytes);
+    await writeFile(this.path, "");
+  }
+
+  usage(): Promise<CopyUsage> {
+    return Promise.try(() => {
+      const { capacityBytes: sizeBytes, allocatedBytes } = this.image;
+      const total = { bytes: sizeBytes, inodes: 1 }, free = { ...total, bytes: sizeBytes - allocatedBytes };
+      return { sizeBytes, allocatedBytes, level: this.holder.isActive ? { total, free } : undefined };
+    });
+  }
+}

@@ -1,0 +1,167 @@
+import assert from "node:assert/strict";
+import { existsSync, readdirSync } from "node:fs";
+import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
+import {
+  BLOCK_BYTES,
+  MAX_CHECKSUM_BLOCKS,
+  MAX_WRITE_BLOCKS,
+  MIN_COPY_BYTES,
+  type Peer,
+  TRAILER_BYTES,
+} from "../contract.ts";
+import { removeAll } from "../../lib/files.ts";
+import { FULL_SPEED, type StoreNode } from "./store_node.ts";
+
+const sizeBytes = MIN_COPY_BYTES;
+const { signal } = FULL_SPEED;
+
+/** Tests what the agent expects of any `BlockStore`, on two nodes that have no image yet. Each step continues the one before. */
+export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreNode[]): Promise<void> {
+  const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
+  const { holder } = a.copy;
+  for (const node of [a, b]) await node.copy.create({ sizeBytes, isBlank: node !== a });
+
+  await step("a new copy is filled from a directory, and gets no stamp", async () => {
+    const dir = `${a.data}-in`;
+    await Deno.mkdir(dir);
+    await Deno.writeTextFile(`${dir}/first`, contentOf("first"));
+    await holder.mount([]);
+    await holder.copyFiles("in", { dir, isFinal: true, signal });
+    assert.deepEqual([await holder.unmount(), await holder.unmount(), await stampOf(a)], [
+      true,
+      false,
+      undefined,
+    ]);
+  });
+
+  await step("a catch-up keeps to its rate, and reports its progress", async () => {
+    const startedMs = performance.now(), reports: unknown[] = [], bytesPerSecond = 1 << 20;
+    await holder.catchUp(b, { bytesPerSecond, signal, onProgress: (progress) => reports.push(progress) });
+    assert.ok(performance.now() - startedMs > 900 * b.asked.writtenBytes / bytesPerSecond);
+    assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes });
+  });
+
+  await step("an export refuses a holder with another key", async () => {
+    const stranger: Peer = { ...b, open: (request) => b.open({ ...request, key: "0".repeat(64) }, signal) };
+    await assert.rejects(holder.mount([stranger]), { peerId: b.id, message: /TLS/ });
+    assert.deepEqual(await a.store.active(), []);
+  });
+
+  await step("a mount advances the stamps of all copies by two", async () => {
+    await a.mount([b]);
+    const stamp = { ...await stampOf(a), counter: 2 };
+    assert.deepEqual(await b.inspect(signal), {
+      stamp,
+      isUninterrupted: true,
+      sizeBytes: sizeBytes + TRAILER_BYTES,
+    });
+    assert.deepEqual(await holder.check(DEADLINE_MS), { kind: "serving", peers: [b.id], stalled: [] });
+    assert.deepEqual([await b.store.active(), await b.copy.mirror.state()], [[b.id], { kind: "open" }]);
+  });
+
+  await step("invalid requests change nothing", async () => {
+    const key = "0".repeat(64), { mirror } = b.copy;
+    const write = (blocks: number[]) =>
+      mirror.write({ key, blocks, data: new Uint8Array(blocks.length * BLOCK_BYTES) });
+    await assert.rejects(write([0]), /another key/);
+    await assert.rejects(mirror.read({ key, blocks: [0] }), /another key/);
+    await assert.rejects(write([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /out of range/);
+    await assert.rejects(write(Array(MAX_WRITE_BLOCKS + 1).fill(0)), /number of blocks/);
+    await assert.rejects(mirror.checksums({ first: 0, count: MAX_CHECKSUM_BLOCKS + 1 }), /number of blocks/);
+    await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });
+    await assert.rejects(a.open({ key, sizeBytes, isContinued: false }, signal), /it is mounted/);
+    await assert.rejects(holder.grow(sizeBytes / 2, [b]), /can only grow/);
+    await assert.rejects(a.copy.create({ sizeBytes }), { code: "already-exists" });
+    assert.throws(() => a.store.copy("../x", a.image), { code: "invalid" });
+  });
+
+  await step("a holder from before a growth fetches the mirror's data", async () => {
+    const restore = await a.snapshot();
+    await write(a, "grown");
+    if (!await holder.grow(2 * sizeBytes, [b])) {
+      assert.ok(await holder.unmount());
+      await a.mount([b]);
+    }
+    const { counter } = (await stampOf(b))!;
+    assert.ok(await holder.unmount());
+    assert.equal((await stampOf(b))!.counter, counter + 1);
+    await restore();
+    const failing = { ...b, read: () => Promise.reject(new Error("it is cut off")) };
+    await assert.rejects(holder.fetch(failing, { isOutdated: true, signal }), { peerId: b.id });
+    assert.ok((await stampOf(a))!.isIncomplete);
+    await holder.fetch(b, { isOutdated: true, signal });
+    await a.assertEqualTo(b);
+  });
+
+  await step("an export that was opened again proves nothing", async () => {
+    assert.ok((await b.inspect(signal)).isUninterrupted);
+    await b.store.abort(b.id);
+    await holder.catchUp(b, FULL_SPEED);
+    assert.ok(!(await b.inspect(signal)).isUninterrupted);
+  });
+
+  await step("a mirror takes over with all confirmed writes, and the holder confirms no more", async () => {
+    await a.mount([b]);
+    await write(a, "confirmed");
+    await Deno.writeTextFile(`${a.data}/unconfirmed`, "may be lost");
+    await b.mount([]);
+    await Promise.all([assert.rejects(holder.flush()), untilStalled(a).then(() => holder.abort())]);
+    await removeAll(`${b.data}/unconfirmed`);
+    assertFiles(b.data, ["confirmed", "first", "grown"]);
+    assert.deepEqual([await holder.check(DEADLINE_MS), existsSync(a.data)], [{ kind: "unmounted" }, false]);
+  });
+
+  await step("the former holder is incomplete from its catch-up until it is served", async () => {
+    await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /has not caught up/ });
+    await b.copy.holder.catchUp(a, FULL_SPEED);
+    assert.ok((await stampOf(a))!.isIncomplete);
+    await write(b, "meanwhile");
+    await b.copy.holder.serve([a]);
+    assert.ok(!(await stampOf(a))!.isIncomplete);
+    assert.deepEqual(await b.copy.holder.compare(a, FULL_SPEED), []);
+  });
+
+  await step("a write waits for a mirror that has failed, until that is left out", async () => {
+    await a.copy.mirror.close();
+    let isConfirmed = false;
+    const drop = async () => {
+      await untilStalled(b);
+      await assert.rejects(b.copy.holder.serve([a]), { peerId: a.id, message: /export is closed/ });
+      assert.ok(!isConfirmed);
+      await b.copy.holder.serve([]);
+    };
+    await Promise.all([write(b, "waiting").then(() => isConfirmed = true), drop()]);
+  });
+
+  await step("the files are copied out to a directory", async () => {
+    const dir = `${b.data}-out`;
+    await b.copy.holder.copyFiles("out", { dir, isFinal: true, signal });
+    assertFiles(dir, ["confirmed", "first", "grown", "meanwhile", "waiting"]);
+  });
+}
+
+/** Returns a text that fills several blocks. */
+function contentOf(name: string): string {
+  return "".padEnd(2 * BLOCK_BYTES, name);
+}
+
+async function write({ data, copy }: StoreNode, name: string): Promise<void> {
+  await Deno.writeTextFile(`${data}/${name}`, contentOf(name));
+  await copy.holder.flush();
+}
+
+function assertFiles(dir: string, names: readonly string[]): void {
+  assert.deepEqual(readdirSync(dir).sort(), names);
+  for (const name of names) assert.ok(Deno.readTextFileSync(`${dir}/${name}`) === contentOf(name), name);
+}
+
+async function untilStalled({ copy }: StoreNode): Promise<void> {
+  await until("a peer is stalled", async () => {
+    const state = await copy.holder.check(300);
+    return state.kind === "serving" && state.stalled.length > 0;
+  });
+}
+
+async function stampOf(node: StoreNode) {
+  return (await node.inspect(signal)).stamp;
+}

@@ -1,0 +1,61 @@
+import type { BlockCopy, BlockStore, PassOptions, Peer } from "../contract.ts";
+
+/** Options of a pass without limits. */
+export const FULL_SPEED: PassOptions = { bytesPerSecond: Infinity, signal: new AbortController().signal };
+
+/** A test node with one copy in any {@linkcode BlockStore}. As a {@linkcode Peer}, it is called directly. */
+export abstract class StoreNode implements Peer {
+  abstract store: BlockStore;
+  readonly image: string;
+  /** Where {@linkcode mount} shows the volume's files. */
+  readonly data: string;
+  /** What it has been asked for as a peer. */
+  asked = { writtenBytes: 0, checksums: 0 };
+  /** Address from which its exports accept connections; by default the other end of its first cable. */
+  holderHost: string;
+  readonly #address: string;
+
+  constructor(
+    readonly id: string,
+    { dir, disk, address }: { dir: string; disk?: { path: string }; address: string },
+  ) {
+    this.#address = address;
+    this.holderHost = address.replace(/\d$/, (last) => last === "1" ? "2" : "1");
+    this.image = `${disk?.path ?? dir}/image`;
+    this.data = `${dir}/data`;
+  }
+
+  /** Saves the image. Returns a function that ends the copy's mount and export, and brings that image back. */
+  abstract snapshot(): Promise<() => Promise<void>>;
+
+  /** Asserts that the unmounted images of two nodes are equal, and have a sound file system. */
+  abstract assertEqualTo(other: this): Promise<void>;
+
+  get copy(): BlockCopy {
+    return this.store.copy(this.id, this.image);
+  }
+
+  async mount(peers: readonly Peer[]): Promise<void> {
+    await this.copy.holder.mount(peers, { mountId: crypto.randomUUID(), epoch: 1 });
+    await this.copy.holder.bind(this.data);
+  }
+
+  open: Peer["open"] = async (request) => {
+    const host = this.#address;
+    return { host, port: await this.copy.mirror.open(request, { host, holderHost: this.holderHost }) };
+  };
+
+  checksums: Peer["checksums"] = (range) => {
+    this.asked.checksums++;
+    return this.copy.mirror.checksums(range);
+  };
+
+  inspect: Peer["inspect"] = () => this.copy.mirror.inspect();
+
+  read: Peer["read"] = (request) => this.copy.mirror.read(request);
+
+  write: Peer["write"] = (request) => {
+    this.asked.writtenBytes += request.data.length;
+    return this.copy.mirror.write(request);
+  };
+}

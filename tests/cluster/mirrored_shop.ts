@@ -1,0 +1,107 @@
+import { readdirSync } from "node:fs";
+import { copiesOf } from "../../agent/storage/volumes/core/mirroring.ts";
+import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
+import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
+import { until } from "../support/until.ts";
+import { clientOf, isolate, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+
+/** Name of the database's volume. */
+export const VOLUME = "shop_pg";
+
+/** Three test nodes with block stores in memory, and an application whose database asks for two copies of its volume. */
+export class MirroredShop implements AsyncDisposable {
+  readonly #stores = new Map<string, MemoryBlockStore>();
+  readonly #stack = new AsyncDisposableStack();
+  nodes: TestNode[] = [];
+
+  /** Starts the nodes and deploys. Returns the nodes by their roles for the volume. */
+  async start(): Promise<Record<"holder" | "mirror" | "voter", TestNode>> {
+    const network = new Set<MemoryBlockStore>();
+    const { nodes } = this.#stack.use(
+      await startNodes(["n1", "n2", "n3"], (name) => {
+        const blocks = new MemoryBlockStore(network);
+        this.#stores.set(name, blocks);
+        return { isEnrolled: true, cluster: { key: new Uint8Array(32).fill(1) }, parts: { blocks } };
+      }),
+    );
+    this.nodes = nodes;
+    for (const { engine } of nodes) engine.onExec = withoutShell();
+    await this.deploy();
+    const holder = await until("the database runs", () => nodes.find((node) => this.runsOn(node)));
+    await this.untilProtected();
+    const mirror = nodes.find((node) => node !== holder && this.inSync(holder).includes(node.name))!;
+    return { holder, mirror, voter: nodes.find((node) => node !== holder && node !== mirror)! };
+  }
+
+  /** Deploys the application, and returns the warnings of the plan. */
+  async deploy(imageRef = "db:1"): Promise<string[]> {
+    const mounts = [{ type: "volume", source: VOLUME, target: "/data", sizeBytes: BigInt(MIN_COPY_BYTES) }];
+    const template = { imageRef, memory: 64, mounts, volumeCopies: 2, health: { test: ["CMD", "true"] } };
+    const application = { name: "shop", services: [{ name: "db", template }] };
+    const messages = await Array.fromAsync(clientOf(this.nodes[0], AppService).deploy({ application }));
+    return messages.flatMap(({ event }) => event.case === "plan" ? event.value.warnings : []);
+  }
+
+  /** Waits until all nodes know that the database runs with two copies in sync and three voters. */
+  async untilProtected(): Promise<void> {
+    await until("the database can fail over", () =>
+      this.nodes.every((node) => {
+        const { cluster, volumeRecords } = node.running;
+        return this.inSync(node).length === 2 && volumeRecords.registers(VOLUME)[0].voters.length === 3 &&
+          cluster.core.list().some(({ workload }) => workload.mirrored && workload.status === "running");
+      }));
+    await untilRecordsAgree(this.nodes);
+  }
+
+  blocksOf({ name }: TestNode): MemoryBlockStore {
+    return this.#stores.get(name)!;
+  }
+
+  runsOn({ running }: TestNode): boolean {
+    return running.cluster.core.list().some(({ isSelf, workload }) =>
+      isSelf && workload.status === "running"
+    );
+  }
+
+  /** Returns the names of the nodes with a copy in sync, as far as this node knows. */
+  inSync({ running }: TestNode): string[] {
+    return copiesOf(running.volumeRecords.registers(VOLUME)[0]).filter(({ isInSync }) => isInSync)
+      .map(({ nodeName }) => nodeName);
+  }
+
+  /** Writes a file with this name and content as the database would, and resolves once that is confirmed. */
+  async commit(node: TestNode, row: string): Promise<void> {
+    Deno.writeTextFileSync(`${dataPath(node)}/${row}`, row);
+    await this.blocksOf(node).sync();
+  }
+
+  /** Returns the contents of the volume's files on a node, sorted. */
+  rows(node: TestNode): string[] {
+    return readdirSync(dataPath(node)).map((name) => Deno.readTextFileSync(`${dataPath(node)}/${name}`))
+      .sort();
+  }
+
+  /** Cuts off a node's gossip, calls and mirrored writes. Returns a function that connects it again. */
+  cutOff(node: TestNode): () => Promise<void> {
+    const others = this.nodes.filter((other) => other !== node), heal = isolate(node, others);
+    this.blocksOf(node).isCutOff = true;
+    return async () => {
+      heal();
+      this.blocksOf(node).isCutOff = false;
+      const { host, port } = others[0].running.cluster.membership.self.address;
+      await node.running.cluster.membership.serf.retryJoin([`${host}:${port}`], { firstPauseMs: 20 });
+    };
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#stack.disposeAsync();
+    // Mounts outlive their agent, and a write may still wait.
+    for (const store of this.#stores.values()) for (const id of await store.active()) await store.abort(id);
+  }
+}
+
+function dataPath({ dataDir }: TestNode): string {
+  return `${dataDir}/volumes/${VOLUME}/data`;
+}
