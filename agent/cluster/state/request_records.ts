@@ -13,6 +13,7 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
+import { groupWith, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 
@@ -24,7 +25,7 @@ export interface RequestRecordsOptions {
   nodeName: string;
   records: Pick<RecordStore, "get" | "list" | "put" | "remove" | "open" | "listen" | "table">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
-  apps: Pick<StoredRequests, "templateOf">;
+  apps: Pick<StoredRequests, "templateOf"> & ServiceGroups;
   /** Reports whether the volume with this name has backups. */
   isBackedUp: (volume: string) => boolean;
   /** Returns the complete requests of this node's workloads, by id. */
@@ -88,6 +89,16 @@ export class RequestRecords implements StoredRequests {
 
   templateOf(application: string, id: string): VmSpawnRequest | undefined {
     return this.#options.apps.templateOf(application, id);
+  }
+
+  sharersOf({ sourceRequest }: WorkloadState): VmSpawnRequest[] {
+    if (sourceRequest?.replica === undefined) return [];
+    const volumes = requestedVolumes(sourceRequest);
+    if (volumes.length === 0) return [];
+    const templates = this.#options.apps.groupOf(sourceRequest.replica).services.map(({ template }) =>
+      template!
+    );
+    return groupWith(volumes, templates, requestedVolumes).members;
   }
 
   hasBackups({ sourceRequest }: WorkloadState): boolean {

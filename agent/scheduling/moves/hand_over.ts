@@ -6,8 +6,7 @@ import { TAG } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { Adopters, LocalNode } from "../placement/local_node.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
-import { isPortable } from "../../spec/folders.ts";
-import { requestedVolumes } from "../../spec/mounts.ts";
+import { decideFailover } from "../../spec/failover.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Mover } from "./mover.ts";
 
@@ -78,14 +77,16 @@ async function moveAll(
 
 /** Returns the ids of this node's workloads that would start elsewhere after its failure. Those of a group have the same settings. */
 function leavingIds({ manager, apps, membership }: HandOverOptions): string[] {
-  const isRespawning = membership.self.tags[TAG.respawn] !== undefined;
+  const respawns = membership.self.tags[TAG.respawn] !== undefined;
   return manager.list().filter(({ id, spec, record: { request, isSuspended } }) => {
-    if (isSuspended) return false;
-    if (!isPortable(request) || request.restart === "no" || request.job !== undefined) return false;
-    const isReplica = (request.replica ?? apps.adopted({ id, name: spec.name })) !== undefined;
-    const isRestored = (request.backup?.restoreAfterSeconds ?? 0) > 0;
-    return (requestedVolumes(request).length === 0 || isRestored || manager.isMirrored({ spec })) &&
-      (isReplica || isRespawning);
+    const replica = request.replica ?? apps.adopted({ id, name: spec.name });
+    const failover = decideFailover({ ...request, replica }, {
+      isMirrored: manager.isMirrored({ spec }),
+      status: isSuspended ? "stopped" : "running",
+      respawns,
+    });
+    // A job that moves would run twice.
+    return failover.failsOver && failover.onlyOn === undefined && request.job === undefined;
   }).map(({ id }) => id);
 }
 

@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { canFailOver } from "../../cluster/state/core/failover.ts";
+import { failoverOf } from "../../spec/failover.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { noMajority, type Registers } from "../volumes/registers.ts";
 import type { Restore, Restores } from "../volumes/restores.ts";
@@ -140,7 +140,7 @@ export class LostVolumes {
     const { core, view } = this.#options;
     for (const { name, holder } of registers) {
       const isUsed = core.list().some(({ nodeId, workload }) =>
-        nodeId === holder && workload.status !== "stopping" && canFailOver(workload) &&
+        nodeId === holder && failoverOf(workload).failsOver &&
         workload.sourceRequest !== undefined && requestedVolumes(workload.sourceRequest).includes(name)
       );
       if (!isUsed) continue;

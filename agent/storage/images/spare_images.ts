@@ -1,4 +1,4 @@
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -8,6 +8,7 @@ import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isPortable } from "../../spec/folders.ts";
+import { failoverOf } from "../../spec/failover.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
@@ -114,8 +115,7 @@ export class SpareImages {
     for (const { nodeId, workload } of core.list()) {
       const request = workload.sourceRequest;
       if (
-        request === undefined || hasEnded(workload) ||
-        !canFailOver(request, { isRespawning, isMirrored: workload.mirrored })
+        request === undefined || !mayStartElsewhere(workload, isRespawning)
       ) continue;
       const { imageRef, imageDigest } = request;
       if (imageDigest === "" || seen.has(`${imageRef} ${imageDigest}`)) continue;
@@ -138,13 +138,13 @@ export class SpareImages {
 }
 
 /** Reports whether a workload can start elsewhere after its node has failed: by itself, or when its volumes are restored. */
-function canFailOver(
-  request: VmSpawnRequest,
-  { isRespawning, isMirrored }: { isRespawning: boolean; isMirrored: boolean },
-): boolean {
-  if (!isPortable(request) || request.restart === "no") return false;
-  if (requestedVolumes(request).length > 0) return isMirrored || request.backup !== undefined;
-  return request.replica !== undefined || isRespawning;
+function mayStartElsewhere(workload: WorkloadState, isRespawning: boolean): boolean {
+  const request = workload.sourceRequest!;
+  if (hasEnded(workload) || !isPortable(request)) return false;
+  // `start` replaces a stopped replica of a lost node, and `node lost` continues any workload with its volumes.
+  const respawns = isRespawning || requestedVolumes(request).length > 0;
+  const failover = failoverOf(workload, { status: "running", respawns });
+  return failover.failsOver || (failover.reason === "manual-restore" && request.backup !== undefined);
 }
 
 function architectureOf({ member }: NodeSummary): string | undefined {

@@ -169,6 +169,8 @@ export interface StoredRequests {
   ofNode(nodeId: string): StoredNode | undefined;
   /** Returns the template of a replica in the desired or the serving revision of its application; undefined if it is in neither. */
   templateOf(application: string, id: string): VmSpawnRequest | undefined;
+  /** Returns the templates of the services that share volumes with a replica, directly or through others. */
+  sharersOf(state: WorkloadState): VmSpawnRequest[];
   /** Reports whether a workload's volumes have backups. Its state tells that only some seconds after each start. */
   hasBackups(state: WorkloadState): boolean;
   /** Returns the ids of all members that were not revoked, whether or not they take part in gossip. */

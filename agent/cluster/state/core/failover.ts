@@ -4,7 +4,7 @@ import {
   VmSpawnRequestSchema,
   type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isPinned } from "../../../spec/folders.ts";
+import { type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
 import { type Copy, hasEnded } from "./copies.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
@@ -140,17 +140,18 @@ export class Failover implements RescheduleView {
 
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
-    if (best === undefined || !canFailOver(best.state)) return undefined;
+    if (best === undefined) return undefined;
+    const failover = this.#decide(best.state);
+    if (!failover.failsOver) return undefined;
     const absent = this.#context.absent.get(best.nodeId);
     const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
+    if (failover.data === "backup" && !hasBackup) return undefined;
     // A clean shutdown must not cause a restore, which would lose writes.
-    if (hasVolumes(best.state) && (!(hasBackup || best.state.mirrored) || absent?.isAwaited)) {
-      return undefined;
-    }
+    if (failover.data !== "none" && absent?.isAwaited) return undefined;
     const deadMs = (absent ?? this.#context.table.get(best.nodeId))?.deadMs;
     if (deadMs === undefined) return undefined;
     // Nobody may have seen an absent node fail: it can be the last one to start.
-    const waitMs = Math.max(restoreDelay(best.state)!, absent === undefined ? 0 : QUORUM_REGAINED_MS);
+    const waitMs = Math.max(failover.afterMs, absent === undefined ? 0 : QUORUM_REGAINED_MS);
     const generations = this.#context.copies.of(id).map(({ state }) => state.generation);
     const generation = generations.reduce((a, b) => a > b ? a : b);
     return { id, from: best.nodeId, deadMs, generation, waitMs };
@@ -198,6 +199,10 @@ export class Failover implements RescheduleView {
     }
     this.#hasReportedUnseen = !isEnough;
     return isEnough;
+  }
+
+  #decide(state: WorkloadState): FailoverDecision {
+    return failoverOf(state, { group: this.#context.requests.sharersOf(state) });
   }
 
   /** Returns the highest-ranked copy of a workload on failed nodes; undefined if a reachable node has a copy in any state. */
@@ -281,7 +286,7 @@ export class Failover implements RescheduleView {
     const kept: string[] = [];
     for (const [id, { state }] of own.workloads) {
       const isRestorable = isRestorableByOperator(state);
-      if (state.status === "stopping" || !(isRestorable || canFailOver(state)) || isInRevision(state)) {
+      if (!(isRestorable || this.#decide(state).failsOver) || isInRevision(state)) {
         continue;
       }
       const isRanked = respawn || state.sourceRequest?.replica !== undefined;
@@ -315,19 +320,13 @@ export class Failover implements RescheduleView {
   }
 }
 
-/** Reports whether a workload is of a kind that another node starts if its node fails. */
-export function canFailOver(state: WorkloadState): boolean {
-  const { restart, node, replica } = state.sourceRequest ?? {};
-  return !hasEnded(state) && restart !== "no" && state.status !== "stopped" && !node && !replica?.isGlobal &&
-    restoreDelay(state) !== undefined;
-}
-
 /** Reports whether `node lost` could start a workload of `spawn` with the backups of its volumes. A replica's request is in its revision. */
 function isRestorableByOperator(state: WorkloadState): boolean {
-  const { restart, node, replica, backup, mounts = [] } = state.sourceRequest ?? {};
-  const hasBackups = backup !== undefined || state.backupAtMs > 0n;
-  return hasBackups && replica === undefined && !hasEnded(state) && restart !== "no" && !node &&
-    !mounts.some(isPinned);
+  const { replica, backup } = state.sourceRequest ?? {};
+  if (replica !== undefined || (backup === undefined && state.backupAtMs === 0n)) return false;
+  // A stopped workload keeps its request.
+  const failover = failoverOf(state, state.status === "stopped" ? { status: "running" } : {});
+  return failover.failsOver || failover.reason === "manual-restore";
 }
 
 function hasVolumes({ sourceRequest }: WorkloadState): boolean {
@@ -341,19 +340,4 @@ function hasVolumes({ sourceRequest }: WorkloadState): boolean {
  */
 function isInRevision(state: WorkloadState): boolean {
   return state.sourceRequest?.replica !== undefined && !hasVolumes(state);
-}
-
-/**
- * Returns the delay between a node's failure and the rescheduling of its workload, in milliseconds:
- *
- * - undefined for a workload with a pinned folder, which no backup contains
- * - 0 for a workload without volumes, or with mirrored ones
- * - the time that the user has set for the restore of its volumes
- * - undefined otherwise: the workload waits for its node
- */
-export function restoreDelay(state: WorkloadState): number | undefined {
-  if (state.sourceRequest?.mounts.some(isPinned)) return undefined;
-  if (!hasVolumes(state) || state.mirrored) return 0;
-  const seconds = state.sourceRequest!.backup?.restoreAfterSeconds ?? 0;
-  return seconds > 0 ? seconds * 1000 : undefined;
 }

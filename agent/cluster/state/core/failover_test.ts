@@ -72,6 +72,17 @@ Deno.test("rule 4e: a workload with secrets is rescheduled with its stored reque
   assert.deepEqual([request.env, request.imageDigest], [["KEY=value"], DIGEST]);
 });
 
+Deno.test("a mirrored replica stays if a service of its group has a pinned folder", () => {
+  for (const pinned of [true, false]) {
+    const bench = cluster([{ ...database(), mirrored: true }]);
+    const folder = create(MountSchema, { type: "bind", source: "/srv", pinned });
+    bench.requests.sharersOf = () => [spawnRequest({ mounts: [...mounts, folder] })];
+    fail(bench, "a");
+    bench.advance(8_000);
+    assert.equal(started(bench).length === 0, pinned);
+  }
+});
+
 Deno.test("rule 4e: a replica without volumes is rescheduled from its revision", () => {
   const bench = cluster([withSecret({ replica, hostname: "0123456789ab" })]);
   bench.requests.templates.set(ID, spawnRequest({ env: ["KEY=template"] }));

@@ -1,13 +1,14 @@
 import { isServing } from "../../../cluster/state/core/copies.ts";
-import { restoreDelay } from "../../../cluster/state/core/failover.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
 import { isVm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
-import { namedNode, pinnedFolders, writtenFolders } from "../../../spec/folders.ts";
+import { namedNode, writtenFolders } from "../../../spec/folders.ts";
 import { isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
+import { decideFailover, type FailoverDecision } from "../../../spec/failover.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
 import {
   backupCommand,
   backupTimes,
@@ -86,19 +87,37 @@ export class Forecast {
     // The largest first. The real order is arbitrary, so a cluster without slack can fit less.
     const groups = groupsAmong(this.#byNode.get(nodeId) ?? [])
       .sort((a, b) => resourcesOf(b).memoryMib - resourcesOf(a).memoryMib);
+    // A node that is alone lacks other nodes, not their setting.
+    const respawns = this.#live.length === 1 ||
+      this.#live.some(({ id, tags }) => id !== nodeId && tags[TAG.respawn] === "1");
     const fates = groups.flatMap((group) => {
-      const pinned = group.map(folderObstacle).find((each) => each !== undefined);
-      const obstacles = group.map((each) =>
-        pinned ?? ownObstacle(each) ?? this.#clusterObstacle(each, nodeId)
+      const requests = group.map(({ request }) => request);
+      const decisions = group.map(({ request, state: { sourceRequest, mirrored, status } }) =>
+        // Only the state has the volumes that the image declares, and backup settings that have changed since the start.
+        decideFailover({ ...request, backup: sourceRequest!.backup }, {
+          hasVolumes: requestedVolumes(sourceRequest!).length > 0,
+          isMirrored: mirrored,
+          status,
+          group: requests,
+          respawns,
+        })
+      );
+      const obstacles = group.map((each, at) =>
+        ownObstacle(each, decisions[at]) ?? this.#clusterObstacle(each, nodeId)
       );
       const moving = group.filter((_, at) => obstacles[at] === undefined);
       const refusal = moving.length === 0 ? undefined : this.#place(moving, { nodeId, taken });
-      return group.map((each, at) => this.#fate(each, obstacles[at] ?? refusal));
+      return group.map((each, at) =>
+        this.#fate(each, { obstacle: obstacles[at] ?? refusal, failover: decisions[at] })
+      );
     });
     return [...fates, ...this.#dependents.get(nodeId) ?? []];
   }
 
-  #fate(workload: WorkloadInfo, obstacle: Obstacle | undefined): Fate {
+  #fate(
+    workload: WorkloadInfo,
+    { obstacle, failover }: { obstacle?: Obstacle; failover: FailoverDecision },
+  ): Fate {
     const { state, request, volumes } = workload;
     const nodeId = workload.nodeId!;
     const [folder] = writtenFolders(request);
@@ -130,8 +149,10 @@ export class Forecast {
     const { backup } = state.sourceRequest!;
     const everyMs = backup === undefined ? 0 : (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
     const maxLossMs = Math.max(everyMs, this.#snapshot.nowMs - Math.min(...newest));
-    if (obstacle !== undefined) return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle };
-    return { workload, nodeId, outcome: "returns", maxLossMs, afterMs: restoreDelay(state) };
+    if (obstacle !== undefined || !failover.failsOver) {
+      return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle };
+    }
+    return { workload, nodeId, outcome: "returns", maxLossMs, afterMs: failover.afterMs };
   }
 
   /** Reports whether a workload has no volumes, and a replica on another node receives the requests of its service. */
@@ -161,10 +182,6 @@ export class Forecast {
     if (this.#live.length === 1) return { reason: "there is no other node", remedy: ADD_NODE };
     const isRescheduler = ({ id, tags }: NodeInfo) =>
       id !== nodeId && (workload.request.replica !== undefined || tags[TAG.respawn] === "1");
-    if (!this.#live.some(isRescheduler)) {
-      const remedy = "run the agents with --respawn-on-node-failure";
-      return { reason: "no other node reschedules workloads that were started with spawn", remedy };
-    }
     if (
       !isMajority({ alive: alive - 1, known }) &&
       !this.#live.some((node) => isRescheduler(node) && node.probe?.needsNoMajority)
@@ -239,31 +256,43 @@ export class Forecast {
   }
 }
 
-function folderObstacle({ request }: WorkloadInfo): Obstacle | undefined {
-  const [folder] = pinnedFolders(request);
-  if (folder === undefined) return undefined;
-  return {
-    reason: `the folder ${folder} pins it to its node`,
-    remedy: "copy the folder to other nodes, and set pinned=false",
-  };
-}
-
-/** Returns why a workload is of a kind that is never rescheduled. */
-function ownObstacle({ state, request }: WorkloadInfo): Obstacle | undefined {
-  if (state.status === "stopped") return { reason: "it is stopped", remedy: `run "hypercore start"` };
-  const node = namedNode(request);
-  if (node !== undefined) {
-    return { reason: `it may run only on ${node}`, remedy: "do not restrict it to one node" };
-  }
-  if (request.restart === "no") {
-    return { reason: `its restart policy is "no"`, remedy: "choose another restart policy" };
-  }
-  if (restoreDelay(state) === undefined) {
-    const setting = request.replica === undefined
-      ? "restore-after in --backup"
-      : "restore-after in deploy --backup, or restore_after in its x-hypercore backup";
-    const remedy = `set ${setting}; if the node does not return, run "hypercore node lost"`;
-    return { reason: "its volumes are not restored automatically", remedy };
+/** Puts into words why a workload does not fail over to any of the present nodes; undefined if it does. */
+function ownObstacle({ request }: WorkloadInfo, failover: FailoverDecision): Obstacle | undefined {
+  const onlyOn = (node: string) => ({
+    reason: `it may run only on ${node}`,
+    remedy: "do not restrict it to one node",
+  });
+  if (failover.failsOver) return failover.onlyOn === undefined ? undefined : onlyOn(failover.onlyOn);
+  switch (failover.reason) {
+    case "pinned-folder":
+      return {
+        reason: `the folder ${failover.folder} pins it to its node`,
+        remedy: "copy the folder to other nodes, and set pinned=false",
+      };
+    case "ended":
+    case "stopped":
+      return { reason: "it is stopped", remedy: `run "hypercore start"` };
+    case "global-service":
+      return { reason: "its service is global", remedy: "give the service a number of replicas" };
+    case "named-node":
+      return onlyOn(failover.node);
+    case "restart-no":
+      return { reason: `its restart policy is "no"`, remedy: "choose another restart policy" };
+    case "manual-restore": {
+      // `node lost` would not start it elsewhere either.
+      const node = namedNode(request);
+      if (node !== undefined) return onlyOn(node);
+      const setting = request.replica === undefined
+        ? "restore-after in --backup"
+        : "restore-after in deploy --backup, or restore_after in its x-hypercore backup";
+      const remedy = `set ${setting}; if the node does not return, run "hypercore node lost"`;
+      return { reason: "its volumes are not restored automatically", remedy };
+    }
+    case "respawn-off":
+      return {
+        reason: "no other node reschedules workloads that were started with spawn",
+        remedy: "run the agents with --respawn-on-node-failure",
+      };
   }
 }
 

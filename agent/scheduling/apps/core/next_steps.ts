@@ -10,6 +10,7 @@ import { hasEnded, isServing } from "../../../cluster/state/core/copies.ts";
 import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
+import { failoverOf } from "../../../spec/failover.ts";
 import { nodesFor } from "./global_services.ts";
 import {
   APART_MS,
@@ -122,10 +123,10 @@ function rollBack(situation: Situation): AppStep[] {
   const desired = desiredReplicas(serving).filter(({ id, slot, release: { service } }) => {
     if (copies.has(id) || !rollout.halted.some((each) => each.id === id)) return true;
     const successor = copies.values().find((
-      { isLive, workload: { sourceRequest, status, generation, mirrored } },
+      { isLive, workload, workload: { sourceRequest, status, generation } },
     ) =>
       sourceRequest?.replica?.service === service!.name && sourceRequest.replica.slot === slot &&
-      (mirrored || (sourceRequest.backup?.restoreAfterSeconds ?? 0) > 0) &&
+      failoverOf(workload, { hasVolumes: true }).failsOver &&
       (!isLive || (status === "starting" && generation > 1n))
     );
     if (successor !== undefined) tolerated.add(successor.workload.id);

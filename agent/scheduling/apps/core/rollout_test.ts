@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { canFailOver } from "../../../cluster/state/core/failover.ts";
+import { failoverOf } from "../../../spec/failover.ts";
 import { create } from "@bufbuild/protobuf";
 import { MountSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppRecordSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
@@ -377,6 +377,24 @@ Deno.test("volumes are restored also if their node fails while no replica has th
   }
 });
 
+Deno.test("the restore of volumes does not wait for a replica that is never rescheduled", () => {
+  const mounts = [{ type: "volume", source: "data", target: "/data" }];
+  const service = (image: string, restart = "") => ({
+    image,
+    template: { imageRef: image, mounts, restart, backup: { restoreAfterSeconds: 600 } },
+  });
+  const bench = deployed({ db: service("db:v1"), tool: service("tool:v1", "no") });
+  for (const [id, copy] of bench.copies) {
+    if (copy.workload.sourceRequest!.restart === "no") bench.copies.set(id, { ...copy, nodeId: "n1" });
+    else bench.copies.delete(id);
+  }
+  bench.controller = "n2";
+  bench.dataOn = "n1";
+  bench.kill("n1");
+  bench.advance(600_000 + 4 * MISSING_MS);
+  assert.deepEqual([bench.running, bench.dataOn], [["db.1 v1"], "n2"]);
+});
+
 Deno.test("volumes are restored also if their node fails while the old replica is stopping", () => {
   const bench = interruptedUpdate(600);
   const [[id, stopping]] = bench.copies;
@@ -513,7 +531,7 @@ Deno.test("a stopped replica is not started when its node is gone", () => {
   const bench = deployed(services);
   const [{ workload }] = bench.copies.values();
   workload.status = "stopped";
-  assert(!canFailOver(workload));
+  assert(!failoverOf(workload).failsOver);
   bench.changed();
   bench.advance(SETTLED_MS);
   bench.copies.clear();

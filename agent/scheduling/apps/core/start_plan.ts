@@ -9,7 +9,6 @@ import {
   HaltedReplicaSchema,
   type ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { hasEnded } from "../../../cluster/state/core/copies.ts";
 import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
 import {
   commonFolder,
@@ -22,6 +21,7 @@ import {
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupWith } from "../../../spec/service_groups.ts";
+import { decideFailover, failoverOf } from "../../../spec/failover.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { isHealthOptional } from "./readiness.ts";
 import { SetTurns } from "./set_turns.ts";
@@ -96,15 +96,19 @@ export class StartPlan {
     if (holder === undefined) return this.start(replica);
     // The return of a node without replicas is no change of the application.
     memory.wakeAt(nowMs + SWEEP_MS);
-    const afterMs = holder.hasMirrors ? 0 : (template.backup?.restoreAfterSeconds ?? 0) * 1000;
-    const isBound = template.restart === "no" || template.node !== "" || pinnedFolders(template).length > 0;
+    const { members: group } = groupWith(
+      requestedVolumes(template),
+      new Set(this.#templates.values()),
+      requestedVolumes,
+    );
+    const failover = decideFailover(template, { hasVolumes: true, isMirrored: holder.hasMirrors, group });
     const isRescheduled = copies.values().some(({ nodeId, workload }) =>
-      nodeId === holder.nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
+      nodeId === holder.nodeId && failoverOf(workload).failsOver &&
       (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
-    if (!holder.hasFailed || (afterMs === 0 && !holder.hasMirrors) || isBound || isRescheduled) return;
-    if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + afterMs, nowMs)) {
+    if (!holder.hasFailed || !failover.failsOver || isRescheduled) return;
+    if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + failover.afterMs, nowMs)) {
       this.start(replica, holder.nodeId);
     }
   }
