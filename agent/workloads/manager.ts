@@ -251,6 +251,13 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.options.volumes.areMirrored(spec.mounts);
   }
 
+  /** Returns the warning, if any, that a workload does not get the copies of its volumes that it asks for. A replica's is in its deploy's plan. */
+  copyWarnings({ spec: { mounts, volumeCopies, replica } }: Workload): string[] {
+    if (volumeCopies === undefined || replica !== undefined) return [];
+    const warning = this.#context.options.volumes.copyWarning(mounts, volumeCopies);
+    return warning === undefined ? [] : [warning];
+  }
+
   /** Returns the message for a workload whose volumes went back to a backup; empty if they did not, or that was acknowledged. */
   restoreNotice({ spec }: Workload): string {
     return this.#context.options.volumes.restoreNotices(spec.mounts).join("; ");

@@ -212,6 +212,7 @@ export const UNCHECKED_VOLUMES: WorkloadManagerOptions["volumes"] = {
   of: () => Promise.resolve([]),
   requireCurrent: done,
   restoreNotices: () => [],
+  copyWarning: () => undefined,
   get handover(): never {
     throw new Error("these volumes cannot move");
   },

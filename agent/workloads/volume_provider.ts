@@ -24,6 +24,8 @@ export interface VolumeProvider {
   areMirrored(mounts: readonly ContainerMount[]): boolean;
   /** Returns a message for each of these volumes that went back to a backup. */
   restoreNotices(mounts: readonly ContainerMount[]): string[];
+  /** Returns a warning if these volumes do not get the number of copies that their workload asks for. */
+  copyWarning(mounts: readonly ContainerMount[], copies: number): string | undefined;
   /** Returns the names of a workload's volumes, including those that its image declares. */
   of(workload: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]>;
   list(): Promise<ListedVolume[]>;

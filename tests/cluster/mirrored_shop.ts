@@ -38,7 +38,13 @@ export class MirroredShop implements AsyncDisposable {
   /** Deploys the application, and returns the warnings of the plan. */
   async deploy(imageRef = "db:1"): Promise<string[]> {
     const mounts = [{ type: "volume", source: VOLUME, target: "/data", sizeBytes: BigInt(MIN_COPY_BYTES) }];
-    const template = { imageRef, memory: 64, mounts, volumeCopies: 2, health: { test: ["CMD", "true"] } };
+    const template = {
+      imageRef,
+      memory: 64,
+      mounts,
+      volumeCopies: 2,
+      health: { test: ["CMD", "true"], startIntervalMs: 1_000 },
+    };
     const application = { name: "shop", services: [{ name: "db", template }] };
     const messages = await Array.fromAsync(clientOf(this.nodes[0], AppService).deploy({ application }));
     return messages.flatMap(({ event }) => event.case === "plan" ? event.value.warnings : []);
@@ -95,7 +101,25 @@ export class MirroredShop implements AsyncDisposable {
     };
   }
 
+  /** Cuts off a node for good, and spares the others the seconds in which gossip would detect that. */
+  async fail(node: TestNode): Promise<void> {
+    this.cutOff(node);
+    const others = this.nodes.filter((other) => other !== node), { nodeId } = node.identity;
+    for (const { running: { cluster: { membership } } } of others) {
+      const members = membership.members.bind(membership);
+      const failed = { ...members().get(nodeId)!, status: "failed" } as const;
+      membership.members = () => new Map(members()).set(nodeId, failed);
+      membership.membersChanged();
+    }
+    // In place of the next heartbeats: a majority must have been heard since the failure.
+    for (const [one, other] of [others, others.toReversed()]) {
+      await one.running.cluster.states.catchUp(other.identity.nodeId);
+    }
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
+    // All at once, because each waits for the news of its departure to spread.
+    await Promise.all(this.nodes.map(({ running }) => running[Symbol.asyncDispose]()));
     await this.#stack.disposeAsync();
     // Mounts outlive their agent, and a write may still wait.
     for (const store of this.#stores.values()) for (const id of await store.active()) await store.abort(id);

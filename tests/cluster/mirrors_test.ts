@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
+import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
-import { ClusterAdminService } from "../../proto/gen/hypercore/v1/admin_pb.ts";
+import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import { clientOf, startNodes } from "./nodes.ts";
+import { clientOf, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("copies without enough nodes or their package are refused, and change nothing", async () => {
   await using cluster = await startNodes(["n1"]);
@@ -35,7 +36,7 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   await using shop = new MirroredShop();
   const { holder, mirror, voter } = await shop.start(), mirrors = clientOf(voter, MirrorService);
-  const rows = ["1 before", "2 on the mirror"];
+  const rows = ["1 before", "2 on the mirror"], sizeBytes = 16n << 20n;
 
   await step("a former holder confirms no write, and returns as a mirror", async () => {
     await shop.commit(holder, rows[0]);
@@ -55,7 +56,41 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
 
   await step("a move back switches to its copy", async () => {
     const [{ workload: { id } }] = mirror.running.cluster.core.list();
-    await Array.fromAsync(clientOf(mirror, ClusterAdminService).move({ id, to: holder.name }));
+    await Array.fromAsync(clientOf(mirror, ClusterAdminService).move({ id, to: holder.name, minUptimeMs: 0 }));
     assert.deepEqual(shop.rows(holder), rows);
+  });
+
+  await step("a deploy warns of copies that volume set has overridden, and its advice works", async () => {
+    await untilRecordsAgree(shop.nodes);
+    await mirrors.set({ name: VOLUME, copies: 1 });
+    await untilRecordsAgree(shop.nodes);
+    for (const image of ["db:1", "db:2"]) {
+      assert.match(
+        (await shop.deploy(image)).join(),
+        /NOT mirrored.* "hypercore volume set shop_pg --copies 2"$/,
+      );
+      assert.deepEqual([shop.inSync(holder), shop.rows(holder)], [[], rows]);
+    }
+    await mirrors.set({ name: VOLUME, copies: 2, sizeBytes });
+    await shop.untilProtected();
+    assert.deepEqual([await shop.deploy("db:2"), shop.rows(holder)], [[], rows]);
+  });
+
+  const workloads = clientOf(voter, ClusterService);
+  const mounts = [{ type: "volume", source: "notes", target: "/data", sizeBytes }];
+  const spawn = () =>
+    workloads.spawn({ imageRef: "db:1", memory: 64, node: voter.name, mounts, volumeCopies: 2 });
+
+  await step("only a workload that can fail over has a lease", async () => {
+    const { id, warnings } = await spawn();
+    const isLeased = (name: string) => voter.running.volumeRecords.registers(name)[0].leaseMs > 0;
+    assert.deepEqual([isLeased("notes"), warnings], [false, []]);
+    await until("the database has a lease", () => isLeased(VOLUME));
+    await workloads.stop({ id });
+  });
+
+  await step("a spawn warns of overridden copies too", async () => {
+    await mirrors.set({ name: "notes", copies: 1 });
+    assert.match((await spawn()).warnings.join(), /volume notes is NOT mirrored/);
   });
 });

@@ -26,6 +26,8 @@ import { parseBackup } from "../../spec/backup_plan.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { overriddenCopies } from "../../storage/volumes/core/mirroring.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
@@ -53,7 +55,7 @@ import {
   withDependencies,
 } from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
-import { desiredReplicas } from "./core/situation.ts";
+import { desiredReplicas, slotIdOf } from "./core/situation.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import type { Preflight } from "./preflight.ts";
@@ -68,7 +70,7 @@ export interface AppChangesOptions {
   core: Pick<ClusterCore, "isStopped" | "replicas" | "hasMajority" | "unreachable">;
   appVolumes: Pick<AppVolumes, "of">;
   folders: Pick<FolderRecords, "uses">;
-  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy">;
+  volumeRecords: Pick<VolumeRecords, "holders" | "declaredBy" | "registers">;
   uniqueness: Pick<Uniqueness, "lockAll">;
   workloadSecrets: Pick<WorkloadSecrets, "check">;
   imageChoice: Pick<ImageChoice, "choose" | "keep">;
@@ -382,7 +384,7 @@ export class AppChanges {
         isReachable: (id) => core.unreachable([id]).length === 0,
       });
       const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
-      plan.warnings.push(...images.warnings);
+      plan.warnings.push(...images.warnings, ...this.#copyWarnings(name, revision));
       if (options.isDryRun) {
         plan.warnings.push(
           ...await this.#options.preflight.checkRebuilds(name, { key, value: revision, changes, ...options }),
@@ -518,6 +520,25 @@ export class AppChanges {
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };
+  }
+
+  /** Returns warnings for the volumes that will not get the number of copies that a revision asks for, also of unchanged services. */
+  #copyWarnings(application: string, revision: AppRevision): Set<string> {
+    const { volumeRecords } = this.#options;
+    return new Set(
+      desiredReplicas(revision).flatMap((replica) => {
+        const template = replica.release.service!.template!;
+        if (template.volumeCopies === 0) return [];
+        const names = [
+          ...requestedVolumes(template),
+          ...volumeRecords.declaredBy(slotIdOf(application, replica)),
+        ];
+        return overriddenCopies(
+          names.flatMap((name) => volumeRecords.registers(name)),
+          template.volumeCopies,
+        ) ?? [];
+      }),
+    );
   }
 
   #inheritedNames(name: string): InheritedNames {

@@ -289,8 +289,8 @@ export class LocalNode {
       id,
       url: manager.url(workload),
       node: nodeName,
-      // They are about moves, and a job does not move.
-      warnings: workload.spec.job ? [] : spawnWarnings(workload),
+      // The first are about moves, and a job does not move.
+      warnings: [...workload.spec.job ? [] : spawnWarnings(workload), ...manager.copyWarnings(workload)],
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
     });
   }

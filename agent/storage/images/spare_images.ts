@@ -1,4 +1,4 @@
-import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";

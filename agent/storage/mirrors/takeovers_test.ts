@@ -21,7 +21,7 @@ Deno.test("a database continues on its mirror with all confirmed writes", async 
   });
 
   await step("it takes over when the database's node fails", async () => {
-    shop.cutOff(holder);
+    await shop.fail(holder);
     await until("the database runs on the mirror", () => shop.runsOn(mirror));
     assert.deepEqual(shop.rows(mirror), ["1 mirrored", "2 without the mirror", "3 mirrored again"]);
     assert.deepEqual(shop.inSync(mirror), [mirror.name]);

@@ -22,6 +22,7 @@ import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
 import type { VolumeHolder } from "./volume_records.ts";
 import type { Allowlist } from "../../../runtime/allowlist.ts";
+import { overriddenCopies } from "./core/mirroring.ts";
 
 export interface NodeVolumesOptions extends VolumeCopiesOptions, LeasesOptions {
   allowlist: Pick<Allowlist, "paths">;
@@ -167,6 +168,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   restoreNotices(mounts: readonly ContainerMount[]): string[] {
     return Array.from(namesIn(mounts), (name) => ({ name, restoredAtMs: this.copies.restoredAtMs(name) }))
       .filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack);
+  }
+
+  /** Returns a warning if these volumes do not get the number of copies that their workload asks for. */
+  copyWarning(mounts: readonly ContainerMount[], copies: number): string | undefined {
+    const { records } = this.copies.cluster.registers;
+    return overriddenCopies([...namesIn(mounts)].flatMap((name) => records.registers(name)), copies);
   }
 
   /** Reports whether there are named volumes among these mounts, and all are mirrored. */

@@ -53,6 +53,21 @@ export function mirrorProblem(
   return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
 }
 
+/**
+ * Returns a warning if a workload asks for `copies` of its volumes and will not get them. That happens when `volume set` has changed the number
+ * since the same request was applied: the volume's node cannot tell a repeated request from a restart, which must not undo that command.
+ */
+export function overriddenCopies(volumes: readonly Register[], copies: number): string | undefined {
+  const overridden = volumes.find(({ holder, mirroring }) =>
+    holder !== "" && copies > 0 && mirroring?.requested === copies && mirroring.wanted !== copies
+  );
+  if (overridden === undefined) return undefined;
+  const { name } = overridden, { wanted } = overridden.mirroring!;
+  const state = wanted === 1 ? "is NOT mirrored" : `keeps ${wanted} copies`;
+  return `volume ${name} ${state}, because an earlier "volume set --copies ${wanted}" overrides copies=${copies}; ` +
+    `to change that, run "hypercore volume set ${name} --copies ${copies}"`;
+}
+
 /** Warning about a volume whose file system cannot be repaired unattended. */
 export const DAMAGE_WARNING =
   "its file system is damaged, and mounted read-only; docs/mirrors.md has the repair";
