@@ -5,7 +5,7 @@ import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
 import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, isolate, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, isolate, startNodes, type TestNode, type TestNodeOptions, untilRecordsAgree } from "./nodes.ts";
 
 /** Name of the database's volume. */
 export const VOLUME = "shop_pg";
@@ -17,13 +17,13 @@ export class MirroredShop implements AsyncDisposable {
   nodes: TestNode[] = [];
 
   /** Starts the nodes and deploys. Returns the nodes by their roles for the volume. */
-  async start(): Promise<Record<"holder" | "mirror" | "voter", TestNode>> {
+  async start(cluster?: TestNodeOptions["cluster"]): Promise<Record<"holder" | "mirror" | "voter", TestNode>> {
     const network = new Set<MemoryBlockStore>();
     const { nodes } = this.#stack.use(
       await startNodes(["n1", "n2", "n3"], (name) => {
         const blocks = new MemoryBlockStore(network);
         this.#stores.set(name, blocks);
-        return { isEnrolled: true, cluster: { key: new Uint8Array(32).fill(1) }, parts: { blocks } };
+        return { isEnrolled: true, cluster: { key: new Uint8Array(32).fill(1), ...cluster }, parts: { blocks } };
       }),
     );
     this.nodes = nodes;
@@ -102,7 +102,7 @@ export class MirroredShop implements AsyncDisposable {
   }
 
   /** Cuts off a node for good, and spares the others the seconds in which gossip would detect that. */
-  async fail(node: TestNode): Promise<void> {
+  fail(node: TestNode): void {
     this.cutOff(node);
     const others = this.nodes.filter((other) => other !== node), { nodeId } = node.identity;
     for (const { running: { cluster: { membership } } } of others) {
@@ -110,10 +110,6 @@ export class MirroredShop implements AsyncDisposable {
       const failed = { ...members().get(nodeId)!, status: "failed" } as const;
       membership.members = () => new Map(members()).set(nodeId, failed);
       membership.membersChanged();
-    }
-    // In place of the next heartbeats: a majority must have been heard since the failure.
-    for (const [one, other] of [others, others.toReversed()]) {
-      await one.running.cluster.states.catchUp(other.identity.nodeId);
     }
   }
 
