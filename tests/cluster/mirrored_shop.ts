@@ -5,7 +5,14 @@ import { MIN_COPY_BYTES } from "../../runtime/mirror/contract.ts";
 import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
 import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { clientOf, isolate, startNodes, type TestNode, type TestNodeOptions, untilRecordsAgree } from "./nodes.ts";
+import {
+  clientOf,
+  isolate,
+  startNodes,
+  type TestNode,
+  type TestNodeOptions,
+  untilRecordsAgree,
+} from "./nodes.ts";
 
 /** Name of the database's volume. */
 export const VOLUME = "shop_pg";
@@ -17,13 +24,19 @@ export class MirroredShop implements AsyncDisposable {
   nodes: TestNode[] = [];
 
   /** Starts the nodes and deploys. Returns the nodes by their roles for the volume. */
-  async start(cluster?: TestNodeOptions["cluster"]): Promise<Record<"holder" | "mirror" | "voter", TestNode>> {
+  async start(
+    cluster?: TestNodeOptions["cluster"],
+  ): Promise<Record<"holder" | "mirror" | "voter", TestNode>> {
     const network = new Set<MemoryBlockStore>();
     const { nodes } = this.#stack.use(
       await startNodes(["n1", "n2", "n3"], (name) => {
         const blocks = new MemoryBlockStore(network);
         this.#stores.set(name, blocks);
-        return { isEnrolled: true, cluster: { key: new Uint8Array(32).fill(1), ...cluster }, parts: { blocks } };
+        return {
+          isEnrolled: true,
+          cluster: { key: new Uint8Array(32).fill(1), ...cluster },
+          parts: { blocks },
+        };
       }),
     );
     this.nodes = nodes;

@@ -56,7 +56,9 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
 
   await step("a move back switches to its copy", async () => {
     const [{ workload: { id } }] = mirror.running.cluster.core.list();
-    await Array.fromAsync(clientOf(mirror, ClusterAdminService).move({ id, to: holder.name, minUptimeMs: 0 }));
+    await Array.fromAsync(
+      clientOf(mirror, ClusterAdminService).move({ id, to: holder.name, minUptimeMs: 0 }),
+    );
     assert.deepEqual(shop.rows(holder), rows);
   });
 

@@ -101,7 +101,11 @@ export class StartPlan {
       new Set(this.#templates.values()),
       requestedVolumes,
     );
-    const failover = decideFailover(template, { hasVolumes: true, isMirrored: holder.hasMirrors === true, group });
+    const failover = decideFailover(template, {
+      hasVolumes: true,
+      isMirrored: holder.hasMirrors === true,
+      group,
+    });
     const isRescheduled = copies.values().some(({ nodeId, workload }) =>
       nodeId === holder.nodeId && failoverOf(workload).failsOver &&
       (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
