@@ -36,7 +36,13 @@ Deno.test("a workload that has moved with its volumes is reported as taken over"
     nodeName: "b",
     durable: { isCordoned: false },
     core: { isStopped: () => false },
-    manager: { list: () => [], spawn: () => Promise.resolve(workload), get: () => workload, url: () => "" },
+    manager: {
+      list: () => [],
+      spawn: () => Promise.resolve(workload),
+      get: () => workload,
+      copyWarnings: () => [],
+      url: () => "",
+    },
     receiver: { receive: () => Promise.resolve(hold) },
   }));
   const { tookVolumes } = await node.start(spawnRequest(), { id: "w", generation: 2, dataFrom: "a" });
