@@ -1,4 +1,5 @@
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import FakeTimers from "@sinonjs/fake-timers";
 import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
@@ -23,35 +24,36 @@ import { WorkloadManager } from "./manager.ts";
 /** Value of {@linkcode WorkloadManagerOptions.drainMs} in tests. */
 export const DRAIN_MS = 200;
 
-/** Clock that tests advance manually. */
+/** Clock for code that receives its time and timers as options. Tests advance it; the process's own timers stay real. */
 export class FakeClock {
-  nowMs = 1_000_000;
   /** Change of the system clock, which has no effect on timers and the monotonic clock, in milliseconds. */
   changedByMs = 0;
-  readonly #timers = new Set<{ atMs: number; callback: () => void }>();
+  readonly #clock = FakeTimers.createClock(1_000_000);
+
+  get nowMs(): number {
+    return this.#clock.now;
+  }
+
+  /** Sets the time without running timers; they keep their remaining delays. */
+  set nowMs(ms: number) {
+    this.#clock.setSystemTime(ms);
+  }
 
   readonly setTimer = (callback: () => void, delayMs: number): () => void => {
-    const timer = { atMs: this.nowMs + delayMs, callback };
-    this.#timers.add(timer);
-    return () => this.#timers.delete(timer);
+    const timer = this.#clock.setTimeout(callback, delayMs);
+    return () => this.#clock.clearTimeout(timer);
   };
 
   /** Remaining delays of pending timers, milliseconds. */
   get pending(): number[] {
-    return [...this.#timers].map((timer) => timer.atMs - this.nowMs).sort((a, b) => a - b);
+    return [...this.#clock.timers?.values() ?? []].map(({ callAt }) => callAt! - this.nowMs).sort((a, b) =>
+      a - b
+    );
   }
 
   /** Advances the clock and runs due timers in order. */
   advance(ms: number): void {
-    const endMs = this.nowMs + ms;
-    for (;;) {
-      const due = [...this.#timers].filter((timer) => timer.atMs <= endMs).sort((a, b) => a.atMs - b.atMs)[0];
-      if (due === undefined) break;
-      this.#timers.delete(due);
-      this.nowMs = Math.max(this.nowMs, due.atMs);
-      due.callback();
-    }
-    this.nowMs = endMs;
+    this.#clock.tick(ms);
   }
 }
 

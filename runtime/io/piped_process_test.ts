@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { fake } from "../../tests/support/fake.ts";
+import { FakeTime } from "../../tests/support/fake_time.ts";
 import type { FifoReader } from "./fifo.ts";
 import { PipedProcess } from "./piped_process.ts";
 import type { TaskProcess } from "./task_process.ts";
@@ -40,18 +41,12 @@ Deno.test("output is complete although the disk with the log stalls when the pro
     },
     [Symbol.dispose]: () => void (isOpen = false),
   });
-  const { setTimeout } = globalThis;
-  // Time passes quickly.
-  globalThis.setTimeout = ((work: () => void) => setTimeout(work, 0)) as typeof setTimeout;
-  try {
-    const process = {} as TaskProcess;
-    const session = new RecordedProcess({ process, pid: 1, tty: true, stdout, exited: Promise.resolve(7) });
-    for (let turn = 0; turn < 10; turn++) await new Promise((resolve) => setTimeout(resolve, 0));
-    disk.resolve();
-    const chunks = await Array.fromAsync(session.output);
-    assert.deepEqual(chunks.map(({ data }) => data[0]), [1, 2, 3]);
-    assert.equal(await session.exitCode, 7);
-  } finally {
-    globalThis.setTimeout = setTimeout;
-  }
+  using time = new FakeTime();
+  const process = {} as TaskProcess;
+  const session = new RecordedProcess({ process, pid: 1, tty: true, stdout, exited: Promise.resolve(7) });
+  await time.tick(10_000);
+  disk.resolve();
+  const chunks = await Array.fromAsync(session.output);
+  assert.deepEqual(chunks.map(({ data }) => data[0]), [1, 2, 3]);
+  assert.equal(await session.exitCode, 7);
 });

@@ -64,7 +64,7 @@ Deno.test("a timeout can ignore the time for which the process was stalled", asy
   using time = new FakeTime();
   using plain = new AbortScope([], { timeoutMs: 2_000 });
   using awake = new AbortScope([], { timeoutMs: 2_000, ignoresStalls: true });
-  await time.tick(10_000);
+  await time.stall(10_000);
   assert.deepEqual([plain.signal.aborted, awake.signal.aborted], [true, false]);
   while (!awake.signal.aborted) await time.tick(100);
   assert.equal(time.nowMs, 11_900);

@@ -1,39 +1,35 @@
 import { setImmediate } from "node:timers/promises";
+import FakeTimers from "@sinonjs/fake-timers";
 
 /**
- * Replaces the global `setTimeout` and `performance.now` until it is disposed. Time starts at 0 and advances only with `tick`.
- * Unlike with `mock.timers` of `node:test`, it jumps: a long tick looks like a stall of the process.
+ * Replaces the process's timeouts, intervals, `Date` and `performance.now` until it is disposed. `performance.now` starts at 0, and
+ * `Date` at the real time. `setImmediate`, `AbortSignal.timeout` and named imports from `node:timers/promises` stay real; code
+ * under test can wait with `sleep` of runtime/lib/async.ts instead.
  */
 export class FakeTime implements Disposable {
-  nowMs = 0;
-  readonly #timers = new Set<{ dueMs: number; run: () => void }>();
-  readonly #real = { setTimeout, clearTimeout };
+  readonly #clock = FakeTimers.install({
+    now: Date.now(),
+    toFake: ["setTimeout", "clearTimeout", "setInterval", "clearInterval", "Date", "performance"],
+    shouldClearNativeTimers: true,
+  });
 
-  constructor() {
-    const { clearTimeout } = this.#real;
-    performance.now = () => this.nowMs;
-    Object.assign(globalThis, {
-      setTimeout: (run: () => void, delayMs = 0) => {
-        const timer = { dueMs: this.nowMs + delayMs, run };
-        this.#timers.add(timer);
-        return timer;
-      },
-      clearTimeout: (timer: never) => this.#timers.delete(timer) || clearTimeout(timer),
-    });
+  /** Milliseconds since the start. */
+  get nowMs(): number {
+    return performance.now();
   }
 
-  /** Advances the time by `ms` milliseconds, and resolves once the due timers and the promises that they settle have run. */
+  /** Lets `ms` milliseconds pass. Each timer runs at its time, and the promises that it settles run before the next one. */
   async tick(ms: number): Promise<void> {
-    this.nowMs += ms;
-    const due = [...this.#timers].filter(({ dueMs }) => dueMs <= this.nowMs).sort((a, b) =>
-      a.dueMs - b.dueMs
-    );
-    for (const timer of due) if (this.#timers.delete(timer)) timer.run();
+    await this.#clock.tickAsync(ms);
+  }
+
+  /** Skips `ms` milliseconds, as if the process had been stopped: the timers that are due run late, at the end. */
+  async stall(ms: number): Promise<void> {
+    this.#clock.jump(ms);
     await setImmediate();
   }
 
   [Symbol.dispose](): void {
-    Object.assign(globalThis, this.#real);
-    Reflect.deleteProperty(performance, "now");
+    this.#clock.uninstall();
   }
 }

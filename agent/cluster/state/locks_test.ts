@@ -24,7 +24,7 @@ function take() {
 Deno.test("a stalled node waits for the response of its arbiter", async () => {
   using time = new FakeTime();
   const { taken, respond } = take();
-  await time.tick(5_000);
+  await time.stall(5_000);
   respond(HELD);
   assert.deepEqual(await taken, { kind: "held", holder: "other" });
 });
