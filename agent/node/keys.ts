@@ -1,5 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/net/resolve.ts";
+import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { isLoopbackName } from "../api/guard.ts";
@@ -88,7 +89,7 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
     isMember: () => false,
     signal,
   };
-  for (let delayMs = FIRST_RETRY_MS;; delayMs = Math.min(2 * delayMs, LAST_RETRY_MS)) {
+  for (let retries = 0;; retries++) {
     const reasons: string[] = [];
     const failed = (address: string, error: unknown) => {
       signal.throwIfAborted();
@@ -111,6 +112,7 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
       }
     }
     log.warn("cannot join yet, retrying", { reasons });
+    const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LAST_RETRY_MS });
     await setTimeout(delayMs, undefined, { signal });
   }
 }

@@ -5,6 +5,7 @@
  */
 
 import { moduleUrl } from "../../runtime/deno/modules.ts";
+import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
@@ -65,7 +66,8 @@ type Sent = Promise<PortFailure[] | undefined>;
 interface Slot {
   handle?: WorkerHandle;
   startedMs: number;
-  backoffMs: number;
+  /** Restarts since a worker last ran for long. */
+  restarts: number;
   timer?: ReturnType<typeof setTimeout>;
 }
 
@@ -105,7 +107,7 @@ class Supervisor implements Proxy {
 
   constructor(private readonly options: ProxyOptions) {
     const count = Math.min(MAX_WORKERS, options.workers || navigator.hardwareConcurrency || 1);
-    this.#slots = Array.from({ length: count }, () => ({ startedMs: 0, backoffMs: FIRST_BACKOFF_MS }));
+    this.#slots = Array.from({ length: count }, () => ({ startedMs: 0, restarts: 0 }));
     const limits = { ...DEFAULT_LIMITS, ...options.limits };
     this.#limits = workerLimits(limits, { workers: count, openFiles: options.openFiles ?? Infinity });
     this.#handOvers = new HandOvers({
@@ -401,10 +403,10 @@ class Supervisor implements Proxy {
     slot.handle = undefined;
     if (last) this.#past = [sumStats([...this.#past, { ...last, openConnections: 0 }])];
     if (this.#closed) return;
-    if (performance.now() - slot.startedMs > STABLE_AFTER_MS) slot.backoffMs = FIRST_BACKOFF_MS;
-    this.options.log.error("proxy worker died, starting another", { reason, afterMs: slot.backoffMs });
-    slot.timer = setTimeout(() => this.#replace(slot), slot.backoffMs);
-    slot.backoffMs = Math.min(slot.backoffMs * 2, MAX_BACKOFF_MS);
+    if (performance.now() - slot.startedMs > STABLE_AFTER_MS) slot.restarts = 0;
+    const afterMs = backoffMs(slot.restarts++, { firstMs: FIRST_BACKOFF_MS, maxMs: MAX_BACKOFF_MS });
+    this.options.log.error("proxy worker died, starting another", { reason, afterMs });
+    slot.timer = setTimeout(() => this.#replace(slot), afterMs);
   }
 
   #replace(slot: Slot): void {

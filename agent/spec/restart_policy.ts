@@ -1,3 +1,4 @@
+import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { inRange, invalid } from "./invalid.ts";
 import { MAX_RESTART_LIMIT } from "./limits.ts";
 
@@ -76,7 +77,9 @@ export interface RestartPlan {
 export function planRestart({ startedAtMs, endedAtMs, failures }: EndedRun): RestartPlan {
   const hasRun = startedAtMs !== undefined;
   const before = hasRun && endedAtMs - startedAtMs >= BACKOFF_RESET_MS ? 0 : failures;
-  const doublings = Math.min(hasRun ? before - 1 : before, 30);
-  const delayMs = doublings < 0 ? 0 : Math.min(BACKOFF_FIRST_MS * 2 ** doublings, BACKOFF_MAX_MS);
+  const doublings = hasRun ? before - 1 : before;
+  const delayMs = doublings < 0
+    ? 0
+    : backoffMs(doublings, { firstMs: BACKOFF_FIRST_MS, maxMs: BACKOFF_MAX_MS });
   return { failures: before + 1, delayMs, restartAtMs: endedAtMs + delayMs };
 }

@@ -1,3 +1,4 @@
+import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { PortTable, Publisher, RouteSet } from "../cluster/state/route_set.ts";
@@ -114,9 +115,9 @@ export class RouteSync implements AsyncDisposable {
 
   #retryLater(): void {
     const { setTimer, log } = this.#options;
-    const delayMs = Math.min(PORT_RETRY_FIRST_MS * 2 ** this.#retries, PORT_RETRY_MAX_MS);
+    const delayMs = backoffMs(this.#retries, { firstMs: PORT_RETRY_FIRST_MS, maxMs: PORT_RETRY_MAX_MS });
     this.#cancelRetry = setTimer(() => {
-      if (delayMs < PORT_RETRY_MAX_MS) this.#retries++;
+      this.#retries++;
       this.sync().catch((error) => {
         log.error("cannot update the routes", {
           error: reasonOf(error),

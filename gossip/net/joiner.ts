@@ -1,3 +1,5 @@
+import { backoffMs } from "../../runtime/lib/backoff.ts";
+import { retry } from "../../runtime/lib/retry.ts";
 import type { Endpoint } from "../endpoint.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Random } from "../random.ts";
@@ -86,16 +88,19 @@ export class Joiner {
   async retry(addresses: readonly string[], options: RetryOptions): Promise<number> {
     const { signal, firstPauseMs = FIRST_PAUSE_MS, longestPauseMs = LONGEST_PAUSE_MS } = options;
     const { log, random } = this.#options;
-    for (let tries = 1, pauseMs = firstPauseMs;; tries++, pauseMs = Math.min(2 * pauseMs, longestPauseMs)) {
-      try {
-        return await this.join(addresses, options);
-      } catch (error) {
+    return await retry(() => this.join(addresses, options), {
+      pause: (retries, error) => {
         signal?.throwIfAborted();
+        const pauseMs = backoffMs(retries, { firstMs: firstPauseMs, maxMs: longestPauseMs });
         const waitMs = Math.round(pauseMs * (0.5 + 0.5 * random.float()));
-        log.warn("cannot join yet, retrying", { tries, waitMs, reason: (error as Error).message });
-        await this.#pause(waitMs, signal);
-      }
-    }
+        log.warn("cannot join yet, retrying", {
+          tries: retries + 1,
+          waitMs,
+          reason: (error as Error).message,
+        });
+        return this.#pause(waitMs, signal);
+      },
+    });
   }
 
   async #resolve(

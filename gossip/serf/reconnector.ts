@@ -1,3 +1,4 @@
+import { backoffMs } from "../../runtime/lib/backoff.ts";
 import type { Endpoint } from "../endpoint.ts";
 import type { Random } from "../random.ts";
 import type { Member } from "./member.ts";
@@ -212,7 +213,7 @@ class Rejoiner {
       });
     }
     const round = Math.floor(this.#tries / Math.min(ROUND, this.#former.length));
-    const pauseMs = Math.min(LONGEST_PAUSE_MS, FIRST_PAUSE_MS * 2 ** Math.min(round, 16));
+    const pauseMs = backoffMs(round, { firstMs: FIRST_PAUSE_MS, maxMs: LONGEST_PAUSE_MS });
     later(pauseMs * (0.5 + random.float()), () => this.#search());
   }
 

@@ -2,6 +2,7 @@ import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { probe } from "../containerd/retries.ts";
 import type { GarbageReport } from "../engine.ts";
+import { backoffMs } from "../lib/backoff.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
@@ -14,7 +15,7 @@ import { PROBE_ID } from "./runtime_check.ts";
 import { deleteLease, leaseOwners, removeSnapshot, snapshotOwners } from "./snapshot.ts";
 
 /** Exponential backoff for polling an unreachable containerd, milliseconds. */
-const LOOK_MS = { first: 50, last: 1_000 };
+const PROBE_BACKOFF = { firstMs: 50, maxMs: 1_000 };
 /**
  * Maximum number of attempts at a garbage collection that fails because containerd becomes unreachable again. Afterwards, leftovers
  * remain until the next regular garbage collection.
@@ -156,8 +157,8 @@ export class Leftovers implements AsyncDisposable {
     const { signal } = this.#closing;
     let left = MAX_COLLECTIONS;
     try {
-      for (let pauseMs = LOOK_MS.first; this.#isDue; pauseMs = Math.min(pauseMs * 2, LOOK_MS.last)) {
-        await delay(pauseMs, undefined, { signal });
+      for (let probes = 0; this.#isDue; probes++) {
+        await delay(backoffMs(probes, PROBE_BACKOFF), undefined, { signal });
         if (await probe(this.#options.client, signal) === undefined) continue;
         this.#isDue = false;
         if (await this.#isAwayAgain() && --left > 0) this.#isDue = true;

@@ -8,6 +8,7 @@ import {
   TaskOOMSchema,
 } from "../../proto/gen/containerd/events/events_pb.ts";
 import type { Envelope } from "../../proto/gen/containerd/services/events/v1/events_pb.ts";
+import { backoffMs } from "../lib/backoff.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { anyMessage } from "./any.ts";
@@ -27,7 +28,7 @@ export type TaskEvent =
   | { type: "delete"; containerId: string };
 
 /** Exponential backoff between attempts to subscribe, milliseconds. */
-const RETRY_MS = { first: 20, last: 1_000 };
+const RETRY_BACKOFF = { firstMs: 20, maxMs: 1_000 };
 
 /** Codes of retryable errors: containerd is unreachable, so the client subscribes again. */
 const RETRIED: ReadonlySet<RuntimeErrorCode> = new Set(["unavailable", "timeout"]);
@@ -36,7 +37,7 @@ const RETRIED: ReadonlySet<RuntimeErrorCode> = new Set(["unavailable", "timeout"
  * Exponential backoff between the marker events of {@linkcode taskEvents}, milliseconds. The first marker usually arrives just before
  * the subscription, and is lost.
  */
-const MARKER_MS = { first: 2, last: 50 };
+const MARKER_BACKOFF = { firstMs: 2, maxMs: 50 };
 
 /**
  * Maximum number of events that are buffered until the subscription is known to be active. Further events are dropped. No
@@ -59,11 +60,10 @@ export async function* taskEvents(
   options: { signal: AbortSignal; log: Log },
 ): AsyncGenerator<TaskEvent> {
   const { signal, log } = options;
-  let retryMs = RETRY_MS.first;
-  while (!signal.aborted) {
+  for (let retries = 0; !signal.aborted; retries++) {
     try {
       for await (const event of subscription(client, signal)) {
-        retryMs = RETRY_MS.first;
+        retries = 0;
         yield event;
       }
     } catch (error) {
@@ -71,8 +71,7 @@ export async function* taskEvents(
       if (!(error instanceof RuntimeError) || !RETRIED.has(error.code)) throw error;
       log.debug("containerd event stream broke", { error: error.message });
     }
-    await delay(retryMs, undefined, { signal }).catch(() => {});
-    retryMs = Math.min(retryMs * 2, RETRY_MS.last);
+    await delay(backoffMs(retries, RETRY_BACKOFF), undefined, { signal }).catch(() => {});
   }
 }
 
@@ -112,10 +111,10 @@ async function* subscription(client: EventSource, signal: AbortSignal): AsyncGen
 }
 
 async function publishUntil(client: EventSource, topic: string, signal: AbortSignal): Promise<void> {
-  for (let ms = MARKER_MS.first; !signal.aborted; ms = Math.min(ms * 2, MARKER_MS.last)) {
+  for (let retries = 0; !signal.aborted; retries++) {
     try {
       await client.events.publish({ topic, event: MARKER }, { signal });
-      await delay(ms, undefined, { signal });
+      await delay(backoffMs(retries, MARKER_BACKOFF), undefined, { signal });
     } catch (error) {
       if (!signal.aborted) throw error;
     }

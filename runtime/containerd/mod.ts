@@ -5,6 +5,7 @@
  */
 
 import { setTimeout as delay } from "node:timers/promises";
+import { backoffMs } from "../lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { ContainerdClient } from "./client.ts";
@@ -54,7 +55,7 @@ export const START_TIMEOUT_MS = 30_000;
 const MIN_VERSION = [1, 6] as const;
 
 /** Exponential backoff between restarts of a private containerd, milliseconds. */
-const RESTART_MS = { first: 50, last: 30_000 };
+const RESTART_BACKOFF = { firstMs: 50, maxMs: 30_000 };
 
 /** Uptime of a private containerd after which the restart backoff is reset, milliseconds. */
 const STEADY_MS = 60_000;
@@ -187,15 +188,14 @@ export class ContainerdSupervisor implements AsyncDisposable {
     try {
       let process: ContainerdProcess | undefined = first;
       let startedMs = performance.now();
-      let pauseMs: number = RESTART_MS.first;
-      for (;;) {
+      for (let retries = 0;; retries++) {
         await Promise.race([process?.ended, stopped]);
         if (signal.aborted) return;
-        if (performance.now() - startedMs > STEADY_MS) pauseMs = RESTART_MS.first;
+        if (performance.now() - startedMs > STEADY_MS) retries = 0;
+        const pauseMs = backoffMs(retries, RESTART_BACKOFF);
         log.warn("containerd ended, starting it again", { pid: process?.pid, pauseMs });
         await delay(pauseMs, undefined, { signal }).catch(() => {});
         if (signal.aborted) return;
-        pauseMs = Math.min(pauseMs * 2, RESTART_MS.last);
         startedMs = performance.now();
         this.#restarts++;
         process = await this.#restart();

@@ -1,13 +1,15 @@
 import { existsSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
+import { backoffMs } from "../lib/backoff.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { retry } from "../lib/retry.ts";
 import type { ContainerdClient } from "./client.ts";
 
 /** Default time limit for retries while containerd is unreachable, milliseconds. */
 const CONTAINERD_ABSENCE_MS = 30_000;
 
 /** Exponential backoff between attempts while containerd is unreachable, milliseconds. */
-const RETRY_MS = { first: 20, last: 500 };
+const RETRY_BACKOFF = { firstMs: 20, maxMs: 500 };
 
 export interface UntilDoneOptions {
   signal?: AbortSignal;
@@ -21,16 +23,11 @@ export interface UntilDoneOptions {
  */
 export async function untilDone<T>(work: () => Promise<T>, options: UntilDoneOptions = {}): Promise<T> {
   const { signal, absenceMs = CONTAINERD_ABSENCE_MS } = options;
-  const endMs = performance.now() + absenceMs;
-  for (let pauseMs = RETRY_MS.first;; pauseMs = Math.min(pauseMs * 2, RETRY_MS.last)) {
-    try {
-      return await work();
-    } catch (error) {
-      const isAway = error instanceof RuntimeError && error.code === "unavailable";
-      if (!isAway || performance.now() > endMs || signal?.aborted) throw error;
-    }
-    await delay(pauseMs, undefined, { signal });
-  }
+  return await retry(work, {
+    isRetryable: (error) => error instanceof RuntimeError && error.code === "unavailable" && !signal?.aborted,
+    giveUpAfterMs: absenceMs,
+    pause: (retries) => delay(backoffMs(retries, RETRY_BACKOFF), undefined, { signal }),
+  });
 }
 
 /** Timeout of a readiness probe of containerd, in milliseconds. */
@@ -81,12 +78,9 @@ export async function waitUntilReady(
  * if containerd is killed before it records a snapshot. The retry succeeds, because the failed attempt removes the directory.
  */
 export async function prepareWithRetry<T>(prepare: () => Promise<T>): Promise<T> {
-  try {
-    return await prepare();
-  } catch (error) {
-    if (!(error instanceof RuntimeError && /failed to rename: .*: file exists$/.test(error.message))) {
-      throw error;
-    }
-    return await prepare();
-  }
+  return await retry(prepare, {
+    isRetryable: (error) =>
+      error instanceof RuntimeError && /failed to rename: .*: file exists$/.test(error.message),
+    maxAttempts: 2,
+  });
 }

@@ -38,10 +38,10 @@ import {
 } from "./records.ts";
 import { parseReference, type Reference, repositoryOf } from "./reference.ts";
 import { RegistryClient } from "./registry.ts";
-import { type Wait, waitMs } from "./retry.ts";
+import type { Wait } from "./retry.ts";
 import { saveImage } from "./save.ts";
 import { selectImage } from "./select.ts";
-import { AbortScope, SingleFlight } from "../lib/async.ts";
+import { AbortScope, SingleFlight, sleep } from "../lib/async.ts";
 import { findLayer, unpackLayer } from "./unpack.ts";
 
 export { type Credentials, type CredentialStore, dockerConfigCredentials } from "./auth.ts";
@@ -108,7 +108,7 @@ export class ImageStore implements AsyncDisposable {
 
   constructor(options: ImageStoreOptions) {
     this.#options = options;
-    const wait = options.wait ?? waitMs;
+    const wait = options.wait ?? sleep;
     const downloads = new Downloads();
     this.blobs = new LocalBlobs(options.client, downloads);
     this.#context = {

@@ -1,4 +1,4 @@
-import { untilAborted } from "../lib/async.ts";
+import { sleep, untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { answerChallenge, type Authorization, type CredentialStore, parseChallenges } from "./auth.ts";
 import { boundedBytes, decoded } from "./body.ts";
@@ -27,7 +27,6 @@ import {
   StallGuard,
   TransientError,
   type Wait,
-  waitMs,
   withRetries,
 } from "./retry.ts";
 
@@ -76,7 +75,7 @@ export class RegistryClient implements Disposable {
   constructor(options: RegistryClientOptions) {
     this.#options = options;
     this.#stallTimeoutMs = options.stallTimeoutMs ?? STALL_TIMEOUT_MS;
-    this.#wait = options.wait ?? waitMs;
+    this.#wait = options.wait ?? sleep;
   }
 
   [Symbol.dispose](): void {

@@ -1,4 +1,6 @@
+import { backoffMs } from "../lib/backoff.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { retry } from "../lib/retry.ts";
 
 /** Maximum number of attempts to fetch a manifest. It is low, so that an unreachable host is reported quickly. */
 export const MAX_ATTEMPTS = 3;
@@ -35,27 +37,13 @@ export class TransientError extends Error {
 /** Waits `ms` milliseconds. Throws the signal's reason if the signal aborts first. */
 export type Wait = (ms: number, signal?: AbortSignal) => Promise<void>;
 
-/** {@linkcode Wait} with a real timer. */
-export const waitMs: Wait = (ms, signal) =>
-  new Promise((resolve, reject) => {
-    if (signal?.aborted) return reject(signal.reason);
-    const onAbort = () => {
-      clearTimeout(timer);
-      reject(signal!.reason);
-    };
-    const timer = setTimeout(() => {
-      signal?.removeEventListener("abort", onAbort);
-      resolve();
-    }, ms);
-    signal?.addEventListener("abort", onAbort, { once: true });
-  });
-
 /**
  * Returns the delay before the next attempt, in milliseconds. Uses exponential backoff with up to 25% jitter, but waits at least
  * `afterMs`, limited to {@linkcode MAX_RETRY_AFTER_MS}. `random` is between 0 and 1.
  */
 export function retryDelayMs(failures: number, random: number, afterMs = 0): number {
-  const backoff = Math.min(MAX_DELAY_MS, FIRST_DELAY_MS * 2 ** (failures - 1)) * (1 - random / 4);
+  const backoff = backoffMs(failures - 1, { firstMs: FIRST_DELAY_MS, maxMs: MAX_DELAY_MS }) *
+    (1 - random / 4);
   return Math.max(backoff, Math.min(afterMs, MAX_RETRY_AFTER_MS));
 }
 
@@ -81,16 +69,18 @@ export async function withRetries<T>(
     isFinal?: (error: TransientError) => boolean;
   },
 ): Promise<T> {
-  for (let failures = 1;; failures++) {
-    try {
-      return await attempt();
-    } catch (error) {
-      if (!(error instanceof TransientError)) throw error;
-      if (failures >= MAX_ATTEMPTS || options.isFinal?.(error)) {
-        throw new RuntimeError("unavailable", `Cannot ${options.what}: ${error.message}`, { cause: error });
-      }
-      await options.wait(retryDelayMs(failures, Math.random(), error.afterMs), options.signal);
-    }
+  try {
+    return await retry(attempt, {
+      isRetryable: (error) => error instanceof TransientError && !options.isFinal?.(error),
+      maxAttempts: MAX_ATTEMPTS,
+      pause(retries, error) {
+        const { afterMs } = error as TransientError;
+        return options.wait(retryDelayMs(retries + 1, Math.random(), afterMs), options.signal);
+      },
+    });
+  } catch (error) {
+    if (!(error instanceof TransientError)) throw error;
+    throw new RuntimeError("unavailable", `Cannot ${options.what}: ${error.message}`, { cause: error });
   }
 }
 

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
+import { sleep } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { MAX_ATTEMPTS, parseRetryAfter, retryDelayMs, TransientError, waitMs, withRetries } from "./retry.ts";
+import { MAX_ATTEMPTS, parseRetryAfter, retryDelayMs, TransientError, withRetries } from "./retry.ts";
 
 Deno.test("the backoff doubles up to its limit, with jitter", () => {
   assert.deepEqual([1, 2, 3, 4, 7, 50].map((n) => retryDelayMs(n, 0)), [250, 500, 1000, 2000, 15000, 15000]);
@@ -50,9 +51,9 @@ Deno.test("other failures are final", async () => {
 
 Deno.test("a delay ends with its signal", async () => {
   const controller = new AbortController();
-  const waiting = waitMs(1_000_000, controller.signal);
+  const waiting = sleep(1_000_000, controller.signal);
   controller.abort(new Error("enough"));
   await assert.rejects(waiting, /enough/);
-  await assert.rejects(waitMs(1_000_000, controller.signal), /enough/);
-  await waitMs(0, new AbortController().signal);
+  await assert.rejects(sleep(1_000_000, controller.signal), /enough/);
+  await sleep(0, new AbortController().signal);
 });

@@ -1,5 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import { reasonOf } from "../lib/errors.ts";
+import { retry } from "../lib/retry.ts";
 
 /** Interval between attempts, and the time after which a pause is reported, milliseconds. */
 const [RETRY_MS, PATIENCE_MS] = [250, 60_000];
@@ -9,13 +10,9 @@ const [RETRY_MS, PATIENCE_MS] = [250, 60_000];
  * in words, and before the process exists. Throws the last error of `exec`.
  */
 export async function afterPause<T>(exec: () => Promise<T>, signal?: AbortSignal): Promise<T> {
-  const endMs = performance.now() + PATIENCE_MS;
-  for (;;) {
-    try {
-      return await exec();
-    } catch (error) {
-      if (!reasonOf(error).includes("cannot exec in a paused") || performance.now() > endMs) throw error;
-    }
-    await setTimeout(RETRY_MS, undefined, { signal });
-  }
+  return await retry(exec, {
+    isRetryable: (error) => reasonOf(error).includes("cannot exec in a paused"),
+    giveUpAfterMs: PATIENCE_MS,
+    pause: () => setTimeout(RETRY_MS, undefined, { signal }),
+  });
 }

@@ -1,8 +1,9 @@
+import { backoffMs } from "../../runtime/lib/backoff.ts";
+
 /** Time within which a condition must hold, long enough for a busy and slow machine, milliseconds. */
 export const DEADLINE_MS = 180_000;
 
-const MIN_PAUSE_MS = 2;
-const MAX_PAUSE_MS = 100;
+const BACKOFF = { firstMs: 2, maxMs: 100, factor: 1.5 };
 const MAX_SLOW_PAUSE_MS = 1_000;
 /** Wait after which the pauses grow further, milliseconds, and their share of the time since then. */
 const [LONG_WAIT_MS, LONG_WAIT_SHARE] = [5_000, 1 / 4];
@@ -20,7 +21,7 @@ export async function until<T>(
   { isUrgent = false } = {},
 ): Promise<NonNullable<T>> {
   const beganMs = performance.now();
-  for (let pauseMs = MIN_PAUSE_MS;; pauseMs = Math.min(pauseMs * 1.5, MAX_PAUSE_MS)) {
+  for (let retries = 0;; retries++) {
     const startMs = performance.now();
     const value = await check();
     if (value) return value;
@@ -28,8 +29,8 @@ export async function until<T>(
     if (nowMs - beganMs > deadlineMs) {
       throw new Error(`not within ${deadlineMs} ms: ${typeof what === "string" ? what : what()}`);
     }
-    const backoffMs = isUrgent ? 0 : (nowMs - beganMs - LONG_WAIT_MS) * LONG_WAIT_SHARE;
-    const slowMs = Math.min(Math.max(nowMs - startMs, backoffMs), MAX_SLOW_PAUSE_MS);
-    await new Promise((resolve) => setTimeout(resolve, Math.max(pauseMs, slowMs)));
+    const longWaitMs = isUrgent ? 0 : (nowMs - beganMs - LONG_WAIT_MS) * LONG_WAIT_SHARE;
+    const slowMs = Math.min(Math.max(nowMs - startMs, longWaitMs), MAX_SLOW_PAUSE_MS);
+    await new Promise((resolve) => setTimeout(resolve, Math.max(backoffMs(retries, BACKOFF), slowMs)));
   }
 }

@@ -1,3 +1,4 @@
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { api, isLoggedOut } from "./api.ts";
 import { Cluster } from "./cluster.ts";
 import { MetricsStore } from "./metrics.ts";
@@ -40,7 +41,7 @@ export class Connection {
 
   /** Receives updates of the cluster until the session ends. */
   async run(): Promise<void> {
-    for (let pauseMs = FIRST_PAUSE_MS;; pauseMs = Math.min(pauseMs * 2, MAX_PAUSE_MS)) {
+    for (let retries = 0;; retries++) {
       const stream = this.#stream = new AbortController();
       let isFirst = true;
       try {
@@ -48,14 +49,14 @@ export class Connection {
           this.cluster.apply(update, { isFirst, nowMs: Date.now() });
           isFirst = false;
           this.#become("connected");
-          pauseMs = FIRST_PAUSE_MS;
+          retries = 0;
         }
       } catch (error) {
         if (isLoggedOut(error)) return this.#become("logged-out");
       }
       // A hidden page disconnects on purpose, and reconnects when it is visible again.
       if (!stream.signal.aborted) this.#become("lost");
-      await this.#pause(pauseMs);
+      await this.#pause(backoffMs(retries, { firstMs: FIRST_PAUSE_MS, maxMs: MAX_PAUSE_MS }));
     }
   }
 

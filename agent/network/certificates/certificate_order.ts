@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { setTimeout } from "node:timers/promises";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -80,7 +81,7 @@ export class CertificateOrder {
     const { client, certificateRecords, replicate, signal } = this.#options;
     await using stack = new AsyncDisposableStack();
     const { url, key } = await this.#current() ?? await this.#begin(replaces);
-    for (let pollMs = 0;; pollMs = Math.min(MAX_POLL_MS, pollMs * 2 || FIRST_POLL_MS)) {
+    for (let polls = 0;; polls++) {
       const { body: order, retryAfterMs = 0 } = await client.order(this.#account, url);
       if (order.status === "valid" && order.certificate !== undefined) {
         const chain = await client.certificate(this.#account, order.certificate);
@@ -91,6 +92,7 @@ export class CertificateOrder {
       if (order.status === "invalid") throw await this.#failure(order);
       if (order.status === "pending") await this.#authorize(order, stack);
       if (order.status === "ready") await this.#finalize(order, key);
+      const pollMs = polls === 0 ? 0 : backoffMs(polls - 1, { firstMs: FIRST_POLL_MS, maxMs: MAX_POLL_MS });
       const demandedMs = order.status === "ready" ? 0 : Math.min(MAX_DEMANDED_MS, retryAfterMs);
       await setTimeout(Math.max(pollMs, demandedMs), undefined, { signal });
     }

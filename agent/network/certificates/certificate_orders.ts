@@ -1,4 +1,5 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
@@ -416,8 +417,7 @@ export function retryDelay(
   kind: FailureKind,
   { failures, retryAfterMs = 0 }: { failures: number; retryAfterMs?: number },
 ): number {
-  const { firstMs, factor, maxMs } = RETRIES[kind];
-  return Math.max(retryAfterMs, Math.min(maxMs, firstMs * factor ** (failures - 1)));
+  return Math.max(retryAfterMs, backoffMs(failures - 1, RETRIES[kind]));
 }
 
 /**

@@ -1,5 +1,6 @@
 import { isIPv4 } from "node:net";
 import { isDeepStrictEqual } from "node:util";
+import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { VIRTUAL_NETWORK } from "../../../runtime/network/virtual_addresses.ts";
@@ -154,7 +155,7 @@ export class PrivateNetworks implements AsyncDisposable {
       const member = this.#memberAt(container), workload = member ?? this.#options.manager.at(container);
       const isReady = member !== undefined || workload?.spec.networks.length === 0;
       if (isReady || performance.now() > endMs) return workload;
-      await new Promise((resolve) => setTimeout(resolve, START_POLL_MS));
+      await sleep(START_POLL_MS);
     }
   }
 

@@ -1,3 +1,4 @@
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { type Alert, AlertPlan } from "./alert_plan.ts";
@@ -26,7 +27,7 @@ export class Notifier {
   readonly #options: NotifierOptions;
   readonly #plan = new AlertPlan();
   #looking: Promise<void> | undefined;
-  #backoff: { url: string; delayMs: number; untilMs: number } | undefined;
+  #backoff: { url: string; failures: number; untilMs: number } | undefined;
   /** Delivered, but not stored. On a full disk they would otherwise be sent at each look. */
   #unrecorded: readonly Alert[] = [];
 
@@ -58,8 +59,9 @@ export class Notifier {
     try {
       await post(url, { payload: payloadOf(alerts, origin()), signal });
     } catch (error) {
-      const delayMs = Math.min(2 * (backoff?.delayMs ?? LOOK_MS), LONGEST_BACKOFF_MS);
-      this.#backoff = { url, delayMs, untilMs: nowMs + delayMs };
+      const failures = (backoff?.failures ?? 0) + 1;
+      const delayMs = backoffMs(failures, { firstMs: LOOK_MS, maxMs: LONGEST_BACKOFF_MS });
+      this.#backoff = { url, failures, untilMs: nowMs + delayMs };
       if (!signal.aborted) await records.setProblem(reasonOf(error));
       throw error;
     }

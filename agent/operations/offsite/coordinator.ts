@@ -9,6 +9,7 @@ import {
   type SavedWorkload,
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -217,9 +218,10 @@ export function isDue(
 ): boolean {
   const { attemptAtMs, failures } = progress;
   const everyMs = everySeconds * 1000;
-  const [sinceMs, waitMs] = setAtMs > attemptAtMs
-    ? [setAtMs, FIRST_BACKUP_MS]
-    : [attemptAtMs, failures === 0 ? everyMs : Math.min(everyMs, BACKUP_RETRY_MS * 2 ** (failures - 1))];
+  const [sinceMs, waitMs] = setAtMs > attemptAtMs ? [setAtMs, FIRST_BACKUP_MS] : [
+    attemptAtMs,
+    failures === 0 ? everyMs : backoffMs(failures - 1, { firstMs: BACKUP_RETRY_MS, maxMs: everyMs }),
+  ];
   // A time in the future comes from a clock that was ahead.
   return Math.abs(nowMs - Number(sinceMs)) >= waitMs;
 }

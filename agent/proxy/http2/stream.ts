@@ -1,3 +1,4 @@
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { moveContent } from "../http1/content.ts";
@@ -296,7 +297,7 @@ export class Http2Stream implements Watched {
    */
   async #throwIfReset(): Promise<void> {
     for (let turn = 0; turn < RESET_TURNS && !this.#aborted; turn++) {
-      await new Promise((resolve) => setTimeout(resolve, 0));
+      await sleep(0);
     }
     this.#throwIfAborted();
   }

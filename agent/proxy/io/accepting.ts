@@ -1,3 +1,5 @@
+import { sleep } from "../../../runtime/lib/async.ts";
+import { retry } from "../../../runtime/lib/retry.ts";
 import type { WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
 import type { Occupant, Place } from "./shares.ts";
@@ -72,7 +74,7 @@ async function acceptAll<C extends Deno.Conn>(
       // The listener was closed by the proxy.
       if (error instanceof Deno.errors.BadResource || error instanceof Deno.errors.Interrupted) return;
       // The client disconnected before the accept, or there are no file descriptors left.
-      await new Promise((resolve) => setTimeout(resolve, ACCEPT_RETRY_MS));
+      await sleep(ACCEPT_RETRY_MS);
     }
   }
 }
@@ -88,7 +90,7 @@ export async function closeAll(
   connections: ReadonlyMap<Connection, unknown>,
   graceMs: number,
 ): Promise<void> {
-  const poll = () => new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  const poll = () => sleep(POLL_MS);
   const endMs = performance.now() + graceMs;
   while (connections.size > 0 && performance.now() < endMs) await poll();
   for (const connection of connections.keys()) connection.close();
@@ -160,12 +162,9 @@ const TRIES = 10, PAUSE_MS = 20;
  * `Deno.errors.AddrInUse`.
  */
 export async function whenFree<T>(bind: () => T): Promise<T> {
-  for (let tries = 1;; tries++) {
-    try {
-      return bind();
-    } catch (error) {
-      if (tries === TRIES || !(error instanceof Deno.errors.AddrInUse)) throw error;
-      await new Promise((resolve) => setTimeout(resolve, PAUSE_MS));
-    }
-  }
+  return await retry(bind, {
+    isRetryable: (error) => error instanceof Deno.errors.AddrInUse,
+    maxAttempts: TRIES,
+    pause: () => sleep(PAUSE_MS),
+  });
 }

@@ -1,3 +1,5 @@
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
+
 /** Base delay of the exponential backoff before an ejected replica is retried, milliseconds. */
 export const FIRST_RETRY_MS = 1_000;
 /** Maximum delay before an ejected replica is retried, milliseconds. */
@@ -64,7 +66,7 @@ export class Balancer {
   failed(load: Load): void {
     const nowMs = this.options.now();
     if (nowMs < load.retryMs) return;
-    load.retryMs = nowMs + Math.min(MAX_RETRY_MS, FIRST_RETRY_MS * 2 ** load.failures);
+    load.retryMs = nowMs + backoffMs(load.failures, { firstMs: FIRST_RETRY_MS, maxMs: MAX_RETRY_MS });
     load.failures++;
   }
 

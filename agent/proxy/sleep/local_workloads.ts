@@ -1,4 +1,4 @@
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { Undelivered } from "../http_error.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { Shares } from "../io/shares.ts";
@@ -261,7 +261,7 @@ export class LocalWorkloads {
     const startedMs = now();
     for (;;) {
       const waitMs = Math.max(1, Math.min(MAX_RETRY_MS, (now() - startedMs) * RETRY_SHARE));
-      await new Promise((resolve) => setTimeout(resolve, waitMs)); // after an abort, the next attempt throws
+      await sleep(waitMs); // after an abort, the next attempt throws
       const conn = await this.#dial(workload, target);
       if (conn !== undefined) return conn;
     }

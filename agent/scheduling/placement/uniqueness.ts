@@ -1,4 +1,5 @@
 import type { VmSpawnResponse } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -269,5 +270,5 @@ interface Holder {
 async function pause(endMs: number, error: RuntimeError, signal?: AbortSignal): Promise<void> {
   signal?.throwIfAborted();
   if (performance.now() > endMs) throw error;
-  await new Promise((resolve) => setTimeout(resolve, POLL_MS));
+  await sleep(POLL_MS);
 }

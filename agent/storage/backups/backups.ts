@@ -1,6 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import type { BackupTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -387,7 +388,7 @@ export class BackupSchedule {
   ): void {
     this.#running.delete(id);
     const failures = ok ? 0 : (this.#next.get(id)?.failures ?? 0) + 1;
-    const retryMs = Math.min(everyMs, BACKUP_RETRY_MS * 2 ** Math.min(failures - 1, 16));
+    const retryMs = backoffMs(failures - 1, { firstMs: BACKUP_RETRY_MS, maxMs: everyMs });
     this.#next.set(id, { atMs: ok ? Math.max(nowMs, beganMs + everyMs) : nowMs + retryMs, failures });
   }
 }

@@ -1,8 +1,10 @@
 import { setTimeout } from "node:timers/promises";
 import type { RestoreTask } from "../../../proto/gen/hypercore/v1/joint_pb.ts";
 import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { retry } from "../../../runtime/lib/retry.ts";
 import type { Replacement, Replacements } from "../volumes/replacements.ts";
 import type { Restore } from "../volumes/restores.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
@@ -266,19 +268,18 @@ export class InPlaceRestores implements AsyncDisposable {
   async #retry<T>(step: () => Promise<T>, onStall?: (error: unknown) => void): Promise<T> {
     const { signal } = this.#closing;
     let stallMs = performance.now() + PATIENCE_MS;
-    for (let delayMs = FIRST_RETRY_MS;; delayMs = Math.min(2 * delayMs, LONGEST_RETRY_MS)) {
-      try {
-        return await step();
-      } catch (error) {
+    return await retry(step, {
+      pause: (retries, error) => {
         signal.throwIfAborted();
         if (performance.now() > stallMs) {
           stallMs = Infinity;
           this.#options.log.warn("a restore is stalled; retrying", { reason: reasonOf(error) });
           onStall?.(new RuntimeError("unavailable", reasonOf(error), { cause: error }));
         }
-      }
-      await setTimeout(delayMs, undefined, { signal });
-    }
+        const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LONGEST_RETRY_MS });
+        return setTimeout(delayMs, undefined, { signal });
+      },
+    });
   }
 
   /** Makes the disposal wait for `work`, whose failure the caller may ignore. */

@@ -1,4 +1,5 @@
 import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -79,7 +80,7 @@ export class SpareImages {
       this.#kept.set(version, { dueMs: steadyMs() + SPARE_AGAIN_MS, failures: 0 });
     } catch (error) {
       signal.throwIfAborted();
-      const delayMs = Math.min(SPARE_INTERVAL_MS * 2 ** failures, SPARE_AGAIN_MS);
+      const delayMs = backoffMs(failures, { firstMs: SPARE_INTERVAL_MS, maxMs: SPARE_AGAIN_MS });
       this.#kept.set(version, { dueMs: steadyMs() + delayMs, failures: failures + 1 });
       log.warn("cannot keep a spare copy of an image", { image: imageRef, digest, reason: reasonOf(error) });
     }

@@ -1,4 +1,5 @@
 import { setTimeout } from "node:timers/promises";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.ts";
@@ -91,7 +92,7 @@ export class Repairs {
     if (reasons.length === 0) return this.#failure = undefined;
     const reason = reasons.join("; "), count = this.#failure?.count ?? 0;
     if (reason !== this.problem) log.warn("cannot repair a volume yet", { volume: this.#mount.name, reason });
-    const retryMs = performance.now() + Math.min(RETRY_MS * 2 ** count, MAX_RETRY_MS);
+    const retryMs = performance.now() + backoffMs(count, { firstMs: RETRY_MS, maxMs: MAX_RETRY_MS });
     this.#failure = { reason, count: count + 1, retryMs };
   }
 

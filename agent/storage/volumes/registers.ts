@@ -2,6 +2,7 @@ import { createHash } from "node:crypto";
 import { setTimeout } from "node:timers/promises";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -164,7 +165,7 @@ export class Registers {
     );
     const known = changes.map((each) => each.known);
     for (let attempt = 1; attempt <= MAX_JOINT_ATTEMPTS; attempt++) {
-      if (attempt > 1) await setTimeout(Math.random() * 2 ** (attempt - 1) * CONFLICT_MS);
+      if (attempt > 1) await setTimeout(Math.random() * backoffMs(attempt - 1, { firstMs: CONFLICT_MS }));
       if (await this.#drive(changeJointly(ordered, randomId()), known) !== "undone") return;
     }
     const reason = "other nodes keep changing the volumes that are used with it; try again";

@@ -1,6 +1,7 @@
 import { type Random, systemRandom } from "../../../gossip/mod.ts";
 import type { BeaconMetadata } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { asError, reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAll } from "../../../runtime/lib/files.ts";
 import { canonicalJson } from "../../../runtime/lib/json.ts";
@@ -104,7 +105,7 @@ export const REGISTER_MS = 300_000;
 /** Minimum interval between registrations, in milliseconds. It limits how often changes of the beacon are sent to the registry. */
 export const CHANGED_MS = 10_000;
 /** First and maximum delay of the exponential backoff after failures, milliseconds. Jitter reduces a delay by up to half. */
-export const REGISTRY_RETRY_MS = { first: 1_000, last: 300_000 } as const;
+export const REGISTRY_BACKOFF = { firstMs: 1_000, maxMs: 300_000 } as const;
 
 /** Request to the beacon registry. */
 export type RegistryTask = "health" | "register";
@@ -167,8 +168,7 @@ export class RegistryLink {
   /** Handles a failed request. */
   failed(reason: string, nowMs: number): void {
     this.#state = { kind: "disconnected", reason };
-    const { first, last } = REGISTRY_RETRY_MS;
-    const pauseMs = Math.min(last, first * 2 ** Math.min(this.#failures, 30));
+    const pauseMs = backoffMs(this.#failures, REGISTRY_BACKOFF);
     this.#failures++;
     this.#dueMs = nowMs + pauseMs * (1 - this.#random.float() / 2);
   }

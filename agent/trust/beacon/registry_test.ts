@@ -10,7 +10,7 @@ import {
   REGISTER_MS,
   registrationText,
   Registry,
-  REGISTRY_RETRY_MS,
+  REGISTRY_BACKOFF,
   registryClient,
   RegistryLink,
 } from "./registry.ts";
@@ -48,14 +48,14 @@ Deno.test("an unreachable registry is retried with backoff and gets a new regist
     nowMs = one.nextMs;
   }
   pauses.forEach((pause, i) => {
-    const most = Math.min(REGISTRY_RETRY_MS.last, REGISTRY_RETRY_MS.first * 2 ** i);
+    const most = Math.min(REGISTRY_BACKOFF.maxMs, REGISTRY_BACKOFF.firstMs * 2 ** i);
     assert.ok(pause >= most / 2 && pause <= most, `pause ${i}: ${pause}`);
   });
   assert.deepEqual(one.state, { kind: "disconnected", reason: "no node has this address" });
   assert.equal(one.healthy(nowMs), "register");
   one.registered(nowMs);
   one.failed("gone", nowMs);
-  assert.ok(one.nextMs - nowMs <= REGISTRY_RETRY_MS.first);
+  assert.ok(one.nextMs - nowMs <= REGISTRY_BACKOFF.firstMs);
 });
 
 Deno.test("only http, https and tcp endpoints are accepted", () => {

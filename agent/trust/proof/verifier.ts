@@ -1,3 +1,4 @@
+import { sleep } from "../../../runtime/lib/async.ts";
 import { type IdentityClaim, isSameBytes, verifyClaim } from "../beacon/identity.ts";
 import {
   type CheckpointBody,
@@ -215,7 +216,7 @@ export async function verifyInPortions(
   const verifier = new LogVerifier(options);
   for (const [i, line] of lines.entries()) {
     if (!verifier.push(line)) break;
-    if (i % PORTION_LINES === PORTION_LINES - 1) await new Promise((resolve) => setTimeout(resolve, 0));
+    if (i % PORTION_LINES === PORTION_LINES - 1) await sleep(0);
   }
   return verifier.finish();
 }

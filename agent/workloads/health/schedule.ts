@@ -1,3 +1,4 @@
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import type { HealthStatus, HealthTiming } from "../../spec/health_check.ts";
 
 /** Delay before the first health check after a start, milliseconds. Doubles with each check, up to the start interval. */
@@ -108,7 +109,7 @@ export class HealthSchedule {
   #delayMs(before: HealthStatus, isInStartPeriod: boolean): number {
     const { intervalMs, startIntervalMs } = this.#timing;
     if (this.#status === "starting" && isInStartPeriod) {
-      return Math.min(startIntervalMs, FIRST_CHECK_MS * 2 ** Math.min(this.#checks, 30));
+      return backoffMs(this.#checks, { firstMs: FIRST_CHECK_MS, maxMs: startIntervalMs });
     }
     // Jitter, so that workloads that were started together are not always checked at the same time.
     return before === "starting" && this.#status !== before

@@ -1,5 +1,6 @@
 import { allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { retry } from "../../../runtime/lib/retry.ts";
 import type { WorkloadContext } from "../context.ts";
 import { givenLabels } from "../labels.ts";
 import { endRun } from "../interruptions.ts";
@@ -142,15 +143,11 @@ export function giveWorkload(
  * disagree about whether the workload was handed over.
  */
 async function storeSurely(context: WorkloadContext, write: () => Promise<void>): Promise<void> {
-  for (;;) {
-    try {
-      return await write();
-    } catch (error) {
-      const isAnswered = !(error instanceof RuntimeError) || !UNANSWERED.includes(error.code);
-      if (isAnswered || context.closing.signal.aborted) throw error;
-      await context.pause(STORE_AGAIN_MS);
-    }
-  }
+  await retry(write, {
+    isRetryable: (error) =>
+      error instanceof RuntimeError && UNANSWERED.includes(error.code) && !context.closing.signal.aborted,
+    pause: () => context.pause(STORE_AGAIN_MS),
+  });
 }
 
 /** Returns the workloads that are held for the move of the workload `leaderId`, including that one. */

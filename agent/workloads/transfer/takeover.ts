@@ -1,6 +1,8 @@
 import type { ContainerInfo } from "../../../runtime/engine.ts";
+import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { untilAborted } from "../../../runtime/lib/async.ts";
+import { retry } from "../../../runtime/lib/retry.ts";
 import type { WorkloadContext } from "../context.ts";
 import { encodeState, pinImage } from "../labels.ts";
 import { stopWorkload } from "../stopper.ts";
@@ -138,7 +140,7 @@ async function decide(context: WorkloadContext, workload: Workload, failures: nu
   } catch (error) {
     if (context.closing.signal.aborted || workload.phase === "stopping") return;
     workload.enter(workload.phase, `waits for its former node to confirm the move: ${reasonOf(error)}`);
-    const delayMs = Math.min(ASK_AGAIN_MS * 2 ** failures, ASK_MAX_MS);
+    const delayMs = backoffMs(failures, { firstMs: ASK_AGAIN_MS, maxMs: ASK_MAX_MS });
     workload.setTimer(context.options.setTimer(() => {
       context.background(
         "cannot determine whether a move has completed",
@@ -162,14 +164,11 @@ async function complete(context: WorkloadContext, workload: Workload): Promise<v
 }
 
 async function askPatiently(context: WorkloadContext, workload: Workload): Promise<boolean> {
-  for (let asked = 1;; asked++) {
-    try {
-      return await isGiven(context, workload);
-    } catch (error) {
-      if (asked === ASK_TIMES || context.closing.signal.aborted) throw error;
-      await context.pause(ASK_AGAIN_MS);
-    }
-  }
+  return await retry(() => isGiven(context, workload), {
+    isRetryable: () => !context.closing.signal.aborted,
+    maxAttempts: ASK_TIMES,
+    pause: () => context.pause(ASK_AGAIN_MS),
+  });
 }
 
 /**

@@ -1,4 +1,5 @@
 import type { Random } from "../../../../gossip/random.ts";
+import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 import {
   MAX_DIFFERING,
   MAX_PULLS,
@@ -107,7 +108,8 @@ export class SyncPlan {
     } else if (++member.failures >= PULL_ATTEMPTS) this.#differing.delete(nodeId);
     else {
       member.isPending = true;
-      member.dueMs = nowMs + PULL_RETRY_MS * 2 ** member.failures * (0.5 + this.#random.float());
+      const pauseMs = backoffMs(member.failures, { firstMs: PULL_RETRY_MS });
+      member.dueMs = nowMs + pauseMs * (0.5 + this.#random.float());
     }
   }
 

@@ -1,4 +1,5 @@
 import type { Random } from "../../../../gossip/random.ts";
+import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 import {
   DEATH_SETTLE_MS,
   MAX_RESCHEDULERS,
@@ -190,10 +191,10 @@ export class Rescheduler {
       each.failures = 0;
       each.notBeforeMs = nowMs + RESCHEDULE_APPEAR_MS;
     } else {
-      const pauseMs = Math.min(
-        RESCHEDULE_RETRY_MS * 2 ** Math.min(each.failures, 16),
-        RESCHEDULE_RETRY_MAX_MS,
-      );
+      const pauseMs = backoffMs(each.failures, {
+        firstMs: RESCHEDULE_RETRY_MS,
+        maxMs: RESCHEDULE_RETRY_MAX_MS,
+      });
       each.notBeforeMs = nowMs + pauseMs * (0.5 + this.#options.random.float());
       each.failures++;
     }

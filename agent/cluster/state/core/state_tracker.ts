@@ -2,6 +2,7 @@ import type { Random } from "../../../../gossip/random.ts";
 import { type Timer, TimerHeap } from "../../../../gossip/timers.ts";
 import type { Tombstone } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Heartbeat, StateUpdate } from "../../../../proto/gen/hypercore/v1/peer_pb.ts";
+import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 import { heartbeatMs } from "./announcer.ts";
 import type { CoreContext } from "./context.ts";
 import type { StateVersion } from "./contract.ts";
@@ -455,7 +456,7 @@ export class FetchPlan {
     const { again, failures } = need;
     this.drop(nodeId);
     if (!options.ok) {
-      const pauseMs = Math.min(FETCH_RETRY_MS * 2 ** Math.min(failures, 16), FETCH_RETRY_MAX_MS);
+      const pauseMs = backoffMs(failures, { firstMs: FETCH_RETRY_MS, maxMs: FETCH_RETRY_MAX_MS });
       const dueMs = nowMs + pauseMs * (0.5 + this.#random.float());
       this.#wait(nodeId, { dueMs, failures: failures + 1, again: false });
     } else if (again) this.#wait(nodeId, { dueMs: nowMs + FETCH_DELAY_MS, failures: 0, again: false });

@@ -1,4 +1,5 @@
 import { AbortScope } from "../../../../runtime/lib/async.ts";
+import { retry } from "../../../../runtime/lib/retry.ts";
 import type { AccountKey, ExternalAccount } from "./account_key.ts";
 
 /** Timeout of a request, milliseconds. */
@@ -158,21 +159,19 @@ export class AcmeClient {
     url: string,
     payload?: unknown,
   ): Promise<Answer<T>> {
-    for (let attempt = 1;; attempt++) {
-      try {
-        const nonce = this.#nonces.pop() ?? await this.#newNonce();
-        const body = JSON.stringify(account.key.sign(payload, { url, nonce, accountUrl: account.url }));
-        return await this.#send<T>(url, {
-          method: "POST",
-          headers: { "content-type": "application/jose+json" },
-          body,
-        });
-      } catch (error) {
-        if (!(error instanceof AcmeError) || error.type !== "badNonce" || attempt === MAX_NONCE_ATTEMPTS) {
-          throw error;
-        }
-      }
-    }
+    const post = async () => {
+      const nonce = this.#nonces.pop() ?? await this.#newNonce();
+      const body = JSON.stringify(account.key.sign(payload, { url, nonce, accountUrl: account.url }));
+      return await this.#send<T>(url, {
+        method: "POST",
+        headers: { "content-type": "application/jose+json" },
+        body,
+      });
+    };
+    return await retry(post, {
+      isRetryable: (error) => error instanceof AcmeError && error.type === "badNonce",
+      maxAttempts: MAX_NONCE_ATTEMPTS,
+    });
   }
 
   async #newNonce(): Promise<string> {

@@ -1,3 +1,4 @@
+import { backoffMs } from "../../../../runtime/lib/backoff.ts";
 import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
 import { MAX_RETRY_MS, RETRY_MS } from "./limits.ts";
 
@@ -114,7 +115,7 @@ export class AppMemory {
       return void this.#failures.set(step, result);
     }
     const count = (this.#failures.get(step)?.count ?? 0) + 1;
-    const retryMs = nowMs + Math.min(MAX_RETRY_MS, RETRY_MS * 2 ** Math.min(count - 1, 16));
+    const retryMs = nowMs + backoffMs(count - 1, { firstMs: RETRY_MS, maxMs: MAX_RETRY_MS });
     this.#failures.set(step, { ...failure, count, retryMs });
   }
 

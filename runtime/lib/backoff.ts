@@ -1,0 +1,17 @@
+/** Delays that grow exponentially, in milliseconds. */
+export interface Backoff {
+  /** The first delay; positive. */
+  firstMs: number;
+  /** The longest delay; unlimited by default. */
+  maxMs?: number;
+  /** Growth from one delay to the next; 2 by default. */
+  factor?: number;
+}
+
+/**
+ * Returns the delay that follows `retries` earlier ones, in milliseconds: `firstMs` for 0. It has no jitter, so that each caller
+ * can draw that from its own source of randomness.
+ */
+export function backoffMs(retries: number, { firstMs, maxMs = Infinity, factor = 2 }: Backoff): number {
+  return Math.min(maxMs, firstMs * factor ** retries);
+}
