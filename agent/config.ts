@@ -7,11 +7,6 @@ export interface HostPort {
   port: number;
 }
 
-/** Formats an address as `host:port`, with an IPv6 host in brackets. */
-export function addressText({ host, port }: HostPort): string {
-  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
-}
-
 /** Configuration of an agent, parsed and validated by the CLI (cli/commands/agent/agent.ts). */
 export interface AgentConfig {
   nodeName: string;

@@ -1,3 +1,4 @@
+import { isLoopback } from "../../runtime/lib/hosts.ts";
 import { isSameToken } from "./token.ts";
 import type { AccessRule } from "../rpc/access.ts";
 import type { CallLimits } from "./call_limits.ts";
@@ -115,7 +116,7 @@ export function holdCall(
 /** Checks a request for signs of CSRF and DNS rebinding. Returns the reason for refusing it, if any. */
 function foreignReason(auth: AuthHeaders, policy: GuardPolicy): string | undefined {
   const host = hostName(auth.host ?? "");
-  if (host === undefined || !(isLoopbackName(host) || policy.hosts.has(host))) {
+  if (host === undefined || !(isLoopback(host) || policy.hosts.has(host))) {
     return "Cannot answer: the Host header is not an address of this agent";
   }
   if (auth.origin && !isSameOrigin(auth.origin, auth.host!)) {
@@ -173,16 +174,6 @@ export function acceptedHosts(options: {
   const isWildcard = bindHosts.some((host) => host === "0.0.0.0" || host === "::");
   const names = [nodeName, baseUrl, ...bindHosts, ...(isWildcard ? interfaceAddresses : [])];
   return new Set(names.map((name) => name.toLowerCase()));
-}
-
-/** Reports whether a host name or address is loopback. */
-export function isLoopbackName(host: string): boolean {
-  return host === "localhost" || host === "::1" || /^127\.\d{1,3}\.\d{1,3}\.\d{1,3}$/.test(host);
-}
-
-/** Returns a client's IP address from the remote address of its socket. Converts IPv4-mapped IPv6 addresses to IPv4. */
-export function peerHost(remoteAddress = ""): string {
-  return remoteAddress.replace(/^::ffff:/, "");
 }
 
 /** Returns the name in a Host header without port and brackets. */

@@ -9,6 +9,7 @@ import {
 } from "@connectrpc/connect-node";
 import type { Ballast } from "../../runtime/ballast.ts";
 import { ConnectionRoom } from "../../runtime/deno/http2_streams.ts";
+import { isLoopback, plainAddress } from "../../runtime/lib/hosts.ts";
 import { parseStrictJson } from "../../runtime/lib/json.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ClusterView } from "../cluster/state/cluster_view.ts";
@@ -19,15 +20,7 @@ import { type CallOutcome, codeName, countCalls } from "../rpc/count_calls.ts";
 import { encodeGrpcMessage, translateErrors } from "../rpc/errors.ts";
 import { CLIENT } from "../rpc/principal.ts";
 import { recordClientCalls, recordRefusal } from "./audit/record_calls.ts";
-import {
-  type AccessRefusal,
-  authHeaders,
-  authorize,
-  type GuardPolicy,
-  holdCall,
-  isLoopbackName,
-  peerHost,
-} from "./guard.ts";
+import { type AccessRefusal, authHeaders, authorize, type GuardPolicy, holdCall } from "./guard.ts";
 import {
   ACCESS_ENDED,
   accessLost,
@@ -141,7 +134,7 @@ async function answer(
   const { headers } = request;
   const handler = options.handlers.get((request.url ?? "").split("?", 1)[0]);
   const call = handler && callName(handler.method);
-  const host = peerHost(request.socket.remoteAddress);
+  const host = plainAddress(request.socket.remoteAddress ?? "");
   const auth = authHeaders(
     ("authority" in request ? request.authority : undefined) ?? headers.host,
     (name) => headers[name],
@@ -174,7 +167,7 @@ async function answer(
   const values = createContextValues().set(CLIENT, client).set(ACCESS_ENDED, ended);
   const universal = universalRequestFromNodeRequest(request, response, body as never, values);
   // For clients on this machine, compression always takes longer than the transfer.
-  if (isLoopbackName(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
+  if (isLoopback(host)) { for (const name of ACCEPTED_COMPRESSION) universal.header.delete(name); }
   const signal = ended === undefined ? universal.signal : AbortSignal.any([universal.signal, ended]);
   const answered = respelled(await handler({ ...universal, signal }));
   const wait = "stream" in response ? () => options.room.wait(response) : () => {};

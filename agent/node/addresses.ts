@@ -1,9 +1,9 @@
 import { Endpoint, outwardInterface } from "../../gossip/mod.ts";
+import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { AddressEvents } from "../../runtime/network/address_events.ts";
 import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { isLoopbackName } from "../api/guard.ts";
 import { type MachineNetwork, OwnAddress } from "../cluster/state/own_address.ts";
 import type { AgentConfig } from "../config.ts";
 
@@ -157,7 +157,7 @@ function fixedAddresses(config: AgentConfig): { flag: string; host: string }[] {
   ];
   return given.flatMap(([flag, text = ""]) => {
     const host = Endpoint.parse(text, 0)?.host;
-    return host === undefined || WILDCARDS.includes(host) || isLoopbackName(host) ? [] : [{ flag, host }];
+    return host === undefined || WILDCARDS.includes(host) || isLoopback(host) ? [] : [{ flag, host }];
   });
 }
 

@@ -1,11 +1,10 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { isLoopbackName } from "../api/guard.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import { GOSSIP } from "../cluster/state/core/tags.ts";
 import type { Cluster } from "../cluster/state/mod.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
-import { addressText } from "../config.ts";
 import type { NetworkWing } from "../network/mod.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import { lostRevision } from "../scheduling/apps/app_store.ts";
@@ -167,9 +166,9 @@ export function sayHowToJoin(
   { isEncrypted, self: { address } }: SerfMember,
   { isNew, log }: { isNew: boolean; log: Log },
 ): void {
-  if (!isEncrypted && !isLoopbackName(address.host)) {
+  if (!isEncrypted && !isLoopback(address.host)) {
     log.warn("gossip is not encrypted: every host that reaches it can join and read", {
-      address: addressText(address),
+      address: formatHostPort(address),
     });
   }
   if (isEncrypted && isNew) {

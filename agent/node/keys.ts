@@ -2,8 +2,8 @@ import { setTimeout } from "node:timers/promises";
 import { resolveEndpoints, type Resolver, systemResolver } from "../../gossip/net/resolve.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
-import { isLoopbackName } from "../api/guard.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import { PinnedPeers } from "../trust/beacon/identity_pins.ts";
 import { HandshakeIdentity } from "../trust/beacon/pinned_identities.ts";
@@ -44,7 +44,7 @@ export interface NodeKeysOptions {
  */
 export async function openKeys(config: AgentConfig, options: NodeKeysOptions): Promise<NodeKeys> {
   const { cluster, dataDir, insecure } = config;
-  const isLocal = isLoopbackName(cluster.bind.host);
+  const isLocal = isLoopback(cluster.bind.host);
   const loadRing = () => gossipKeys({ dataDir, given: cluster.key, insecure, isLocal });
   const secrets = await ClusterSecrets.open(dataDir);
   const isOpen = insecure || (isLocal && !secrets.exist);

@@ -1,5 +1,6 @@
 import { byServerName, listenPlain, listenTls, type SocketOption } from "../../runtime/deno/listeners.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { ClientInfo, WorkerContext } from "./context.ts";
 import { classifyFirstBytes } from "./first_bytes.ts";
 import { Http1Connection } from "./http1/connection.ts";
@@ -203,7 +204,7 @@ export class Listeners {
     const { context } = this.options;
     const secure = isSecure(conn);
     const address = place.client, own = addressOf(conn.localAddr);
-    const host = `${own.includes(":") ? `[${own}]` : own}:${hostPort}`;
+    const host = formatHostPort({ host: own, port: hostPort });
     const isTrusted = context.isTrustedProxy(address);
     const client: ClientInfo = { address, hostPort, host, secure, isTrusted, place };
     const source = new Source(conn, context.buffers);

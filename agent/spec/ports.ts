@@ -1,4 +1,5 @@
 import { isIP, isIPv4, isIPv6 } from "node:net";
+import { isLoopback } from "../../runtime/lib/hosts.ts";
 import { HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/limits.ts";
 import type { PublishedPort, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { inRange, invalid } from "./invalid.ts";
@@ -154,11 +155,6 @@ export function rangeText(first: number, count: number): string {
 /** Reports whether a listen address stands for all addresses. */
 export function isAnyAddress(host: string): boolean {
   return ["", "0.0.0.0", "::"].includes(host);
-}
-
-/** Reports whether only the node itself reaches a listen address. */
-export function isLoopback(host: string): boolean {
-  return host.startsWith("127.") || host === "::1" || host === "localhost";
 }
 
 /** Reports whether a host port is one of those on which the proxy serves all sites. */

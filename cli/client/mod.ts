@@ -18,13 +18,14 @@ import {
 import { API_CERT_FILE, pinOf } from "../../agent/api/tls/key_pin.ts";
 import { parseToken } from "../../agent/api/tokens/token_text.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
+import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import type { Http2Api } from "./http2_api.ts";
 import { isShortStream, localTransport } from "./local_transport.ts";
 import type { Interrupt } from "../interrupt.ts";
 import type { Io } from "../io.ts";
 import { type ClientOptions, DEFAULT_API } from "../options/mod.ts";
-import { formatHostPort, isLoopback, parseHostPort } from "../parse/host_port.ts";
+import { parseHostPort } from "../parse/host_port.ts";
 import { parseSshDestination, type SshDestination } from "../parse/ssh_destination.ts";
 import { printable } from "../output/mod.ts";
 

@@ -6,8 +6,9 @@
 
 import { Argument, type Command, InvalidArgumentError, Option } from "@commander-js/extra-typings";
 import { isPin } from "../../agent/api/tls/key_pin.ts";
+import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import { UsageError } from "../exit.ts";
-import { formatHostPort, parseHostPort } from "../parse/host_port.ts";
+import { parseHostPort } from "../parse/host_port.ts";
 import { parseStopTimeout, parseWorkloadId } from "../parse/values.ts";
 import { onlyFlag, repeatable } from "./settings.ts";
 

@@ -1,4 +1,5 @@
 import type { HostPort } from "../../agent/config.ts";
+import { isIpv4 } from "../../runtime/lib/ipv4.ts";
 
 /** Parses a port, 1 to 65535. Throws an Error with the reason. */
 export function parsePort(text: string): number {
@@ -28,23 +29,6 @@ export function parseHostPort(text: string): HostPort {
   const host = match[2] === "" ? "0.0.0.0" : match[2];
   if (!isIpv4(host) && !isHostName(host)) throw new Error(`"${host}" is not a host name or address`);
   return { host, port };
-}
-
-/** Formats an address as `host:port`, with brackets around an IPv6 host. */
-export function formatHostPort({ host, port }: HostPort): string {
-  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
-}
-
-/** Reports whether a host name or IP address is loopback. */
-export function isLoopback(host: string): boolean {
-  return host === "localhost" || host === "::1" || (isIpv4(host) && host.startsWith("127."));
-}
-
-/** Reports whether `text` is an IPv4 address: a dotted quad without leading zeros. */
-export function isIpv4(text: string): boolean {
-  const parts = text.split(".");
-  return parts.length === 4 &&
-    parts.every((part) => /^(0|[1-9][0-9]{0,2})$/.test(part) && Number(part) <= 255);
 }
 
 /** Reports whether `text` is an IPv6 address (RFC 4291) without zone. */

@@ -2,10 +2,11 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { publishedText } from "../../agent/spec/ports.ts";
 import { PublishedPortSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { parseBackupPolicy } from "./backup.ts";
 import { parseMoment } from "./duration.ts";
 import { parseSecurityOpt, parseUlimit } from "../commands/workloads/spawn_options.ts";
-import { formatHostPort, isHostName, isLoopback, parseHostPort } from "./host_port.ts";
+import { isHostName, parseHostPort } from "./host_port.ts";
 import {
   MAX_PORTS,
   parseBytes,

@@ -1,5 +1,4 @@
 import type { PublishedPort } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isIPv4 } from "node:net";
 import { domainToASCII } from "node:url";
 import { parseDomain } from "../../agent/spec/domain.ts";
 import {
@@ -12,9 +11,10 @@ import {
   MIN_SLEEP_AFTER_MS,
 } from "../../agent/spec/limits.ts";
 import { parseServiceName } from "../../agent/spec/replica_name.ts";
+import { ipv4Number, isIpv4, networkSize } from "../../runtime/lib/ipv4.ts";
 import { printable } from "../output/mod.ts";
 import { parseDuration } from "./duration.ts";
-import { isIpv4, parsePort, parsePortRange } from "./host_port.ts";
+import { parsePort, parsePortRange } from "./host_port.ts";
 
 const MEBIBYTE = 1_048_576;
 /** Maximum number of CPUs in a request. */
@@ -126,8 +126,9 @@ export function parseSubnet(text: string): string {
   if (more.length > 0 || !isIpv4(address) || !(prefix >= 8 && prefix <= 29)) {
     throw new Error(`"${text}" is not an IPv4 network (a.b.c.d/8 to /29)`);
   }
-  const value = address.split(".").reduce((sum, part) => sum * 256 + Number(part), 0);
-  if (value % 2 ** (32 - prefix) !== 0) throw new Error(`"${text}" has bits set beyond its prefix`);
+  if (ipv4Number(address) % networkSize(prefix) !== 0) {
+    throw new Error(`"${text}" has bits set beyond its prefix`);
+  }
   return text;
 }
 
@@ -168,7 +169,7 @@ export function parseRestart(text: string): string {
 }
 
 export function parseIpv4Address(text: string): string {
-  if (!isIPv4(text)) throw new Error(`"${printable(text)}" is not an IPv4 address`);
+  if (!isIpv4(text)) throw new Error(`"${printable(text)}" is not an IPv4 address`);
   return text;
 }
 

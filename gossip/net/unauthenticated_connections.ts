@@ -1,4 +1,5 @@
-import { formatAddress, parseAddress } from "../endpoint.ts";
+import { plainAddress } from "../../runtime/lib/hosts.ts";
+import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 
 /**
  * Weight of the connections of an IPv6 /64 when choosing the connection to evict; those of a single address have weight 1. Below 1,
@@ -98,8 +99,9 @@ const NETWORK_BYTES = 8;
  * `%eth0`. `network` is the /64 of an IPv6 address, or the IPv4 address itself.
  */
 export function networkOf(address: string): { address: string; network: string } {
-  const bytes = parseAddress(address.split("%")[0]);
-  if (bytes === undefined) return { address, network: address };
+  const host = plainAddress(address);
+  const bytes = host.includes(":") ? parseAddress(host.split("%")[0]) : undefined;
+  if (bytes === undefined) return { address: host, network: host };
   const plain = formatAddress(bytes);
   if (!plain.includes(":")) return { address: plain, network: plain };
   return { address: plain, network: `${formatAddress(bytes.fill(0, NETWORK_BYTES))}/64` };

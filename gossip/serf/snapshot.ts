@@ -1,3 +1,4 @@
+import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { SerfEvent } from "./events.ts";
 
 /** Minimum size at which a snapshot is compacted, bytes. */
@@ -86,8 +87,7 @@ export class SnapshotLog {
       case "member-join":
       case "member-update":
         for (const member of event.members) {
-          const host = member.host.includes(":") ? `[${member.host}]` : member.host;
-          const address = `${host}:${member.port}`;
+          const address = formatHostPort(member);
           const known = this.#alive.get(member.name);
           // Of updates only a new address is recorded.
           if (event.kind === "member-update" && (known === undefined || known === address)) continue;

@@ -1,5 +1,6 @@
 import { lookup } from "node:dns/promises";
 import { RuntimeError } from "../lib/errors.ts";
+import { isLoopback } from "../lib/hosts.ts";
 import { isPrivateAddress } from "../network/private_address.ts";
 import { BUILT_REGISTRY, type Reference } from "./reference.ts";
 
@@ -145,8 +146,7 @@ function isOfMachine(hostname: string): boolean {
 export function mayBePlain(host: string, insecureRegistries: readonly string[]): boolean {
   if (insecureRegistries.includes(host)) return true;
   const name = host.replace(/:\d+$/, "").replace(/^\[|\]$/g, "");
-  return name === "localhost" || name === "::1" || /^127(?:\.\d{1,3}){3}$/.test(name) ||
-    insecureRegistries.includes(name);
+  return isLoopback(name) || insecureRegistries.includes(name);
 }
 
 function parseMirror(text: string): URL {

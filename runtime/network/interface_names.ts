@@ -1,3 +1,5 @@
+import { ipv4Bytes } from "../lib/ipv4.ts";
+
 /** Name prefix of all interfaces that the agent creates on its node. By it, network managers are told to leave them alone. */
 export const INTERFACE_PREFIX = "hc-";
 
@@ -17,6 +19,6 @@ export const PORT_LOOP_PREFIX = `${INTERFACE_PREFIX}p`;
 
 /** Returns the names of that pair's ends for a subnet, such as `hc-pc0a87f01a`. */
 export function portLoopNames({ gateway }: { gateway: string }): { entry: string; exit: string } {
-  const name = PORT_LOOP_PREFIX + Uint8Array.from(gateway.split("."), Number).toHex();
+  const name = PORT_LOOP_PREFIX + Uint8Array.from(ipv4Bytes(gateway)!).toHex();
   return { entry: `${name}a`, exit: `${name}b` };
 }

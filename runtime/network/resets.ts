@@ -2,6 +2,7 @@ import { BlockList } from "node:net";
 import { errnoOf, openCLibrary } from "../deno/c_library.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { ipv4Bytes } from "../lib/ipv4.ts";
 import { conntrack } from "./forwarding.ts";
 import type { Table } from "./tables.ts";
 
@@ -64,8 +65,8 @@ async function serversIn(run: RunCommand, cidr: string): Promise<string[]> {
 function establishedIn(listing: string): { original: Tuple; reply: Tuple }[] {
   return (listing.match(/^tcp .* (ESTABLISHED|FIN_WAIT|CLOSE_WAIT) .*$/gm) ?? []).map((line) => {
     const [original, reply] = line.matchAll(/src=(\S+) dst=(\S+) sport=(\d+) dport=(\d+)/g).map((match) => ({
-      source: match[1].split(".").map(Number),
-      destination: match[2].split(".").map(Number),
+      source: ipv4Bytes(match[1])!,
+      destination: ipv4Bytes(match[2])!,
       sourcePort: Number(match[3]),
       destinationPort: Number(match[4]),
     }));

@@ -1,5 +1,6 @@
+import { ipv4Number, ipv4Text, networkSize } from "../lib/ipv4.ts";
 import { type Cidr, parseCidr } from "./rules.ts";
-import { dotted, type Subnet } from "./subnet.ts";
+import type { Subnet } from "./subnet.ts";
 
 /** Time for which other nodes may still lead connections to a freed address, milliseconds. */
 const REST_MS = 10 * 60_000;
@@ -19,11 +20,11 @@ export class RestingAddresses {
 
   constructor(subnet: Subnet) {
     const { base, prefix } = parseCidr(subnet.cidr) as Cidr;
-    [this.#first, this.#last] = [base + 2, base + 2 ** (32 - prefix) - 2];
+    [this.#first, this.#last] = [base + 2, base + networkSize(prefix) - 2];
   }
 
   add(address: string, nowMs: number): void {
-    this.#freed.push({ address: (parseCidr(address) as Cidr).base, atMs: nowMs });
+    this.#freed.push({ address: ipv4Number(address), atMs: nowMs });
     if (this.#freed.length > (this.#last - this.#first) / 2) this.#freed.shift();
   }
 
@@ -36,7 +37,7 @@ export class RestingAddresses {
     const ranges: AddressRange[] = [];
     let start = this.#first;
     for (const end of [...resting, this.#last + 1]) {
-      if (end > start) ranges.push({ rangeStart: dotted(start), rangeEnd: dotted(end - 1) });
+      if (end > start) ranges.push({ rangeStart: ipv4Text(start), rangeEnd: ipv4Text(end - 1) });
       start = end + 1;
     }
     return ranges;

@@ -1,3 +1,5 @@
+import { ipv4Number, ipv4Text, networkBase } from "../lib/ipv4.ts";
+
 /** A range of ports, inclusive. */
 export interface PortRange {
   from: number;
@@ -44,27 +46,25 @@ export interface Cidr {
  * ```
  */
 export function parseCidr(text: string): Cidr | { reason: string } {
-  const match = /^(\d{1,3})\.(\d{1,3})\.(\d{1,3})\.(\d{1,3})(?:\/(\d{1,2}))?$/.exec(text);
+  const match = /^(\d{1,3}(?:\.\d{1,3}){3})(?:\/(\d{1,2}))?$/.exec(text);
   if (match === null) return { reason: "it is not an IPv4 network such as 10.0.0.0/8" };
-  const parts = match.slice(1, 5).map(Number);
-  const prefix = match[5] === undefined ? 32 : Number(match[5]);
-  if (parts.some((part) => part > 255)) return { reason: "a part of the address is over 255" };
+  const address = ipv4Number(match[1]), prefix = Number(match[2] ?? 32);
+  if (Number.isNaN(address)) return { reason: "a part of the address is over 255" };
   if (prefix > 32) return { reason: "its prefix is over /32" };
-  const address = parts.reduce((sum, part) => sum * 256 + part, 0);
-  const base = baseOf(address, prefix);
+  const base = networkBase(address, prefix);
   if (base !== address) return { reason: `it has host bits; did you mean ${formatCidr({ base, prefix })}?` };
   return { base, prefix };
 }
 
 /** Formats a network in canonical form. */
 export function formatCidr({ base, prefix }: Cidr): string {
-  return `${[24, 16, 8, 0].map((shift) => (base >>> shift) & 255).join(".")}/${prefix}`;
+  return `${ipv4Text(base)}/${prefix}`;
 }
 
 /** Returns the intersection of two networks. This is the smaller network if the larger one contains it; otherwise undefined. */
 export function intersectCidr(a: Cidr, b: Cidr): Cidr | undefined {
   const [wide, narrow] = a.prefix <= b.prefix ? [a, b] : [b, a];
-  return baseOf(narrow.base, wide.prefix) === wide.base ? narrow : undefined;
+  return networkBase(narrow.base, wide.prefix) === wide.base ? narrow : undefined;
 }
 
 /** Returns the intersection of two lists of port ranges, merged and sorted. */
@@ -95,8 +95,4 @@ export function includesPort(ranges: readonly PortRange[], port: number): boolea
 /** Formats port ranges, such as `443, 8000-8100`. */
 export function formatPorts(ranges: readonly PortRange[]): string {
   return ranges.map(({ from, to }) => from === to ? `${from}` : `${from}-${to}`).join(", ");
-}
-
-function baseOf(address: number, prefix: number): number {
-  return prefix === 0 ? 0 : (address & (0xffffffff << (32 - prefix))) >>> 0;
 }

@@ -1,15 +1,15 @@
 import assert from "node:assert/strict";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
-import { addressText } from "../../agent/config.ts";
 import { openKeys } from "../../agent/node/keys.ts";
 import { OwnSubnet } from "../../agent/cluster/subnets/own_subnet.ts";
+import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { until } from "../support/until.ts";
 import { newJoinToken, startNodes, TEST_CONFIG, type TestNode, type TestNodeOptions } from "./nodes.ts";
 
 const ADMIN = "hypercore.v1.ClusterAdminService";
 
-const addressOf = ({ running }: TestNode) => addressText(running.cluster.membership.self.address);
+const addressOf = ({ running }: TestNode) => formatHostPort(running.cluster.membership.self.address);
 const notesOf = ({ running }: TestNode) =>
   running.cluster.events.after(0).events.flatMap(({ event }) => event?.case === "note" ? [event.value] : [])
     .join("\n");

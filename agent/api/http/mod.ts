@@ -16,6 +16,7 @@ import {
   VmSpawnResponseSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { parseStrictJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -27,7 +28,7 @@ import type { Principal } from "../../rpc/principal.ts";
 import { limitRequest, type Scope } from "../../rpc/scope.ts";
 import { checkHostRole } from "../../spec/host_privileges.ts";
 import { recordRefusal } from "../audit/record_calls.ts";
-import { ACCESS_LOST, authorize, type GuardPolicy, holdCall, isLoopbackName } from "../guard.ts";
+import { ACCESS_LOST, authorize, type GuardPolicy, holdCall } from "../guard.ts";
 import { tokenScope } from "../scope.ts";
 import { DASHBOARD_ACCESS, dashboardHeaders, dashboardRoutes, type Logins, loginToken } from "./dashboard.ts";
 import { NUMBER_FIELDS, openApiDocument, type Operation, type QueryParameter } from "./openapi.ts";
@@ -207,7 +208,7 @@ export function httpApp(options: HttpAppOptions): Hono<Env> {
   app.use(async (c, next) => {
     const { path } = c.req, { host } = c.env;
     const rule = HTTP_ACCESS[path] as AccessRule | undefined;
-    const isLocalScrape = path === "/metrics" && isLoopbackName(host);
+    const isLocalScrape = path === "/metrics" && isLoopback(host);
     const auth = dashboardHeaders(c, logins);
     const access = authorize(
       auth,

@@ -1,8 +1,8 @@
 import type { IncomingMessage } from "node:http";
 import { getRequestListener, RequestError } from "@hono/node-server";
 import type { Hono } from "hono";
+import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import { type ApiListener, type ApiListenerOptions, listenApi } from "../listener.ts";
-import { peerHost } from "../guard.ts";
 import type { ApiHandler } from "../handler.ts";
 import type { Bindings } from "./mod.ts";
 
@@ -25,7 +25,7 @@ export function listenHttp(app: App, options: HttpListenerOptions): Promise<ApiL
   const acceptedOf = new WeakMap<object, (name: string) => void>();
   const answer = getRequestListener(
     (request, { incoming }) => {
-      const host = peerHost((incoming as IncomingMessage).socket.remoteAddress);
+      const host = plainAddress((incoming as IncomingMessage).socket.remoteAddress ?? "");
       const accepted = acceptedOf.get(incoming) ?? (() => {});
       return app.fetch(request, { host, signal: request.signal, accepted });
     },

@@ -3,11 +3,11 @@ import { createPrivateKey, X509Certificate } from "node:crypto";
 import { isIP } from "node:net";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ignoreMissing, makeDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import type { AgentConfig, TlsFiles } from "../../config.ts";
 import { pem } from "../../cluster/peer/certificate.ts";
 import type { RecordVersion } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
-import { isLoopbackName } from "../guard.ts";
 import { API_CERT_FILE, pinOf } from "./key_pin.ts";
 
 const API_KEY_FILE = "api-key.pem";
@@ -45,7 +45,7 @@ export async function apiCertificate(
   const { apiTls, insecure, dataDir, nodeName } = config;
   const certFile = `${dataDir}/${API_CERT_FILE}`, keyFile = `${dataDir}/${API_KEY_FILE}`;
   const hosts = [config.grpcBindAddr.host, config.httpBindAddr.host];
-  if (apiTls !== undefined || insecure || hosts.every(isLoopbackName)) {
+  if (apiTls !== undefined || insecure || hosts.every(isLoopback)) {
     await Deno.remove(certFile).catch(ignoreMissing);
     return apiTls && { ...apiTls, isOwn: false };
   }

@@ -7,6 +7,7 @@ import {
   EnrolResponseSchema,
 } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
+import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import {
@@ -17,7 +18,6 @@ import {
   transcriptHash,
 } from "../peer/handshake/transcript.ts";
 import type { Instance } from "../peer/instances.ts";
-import { plainAddress } from "../peer/port.ts";
 import type { RecordStore } from "../records/records.ts";
 import { toWire } from "../records/wire.ts";
 import type { SubnetRecords } from "../subnets/subnet_records.ts";

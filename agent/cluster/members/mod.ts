@@ -7,8 +7,9 @@
 import { setTimeout as delay } from "node:timers/promises";
 import type { Serf } from "../../../gossip/serf.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { addressText, type HostPort } from "../../config.ts";
+import type { HostPort } from "../../config.ts";
 import type { IdentityProver } from "../peer/handshake/transcript.ts";
 import type { Instance } from "../peer/instances.ts";
 import { DENIED_PREFIX, isMemberKey, MEMBER_PREFIX } from "../records/core/record.ts";
@@ -342,7 +343,7 @@ export class Members implements AsyncDisposable {
     for (const { keys, nodeId, address } of outcome.answers) {
       if (!await this.keyring!.install(keys)) continue;
       log.info("received the keys that the cluster changed while this node was away", { from: nodeId });
-      this.#membership?.keepJoining([addressText(address)]);
+      this.#membership?.keepJoining([formatHostPort(address)]);
     }
     return outcome;
   }

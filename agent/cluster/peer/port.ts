@@ -3,6 +3,7 @@ import net from "node:net";
 import tls from "node:tls";
 import { keepAccepting } from "../../../runtime/deno/keep_accepting.ts";
 import { nodeStream, SocketTransport, UnauthenticatedConnections } from "../../../gossip/mod.ts";
+import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { HostPort } from "../../config.ts";
@@ -285,11 +286,6 @@ interface Handshake {
   place: Place;
   startedMs: number;
   secured(socket: tls.TLSSocket): void;
-}
-
-/** Converts an IPv4-mapped IPv6 address to IPv4. Returns other addresses unchanged. */
-export function plainAddress(address: string): string {
-  return address.startsWith("::ffff:") && address.includes(".") ? address.slice("::ffff:".length) : address;
 }
 
 function listen(server: net.Server, { host, port }: HostPort): Promise<void> {

@@ -4,6 +4,7 @@
  */
 
 import { isIPv4 } from "node:net";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import type {
   ForwardedPort,
@@ -17,7 +18,6 @@ import {
   type HostPorts,
   hostPortsText,
   isAnyAddress,
-  isLoopback,
   overlap,
   type PublishedMapping,
   relayedPorts,

@@ -10,12 +10,12 @@ import type {
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ClusterMember } from "../../cluster/state/core/contract.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
-import { addressText } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import { KEY_CHANGE_REFUSAL } from "../../cluster/members/gossip_keys.ts";
 import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../cluster/members/join_address.ts";
@@ -106,7 +106,7 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
       return {
         id: token.id,
         token: joinTokenText(token),
-        address: addressText(membership.self.address),
+        address: formatHostPort(membership.self.address),
       };
     },
     listJoinTokens: () => ({ tokens: enrolled.tokens() }),
@@ -159,7 +159,7 @@ function memberMessage(
     name,
     status,
     tags,
-    address: addressText(address),
+    address: formatHostPort(address),
     kind: node?.kind === "hypercore" ? "hypercore" : header === undefined ? "serf" : "hypercore-go",
     agentVersion: header?.agentVersion ?? "",
     cordoned: header?.cordoned ?? false,

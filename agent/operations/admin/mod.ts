@@ -9,10 +9,11 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { ClusterAdminService, MoveRequestSchema } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
+import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { RequestRecords } from "../../cluster/state/request_records.ts";
-import { addressText, type AgentConfig } from "../../config.ts";
+import type { AgentConfig } from "../../config.ts";
 import type { Members } from "../../cluster/members/mod.ts";
 import type { Mover } from "../../scheduling/moves/mover.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
@@ -155,7 +156,7 @@ async function nodeInfo(
     insecure,
     baseUrl,
     apiPin: await options.apiPin(),
-    gossipAddress: addressText(membership.self.address),
+    gossipAddress: formatHostPort(membership.self.address),
     gossipEncrypted: membership.isEncrypted,
     allowsOriginals: members.enrolled.isOpen,
     membersAlive: membership.serf.aliveCount,

@@ -1,3 +1,5 @@
+import { plainAddress } from "../../../runtime/lib/hosts.ts";
+
 /** A byte stream: a TCP or TLS connection, or one stream of a multiplexed session. */
 export type Conn = Pick<Deno.Conn, "read" | "write" | "closeWrite" | "close">;
 
@@ -11,7 +13,7 @@ export function isSecure(conn: WriteHalf): boolean {
 
 /** Returns the IP address of one end of a connection; an IPv4-mapped address as IPv4. */
 export function addressOf(end: Deno.Addr): string {
-  return (end as Deno.NetAddr).hostname.replace(/^::ffff:(?=\d+\.)/, "");
+  return plainAddress((end as Deno.NetAddr).hostname);
 }
 
 /** Writes all bytes, with as many writes as necessary. */

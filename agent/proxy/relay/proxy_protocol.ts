@@ -1,3 +1,4 @@
+import { parseAddress } from "../../../runtime/lib/ip_address.ts";
 import { addressOf } from "../io/conn.ts";
 
 const SIGNATURE = new TextEncoder().encode("\r\n\r\n\0\r\nQUIT\n");
@@ -12,18 +13,12 @@ const TCP_OVER_IPV4 = 0x11, TCP_OVER_IPV6 = 0x21;
 export function proxyHeader(
   { remoteAddr, localAddr }: Pick<Deno.TcpConn, "remoteAddr" | "localAddr">,
 ): Uint8Array {
-  const [source, destination] = [remoteAddr, localAddr].map((end) => addressBytes(addressOf(end)));
+  const [source, destination] = [remoteAddr, localAddr].map((end) =>
+    parseAddress(addressOf(end).split("%")[0])!
+  );
   const ends = [...source, ...destination, ...uint16(remoteAddr.port), ...uint16(localAddr.port)];
   const family = source.length === 4 ? TCP_OVER_IPV4 : TCP_OVER_IPV6;
   return Uint8Array.of(...SIGNATURE, VERSION_AND_COMMAND, family, ...uint16(ends.length), ...ends);
-}
-
-function addressBytes(address: string): number[] {
-  if (!address.includes(":")) return address.split(".").map(Number);
-  const [head, tail = []] = address.split("::").map((half) =>
-    half.split(":").filter((group) => group !== "").flatMap((group) => uint16(parseInt(group, 16)))
-  );
-  return [...head, ...new Uint8Array(16 - head.length - tail.length), ...tail];
 }
 
 function uint16(value: number): number[] {

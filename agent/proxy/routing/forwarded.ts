@@ -1,4 +1,5 @@
 import { nodeModule } from "../../../runtime/deno/modules.ts";
+import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Origin } from "../http1/rewrite.ts";
 import { parseAuthority } from "./authority.ts";
 
@@ -128,7 +129,7 @@ function addressOf(entry: string): string | undefined {
   const text = entry.replace(/^"(.*)"$/, "$1");
   const address = /^\[([^\]]+)\](?::\d+)?$/.exec(text)?.[1] ?? /^([\d.]+):\d+$/.exec(text)?.[1] ?? text;
   if (nodeModule("node:net").isIP(address) === 0 || address.includes("%")) return undefined;
-  return address.replace(/^::ffff:(?=\d+\.)/i, "");
+  return plainAddress(address);
 }
 
 /** Normalizes a scheme to `http` or `https`. Some proxies send `ws` and `wss` for WebSockets. */

@@ -1,3 +1,4 @@
+import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { RegistryEndpoint } from "../../config.ts";
 
 /** Parses the URL of a beacon registry: `http://…`, `https://…` or `tcp://host:port`. Throws an Error if it is invalid. */
@@ -22,5 +23,5 @@ export function parseRegistryEndpoint(text: string): RegistryEndpoint {
 export function endpointText(endpoint: RegistryEndpoint): string {
   if (endpoint.kind === "http") return endpoint.base;
   const { host, port } = endpoint;
-  return `tcp://${host.includes(":") ? `[${host}]` : host}:${port}`;
+  return `tcp://${formatHostPort({ host, port })}`;
 }

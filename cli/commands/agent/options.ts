@@ -3,6 +3,7 @@ import { parseRegistryEndpoint } from "../../../agent/trust/beacon/registry_endp
 import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
 import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
+import { isIpv4 } from "../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
 import { DEFAULT_POOL } from "../../../agent/cluster/subnets/core/claims.ts";
 import {
@@ -14,7 +15,7 @@ import {
   parsed,
 } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
-import { isHostName, isIpv4, isIpv6, parseHostPort } from "../../parse/host_port.ts";
+import { isHostName, isIpv6, parseHostPort } from "../../parse/host_port.ts";
 import {
   parseBytes,
   parseDecimal,

@@ -17,13 +17,13 @@ import { listenHttp } from "../../../agent/api/http/server.ts";
 import { OpenCalls } from "../../../agent/api/open_calls.ts";
 import { LOCAL, type Principal } from "../../../agent/rpc/principal.ts";
 import { DashboardService } from "../../../proto/gen/hypercore/v1/dashboard_pb.ts";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { type Api, apiUrl, connectApi, sshDestination } from "../../client/mod.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
-import { isLoopback } from "../../parse/host_port.ts";
 
 /**
  * Runs `hypercore dashboard`. Prints a login link for a browser. If the agent is on another machine or uses TLS, this process acts

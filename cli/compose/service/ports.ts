@@ -6,7 +6,6 @@ import {
   type HostPorts,
   hostPortsOf,
   isAnyAddress,
-  isLoopback,
   overlap,
   publishedText,
   tcpPort,
@@ -16,6 +15,7 @@ import {
   PublishedPortSchema,
   type VmSpawnRequest,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { printable } from "../../output/mod.ts";
 import { parsePortRange } from "../../parse/host_port.ts";
 import type { ReadService } from "../dependencies.ts";

@@ -1,5 +1,6 @@
 import { setTimeout as delay } from "node:timers/promises";
 import { openCLibrary } from "../../deno/c_library.ts";
+import { ipv4Bytes } from "../../lib/ipv4.ts";
 
 const AF_INET = 2, SOCK_STREAM = 1, SOCK_NONBLOCK = 0o4000, SOCK_CLOEXEC = 0o2000000;
 const SOL_SOCKET = 1, SO_LINGER = 13, IPPROTO_TCP = 6, TCP_QUICKACK = 12, POLLOUT = 4;
@@ -27,7 +28,7 @@ export async function listeningPorts(address: string, ports: readonly number[]):
     setsockopt(descriptor, IPPROTO_TCP, TCP_QUICKACK, Int32Array.of(0), 4);
     setsockopt(descriptor, SOL_SOCKET, SO_LINGER, Int32Array.of(1, 0), 8);
     const target = new Uint8Array(16);
-    target.set([AF_INET, 0, port >> 8, port & 0xff, ...address.split(".").map(Number)]);
+    target.set([AF_INET, 0, port >> 8, port & 0xff, ...ipv4Bytes(address)!]);
     connect(descriptor, target, target.length);
     const polled = Int32Array.of(descriptor, POLLOUT);
     for (let polls = 0; poll(polled, 1n, 0) === 0 && polls < POLLS; polls++) await delay(POLL_MS);

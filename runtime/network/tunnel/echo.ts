@@ -1,6 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import { cString, errnoOf, openCLibrary } from "../../deno/c_library.ts";
 import { RuntimeError } from "../../lib/errors.ts";
+import { ipv4Bytes } from "../../lib/ipv4.ts";
 import { TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Tunnel } from "./contract.ts";
 
@@ -45,7 +46,7 @@ export const echo: Tunnel["echo"] = async (gateway, { sizes, signal }) => {
   must(setsockopt(raw, SOL_SOCKET, SO_BINDTODEVICE, cString(TUNNEL_INTERFACE), TUNNEL_INTERFACE.length));
   must(setsockopt(raw, SOL_IP, IP_MTU_DISCOVER, Uint32Array.of(IP_PMTUDISC_PROBE), 4));
   const address = new Uint8Array(16);
-  address.set([AF_INET, 0, 0, 0, ...gateway.split(".").map(Number)]);
+  address.set([AF_INET, 0, 0, 0, ...ipv4Bytes(gateway)!]);
   must(connect(raw, address, address.length));
 
   const [id] = crypto.getRandomValues(new Uint16Array(1));

@@ -1,4 +1,5 @@
 import { isIPv6 } from "node:net";
+import { ipv4Bytes } from "../../lib/ipv4.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import { parseSubnet } from "../subnet.ts";
 import { type Chain, setOf } from "../tables.ts";
@@ -90,5 +91,5 @@ export function vxlanChains({ host, port, peers }: TunnelPlan): Chain[] {
 
 /** Returns a locally administered MAC address that ends with an IPv4 address. */
 function macOf(gateway: string): string {
-  return `02:68:${gateway.split(".").map((part) => Number(part).toString(16).padStart(2, "0")).join(":")}`;
+  return `02:68:${ipv4Bytes(gateway)!.map((byte) => byte.toString(16).padStart(2, "0")).join(":")}`;
 }

@@ -1,4 +1,4 @@
-import { dotted } from "../../../../runtime/network/subnet.ts";
+import { ipv4Number, ipv4Text, networkSize } from "../../../../runtime/lib/ipv4.ts";
 
 /** The addresses of an IPv4 network as numbers, from `start` (inclusive) to `end` (exclusive). */
 export interface AddressRange {
@@ -13,13 +13,13 @@ export function prefixOf(cidr: string): number {
 
 /** Returns the addresses of a network. Those of a malformed one overlap nothing. */
 export function rangeOf(cidr: string): AddressRange {
-  const start = cidr.split("/")[0].split(".").reduce((sum, part) => sum * 256 + Number(part), 0);
-  return { start, end: start + 2 ** (32 - prefixOf(cidr)) };
+  const start = ipv4Number(cidr.split("/")[0]);
+  return { start, end: start + networkSize(prefixOf(cidr)) };
 }
 
 /** Formats the network that begins at the address `start`. */
 export function cidrAt(start: number, prefix: number): string {
-  return `${dotted(start)}/${prefix}`;
+  return `${ipv4Text(start)}/${prefix}`;
 }
 
 /** Reports whether two networks have an address in common. */

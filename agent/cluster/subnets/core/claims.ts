@@ -1,5 +1,6 @@
 import type { Random } from "../../../../gossip/mod.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
+import { ipv4Number, networkSize } from "../../../../runtime/lib/ipv4.ts";
 import { VIRTUAL_NETWORK } from "../../../../runtime/network/virtual_addresses.ts";
 import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 
@@ -63,7 +64,7 @@ export class Claims {
 
   /** Reports whether any node claims an IPv4 address. */
   covers(address: string): boolean {
-    const at = rangeOf(`${address}/32`).start;
+    const at = ipv4Number(address);
     return this.#sorted.some(({ start, end }) => start <= at && at < end);
   }
 
@@ -78,7 +79,7 @@ export class Claims {
    */
   choose(needs: SubnetNeeds, { random, nowMs }: { random: Pick<Random, "int">; nowMs: number }): Claim {
     checkPool(needs);
-    const { pool, prefix } = needs, size = 2 ** (32 - prefix);
+    const { pool, prefix } = needs, size = networkSize(prefix);
     const gaps = this.#gaps(rangeOf(pool), size);
     let offset = size * random.int(gaps.reduce((sum, { start, end }) => sum + (end - start) / size, 0));
     for (const { start, end } of gaps) {

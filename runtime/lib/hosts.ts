@@ -1,0 +1,16 @@
+import { isIpv4 } from "./ipv4.ts";
+
+/** Formats an address as `host:port`, with brackets around an IPv6 host. */
+export function formatHostPort({ host, port }: { host: string; port: number }): string {
+  return host.includes(":") ? `[${host}]:${port}` : `${host}:${port}`;
+}
+
+/** Reports whether a host is `localhost`, or a loopback address in canonical form. */
+export function isLoopback(host: string): boolean {
+  return host === "localhost" || host === "::1" || (host.startsWith("127.") && isIpv4(host));
+}
+
+/** Converts `::ffff:a.b.c.d`, as an IPv6 socket names its IPv4 clients, to IPv4. Returns other addresses unchanged. */
+export function plainAddress(address: string): string {
+  return address.replace(/^::ffff:(?=\d+\.)/i, "");
+}
