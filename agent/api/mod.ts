@@ -6,6 +6,7 @@
  */
 
 import type { HandlerContext } from "@connectrpc/connect";
+import { Mutex } from "async-mutex";
 import { Counter, type Registry } from "prom-client";
 import type { Ballast } from "../../runtime/ballast.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
@@ -168,9 +169,9 @@ async function openCertificate(
   const prepare = () => apiCertificate(config, { address: named = address(), key, nowMs: Date.now() });
   const tls = await prepare();
   if (!tls?.isOwn) return tls;
-  let replacing: Promise<unknown> = Promise.resolve();
+  const replacing = new Mutex();
   const replace = () => {
-    replacing = replacing.then(prepare).catch((error) =>
+    replacing.runExclusive(prepare).catch((error) =>
       log.error("cannot replace the API's certificate", { error: String(error) })
     );
   };

@@ -4,6 +4,7 @@
  * `listeners.ts` through `http1/connection.ts` or `http2/stream.ts` to `upstream/exchange.ts`, and arrives from another node in `hop/listener.ts`.
  */
 
+import { Mutex } from "async-mutex";
 import { moduleUrl } from "../../runtime/deno/modules.ts";
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
@@ -102,7 +103,7 @@ class Supervisor implements Proxy {
   #past: ProxyStats[] = [];
   #hop?: HopIdentity;
   /** Queue of changes, which are applied one at a time. */
-  #queue: Promise<unknown> = Promise.resolve();
+  readonly #queue = new Mutex();
   #closed = false;
 
   constructor(private readonly options: ProxyOptions) {
@@ -112,7 +113,7 @@ class Supervisor implements Proxy {
     this.#limits = workerLimits(limits, { workers: count, openFiles: options.openFiles ?? Infinity });
     this.#handOvers = new HandOvers({
       openMs: limits.replacedListenerMs,
-      serially: (action) => this.#serially(action),
+      serially: (action) => this.#queue.runExclusive(action),
       open: () => this.#replaceListeners(),
       close: () => Promise.all(this.#running().map(({ remote }) => remote.closeReplaced())),
       log: options.log,
@@ -142,7 +143,7 @@ class Supervisor implements Proxy {
 
   apply(routes: readonly Route[], options: ApplyOptions = {}): Promise<PortFailure[]> {
     const { outages = [], services = [], isInternal = false } = options;
-    return this.#serially(async () => {
+    return this.#queue.runExclusive(async () => {
       this.#routes = structuredClone(routes) as Route[];
       this.#outages = structuredClone(outages) as Outage[];
       this.#services = structuredClone(services) as Service[];
@@ -153,7 +154,7 @@ class Supervisor implements Proxy {
   }
 
   async reserve(hostPort: number): Promise<{ release(): Promise<void> }> {
-    await this.#serially(async () => {
+    await this.#queue.runExclusive(async () => {
       this.#reserved.set(hostPort, (this.#reserved.get(hostPort) ?? 0) + 1);
       const failure = (await this.#updatePorts()).find((one) => one.hostPort === hostPort);
       if (!failure) return;
@@ -165,7 +166,7 @@ class Supervisor implements Proxy {
       release: async () => {
         if (released) return;
         released = true;
-        await this.#serially(async () => {
+        await this.#queue.runExclusive(async () => {
           this.#unreserve(hostPort);
           await this.#updatePorts();
         });
@@ -175,7 +176,7 @@ class Supervisor implements Proxy {
 
   async setHop(identity: HopIdentity): Promise<void> {
     fingerprintOf(identity.certificate.cert); // throws for an invalid certificate
-    await this.#serially(async () => {
+    await this.#queue.runExclusive(async () => {
       const before = this.#hop;
       const { bindHosts, port } = identity;
       const isOpen = before?.port === port && before.bindHosts.join() === bindHosts.join();
@@ -193,7 +194,7 @@ class Supervisor implements Proxy {
   }
 
   checkPort(port: RelayPort): Promise<void> {
-    return this.#serially(async () => {
+    return this.#queue.runExclusive(async () => {
       for (const { reason } of await this.#relayFailures([port])) {
         throw new Error(`Cannot publish host port "${portKey(port)}": ${reason}`);
       }
@@ -201,7 +202,7 @@ class Supervisor implements Proxy {
   }
 
   applyRelays(table: RelayTable): Promise<PortFailure[]> {
-    return this.#serially(async () => {
+    return this.#queue.runExclusive(async () => {
       // Skips an unchanged relay table: the agent applies both tables after each change, but usually only the routes have changed.
       const text = JSON.stringify(table);
       if (text === this.#appliedRelays) return [];
@@ -247,7 +248,7 @@ class Supervisor implements Proxy {
 
   setChallenges(challenges: ReadonlyMap<string, string>): Promise<PortFailure[]> {
     this.#challenges = challenges;
-    return this.#serially(async () => {
+    return this.#queue.runExclusive(async () => {
       await Promise.all(this.#slots.map(({ handle }) => handle?.remote.setChallenges(challenges)));
       return this.#challengePorts().every((port) => this.#ports.has(port)) ? [] : await this.#distribute();
     });
@@ -263,7 +264,7 @@ class Supervisor implements Proxy {
     this.#closed = true;
     this.#certificate?.[Symbol.dispose]();
     await this.#handOvers[Symbol.asyncDispose]();
-    await this.#queue;
+    await this.#queue.waitForUnlock();
     await Promise.all(this.#slots.map(async (slot) => {
       clearTimeout(slot.timer);
       await slot.handle?.stop(this.#limits.shutdownGraceMs);
@@ -410,7 +411,7 @@ class Supervisor implements Proxy {
   }
 
   #replace(slot: Slot): void {
-    this.#serially(async () => {
+    this.#queue.runExclusive(async () => {
       if (this.#closed) return;
       await this.#startWorker(slot);
       const { handle } = slot;
@@ -429,12 +430,6 @@ class Supervisor implements Proxy {
     const count = (this.#reserved.get(hostPort) ?? 0) - 1;
     if (count > 0) this.#reserved.set(hostPort, count);
     else this.#reserved.delete(hostPort);
-  }
-
-  #serially<T>(action: () => Promise<T>): Promise<T> {
-    const result = this.#queue.then(action);
-    this.#queue = result.catch(() => {});
-    return result;
   }
 }
 

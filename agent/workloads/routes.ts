@@ -1,6 +1,7 @@
 import { backoffMs } from "../../runtime/lib/backoff.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import { SharedRuns } from "../../runtime/lib/shared_runs.ts";
 import type { PortTable, Publisher, RouteSet } from "../cluster/state/route_set.ts";
 import {
   HTTPS_PORT,
@@ -48,8 +49,7 @@ export class RouteSync implements AsyncDisposable {
   /** Host ports that the latest update could not open. */
   failures: readonly PortFailure[] = [];
   readonly #options: RouteSyncOptions;
-  #tail: Promise<unknown> = Promise.resolve();
-  #next?: Promise<PortFailure[]>;
+  readonly #updates = new SharedRuns(() => this.#apply());
   #retries = 0;
   #cancelRetry?: () => void;
   #isDisposed = false;
@@ -63,21 +63,17 @@ export class RouteSync implements AsyncDisposable {
    * host ports that could not be opened.
    */
   sync(): Promise<PortFailure[]> {
-    if (this.#next !== undefined) return this.#next;
-    const next = this.#tail.then(() => this.#apply());
-    this.#tail = next.catch(() => {});
-    return this.#next = next;
+    return this.#updates.run();
   }
 
   /** Cancels retries and waits for an update in progress. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isDisposed = true;
     this.#cancelRetry?.();
-    await this.#tail;
+    await this.#updates.settled();
   }
 
   async #apply(): Promise<PortFailure[]> {
-    this.#next = undefined;
     this.#cancelRetry?.();
     this.#cancelRetry = undefined;
     let isWhole = false;

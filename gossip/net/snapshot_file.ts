@@ -1,3 +1,4 @@
+import { Mutex } from "async-mutex";
 import type { SerfEvent } from "../serf/events.ts";
 import {
   MAX_SNAPSHOT_BYTES,
@@ -24,7 +25,7 @@ export class SnapshotFile implements AsyncDisposable {
   readonly #readClocks: () => SnapshotClocks;
   #pending = "";
   #cancel: (() => void) | undefined;
-  #writing: Promise<void> = Promise.resolve();
+  readonly #writing = new Mutex();
   #closed = false;
 
   private constructor(
@@ -96,7 +97,7 @@ export class SnapshotFile implements AsyncDisposable {
   async leave(): Promise<void> {
     this.#pending += this.#lines.leave();
     this.#flush();
-    await this.#writing;
+    await this.#writing.waitForUnlock();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -104,7 +105,7 @@ export class SnapshotFile implements AsyncDisposable {
     this.#cancel?.();
     this.#flush();
     this.#closed = true;
-    await this.#writing;
+    await this.#writing.waitForUnlock();
   }
 
   #arm(): void {
@@ -120,7 +121,7 @@ export class SnapshotFile implements AsyncDisposable {
     this.#pending = "";
     if (text === "") return;
     const compacted = this.#lines.wantsCompaction ? this.#lines.compact() : undefined;
-    this.#writing = this.#writing.then(() => this.#write(text, compacted));
+    void this.#writing.runExclusive(() => this.#write(text, compacted));
   }
 
   async #write(text: string, compacted: string | undefined): Promise<void> {

@@ -1,12 +1,12 @@
 import { existsSync } from "node:fs";
 import { statfs } from "node:fs/promises";
 import { create } from "@bufbuild/protobuf";
+import { Mutex } from "async-mutex";
 import { type Mount, MountSchema } from "../../proto/gen/containerd/types/types_pb.ts";
 import { BYTES_PER_INODE, type DiskLevel, diskLevelOf, formatSize } from "../disk_level.ts";
 import { runCommand } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { allocateFile, directories, syncDirectory } from "../lib/files.ts";
-import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { snapshotLayers } from "../oci/rootfs.ts";
 
@@ -45,7 +45,7 @@ export class OwnDisks {
   readonly #reserve: number;
   readonly #log: Log;
   /** Keeps two creations from counting on the same free space. */
-  readonly #creating = new Semaphore(1);
+  readonly #creating = new Mutex();
 
   /** `reserve` is the fraction of the node's disk that a new file system must leave free. */
   constructor(stateDir: string, { reserve, log }: { reserve: number; log: Log }) {
@@ -70,7 +70,7 @@ export class OwnDisks {
     const isNew = !existsSync(`${top}/${DISK_IMAGE}`);
     if (isNew) {
       await this.release(id);
-      await this.#creating.run(() => this.#create(top, bytes));
+      await this.#creating.runExclusive(() => this.#create(top, bytes));
     }
     const dir = this.#path(id);
     if (!this.#isMounted(id)) await mount(`${top}/${DISK_IMAGE}`, dir);

@@ -1,3 +1,8 @@
+/**
+ * Locks that `async-mutex` lacks: it has no keys and no shared mode, and cannot cancel the wait of a single caller. Where none of
+ * that is needed, use its `Mutex`.
+ */
+
 import { RuntimeError } from "./errors.ts";
 
 /** Keys recorded by {@linkcode KeyedLock.watch}. Disposal stops the recording. */

@@ -1,8 +1,8 @@
 import { open } from "node:fs/promises";
 import { isIP } from "node:net";
+import { Mutex } from "async-mutex";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, readIfExists, removeAll, syncFile, writeAtomically } from "../lib/files.ts";
-import { Semaphore } from "../lib/locks.ts";
 import { LAST_HOST_ID } from "../userns/id_ranges.ts";
 import type { CopyContext } from "./context.ts";
 import {
@@ -34,7 +34,7 @@ export class MirrorExport implements Mirror {
   readonly #isHeld: () => boolean;
   /** File with the stamp that the copy had when its export was last closed, or had failed. */
   readonly #firstStamp: string;
-  readonly #turn = new Semaphore(1);
+  readonly #turn = new Mutex();
   /** Whether the daemon is being replaced, so that its end is no failure. */
   #isOpening = false;
 
@@ -51,7 +51,7 @@ export class MirrorExport implements Mirror {
     { key, sizeBytes, hasTrailer, isContinued }: ExportRequest,
     addresses: ExportAddresses,
   ): Promise<number> {
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       checkSize(sizeBytes);
       if (!/^[0-9a-f]{64}$/.test(key) || isIP(addresses.host) === 0 || isIP(addresses.holderHost) === 0) {
         throw refusal("invalid", "the key or address is invalid");
@@ -90,14 +90,14 @@ export class MirrorExport implements Mirror {
   }
 
   read(request: BlockRead): Promise<Uint8Array> {
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       await this.#requireAccess(request);
       return await this.#image.read(request.blocks);
     });
   }
 
   write({ key, blocks, data }: BlockWrite): Promise<void> {
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       if (data.length !== blocks.length * BLOCK_BYTES) {
         throw refusal("invalid", "the number of blocks is invalid");
       }
@@ -113,7 +113,7 @@ export class MirrorExport implements Mirror {
 
   /** Ends the export without a sync. */
   abort(): Promise<void> {
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       await this.#daemon.remove();
       await removeAll(this.#firstStamp);
     });

@@ -1,20 +1,14 @@
+import { Mutex } from "async-mutex";
 import { type DiskLevel, formatSize } from "../disk_level.ts";
 import { AbortScope, allDone, untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory, syncFileSystem } from "../lib/files.ts";
-import { KeyedLock, Semaphore } from "../lib/locks.ts";
+import { KeyedLock } from "../lib/locks.ts";
 import { whileProgressing } from "../lib/progress.ts";
 import type { FileReceiver } from "../volumes/rsync.ts";
 import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
-import {
-  type FileSystemState,
-  type Holder,
-  type HolderState,
-  type Mirror,
-  type PassOptions,
-  type Peer,
-} from "./contract.ts";
+import type { FileSystemState, Holder, HolderState, Mirror, PassOptions, Peer } from "./contract.ts";
 import { FileSystem } from "./file_system.ts";
 import { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
@@ -39,7 +33,7 @@ export class HolderStack implements Holder {
   readonly #backs: BackEnds;
   readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
-  readonly #turn = new Semaphore(1);
+  readonly #turn = new Mutex();
   /** Keeps two calls from advancing the bitmap of one peer. */
   readonly #bitmaps = new KeyedLock();
   /** Receivers of unfinished conversions, by direction and directory. */
@@ -292,7 +286,7 @@ export class HolderStack implements Holder {
   #change<T>(work: (signal: AbortSignal) => Promise<T>): Promise<T> {
     const { signal } = this.#calls;
     this.#changes.begun++;
-    return this.#turn.run(() => work(signal)).finally(() => this.#changes.ended++);
+    return this.#turn.runExclusive(() => work(signal)).finally(() => this.#changes.ended++);
   }
 
   #requireMount(action: string): void {

@@ -4,6 +4,7 @@
  * `host_watch.ts` restores what other programs remove of this.
  */
 
+import { Mutex } from "async-mutex";
 import { allDone } from "../lib/async.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -106,7 +107,7 @@ export class ContainerNetworks implements Network {
   readonly #tables = new Map<string, ManagedTable>();
   #privateRules?: PrivateNetworkRules;
   readonly #containers = new KeyedLock();
-  readonly #resets = new Semaphore(1);
+  readonly #resets = new Mutex();
   readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
   /** Lock of the nft table. Shared by changes for single containers. */
   readonly #tableLock = new SharedLock();
@@ -230,7 +231,9 @@ export class ContainerNetworks implements Network {
 
   /** Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends. Throws `failed`. */
   resetConnections(cidr: string): Promise<void> {
-    return this.#resets.run(() => resetConnections(cidr, { run: this.#run, table: this.table("resets") }));
+    return this.#resets.runExclusive(() =>
+      resetConnections(cidr, { run: this.#run, table: this.table("resets") })
+    );
   }
 
   attach(id: string, options: NetworkAttachOptions = {}): Promise<ContainerNetwork> {

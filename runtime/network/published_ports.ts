@@ -1,6 +1,6 @@
+import { Mutex } from "async-mutex";
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { Semaphore } from "../lib/locks.ts";
 import { conntrack } from "./forwarding.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
@@ -59,7 +59,7 @@ export interface ListeningSocket {
  * translated at once. If it gets to the end of that hook, it is sent through the loop, a veth pair, and translated when it arrives again.
  */
 export class PortForwarding {
-  readonly #lock = new Semaphore(1);
+  readonly #lock = new Mutex();
   #rules?: PortRules;
   /** Interface index of the loop's entry; absent unless the loop is known to be ready. */
   #loopIndex?: number;
@@ -75,7 +75,7 @@ export class PortForwarding {
    * first call, the rules of an earlier agent apply. Throws `failed`.
    */
   set(rules: PortRules): Promise<void> {
-    return this.#lock.run(async () => {
+    return this.#lock.runExclusive(async () => {
       const mayHaveLoop = this.#rules?.forwarded.length !== 0;
       this.#rules = rules;
       await this.#write(rules);
@@ -89,7 +89,7 @@ export class PortForwarding {
 
   /** Restores the loop if another program has removed or changed it. Throws `failed`. */
   restore(): Promise<void> {
-    return this.#lock.run(async () => {
+    return this.#lock.runExclusive(async () => {
       this.#loopIndex = undefined;
       if (this.#rules !== undefined) await this.#write(this.#rules);
     });

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import { Semaphore } from "../lib/locks.ts";
+import { Mutex } from "async-mutex";
 import { Nft } from "./nft.ts";
 
 /** Bits of the conntrack mark. */
@@ -42,7 +42,7 @@ export interface Table {
 export class ManagedTable implements Table {
   readonly #nft: Nft;
   readonly #sets: readonly string[];
-  readonly #lock = new Semaphore(1);
+  readonly #lock = new Mutex();
   #wanted?: readonly Chain[];
   /** Digests of what the kernel has: of everything, and of the chains without their rules. */
   #written?: { all: string; declarations: string };
@@ -55,12 +55,12 @@ export class ManagedTable implements Table {
 
   set(chains: readonly Chain[]): Promise<void> {
     this.#wanted = chains;
-    return this.#lock.run(() => this.#write());
+    return this.#lock.runExclusive(() => this.#write());
   }
 
   /** Writes the table again if it is not as it was set. Returns whether it did. Throws `failed`. */
   restore(): Promise<boolean> {
-    return this.#lock.run(async () => {
+    return this.#lock.runExclusive(async () => {
       const wanted = this.#wanted;
       if (wanted === undefined) return false;
       const isDamaged = digestOf(wanted) === this.#written?.all && !await this.#has(wanted);

@@ -1,3 +1,4 @@
+import { Mutex } from "async-mutex";
 import type { MemberView, NodeCommand, NodeOptions } from "./node.ts";
 
 /** A Hypercore gossip node as a separate process, on loopback or in a network namespace. */
@@ -5,7 +6,7 @@ export class OurNode implements AsyncDisposable {
   readonly #process: Deno.ChildProcess;
   readonly #lines: AsyncGenerator<string>;
   readonly #writer: WritableStreamDefaultWriter<Uint8Array>;
-  #turn: Promise<unknown> = Promise.resolve();
+  readonly #turn = new Mutex();
   #port = 0;
 
   private constructor(readonly name: string, process: Deno.ChildProcess) {
@@ -40,14 +41,12 @@ export class OurNode implements AsyncDisposable {
 
   /** Sends a command to the node. Throws the node's error. */
   ask<T>(command: NodeCommand): Promise<T> {
-    const turn = this.#turn.then(async () => {
+    return this.#turn.runExclusive(async () => {
       await this.#writer.write(new TextEncoder().encode(`${JSON.stringify(command)}\n`));
       const { value, error } = JSON.parse(await this.#line()) as { value: T; error?: string };
       if (error !== undefined) throw new Error(error);
       return value;
     });
-    this.#turn = turn.catch(() => {});
-    return turn;
   }
 
   /** Returns all members as the node sees them. */

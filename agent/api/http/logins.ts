@@ -1,4 +1,5 @@
 import { createCipheriv, createDecipheriv, createHash, createHmac, randomBytes } from "node:crypto";
+import { Mutex } from "async-mutex";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -114,7 +115,7 @@ interface Session {
 export class SessionList {
   readonly #sessions = new Map<string, Session>();
   #file: { dataDir: string; log: Log } | undefined;
-  #saving: Promise<void> = Promise.resolve();
+  readonly #saving = new Mutex();
   #isChanged = false;
 
   /** Returns a list that survives restarts of the agent. If its file cannot be read, browsers must log in again. */
@@ -155,8 +156,7 @@ export class SessionList {
 
   #save(): Promise<void> {
     this.#isChanged = true;
-    // The caller of an earlier write has got its error.
-    return this.#saving = this.#saving.catch(() => {}).then(() => this.#write());
+    return this.#saving.runExclusive(() => this.#write());
   }
 
   async #write(): Promise<void> {

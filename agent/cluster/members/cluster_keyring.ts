@@ -1,5 +1,6 @@
 import { createHash } from "node:crypto";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { Mutex } from "async-mutex";
 import { type ClusterKeys, ClusterKeysSchema } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { isSame } from "../peer/handshake/transcript.ts";
 import type { ClusterSecrets } from "./cluster_secrets.ts";
@@ -41,7 +42,7 @@ export interface ClusterKeyringOptions {
 /** Cluster keys of this node: the cluster's secrets and the gossip keys. */
 export class ClusterKeyring {
   readonly #options: ClusterKeyringOptions;
-  #installing: Promise<unknown> = Promise.resolve();
+  readonly #installing = new Mutex();
 
   constructor(options: ClusterKeyringOptions) {
     this.#options = options;
@@ -74,7 +75,7 @@ export class ClusterKeyring {
    */
   install(keys: MessageInitShape<typeof ClusterKeysSchema>): Promise<boolean> {
     const { version, secrets, gossipKeys } = create(ClusterKeysSchema, keys);
-    const installing = this.#installing.then(async () => {
+    return this.#installing.runExclusive(async () => {
       const { secrets: own, gossip, changed } = this.#options;
       if (secrets.length === 0 || !isLater(idOf({ version, secrets }), this.id)) return false;
       const dropped = this.current.secrets.find((each) => !secrets.some((secret) => isSame(secret, each)));
@@ -90,7 +91,5 @@ export class ClusterKeyring {
       await changed();
       return true;
     });
-    this.#installing = installing.catch(() => {});
-    return installing;
   }
 }

@@ -1,4 +1,5 @@
 import { fromBinary } from "@bufbuild/protobuf";
+import { Mutex } from "async-mutex";
 import { type EnrolResponse_Member, MemberRecordSchema } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
@@ -28,7 +29,7 @@ export class Enrollers {
   /** Enrollers by the id of the member, also of revoked ones. */
   readonly #known = new Map<string, readonly string[]>();
   #isStale = false;
-  #writing: Promise<void> = Promise.resolve();
+  readonly #writing = new Mutex();
 
   private constructor(path: string, options: EnrollersOptions) {
     this.#path = path;
@@ -77,7 +78,7 @@ export class Enrollers {
 
   /** Waits for pending writes. */
   async flush(): Promise<void> {
-    await this.#writing;
+    await this.#writing.waitForUnlock();
   }
 
   #leadsTo(id: string, nodeId: string, seen = new Set<string>()): boolean {
@@ -135,7 +136,7 @@ export class Enrollers {
   #store(): void {
     if (this.#isStale) return;
     this.#isStale = true;
-    this.#writing = this.#writing.then(async () => {
+    this.#writing.runExclusive(async () => {
       this.#isStale = false;
       await writeAtomically(this.#path, `${JSON.stringify([...this.#known])}\n`);
     }).catch((error) => {

@@ -1,3 +1,4 @@
+import { Mutex } from "async-mutex";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
@@ -12,7 +13,7 @@ export class KnownAddresses {
   readonly #path: string;
   readonly #log: Log;
   #addresses: ReadonlyMap<string, HostPort>;
-  #writing: Promise<void> = Promise.resolve();
+  readonly #writing = new Mutex();
 
   private constructor(path: string, options: { addresses: ReadonlyMap<string, HostPort>; log: Log }) {
     this.#path = path;
@@ -50,13 +51,13 @@ export class KnownAddresses {
     const text = JSON.stringify([...addresses].sort());
     if (text === JSON.stringify([...this.#addresses].sort())) return;
     this.#addresses = addresses;
-    this.#writing = this.#writing.then(() => writeAtomically(this.#path, `${text}\n`)).catch((error) => {
+    this.#writing.runExclusive(() => writeAtomically(this.#path, `${text}\n`)).catch((error) => {
       this.#log.error("cannot store the addresses of the other members", { reason: reasonOf(error) });
     });
   }
 
   /** Waits for pending writes. */
   async flush(): Promise<void> {
-    await this.#writing;
+    await this.#writing.waitForUnlock();
   }
 }

@@ -1,5 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
+import { Mutex } from "async-mutex";
 import { LockRequestSchema } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
@@ -67,9 +68,9 @@ export class Locks {
     const answer = await this.#ask(request);
     if (!answer.granted) return { kind: "held", holder: answer.holder };
     // One request at a time, because a renewal after the release would acquire the lock again.
-    let last: Promise<unknown> = Promise.resolve();
+    const requests = new Mutex();
     const send = (fields: Partial<LockRequest> = {}) => {
-      return last = last.then(() => this.#ask({ ...request, ...fields }));
+      return requests.runExclusive(() => this.#ask({ ...request, ...fields }));
     };
     const renewal = setInterval(send, RENEW_MS);
     const changedOn = answer.nodeId === "" || answer.nodeId === selfId ? undefined : answer.nodeId;

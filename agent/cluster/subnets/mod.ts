@@ -5,8 +5,8 @@
  */
 
 import { isIPv4 } from "node:net";
+import { Mutex } from "async-mutex";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AgentConfig } from "../../config.ts";
 import { overlaps, prefixOf } from "./core/cidr.ts";
@@ -46,7 +46,7 @@ export interface SubnetCluster {
 /** The subnets of all nodes. All networks are IPv4 CIDR. */
 export class Subnets {
   readonly #options: SubnetsOptions;
-  readonly #changing = new Semaphore(1);
+  readonly #changing = new Mutex();
   /** Problems that the last review has found, so that each is reported once. */
   #problems = new Set<string>();
 
@@ -114,7 +114,7 @@ export class Subnets {
   /** Lets the members of the cluster that this node is about to join keep their subnets, if it has been alone so far. */
   prepareJoin(): Promise<void> {
     const { nodeId, own, records } = this.#options;
-    return this.#changing.run(async () => {
+    return this.#changing.runExclusive(async () => {
       if (records.claims.nodeIds.some((id) => id !== nodeId)) return;
       await own.renew();
       await records.put(nodeId, own.stored);
@@ -141,10 +141,10 @@ export class Subnets {
       if (stack.disposed) return;
       timer ??= setTimeout(async () => {
         timer = undefined;
-        if (!await this.#changing.run(() => this.#review(cluster))) schedule(RETRY_MS);
+        if (!await this.#changing.runExclusive(() => this.#review(cluster))) schedule(RETRY_MS);
       }, delayMs);
     };
-    stack.defer(() => this.#changing.run(() => Promise.resolve()));
+    stack.defer(() => this.#changing.runExclusive(() => Promise.resolve()));
     stack.defer(() => clearTimeout(timer));
     stack.defer(records.listen(() => schedule(REVIEW_DELAY_MS)));
     stack.defer(cluster.membership.listen({

@@ -1,7 +1,7 @@
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
+import { Mutex } from "async-mutex";
 import { systemRandom } from "../../../gossip/mod.ts";
 import { SubnetRecordSchema, type SubnetRequest } from "../../../proto/gen/hypercore/v1/member_pb.ts";
-import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
@@ -18,7 +18,7 @@ export class SubnetRecords {
   ownRoutes: readonly string[] = [];
   readonly #records: RecordStore;
   readonly #listeners = new Set<() => void>();
-  readonly #assigning = new Semaphore(1);
+  readonly #assigning = new Mutex();
   readonly #random = systemRandom();
 
   /** Follows `records` for as long as they are open. */
@@ -74,7 +74,7 @@ export class SubnetRecords {
     nodeId: string,
     { request, admit }: { request: SubnetRequest; admit: () => Promise<boolean> },
   ): Promise<boolean> {
-    return this.#assigning.run(async () => {
+    return this.#assigning.runExclusive(async () => {
       const claim = this.claims.get(nodeId) ?? this.choose(request);
       if (!await admit()) return false;
       await this.put(nodeId, claim);

@@ -1,8 +1,8 @@
-import { setTimeout } from "node:timers/promises";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type { CertificateOrderService } from "../../../proto/gen/hypercore/v1/certificate_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import type { Proxy } from "../../proxy/mod.ts";
 import type { CertificateRecords } from "./certificate_records.ts";
 
@@ -113,30 +113,5 @@ export class ProxyCertificates {
     for (const { hostPort, reason } of await proxy.setChallenges(challenges)) {
       log.error("cannot answer the challenges of the certificate authority", { hostPort, reason });
     }
-  }
-}
-
-/** Serializes and coalesces runs of an operation: all calls during a run share the next run. */
-export class SharedRuns {
-  readonly #work: () => Promise<void>;
-  readonly #intervalMs: number;
-  #last: Promise<unknown> = Promise.resolve();
-  #next?: Promise<void>;
-
-  /** `intervalMs` is the minimum time between the end of a run and the start of the next one. */
-  constructor(work: () => Promise<void>, { intervalMs = 0 } = {}) {
-    this.#work = work;
-    this.#intervalMs = intervalMs;
-  }
-
-  /** Requests a run. Resolves at the end of the first run that starts after this call. */
-  run(): Promise<void> {
-    if (this.#next !== undefined) return this.#next;
-    const next = this.#next = this.#last.then(() => {
-      this.#next = undefined;
-      return this.#work();
-    });
-    this.#last = next.catch(() => {}).then(() => setTimeout(this.#intervalMs, undefined, { ref: false }));
-    return next;
   }
 }

@@ -6,9 +6,9 @@
 
 import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
+import { Mutex } from "async-mutex";
 import { type TunnelPath, TunnelPathSchema } from "../../../proto/gen/hypercore/v1/tunnel_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import type { Tunnel, TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
@@ -54,8 +54,8 @@ export class NodeTunnel implements Feature {
   readonly #options: NodeTunnelOptions;
   readonly #stack = new DisposableStack();
   readonly #paths: Paths;
-  readonly #updates = new Semaphore(1);
-  readonly #resets = new Semaphore(1);
+  readonly #updates = new Mutex();
+  readonly #resets = new Mutex();
   /** The last valid end of each other node, the oldest announcement first. */
   readonly #ends = new Map<string, TunnelEnd>();
   #peers = new Map<string, TunnelPeer>();
@@ -77,7 +77,7 @@ export class NodeTunnel implements Feature {
       tunnel,
       lifeOf: (id) => core.lifeOf(id) ?? "left",
       onChange: () => this.#havePathsChanged = true,
-      onDead: (subnet) => void this.#resets.run(() => this.#reset(subnet)),
+      onDead: (subnet) => void this.#resets.runExclusive(() => this.#reset(subnet)),
       nowMs: () => performance.now(),
       signal,
       log,
@@ -95,7 +95,7 @@ export class NodeTunnel implements Feature {
   async start(): Promise<void> {
     this.#announceMs = 0;
     await this.#announce();
-    await this.#updates.run(() => Promise.resolve());
+    await this.#updates.runExclusive(() => Promise.resolve());
   }
 
   /** Why this node's end does not work, with the way out; undefined if it does. */
@@ -128,7 +128,7 @@ export class NodeTunnel implements Feature {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#stack.dispose();
-    for (const queue of [this.#updates, this.#resets]) await queue.run(() => Promise.resolve());
+    for (const queue of [this.#updates, this.#resets]) await queue.runExclusive(() => Promise.resolve());
   }
 
   #ownEnd() {
@@ -143,7 +143,7 @@ export class NodeTunnel implements Feature {
       this.#own = this.#ownEnd();
       this.#isAnnounced = false;
       this.#changed();
-      void this.#updates.run(() => Promise.resolve(this.#paths.probeAll()));
+      void this.#updates.runExclusive(() => Promise.resolve(this.#paths.probeAll()));
     }
     if (this.#havePathsChanged && performance.now() > this.#updatedMs + this.#peers.size * PATH_PAUSE_MS) {
       this.#changed();
@@ -176,7 +176,7 @@ export class NodeTunnel implements Feature {
   #changed(): void {
     if (this.#isUpdateDue) return;
     this.#isUpdateDue = true;
-    this.#updates.run(async () => {
+    this.#updates.runExclusive(async () => {
       // Lets the caller finish its batch of records.
       await Promise.resolve();
       this.#isUpdateDue = this.#havePathsChanged = false;

@@ -1,5 +1,6 @@
 import { setTimeout } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
+import { Mutex } from "async-mutex";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type RecoverOutcome,
@@ -9,7 +10,6 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import { nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppUrls } from "../../scheduling/apps/app_states.ts";
@@ -70,7 +70,7 @@ interface Run extends RecoverOptions {
 /** Brings an offsite backup back to an empty cluster, with all volumes on this node. */
 export class Recovery {
   readonly #options: RecoveryOptions;
-  readonly #lock = new KeyedLock();
+  readonly #lock = new Mutex();
 
   constructor(options: RecoveryOptions) {
     this.#options = options;
@@ -82,9 +82,9 @@ export class Recovery {
    * backup, `exhausted` if the disk is too small, and the errors of the target.
    */
   async run(target: Target, options: RecoverOptions): Promise<RecoverOutcome> {
-    if (this.#lock.isBusy("")) throw refusal("precondition", "another recovery is in progress");
+    if (this.#lock.isLocked()) throw refusal("precondition", "another recovery is in progress");
     const { onStep, signal } = options;
-    const { outcome, applications } = await this.#lock.run("", () => this.#recover(target, options));
+    const { outcome, applications } = await this.#lock.runExclusive(() => this.#recover(target, options));
     for (const name of applications) await this.#follow(name, { outcome, onStep, signal });
     return outcome;
   }

@@ -3,6 +3,7 @@ import { type RunVoteResponse, RunVoteService } from "../../../proto/gen/hyperco
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { minorityReason } from "../../cluster/state/core/rank.ts";
@@ -141,8 +142,7 @@ export class RunVotes {
   readonly #votes: Map<string, Vote>;
   /** Latest due time for which a lost vote may exist. */
   readonly #lostUntilMs: number;
-  #writing: Promise<void> = Promise.resolve();
-  #next: Promise<void> | undefined;
+  readonly #writes = new SharedRuns(() => writeAtomically(this.#path, JSON.stringify([...this.#votes])));
 
   private constructor(path: string, votes: Map<string, Vote>, lostUntilMs = -Infinity) {
     this.#lostUntilMs = lostUntilMs;
@@ -190,7 +190,7 @@ export class RunVotes {
       this.#votes.set(scheduleId, { dueMs, nodeId });
       if (this.#votes.size > MAX_VOTES) this.#evict();
     }
-    await this.#save();
+    await this.#writes.run();
     return { objection: "", taken: false };
   }
 
@@ -207,13 +207,5 @@ export class RunVotes {
   #evict(): void {
     const [[oldest]] = [...this.#votes].sort(([, a], [, b]) => a.dueMs - b.dueMs);
     this.#votes.delete(oldest);
-  }
-
-  /** Writes the votes to disk. Concurrent calls share one write. */
-  #save(): Promise<void> {
-    return this.#next ??= this.#writing.catch(() => {}).then(() => {
-      this.#next = undefined;
-      return this.#writing = writeAtomically(this.#path, JSON.stringify([...this.#votes]));
-    });
   }
 }

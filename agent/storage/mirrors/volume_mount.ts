@@ -1,6 +1,6 @@
+import { Mutex } from "async-mutex";
 import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
@@ -35,7 +35,7 @@ export class VolumeMount {
   readonly directory: VolumeDirectory;
   readonly #context: MirrorContext;
   readonly #first: Register;
-  readonly #turn = new Semaphore(1);
+  readonly #turn = new Mutex();
   /** Set while the volume is mounted; aborted by the unmount. */
   #mounted: AbortController | undefined;
   /** Whether a procedure failed halfway, so that writes may be blocked until another one completes. */
@@ -92,7 +92,7 @@ export class VolumeMount {
     const { files } = this.#context;
     const { directory, tenure } = this;
     if (this.isOpen) return;
-    await this.#turn.run(async () => {
+    await this.#turn.runExclusive(async () => {
       if (this.isOpen || !isWanted()) return;
       // A snapshot from before the conversion has brought the plain files back.
       if (isMirrored(this.value) && holds(tenure, this.value) && await directory.isPlain(tenure.copyId)) {
@@ -118,7 +118,9 @@ export class VolumeMount {
 
   /** Reports whether an earlier agent has left parts of a mount, which cannot be adopted. {@linkcode abort} removes them. */
   isBroken(): Promise<boolean> {
-    return this.#turn.run(async () => await this.directory.isMarked() && await this.#find() === "broken");
+    return this.#turn.runExclusive(async () =>
+      await this.directory.isMarked() && await this.#find() === "broken"
+    );
   }
 
   /** Writes what the kernel has cached to all copies in sync, for as long as that makes progress. Throws `unavailable` otherwise. */
@@ -137,7 +139,7 @@ export class VolumeMount {
    */
   close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
     this.#fetching?.abort(this.#unavailable("it was unmounted"));
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       // An earlier agent, or an unmount that has failed, leaves a mount that is not open.
       const isMounted = this.isOpen ||
         (await this.directory.isMarked() && await this.#find() !== "unmounted");
@@ -150,7 +152,7 @@ export class VolumeMount {
   /** Ends the mount by force. Processes that have it get I/O errors. */
   abort(): Promise<void> {
     this.#fetching?.abort(this.#unavailable("it was unmounted"));
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       this.#endMount();
       await this.#context.files.abortMount(this.tenure.copyId);
       if (await this.directory.isMarked()) await this.directory.dropMountPoint();
@@ -162,7 +164,7 @@ export class VolumeMount {
    * volume is not open. Throws if writes still wait.
    */
   mend(): Promise<HolderState | undefined> {
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       if (!this.isOpen) return undefined;
       const state = await this.copy.holder.check(STALL_MS);
       if (state.kind !== "serving" && state.kind !== "no-back-end") return state;
@@ -178,14 +180,14 @@ export class VolumeMount {
 
   /** Retries the writes that are blocked because this node's disk was full. */
   retryWrites(): Promise<void> {
-    return this.#turn.run(() =>
+    return this.#turn.runExclusive(() =>
       this.#run(narrow(this.tenure, mirrorsInSync(this.value).map(({ id }) => id)))
     );
   }
 
   /** Adds a mirror that has caught up to the in-sync set. `signal` must be that of the {@linkcode whileOpen} scope of its catch-up. */
   join(mirror: MirrorCopy, signal: AbortSignal): Promise<void> {
-    return this.#turn.run(async () => {
+    return this.#turn.runExclusive(async () => {
       signal.throwIfAborted();
       if (!await this.#run(join(this.tenure, mirror))) throw this.#unavailable("a mirror has failed");
     });
@@ -193,7 +195,7 @@ export class VolumeMount {
 
   /** Enlarges the copies to the size in the register. Returns false if the file system follows only at the next mount. */
   grow(): Promise<boolean> {
-    return this.#turn.run(() => {
+    return this.#turn.runExclusive(() => {
       const { value } = this;
       return this.copy.holder.grow(
         value.mirroring!.sizeBytes,

@@ -1,5 +1,6 @@
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
 import { journalBytes, readJournal } from "../../cluster/records/core/journal.ts";
 import type { RecordDisk } from "../../cluster/records/record_file.ts";
 import { nextVote, recoveredVote, type Register, type Vote, type VoteRequest } from "./core/register.ts";
@@ -33,8 +34,7 @@ export class VoteStore implements AsyncDisposable {
   readonly #unsaved = new Set<string>();
   /** Number of entries since the last compaction; `Infinity` if the next write must replace the file. */
   #appended: number;
-  #writing: Promise<void> = Promise.resolve();
-  #next: Promise<void> | undefined;
+  readonly #writes = new SharedRuns(() => this.#write());
 
   private constructor(
     options: VoteStoreOptions,
@@ -64,7 +64,7 @@ export class VoteStore implements AsyncDisposable {
       log.error("the file with the votes on volumes is damaged; voting under a new id");
     }
     const store = new VoteStore(options, { id: randomId(), votes, appended: Infinity });
-    await store.#save().catch((error) => log.error("cannot store votes", { reason: reasonOf(error) }));
+    await store.#writes.run().catch((error) => log.error("cannot store votes", { reason: reasonOf(error) }));
     return store;
   }
 
@@ -99,7 +99,7 @@ export class VoteStore implements AsyncDisposable {
       this.#unsaved.add(id);
       if (vote.chosen !== before?.chosen) this.onChosen(vote.chosen);
     }
-    if (this.#unsaved.has(id)) await this.#save();
+    if (this.#unsaved.has(id)) await this.#writes.run();
     return vote;
   }
 
@@ -117,17 +117,10 @@ export class VoteStore implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await (this.#next ?? this.#writing).catch(() => {}); // its caller was told
+    await this.#writes.settled();
   }
 
-  /** Writes the unsaved votes. Concurrent calls share one write. */
-  #save(): Promise<void> {
-    return this.#next ??= this.#writing.catch(() => {}).then(() => {
-      this.#next = undefined;
-      return this.#writing = this.#write();
-    });
-  }
-
+  /** Writes the unsaved votes. */
   async #write(): Promise<void> {
     const { disk } = this.#options;
     const encode = (entries: readonly unknown[]) =>

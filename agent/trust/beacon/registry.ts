@@ -1,3 +1,4 @@
+import { Mutex } from "async-mutex";
 import { type Random, systemRandom } from "../../../gossip/mod.ts";
 import type { BeaconMetadata } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
@@ -25,7 +26,7 @@ export class Registry implements AsyncDisposable {
   readonly #link = new RegistryLink({ random: systemRandom() });
   readonly #closing = new AbortController();
   #timer: ReturnType<typeof setTimeout> | undefined;
-  #work: Promise<void> = Promise.resolve();
+  readonly #work = new Mutex();
   #wasConnected: boolean | undefined;
 
   constructor(options: RegistryOptions) {
@@ -52,7 +53,7 @@ export class Registry implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new Error("the agent is stopping"));
     clearTimeout(this.#timer);
-    await this.#work;
+    await this.#work.waitForUnlock();
   }
 
   #arm(): void {
@@ -60,7 +61,7 @@ export class Registry implements AsyncDisposable {
     if (this.#closing.signal.aborted) return;
     const delayMs = Math.max(0, this.#link.nextMs - performance.now());
     this.#timer = setTimeout(() => {
-      this.#work = this.#work.then(() => this.#round());
+      void this.#work.runExclusive(() => this.#round());
     }, delayMs);
   }
 

@@ -1,3 +1,4 @@
+import { Mutex } from "async-mutex";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { MAX_CACHED_POLICIES, MAX_POLICY_BYTES, PolicyError } from "./policy.ts";
@@ -43,7 +44,7 @@ export class PolicyStore implements AsyncDisposable {
   #stamp = "";
   #cancelTimer?: () => void;
   #isClosed = false;
-  #reading: Promise<void> = Promise.resolve();
+  readonly #reading = new Mutex();
 
   constructor(options: PolicyStoreOptions) {
     this.#options = options;
@@ -116,7 +117,7 @@ export class PolicyStore implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#isClosed = true;
     this.#cancelTimer?.();
-    await this.#reading;
+    await this.#reading.waitForUnlock();
   }
 
   #watch(): void {
@@ -130,7 +131,7 @@ export class PolicyStore implements AsyncDisposable {
 
   /** Runs `work` after all earlier reads of the policy file. Does not reject: unexpected errors are logged. */
   #inTurn(work: () => Promise<void>): Promise<void> {
-    return this.#reading = this.#reading.then(work).catch((error) => {
+    return this.#reading.runExclusive(work).catch((error) => {
       this.#options.log.error("cannot reload the policy", { error: String(error) });
     });
   }

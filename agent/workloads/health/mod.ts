@@ -4,6 +4,7 @@
  * A copy that a move has started and that has no health check is on probation instead.
  */
 
+import { Mutex } from "async-mutex";
 import type { ContainerEngine, ContainerInfo } from "../../../runtime/engine.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { Semaphore, Slots } from "../../../runtime/lib/locks.ts";
@@ -121,7 +122,7 @@ class HealthWatch implements AsyncDisposable {
   #cancelTimer?: () => void;
   /** Controller that aborts the check in progress. An aborted check completes only after its processes have ended. */
   #check?: AbortController;
-  #checking: Promise<void> = Promise.resolve();
+  readonly #checking = new Mutex();
 
   constructor(
     readonly workload: Workload,
@@ -138,17 +139,13 @@ class HealthWatch implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort(new Error("the workload is no longer checked"));
     this.#cancelTimer?.();
-    await this.#checking;
+    await this.#checking.waitForUnlock();
     await this.#probe[Symbol.asyncDispose]?.();
   }
 
   /** Suspends the checks. Resolves once a check in progress has ended. Disposing of the result resumes the checks. */
   async hold(): Promise<Disposable> {
-    const released = Promise.withResolvers<void>();
-    const before = this.#checking;
-    this.#checking = before.then(() => released.promise);
-    await before;
-    return { [Symbol.dispose]: released.resolve };
+    return { [Symbol.dispose]: await this.#checking.acquire() };
   }
 
   #plan(): void {
@@ -164,7 +161,7 @@ class HealthWatch implements AsyncDisposable {
         if (this.#schedule.poll(nowMs)?.kind === "cancel") this.#check?.abort(new Error("timed out"));
       });
     }
-    this.#checking = this.#checking.then(() => this.#begin());
+    void this.#checking.runExclusive(() => this.#begin());
   }
 
   /** Waits for the semaphore, then runs a check. The wait does not count towards the check's timeout. */

@@ -3,9 +3,9 @@
  * (`packet_queue.ts`), until the workload's gate (`gate.ts`) finds that it listens (`port_probe.ts`). No connection passes through the agent.
  */
 
+import { Mutex } from "async-mutex";
 import type { RunCommand } from "../../lib/command.ts";
 import { reasonOf } from "../../lib/errors.ts";
-import { Semaphore } from "../../lib/locks.ts";
 import type { Log } from "../../lib/log.ts";
 import type { Subnet } from "../subnet.ts";
 import { type ForwardedActivity, Gate, type SleepGate } from "./gate.ts";
@@ -23,7 +23,7 @@ export class SleepGates {
   readonly #gates = new Map<string, Gate>();
   readonly #rules: SleepRules;
   readonly #log: Log;
-  readonly #lock = new Semaphore(1);
+  readonly #lock = new Mutex();
   #queue?: PacketQueue;
   #timer?: ReturnType<typeof setTimeout>;
   #isStarted = false;
@@ -66,7 +66,7 @@ export class SleepGates {
         this.#isStarted = false;
         clearTimeout(this.#timer);
         for (const gate of this.#gates.values()) gate[Symbol.dispose]();
-        await this.#lock.run(async () => await this.#queue?.[Symbol.asyncDispose]());
+        await this.#lock.runExclusive(async () => await this.#queue?.[Symbol.asyncDispose]());
       },
     };
   }
@@ -74,7 +74,7 @@ export class SleepGates {
   /** Restores the rules that another program has removed; returns whether it did. Throws `failed`. */
   async restore(): Promise<boolean> {
     await this.#tryUpdate();
-    return await this.#lock.run(async () => {
+    return await this.#lock.runExclusive(async () => {
       if (!this.#isStarted || this.#queue === undefined) return false;
       const wasDamaged = await this.#rules.restoreTable();
       if (wasDamaged) this.#sinceMs = performance.now();
@@ -102,7 +102,7 @@ export class SleepGates {
   #update(): Promise<void> {
     clearTimeout(this.#timer);
     this.#timer = undefined;
-    return this.#lock.run(async () => {
+    return this.#lock.runExclusive(async () => {
       if (!this.#isStarted) return;
       if (this.#gates.size > 0 && this.#queue === undefined) {
         await this.#rules.ensureQueueRules();

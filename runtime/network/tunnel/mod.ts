@@ -4,9 +4,9 @@
  * agent/network/tunnel/ decides who the peers are, and probes them with echo.ts.
  */
 
+import { Mutex } from "async-mutex";
 import { helperEnvironment, type RunCommand, runCommand } from "../../lib/command.ts";
 import { reasonOf } from "../../lib/errors.ts";
-import { Semaphore } from "../../lib/locks.ts";
 import type { Log } from "../../lib/log.ts";
 import { findProgram } from "../../lib/programs.ts";
 import { CheckSchedule, IDLE_CHECK_MS } from "../host_watch.ts";
@@ -44,7 +44,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
   readonly #options: KernelTunnelOptions;
   readonly #commands: Commands;
   readonly #drivers: Record<TunnelKind, TunnelDriver>;
-  readonly #lock = new Semaphore(1);
+  readonly #lock = new Mutex();
   readonly #schedule = new CheckSchedule(performance.now(), IDLE_CHECK_MS, MAX_REPAIR_PAUSE_MS);
   #supervision: DisposableStack | undefined;
   #plan: TunnelPlan | undefined;
@@ -74,7 +74,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     this.#supervision?.dispose();
-    await this.#lock.run(() => Promise.resolve());
+    await this.#lock.runExclusive(() => Promise.resolve());
   }
 
   #supervise(): DisposableStack {
@@ -99,7 +99,7 @@ export class KernelTunnel implements Tunnel, AsyncDisposable {
   async #reconcile({ isCheck }: { isCheck: boolean }): Promise<void> {
     const { log } = this.#options;
     this.#pending++;
-    await this.#lock.run(async () => {
+    await this.#lock.runExclusive(async () => {
       const plan = this.#plan!, isNew = plan !== this.#tried;
       if (!isNew && !isCheck) return;
       this.#tried = plan;

@@ -1,0 +1,34 @@
+import { setTimeout } from "node:timers/promises";
+import { Mutex } from "async-mutex";
+
+/** Serializes and coalesces runs of an operation: all calls during a run share the next run. */
+export class SharedRuns<T = void> {
+  readonly #work: () => Promise<T>;
+  readonly #intervalMs: number;
+  readonly #mutex = new Mutex();
+  #next?: Promise<T>;
+
+  /** `intervalMs` is the minimum time between the end of a run and the start of the next one. */
+  constructor(work: () => Promise<T>, { intervalMs = 0 } = {}) {
+    this.#work = work;
+    this.#intervalMs = intervalMs;
+  }
+
+  /** Requests a run. Returns the result, or throws the error, of the first run that starts after this call. */
+  run(): Promise<T> {
+    if (this.#next !== undefined) return this.#next;
+    this.#next = this.#mutex.runExclusive(() => {
+      this.#next = undefined;
+      return this.#work();
+    });
+    if (this.#intervalMs > 0) {
+      void this.#mutex.runExclusive(() => setTimeout(this.#intervalMs, undefined, { ref: false }));
+    }
+    return this.#next;
+  }
+
+  /** Waits for the runs that have been requested so far. Their errors go only to those who requested them. */
+  settled(): Promise<void> {
+    return this.#mutex.runExclusive(() => {});
+  }
+}
