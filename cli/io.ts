@@ -1,6 +1,7 @@
 import { dirname } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { makeDirectory, writeAtomically } from "../runtime/lib/files.ts";
+import { writeAll } from "../runtime/lib/streams.ts";
 import { CommandError, exitCode } from "./exit.ts";
 
 /**
@@ -45,8 +46,8 @@ export interface Io {
 /** Returns the {@linkcode Io} of the real process. */
 export function denoIo(): Io {
   return {
-    out: (text) => writeAll(Deno.stdout, text),
-    err: (text) => writeAll(Deno.stderr, text),
+    out: (text) => print(Deno.stdout, text),
+    err: (text) => print(Deno.stderr, text),
     stdin: () => Deno.stdin.readable,
     stdinIsTerminal: Deno.stdin.isTerminal(),
     stdoutIsTerminal: Deno.stdout.isTerminal(),
@@ -86,10 +87,10 @@ export function denoIo(): Io {
   };
 }
 
-async function writeAll(stream: typeof Deno.stdout, text: string | Uint8Array): Promise<void> {
-  let rest = typeof text === "string" ? new TextEncoder().encode(text) : text;
+async function print(stream: typeof Deno.stdout, text: string | Uint8Array): Promise<void> {
+  const bytes = typeof text === "string" ? new TextEncoder().encode(text) : text;
   try {
-    while (rest.length > 0) rest = rest.subarray(await stream.write(rest));
+    await writeAll(stream, bytes);
   } catch (error) {
     if (!(error instanceof Deno.errors.BrokenPipe)) {
       throw new CommandError(`Cannot write the output: ${(error as Error).message}`, exitCode.failed, {

@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { writeAll } from "../../runtime/lib/streams.ts";
 import { freePort } from "../../tests/support/free_port.ts";
 import { until } from "../../tests/support/until.ts";
 import { pair } from "./hop/test_node.ts";
 import { latin1Bytes } from "./http1/bytes.ts";
-import { writeAll } from "./io/conn.ts";
 import { APP, withSession } from "./testing/http2.ts";
 import { appRoute, proxyTo, RawConnection, TestUpstream } from "./testing/support.ts";
 

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { writeAll } from "../../runtime/lib/streams.ts";
 import { freePort } from "../../tests/support/free_port.ts";
 import { until } from "../../tests/support/until.ts";
 import { local, TestNode } from "./hop/test_node.ts";
@@ -13,7 +14,6 @@ import {
   Setting,
 } from "./http2/frames.ts";
 import { encodeFields } from "./http2/hpack.ts";
-import { writeAll } from "./io/conn.ts";
 import { DEFAULT_LIMITS, type ProxyLimits, workerLimits } from "./limits.ts";
 import { RawConnection, TestUpstream } from "./testing/support.ts";
 import type { Route, Upstream } from "./types.ts";

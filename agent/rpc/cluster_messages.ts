@@ -13,6 +13,7 @@ import {
   ClusterMessageSchema,
   ErrorResponseSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 
 /**
  * Wraps a message in a `ClusterMessage`, the envelope of gossip queries and responses, and encodes it. The original agent, written
@@ -67,7 +68,7 @@ export function decodeClusterMessage(payload: Uint8Array): ClusterMessage | Erro
   try {
     return fromBinary(ClusterMessageSchema, payload);
   } catch (cause) {
-    return new Error(`Cannot read a cluster message: ${cause instanceof Error ? cause.message : cause}`, {
+    return new Error(`Cannot read a cluster message: ${reasonOf(cause)}`, {
       cause,
     });
   }

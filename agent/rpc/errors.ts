@@ -3,6 +3,7 @@ import { ExecStartFailureSchema } from "../../proto/gen/hypercore/v1/workload_pb
 import { ExecStartError } from "../../runtime/io/exec_error.ts";
 import { diskFull, isDiskFull, RuntimeError, type RuntimeErrorCode } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import { mapError } from "../../runtime/lib/streams.ts";
 
 const CODES: Readonly<Record<RuntimeErrorCode, Code>> = {
   invalid: Code.InvalidArgument,
@@ -50,19 +51,14 @@ export function translateErrors(log: Log): Interceptor {
     try {
       const response = await next(request);
       if (!response.stream) return response;
-      return { ...response, message: translated(response.message, log) };
+      return {
+        ...response,
+        message: mapError(response.message, (error) => toConnectError(error, log)),
+      };
     } catch (error) {
       throw toConnectError(error, log);
     }
   };
-}
-
-async function* translated<T>(messages: AsyncIterable<T>, log: Log): AsyncGenerator<T> {
-  try {
-    yield* messages;
-  } catch (error) {
-    throw toConnectError(error, log);
-  }
 }
 
 /**

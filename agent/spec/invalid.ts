@@ -1,4 +1,5 @@
 import { RuntimeError } from "../../runtime/lib/errors.ts";
+import { excerpt } from "../../runtime/lib/text.ts";
 
 /** Bounds of a number in a request. */
 interface Range {
@@ -32,5 +33,5 @@ export function invalid(field: string, value: string, reason: string): RuntimeEr
 
 /** Truncates external text and replaces its control characters, for a single-line message. */
 function printable(text: string): string {
-  return text.slice(0, 100).replace(/\p{Cc}/gu, "?");
+  return excerpt(text, 100);
 }

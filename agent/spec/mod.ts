@@ -8,6 +8,7 @@ import type { Job, VmSpawnRequest } from "../../proto/gen/cluster/services/api/c
 import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
+import { excerpt } from "../../runtime/lib/text.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
 import { type ContainerOptions, parseContainerOptions, parseEnv } from "./container_options.ts";
 import { parseDomain } from "./domain.ts";
@@ -371,7 +372,7 @@ function mountsOf({ mounts }: VmSpawnRequest): WorkloadSpec["mounts"] {
   try {
     return parseMounts(mounts);
   } catch (error) {
-    const reason = reasonOf(error).slice(0, MAX_REASON_LENGTH).replace(/\p{Cc}/gu, "?");
+    const reason = excerpt(reasonOf(error), MAX_REASON_LENGTH);
     throw new RuntimeError("invalid", `Cannot accept mounts: ${reason}`);
   }
 }

@@ -1,4 +1,5 @@
 import type { Command, CommandUnknownOpts } from "@commander-js/extra-typings";
+import { shellWord } from "../../runtime/lib/text.ts";
 
 /** Shells with a completion script. */
 export type Shell = "bash" | "zsh" | "fish";
@@ -82,11 +83,11 @@ function bash(entries: readonly Entry[]): string {
     const values = entry.flags.filter(({ takesValue }) => takesValue).map(({ name, kind = "" }) =>
       `${name}=${kind}`
     );
-    return `    ${quote(entry.path)}) kind=${entry.kind ?? ""} verbs=${quote(commands)} flags=${
-      quote(`${flags} --help`)
-    }\n      values=${quote(values.join(" "))} ;;`;
+    return `    ${shellWord(entry.path)}) kind=${entry.kind ?? ""} verbs=${shellWord(commands)} flags=${
+      shellWord(`${flags} --help`)
+    }\n      values=${shellWord(values.join(" "))} ;;`;
   });
-  const paths = entries.filter(({ path }) => path !== "").map(({ path }) => quote(path)).join(" | ");
+  const paths = entries.filter(({ path }) => path !== "").map(({ path }) => shellWord(path)).join(" | ");
   return `_hypercore() {
   local line=\${COMP_LINE:0:$COMP_POINT} called= word kind= verbs= flags= values= choices=
   local current=\${line##*[[:space:]]} previous=\${COMP_WORDS[COMP_CWORD-1]}
@@ -125,14 +126,16 @@ function fish(entries: readonly Entry[]): string {
       ? "__fish_use_subcommand"
       : path.split(" ").map((word) => `__fish_seen_subcommand_from ${word}`).join("; and ") +
         (names === "" ? "" : `; and not __fish_seen_subcommand_from ${names}`);
-    if (kind !== undefined) lines.push(`complete -c hypercore -n ${quote(condition)}${fishValues(kind)}`);
+    if (kind !== undefined) lines.push(`complete -c hypercore -n ${shellWord(condition)}${fishValues(kind)}`);
     for (const { name, description } of commands) {
-      lines.push(`complete -c hypercore -n ${quote(condition)} -a ${name} -d ${quote(description)}`);
+      lines.push(`complete -c hypercore -n ${shellWord(condition)} -a ${name} -d ${shellWord(description)}`);
     }
     for (const { name, description, takesValue, kind } of flags) {
       const value = takesValue ? `${kind === "files" ? " -r" : " -x"}${fishValues(kind)}` : "";
       lines.push(
-        `complete -c hypercore -n ${quote(condition)} -l ${name.slice(2)}${value} -d ${quote(description)}`,
+        `complete -c hypercore -n ${shellWord(condition)} -l ${name.slice(2)}${value} -d ${
+          shellWord(description)
+        }`,
       );
     }
   }
@@ -145,9 +148,5 @@ function fish(entries: readonly Entry[]): string {
  */
 function fishValues(kind: string | undefined): string {
   if (kind === undefined) return "";
-  return kind === "files" ? " -F" : ` -a ${quote(`(hypercore names ${kind} 2>/dev/null)`)}`;
-}
-
-function quote(text: string): string {
-  return `'${text.replaceAll("'", `'\\''`)}'`;
+  return kind === "files" ? " -F" : ` -a ${shellWord(`(hypercore names ${kind} 2>/dev/null)`)}`;
 }

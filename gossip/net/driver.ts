@@ -1,5 +1,6 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { Log } from "../../runtime/lib/log.ts";
+import { writeAll } from "../../runtime/lib/streams.ts";
 import { DecodeError } from "../codec/error.ts";
 import type { StreamMessage, StreamReader } from "../codec/stream.ts";
 import type { Endpoint } from "../endpoint.ts";
@@ -311,11 +312,6 @@ export class ByteBudget {
   give(bytes: number): void {
     this.#left += bytes;
   }
-}
-
-/** Writes all bytes. Repeats the write if the stream accepts only a part of them. */
-export async function writeAll(stream: ByteStream, bytes: Uint8Array): Promise<void> {
-  for (let at = 0; at < bytes.length;) at += await stream.write(bytes.subarray(at));
 }
 
 /** Closes `stream` when `signal` aborts or the returned object is disposed of. */

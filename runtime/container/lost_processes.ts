@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
+import { signalProcess } from "../lib/command.ts";
 import { directories, exists, isDirectory, removeAll } from "../lib/files.ts";
 
 /** Directory of the shims' sockets in containerd 1.6 to 2.x, independent of its configuration. */
@@ -62,7 +63,7 @@ export async function endLostProcesses(
   for (const shim of shims) {
     // Kills the descendants too: a runtime process started by the shim would otherwise continue to create the container.
     const pids = [shim.pid, ...await descendants(shim.pid)];
-    for (const pid of pids) kill(pid);
+    for (const pid of pids) signalProcess(pid, "SIGKILL");
   }
   await removeShimSocket(owner.client, id);
   const isOurs = options.isOurs || shims.length > 0 || await isDirectory(state);
@@ -179,7 +180,7 @@ export async function removeCgroup(path: string): Promise<void> {
     let failure: unknown;
     for (const group of groups) {
       for (const pid of (await readIfThere(`${group}/cgroup.procs`)).split("\n")) {
-        if (pid !== "") kill(Number(pid));
+        if (pid !== "") signalProcess(Number(pid), "SIGKILL");
       }
       try {
         await Deno.remove(group);
@@ -231,12 +232,4 @@ export async function readIfThere(path: string): Promise<string> {
 function hasEnded(error: unknown): boolean {
   return error instanceof Deno.errors.NotFound ||
     (error instanceof Error && /os error (3|19|95)\b/.test(error.message));
-}
-
-function kill(pid: number): void {
-  try {
-    Deno.kill(pid, "SIGKILL");
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
 }

@@ -7,7 +7,7 @@ import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import { untilDone } from "../containerd/retries.ts";
 import { runCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { isUncertain, RuntimeError } from "../lib/errors.ts";
 import { GUEST_SYNC_MS, type VirtualMachines } from "../vm/mod.ts";
 import { type EngineContext, findTask, isAlive } from "./context.ts";
 import { endLostProcesses } from "./lost_processes.ts";
@@ -134,7 +134,7 @@ export async function endTask(context: TaskContext, id: string, options: EndTask
         return;
       } catch (error) {
         if (isNotFound(error)) return;
-        if (isFatal(error)) throw error;
+        if (isUncertain(error)) throw error;
         failure = error;
       }
     }
@@ -271,16 +271,8 @@ async function tolerate(call: Promise<unknown>): Promise<void> {
   try {
     await call;
   } catch (error) {
-    if (isFatal(error)) throw error;
+    if (isUncertain(error)) throw error;
   }
-}
-
-/**
- * Reports whether an error is independent of the task's state, for example because containerd is unreachable. Other errors can mean
- * that the task has already ended.
- */
-function isFatal(error: unknown): boolean {
-  return !(error instanceof RuntimeError) || ["unavailable", "canceled", "timeout"].includes(error.code);
 }
 
 /**

@@ -15,6 +15,7 @@ import { Snapshots } from "../../proto/gen/containerd/services/snapshots/v1/snap
 import { Tasks } from "../../proto/gen/containerd/services/tasks/v1/tasks_pb.ts";
 import { Version } from "../../proto/gen/containerd/services/version/v1/version_pb.ts";
 import { type Http2Call, Http2Link, requestOver } from "../http2_link.ts";
+import { mapError } from "../lib/streams.ts";
 import { describeCall, type FailedCall, runtimeErrorFromConnect } from "./errors.ts";
 
 /** Default deadline of a unary call, milliseconds. */
@@ -138,23 +139,12 @@ function containerdTransport(inner: Transport, options: { socket: string; timeou
       const call = { what: describeCall(method, undefined), signal };
       try {
         const response = await inner.stream(method, signal, timeoutMs, header, input, contextValues);
-        return { ...response, message: translated(response.message, (error) => translate(error, call)) };
+        return { ...response, message: mapError(response.message, (error) => translate(error, call)) };
       } catch (error) {
         throw translate(error, call);
       }
     },
   };
-}
-
-async function* translated<T>(
-  messages: AsyncIterable<T>,
-  translate: (error: unknown) => Error,
-): AsyncIterable<T> {
-  try {
-    yield* messages;
-  } catch (error) {
-    throw translate(error);
-  }
 }
 
 /** Connection to containerd's socket. The first call establishes it; after a loss, the next call reconnects. */

@@ -2,6 +2,7 @@ import { spawn } from "node:child_process";
 import { closeSync, openSync, readdirSync } from "node:fs";
 import process from "node:process";
 import { setTimeout as delay } from "node:timers/promises";
+import { signalProcess } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { makeDirectory, overwriteFile } from "../lib/files.ts";
 
@@ -206,14 +207,6 @@ function containerdProcess(pid: number, ended: Promise<void>): ContainerdProcess
       return hasEnded;
     },
   };
-}
-
-function signalProcess(pid: number, signal: Deno.Signal): void {
-  try {
-    Deno.kill(pid, signal);
-  } catch (error) {
-    if (!(error instanceof Deno.errors.NotFound)) throw error;
-  }
 }
 
 export async function readIfThere(path: string): Promise<string | undefined> {

@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { backoffMs } from "../lib/backoff.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 import { retry } from "../lib/retry.ts";
 import type { ContainerdClient } from "./client.ts";
 
@@ -43,9 +43,7 @@ export async function probe(client: ContainerdClient, signal?: AbortSignal): Pro
   try {
     return (await client.version.version({}, { signal, timeoutMs: PROBE_TIMEOUT_MS })).version;
   } catch (error) {
-    if (error instanceof RuntimeError && (error.code === "unavailable" || error.code === "timeout")) {
-      return undefined;
-    }
+    if (isUnreachable(error)) return undefined;
     throw error;
   }
 }

@@ -2,7 +2,8 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { WindowSize } from "../engine.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { sleep } from "../lib/async.ts";
+import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 
 /** Delay between retries of a failed containerd call, in milliseconds. */
 const RETRY_MS = 200;
@@ -41,9 +42,7 @@ export class TaskProcess {
         return reply.exitStatus;
       } catch (error) {
         if (isNotFound(error)) return this.#exitCodes?.get(this.containerId) ?? LOST_EXIT_CODE;
-        const passing = error instanceof RuntimeError &&
-          (error.code === "unavailable" || error.code === "timeout");
-        if (!passing || signal.aborted) throw error;
+        if (!isUnreachable(error) || signal.aborted) throw error;
       }
       await pause(RETRY_MS, signal);
     }
@@ -117,18 +116,8 @@ export class TaskProcess {
 
 /** Resolves after a delay. Throws `canceled` if the signal aborts first. */
 export function pause(ms: number, signal: AbortSignal): Promise<void> {
-  const canceled = () => new RuntimeError("canceled", "Cannot wait: canceled", { cause: signal.reason });
-  if (signal.aborted) return Promise.reject(canceled());
-  return new Promise((resolve, reject) => {
-    const abort = () => {
-      clearTimeout(timer);
-      reject(canceled());
-    };
-    const timer = setTimeout(() => {
-      signal.removeEventListener("abort", abort);
-      resolve();
-    }, ms);
-    signal.addEventListener("abort", abort, { once: true });
+  return sleep(ms, signal).catch((cause) => {
+    throw new RuntimeError("canceled", "Cannot wait: canceled", { cause });
   });
 }
 

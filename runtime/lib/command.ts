@@ -151,3 +151,12 @@ async function writeAll(stream: WritableStream<Uint8Array>, text: string): Promi
     if (!(error instanceof Deno.errors.BrokenPipe)) throw error;
   }
 }
+
+/** Sends a signal to a process, unless that has already ended. */
+export function signalProcess(pid: number, signal: Deno.Signal): void {
+  try {
+    Deno.kill(pid, signal);
+  } catch (error) {
+    if (!(error instanceof Deno.errors.NotFound)) throw error;
+  }
+}

@@ -44,3 +44,13 @@ export function isDiskFull(error: unknown): boolean {
 export function diskFull(action: string): RuntimeError {
   return new RuntimeError("exhausted", `Cannot ${action}: ${DISK_FULL}`);
 }
+
+/** Reports whether a call got no answer, because its peer is unreachable or too slow. It may nevertheless have been processed. */
+export function isUnreachable(error: unknown): boolean {
+  return error instanceof RuntimeError && (error.code === "unavailable" || error.code === "timeout");
+}
+
+/** Reports whether a failed call has left its outcome unknown, as opposed to being refused. */
+export function isUncertain(error: unknown): boolean {
+  return !(error instanceof RuntimeError) || error.code === "canceled" || isUnreachable(error);
+}

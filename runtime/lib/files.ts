@@ -4,6 +4,7 @@ import { allDone } from "./async.ts";
 import { runCommand } from "./command.ts";
 import { reasonOf, RuntimeError } from "./errors.ts";
 import { Semaphore } from "./locks.ts";
+import { writeAll } from "./streams.ts";
 
 /** Maximum number of files and directories that are synced one by one. */
 export const MAX_SINGLE_SYNCS = 256;
@@ -153,11 +154,6 @@ export async function allocateFile(path: string, bytes: number, signal?: AbortSi
   if (code === 0) return true;
   if (/not supported|unsupported/i.test(stderr)) return false;
   throw new RuntimeError("failed", `Cannot allocate "${path}": ${stderr.trim()}`);
-}
-
-/** Writes all bytes to a file or connection, whose `write` may accept only a part. */
-export async function writeAll(target: Pick<Deno.FsFile, "write">, bytes: Uint8Array): Promise<void> {
-  for (let rest = bytes; rest.length > 0;) rest = rest.subarray(await target.write(rest));
 }
 
 /** Reports whether a path leads to a file or directory. Throws if that cannot be determined, for example without permission. */

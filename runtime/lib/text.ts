@@ -27,3 +27,13 @@ export function endpointsOf(
 ): string {
   return `${socket.localAddress} ${socket.remoteAddress} ${socket.remotePort}`;
 }
+
+/** Returns the start of an untrusted text for a message, with `?` for each control character. */
+export function excerpt(text: string, maxLength: number): string {
+  return text.slice(0, maxLength).replace(/\p{Cc}/gu, "?");
+}
+
+/** Orders texts by their UTF-16 code units, and therefore alike on all nodes, whatever their locale. */
+export function compareTexts(a: string, b: string): number {
+  return a < b ? -1 : a > b ? 1 : 0;
+}

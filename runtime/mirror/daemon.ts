@@ -4,9 +4,9 @@ import { readdir } from "node:fs/promises";
 import { setTimeout as delay } from "node:timers/promises";
 import { readIfThere } from "../container/lost_processes.ts";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
-import { helperEnvironment } from "../lib/command.ts";
+import { helperEnvironment, signalProcess } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { ignoreMissing, removeAll } from "../lib/files.ts";
+import { removeAll } from "../lib/files.ts";
 import type { CopyContext } from "./context.ts";
 
 /** The program of all daemons. */
@@ -145,11 +145,7 @@ export class Daemon {
   /** Sends a signal, if the daemon runs. */
   async signal(signal: Deno.Signal): Promise<void> {
     const running = await this.process();
-    try {
-      if (running !== undefined) Deno.kill(running.pid, signal);
-    } catch (error) {
-      ignoreMissing(error);
-    }
+    if (running !== undefined) signalProcess(running.pid, signal);
   }
 
   /** Stops the daemon until SIGCONT. */

@@ -5,7 +5,8 @@ import { type FileHandle, open } from "node:fs/promises";
 import { dirname } from "node:path";
 import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { exists, removeAll, syncDirectory, syncFile, writeAll } from "../lib/files.ts";
+import { exists, removeAll, syncDirectory, syncFile } from "../lib/files.ts";
+import { writeAll } from "../lib/streams.ts";
 import { run } from "./context.ts";
 import {
   BLOCK_BYTES,

@@ -3,7 +3,7 @@ import { existsSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { loopDevices } from "../../tests/support/disk.ts";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
-import { writeAll } from "../lib/files.ts";
+import { writeAll } from "../lib/streams.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { run } from "./context.ts";
 import { BLOCK_BYTES, type HolderState, type Peer } from "./contract.ts";

@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { writeAll } from "../lib/files.ts";
+import { writeAll } from "../lib/streams.ts";
 import { BLOCK_BYTES } from "./contract.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 

@@ -1,6 +1,6 @@
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { writeAll } from "../lib/files.ts";
+import { writeAll } from "../lib/streams.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
 /** Timeout of a command, milliseconds. */

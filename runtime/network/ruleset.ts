@@ -9,7 +9,7 @@ import { DOCKER_RESOLVER } from "./docker_resolver.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
-import type { EgressRule, NetworkRules, PortRange } from "./rules.ts";
+import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
 import type { Subnet } from "./subnet.ts";
 import { IS_ADMITTED, IS_PRIVATE } from "./tables.ts";
 import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
@@ -481,5 +481,5 @@ function egressText({ cidr, protocol, ports }: EgressRule): string {
 }
 
 function portSet(ports: readonly PortRange[]): string {
-  return `{ ${ports.map(({ from, to }) => from === to ? `${from}` : `${from}-${to}`).join(", ")} }`;
+  return `{ ${formatPorts(ports)} }`;
 }

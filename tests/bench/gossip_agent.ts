@@ -11,10 +11,11 @@ import { Endpoint } from "../../gossip/endpoint.ts";
 import type { Profile } from "../../gossip/memberlist/config.ts";
 import { createSerf } from "../../gossip/mod.ts";
 import { SocketTransport } from "../../gossip/net/socket_transport.ts";
-import { exchange, readMessage, writeAll } from "../../gossip/net/driver.ts";
+import { exchange, readMessage } from "../../gossip/net/driver.ts";
 import type { ByteStream } from "../../gossip/net/transport.ts";
 import { seededRandom } from "../../gossip/random.ts";
 import { freshCoordinate } from "../../gossip/serf/coordinates.ts";
+import { writeAll } from "../../runtime/lib/streams.ts";
 
 /**
  * Measures the cost of one agent in a large cluster: a separate process with the production driver and

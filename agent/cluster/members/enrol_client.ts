@@ -19,6 +19,7 @@ import {
   inRole,
   isSame,
   peerCertificate,
+  proveKey,
   transcriptHash,
 } from "../peer/handshake/transcript.ts";
 import { PROTOCOL } from "../peer/handshake/dial.ts";
@@ -28,7 +29,6 @@ import {
   ENROL_TIMEOUT_MS,
   type EnrolRefusal,
   MAX_RESPONSE_BYTES,
-  proveToken,
   readFrame,
   writeFrame,
 } from "./enrol_protocol.ts";
@@ -120,7 +120,7 @@ export async function requestEnrolment(
       keysVersion: keysId.version,
       keysDigest: keysId.digest,
       identity: identity.prove(inRole("client", transcript)),
-      ...token !== undefined && { tokenId: token.id, tokenProof: proveToken(key!, "client", transcript) },
+      ...token !== undefined && { tokenId: token.id, tokenProof: proveKey(key!, "client", transcript) },
     };
     writeFrame(socket, toBinary(EnrolRequestSchema, create(EnrolRequestSchema, request)));
     const bytes = await readFrame(socket, { maxBytes: MAX_RESPONSE_BYTES, signal: bounds });
@@ -130,7 +130,7 @@ export async function requestEnrolment(
     if (response.refusal !== "") throw refusalOf(response, isIdentified);
     const isProved = key === undefined
       ? isMember(response.nodeId)
-      : isSame(response.tokenProof, proveToken(key, "server", transcript));
+      : isSame(response.tokenProof, proveKey(key, "server", transcript));
     if (isProved && isIdentified && response.subnetError !== "") {
       throw new NoSubnetError(response.subnetError);
     }

@@ -1,7 +1,5 @@
-import { createHmac } from "node:crypto";
 import { once } from "node:events";
 import type { TLSSocket } from "node:tls";
-import { inRole, type Role } from "../peer/handshake/transcript.ts";
 
 /** Maximum size of an enrolment request, bytes. It contains a proof of identity and a few short fields. */
 export const MAX_REQUEST_BYTES = 32_768;
@@ -24,11 +22,6 @@ export const ENROL_REFUSALS = {
 
 /** Reason for which a member refuses to enrol a node. */
 export type EnrolRefusal = keyof typeof ENROL_REFUSALS;
-
-/** Returns the HMAC that proves possession of a join token, bound to one connection. */
-export function proveToken(key: Uint8Array, role: Role, transcript: Uint8Array): Uint8Array {
-  return new Uint8Array(createHmac("sha256", key).update(inRole(role, transcript)).digest());
-}
 
 const LENGTH_BYTES = 4;
 

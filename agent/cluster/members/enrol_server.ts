@@ -10,18 +10,20 @@ import { FORMATS } from "../../../runtime/lib/formats.ts";
 import { plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { excerpt } from "../../../runtime/lib/text.ts";
 import {
   exportedBinding,
   type IdentityProver,
   inRole,
   isSame,
+  proveKey,
   transcriptHash,
 } from "../peer/handshake/transcript.ts";
 import type { Instance } from "../peer/instances.ts";
 import type { RecordStore } from "../records/records.ts";
 import { toWire } from "../records/wire.ts";
 import type { SubnetRecords } from "../subnets/subnet_records.ts";
-import { type EnrolRefusal, MAX_REQUEST_BYTES, proveToken, readFrame, writeFrame } from "./enrol_protocol.ts";
+import { type EnrolRefusal, MAX_REQUEST_BYTES, readFrame, writeFrame } from "./enrol_protocol.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import type { EnrolledNodes, Joiner } from "./enrolled_nodes.ts";
 import type { Enrollers } from "./enrollers.ts";
@@ -134,10 +136,10 @@ export class EnrolServer {
     const { enrolled, subnets, log } = this.#options;
     if (enrolled.isDenied(joiner.id)) return "denied";
     if (tokenId === "") return enrolled.isMember(joiner.id) ? {} : "not-enrolled";
-    const isProved = (key: Uint8Array) => isSame(tokenProof, proveToken(key, "client", transcript));
+    const isProved = (key: Uint8Array) => isSame(tokenProof, proveKey(key, "client", transcript));
     const key = enrolled.provedKey(tokenId, isProved);
     if (key === undefined) return "token";
-    const proved = { tokenProof: proveToken(key, "server", transcript) };
+    const proved = { tokenProof: proveKey(key, "server", transcript) };
     const admit = async () => await enrolled.redeem(tokenId, { joiner, isProved }) !== undefined;
     try {
       if (!await (subnet ? subnets.assign(joiner.id, { request: subnet, admit }) : admit())) return "token";
@@ -156,5 +158,5 @@ export class EnrolServer {
 
 /** Truncates text of a node that may be a stranger, and replaces its control characters. */
 function printable(text: string): string {
-  return text.slice(0, MAX_NAME_LENGTH).replace(/\p{Cc}/gu, "?");
+  return excerpt(text, MAX_NAME_LENGTH);
 }

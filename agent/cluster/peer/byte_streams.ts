@@ -1,7 +1,7 @@
 import { randomBytes } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { writeAll } from "../../proxy/io/conn.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { type PeerCertificate, SERVER_NAME } from "./certificate.ts";
 import { connectionReason, unreachable } from "./errors.ts";
 import { DIAL_TIMEOUT_MS, type PeerAddress, PROTOCOL } from "./handshake/dial.ts";

@@ -8,6 +8,7 @@ import {
 } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { mapError } from "../../../runtime/lib/streams.ts";
 import { errorOfCall, unreachable } from "./errors.ts";
 import type { PeerAddress } from "./handshake/dial.ts";
 import type { IdentityProver } from "./handshake/transcript.ts";
@@ -121,7 +122,7 @@ export class PeerClients implements AsyncDisposable {
             const question = await Array.fromAsync(input);
             response = await this.#again(nodeId, (transport) => call(transport, iterate(question)));
           } else response = await call(this.#find(nodeId), input);
-          return { ...response, message: translated(response.message, translate) };
+          return { ...response, message: mapError(response.message, translate) };
         } catch (error) {
           throw translate(error);
         }
@@ -219,15 +220,4 @@ function isKeyGone(error: unknown): boolean {
 
 async function* iterate<T>(messages: readonly T[]): AsyncGenerator<T> {
   yield* messages;
-}
-
-async function* translated<T>(
-  messages: AsyncIterable<T>,
-  translate: (error: unknown) => Error,
-): AsyncGenerator<T> {
-  try {
-    yield* messages;
-  } catch (error) {
-    throw translate(error);
-  }
 }

@@ -1,4 +1,5 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { excerpt } from "../../../runtime/lib/text.ts";
 import { isSecretName, SECRET_NAME_RULE, SECRET_PREFIX, secretKey } from "../../spec/secrets.ts";
 import type { Records } from "../records/records.ts";
 
@@ -59,5 +60,5 @@ export class SecretRecords {
 }
 
 function printable(text: string): string {
-  return text.slice(0, 64).replace(/\p{Cc}/gu, "?");
+  return excerpt(text, 64);
 }

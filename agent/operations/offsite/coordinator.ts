@@ -218,10 +218,10 @@ export function isDue(
 ): boolean {
   const { attemptAtMs, failures } = progress;
   const everyMs = everySeconds * 1000;
-  const [sinceMs, waitMs] = setAtMs > attemptAtMs ? [setAtMs, FIRST_BACKUP_MS] : [
-    attemptAtMs,
-    failures === 0 ? everyMs : backoffMs(failures - 1, { firstMs: BACKUP_RETRY_MS, maxMs: everyMs }),
-  ];
+  const pauseMs = failures === 0
+    ? everyMs
+    : backoffMs(failures - 1, { firstMs: BACKUP_RETRY_MS, maxMs: everyMs });
+  const [sinceMs, waitMs] = setAtMs > attemptAtMs ? [setAtMs, FIRST_BACKUP_MS] : [attemptAtMs, pauseMs];
   // A time in the future comes from a clock that was ahead.
   return Math.abs(nowMs - Number(sinceMs)) >= waitMs;
 }

@@ -1,5 +1,5 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { writeAll } from "../io/conn.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { Handshake, HandshakeSide, HandshakeStep, HopProver } from "../types.ts";
 
 /** Size of the length (big-endian) that precedes each message of a handshake, bytes. It also limits the size of a message. */

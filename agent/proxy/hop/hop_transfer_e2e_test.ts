@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { until } from "../../../tests/support/until.ts";
-import { writeAll } from "../io/conn.ts";
 import { RawConnection, TestUpstream } from "../testing/support.ts";
 import { pair } from "./test_node.ts";
 

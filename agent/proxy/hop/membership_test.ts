@@ -1,10 +1,10 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import tls from "node:tls";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { until } from "../../../tests/support/until.ts";
 import { testIdentity } from "../../cluster/peer/handshake/test_identity.ts";
-import { writeAll } from "../io/conn.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";
 import type { Handshake, HopProver } from "../types.ts";
 import { shakeHands } from "./handshake.ts";

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { until } from "../../../tests/support/until.ts";
 import { BufferPool } from "../io/buffers.ts";
-import { closeQuietly, writeAll } from "../io/conn.ts";
+import { closeQuietly } from "../io/conn.ts";
 import { Deadlines } from "../io/deadlines.ts";
 import { DEFAULT_LIMITS } from "../limits.ts";
 import { echo, exchangeRaw, RawConnection, TestUpstream } from "../testing/support.ts";

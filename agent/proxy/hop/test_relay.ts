@@ -1,4 +1,5 @@
-import { closeQuietly, writeAll } from "../io/conn.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
+import { closeQuietly } from "../io/conn.ts";
 
 const BUFFER_BYTES = 65_536;
 

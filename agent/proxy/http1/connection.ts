@@ -1,7 +1,8 @@
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import type { MuxStream } from "../hop/mux/stream.ts";
 import { HttpError, malformed } from "../http_error.ts";
-import { writeAll, type WriteHalf } from "../io/conn.ts";
+import type { WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import { ChunkingSink, ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { writeAll } from "../io/conn.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { echo, exchangeRaw, proxyTo, RawConnection, TestUpstream } from "../testing/support.ts";
 
 const GET = "GET / HTTP/1.1\r\nHost: app.test\r\n\r\n";

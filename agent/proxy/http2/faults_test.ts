@@ -1,8 +1,8 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import http2 from "../../../runtime/deno/http2.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { until } from "../../../tests/support/until.ts";
-import { writeAll } from "../io/conn.ts";
 import { answering, answerOf, APP, curl, eventuallyIdle, SHORT, withSession } from "../testing/http2.ts";
 import { proxyTo, TestUpstream } from "../testing/support.ts";
 

@@ -1,5 +1,6 @@
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { joinBytes } from "../http1/bytes.ts";
-import { writeAll, type WriteHalf } from "../io/conn.ts";
+import type { WriteHalf } from "../io/conn.ts";
 import type { Source } from "../io/source.ts";
 import type { ProxyLimits } from "../limits.ts";
 import {

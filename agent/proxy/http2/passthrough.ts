@@ -1,9 +1,10 @@
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { joinBytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 import type { Connection } from "../io/accepting.ts";
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "../io/buffers.ts";
-import { writeAll, type WriteHalf } from "../io/conn.ts";
+import type { WriteHalf } from "../io/conn.ts";
 import type { Watched } from "../io/deadlines.ts";
 import type { Source } from "../io/source.ts";
 import type { UpstreamConnection } from "../upstream/pool.ts";

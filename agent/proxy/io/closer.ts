@@ -1,10 +1,11 @@
 import { endpointsOf, SocketScan } from "../../../runtime/deno/socket_scan.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { MuxStream } from "../hop/mux/stream.ts";
 import type { ProxyLimits } from "../limits.ts";
 import { type Place, Shares } from "./shares.ts";
 import type { Counters } from "../telemetry/counters.ts";
-import { addressOf, closeQuietly, isSecure, writeAll, type WriteHalf } from "./conn.ts";
+import { addressOf, closeQuietly, isSecure, type WriteHalf } from "./conn.ts";
 import type { Deadlines, Watched } from "./deadlines.ts";
 
 /**

@@ -16,12 +16,6 @@ export function addressOf(end: Deno.Addr): string {
   return plainAddress((end as Deno.NetAddr).hostname);
 }
 
-/** Writes all bytes, with as many writes as necessary. */
-export async function writeAll(conn: Pick<Conn, "write">, bytes: Uint8Array): Promise<void> {
-  let written = await conn.write(bytes);
-  while (written < bytes.length) written += await conn.write(bytes.subarray(written));
-}
-
 /** Closes a resource; has no effect if it is already closed. */
 export function closeQuietly(resource: { close(): void }): void {
   try {

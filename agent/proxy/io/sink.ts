@@ -1,6 +1,7 @@
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { latin1Bytes } from "../http1/bytes.ts";
 import type { BufferPool } from "./buffers.ts";
-import { writeAll, type WriteHalf } from "./conn.ts";
+import type { WriteHalf } from "./conn.ts";
 
 /** Destination of a body. Methods return a promise if the caller must wait for the receiver (backpressure), otherwise undefined. */
 export interface ContentSink {

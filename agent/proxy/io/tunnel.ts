@@ -1,5 +1,6 @@
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { LARGE_BUFFER_BYTES, SMALL_BUFFER_BYTES } from "./buffers.ts";
-import { writeAll, type WriteHalf } from "./conn.ts";
+import type { WriteHalf } from "./conn.ts";
 import type { Source } from "./source.ts";
 
 export interface TunnelEnd {

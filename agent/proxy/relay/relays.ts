@@ -1,8 +1,9 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { WorkerContext } from "../context.ts";
 import { isPeerFailure } from "../io/accepting.ts";
 import type { BufferPool } from "../io/buffers.ts";
-import { closeQuietly, type Conn, writeAll } from "../io/conn.ts";
+import { closeQuietly, type Conn } from "../io/conn.ts";
 import { isWithin } from "../io/deadlines.ts";
 import { type Balancer, type Load, readmit } from "../routing/balancer.ts";
 import { type Holder, type Occupant, Shares } from "../io/shares.ts";

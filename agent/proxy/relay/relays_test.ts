@@ -3,11 +3,12 @@ import { Buffer } from "node:buffer";
 import { once } from "node:events";
 import { type AddressInfo, createServer } from "node:net";
 import { seededRandom } from "../../../gossip/random.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { RelayTarget } from "../types.ts";
 import { local, TestNode, type TestNodeOptions } from "../hop/test_node.ts";
-import { closeQuietly, writeAll } from "../io/conn.ts";
+import { closeQuietly } from "../io/conn.ts";
 import { CuttingRelay } from "../testing/cutting_relay.ts";
 import { exchangeRaw, RawConnection, socketsOf, TestUpstream } from "../testing/support.ts";
 

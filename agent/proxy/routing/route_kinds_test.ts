@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { SEED } from "../../../tests/support/seed.ts";
 import { Buffer } from "node:buffer";
 import { once } from "node:events";
@@ -13,7 +14,6 @@ import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
 import type { PeerUpstream, Route } from "../types.ts";
 import { local, TestNode } from "../hop/test_node.ts";
 import { SMALL_BUFFER_BYTES } from "../io/buffers.ts";
-import { writeAll } from "../io/conn.ts";
 import { writeCertificate } from "../testing/certificate.ts";
 import { CuttingRelay } from "../testing/cutting_relay.ts";
 import { RawConnection, TestUpstream } from "../testing/support.ts";

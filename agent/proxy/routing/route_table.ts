@@ -1,3 +1,4 @@
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import type { Authority } from "./authority.ts";
 import type { Balancer } from "./balancer.ts";
 import { HttpError } from "../http_error.ts";
@@ -186,7 +187,7 @@ function claim<T>(owners: Map<string, T>, name: string, owner: T): void {
 }
 
 function compareIds(a: Destination, b: Destination): number {
-  return a.id < b.id ? -1 : a.id > b.id ? 1 : 0;
+  return compareTexts(a.id, b.id);
 }
 
 function compareAges(a: Destination, b: Destination): number {

@@ -1,7 +1,8 @@
 import { setTimeout } from "node:timers/promises";
 import { type Random, seededRandom } from "../../../gossip/random.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { accept, type Accepting, stopAccepting } from "../io/accepting.ts";
-import { closeQuietly, writeAll } from "../io/conn.ts";
+import { closeQuietly } from "../io/conn.ts";
 
 /** Maximum number of pieces that are cut from the start of each direction. */
 const MAX_CUTS = 6;

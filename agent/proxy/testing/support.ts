@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
-import { writeAll } from "../io/conn.ts";
 import { openProxy } from "../mod.ts";
 import type { Proxy, ProxyOptions, Route } from "../types.ts";
 

@@ -1,3 +1,4 @@
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { WorkerContext } from "../context.ts";
 import type { PeerUpstream, Upstream } from "../types.ts";
 import { MembershipRefused } from "../hop/dialer.ts";
@@ -5,7 +6,6 @@ import { equalsIgnoreCase, latin1, latin1Bytes } from "../http1/bytes.ts";
 import { type Framing, framingOf } from "../http1/content.ts";
 import type { ResponseHead } from "../http1/head.ts";
 import { type HopRefusal, HttpError, malformed, Undelivered } from "../http_error.ts";
-import { writeAll } from "../io/conn.ts";
 import { ConnectionSink, type ContentSink } from "../io/sink.ts";
 import type { Source } from "../io/source.ts";
 import { type Load, readmit } from "../routing/balancer.ts";

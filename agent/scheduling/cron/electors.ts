@@ -160,7 +160,7 @@ export class RunVotes {
     } catch (cause) {
       if (cause instanceof Deno.errors.NotFound) return new RunVotes(path, new Map());
       if (cause instanceof SyntaxError) return new RunVotes(path, new Map(), nowMs + MAX_CLOCK_AHEAD_MS);
-      throw new Error(`Cannot read the votes "${path}": ${cause instanceof Error ? cause.message : cause}`, {
+      throw new Error(`Cannot read the votes "${path}": ${reasonOf(cause)}`, {
         cause,
       });
     }

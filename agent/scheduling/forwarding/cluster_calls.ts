@@ -9,7 +9,7 @@ import {
   VolumeOutcomeSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ContainerEngine, CreateOptions } from "../../../runtime/engine.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isUnreachable, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { GUEST_SYNC_MS } from "../../../runtime/vm/mod.ts";
 import { isVm } from "../../spec/vm.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
@@ -150,11 +150,6 @@ export class ClusterCalls {
     const { tail = 0, signal } = options;
     return (await network.client(ClusterService, nodeId).logs({ id, tail }, { signal })).logs;
   }
-}
-
-/** Reports whether a node did not answer a call; the node may nevertheless have processed it. */
-function isUnreachable(error: unknown): boolean {
-  return error instanceof RuntimeError && (error.code === "unavailable" || error.code === "timeout");
 }
 
 /**

@@ -12,7 +12,7 @@ import type { CreateOptions } from "../../../runtime/engine.ts";
 import type { PullProgress } from "../../../runtime/image/mod.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isUncertain, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
@@ -387,11 +387,6 @@ export class Placer {
       `Cannot start workload "${options.id}": the node's response ended early`,
     );
   }
-}
-
-/** Reports whether the outcome of a failed call is unknown: the node may have started the workload. */
-function isUncertain(error: unknown): boolean {
-  return !(error instanceof RuntimeError) || ["unavailable", "timeout", "canceled"].includes(error.code);
 }
 
 /** Adds to an error of a placement why no other node was tried, unless the error would occur on any node. */

@@ -12,6 +12,7 @@ import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { TakenVolumes } from "../../../runtime/volumes/taken_volumes.ts";
 import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
+import { volumeNames } from "../../spec/mounts.ts";
 import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloads/volume_provider.ts";
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
@@ -85,7 +86,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     mounts: readonly ContainerMount[],
     { volumeCopies = 0, ...containment }: Containment & { volumeCopies?: number } = {},
   ): Promise<void> {
-    for (const name of namesIn(mounts)) await this.#find(name);
+    for (const name of volumeNames(mounts)) await this.#find(name);
     await this.copies.mirrors?.check({ mounts, copies: volumeCopies });
     const binds = (await this.#resolve(mounts)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
@@ -137,7 +138,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
       await copies.register(volume, (copy) => store.put({ ...volume, copy }));
     };
     try {
-      for (const name of namesIn(mounts)) {
+      for (const name of volumeNames(mounts)) {
         const found = await this.#find(name, takenFrom);
         if (found === undefined) await copies.lock.run(name, () => createIfMissing(name), { signal });
         if (found?.takenFrom === undefined) starts.push(await this.#require(name, signal));
@@ -160,25 +161,25 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * Throws `unavailable` with the reason if it may not start.
    */
   async requireCurrent(mounts: readonly ContainerMount[], signal?: AbortSignal): Promise<void> {
-    for (const name of namesIn(mounts)) await this.#require(name, signal);
+    for (const name of volumeNames(mounts)) await this.#require(name, signal);
     for (const name of await this.#restOfGroup(mounts)) await this.#require(name, signal);
   }
 
   /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */
   restoreNotices(mounts: readonly ContainerMount[]): string[] {
-    return Array.from(namesIn(mounts), (name) => ({ name, restoredAtMs: this.copies.restoredAtMs(name) }))
+    return volumeNames(mounts).map((name) => ({ name, restoredAtMs: this.copies.restoredAtMs(name) }))
       .filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack);
   }
 
   /** Returns a warning if these volumes do not get the number of copies that their workload asks for. */
   copyWarning(mounts: readonly ContainerMount[], copies: number): string | undefined {
     const { records } = this.copies.cluster.registers;
-    return overriddenCopies([...namesIn(mounts)].flatMap((name) => records.registers(name)), copies);
+    return overriddenCopies(volumeNames(mounts).flatMap((name) => records.registers(name)), copies);
   }
 
   /** Reports whether there are named volumes among these mounts, and all are mirrored. */
   areMirrored(mounts: readonly ContainerMount[]): boolean {
-    const names = [...namesIn(mounts)];
+    const names = volumeNames(mounts);
     return names.length > 0 && names.every((name) => this.copies.isMirrored(name));
   }
 
@@ -289,7 +290,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   async of({ id, mounts }: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]> {
     const stored = await this.#options.store.list();
     const anonymous = stored.filter(({ name }) => isAnonymous(name) && name.startsWith(id));
-    return [...new Set([...namesIn(mounts), ...anonymous.map(({ name }) => name)])];
+    return [...new Set([...volumeNames(mounts), ...anonymous.map(({ name }) => name)])];
   }
 
   /** Deletes old copies from failed moves. Keeps those of undecided moves, which this node may still have to accept. */
@@ -346,13 +347,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async #restOfGroup(mounts: readonly ContainerMount[]): Promise<string[]> {
     const { store, users, nodeId } = this.#options;
-    const own = namesIn(mounts);
-    const member = own.size > 0
-      ? users().find(({ volumes, isOfGroup }) => isOfGroup && volumes.some((name) => own.has(name)))
+    const own = volumeNames(mounts);
+    const member = own.length > 0
+      ? users().find(({ volumes, isOfGroup }) => isOfGroup && volumes.some((name) => own.includes(name)))
       : undefined;
     if (member === undefined) return [];
     const others = this.copies.cluster.registers.records.holders().filter(({ name, ...holder }) =>
-      holder.nodeId === nodeId && !own.has(name) && member.isOfGroup!(name)
+      holder.nodeId === nodeId && !own.includes(name) && member.isOfGroup!(name)
     );
     const stored = await Promise.all(others.map(({ name }) => store.get(name)));
     return stored.flatMap((volume) =>
@@ -417,10 +418,6 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
 /** Returns an error reason with the names of the nodes that have the data of a volume. */
 export function dataIsOn(holders: readonly Pick<VolumeHolder, "nodeName">[]): string {
   return `its data is on ${holders.map(({ nodeName }) => `"${nodeName}"`).join(" and ")}`;
-}
-
-function namesIn(mounts: readonly ContainerMount[]): Set<string> {
-  return new Set(mounts.flatMap((mount) => mount.type === "volume" ? mount.name : []));
 }
 
 function refusal(name: string, reason: string): RuntimeError {

@@ -4,9 +4,9 @@ import type { BeaconMetadata } from "../../../proto/gen/cluster/services/api/clu
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { asError, reasonOf } from "../../../runtime/lib/errors.ts";
-import { writeAll } from "../../../runtime/lib/files.ts";
 import { canonicalJson } from "../../../runtime/lib/json.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { RegistryEndpoint } from "../../config.ts";
 import { type NodeIdentity, rotationText } from "./identity.ts";
 import { endpointText } from "./registry_endpoint.ts";

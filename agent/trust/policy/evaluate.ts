@@ -1,4 +1,5 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { compareTexts } from "../../../runtime/lib/text.ts";
 import { allocatedBytes, askedMemoryText } from "../../spec/memory_limit.ts";
 import type { Candidate, PlacementRequest, Violation } from "./candidates.ts";
 import { MAX_CANDIDATES, MAX_REASONS, type Policy } from "./policy.ts";
@@ -194,7 +195,7 @@ function byRank(a: RankedNode, b: RankedNode): number {
 
 function byName(a: Candidate, b: Candidate): number {
   if (a.name !== b.name) return a.name < b.name ? -1 : 1;
-  return a.id < b.id ? -1 : a.id > b.id ? 1 : 0;
+  return compareTexts(a.id, b.id);
 }
 
 function mebibytes(bytes: number): number {

@@ -1,5 +1,6 @@
 import { hasOwnKernel } from "../../../runtime/catalog/plans.ts";
 import type { SecurityOptions } from "../../../runtime/engine.ts";
+import { excerpt } from "../../../runtime/lib/text.ts";
 import { addedCapabilities } from "../../../runtime/oci/capabilities.ts";
 import { formatPorts, includesPort, type PortRange } from "../../../runtime/network/rules.ts";
 import { isVm } from "../../spec/vm.ts";
@@ -256,5 +257,5 @@ function sum<T>(items: readonly T[], of: (item: T) => number): number {
 
 /** Truncates a value from the request and replaces its control characters, for a single-line error message. */
 function shown(text: string): string {
-  return text.slice(0, MAX_SHOWN).replace(/\p{Cc}/gu, "?");
+  return excerpt(text, MAX_SHOWN);
 }

@@ -1,4 +1,5 @@
 import { type ObjectNode, parse, type ValueNode } from "@humanwhocodes/momoa";
+import { excerpt } from "../../../runtime/lib/text.ts";
 import { MAX_POLICY_DEPTH, type Problem } from "./policy.ts";
 
 /** Parsed JSON with source positions. */
@@ -117,7 +118,7 @@ function placeAt({ line, column }: Place): Place {
 export function pathText(pointer: string): string {
   return pointer.split("/").slice(1)
     .map((part) => part.replaceAll("~1", "/").replaceAll("~0", "~"))
-    .map((part) => part.slice(0, MAX_SHOWN).replace(/\p{Cc}/gu, "?"))
+    .map((part) => excerpt(part, MAX_SHOWN))
     .reduce(
       (path, part) => /^\d+$/.test(part) ? `${path}[${part}]` : path === "" ? part : `${path}.${part}`,
       "",

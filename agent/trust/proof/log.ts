@@ -1,13 +1,8 @@
 import { dirname } from "node:path";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import {
-  ignoreMissing,
-  makeDirectory,
-  syncDirectory,
-  writeAll,
-  writeAtomically,
-} from "../../../runtime/lib/files.ts";
+import { ignoreMissing, makeDirectory, syncDirectory, writeAtomically } from "../../../runtime/lib/files.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { writeAll } from "../../../runtime/lib/streams.ts";
 import type { NodeIdentity } from "../beacon/identity.ts";
 import { type CheckpointBody, type ProofTail, ZERO_HASH } from "./body.ts";
 import { entryLine, foldHash, MAX_LINE_BYTES, peekLine, type ProofEntry, signBody } from "./entry.ts";

@@ -1,9 +1,9 @@
-import { createHmac } from "node:crypto";
 import {
   type ChannelBinding,
   type IdentityProver,
   inRole,
   isSame,
+  proveKey,
   type Role,
   transcriptHash,
 } from "./transcript.ts";
@@ -74,7 +74,7 @@ export class ClientProof {
     const { keys: [key], identity } = this.#options;
     const isMember = key === undefined
       ? accept.mac.length === 0
-      : isSame(accept.mac, prove(key, "server", this.#transcript));
+      : isSame(accept.mac, proveKey(key, "server", this.#transcript));
     if (!isMember) return this.#fail("proof");
     const peerId = this.#expectedId;
     if (!identity.verify(peerId, { bytes: this.#signed("server"), proof: accept.identity })) {
@@ -95,7 +95,7 @@ export class ClientProof {
     if (introduction.nodeId !== this.#expectedId) return this.#fail("wrong-node");
     this.#awaits = "accept";
     this.#transcript = transcriptHash(binding, [this.#hello, bytes]);
-    const mac = keys.length > 0 ? prove(keys[0], "client", this.#transcript) : new Uint8Array();
+    const mac = keys.length > 0 ? proveKey(keys[0], "client", this.#transcript) : new Uint8Array();
     const proof: Message = { type: "proof", mac, identity: identity.prove(this.#signed("client")) };
     return { kind: "read", send: encodeMessage(proof) };
   }
@@ -149,7 +149,7 @@ export class ServerProof {
     const { keys, identity } = this.#options;
     const { mac } = proof;
     this.#awaits = "nothing";
-    const key = keys.find((each) => isSame(mac, prove(each, "client", this.#transcript)));
+    const key = keys.find((each) => isSame(mac, proveKey(each, "client", this.#transcript)));
     if (keys.length === 0 && mac.length > 0) return this.#refuse("malformed");
     if (keys.length > 0 && key === undefined) return this.#refuse("proof");
     const bytes = inRole("client", this.#transcript);
@@ -160,7 +160,7 @@ export class ServerProof {
   }
 
   #accept(key: Uint8Array | undefined): Step {
-    const mac = key === undefined ? new Uint8Array() : prove(key, "server", this.#transcript);
+    const mac = key === undefined ? new Uint8Array() : proveKey(key, "server", this.#transcript);
     const identity = this.#options.identity.prove(inRole("server", this.#transcript));
     return {
       kind: "done",
@@ -186,9 +186,4 @@ function introduction({ nodeId, keys, nonce }: ProofOptions): {
   introduction: Introduction;
 } {
   return { version: HANDSHAKE_VERSION, introduction: { keyed: keys.length > 0, nonce, nodeId } };
-}
-
-/** Returns the proof of membership (HMAC) for a transcript. */
-function prove(key: Uint8Array, role: Role, transcript: Uint8Array): Uint8Array {
-  return new Uint8Array(createHmac("sha256", key).update(inRole(role, transcript)).digest());
 }

@@ -1,4 +1,4 @@
-import { createHash, timingSafeEqual } from "node:crypto";
+import { createHash, createHmac, timingSafeEqual } from "node:crypto";
 import type { TLSSocket } from "node:tls";
 
 /** Values that identify a TLS connection. They are the same on both ends and different for each connection. */
@@ -109,4 +109,9 @@ export interface IdentityProver {
   verify(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
   /** Like `verify`, but stores nothing, because the peer can be a stranger. */
   check(nodeId: string, options: { bytes: Uint8Array; proof: Uint8Array }): boolean;
+}
+
+/** Returns the HMAC that proves possession of `key`, a cluster's secret or a join token, bound to one side of one connection. */
+export function proveKey(key: Uint8Array, role: Role, transcript: Uint8Array): Uint8Array {
+  return new Uint8Array(createHmac("sha256", key).update(inRole(role, transcript)).digest());
 }

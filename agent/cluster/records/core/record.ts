@@ -1,3 +1,4 @@
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { MAX_ANCESTORS } from "./limits.ts";
 
 /** Version of a record. On all nodes, the version with the highest counter wins; the highest node id breaks ties. */
@@ -67,9 +68,9 @@ export function quotaOf(key: string): Quota {
 
 /** Compares two revisions of a record: positive if `a` wins, negative if `b` wins, 0 if they are the same. */
 export function compareRecords(a: SignedRecord, b: SignedRecord): number {
-  return a.version.counter - b.version.counter || compareText(a.version.writer, b.version.writer) ||
+  return a.version.counter - b.version.counter || compareTexts(a.version.writer, b.version.writer) ||
     // If a node's disk is rolled back to an older state, the node can assign the same version to two revisions.
-    compareText(a.signature.toHex(), b.signature.toHex());
+    compareTexts(a.signature.toHex(), b.signature.toHex());
 }
 
 /**
@@ -109,10 +110,6 @@ function ancestorsOf({ ancestors }: SignedRecord): RecordVersion[] {
 
 function shortened(writer: string): string {
   return writer.slice(0, 8);
-}
-
-function compareText(a: string, b: string): number {
-  return a === b ? 0 : a > b ? 1 : -1;
 }
 
 export function isSameVersion(a: RecordVersion, b: RecordVersion): boolean {

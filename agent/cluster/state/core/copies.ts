@@ -1,4 +1,5 @@
 import { Rank, type WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 import { NextDeadline } from "./next_deadline.ts";
 
@@ -15,7 +16,7 @@ function compareGenerations(a: Copy, b: Copy): number {
   if (a.state.generation !== b.state.generation) return a.state.generation > b.state.generation ? -1 : 1;
   const [aRuns, bRuns] = [isRunning(a.state), isRunning(b.state)];
   if (aRuns !== bRuns) return aRuns ? -1 : 1;
-  return a.nodeId < b.nodeId ? -1 : a.nodeId > b.nodeId ? 1 : 0;
+  return compareTexts(a.nodeId, b.nodeId);
 }
 
 /**

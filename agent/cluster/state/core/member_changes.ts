@@ -1,3 +1,4 @@
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember } from "./contract.ts";
 import type { Life, NodeView } from "./state_table.ts";
@@ -141,5 +142,5 @@ function lifeOf(view: NodeView, member: ClusterMember, isNew: boolean): Life {
 /** Orders members with the same id: live ones first, then by name. */
 function aliveFirst(a: ClusterMember, b: ClusterMember): number {
   return Number(b.status === "alive") - Number(a.status === "alive") ||
-    (a.name < b.name ? -1 : a.name > b.name ? 1 : 0);
+    compareTexts(a.name, b.name);
 }

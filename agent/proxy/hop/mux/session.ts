@@ -1,6 +1,7 @@
 import { asError } from "../../../../runtime/lib/errors.ts";
+import { writeAll } from "../../../../runtime/lib/streams.ts";
 import { type BufferPool, LARGE_BUFFER_BYTES } from "../../io/buffers.ts";
-import { writeAll, type WriteHalf } from "../../io/conn.ts";
+import type { WriteHalf } from "../../io/conn.ts";
 import type { Deadlines, Watched } from "../../io/deadlines.ts";
 import type { Source } from "../../io/source.ts";
 import {

@@ -8,6 +8,7 @@
  *
  * @module
  */
+import { compareTexts } from "../../../../runtime/lib/text.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 
 /** Maximum number of rounds of an operation. Rounds fail while other nodes change the same register. */
@@ -306,8 +307,4 @@ function* poll(
     return newer !== undefined || agreed.length >= majorityOf(base);
   };
   return count(yield { request, conflicts, isEnough });
-}
-
-function compareTexts(a: string, b: string): number {
-  return a < b ? -1 : a > b ? 1 : 0;
 }

@@ -1,0 +1,16 @@
+/** Writes all bytes to a file or connection, whose `write` may accept only a part. */
+export async function writeAll(target: Pick<Deno.Conn, "write">, bytes: Uint8Array): Promise<void> {
+  for (let at = 0; at < bytes.length;) at += await target.write(at === 0 ? bytes : bytes.subarray(at));
+}
+
+/** Yields the messages of a stream. If that fails, throws what `translate` makes of its error. */
+export async function* mapError<T>(
+  messages: AsyncIterable<T>,
+  translate: (error: unknown) => Error,
+): AsyncGenerator<T> {
+  try {
+    yield* messages;
+  } catch (error) {
+    throw translate(error);
+  }
+}
