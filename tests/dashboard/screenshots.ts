@@ -41,7 +41,10 @@ async function take(page: Page, name: string, options: { view: string; shows: Re
   await page.run(`location.hash = ${JSON.stringify(options.view)}`);
   await page.sees(options.shows);
   await new Promise((resolve) => setTimeout(resolve, DRAWN_MS));
-  await Deno.writeFile(new URL(`dashboard-${name}.webp`, FOLDER), await page.screenshot());
+  await Deno.writeFile(
+    new URL(`dashboard-${name}.webp`, FOLDER),
+    await page.tab.screenshot({ type: "webp", quality: 80 }),
+  );
 }
 
 const proxies = NAMES.map(() => new BusyProxy());

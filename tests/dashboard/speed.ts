@@ -133,17 +133,9 @@ interface TraceEvent {
 
 /** Returns the longest tasks of all pages' main threads during `period`, CPU time in milliseconds, longest first. */
 async function longestTasks(page: Page, period: () => Promise<void>): Promise<string> {
-  const ended = Promise.withResolvers<void>();
-  const trace: TraceEvent[] = [];
-  page.listen((method, params) => {
-    if (method === "Tracing.tracingComplete") ended.resolve();
-    if (method === "Tracing.dataCollected") trace.push(...params.value as TraceEvent[]);
-  });
-  const includedCategories = ["toplevel", "disabled-by-default-devtools.timeline"];
-  await page.send("Tracing.start", { traceConfig: { includedCategories } });
+  await page.tab.tracing.start({ categories: ["toplevel", "disabled-by-default-devtools.timeline"] });
   await period();
-  await page.send("Tracing.end");
-  await ended.promise;
+  const trace: TraceEvent[] = JSON.parse(new TextDecoder().decode(await page.tab.tracing.stop())).traceEvents;
   // The other threads draw what a graphics card usually does.
   const threads = new Set(
     trace.filter(({ name, args }) => name === "thread_name" && args?.name === "CrRendererMain")
@@ -199,10 +191,10 @@ for (const page of pages) await page.sees(/n0/);
 const loads = { none: 0, open: 0 };
 for (let round = 0; round < ROUNDS; round++) {
   loads.open += await loadOf(agent.pid) / ROUNDS;
-  for (const page of pages) await page.go("about:blank");
+  for (const page of pages) await page.tab.goto("about:blank");
   await pause(SETTLE_MS);
   loads.none += await loadOf(agent.pid) / ROUNDS;
-  for (const [i, page] of pages.entries()) await page.go(`${origin}/#/${VIEWS[i]}`);
+  for (const [i, page] of pages.entries()) await page.tab.goto(`${origin}/#/${VIEWS[i]}`);
   for (const page of pages) await page.sees(/n0/);
   await pause(SETTLE_MS);
 }

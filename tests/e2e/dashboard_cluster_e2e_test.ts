@@ -48,16 +48,16 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await view(page, "Workloads", /Nothing runs yet/);
     await page.click("Run an image");
     await accessible(page, "Run an image");
-    await page.type(IMAGE);
-    await page.press("Tab", 9);
-    await page.type("printer");
-    await page.press("Enter", 13);
+    await page.tab.keyboard.sendCharacter(IMAGE);
+    await page.tab.keyboard.press("Tab");
+    await page.tab.keyboard.sendCharacter("printer");
+    await page.tab.keyboard.press("Enter");
     await page.sees(/printer[^]*healthy/);
     await page.click("printer");
     await page.sees(/line 9\b/);
     await accessible(page, "a workload");
     await page.click("Search in the log");
-    await page.type("line 7");
+    await page.tab.keyboard.sendCharacter("line 7");
     await page.sees(/\d+ lines/);
     assert.doesNotMatch(await page.text(), /line 8/);
   });
@@ -65,8 +65,8 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
   await step(t, "a terminal runs a shell in the workload, and is recorded", async () => {
     await page.click("Open a terminal");
     await page.sees(/\/\s#/);
-    await page.type("echo $((6 * 7))x; exit 3");
-    await page.press("Enter", 13);
+    await page.tab.keyboard.sendCharacter("echo $((6 * 7))x; exit 3");
+    await page.tab.keyboard.press("Enter");
     await page.sees(/42x[^]*ended with exit code 3/);
     await accessible(page, "a terminal");
     assert.match(await n1.ok("audit"), /TerminalService\/Open/);
@@ -142,8 +142,8 @@ Deno.test("the dashboard shows and changes a cluster in Chromium", async (t) => 
     await until("the agent has closed the session", () => sessions() === 0);
     const token = (await n1.ok("token", "create", "ann", "--role", "read")).trim();
     await page.run("document.querySelector('input').focus()");
-    await page.type(token);
-    await page.press("Enter", 13);
+    await page.tab.keyboard.sendCharacter(token);
+    await page.tab.keyboard.press("Enter");
     await page.sees(/printer/);
     await n1.ok("token", "remove", "ann");
     await page.sees(/API token/);

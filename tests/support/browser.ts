@@ -1,14 +1,11 @@
-import { until } from "./until.ts";
-
-/** Answer or event of the DevTools protocol. */
-interface Message {
-  id?: number;
-  method?: string;
-  sessionId?: string;
-  params?: Record<string, unknown>;
-  result?: Record<string, unknown>;
-  error?: { message: string };
-}
+import { setImmediate } from "node:timers/promises";
+import {
+  type Browser as Chromium,
+  connect,
+  type ConnectionTransport,
+  type Page as Tab,
+} from "puppeteer-core";
+import { DEADLINE_MS, until } from "./until.ts";
 
 /** Appearance of a page. */
 export interface Appearance {
@@ -35,80 +32,79 @@ const FLAGS = [
   "--remote-debugging-pipe",
 ];
 
-/** Headless Chromium with a new profile, driven by the DevTools protocol. */
+const VISIBLE_TEXT = "document.body?.innerText ?? ''";
+const POLL_MS = 50;
+
+/** Headless Chromium with a new profile, driven by Puppeteer. */
 export class Browser implements AsyncDisposable {
-  readonly #process: Deno.ChildProcess;
-  readonly #writer: WritableStreamDefaultWriter<Uint8Array>;
-  readonly #profile: string;
-  readonly #pending = new Map<number, PromiseWithResolvers<Record<string, unknown>>>();
-  readonly #pages = new Map<string, Page>();
-  readonly #reading: Promise<void>;
-  #lastId = 0;
+  private constructor(private readonly chromium: Chromium, private readonly stack: AsyncDisposableStack) {}
 
-  private constructor(process: Deno.ChildProcess, profile: string) {
-    this.#process = process;
-    this.#profile = profile;
-    this.#writer = process.stdin.getWriter();
-    this.#reading = this.#read();
-  }
-
-  static async start(start: StartProgram = (...command) => spawn(...command)): Promise<Browser> {
+  static async start(start: StartProgram = spawn): Promise<Browser> {
+    await using stack = new AsyncDisposableStack();
     const profile = await Deno.makeTempDir({ prefix: "hc-browser-" });
+    stack.defer(async () => {
+      // Chromium's child processes may still write for a moment.
+      await until(
+        "the profile is removed",
+        () => Deno.remove(profile, { recursive: true }).then(() => true, () => false),
+      );
+    });
     const options = { env: { HOME: profile }, stdin: "piped", stdout: "piped", stderr: "null" } as const;
-    return new Browser(start("/bin/sh", ["-c", SCRIPT, "browser", profile, ...FLAGS], options), profile);
+    const transport = stack.use(
+      new PipeTransport(start("/bin/sh", ["-c", SCRIPT, "browser", profile, ...FLAGS], options)),
+    );
+    const chromium = await connect({ transport, networkEnabled: false, protocolTimeout: DEADLINE_MS });
+    stack.defer(() => chromium.close());
+    return new Browser(chromium, stack.move());
   }
 
-  /** Opens a page, which shares cookies and storage with the others. */
+  /** Opens a page, which shares cookies and storage with the others. Each has its own window, so that none is hidden. */
   async open(url: string, appearance: Appearance = { width: 1280, height: 800 }): Promise<Page> {
-    const { targetId } = await this.send("Target.createTarget", { url: "about:blank", newWindow: true });
-    const { sessionId } = await this.send("Target.attachToTarget", { targetId, flatten: true });
-    const page = new Page((method, params) => this.send(method, params, String(sessionId)));
-    this.#pages.set(String(sessionId), page);
-    for (const domain of ["Page", "Runtime", "Log"]) await page.send(`${domain}.enable`);
+    const page = new Page(await this.chromium.newPage({ type: "window" }));
     await page.show(appearance);
-    await page.go(url);
+    await page.tab.goto(url);
     return page;
   }
 
-  async send(method: string, params: Record<string, unknown> = {}, sessionId?: string) {
-    const id = ++this.#lastId;
-    const answer = Promise.withResolvers<Record<string, unknown>>();
-    this.#pending.set(id, answer);
-    await this.#writer.write(
-      new TextEncoder().encode(`${JSON.stringify({ id, method, params, sessionId })}\0`),
-    );
-    return await answer.promise;
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.stack.disposeAsync();
+  }
+}
+
+/** Connects Puppeteer to a Chromium that it has not started, such as one in a test's namespaces. Messages end with a zero byte. */
+class PipeTransport implements ConnectionTransport, AsyncDisposable {
+  onmessage?: (message: string) => void;
+  onclose?: () => void;
+  readonly #writer: WritableStreamDefaultWriter<Uint8Array>;
+  readonly #ended: Promise<unknown>;
+
+  constructor(process: Deno.ChildProcess) {
+    this.#writer = process.stdin.getWriter();
+    this.#ended = Promise.all([this.#read(process), process.status]);
   }
 
-  #receive({ id, method, sessionId = "", params = {}, result = {}, error }: Message): void {
-    if (method !== undefined) return this.#pages.get(sessionId)?.receive(method, params);
-    const answer = this.#pending.get(id!);
-    this.#pending.delete(id!);
-    if (error === undefined) answer?.resolve(result);
-    else answer?.reject(new Error(error.message));
+  send(message: string): void {
+    this.#writer.write(new TextEncoder().encode(`${message}\0`)).catch(() => this.onclose?.());
   }
 
-  /** Receives messages, each of which ends with a zero byte. */
-  async #read(): Promise<void> {
-    let text = "";
-    for await (const chunk of this.#process.stdout.pipeThrough(new TextDecoderStream())) {
-      const messages = (text + chunk).split("\0");
-      text = messages.pop()!;
-      for (const message of messages) this.#receive(JSON.parse(message));
-    }
-    for (const { reject } of this.#pending.values()) reject(new Error("the browser has ended"));
+  close(): void {
+    this.#writer.close().catch(() => {}); // it is closed already, or Chromium has ended
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.send("Browser.close").catch(() => {}); // it may end before it answers
-    await this.#writer.close().catch(() => {});
-    await this.#reading;
-    await this.#process.status;
-    // Its helper processes may still write for a moment.
-    await until(
-      "the profile is removed",
-      () => Deno.remove(this.#profile, { recursive: true }).then(() => true, () => false),
-    );
+    this.close();
+    await this.#ended;
+  }
+
+  async #read({ stdout }: Deno.ChildProcess): Promise<void> {
+    let text = "";
+    for await (const chunk of stdout.pipeThrough(new TextDecoderStream())) {
+      const messages = (text + chunk).split("\0");
+      text = messages.pop()!;
+      // Puppeteer expects each message in a task of its own.
+      for (const message of messages) await setImmediate().then(() => this.onmessage?.(message));
+    }
+    this.onclose?.();
   }
 }
 
@@ -118,66 +114,38 @@ function spawn(program: string, args: string[], options: Deno.CommandOptions): D
 
 /** A page in a {@linkcode Browser}. */
 export class Page {
-  /** Errors and warnings in the console, and uncaught exceptions. */
+  /** Messages in the console, and uncaught exceptions. */
   readonly problems: string[] = [];
-  readonly #listeners: ((method: string, params: Record<string, unknown>) => void)[] = [];
-  readonly send: (method: string, params?: Record<string, unknown>) => Promise<Record<string, unknown>>;
 
-  constructor(send: Page["send"]) {
-    this.send = send;
-  }
-
-  /** Calls `listener` for all events of the DevTools protocol. */
-  listen(listener: (method: string, params: Record<string, unknown>) => void): void {
-    this.#listeners.push(listener);
-  }
-
-  receive(method: string, params: Record<string, unknown>): void {
-    for (const listener of this.#listeners) listener(method, params);
-    if (method === "Runtime.exceptionThrown" || method === "Log.entryAdded") {
-      this.problems.push(JSON.stringify(params));
-    }
-  }
-
-  async go(url: string): Promise<void> {
-    await this.send("Page.navigate", { url });
+  /** `tab` is Puppeteer's page, with the keyboard, navigation, screenshots and tracing. */
+  constructor(readonly tab: Tab) {
+    tab.setDefaultTimeout(DEADLINE_MS);
+    tab.on("pageerror", (error) => void this.problems.push(String(error)));
+    tab.on("console", (message) => void this.problems.push(message.text()));
   }
 
   async show({ width, height, scheme = "light", scale = 1 }: Appearance): Promise<void> {
-    await this.send("Emulation.setDeviceMetricsOverride", {
-      ...{ width, height, deviceScaleFactor: scale, mobile: width < 600 },
-    });
-    await this.send("Emulation.setEmulatedMedia", {
-      features: [{ name: "prefers-color-scheme", value: scheme }],
-    });
+    await this.tab.setViewport({ width, height, deviceScaleFactor: scale, isMobile: width < 600 });
+    await this.tab.emulateMediaFeatures([{ name: "prefers-color-scheme", value: scheme }]);
   }
 
   /** Returns the value of an expression in the page; promises are awaited. Throws its exception. */
-  async run(expression: string): Promise<unknown> {
-    const { result, exceptionDetails } = await this.send("Runtime.evaluate", {
-      ...{ expression, awaitPromise: true, returnByValue: true },
-    }) as {
-      result: { value: unknown };
-      exceptionDetails?: { text: string; exception?: { description: string } };
-    };
-    if (exceptionDetails === undefined) return result.value;
-    throw new Error(exceptionDetails.exception?.description ?? exceptionDetails.text);
+  run(expression: string): Promise<unknown> {
+    return this.tab.evaluate(expression);
   }
 
   /** Returns the visible text. */
   async text(): Promise<string> {
-    return String(await this.run("document.body?.innerText ?? ''"));
+    return String(await this.run(VISIBLE_TEXT));
   }
 
-  /** Waits until the visible text matches. */
+  /** Waits until the visible text matches, also across a reload. */
   async sees(text: RegExp): Promise<void> {
-    let last = "";
     try {
-      await until(`the page shows ${text}`, async () => text.test(last = await this.text()));
-    } catch (error) {
-      throw new Error(`${(error as Error).message}; it shows: ${last} ${this.problems.join("\n")}`, {
-        cause: error,
-      });
+      await this.tab.waitForFunction(`${text}.test(${VISIBLE_TEXT})`, { polling: POLL_MS });
+    } catch (cause) {
+      const shown = [await this.text(), ...this.problems].join("\n");
+      throw new Error(`the page does not show ${text}, but: ${shown}`, { cause });
     }
   }
 
@@ -194,23 +162,5 @@ export class Page {
         return named !== undefined;
       })()`) === true;
     });
-  }
-
-  /** Types text into the focused field. */
-  async type(text: string): Promise<void> {
-    await this.send("Input.insertText", { text });
-  }
-
-  /** Presses a key, such as "Enter". */
-  async press(key: string, code = 0): Promise<void> {
-    const common = { key, code: key, windowsVirtualKeyCode: code, ...(key === "Enter" && { text: "\r" }) };
-    await this.send("Input.dispatchKeyEvent", { type: "keyDown", ...common });
-    await this.send("Input.dispatchKeyEvent", { type: "keyUp", ...common });
-  }
-
-  /** Returns a screenshot in WebP format. */
-  async screenshot(): Promise<Uint8Array> {
-    const { data } = await this.send("Page.captureScreenshot", { format: "webp", quality: 80 });
-    return Uint8Array.fromBase64(String(data));
   }
 }
