@@ -148,7 +148,10 @@ Deno.test("rule 8: the number and time of requests that wait for a sleeping work
 });
 
 Deno.test("requests right after a start wait on all nodes until the workload accepts connections", async () => {
-  await using cluster = await nodes({ route: { startedAtMs: Date.now() } });
+  await using cluster = await nodes({
+    route: { startedAtMs: Date.now() },
+    limits: { startTimeoutMs: DEADLINE_MS },
+  });
   const { one: { proxy }, port, upstream } = cluster;
   const answers = ["127.0.0.1", "127.0.0.2"].map((hostname) => post(port, hostname, "100"));
   await until("both requests wait", async () => (await proxy.sleeping.use(ADDRESS)).inUse === 2);
