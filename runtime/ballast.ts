@@ -1,9 +1,9 @@
 import { statfs } from "node:fs/promises";
 import { dirname } from "node:path";
+import { Mutex } from "async-mutex";
 import { openCLibrary } from "./deno/c_library.ts";
 import { diskFull, isDiskFull, reasonOf } from "./lib/errors.ts";
 import type { Log } from "./lib/log.ts";
-import { Semaphore } from "./lib/locks.ts";
 import { allocateFile, ignoreMissing, syncDirectory } from "./lib/files.ts";
 
 /** Name of the large file in the data directory. */
@@ -51,7 +51,7 @@ export class Ballast implements AsyncDisposable {
   readonly #log: Log;
   readonly #fileBytes: number;
   readonly #reserveBytes: number;
-  readonly #lock = new Semaphore(1);
+  readonly #lock = new Mutex();
   /** Number of small files; they are named by the numbers below it. */
   #count = 0;
   #lacksLargeFile = true;
@@ -128,7 +128,7 @@ export class Ballast implements AsyncDisposable {
 
   /** Runs `work` under the lock. If files are missing afterwards, schedules an attempt to restore them. */
   async #exclusively(work: () => Promise<void>): Promise<void> {
-    await this.#lock.run(work).catch((error) => {
+    await this.#lock.runExclusive(work).catch((error) => {
       this.#log.warn("cannot manage the ballast", { dir: this.#dir, reason: reasonOf(error) });
     });
     if (this.#isDisposed) clearTimeout(this.#timer);

@@ -46,14 +46,13 @@ import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { SleepGates } from "./sleep/mod.ts";
-import { parseSubnet, type Subnet } from "./subnet.ts";
+import { parseSubnet, type Subnet, VIRTUAL_NETWORK } from "./subnet.ts";
 import { ManagedTable, type Table } from "./tables.ts";
 import {
   mayRedirect,
   misdirectedFlows,
   privateChains,
   type PrivateNetworkRules,
-  VIRTUAL_NETWORK,
 } from "./virtual_addresses.ts";
 
 export type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";

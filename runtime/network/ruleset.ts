@@ -10,9 +10,8 @@ import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
-import type { Subnet } from "./subnet.ts";
+import { type Subnet, VIRTUAL_NETWORK } from "./subnet.ts";
 import { IS_ADMITTED, IS_PRIVATE } from "./tables.ts";
-import { VIRTUAL_NETWORK } from "./virtual_addresses.ts";
 
 /** A container's entry in the nft table. */
 export interface IsolatedContainer extends VethLink, LimitedContainer {

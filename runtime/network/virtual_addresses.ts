@@ -1,9 +1,6 @@
 import { TUNNEL_INTERFACE } from "./interface_names.ts";
-import type { Subnet } from "./subnet.ts";
+import { type Subnet, VIRTUAL_NETWORK } from "./subnet.ts";
 import { ADMIT_PRIVATE, type Chain, setOf } from "./tables.ts";
-
-/** Subnet of the virtual addresses, which are not assigned to any interface. */
-export const VIRTUAL_NETWORK = "10.127.0.0/16";
 
 /** The private networks that have members on this node. All addresses are IPv4. */
 export interface PrivateNetworkRules {

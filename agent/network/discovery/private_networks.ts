@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
-import { VIRTUAL_NETWORK } from "../../../runtime/network/virtual_addresses.ts";
+import { VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { MemberCopy, NetworkMember } from "../../cluster/state/core/network_plan.ts";

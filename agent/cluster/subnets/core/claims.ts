@@ -1,7 +1,7 @@
 import type { Random } from "../../../../gossip/mod.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { ipv4Number, networkSize } from "../../../../runtime/lib/ipv4.ts";
-import { VIRTUAL_NETWORK } from "../../../../runtime/network/virtual_addresses.ts";
+import { VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 
 /** Pool of a cluster that has set none: 4,096 subnets of the default size. See docs/decisions/node-subnets.md. */
