@@ -230,7 +230,7 @@ export function openApps(options: AppsOptions): Apps {
       volumes,
     }),
     suspensions,
-    restarts: new Restarts({ ...rollouts, changes, suspensions, locks, volumeRecords }),
+    restarts: new Restarts({ ...rollouts, changes, suspensions, locks, appLocks, volumeRecords }),
     jobs: new ServiceJobs({
       nodeId,
       calls: workloadCalls,

@@ -6,6 +6,7 @@ import { checkHostRole } from "../../spec/host_privileges.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { type AppChanges, type ChangeOptions, findService } from "./app_changes.ts";
+import type { AppLocks } from "./app_locks.ts";
 import { notFound, notReceived, refusal } from "./check_application.ts";
 import { absenceOf, type RestartStep, restartSteps, RestartWatch } from "./core/restart_plan.ts";
 import type { DesiredReplica } from "./core/situation.ts";
@@ -20,6 +21,7 @@ export interface RestartsOptions extends RolloutSources {
   changes: Pick<AppChanges, "rerun">;
   suspensions: Pick<Suspensions, "control" | "start">;
   locks: Pick<Locks, "take">;
+  appLocks: Pick<AppLocks, "take">;
   volumeRecords: Pick<VolumeRecords, "declaredBy">;
 }
 
@@ -55,8 +57,10 @@ export class Restarts {
    * `precondition` during a rollout, and, before it restarts anything, `unavailable` if a replica is on no reachable node.
    */
   async *restart(application: string, options: RestartOptions): AsyncGenerator<RolloutMessage> {
-    const { store, manager } = this.#options;
+    const { store, manager, appLocks } = this.#options;
     const run: Run = { ...options, application, action: `restart "${application}"`, generations: new Map() };
+    // Taking the lock fetches what the previous command has written on another node. Holding it would keep a deploy waiting.
+    await (await appLocks.take(application, run)).release();
     let problem: string | undefined;
     for (const step of this.#plan(run)) {
       run.signal.throwIfAborted();
