@@ -22,6 +22,9 @@ die() {
   exit 1
 }
 
+# os_release NAME: prints a value of os-release(5), such as ID; nothing if it is not set.
+os_release() { (. /etc/os-release && echo "${!1-}") 2>/dev/null || true; }
+
 # check_sha256 WHAT FILE ARCH_PROGRAM: ends the script unless the file has the checksum above, such as that of x64_deno.
 check_sha256() {
   local found pinned=${3}_sha256

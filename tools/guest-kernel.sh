@@ -12,7 +12,7 @@ if [ ! -d "$out" ]; then
   tmp=$(mktemp -d -p "$root/.tools")
   trap 'rm -rf "$tmp"' EXIT
   cd "$tmp"
-  suite=$(. /etc/os-release && echo "$VERSION_CODENAME")
+  if [ "$(os_release ID)" = debian ]; then suite=$(os_release VERSION_CODENAME); else suite=trixie; fi
   apt_of "$suite" "$tmp" update
   apt_of "$suite" "$tmp" download "linux-image-cloud-$(dpkg --print-architecture)"
   apt_of "$suite" "$tmp" download "$(dpkg-deb -f ./*.deb Depends | grep -o 'linux-image-[^ ,]*')"

@@ -1,7 +1,7 @@
 # Sourced by scripts that run programs of later Debian suites, for tests with several versions.
 
-# The mirror of this machine's packages, which has the later suites too.
-mirror=$(apt-get indextargets --format '$(IDENTIFIER) $(RELEASE) $(REPO_URI)' | sed -n 's/^Packages [a-z]* //p' | head -n 1)
+# A mirror of Debian's packages; by default this machine's, which has the later suites too.
+mirror=${DEBIAN_MIRROR:-$(apt-get indextargets --no-release-info --format '$(IDENTIFIER) $(RELEASE) $(REPO_URI)' | sed -n 's/^Packages [a-z]* //p' | head -n 1)}
 
 # Runs apt-get for a Debian suite with a separate configuration in DIRECTORY, so the machine's package sources do not change.
 apt_of() { # SUITE DIRECTORY ARGUMENT…

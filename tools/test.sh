@@ -12,6 +12,8 @@ case $tier in
     ;;
   system | long)
     [ -z "$obstacle" ] || die "cannot run the $tier tests, because $obstacle"
+    [ "$(os_release ID)" = debian ] || [ -n "${DEBIAN_MIRROR-}" ] ||
+      die "the $tier tests download Debian's kernel and containerd; set DEBIAN_MIRROR to the URL of a Debian mirror"
     tools/setup.sh test
     ;;
   *) die "usage: tools/test.sh unit | system | long [NAME…]" ;;

@@ -52,7 +52,7 @@ export async function runJob(
   const child = spawn(program, args, { detached: true, stdio: ["ignore", output, output], env });
   const kill = () => {
     try {
-      Deno.kill(-child.pid!, "SIGTERM");
+      Deno.kill(-child.pid!, "SIGKILL");
     } catch (error) {
       ignoreMissing(error);
     }
