@@ -11,7 +11,7 @@ import config from "../../deno.json" with { type: "json" };
 export type Tier = "unit" | "story" | "system" | "long";
 
 /** Three agents, a Compose application, and a node's death. */
-export const STORY = "tests/e2e/mirror_cluster_e2e_test.ts";
+export const STORY = "tests/e2e/failover_e2e_test.ts";
 
 /** The tasks of deno.json that `make test-long` runs. */
 export const LONG_TASKS = [
