@@ -9,6 +9,8 @@ import { ignoreMissing } from "../../runtime/lib/files.ts";
 const TIMEOUT_MS = 20 * 60_000;
 /** Number of lines that are shown of a process which has ended without a list of errors. */
 const TAIL_LINES = 60;
+/** Saves CPU time where one process runs many nodes. Other tests go without it, because some measure their memory. */
+const FEW_COLLECTIONS = "--v8-flags=--min-semi-space-size=32,--max-semi-space-size=64,--single-threaded-gc";
 
 /** One process: test files that share their loaded modules, or a check that counts as one test. */
 export type Job = { files: readonly string[] } | { name: string; command: readonly string[] };
@@ -78,7 +80,8 @@ async function testCommand(files: readonly string[], module: string): Promise<st
     module,
     files.map((file) => `import "${pathToFileURL(resolve(file))}";\n`).join(""),
   );
-  return [Deno.execPath(), "test", "-A", "--no-check", "--quiet", module];
+  const flags = /^tests\/(sim|fuzz|cluster)\//.test(files[0]) ? [FEW_COLLECTIONS] : [];
+  return [Deno.execPath(), "test", "-A", "--no-check", "--quiet", ...flags, module];
 }
 
 /** Reads the output of `deno test`, or of a check. Tests that end without their summary have failed, whatever the exit code. */

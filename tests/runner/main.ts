@@ -10,8 +10,9 @@ import { TestRun } from "./test_run.ts";
 import { LONG_TASKS, sourceFiles, STORY, type Tier, tierOf } from "./tiers.ts";
 
 const CORES = availableParallelism();
-/** Number of system tests at a time. They wait more than they compute, but their timeouts are real, and each may have several agents. */
-const SYSTEM_JOBS = Math.min(2 * CORES + 1, 8);
+const ONE_PER_CORE = { min: CORES, max: CORES };
+/** System tests wait more than they compute, but their timeouts are real, and each may have several agents. */
+const SYSTEM_JOBS = { min: Math.min(CORES + 1, 4), max: 8 };
 
 const [tier, ...rest] = Deno.args;
 Deno.exit(await (tier === "long" ? runLong(rest) : runGate()) ? 0 : 1);
@@ -48,32 +49,30 @@ async function runUnit(
     },
     ...obstacle ? [] : [bundling(bundle)],
   ];
-  await run.stage("format, lint and types", { jobs: checks, concurrency: CORES });
+  await run.stage("format, lint and types", { jobs: checks, concurrency: ONE_PER_CORE });
   if (run.hasFailed) return;
   await run.stage("simulations and unit tests", {
     jobs: jobsOf(unitGroups(filesOf("unit"))),
-    concurrency: CORES,
+    concurrency: ONE_PER_CORE,
   });
   const title = "a database survives the death of one of three nodes";
   if (obstacle) return run.skip(title, obstacle);
   Deno.env.set("HYPERCORE_BUNDLE", bundle);
-  await run.stage(title, { jobs: [{ files: [STORY] }], concurrency: 1 });
+  await run.stage(title, { jobs: [{ files: [STORY] }], concurrency: ONE_PER_CORE });
 }
 
 async function runSystem(run: TestRun, bundle: string): Promise<void> {
   const generated = { name: "generated code", command: ["tools/gen.sh", "--check"] };
-  await run.stage("bundle and generated code", { jobs: [bundling(bundle), generated], concurrency: CORES });
+  await run.stage("bundle and generated code", {
+    jobs: [bundling(bundle), generated],
+    concurrency: ONE_PER_CORE,
+  });
   if (run.hasFailed) return;
   Deno.env.set("HYPERCORE_BUNDLE", bundle);
-  const { serf = [], others = [] } = Object.groupBy(
-    filesOf("system"),
-    (file) => file.startsWith("tests/interop/") ? "serf" : "others",
-  );
-  await Promise.all([
-    run.stage("system tests", { jobs: jobsOf(systemGroups(others)), concurrency: SYSTEM_JOBS }),
-    // These do little but wait, for a partition alone two minutes.
-    run.stage("tests with Serf agents", { jobs: jobsOf(serf.map((file) => [file])), concurrency: 1 }),
-  ]);
+  await run.stage("system tests", {
+    jobs: jobsOf(systemGroups(filesOf("system"))),
+    concurrency: SYSTEM_JOBS,
+  });
   await run.retryAlone();
 }
 

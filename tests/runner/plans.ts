@@ -16,21 +16,22 @@ export function systemGroups(files: readonly string[]): string[][] {
   };
   // In reverse, the test of the build follows that of the demo, whose executable it compares with its own.
   return divide(files.toReversed(), [
+    [/^tests\/interop\//, 6],
     [/\/(demo|build)_e2e/, 2],
     [
       /\/(cluster_workloads|trust_cluster|postgres_restore_cluster|application_cluster|faults_cluster|recorded)_e2e/,
       1,
     ],
+    [/^tests\/cluster\//, 5],
     [/^runtime\/vm\/.*_e2e/, 2],
     [sharesAgent, 4],
     [/^runtime\/container\//, 4],
-    [/^tests\/cluster\//, 5],
     [/^tests\/.*cluster/, 1],
     [/^tests\//, 5],
     // These measure the memory of their process.
     [/transfer_e2e/, 1],
-    [/_e2e_/, 10],
-    [/./, 6],
+    [/_e2e_/, 6],
+    [/./, 4],
   ]);
 }
 

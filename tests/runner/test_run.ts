@@ -1,5 +1,5 @@
-import { Semaphore } from "../../runtime/lib/locks.ts";
 import { type Counts, type Job, nameOf, type Outcome, runJob } from "./jobs.ts";
+import { type Concurrency, runPooled } from "./pool.ts";
 
 /** Least time between two lines of progress, milliseconds. */
 const PROGRESS_MS = 60_000;
@@ -26,15 +26,15 @@ export class TestRun {
     return this.#counts.failed > 0;
   }
 
-  /** Runs jobs in their order, `concurrency` at a time. */
+  /** Runs jobs in their order. */
   async stage(
     title: string,
-    { jobs, concurrency }: { jobs: readonly Job[]; concurrency: number },
+    { jobs, concurrency }: { jobs: readonly Job[]; concurrency: Concurrency },
   ): Promise<void> {
-    const { print } = this.#options, slots = new Semaphore(concurrency), startedMs = performance.now();
+    const { print } = this.#options, startedMs = performance.now();
     let done = 0, printedMs = startedMs;
-    await Promise.all(jobs.map(async (job) => {
-      const outcome = await slots.run(() => runJob(job, this.#options));
+    const run = async (job: Job) => {
+      const outcome = await runJob(job, this.#options);
       for (const key of ["passed", "failed", "skipped"] as const) this.#counts[key] += outcome[key];
       if (outcome.failed > 0) {
         this.#failures.push({ job, outcome });
@@ -45,7 +45,8 @@ export class TestRun {
       print(
         `${title}: ${done} of ${jobs.length} jobs done after ${Math.round((printedMs - startedMs) / 1000)} s`,
       );
-    }));
+    };
+    await runPooled(jobs.map((job) => () => run(job)), concurrency);
   }
 
   /** Counts a test that cannot run on this machine. */

@@ -12,7 +12,7 @@ async function outputOf(...sources: string[]): Promise<string> {
       print: (text) => lines.push(text),
       signal: new AbortController().signal,
     });
-    await run.stage("tests", { jobs: [{ files }], concurrency: 1 });
+    await run.stage("tests", { jobs: [{ files }], concurrency: { min: 1, max: 1 } });
     await run.retryAlone();
     run.report();
     return lines.join("\n");
