@@ -1,7 +1,7 @@
 import type { VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { AppStore } from "./apps/app_store.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../cluster/state/core/copies.ts";
+import { hasEnded } from "../cluster/state/core/instances.ts";
 import { imageKey, type RequiredImages } from "../storage/images/image_garbage.ts";
 import type { ScheduleRecords } from "./cron/schedule_records.ts";
 import { requestedSecrets } from "../cluster/secrets/requested_secrets.ts";

@@ -19,7 +19,7 @@ import { requestedVolumes } from "../../spec/mounts.ts";
 import { compete, type HostPorts, hostPortsOf, tcpPort } from "../../spec/ports.ts";
 import { parseServiceName, replicaName, type ServiceName } from "../../spec/replica_name.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
-import { hasEnded } from "./core/copies.ts";
+import { hasEnded } from "./core/instances.ts";
 import type { ListedCopy, NodeSummary } from "./core/reads.ts";
 
 /** Status of a workload on an unreachable node. */

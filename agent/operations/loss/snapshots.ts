@@ -16,7 +16,7 @@ import { shareData } from "../../scheduling/apps/core/start_plan.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { RepositoryNodes } from "../../storage/backups/repository_nodes.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { completeRequest } from "../../cluster/state/core/published_workload.ts";
 import type { StoredRequests } from "../../cluster/state/core/contract.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";

@@ -5,7 +5,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { removeAll } from "../../../runtime/lib/files.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { type ImageRecords, versionName } from "../../storage/images/image_records.ts";
 import type { Images } from "../../storage/images/images.ts";
 import type { ScheduleRecords } from "../../scheduling/cron/schedule_records.ts";

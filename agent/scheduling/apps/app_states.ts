@@ -12,7 +12,7 @@ import {
   ServiceStateSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isRunning } from "../../cluster/state/core/copies.ts";
+import { isRunning } from "../../cluster/state/core/instances.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
 import { pinnedFolders } from "../../spec/folders.ts";

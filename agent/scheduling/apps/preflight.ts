@@ -5,7 +5,7 @@ import { PreviewRequestSchema, type PreviewResponse } from "../../../proto/gen/h
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isServing } from "../../cluster/state/core/copies.ts";
+import { isServing } from "../../cluster/state/core/instances.ts";
 import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
 import type { ListedCopy } from "../../cluster/state/core/reads.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";

@@ -8,7 +8,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedCopy } from "../../cluster/state/core/reads.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";

@@ -10,7 +10,7 @@ import type { ContainerEngine, FoundLog } from "../../../runtime/engine.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView, Location } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { GOSSIP, isForeign } from "../../cluster/state/core/tags.ts";
 import { AGENTS, type SerfMember } from "../../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";

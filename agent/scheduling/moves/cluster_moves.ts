@@ -11,7 +11,7 @@ import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded, isServing } from "../../cluster/state/core/copies.ts";
+import { hasEnded, isServing } from "../../cluster/state/core/instances.ts";
 import type { ListedCopy } from "../../cluster/state/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";

@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isServing } from "../../cluster/state/core/copies.ts";
+import { isServing } from "../../cluster/state/core/instances.ts";
 import { type Lock, type Locks, patiently } from "../../cluster/state/locks.ts";
 import { replicaName } from "../../spec/replica_name.ts";
 import { MEMBER_WAIT_MS, type SetReplica } from "../../storage/volumes/stateful_sets.ts";

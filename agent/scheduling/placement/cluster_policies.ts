@@ -11,7 +11,7 @@ import {
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
-import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
 import {
   type Candidate,

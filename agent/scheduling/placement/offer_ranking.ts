@@ -6,7 +6,7 @@ import {
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { MAX_ASKED, MAX_REASONS } from "../../cluster/state/core/limits.ts";
 import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
 import type { Judgement } from "../../trust/policy/evaluate.ts";

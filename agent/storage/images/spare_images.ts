@@ -3,7 +3,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { hasEnded } from "../../cluster/state/core/copies.ts";
+import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";

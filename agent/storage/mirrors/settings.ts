@@ -10,7 +10,7 @@ import { copiesOf, DAMAGE_WARNING, isMirrored } from "../volumes/core/mirroring.
 import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { amend } from "./core/steps.ts";
-import { changedWishes, defaultSize, sizeProblem, wholeSize, type Wish } from "./core/wishes.ts";
+import { changedWishes, defaultSize, sizeProblem, wholeSize, type Wish } from "./core/mirror_settings.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
 /** Key of the record whose only byte is the number of copies of new volumes. */

@@ -1,5 +1,5 @@
 import type { ClusterEffect, StoredNode, StoredRequests } from "./contract.ts";
-import type { CopyIndex } from "./copies.ts";
+import type { CopyIndex } from "./instances.ts";
 import type { NodeView, StateTable } from "./state_table.ts";
 import type { Tombstones } from "./tombstones.ts";
 

@@ -14,7 +14,7 @@ import {
   type LocalState,
   type StateVersion,
 } from "./contract.ts";
-import { DuplicateWatch } from "./copies.ts";
+import { DuplicateWatch } from "./instances.ts";
 import { Failover } from "./failover.ts";
 import { applyMembers, type KnownMembers } from "./member_changes.ts";
 import { NameWatch } from "./names.ts";

@@ -10,7 +10,7 @@ import type {
   StateVerifier,
   StoredRequests,
 } from "./contract.ts";
-import { CopyIndex, ReplicaIndex } from "./copies.ts";
+import { CopyIndex, ReplicaIndex } from "./instances.ts";
 import { MAX_CLOCK_STEP_MS } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
 import { type Headcount, OwnRank, rankOf } from "./rank.ts";

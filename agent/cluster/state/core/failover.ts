@@ -6,7 +6,7 @@ import {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
-import { type Copy, hasEnded } from "./copies.ts";
+import { type Copy, hasEnded } from "./instances.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
 import { type Headcount, isMajority } from "./rank.ts";

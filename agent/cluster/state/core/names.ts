@@ -1,4 +1,4 @@
-import type { CopyIndex } from "./copies.ts";
+import type { CopyIndex } from "./instances.ts";
 import { NextDeadline } from "./next_deadline.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 

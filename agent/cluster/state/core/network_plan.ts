@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Copy, type CopyIndex, isHealthy, isRunning } from "./copies.ts";
+import { type Copy, type CopyIndex, isHealthy, isRunning } from "./instances.ts";
 import type { Serving } from "./service_plan.ts";
 
 /** A workload that belongs to at least one private network. It is plain JSON. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { Rank, ReplicaSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { CopyIndex } from "./copies.ts";
+import { CopyIndex } from "./instances.ts";
 import { NetworkPlan } from "./network_plan.ts";
 import { Serving } from "./service_plan.ts";
 import { servingRevision, spawnRequest, workload } from "./testing.ts";

@@ -9,7 +9,7 @@ import {
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CoreContext } from "./context.ts";
-import { isRunning } from "./copies.ts";
+import { isRunning } from "./instances.ts";
 import { EVENT_OVERHEAD_BYTES, FRAGMENTS_MS, MAX_EVENT_BYTES, MAX_STATE_WORKLOADS } from "./limits.ts";
 import type { NodeView } from "./state_table.ts";
 import { GOSSIP } from "./tags.ts";

@@ -5,7 +5,7 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type CopyIndex, isRunning, type OtherCopy } from "./copies.ts";
+import { type CopyIndex, isRunning, type OtherCopy } from "./instances.ts";
 import { QUORUM_REGAINED_MS } from "./limits.ts";
 
 /** Interval at which this node checks whether other nodes still have copies of its workloads, milliseconds. */

@@ -4,7 +4,7 @@ import type {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CoreContext } from "./context.ts";
 import type { ClusterMember, StateVersion } from "./contract.ts";
-import { isRunning } from "./copies.ts";
+import { isRunning } from "./instances.ts";
 import { headerDigest, stateRoot } from "./state_digest.ts";
 import type { Life, NodeView } from "./state_table.ts";
 

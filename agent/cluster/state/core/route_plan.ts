@@ -3,7 +3,7 @@ import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/
 import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
 import type { ServedPort } from "../route_set.ts";
-import { type Copy, type CopyIndex, isHealthy, isServing, servesUnchecked } from "./copies.ts";
+import { type Copy, type CopyIndex, isHealthy, isServing, servesUnchecked } from "./instances.ts";
 import {
   type PlannedReplica,
   type PlannedService,

@@ -5,7 +5,7 @@ import {
   Rank,
   ReplicaSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { CopyIndex } from "./copies.ts";
+import { CopyIndex } from "./instances.ts";
 import { RoutePlan } from "./route_plan.ts";
 import { Serving } from "./service_plan.ts";
 import { servingRevision, spawnRequest, workload } from "./testing.ts";

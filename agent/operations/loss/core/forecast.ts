@@ -1,4 +1,4 @@
-import { isServing } from "../../../cluster/state/core/copies.ts";
+import { isServing } from "../../../cluster/state/core/instances.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";

@@ -6,7 +6,7 @@ import {
   FailedRevisionSchema,
   type ReplicaNode,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { hasEnded, isServing } from "../../../cluster/state/core/copies.ts";
+import { hasEnded, isServing } from "../../../cluster/state/core/instances.ts";
 import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";

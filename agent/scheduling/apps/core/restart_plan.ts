@@ -1,7 +1,7 @@
 /** The order in which `restart` takes replicas, and when it goes on. See docs/decisions/restart-in-place.md. */
 
 import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { hasEnded, isHealthy, isServing, servesUnchecked } from "../../../cluster/state/core/copies.ts";
+import { hasEnded, isHealthy, isServing, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { FIRST_UPTIME_MS, MAX_LONE_RESTARTS, OPTIONAL_HEALTH_MS, READY_MS } from "./limits.ts";

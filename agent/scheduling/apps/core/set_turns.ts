@@ -1,4 +1,4 @@
-import { isServing } from "../../../cluster/state/core/copies.ts";
+import { isServing } from "../../../cluster/state/core/instances.ts";
 import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";

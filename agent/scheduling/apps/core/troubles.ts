@@ -1,5 +1,5 @@
 import type { AppRollout, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import { isHealthy, servesUnchecked } from "../../../cluster/state/core/copies.ts";
+import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
 import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
 import { endOf } from "./readiness.ts";
 

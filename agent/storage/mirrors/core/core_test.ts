@@ -14,7 +14,7 @@ import {
   promote,
   removeCopy,
 } from "./steps.ts";
-import { changedWishes, type GroupVolume, sizeProblem } from "./wishes.ts";
+import { changedWishes, type GroupVolume, sizeProblem } from "./mirror_settings.ts";
 
 const A = { holder: "a", copyId: "a" };
 

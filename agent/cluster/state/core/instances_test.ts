@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../../gossip/random.ts";
 import { Rank } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Copy, CopyIndex, DuplicateWatch } from "./copies.ts";
+import { type Copy, CopyIndex, DuplicateWatch } from "./instances.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 import { workload } from "./testing.ts";
 
