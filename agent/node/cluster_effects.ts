@@ -130,7 +130,7 @@ export class ClusterEffects {
   }
 
   /**
-   * Stops this node's copy of a workload if its generation is at most `generation`. The audit log names the node `by` whose state
+   * Stops this node's instance of a workload if its generation is at most `generation`. The audit log names the node `by` whose state
    * was the reason.
    */
   async #end(

@@ -162,7 +162,7 @@ export interface RelayedPort extends RelayPort {
   port: number;
   /** Whether each TCP connection to a workload begins with a header of the PROXY protocol, version 2. */
   hasProxyProtocol?: boolean;
-  /** Targets with different ids are replicas and share the load. Those with the same id are copies, in order of preference. */
+  /** Targets with different ids are replicas and share the load. Those with the same id are instances, in order of preference. */
   targets: readonly RelayTarget[];
 }
 

@@ -13,7 +13,7 @@ export function workloadState(workload: Workload, url: string, restoreNotice = "
     id,
     sourceRequest: redactRequest(record.request),
     proof: workload.proof,
-    // During a move with volumes, the source node owns the workload until the handover. Until then, this copy counts as starting.
+    // During a move with volumes, the source node owns the workload until the handover. Until then, this instance counts as starting.
     status: record.takenFrom === undefined || phase === "stopping" ? phase : "starting",
     generation: BigInt(record.generation),
     restarts: record.restarts,

@@ -44,7 +44,7 @@ export interface WorkloadRecord {
   isSuspended?: boolean;
   /** True while the workload sleeps until the next request. */
   isAsleep?: boolean;
-  /** Id of the node that has taken over the workload with its volumes. This copy never starts again. */
+  /** Id of the node that has taken over the workload with its volumes. This instance never starts again. */
   givenTo?: string;
   /** Id of the source node during a move with volumes to this node. The source node owns the workload until the handover. */
   takenFrom?: string;

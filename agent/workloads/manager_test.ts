@@ -45,7 +45,7 @@ Deno.test("a failed spawn leaves nothing behind", async () => {
   assert.deepEqual(await engine.list(), []);
 });
 
-Deno.test("a node accepts a workload whose older copy is still ending", async () => {
+Deno.test("a node accepts a workload whose older instance is still ending", async () => {
   const { manager } = await startManager({ vcpus: 1 });
   await using _manager = manager;
   const { id } = await manager.spawn(request({ name: "web" }));

@@ -64,7 +64,7 @@ Deno.test("the warning about volumes is limited in length", () => {
   assert.match(warnings(volumes)[0], /\/data7 and 2 more\)/);
 });
 
-Deno.test("a losing copy keeps its disk, and its last event names it", async () => {
+Deno.test("a losing instance keeps its disk, and its last event names it", async () => {
   const { manager, engine, clock } = await startManager();
   await using _manager = manager;
   const { id } = await manager.spawn(request());

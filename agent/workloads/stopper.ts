@@ -10,7 +10,7 @@ import type { Workload } from "./workload.ts";
 export interface StopOptions {
   /** Time between stop signal and SIGKILL, in milliseconds; by default the workload's own grace period. */
   graceMs?: number;
-  /** Message for the operator that another copy replaces this one. If set, the container's writable layer is kept for a day. */
+  /** Message for the operator that another instance replaces this one. If set, the container's writable layer is kept for a day. */
   replaced?: string;
 }
 

@@ -48,7 +48,7 @@ export interface WorkloadBackup {
   problem: string;
 }
 
-/** The copy of a workload on the destination node of a move. */
+/** The instance of a workload on the destination node of a move. */
 export interface Successor {
   nodeId: string;
   generation: number;
@@ -79,8 +79,8 @@ export class Workload {
   /** Result of the health checks; absent while the workload does not run, and if it has neither a health check nor a probation. */
   health?: WorkloadHealth;
   /**
-   * Probation of a copy that a move has started: without a health check, its health is "starting" until one run has lasted this
-   * long, in milliseconds. Until then the old copy continues to serve. 0 if there is no probation.
+   * Probation of an instance that a move has started: without a health check, its health is "starting" until one run has lasted this
+   * long, in milliseconds. Until then the old instance continues to serve. 0 if there is no probation.
    */
   probationMs = 0;
   /** Status of the periodic backups; absent if the workload has none, or while the status is unknown. */
@@ -242,7 +242,7 @@ export class Workload {
       ? this.container?.address
       : undefined;
     const isServing = health === undefined || health.status === "healthy" ||
-      // During a move, the old copy serves until the new one has a result.
+      // During a move, the old instance serves until the new one has a result.
       (this.healthIsOptional && this.probationMs === 0);
     return {
       id,

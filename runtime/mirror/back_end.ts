@@ -7,11 +7,11 @@ import { type HolderState, PeerError } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import type { Image } from "./image.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
-import { blaming, type CallLimits, type PeerLink } from "./peer_link.ts";
+import { type CallLimits, callPeer, type PeerLink } from "./peer_link.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
 /** Options of an NBD client that blocks requests while it reconnects, with QEMU's longest timeout. */
-export const PATIENT_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
+export const RECONNECTING_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
 /** Name of the link to the current back end's socket, in the copy's directory. */
 export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
@@ -150,9 +150,9 @@ export class BackEnds {
     for (const [index, { peer, key, host, port }] of links.entries()) {
       const tls = `tls${index}`, server = { type: "inet", host, port: String(port) };
       await monitor.execute("object-add", await daemon.credentials(tls, { key, endpoint: "client" }));
-      await blaming(
+      await callPeer(
         peer,
-        () => add(peerNode(index), { ...PATIENT_CLIENT, server, export: "disk", "tls-creds": tls }),
+        () => add(peerNode(index), { ...RECONNECTING_CLIENT, server, export: "disk", "tls-creds": tls }),
         limits,
       );
     }

@@ -4,7 +4,7 @@ import { runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
-import { BACK_END_SOCKET, PATIENT_CLIENT } from "./back_end.ts";
+import { BACK_END_SOCKET, RECONNECTING_CLIENT } from "./back_end.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
 import { BLOCK_BYTES, MAX_COPY_BYTES, TRAILER_BYTES } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
@@ -50,7 +50,7 @@ export class FrontEnd {
   async start(signal: AbortSignal): Promise<void> {
     await Deno.writeFile(this.device, new Uint8Array(), { mode: 0o600 });
     const image = {
-      ...PATIENT_CLIENT,
+      ...RECONNECTING_CLIENT,
       "node-name": NODE,
       export: "all",
       server: { type: "unix", path: `../${BACK_END_SOCKET}` },

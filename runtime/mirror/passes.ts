@@ -17,7 +17,7 @@ import {
 } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
 import { type BlockImage, differingBlocks } from "./image.ts";
-import { blaming, openLink, type PeerLink, sendBlocks, sendStamp } from "./peer_link.ts";
+import { callPeer, openLink, type PeerLink, sendBlocks, sendStamp } from "./peer_link.ts";
 import { incompleteStamp } from "./stamp.ts";
 import type { Stamper } from "./stamper.ts";
 
@@ -42,7 +42,7 @@ export async function fetchDifferences(
   { isOutdated, image, signal }: { isOutdated: boolean; image: BlockImage; signal: AbortSignal },
 ): Promise<void> {
   const options = { image, signal, bytesPerSecond: Infinity };
-  const inspect = () => blaming(peer, (signal) => peer.inspect(signal), options);
+  const inspect = () => callPeer(peer, (signal) => peer.inspect(signal), options);
   const { sizeBytes } = await inspect();
   // With a new key, no former holder changes that copy any more.
   const { key } = await openLink(peer, { sizeBytes, hasTrailer: true, isContinued: false }, options);
@@ -52,7 +52,7 @@ export async function fetchDifferences(
   }
   const meanwhile = isOutdated ? incompleteStamp(crypto.randomUUID()) : await image.stamp();
   await image.setStamp(meanwhile ?? { ...stamp, counter: 0 }, sizeBytes);
-  const read = (blocks: number[]) => blaming(peer, (signal) => peer.read({ key, blocks }, signal), options);
+  const read = (blocks: number[]) => callPeer(peer, (signal) => peer.read({ key, blocks }, signal), options);
   for await (const range of ranges(options)) {
     const differing = (await compareRange(peer, range, options)).blocks;
     for (let at = 0; at < differing.length; at += MAX_WRITE_BLOCKS) {
@@ -135,7 +135,7 @@ export async function compare(peer: Peer, front: FrontEnd, options: Options): Pr
 export async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Options) {
   const sums = await allDone([
     image.checksums(range),
-    blaming(peer, (signal) => peer.checksums(range, signal), { signal }),
+    callPeer(peer, (signal) => peer.checksums(range, signal), { signal }),
   ]);
   return { blocks: differingBlocks(range, sums), isHole: sums.every(({ length }) => length === 0) };
 }

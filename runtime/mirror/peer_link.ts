@@ -25,7 +25,7 @@ export interface CallLimits {
 }
 
 /** Runs `work`, whose failure or timeout is the peer's fault: it throws {@linkcode PeerError}, unless `signal` has aborted. */
-export async function blaming<T>(
+export async function callPeer<T>(
   peer: Peer,
   work: (signal: AbortSignal) => Promise<T>,
   { signal, timeoutMs = CALL_TIMEOUT_MS }: CallLimits,
@@ -47,7 +47,7 @@ export function openLink(
   limits: CallLimits,
 ): Promise<PeerLink> {
   const key = randomBytes(32).toString("hex");
-  return blaming(peer, async (signal) => {
+  return callPeer(peer, async (signal) => {
     checkedId(peer.id);
     const { host, port } = await peer.open({ ...request, key }, signal);
     if (isIP(host) === 0 || !Number.isInteger(port)) throw new Error("its address is invalid");
@@ -63,7 +63,7 @@ export async function sendStamp(
 ): Promise<void> {
   const blocks = [await image.dataBlocks()],
     data = Buffer.from(encodeStamp(stamp).padStart(BLOCK_BYTES, "\0"));
-  await blaming(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
+  await callPeer(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
 }
 
 /** Copies blocks of the image to a peer, except the one with the stamp. Waits for `onSent` after each batch. */
@@ -80,7 +80,7 @@ export async function sendBlocks(
   const end = await image.dataBlocks(), all = wanted.filter((block) => block < end);
   for (let at = 0; at < all.length; at += MAX_WRITE_BLOCKS) {
     const blocks = all.slice(at, at + MAX_WRITE_BLOCKS), data = await image.read(blocks);
-    await blaming(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
+    await callPeer(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
     await onSent?.(data.length);
   }
 }

@@ -4,7 +4,7 @@ import { checkedId } from "./context.ts";
 import { PeerError } from "./contract.ts";
 import type { FrontEnd } from "./front_end.ts";
 import type { Image } from "./image.ts";
-import { blaming, type CallLimits, type PeerLink, sendStamp } from "./peer_link.ts";
+import { type CallLimits, callPeer, type PeerLink, sendStamp } from "./peer_link.ts";
 import {
   encodeStamp,
   hasReached,
@@ -39,7 +39,7 @@ export class Stamper {
 
   /** Throws {@linkcode PeerError} if a peer has another stamp than the unmounted image. */
   async requireEqual({ peer }: PeerLink, limits: CallLimits): Promise<void> {
-    const { stamp } = await blaming(peer, (signal) => peer.inspect(signal), limits);
+    const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), limits);
     if (stamp === undefined || isSameStamp(stamp, await this.#image.stamp())) return;
     throw new PeerError(peer.id, "its data has another version than the primary's");
   }
@@ -89,7 +89,7 @@ export class Stamper {
   /** Begins a catch-up: forgets the peer's bitmap unless its copy has reached the baseline, and marks that copy as incomplete. */
   async beginCatchUp(link: PeerLink, signal: AbortSignal): Promise<void> {
     const { peer } = link;
-    const { stamp } = await blaming(peer, (signal) => peer.inspect(signal), { signal });
+    const { stamp } = await callPeer(peer, (signal) => peer.inspect(signal), { signal });
     if (!hasReached(stamp, await this.#baseline(peer.id))) await this.#front.forgetBitmap(peer.id);
     // The stamp at the end must be one that no earlier state of that copy has had.
     await this.advance(signal);

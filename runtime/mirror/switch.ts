@@ -3,7 +3,7 @@ import type { BackEnds } from "./back_end.ts";
 import { type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd, ReadBitmap } from "./front_end.ts";
 import type { Image } from "./image.ts";
-import { blaming, type CallLimits, openLink, type PeerLink, sendBlocks } from "./peer_link.ts";
+import { type CallLimits, callPeer, openLink, type PeerLink, sendBlocks } from "./peer_link.ts";
 import type { Stamper } from "./stamper.ts";
 
 /** The parts of a mounted volume, and the limits of each step of a peer. */
@@ -58,7 +58,7 @@ function sendRest(
   read: ReadBitmap,
   { image, stamper, signal, timeoutMs }: Parts,
 ): Promise<void> {
-  return blaming(link.peer, async (signal) => {
+  return callPeer(link.peer, async (signal) => {
     for (let sent = new Set<number>(), isFirst = true;; isFirst = false) {
       const dirty = new Set(await read());
       if (!isFirst && dirty.size === sent.size) return await stamper.endCatchUp(link, signal);

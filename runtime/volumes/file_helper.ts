@@ -33,7 +33,7 @@ export class FileHelper implements AsyncDisposable {
       stderr: "piped",
     }).spawn();
     this.#input = this.#child.stdin.getWriter();
-    this.#message = lastWords(this.#child.stderr);
+    this.#message = readTail(this.#child.stderr);
     signal.addEventListener("abort", this.#kill, { once: true });
     // Closes stdin once the process has exited. Otherwise, the relay that rsync started would wait for more input and never exit.
     void this.#child.status.then(() => this.#close());
@@ -99,7 +99,7 @@ export class FileHelper implements AsyncDisposable {
   }
 }
 
-async function lastWords(stream: ReadableStream<Uint8Array>): Promise<string> {
+async function readTail(stream: ReadableStream<Uint8Array>): Promise<string> {
   let text = "";
   for await (const part of stream.pipeThrough(new TextDecoderStream())) {
     text = (text + part).slice(-MAX_MESSAGE);

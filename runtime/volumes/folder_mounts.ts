@@ -6,7 +6,7 @@ import type { RuntimeSpec, SpecMount } from "../oci/spec.ts";
 import type { MountCalls } from "../userns/mount_calls.ts";
 import { propagationOf } from "../userns/second_mounts.ts";
 import { isDirectoryMount, mountsOf } from "./container_mounts.ts";
-import { isArmed, mountId, mountTree, readMountTable } from "./mount_table.ts";
+import { honorsSetuidOrDevices, mountId, mountTree, readMountTable } from "./mount_table.ts";
 import { isWithin, volumePart } from "./names.ts";
 import {
   allowedFolder,
@@ -88,7 +88,7 @@ export class FolderMounts implements Disposable {
     const canRemount = process.capabilities.bounding.includes("CAP_SYS_ADMIN");
     // Such a container is root on the node, whatever it mounts.
     const isPrivileged = canRemount && hasHostKernel && hasHostUsers;
-    const armed: SpecMount[] = [];
+    const setuidMounts: SpecMount[] = [];
     const mounts = mountsOf(spec).map((mount, index) => {
       const part = this.#partOf(mount), target = `${dir}/folder-${index}`;
       if (!isDirectoryMount(mount) || part?.subpath === "") return mount;
@@ -98,13 +98,13 @@ export class FolderMounts implements Disposable {
       }
       const wanted = withPropagation(mount, { dir, isPrivileged });
       const { copy, hasSetuid } = opening(mount.source, () => this.#mountPath(wanted, target));
-      if (hasSetuid && !isPrivileged) armed.push(mount);
+      if (hasSetuid && !isPrivileged) setuidMounts.push(mount);
       return copy;
     });
     const seccomp = hasHostKernel && !canRemount ? withoutSetuid(linux.seccomp) : undefined;
     const obstacle = canRemount ? "SYS_ADMIN" : hasHostKernel ? "its seccomp profile" : "its runtime";
     const allowed = this.#options.allowlist.paths();
-    const guarded = armed.filter((mount) => needsSetuidGuard(sourceOf(mount), { allowed, obstacle }));
+    const guarded = setuidMounts.filter((mount) => needsSetuidGuard(sourceOf(mount), { allowed, obstacle }));
     if (guarded.length > 0 && seccomp === undefined) {
       throw setuidRefusal(guarded.map(({ source }) => source), obstacle);
     }
@@ -133,7 +133,10 @@ export class FolderMounts implements Disposable {
     const { copy, table, tree } = this.#copy(mount, { opened: inner ?? outer, target });
     // A mount below the allowed folder is not enough: after its parent was renamed, it is missing at the next boot.
     const outerId = mountId(outer.fd);
-    return { copy, hasSetuid: [table.find(({ id }) => id === outerId), tree[0], ...tree].some(isArmed) };
+    return {
+      copy,
+      hasSetuid: [table.find(({ id }) => id === outerId), tree[0], ...tree].some(honorsSetuidOrDevices),
+    };
   }
 
   /** Mounts an opened source at `target`. `tree` has the new mounts with the options that the node has given them. */

@@ -40,6 +40,6 @@ export function mountId(fd: number): string {
 }
 
 /** Reports whether setuid bits or device files have an effect on a mount. One that is unknown counts as such. */
-export function isArmed(mount: HostMount | undefined): boolean {
+export function honorsSetuidOrDevices(mount: HostMount | undefined): boolean {
   return !mount?.options.includes("nosuid") || !mount.options.includes("nodev");
 }

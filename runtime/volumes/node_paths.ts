@@ -5,7 +5,7 @@ import { allowCommand, type AllowedPath, notAllowed, pathEntry } from "../allowl
 import type { BindMount } from "../container_options.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { ignoreMissing, isEmptyDirectory } from "../lib/files.ts";
-import { isArmed, mountsAt } from "./mount_table.ts";
+import { honorsSetuidOrDevices, mountsAt } from "./mount_table.ts";
 import { isKernelPath, isPublicPath, isSystemPath, isWithin, MAX_MOUNTS, PUBLIC_PATHS } from "./names.ts";
 
 /** Number of symbolic links in a path after which the kernel reports a loop. */
@@ -126,7 +126,7 @@ function checkSetuid(
   const paths = mounts.filter((mount) => needsSetuidGuard(mount, options)).filter(
     ({ source: path, isReadOnly }) => {
       const folder = allowedFolder({ path, access: isReadOnly ? "ro" : "rw" }, options.allowed)!;
-      return [mountsAt(folder)[0], ...mountsAt(path)].some(isArmed);
+      return [mountsAt(folder)[0], ...mountsAt(path)].some(honorsSetuidOrDevices);
     },
   ).map(({ source }) => source);
   if (paths.length > 0) throw setuidRefusal(paths, options.obstacle);

@@ -3,7 +3,7 @@ import { create, type DescMessage, fromBinary, type MessageInitShape, toBinary }
 import { accessTable } from "../../agent/api/interceptors.ts";
 import { tokenScope } from "../../agent/api/scope.ts";
 import { allMethods } from "../../agent/api/testing/methods.ts";
-import type { ListedCopy } from "../../agent/cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../agent/cluster/state/core/reads.ts";
 import { callName } from "../../agent/rpc/access.ts";
 import { limitRequest, Scope } from "../../agent/rpc/scope.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -115,7 +115,7 @@ const GRANTS = {
 function scopeOf(name: string): Scope {
   const find = (text: string) => {
     if (text !== "shop") throw new RuntimeError("not-found", "Cannot find it");
-    return { workload: { id: "0123456789ab", sourceRequest: { name: text } } } as ListedCopy;
+    return { workload: { id: "0123456789ab", sourceRequest: { name: text } } } as ListedInstance;
   };
   return tokenScope({ name: "ci", role: "operate", scope: name, grants: GRANTS }, { find })!;
 }

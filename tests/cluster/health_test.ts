@@ -8,7 +8,7 @@ import { callContext, clientOf, startNodes, type TestNode } from "./nodes.ts";
 
 const { signal } = new AbortController();
 
-Deno.test("every node routes only to healthy workloads, and a move waits for the new copy", async () => {
+Deno.test("every node routes only to healthy workloads, and a move waits for the new instance", async () => {
   await using cluster = await startNodes(["n1", "n2", "n3"]);
   const [n1, n2, n3] = cluster.nodes;
   const exitCodes = new Map([[n2, 1], [n3, 1]]);
@@ -66,10 +66,10 @@ Deno.test("a workload without a health check has moved only once it keeps runnin
   };
   const minUptimeMs = 60_000;
 
-  await t.step("the old copy serves until then, and stays if the new one crashes", async () => {
+  await t.step("the old instance serves until then, and stays if the new one crashes", async () => {
     const id = await spawn({});
     const pid = await pidOn(n1, id);
-    await until("n2 knows the old copy", () => n2.running.cluster.core.routes().length === 1);
+    await until("n2 knows the old instance", () => n2.running.cluster.core.routes().length === 1);
     using undo = new DisposableStack();
     await assert.rejects(async () => {
       for await (const { step } of admin.move({ id, minUptimeMs })) {

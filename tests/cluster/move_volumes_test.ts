@@ -143,7 +143,7 @@ Deno.test("a move takes all volumes of a workload along, whatever fails on the w
     until(`n1 knows that it runs on ${node}`, () => {
       const { core } = nodes.get("n1")!.running.cluster;
       const found = core.find(id);
-      const [copy] = found.kind === "found" ? found.copies : [];
+      const [copy] = found.kind === "found" ? found.instances : [];
       return copy?.nodeName === node && copy.workload.status === "running";
     });
   /** Waits until one node has the workload and its data, and checks the data. */

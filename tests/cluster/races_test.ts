@@ -48,7 +48,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
   const { nodes } = cluster;
   const [n1, n2, n3, n4] = nodes;
   /** Returns the names of the nodes with a container of this id. */
-  const copies = async (id: string) => {
+  const instances = async (id: string) => {
     const lists = await Promise.all(nodes.map(({ engine }) => engine.list()));
     return nodes.filter((_, i) => lists[i].some((each) => each.id === id)).map(({ name }) => name);
   };
@@ -59,7 +59,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
       () => nodes.every(({ running: { cluster } }) => cluster.view.spawned(id)?.node === node),
     );
 
-  await t.step("a mover with an outdated view does not end the last copy", async () => {
+  await t.step("a mover with an outdated view does not end the last instance", async () => {
     const { id } = await spawn(n1, { node: "n1" });
     await knownOn(id, "n1");
     const { core } = n3.running.cluster, find = core.find, outdated = core.find(id);
@@ -67,11 +67,11 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     for await (const { step } of n3.running.methods(ClusterAdminService).move(request, callContext(signal))) {
       if (step !== "started") continue;
       core.find = () => outdated;
-      await until("n1 has ended its duplicate", async () => !(await copies(id)).includes("n1"));
+      await until("n1 has ended its duplicate", async () => !(await instances(id)).includes("n1"));
       break;
     }
     core.find = find;
-    assert.deepEqual(await copies(id), ["n2"]);
+    assert.deepEqual(await instances(id), ["n2"]);
     await n2.running.calls.stop(id);
   });
 
@@ -112,7 +112,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
       const answers = await Promise.all([n1, n2, n3].map((node) => spawn(node, sent)));
       const [{ id, node }] = answers;
       for (const answer of answers) assert.deepEqual([answer.id, answer.node], [id, node]);
-      assert.deepEqual(await copies(id), [node]);
+      assert.deepEqual(await instances(id), [node]);
       await knownOn(id, node);
       await n4.running.calls.stop(id);
     }
@@ -132,9 +132,9 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     held.release();
     assert.equal((await first).at(-1), "moved n2");
     await until("n4 knows it", () => n4.running.cluster.view.spawned(id) !== undefined);
-    // A node that does not know of the first move yet must not move the old copy.
+    // A node that does not know of the first move yet must not move the old instance.
     assert.equal((await move(n4, id, "n3")).at(-1), "moved n3");
-    assert.deepEqual(await copies(id), ["n3"]);
+    assert.deepEqual(await instances(id), ["n3"]);
     await n1.running.calls.stop(id);
   });
 
@@ -154,12 +154,12 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     held.release();
     assert.equal((await first).at(-1), "moved n2");
     assert.deepEqual(await drained, []);
-    assert.deepEqual(await copies(id), ["n2"]);
+    assert.deepEqual(await instances(id), ["n2"]);
     await n1.running.calls.stop(id);
     await n1.call("hypercore.v1.ClusterAdminService/Cordon", { node: "n1", cordoned: false });
   });
 
-  await t.step("a stop during a move ends both copies and the move", async () => {
+  await t.step("a stop during a move ends both instances and the move", async () => {
     const { id } = await spawn(n1, { node: "n1" });
     await knownOn(id, "n1");
     const held = holdStarts(n2);
@@ -170,7 +170,7 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     await n4.running.calls.stop(id);
     held.release();
     await moved;
-    await until("no copy is left", async () => (await copies(id)).length === 0);
+    await until("no instance is left", async () => (await instances(id)).length === 0);
   });
 
   await t.step("a name is available once the stop of its workload has completed", async () => {
@@ -212,8 +212,8 @@ Deno.test("rule 6f: concurrent operations through different nodes are serialized
     );
     for (const node of nodes) assert.deepEqual(names(node), names(n1));
     const [loser] = both.filter((_, i) => names(n1)[i] === "");
-    assert.equal((await copies(loser)).length, 1);
+    assert.equal((await instances(loser)).length, 1);
     await n3.running.calls.stop("cache");
-    assert.deepEqual(await copies(loser), [loser === both[0] ? "n1" : "n2"]);
+    assert.deepEqual(await instances(loser), [loser === both[0] ? "n1" : "n2"]);
   });
 });

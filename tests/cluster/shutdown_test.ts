@@ -29,10 +29,10 @@ Deno.test("machines that shut down hand over their replicas while another one st
   await t.step("the last ones keep their replicas for the next boot", async () => {
     const ids = async () => (await n3.engine.list()).map(({ id }) => id);
     const before = await ids();
-    // No new copy becomes healthy, so only the shutdown of the other machine ends a hand-over.
+    // No new instance becomes healthy, so only the shutdown of the other machine ends a hand-over.
     for (const { engine } of [n3, n4]) engine.onExec = withoutShell(() => ({ output: "", exitCode: 1 }));
     const first = n3.running.shutDown();
-    await until("n4 has new copies", async () => (await runningOn(n4)).length === 4);
+    await until("n4 has new instances", async () => (await runningOn(n4)).length === 4);
     await Promise.all([first, n4.running.shutDown()]);
     assert.deepEqual(await replicas(), []);
     assert.deepEqual(await ids(), before);

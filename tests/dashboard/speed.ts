@@ -4,7 +4,7 @@
  * With a URL as its argument, measures how soon the dashboard of a running agent appears.
  */
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
-import type { ListedCopy, NodeSummary } from "../../agent/cluster/state/core/reads.ts";
+import type { ListedInstance, NodeSummary } from "../../agent/cluster/state/core/reads.ts";
 import { startNodes } from "../cluster/nodes.ts";
 import { PeerNetwork } from "../../agent/cluster/peer/mod.ts";
 import {
@@ -79,7 +79,7 @@ function simulatedNode(number: number): NodeSummary {
   };
 }
 
-function simulatedWorkloads({ id: nodeId, name: nodeName }: NodeSummary): ListedCopy[] {
+function simulatedWorkloads({ id: nodeId, name: nodeName }: NodeSummary): ListedInstance[] {
   return Array.from({ length: WORKLOADS_PER_NODE }, (_, i) => {
     const name = `${nodeName}-${i}`;
     const id = String(Number(nodeId.slice(-4)) * 1000 + i).padStart(12, "a");
@@ -90,7 +90,7 @@ function simulatedWorkloads({ id: nodeId, name: nodeName }: NodeSummary): Listed
 }
 
 /** Answers the calls for the metrics of simulated nodes, without a connection but with the decoding. */
-function simulateMetrics(copies: readonly ListedCopy[]): void {
+function simulateMetrics(copies: readonly ListedInstance[]): void {
   const answers = new Map<string, Uint8Array>();
   for (const nodeId of new Set(copies.map((copy) => copy.nodeId))) {
     const workloads = copies.filter((copy) => copy.nodeId === nodeId).map(({ workload: { id } }) => ({

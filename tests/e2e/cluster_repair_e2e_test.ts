@@ -75,14 +75,14 @@ Deno.test("rules 3 and 4: a failed node's workload is rescheduled exactly once",
   for (const agent of [n1, n2]) {
     await cluster.until(`${agent.name} serves it`, async () => /Hello/.test(await agent.page(id)));
   }
-  // The isolated node keeps its copy, because it cannot know of the rescheduled one. Once it knows that it has no majority, its copy
+  // The isolated node keeps its instance, because it cannot know of the rescheduled one. Once it knows that it has no majority, its instance
   // loses against that one.
   const isAlone = async () => /paused: 1 of 3 members can be reached/.test(await n3.ok("info"));
   await cluster.until("n3 knows that it is alone", isAlone);
   assert.match(await n3.page(id), /Hello/);
 
   await cluster.heal();
-  await cluster.until("one copy is left, and everybody says so", async () => {
+  await cluster.until("one instance is left, and everybody says so", async () => {
     const views = await Promise.all(cluster.agents.map((agent) => findOn(agent, id)));
     return views.every((view) => view?.node === owner.name && view.status === "running") &&
       (await n3.inventory()).containers.length === 0;

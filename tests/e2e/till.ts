@@ -53,7 +53,7 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
   const after = lines();
   assert.match(volumes.join(), /^slot-\w+-\w+,till\.receipts$/);
   await sellsMore(after);
-  const hasTheMoment = async () => {
+  const isAtRestorePoint = async () => {
     const [rows, found] = (await n3.ok("exec", "till/client", "cat", "/tmp/found")).split(" ").map(Number);
     assert(before <= found && found <= after, `${found} lines, but ${before} to ${after} at the backup`);
     assert([0, 1].includes(rows - found), `${rows} rows and ${found} lines are not of one moment`);
@@ -77,13 +77,13 @@ export async function restoreTill(cluster: LiveCluster, image: string): Promise<
     return status === "running" && services.every((each: { restoredAt?: object }) => each.restoredAt) &&
       (await n3.cli(["exec", "till/client", "test", "-s", "/tmp/found"])).code === 0;
   });
-  await hasTheMoment();
+  await isAtRestorePoint();
 
   await sellsMore(after);
   await mayStop();
   const restored = JSON.parse(await n3.ok("restore", "till", "--at", at, "--json"));
   await mayStop();
-  await hasTheMoment();
+  await isAtRestorePoint();
   assert(lines(`${n2.dataDir}/volumes/${restored.volumes[1].keptAs}/data`) > after);
   assert.match(await n3.ok("apps", "till"), /^till: .*, restored\n/);
   await n3.ok("acknowledge", "till");

@@ -279,7 +279,7 @@ export class AppNode implements AppsView {
 
   #stop(id: string, done: Done): void {
     const found = this.#agent.core.find(id);
-    const live = found.kind === "found" ? found.copies.filter(({ isLive }) => isLive) : [];
+    const live = found.kind === "found" ? found.instances.filter(({ isLive }) => isLive) : [];
     const target = live[0]?.nodeId ?? this.#agent.id;
     this.#agent.call<true>(target, STOP_MS, (to, reply) => to.stop(id, reply), (answer) => {
       done(answer instanceof Error ? { reason: answer.message, isFinal: false } : undefined);

@@ -181,11 +181,11 @@ export class SimAgent {
     this.runtime.place(given, (error) => reply(error ?? true));
   }
 
-  /** Simulates the call `Evict`: ends the copy unless it is newer. */
+  /** Simulates the call `Evict`: ends the instance unless it is newer. */
   evict(id: string, generation: bigint, reply: (answer: true | Error) => void): void {
     const workload = this.runtime.workloads.get(id);
     if (workload === undefined) return reply(true);
-    if (workload.generation > generation) return reply(new Error("its copy is newer"));
+    if (workload.generation > generation) return reply(new Error("its instance is newer"));
     this.runtime.stop(id, () => reply(true));
   }
 

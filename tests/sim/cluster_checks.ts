@@ -115,46 +115,46 @@ export class ClusterChecks {
   }
 
   /**
-   * Returns the first workload with the wrong number of running copies: one if it is wanted, none if it was
+   * Returns the first workload with the wrong number of running instances: one if it is wanted, none if it was
    * stopped.
    */
   settled(): string | undefined {
-    const copies = this.#copies();
+    const instances = this.#instances();
     for (const id of this.#world.wanted.keys()) {
-      const running = copies.get(id) ?? [];
-      if (running.length !== 1) return `${id} has ${running.length} live copies (${running.join(", ")})`;
+      const running = instances.get(id) ?? [];
+      if (running.length !== 1) return `${id} has ${running.length} live instances (${running.join(", ")})`;
     }
     for (const id of this.#world.stopped.keys()) {
-      const running = copies.get(id) ?? [];
+      const running = instances.get(id) ?? [];
       if (running.length > 0) return `${id} was stopped and lives on ${running.join(", ")}`;
     }
   }
 
   /** Returns the first difference between a running node's view and the actual state of the cluster. */
   agreed(): string | undefined {
-    const copies = this.#copies();
+    const instances = this.#instances();
     // Checks the node that differed last time first, because it usually still does.
     const last = this.#differing;
     if (last?.node.up) {
-      const reason = this.#differs(last, copies);
+      const reason = this.#differs(last, instances);
       if (reason !== undefined) return reason;
     }
     for (const agent of this.#world.up) {
-      const reason = this.#differs(agent, copies);
+      const reason = this.#differs(agent, instances);
       if (reason === undefined) continue;
       this.#differing = agent;
       return reason;
     }
   }
 
-  #differs(agent: SimAgent, copies: ReadonlyMap<string, readonly string[]>): string | undefined {
+  #differs(agent: SimAgent, instances: ReadonlyMap<string, readonly string[]>): string | undefined {
     const names = new Map<string, string>();
     const routed = new Set(agent.core.routes().map(({ id }) => id));
     for (const id of this.#world.wanted.keys()) {
       const found = agent.core.find(id);
       if (found.kind !== "found") return `${agent.node.name} does not know ${id}`;
-      const [first] = found.copies;
-      if (!first.isLive || !copies.get(id)?.includes(first.nodeId)) {
+      const [first] = found.instances;
+      if (!first.isLive || !instances.get(id)?.includes(first.nodeId)) {
         return `${agent.node.name} takes ${id} to be on ${first.nodeId}`;
       }
       const name = first.workload.sourceRequest?.name || id;
@@ -164,18 +164,18 @@ export class ClusterChecks {
     }
   }
 
-  /** Returns the ids of the nodes that run a copy, by workload id. */
-  #copies(): Map<string, string[]> {
-    const copies = new Map<string, string[]>();
+  /** Returns the ids of the nodes that run an instance, by workload id. */
+  #instances(): Map<string, string[]> {
+    const instances = new Map<string, string[]>();
     for (const agent of this.#world.up) {
       for (const { id, status } of agent.runtime.workloads.values()) {
         if (status !== "running") continue;
-        const of = copies.get(id);
-        if (of === undefined) copies.set(id, [agent.id]);
+        const of = instances.get(id);
+        if (of === undefined) instances.set(id, [agent.id]);
         else of.push(agent.id);
       }
     }
-    return copies;
+    return instances;
   }
 
   /** Time within which a missing heartbeat is detected, milliseconds. */

@@ -20,7 +20,7 @@ export interface ClusterReport {
   workloads: number;
   /** Time from a node's failure until all nodes see its workloads running elsewhere. */
   repairMs: number;
-  /** Time from the end of all faults until all nodes see exactly one copy of each workload. */
+  /** Time from the end of all faults until all nodes see exactly one instance of each workload. */
   healMs: number;
   spawns: number;
   stops: number;
@@ -110,11 +110,11 @@ export function runClusterScenario(options: ClusterScenarioOptions): ClusterRepo
   phase("it comes back");
   world.restart(victim);
   until("the return", isRight, HEAL_MS);
-  // Waits until its outdated copies have ended; otherwise one could replace a copy that fails next.
+  // Waits until its outdated instances have ended; otherwise one could replace an instance that fails next.
   step(15_000);
-  until("the end of outdated copies", isRight, HEAL_MS);
+  until("the end of outdated instances", isRight, HEAL_MS);
 
-  // An agent fails while its containers keep running. After its restart the rescheduled copies must win,
+  // An agent fails while its containers keep running. After its restart the rescheduled instances must win,
   // although this node has the lowest id and would win a tie.
   phase("an agent dies");
   const silent = world.agents[0];

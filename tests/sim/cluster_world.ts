@@ -269,7 +269,7 @@ export class ClusterWorld {
   stop(through: SimAgent, id: string): void {
     const found = through.core.find(id);
     if (found.kind !== "found") return;
-    const live = found.copies.filter(({ isLive }) => isLive);
+    const live = found.instances.filter(({ isLive }) => isLive);
     const wanted = this.wanted.get(id);
     this.wanted.delete(id);
     this.uncertain.add(id);
@@ -282,11 +282,13 @@ export class ClusterWorld {
     });
   }
 
-  /** Starts a copy on another node, then evicts the previous one. */
+  /** Starts an instance on another node, then evicts the previous one. */
   move(through: SimAgent, id: string, toId: string, done: () => void = () => {}): void {
     const found = through.core.find(id);
-    if (found.kind !== "found" || !found.copies[0].isLive || found.copies[0].nodeId === toId) return done();
-    const { nodeId: fromId, workload: { generation, restarts, createdAtMs } } = found.copies[0];
+    if (found.kind !== "found" || !found.instances[0].isLive || found.instances[0].nodeId === toId) {
+      return done();
+    }
+    const { nodeId: fromId, workload: { generation, restarts, createdAtMs } } = found.instances[0];
     const source = this.#byId.get(fromId)!;
     through.call<VmSpawnRequest>(fromId, 5_000, (to, reply) => {
       reply(to.runtime.workloads.get(id)?.request ?? new Error("it is not here"));

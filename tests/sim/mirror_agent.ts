@@ -7,21 +7,21 @@ import {
   type MirrorAge,
   mirrorsToKeep,
   mount,
-  narrow,
   type Procedure,
   type Result,
+  shrinkInSync,
   unmount,
 } from "../../agent/storage/mirrors/core/protocol.ts";
 import {
+  actionForFile,
   addCopy,
   admits,
   amend,
-  fateOfFile,
-  holds,
+  isPrimary,
   markInSync,
+  type Primary,
   promote,
   removeCopy,
-  type Tenure,
 } from "../../agent/storage/mirrors/core/steps.ts";
 import { nextCopy } from "../../agent/storage/volumes/core/epochs.ts";
 import { copiesOf, mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
@@ -108,7 +108,7 @@ export class MirrorAgent {
       const isForgotten = ends.length === MAX_LINEAGE_MOUNTS && file.stamp!.epoch < ends[0].epoch;
       assert(disks.isBeyondLimit || isForgotten, "a copy is set aside without need");
       disks.setAside.push(file);
-    } else if (fateOfFile(file, value) === "keep") return;
+    } else if (actionForFile(file, value) === "keep") return;
     file.key = undefined;
     disks.files.delete(file.id);
   }
@@ -142,7 +142,7 @@ export class MirrorAgent {
     if (mounted.links === undefined) {
       return yield* this.#drive(
         value,
-        narrow(value, mirrorsInSync(value).map(({ id }) => id)),
+        shrinkInSync(value, mirrorsInSync(value).map(({ id }) => id)),
       );
     }
     const ids = (links: Link[]) => links.map(({ file }) => file.id);
@@ -151,7 +151,7 @@ export class MirrorAgent {
     if (canary === "dropped-before-vote") {
       mounted.links = mounted.links.filter((link) => !failed.includes(link));
     }
-    if (kept !== undefined) return yield* this.#drive(value, narrow(value, kept));
+    if (kept !== undefined) return yield* this.#drive(value, shrinkInSync(value, kept));
     if (isStopped || this.#chance(0.05)) return yield* this.#drive(value, unmount(value));
     const behind = copiesOf(value).filter(({ isInSync }) => !isInSync);
     yield* this.#changeCopies(value, behind.filter(() => this.#chance(0.2)).map(({ id }) => id));
@@ -162,17 +162,17 @@ export class MirrorAgent {
 
   *#changeCopies(value: Register, overdue: string[]): Task {
     const { world, disks } = this.run;
-    const sites = world.machines.map(({ nodeId: id }) => ({
+    const candidates = world.machines.map(({ nodeId: id }) => ({
       id,
       name: id,
       isEligible: true,
       hasGroup: false,
     }));
     const gone = disks.setAside.map(({ id }) => id);
-    const change = nextChange(value, { sites, gone, overdue });
+    const change = nextChange(value, { candidates, gone, overdue });
     if (change?.kind === "remove") yield* this.#change(removeCopy(value, change.id));
-    if (change?.kind !== "add" || change.sites.length === 0) return;
-    const [{ id: nodeId }] = change.sites, id = world.newId();
+    if (change?.kind !== "add" || change.candidates.length === 0) return;
+    const [{ id: nodeId }] = change.candidates, id = world.newId();
     const create = (machine: Machine) =>
       disks.files.set(id, { ...nextCopy(value, id), machine, flushed: 0n, cached: 0n });
     if (yield* this.#call(nodeId, create)) {
@@ -180,22 +180,22 @@ export class MirrorAgent {
     }
   }
 
-  *#drive(tenure: Tenure, procedure: Procedure<unknown>): Task {
+  *#drive(primary: Primary, procedure: Procedure<unknown>): Task {
     for (let step = procedure.next(); !step.done;) {
-      const result = yield* this.#perform(step.value, tenure);
+      const result = yield* this.#perform(step.value, primary);
       if (result === undefined) return;
       step = procedure.next(result);
     }
   }
 
   /** Returns undefined to abandon the procedure. */
-  *#perform(effect: Effect, tenure: Tenure): Task<Result | undefined> {
+  *#perform(effect: Effect, primary: Primary): Task<Result | undefined> {
     const { disks, canary } = this.run;
-    const own = disks.files.get(tenure.copyId)!, mounted = disks.mounts.get(this.machine)!;
+    const own = disks.files.get(primary.copyId)!, mounted = disks.mounts.get(this.machine)!;
     switch (effect.kind) {
       case "change": {
         const value = yield* this.#change(effect.update);
-        return holds(tenure, value) ? { value } : undefined;
+        return isPrimary(primary, value) ? { value } : undefined;
       }
       case "close-export":
         if (this.#ageOf(own).isUninterrupted) this.#uninterrupted.add(own.id);

@@ -134,15 +134,15 @@ class Scenario {
 
 function createVolume(run: MirrorRun, wanted: number): void {
   const { world, world: { machines }, disks } = run;
-  const tenure = { holder: machines[0].nodeId, copyId: world.newId() };
+  const primary = { holder: machines[0].nodeId, copyId: world.newId() };
   const voters = machines.slice(0, 3).map(({ voterId: id, nodeId }) => ({ id, nodeId }));
   const first = firstValue(
-    { id: "volume", name: "volume", createdAtMs: 0, holderName: "", ...tenure },
+    { id: "volume", name: "volume", createdAtMs: 0, holderName: "", ...primary },
     voters,
   );
-  const value = beginMirroring(tenure, 0)(amend(tenure, { wanted })(first)!)!;
-  disks.files.set(tenure.copyId, {
-    ...nextCopy(first, tenure.copyId),
+  const value = beginMirroring(primary, 0)(amend(primary, { wanted })(first)!)!;
+  disks.files.set(primary.copyId, {
+    ...nextCopy(first, primary.copyId),
     machine: machines[0],
     flushed: 0n,
     cached: 0n,

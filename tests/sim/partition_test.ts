@@ -43,7 +43,7 @@ class Partitioned {
   /** Waits until each workload runs once and every node knows its location. */
   settle(): void {
     const endMs = this.world.nowMs + HEAL_MS;
-    // Before that, nodes may not have exchanged their states yet, and so not have detected duplicate copies.
+    // Before that, nodes may not have exchanged their states yet, and so not have detected duplicate instances.
     this.advance(20_000);
     for (let reason = this.#reason(); reason !== undefined; reason = this.#reason()) {
       assert(this.world.nowMs < endMs, reason);
@@ -112,7 +112,7 @@ Deno.test("rule 4d: one-way and flapping cuts of a node do not affect workloads 
   }
 });
 
-Deno.test("rule 3c: copies of isolated nodes never win against those with a majority", () => {
+Deno.test("rule 3c: instances of isolated nodes never win against those with a majority", () => {
   for (const seed of SEEDS) {
     const cluster = new Partitioned({ seed, nodes: 3, quorum: "none" });
     const { agents } = cluster.world;
@@ -140,7 +140,7 @@ Deno.test("rule 3c: without a majority on any side, a quorum prevents reschedule
   }
 });
 
-Deno.test("rule 3c: a restarted node's copies lose against their replacements", () => {
+Deno.test("rule 3c: a restarted node's instances lose against their replacements", () => {
   for (const seed of SEEDS) {
     for (const nodes of [2, 3]) {
       const cluster = new Partitioned({ seed, nodes, quorum: "none" });

@@ -17,7 +17,7 @@ import {
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { callContext } from "../../../tests/cluster/nodes.ts";
 import { AppStore } from "../../scheduling/apps/app_store.ts";
-import type { ListedCopy } from "../state/core/reads.ts";
+import type { ListedInstance } from "../state/core/reads.ts";
 import { secretUsers } from "../../scheduling/in_use.ts";
 import { memoryStore } from "../records/testing.ts";
 import type { Schedule } from "../../scheduling/cron/schedule_records.ts";
@@ -29,7 +29,7 @@ const utf8 = new TextEncoder();
 
 async function startService() {
   const records = await memoryStore();
-  const workloads: ListedCopy[] = [];
+  const workloads: ListedInstance[] = [];
   const schedules: Schedule[] = [];
   const users = {
     core: { list: () => workloads },
@@ -76,7 +76,7 @@ Deno.test("secrets are sealed, and those in use cannot be removed", async () => 
   const use = (fields: object, status = "running") => {
     const sourceRequest = create(VmSpawnRequestSchema, { imageRef: "a:1", ...fields });
     const workload = create(WorkloadStateSchema, { id: "aaaaaaaaaaaa", status, sourceRequest });
-    workloads.push({ nodeId: "1", nodeName: "n1", isSelf: true, isLive: true, workload } as ListedCopy);
+    workloads.push({ nodeId: "1", nodeName: "n1", isSelf: true, isLive: true, workload } as ListedInstance);
   };
   const files = [{ record: "secret/db", target: "/run/secrets/db" }];
   use({ name: "web", files, secretEnv: { KEY: "api-key" } });

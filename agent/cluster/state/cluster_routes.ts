@@ -23,7 +23,7 @@ export class ClusterRoutes {
   /**
    * Returns the complete configuration of this node's proxy:
    *
-   * - routes to its own workloads (`own`), with copies on other nodes as fallbacks
+   * - routes to its own workloads (`own`), with instances on other nodes as fallbacks
    * - routes to workloads that run only on other nodes
    * - outages: workloads that are unavailable
    * - services

@@ -20,7 +20,7 @@ import { compete, type HostPorts, hostPortsOf, tcpPort } from "../../spec/ports.
 import { parseServiceName, replicaName, type ServiceName } from "../../spec/replica_name.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import { hasEnded } from "./core/instances.ts";
-import type { ListedCopy, NodeSummary } from "./core/reads.ts";
+import type { ListedInstance, NodeSummary } from "./core/reads.ts";
 
 /** Status of a workload on an unreachable node. */
 export const UNREACHABLE = "unreachable";
@@ -44,7 +44,7 @@ export class ClusterView {
   }
 
   /**
-   * Returns all nodes with their workloads. If a partition has led to several copies of a workload, only the highest-ranked copy is
+   * Returns all nodes with their workloads. If a partition has led to several instances of a workload, only the highest-ranked instance is
    * listed.
    */
   list(): NodesStateResponse {
@@ -72,15 +72,15 @@ export class ClusterView {
   }
 
   /**
-   * Finds a workload by id, unique id prefix, name, or service (see {@linkcode findReplica}), and returns its highest-ranked copy.
+   * Finds a workload by id, unique id prefix, name, or service (see {@linkcode findReplica}), and returns its highest-ranked instance.
    * Throws `invalid` for a malformed id or name, and `not-found` for an unknown or ambiguous one.
    */
-  find(idOrName: string): ListedCopy {
+  find(idOrName: string): ListedInstance {
     const service = parseServiceName(idOrName);
     const found = service ? { kind: "none" } as const : this.#core.find(parseIdOrName(idOrName));
     // An application goes before the beginning of an id, which clients can choose by their request ids.
     const isExact = found.kind === "found" &&
-      (found.id === idOrName || found.copies[0].workload.sourceRequest?.name === idOrName);
+      (found.id === idOrName || found.instances[0].workload.sourceRequest?.name === idOrName);
     const replica = !isExact
       ? findReplica(
         this.#core.list(),
@@ -91,7 +91,7 @@ export class ClusterView {
     if (replica !== undefined) return replica;
     switch (found.kind) {
       case "found":
-        return found.copies[0];
+        return found.instances[0];
       case "ambiguous":
         throw new RuntimeError(
           "not-found",
@@ -133,7 +133,7 @@ export class ClusterView {
   spawned(id: string): VmSpawnResponse | undefined {
     const found = this.#core.find(id);
     if (found.kind !== "found" || found.id !== id) return undefined;
-    const { workload: { url }, nodeName } = found.copies[0];
+    const { workload: { url }, nodeName } = found.instances[0];
     return create(VmSpawnResponseSchema, { id, url, node: nodeName });
   }
 
@@ -141,7 +141,7 @@ export class ClusterView {
    * Returns a workload with a domain that overlaps this one, even if its node is unreachable. Ignores replicas, because their domains
    * belong to the application.
    */
-  atDomain(domain: string): ListedCopy | undefined {
+  atDomain(domain: string): ListedInstance | undefined {
     return this.#core.list().find(({ workload: { sourceRequest } }) => {
       return sourceRequest !== undefined && sourceRequest.replica === undefined &&
         publishedDomains(sourceRequest).some((each) => domainsOverlap(each, domain));
@@ -149,7 +149,7 @@ export class ClusterView {
   }
 
   /** Returns the workload that uses a volume, even if its node is unreachable. Ignores workloads that have ended. */
-  withVolume(volume: string): ListedCopy | undefined {
+  withVolume(volume: string): ListedInstance | undefined {
     return this.#core.list().find(({ workload }) => {
       const { sourceRequest } = workload;
       return sourceRequest !== undefined && !hasEnded(workload) &&
@@ -173,7 +173,7 @@ export class ClusterView {
    * With `isPublished`, considers only ports that a workload uses exclusively. Otherwise, also considers HTTP ports that several
    * workloads share through the proxy.
    */
-  atPort(wanted: HostPorts, { isPublished }: { isPublished: boolean }): ListedCopy | undefined {
+  atPort(wanted: HostPorts, { isPublished }: { isPublished: boolean }): ListedInstance | undefined {
     return this.#core.list().find(({ workload }) => {
       const { sourceRequest } = workload;
       if (sourceRequest === undefined || sourceRequest.replica !== undefined || hasEnded(workload)) {
@@ -236,10 +236,10 @@ type IsServing = (application: string, id: string) => boolean;
  * - `APP` selects the best replica of the application's only service. Throws `not-found` if the application has several services.
  */
 export function findReplica(
-  listed: readonly ListedCopy[],
+  listed: readonly ListedInstance[],
   text: string,
   isServing: IsServing,
-): ListedCopy | undefined {
+): ListedInstance | undefined {
   const name: Partial<ServiceName> = parseServiceName(text) ?? { application: text };
   const found = listed.filter(({ workload }) => {
     const replica = workload.sourceRequest?.replica;
@@ -264,7 +264,7 @@ export function findReplica(
  * the services of the same application.
  */
 export function suggestedNames(
-  listed: readonly ListedCopy[],
+  listed: readonly ListedInstance[],
   { application, service }: Pick<ServiceName, "application"> & Partial<ServiceName>,
 ): string[] {
   const replicas = listed.flatMap(({ workload }) => workload.sourceRequest?.replica ?? [])
@@ -280,7 +280,7 @@ export function suggestedNames(
  * Reports whether replica `a` is preferred to replica `b`. The criteria are, in this order: a reachable node, a better status, that
  * it receives requests, a lower slot. During an update, the old and the new replica of a slot can both be healthy.
  */
-function isBetter(a: ListedCopy, b: ListedCopy, isServing: IsServing): boolean {
+function isBetter(a: ListedInstance, b: ListedInstance, isServing: IsServing): boolean {
   const [rankA, rankB] = [a, b].map(({ isLive, workload }) =>
     (isLive ? 8 : 0) + 2 * usability(workload) +
     Number(isServing(workload.sourceRequest!.replica!.application, workload.id))

@@ -2,10 +2,10 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ReplicaSchema, type WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { ClusterView, findReplica, suggestedNames } from "./cluster_view.ts";
-import type { ListedCopy } from "./core/reads.ts";
+import type { ListedInstance } from "./core/reads.ts";
 import { spawnRequest, workload } from "./core/testing.ts";
 
-function replica(name: string, state: Omit<Partial<WorkloadState>, "$typeName"> = {}): ListedCopy {
+function replica(name: string, state: Omit<Partial<WorkloadState>, "$typeName"> = {}): ListedInstance {
   const [, application, service, slot] = /^(.*)\/(.*)\.(.*)$/.exec(name)!;
   const replica = create(ReplicaSchema, { application, service, slot: Number(slot) });
   return {
@@ -45,8 +45,8 @@ Deno.test("the name of a service means its first healthy replica", () => {
 
 Deno.test("the name of a service means a replica that receives requests", () => {
   const listed = ["old", "new"].map((id) => {
-    const copy = replica("shop/web.1");
-    return { ...copy, workload: { ...copy.workload, id } };
+    const instance = replica("shop/web.1");
+    return { ...instance, workload: { ...instance.workload, id } };
   });
   for (const serving of ["old", "new"]) {
     const found = findReplica(
@@ -66,7 +66,7 @@ Deno.test("the name of an application goes before the beginning of another workl
   };
   const find = (text: string, found: object) =>
     new ClusterView({ find: () => found, list: () => [other, own] } as never, () => undefined).find(text);
-  const found = { kind: "found", id: other.workload.id, copies: [other] };
+  const found = { kind: "found", id: other.workload.id, instances: [other] };
   assert.equal(find("db", found), own);
   assert.equal(find("db", { kind: "ambiguous", ids: [] }), own);
   assert.equal(find("db0", found), other);

@@ -257,7 +257,7 @@ export function addClusterMetrics(
   counter(
     "hypercore_copies_ended_total",
     "Local instances ended because another instance won or the workload was stopped",
-    () => core.counters.copiesEnded,
+    () => core.counters.instancesEnded,
   );
   gauge("hypercore_event_readers", "Readers of cluster events", () => events.readers);
   counter(

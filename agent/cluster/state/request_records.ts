@@ -14,7 +14,7 @@ import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/cor
 import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupWith, type ServiceGroups } from "../../spec/service_groups.ts";
-import type { RequestPlan, StoredCopy, StoredNode, StoredRequests } from "./core/contract.ts";
+import type { RequestPlan, StoredInstance, StoredNode, StoredRequests } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 
 /** Last part of the key of the record by which a node says that its agent was stopped gracefully. */
@@ -33,7 +33,7 @@ export interface RequestRecordsOptions {
   log: Log;
 }
 
-interface Decoded extends StoredCopy {
+interface Decoded extends StoredInstance {
   record: RequestRecord;
 }
 
@@ -80,7 +80,7 @@ export class RequestRecords implements StoredRequests {
     const node = found.length === 0 ? undefined : {
       name: found[0].record.nodeName,
       hasLeft: records.get(keyOf(nodeId, LEFT)) !== undefined && !enrolled.isDenied(nodeId),
-      copies: new Map(found.map((copy) => [copy.state.id, copy])),
+      instances: new Map(found.map((instance) => [instance.state.id, instance])),
     };
     // A missing sealing key can arrive without a change of the digest.
     if (found.length === all.length) this.#cache.nodes.set(nodeId, node);
@@ -146,7 +146,7 @@ export class RequestRecords implements StoredRequests {
     const { records } = this.#options;
     let number = 0;
     for (const { state: { id, generation, createdAtMs, url }, request } of workloads) {
-      if (this.ofNode(node.id)?.copies.has(id)) continue;
+      if (this.ofNode(node.id)?.instances.has(id)) continue;
       while (records.get(keyOf(node.id, number)) !== undefined) number++;
       const fields = { id, request, generation, createdAtMs, url, nodeName: node.name };
       const value = toBinary(RequestRecordSchema, create(RequestRecordSchema, fields));

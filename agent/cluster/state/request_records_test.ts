@@ -29,14 +29,14 @@ async function setUp() {
 }
 
 const plan = (...ids: string[]) => ({ wanted: ids.map((id) => workload(id)), kept: [] });
-const idsOf = (requests: RequestRecords) => [...requests.ofNode("a")?.copies.keys() ?? []].sort();
+const idsOf = (requests: RequestRecords) => [...requests.ofNode("a")?.instances.keys() ?? []].sort();
 
 Deno.test("a stored request is sealed, and its workload is listed without secrets", async () => {
   const { records, requests, restart } = await setUp();
   await requests.store(plan("w0"));
   const [record] = records.list("request/");
   assert.ok(record.isSealed && !new TextDecoder().decode(record.value).includes(SECRET));
-  const { state, request } = restart().ofNode("a")!.copies.get("w0")!;
+  const { state, request } = restart().ofNode("a")!.instances.get("w0")!;
   assert.deepEqual(request.env, [`KEY=${SECRET}`]);
   assert.ok(state.requestIsCut && !toJsonString(WorkloadStateSchema, state).includes(SECRET));
 });
@@ -52,7 +52,7 @@ Deno.test("a request is written again after a change, but not after a restart", 
     wanted: [workload("w0", { sourceRequest: spawnRequest({ name: "web" }) })],
     kept: [],
   });
-  assert.equal(requests.ofNode("a")!.copies.get("w0")!.request.name, "web");
+  assert.equal(requests.ofNode("a")!.instances.get("w0")!.request.name, "web");
 });
 
 Deno.test("a workload has backups if its volume has, whatever its state says", async () => {

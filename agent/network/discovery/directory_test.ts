@@ -78,7 +78,7 @@ Deno.test("a service's addresses lead to ready replicas, else to running ones; a
   }
 });
 
-Deno.test("both copies of a moving workload are members, and the new one gets connections once it is ready", () => {
+Deno.test("both instances of a moving workload are members, and the new one gets connections once it is ready", () => {
   const db = replica("shop/db", { address: A });
   for (const [status, reached] of [["running", A], ["ready", B]] as const) {
     const node = new Node().set({

@@ -6,7 +6,7 @@ import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { MemberCopy, NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import { overlaps } from "../../cluster/subnets/core/cidr.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
@@ -172,7 +172,9 @@ export class PrivateNetworks implements AsyncDisposable {
     this.#forgetKnown(cluster);
     const members = withRemembered(core.networkMembers(), this.#remembered).map((member) => ({
       ...member,
-      copies: member.copies.map((copy) => isRightful(copy, cluster) ? copy : { ...copy, address: "" }),
+      copies: member.copies.map((instance) =>
+        isRightful(instance, cluster) ? instance : { ...instance, address: "" }
+      ),
     }));
     const directory = new Directory({ selfId, members, addresses: this.#directory.state.addresses });
     await networks.setPrivateNetworks(directory.rules()).catch((error) =>
@@ -199,7 +201,7 @@ export class PrivateNetworks implements AsyncDisposable {
 }
 
 /** Reports whether a node has published a valid address of its own subnet. */
-function isRightful({ nodeId, address }: MemberCopy, { selfId, subnets }: NetworkCluster): boolean {
+function isRightful({ nodeId, address }: MemberInstance, { selfId, subnets }: NetworkCluster): boolean {
   const subnet = nodeId === selfId ? subnets.own : subnets.of(nodeId);
   return subnet !== undefined && isIPv4(address) && overlaps(`${address}/32`, subnet);
 }

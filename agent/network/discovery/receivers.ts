@@ -1,4 +1,4 @@
-import type { MemberCopy, NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 
 /** What determines the replicas that a workload reaches. */
@@ -32,10 +32,10 @@ export function readiest(members: readonly NetworkMember[]): NetworkMember[] {
 }
 
 /**
- * Returns the copy of a member that gets its new connections; undefined if none runs. A copy whose agent is away counts until another node
+ * Returns the instance of a member that gets its new connections; undefined if none runs. An instance whose agent is away counts until another node
  * has taken the workload over.
  */
-export function targetOf({ copies }: NetworkMember): MemberCopy | undefined {
+export function targetOf({ copies }: NetworkMember): MemberInstance | undefined {
   const addressed = prefer(copies, ({ isLive }) => isLive).filter(({ address }) => address !== "");
   return addressed.find(({ status }) => status === "ready") ??
     addressed.find(({ status }) => status === "running");

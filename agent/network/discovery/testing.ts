@@ -1,4 +1,4 @@
-import type { MemberCopy, NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
 
 /** Id of the node under test. */
 export const SELF = "self";
@@ -6,7 +6,7 @@ export const SELF = "self";
 /** Returns a replica such as `shop/web.2`. By default it is ready, selected, on {@linkcode SELF}, and in the network "net". */
 export function replica(
   name: string,
-  options: Partial<NetworkMember & MemberCopy> & { address: string; aliases?: string[] },
+  options: Partial<NetworkMember & MemberInstance> & { address: string; aliases?: string[] },
 ): NetworkMember {
   const [application, service, slot = "1"] = name.split(/[/.]/);
   const { address, nodeId = SELF, status = "ready", isLive = true, aliases = [], ...rest } = options;

@@ -264,13 +264,13 @@ function takenReason({ address, program }: ListeningSocket): string {
     : `${taken} on ${address}; publish another port, or on another address`;
 }
 
-/** Returns the targets on this node, with their current `addresses` by id; if there are none, one copy of each other workload. */
+/** Returns the targets on this node, with their current `addresses` by id; if there are none, one instance of each other workload. */
 function nearest(
   targets: ServedPort["targets"],
   addresses: ReadonlyMap<string, string>,
 ): ServedPort["targets"] {
   const local = targets.filter(({ id, isLocal }) => isLocal && addresses.has(id));
   if (local.length > 0) return local.map((target) => ({ ...target, address: addresses.get(target.id)! }));
-  const copies = Map.groupBy(targets.filter(({ isLocal }) => !isLocal), ({ id }) => id);
-  return Array.from(copies.values(), ([best]) => best);
+  const instances = Map.groupBy(targets.filter(({ isLocal }) => !isLocal), ({ id }) => id);
+  return Array.from(instances.values(), ([best]) => best);
 }

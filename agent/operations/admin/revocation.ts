@@ -92,7 +92,7 @@ export class Revocation {
       const exposed = this.#exposed();
       // Looked up by id, because another node may have taken the name.
       const member = membership.participants().get(node.id);
-      const workloads = [...requestRecords.ofNode(node.id)?.copies.values() ?? []]
+      const workloads = [...requestRecords.ofNode(node.id)?.instances.values() ?? []]
         .flatMap(({ state: { id }, request }) => request.replica === undefined ? request.name || id : []);
       const isAffected = ({ version }: SignedRecord) => version.writer === node.id;
       await takeOver(records, {

@@ -13,7 +13,7 @@ import type { Restorer } from "../../storage/backups/restorer.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { MAX_WITNESSES } from "../../cluster/state/core/limits.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { RequestRecords } from "../../cluster/state/request_records.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
@@ -32,7 +32,7 @@ import { isInSyncOn, isMirrored, mirrorsInSync } from "../../storage/volumes/cor
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { noMajority, type Registers } from "../../storage/volumes/registers.ts";
-import { type Restore, wentBack } from "../../storage/volumes/restores.ts";
+import { type Restore, restoreNotice } from "../../storage/volumes/restores.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import {
   type GroupPlan,
@@ -365,7 +365,9 @@ export class NodeLoss {
       await Promise.all([recordSync.catchUpAll(nodeId), states.catchUp(nodeId)]);
     }
     for (const register of isMoved ? move.volumeIds.flatMap((id) => records.get(id) ?? []) : []) {
-      if (register.restoredAtMs > 0) report({ text: `on ${core.nodeName(nodeId)}, ${wentBack(register)}` });
+      if (register.restoredAtMs > 0) {
+        report({ text: `on ${core.nodeName(nodeId)}, ${restoreNotice(register)}` });
+      }
     }
   }
 
@@ -391,7 +393,7 @@ export class NodeLoss {
       await recordSync.catchUpAll(nodeId);
     }
     for (const { current: { name }, atMs } of abandoned) {
-      report({ text: `on ${core.nodeName(nodeId)}, ${wentBack({ name, restoredAtMs: atMs })}` });
+      report({ text: `on ${core.nodeName(nodeId)}, ${restoreNotice({ name, restoredAtMs: atMs })}` });
     }
   }
 
@@ -419,10 +421,10 @@ export class NodeLoss {
     };
     const runningOn = () => {
       const found = core.find(id);
-      // Neither the copy of an undone move counts, nor the one that a move has left behind.
-      const isNew = ({ isLive, workload: copy }: ListedCopy) =>
-        isLive && copy.status !== "stopping" && (move === undefined || copy.generation > generation);
-      return found.kind === "found" ? found.copies.find(isNew)?.nodeName : undefined;
+      // Neither the instance of an undone move counts, nor the one that a move has left behind.
+      const isNew = ({ isLive, workload: instance }: ListedInstance) =>
+        isLive && instance.status !== "stopping" && (move === undefined || instance.generation > generation);
+      return found.kind === "found" ? found.instances.find(isNew)?.nodeName : undefined;
     };
     // The failover, or the controller of its application, can be faster.
     let node = runningOn();

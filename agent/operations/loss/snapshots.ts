@@ -75,11 +75,11 @@ export class Snapshots {
       offsiteAtMs: offsite?.volumes.get(register.id),
       places: (places.get(register.id) ?? []).map(({ nodeId }) => ({ nodeId })),
     }));
-    const listed = core.list().map((copy) => {
-      // The copy that a move leaves behind must not hide the one on an unreachable node.
-      const found = copy.workload.status === "stopping" ? core.find(copy.workload.id) : undefined;
-      const others = found?.kind === "found" ? found.copies : [];
-      return others.find(({ workload }) => workload.status !== "stopping") ?? copy;
+    const listed = core.list().map((instance) => {
+      // The instance that a move leaves behind must not hide the one on an unreachable node.
+      const found = instance.workload.status === "stopping" ? core.find(instance.workload.id) : undefined;
+      const others = found?.kind === "found" ? found.instances : [];
+      return others.find(({ workload }) => workload.status !== "stopping") ?? instance;
     });
     const nodes = this.#nodes([
       ...volumes.map(({ register }) => ({ id: register.holder, name: register.holderName })),
@@ -97,7 +97,7 @@ export class Snapshots {
       if (sourceRequest.replica?.isGlobal) return [];
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
-        this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.copies.get(id)?.request;
+        this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
       const info = describe(state, { whole, nodeId });
       // Nothing starts a stopped workload when its node is gone, but until then its data is at risk like any other.
       const hasData = info.volumes.length + pinnedFolders(info.request).length > 0;

@@ -23,15 +23,15 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
   assert.deepEqual(workloads[0].volumes.map(({ register }) => register.name), ["html", "logs"]);
 });
 
-Deno.test("a snapshot has the outcome of an interrupted move, and its copy on the new node", () => {
+Deno.test("a snapshot has the outcome of an interrupted move, and its instance on the new node", () => {
   const next = { id: "a", name: "a", holder: "n2", priorLeaseMs: 0 };
   const register = { ...next, holder: "n1", joint: { id: "s", volumes: ["a"], isDecided: true, next } };
-  const copies = [["n1", "stopping"], ["n2", "running"]].map(([nodeId, status]) => ({
+  const instances = [["n1", "stopping"], ["n2", "running"]].map(([nodeId, status]) => ({
     nodeId,
     workload: create(WorkloadStateSchema, { status, sourceRequest: {} }),
   }));
   const { workloads, volumes } = new Snapshots(fake<SnapshotsOptions>({
-    core: { nodes: () => [], list: () => copies.slice(0, 1), find: () => ({ kind: "found", copies }) },
+    core: { nodes: () => [], list: () => instances.slice(0, 1), find: () => ({ kind: "found", instances }) },
     enrolled: { everyone: [], isDenied: () => false },
     apps: { names: new Set() },
     volumeRecords: { registers: () => [register], get: () => register },

@@ -13,7 +13,7 @@ import { EventFanout } from "../../../runtime/lib/channel.ts";
 import type { ClusterEventInit, ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { Scope } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";
@@ -108,7 +108,7 @@ class ClusterFeed {
   readonly #options: ClusterFeedOptions;
   readonly #readers = new EventFanout<ClusterChanges>();
   readonly #nodes = new Map<string, { summary: NodeSummary; view: NodeView }>();
-  readonly #workloads = new Map<string, { copy: ListedCopy; view: WorkloadView }>();
+  readonly #workloads = new Map<string, { instance: ListedInstance; view: WorkloadView }>();
   #eventCount = 0;
   #timer: ReturnType<typeof setInterval> | undefined;
 
@@ -180,14 +180,15 @@ class ClusterFeed {
 
   #compareWorkloads(changes: ClusterChanges): void {
     const current = this.#options.core.list();
-    for (const copy of current) {
-      const known = this.#workloads.get(copy.workload.id)?.copy;
+    for (const instance of current) {
+      const known = this.#workloads.get(instance.workload.id)?.instance;
       // Each change of a workload creates a new state object, so comparing references is sufficient.
       if (
-        known?.workload === copy.workload && known.isLive === copy.isLive && known.nodeId === copy.nodeId
+        known?.workload === instance.workload && known.isLive === instance.isLive &&
+        known.nodeId === instance.nodeId
       ) continue;
-      const view = workloadView(copy);
-      this.#workloads.set(view.id, { copy, view });
+      const view = workloadView(instance);
+      this.#workloads.set(view.id, { instance, view });
       changes.workloads.push(view);
     }
     if (this.#workloads.size === current.length) return;
@@ -217,7 +218,7 @@ function nodeView({ id, name, life, isSelf, member, header }: NodeSummary): Node
   });
 }
 
-function workloadView({ nodeId, isLive, workload }: ListedCopy): WorkloadView {
+function workloadView({ nodeId, isLive, workload }: ListedInstance): WorkloadView {
   const { id, status, health, healthReason, reason, notice, restarts, url, sourceRequest: request } =
     workload;
   const { application, service, slot } = request?.replica ?? {};

@@ -18,7 +18,7 @@ import { type Connect, runJointly } from "../../storage/backups/joint_run.ts";
 import {
   BACKUP_RETRY_MS,
   FIRST_BACKUP_MS,
-  MAX_MOMENT_VOLUMES,
+  MAX_RESTORE_POINT_VOLUMES,
   PRUNE_MS,
 } from "../../storage/backups/limits.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
@@ -383,7 +383,7 @@ async function stageApplications(
       appVolumes.of(name)().filter(({ nodeId }) => live.has(nodeId)),
       ({ nodeId }) => nodeId,
     );
-    if (holders.values().some((volumes) => volumes.length > MAX_MOMENT_VOLUMES)) return [];
+    if (holders.values().some((volumes) => volumes.length > MAX_RESTORE_POINT_VOLUMES)) return [];
     const tasks = new Map(Array.from(holders, ([nodeId, volumes]) => {
       const value = { label, volumes: volumes.map(({ name }) => name) };
       return [nodeId, { order: { case: "offsite" as const, value } }];

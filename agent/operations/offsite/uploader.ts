@@ -17,7 +17,7 @@ import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { inTime } from "../../storage/backups/backup_run.ts";
 import { backUpConsistently, type VolumeSource } from "../../storage/backups/consistent_backup.ts";
-import { type Party, takePart } from "../../storage/backups/joint_run.ts";
+import { type Participant, takePart } from "../../storage/backups/joint_run.ts";
 import { isSnapshot } from "../../storage/backups/repository.ts";
 import { RepositoryStore } from "../../storage/backups/repository_store.ts";
 import { Restic } from "../../storage/backups/restic.ts";
@@ -82,9 +82,9 @@ export class Uploader implements AsyncDisposable {
     await this.#lock.idle();
   }
 
-  /** Takes snapshots of an application's volumes, at one moment with the other parties of a run. */
+  /** Takes snapshots of an application's volumes, at one moment with the other participants of a run. */
   stage(orders: AsyncIterable<JointOrder>, signal: AbortSignal): AsyncIterable<JointReport> {
-    const work = async ({ order }: JointOrder, { meet, signal }: Party) => {
+    const work = async ({ order }: JointOrder, { barrier, signal }: Participant) => {
       if (order.case !== "offsite") {
         throw new RuntimeError(
           "invalid",
@@ -93,8 +93,8 @@ export class Uploader implements AsyncDisposable {
       }
       const { label, volumes: names } = order.value;
       await this.#inSession({ label, signal }, async (session) => {
-        await meet();
-        await this.#snapshot(this.#withShared(names, await this.#held()), { ...session, meet });
+        await barrier();
+        await this.#snapshot(this.#withShared(names, await this.#held()), { ...session, barrier });
       });
       return {};
     };
@@ -115,7 +115,7 @@ export class Uploader implements AsyncDisposable {
         if (tried.has(name)) continue;
         const group = this.#withShared([name], held);
         for (const volume of group) tried.add(volume.name);
-        await this.#snapshot(group, { ...session, meet: () => Promise.resolve([]) }).catch((error) => {
+        await this.#snapshot(group, { ...session, barrier: () => Promise.resolve([]) }).catch((error) => {
           session.repository.signal.throwIfAborted();
           problems.push(reasonOf(error));
         });
@@ -175,7 +175,7 @@ export class Uploader implements AsyncDisposable {
   /** Takes snapshots of volumes at one moment. */
   async #snapshot(
     volumes: readonly NodeVolume[],
-    { label, staging, repository: { signal }, meet }: Session & Pick<Party, "meet">,
+    { label, staging, repository: { signal }, barrier }: Session & Pick<Participant, "barrier">,
   ): Promise<void> {
     const { manager, volumeRecords, nowMs } = this.#options;
     const confirmedCopy = async ({ id, name }: NodeVolume) => {
@@ -194,10 +194,10 @@ export class Uploader implements AsyncDisposable {
     }));
     let atMs = 0n;
     const whilePaused = async (work: (signal: AbortSignal) => Promise<void>) => {
-      await meet();
+      await barrier();
       const users = usersOf();
       const paused = async (pause: AbortSignal) => {
-        const allPaused = meet({ atMs: atMs = BigInt(nowMs()) });
+        const allPaused = barrier({ atMs: atMs = BigInt(nowMs()) });
         allPaused.catch(() => {}); // awaited below
         await work(pause);
         for (const report of await inTime(allPaused, pause)) if (report.atMs > atMs) atMs = report.atMs;
@@ -209,7 +209,7 @@ export class Uploader implements AsyncDisposable {
       };
       await (users.size === 0 ? paused(signal) : manager.whilePaused([...users], paused));
     };
-    const options = { restic: staging.restic, whilePaused, onDrafted: () => meet(), nowMs, signal };
+    const options = { restic: staging.restic, whilePaused, onDrafted: () => barrier(), nowMs, signal };
     const { snapshots } = await backUpConsistently(sources, options);
     await staging.keep(new Map(volumes.map(({ id }, i) => [id, snapshots[i]])));
     // A backup of an outdated copy would count as the newest one. After a restore in place, only some volumes may have its data.

@@ -1,7 +1,7 @@
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { Backups } from "../../storage/backups/backups.ts";
 import type { InPlaceRestores } from "../../storage/backups/in_place_restores.ts";
-import { type Moment, momentsOf } from "../../storage/backups/catalog.ts";
+import { type RestorePoint, restorePointsOf } from "../../storage/backups/catalog.ts";
 import type { VolumeRepositories } from "../../storage/backups/volume_repositories.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
@@ -52,7 +52,7 @@ export class AppBackups {
   }
 
   /** Makes a backup now. Returns its restore point with the names of the volumes, and the folders of nodes, which no backup has. */
-  async backUp(name: string, signal: AbortSignal): Promise<Moment & { folders: string[] }> {
+  async backUp(name: string, signal: AbortSignal): Promise<RestorePoint & { folders: string[] }> {
     const action = `back up "${name}"`;
     const volumes = this.#reachable(name, action);
     const { atMs, nodes } = await this.#options.backups.lead({ volumes, isWhole: true }, { signal });
@@ -71,8 +71,11 @@ export class AppBackups {
    * Returns the usable restore points, with the names of their volumes, oldest first. `unreachable` has a sentence for each
    * volume of which no backup can be reached.
    */
-  async list(name: string, signal: AbortSignal): Promise<{ moments: Moment[]; unreachable: string[] }> {
-    return await this.#moments(this.#volumes(name), signal);
+  async list(
+    name: string,
+    signal: AbortSignal,
+  ): Promise<{ restorePoints: RestorePoint[]; unreachable: string[] }> {
+    return await this.#restorePoints(this.#volumes(name), signal);
   }
 
   /**
@@ -94,16 +97,18 @@ export class AppBackups {
       if (rollout?.revision !== record.revision || rollout.phase === "rolling") {
         throw refusal(action, "precondition", "a rollout is in progress; repeat this when it has ended");
       }
-      const { moments, unreachable } = await this.#moments(all, signal);
+      const { restorePoints, unreachable } = await this.#restorePoints(all, signal);
       if (unreachable.length > 0) throw refusal(action, "unavailable", unreachable[0]);
-      const moment = moments.findLast((each) => each.atMs <= atMs);
-      if (moment === undefined) throw refusal(action, "not-found", noMoment(name, moments.at(0)));
-      const chosen = all.filter(({ name }) => moment.volumes.includes(name));
+      const restorePoint = restorePoints.findLast((each) => each.atMs <= atMs);
+      if (restorePoint === undefined) {
+        throw refusal(action, "not-found", noRestorePoint(name, restorePoints.at(0)));
+      }
+      const chosen = all.filter(({ name }) => restorePoint.volumes.includes(name));
       const holders = Object.fromEntries(chosen.map(({ id, nodeId }) => [id, nodeId]));
-      const { keptAs, problems } = await inPlace.lead(holders, { atMs: moment.atMs, signal });
+      const { keptAs, problems } = await inPlace.lead(holders, { atMs: restorePoint.atMs, signal });
       await this.#read(chosen);
       return {
-        atMs: moment.atMs,
+        atMs: restorePoint.atMs,
         volumes: chosen.map(({ name, nodeName }) => ({ name, node: nodeName, keptAs: keptAs[name] })),
         unchanged: [
           ...all.filter((each) => !chosen.includes(each)).map(({ name }) => name),
@@ -130,7 +135,7 @@ export class AppBackups {
     return Promise.all(known.map(async (register) => (await registers.read(register)).value));
   }
 
-  async #moments(volumes: readonly UsedVolume[], signal: AbortSignal): ReturnType<AppBackups["list"]> {
+  async #restorePoints(volumes: readonly UsedVolume[], signal: AbortSignal): ReturnType<AppBackups["list"]> {
     const unreachable: string[] = [];
     const { repositories, backupRecords } = this.#options;
     const hasPlans = volumes.some(({ plan }) => plan !== undefined);
@@ -147,11 +152,11 @@ export class AppBackups {
       );
       return { id, createdAtMs, isRequired: plan !== undefined || !hasPlans, backups };
     }));
-    const moments = momentsOf(histories).map((moment) => ({
-      ...moment,
-      volumes: volumes.filter(({ id }) => moment.volumes.includes(id)).map(({ name }) => name),
+    const restorePoints = restorePointsOf(histories).map((restorePoint) => ({
+      ...restorePoint,
+      volumes: volumes.filter(({ id }) => restorePoint.volumes.includes(id)).map(({ name }) => name),
     }));
-    return { moments, unreachable: unreachable.sort() };
+    return { restorePoints, unreachable: unreachable.sort() };
   }
 
   #volumes(name: string): UsedVolume[] {
@@ -189,7 +194,7 @@ export class AppBackups {
   }
 }
 
-function noMoment(name: string, oldest: Moment | undefined): string {
+function noRestorePoint(name: string, oldest: RestorePoint | undefined): string {
   return oldest === undefined
     ? `it has no backup of its volumes from a single point in time; "hypercore backup ${name}" makes one`
     : `its oldest backup is from ${new Date(oldest.atMs).toISOString()}; ` +

@@ -483,7 +483,7 @@ export class AppChanges {
     const bases = current?.bases ?? [];
     const observed = observe(core.replicas(name), current?.rollout);
     for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
-      const isLost = isSuspended(id, observed) && !observed.copies.get(id)?.isLive;
+      const isLost = isSuspended(id, observed) && !observed.instances.get(id)?.isLive;
       if (isLost && next.isStarted?.(release.service!.name)) ended.add(id);
     }
     const releases = releasesOf(services, {
@@ -546,7 +546,7 @@ export class AppChanges {
     // The serving revision counts most, because its replicas have written the data.
     const releases = [store.record(name)?.revision, store.rollout(name)?.value.serving]
       .flatMap((key) => store.revision(name, key ?? "")?.services ?? []);
-    return inheritedNames(name, { stored: store.hostnames(name), releases, copies: core.replicas(name) });
+    return inheritedNames(name, { stored: store.hostnames(name), releases, instances: core.replicas(name) });
   }
 
   #current(name: string, action: string): Current | undefined {

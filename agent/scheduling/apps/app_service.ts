@@ -108,12 +108,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       return options.imageUpdates.pull(request, optionsOf(context));
     },
     async backup({ application }, { signal }) {
-      const { folders, ...moment } = await backups.backUp(application, signal);
-      return { moment: { ...moment, atMs: BigInt(moment.atMs) }, folders };
+      const { folders, ...restorePoint } = await backups.backUp(application, signal);
+      return { moment: { ...restorePoint, atMs: BigInt(restorePoint.atMs) }, folders };
     },
     async listBackups({ application }, { signal }) {
-      const { moments, unreachable } = await backups.list(application, signal);
-      return { moments: moments.map((moment) => ({ ...moment, atMs: BigInt(moment.atMs) })), unreachable };
+      const { restorePoints, unreachable } = await backups.list(application, signal);
+      return { moments: restorePoints.map((point) => ({ ...point, atMs: BigInt(point.atMs) })), unreachable };
     },
     async restore({ application, atMs }, context) {
       const restored = await backups.restore(application, {

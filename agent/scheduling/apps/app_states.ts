@@ -87,12 +87,12 @@ export class AppStates {
     { service, replicaIds }: ServiceRelease,
     observed: Observed,
   ): ServiceState {
-    const template = service!.template!, { copies } = observed;
+    const template = service!.template!, { instances } = observed;
     // Unlike the template, the spawn requests of running replicas include the volumes that the image declares (see `SlotVolumes`).
-    const requests = replicaIds.map((id) => copies.get(id)?.workload.sourceRequest);
+    const requests = replicaIds.map((id) => instances.get(id)?.workload.sourceRequest);
     const volumes = new Set([template, ...requests].flatMap((each) => each ? requestedVolumes(each) : []));
     const holders = [...volumes].flatMap((volume) => this.#options.volumeRecords.holders(volume));
-    const nodes = [...new Set(replicaIds.flatMap((id) => copies.get(id)?.nodeName ?? []))].join(" and ");
+    const nodes = [...new Set(replicaIds.flatMap((id) => instances.get(id)?.nodeName ?? []))].join(" and ");
     const folders = nodes === "" ? [] : pinnedFolders(template).map((path) => [path, nodes]);
     return create(ServiceStateSchema, {
       name: service!.name,
@@ -151,8 +151,8 @@ export class AppStates {
 function activityOf(services: readonly ServiceState[], observed: Observed): string {
   if (services.every(({ stopped }) => stopped === 0)) return "running";
   const runs = services.flatMap(({ workloadIds }) => workloadIds).some((id) => {
-    const copy = observed.copies.get(id);
-    return copy !== undefined && isRunning(copy.workload);
+    const instance = observed.instances.get(id);
+    return instance !== undefined && isRunning(instance.workload);
   });
   return runs ? "partly stopped" : "stopped";
 }

@@ -51,7 +51,7 @@ export class ImageUpdates {
     const users = core.replicas(application).filter(({ isLive, workload }) =>
       isLive && workload.sourceRequest?.imageRef === imageRef
     );
-    const nodeIds = new Set(users.length === 0 ? [nodeId] : users.map((copy) => copy.nodeId));
+    const nodeIds = new Set(users.length === 0 ? [nodeId] : users.map((instance) => instance.nodeId));
     await Promise.all(
       Array.from(nodeIds, (id) => calls.pullImage(id, { imageRef, imageDigest: digest }, options)),
     );

@@ -7,7 +7,7 @@ import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { isServing } from "../../cluster/state/core/instances.ts";
 import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
@@ -46,11 +46,11 @@ interface Start {
   eligibility: Eligibility;
 }
 
-/** What a rollout would do. `ending` are those of the `replaced` copies that make room before it succeeds. */
+/** What a rollout would do. `ending` are those of the `replaced` instances that make room before it succeeds. */
 interface Turnover {
   starts: Start[];
-  replaced: ListedCopy[];
-  ending: ListedCopy[];
+  replaced: ListedInstance[];
+  ending: ListedInstance[];
 }
 
 /** Finds out whether the new replicas of a revision can start, before anything changes. See docs/decisions/preflight.md. */
@@ -136,11 +136,11 @@ export class Preflight {
   async #turnover(application: string, { key, value, action, signal }: Subject): Promise<Turnover> {
     const { store, core, placer } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
-    const copies = core.replicas(application), desired = desiredReplicas(value);
+    const instances = core.replicas(application), desired = desiredReplicas(value);
     const earlier = desiredReplicas(store.revision(application, serving));
     const templates = new Map(earlier.map(({ id, release }) => [id, release.service!.template!]));
-    const known = new Set([...servingIds, ...completedIds, ...copies.map(({ workload }) => workload.id)]);
-    const replaced = copies.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
+    const known = new Set([...servingIds, ...completedIds, ...instances.map(({ workload }) => workload.id)]);
+    const replaced = instances.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
     const ending = new Set(
       replaced.filter(({ workload }) => !templates.has(workload.id) && !isServing(workload)),
     );
@@ -148,7 +148,9 @@ export class Preflight {
     for (const replica of desired.filter(({ id }) => !known.has(id))) {
       const service = replica.release.service!;
       const request = replicaRequest(replica, { application, revision: key, services: value.services });
-      for (const copy of inTheWay(replica, { application, others: replaced, templates })) ending.add(copy);
+      for (const instance of inTheWay(replica, { application, others: replaced, templates })) {
+        ending.add(instance);
+      }
       const before = replaced.find(({ workload: { id, sourceRequest } }) =>
         templates.has(id) && sourceRequest?.replica?.slotId === request.replica!.slotId
       );
@@ -200,8 +202,8 @@ export class Preflight {
     { requests, replaced, ending, signal }: Turnover & { requests: VmSpawnRequest[]; signal?: AbortSignal },
   ): Promise<PreviewResponse> {
     const { manager, network } = this.#options;
-    const idsOf = (copies: ListedCopy[]) =>
-      copies.filter((copy) => copy.nodeId === nodeId).map(({ workload }) => workload.id);
+    const idsOf = (instances: ListedInstance[]) =>
+      instances.filter((instance) => instance.nodeId === nodeId).map(({ workload }) => workload.id);
     const question = create(PreviewRequestSchema, {
       requests: requests.map((request) => {
         const own = ending.filter(({ workload }) =>

@@ -80,13 +80,13 @@ export class Restarts {
     const releases = this.#serving(run), observed = this.#observe(run);
     for (const name of services) findService(releases.map(({ service }) => service!), name, action);
     const otherMembers = ({ id }: DesiredReplica) =>
-      store.otherMembers(observed.copies.get(id)!.workload.sourceRequest!.replica!, volumeRecords).map((
+      store.otherMembers(observed.instances.get(id)!.workload.sourceRequest!.replica!, volumeRecords).map((
         member,
       ) => member.id);
     const steps = restartSteps(releases, { ...observed, services, otherMembers });
     for (const { replica } of steps.filter((step) => step.kind !== "rerun")) {
       checkHostRole(replica.release.service!.template!, run.client);
-      const absence = absenceOf(observed.copies.get(replica.id));
+      const absence = absenceOf(observed.instances.get(replica.id));
       if (absence === undefined) continue;
       const advice = "wait until it is back, or name the other services or replicas";
       throw refusal(action, "unavailable", `${nameOf(replica, run)}: ${absence}; ${advice}`);
@@ -138,7 +138,7 @@ export class Restarts {
     // A rollout has replaced it since the plan was made.
     if (!this.#serving(run).some(({ replicaIds }) => replicaIds.includes(id))) return undefined;
     const progress = (state: string): RolloutMessage => {
-      const text = [state, this.#observe(run).copies.get(id)?.nodeName].filter(Boolean).join(" on ");
+      const text = [state, this.#observe(run).instances.get(id)?.nodeName].filter(Boolean).join(" on ");
       return { event: { case: "step", value: { service: release.service!.name, slot, text } } };
     };
     if (kind !== "wait") yield progress("restarting");
@@ -158,17 +158,17 @@ export class Restarts {
       const problem = step.kind === "wait" ? undefined : await this.#begin(step, run);
       return problem ?? (step.kind === "begin" ? undefined : await this.#wait(step, run));
     } finally {
-      await lock.release(this.#observe(run).copies.get(step.replica.id)?.nodeId);
+      await lock.release(this.#observe(run).instances.get(step.replica.id)?.nodeId);
     }
   }
 
   async #begin({ replica: { id } }: ReplicaStep, run: Run): Promise<string | undefined> {
-    const copy = this.#observe(run).copies.get(id);
-    if (!copy?.isLive) return absenceOf(copy);
+    const instance = this.#observe(run).instances.get(id);
+    if (!instance?.isLive) return absenceOf(instance);
     // Its node refuses to restart a process that it is starting anyway.
-    if (copy.workload.status === "starting") return undefined;
-    run.generations.set(id, copy.workload.generation);
-    return await this.#options.suspensions.control(copy, { ...run, verb: "restart" }).then(
+    if (instance.workload.status === "starting") return undefined;
+    run.generations.set(id, instance.workload.generation);
+    return await this.#options.suspensions.control(instance, { ...run, verb: "restart" }).then(
       () => undefined,
       reasonOf,
     );
@@ -182,7 +182,7 @@ export class Restarts {
       beganMs: performance.now(),
     });
     for (;;) {
-      const end = watch.observe(this.#observe(run).copies.get(id), performance.now());
+      const end = watch.observe(this.#observe(run).instances.get(id), performance.now());
       if (end !== undefined) return end.problem;
       await this.#options.watcher.next(application, { signal, timeoutMs: POLL_MS });
       signal.throwIfAborted();

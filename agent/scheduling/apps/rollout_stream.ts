@@ -5,7 +5,7 @@ import {
   RolloutStepSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Change } from "./app_changes.ts";
@@ -87,19 +87,19 @@ async function settle(
   const slots = new Set(
     desiredReplicas({ services }).map(({ release, slot }) => `${release.service!.name} ${slot}`),
   );
-  const isSurplus = ({ isLive, workload: { sourceRequest } }: ListedCopy) => {
+  const isSurplus = ({ isLive, workload: { sourceRequest } }: ListedInstance) => {
     const { service = "", slot = 0 } = sourceRequest?.replica ?? {};
     return isLive && !slots.has(`${service} ${slot}`) &&
       services.some((each) => each.service!.name === service);
   };
   const beganMs = performance.now();
   while (store.record(name)?.revision === revision) {
-    const observed = observe(core.replicas(name), store.rollout(name)?.value), { copies } = observed;
+    const observed = observe(core.replicas(name), store.rollout(name)?.value), { instances } = observed;
     const troubles = troublesOf(services, observed);
     const texts = troubles.map(({ text }) => text);
     const isDown = isNoChange(plan.changes) && troubles.some(({ status }) => status === "down");
-    if (!isDown && !copies.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
-    const isStarting = desiredReplicas({ services }).map(({ id }) => copies.get(id)?.workload)
+    if (!isDown && !instances.values().some(isSurplus)) return { warnings: texts, urls: urls.of(name) };
+    const isStarting = desiredReplicas({ services }).map(({ id }) => instances.get(id)?.workload)
       .some((state) => state === undefined || state.status === "starting" || state.health === "starting");
     if (isDown && performance.now() - beganMs >= (isStarting ? START_MS : RECOVERY_MS)) {
       return { problem: `there is nothing to change, but ${texts.join("; ")}` };
@@ -143,20 +143,20 @@ function* newSteps(
 ): Generator<RolloutMessage> {
   const { store, core } = sources;
   const serving = store.rollout(name)?.value.servingIds ?? [];
-  const copies = new Map(core.replicas(name).map((copy) => [copy.workload.id, copy]));
+  const instances = new Map(core.replicas(name).map((instance) => [instance.workload.id, instance]));
   const releases = new Map(
     store.revision(name, revision)?.services.map((release) => [release.service!, release]),
   );
   const services = inOrder([...releases.keys()]).map((service) => releases.get(service)!);
   for (const { id, slot, release } of desiredReplicas({ services })) {
-    const copy = copies.get(id);
-    if (copy === undefined || (!known.has(id) && serving.includes(id))) continue;
-    const { status, health } = copy.workload;
+    const instance = instances.get(id);
+    if (instance === undefined || (!known.has(id) && serving.includes(id))) continue;
+    const { status, health } = instance.workload;
     const state = status === "running" && health !== "" ? health : status;
     if (known.get(id) === state) continue;
     known.set(id, state);
     const text = state === "starting" && status === "running" ? "started" : state;
-    const step = { service: release.service!.name, slot, text: `${text} on ${copy.nodeName}` };
+    const step = { service: release.service!.name, slot, text: `${text} on ${instance.nodeName}` };
     yield { event: { case: "step", value: create(RolloutStepSchema, step) } };
   }
 }

@@ -11,7 +11,7 @@ import {
   ServiceReleaseSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { Placer } from "../placement/placer.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
@@ -117,7 +117,7 @@ function jobRequest(
     id: string;
     application: string;
     isTemporary: boolean;
-    replicas: readonly ListedCopy[];
+    replicas: readonly ListedInstance[];
   },
 ): VmSpawnRequest {
   const template = service.template!;

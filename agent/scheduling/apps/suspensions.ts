@@ -1,7 +1,7 @@
 import type { Dependency, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
@@ -51,11 +51,11 @@ export class Suspensions {
     if (all === undefined) throw notReceived(action, revision);
     for (const service of services) findService(all, service, action);
     // Replicas of other revisions can run too, as after a failed rollout.
-    const copies = core.replicas(name).filter((copy) =>
-      !hasEnded(copy.workload) && !["stopped", "stopping"].includes(copy.workload.status) &&
-      (services.length === 0 || services.includes(replicaOf(copy).service))
+    const instances = core.replicas(name).filter((instance) =>
+      !hasEnded(instance.workload) && !["stopped", "stopping"].includes(instance.workload.status) &&
+      (services.length === 0 || services.includes(replicaOf(instance).service))
     );
-    const away = copies.find(({ isLive }) => !isLive);
+    const away = instances.find(({ isLive }) => !isLive);
     if (away !== undefined) {
       throw refusal(
         action,
@@ -64,11 +64,11 @@ export class Suspensions {
       );
     }
     const stages = inStages(all).reverse();
-    const stageOf = (copy: ListedCopy) =>
-      stages.findIndex((stage) => stage.some(({ name }) => name === replicaOf(copy).service));
-    for (const [, stage] of [...Map.groupBy(copies, stageOf)].sort(([a], [b]) => a - b)) {
+    const stageOf = (instance: ListedInstance) =>
+      stages.findIndex((stage) => stage.some(({ name }) => name === replicaOf(instance).service));
+    for (const [, stage] of [...Map.groupBy(instances, stageOf)].sort(([a], [b]) => a - b)) {
       yield* await Promise.all(
-        stage.map((copy) => this.#switch(copy, { ...call, verb: "suspend", graceMs })),
+        stage.map((instance) => this.#switch(instance, { ...call, verb: "suspend", graceMs })),
       );
     }
     yield { event: { case: "outcome", value: { revision: BigInt(numberOf(revision)) } } };
@@ -86,9 +86,9 @@ export class Suspensions {
     const active = releases.filter(({ replicaIds }) => replicaIds.length > 0).map(({ service }) => service!);
     const wanted = withDependencies(active, services);
     for (const stage of inStages(active.filter(({ name }) => wanted.includes(name)))) {
-      const { copies } = this.#observe(name);
+      const { instances } = this.#observe(name);
       const stoppedOf = ({ replicaIds }: ServiceRelease) =>
-        replicaIds.flatMap((id) => copies.get(id) ?? []).filter(({ isLive, workload }) =>
+        replicaIds.flatMap((id) => instances.get(id) ?? []).filter(({ isLive, workload }) =>
           isLive && workload.status === "stopped"
         );
       const due = releases.filter((release) =>
@@ -98,7 +98,7 @@ export class Suspensions {
         if (!await this.#awaitDependency(name, { ...call, revision, dependency })) return;
       }
       yield* await Promise.all(
-        due.flatMap(stoppedOf).map((copy) => this.#switch(copy, { ...call, verb: "resume" })),
+        due.flatMap(stoppedOf).map((instance) => this.#switch(instance, { ...call, verb: "resume" })),
       );
     }
   }
@@ -119,7 +119,7 @@ export class Suspensions {
       const unmet = release?.replicaIds.find((id) => !meets(id, { ...observed, condition }));
       if (unmet === undefined) return true;
       if (outcome?.problem !== undefined) return false;
-      const { status, health } = observed.copies.get(unmet)?.workload ?? {};
+      const { status, health } = observed.instances.get(unmet)?.workload ?? {};
       // A rollout has limits of its own.
       if (
         outcome !== undefined && (status === "failed" || health === "unhealthy" || performance.now() > endMs)
@@ -134,11 +134,11 @@ export class Suspensions {
 
   /** Lets the node of a replica stop, start or restart its process, and fetches the resulting state. Throws the errors of that node. */
   async control(
-    copy: ListedCopy,
+    instance: ListedInstance,
     { verb, graceMs, by, signal }: Call & { verb: Verb; graceMs?: number },
   ): Promise<void> {
     const { manager, network, states } = this.#options;
-    const { isSelf, nodeId, workload: { id } } = copy;
+    const { isSelf, nodeId, workload: { id } } = instance;
     if (isSelf) await manager[verb](id, { graceMs });
     else {
       const options = { signal, timeoutMs: NO_TIMEOUT, headers: onBehalfOf(by) };
@@ -149,12 +149,12 @@ export class Suspensions {
   }
 
   async #switch(
-    copy: ListedCopy,
+    instance: ListedInstance,
     call: Call & { verb: "suspend" | "resume"; graceMs?: number },
   ): Promise<RolloutMessage> {
-    await this.control(copy, call);
-    const { service, slot } = replicaOf(copy);
-    const text = `${call.verb === "suspend" ? "stopped" : "started"} on ${copy.nodeName}`;
+    await this.control(instance, call);
+    const { service, slot } = replicaOf(instance);
+    const text = `${call.verb === "suspend" ? "stopped" : "started"} on ${instance.nodeName}`;
     return { event: { case: "step", value: { service, slot, text } } };
   }
 
@@ -163,6 +163,6 @@ export class Suspensions {
   }
 }
 
-function replicaOf({ workload }: ListedCopy) {
+function replicaOf({ workload }: ListedInstance) {
   return workload.sourceRequest!.replica!;
 }

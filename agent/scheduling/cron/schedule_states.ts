@@ -9,7 +9,7 @@ import {
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { redactRequest } from "../../spec/redaction.ts";
 import type { Schedule, ScheduleRecords } from "./schedule_records.ts";
 
@@ -32,10 +32,10 @@ export class ScheduleStates {
   addTo(workloads: NodesStateResponse): NodesStateResponse {
     const schedules = this.#options.schedules.list();
     if (schedules.length === 0) return workloads;
-    const copies = this.#options.core.list();
+    const instances = this.#options.core.list();
     const node = create(NodeStateResponseSchema, {
       node: create(NodeSchema),
-      workloads: schedules.map((schedule) => this.#state(schedule, copies)),
+      workloads: schedules.map((schedule) => this.#state(schedule, instances)),
     });
     return create(NodesStateResponseSchema, { states: [...workloads.states, node] });
   }
@@ -46,13 +46,13 @@ export class ScheduleStates {
     return schedule && this.#state(schedule, this.#options.core.list());
   }
 
-  #state(schedule: Schedule, copies: readonly ListedCopy[]): WorkloadState {
+  #state(schedule: Schedule, instances: readonly ListedInstance[]): WorkloadState {
     const { schedules, scheduleClock } = this.#options;
     const { id, times, createdAtMs, createdBy, request } = schedule;
     const last = schedules.lastRun(id);
     const nowMs = scheduleClock();
     const nextMs = times.next(last?.settledMs ?? createdAtMs);
-    const run = copies.find(({ workload: { sourceRequest } }) => {
+    const run = instances.find(({ workload: { sourceRequest } }) => {
       return sourceRequest?.job?.scheduleId === id && Number(sourceRequest.job.dueMs) === last?.dueMs;
     });
     return create(WorkloadStateSchema, {

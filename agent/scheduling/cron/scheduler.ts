@@ -9,7 +9,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { lacksPinnedImage } from "../../spec/host_privileges.ts";
@@ -236,7 +236,7 @@ export class Scheduler implements Disposable {
   }
 
   /** Returns the runs of a schedule that have not been removed, oldest first. */
-  #runs(scheduleId: string): ListedCopy[] {
+  #runs(scheduleId: string): ListedInstance[] {
     return this.#options.core.list().filter(({ workload }) => {
       return workload.sourceRequest?.job?.scheduleId === scheduleId;
     });

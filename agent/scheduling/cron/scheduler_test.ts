@@ -3,7 +3,7 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { CronTimes } from "./cron_times.ts";
 import { ScheduleRecords } from "./schedule_records.ts";
@@ -22,7 +22,7 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
     createdBy: "",
     request,
   });
-  const runs: ListedCopy[] = [];
+  const runs: ListedInstance[] = [];
   const clock = { nowMs: 0 };
   const closing = new AbortController();
   const scheduler = new Scheduler({
@@ -34,7 +34,7 @@ async function startScheduler(parts: Partial<SchedulerOptions> = {}) {
     core: { list: () => runs, unreachable: () => [] },
     spawn({ job, requestId }) {
       const workload = { id: requestId, status: "completed", sourceRequest: { job } };
-      runs.push(fake<ListedCopy>({ isLive: true, workload }));
+      runs.push(fake<ListedInstance>({ isLive: true, workload }));
       return Promise.resolve();
     },
     stop(id) {

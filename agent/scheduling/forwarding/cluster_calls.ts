@@ -65,7 +65,7 @@ export class ClusterCalls {
    * Stops a workload permanently, and returns its node. Only the controller of an application (`isController`) can stop the
    * application's replicas.
    *
-   * If the node is down, publishes a tombstone. The node stops its copy after it has rejoined the cluster. If the node is
+   * If the node is down, publishes a tombstone. The node stops its instance after it has rejoined the cluster. If the node is
    * considered alive but is unreachable, publishes a tombstone and throws `unavailable`.
    *
    * If `idOrName` is a schedule, removes the schedule. The workloads that it has started keep running.

@@ -3,7 +3,7 @@ import type { CallOptions } from "@connectrpc/connect";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake, fakeClients } from "../../../tests/support/fake.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { member, workload } from "../../cluster/state/core/testing.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
 import { ClusterCalls, type ClusterCallsOptions } from "./cluster_calls.ts";
@@ -11,9 +11,9 @@ import { ClusterCalls, type ClusterCallsOptions } from "./cluster_calls.ts";
 Deno.test("a workload is stopped for good even if its node does not answer the call", async () => {
   for (const code of ["unavailable", "timeout"] as const) {
     const stopped: string[] = [];
-    const copy = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
+    const instance = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
     const calls = new ClusterCalls(fake<ClusterCallsOptions>({
-      view: { find: () => copy as ListedCopy },
+      view: { find: () => instance as ListedInstance },
       membership: { members: () => new Map([["b", member("b")]]) },
       network: {
         client: fakeClients(ClusterService, () => ({
@@ -33,13 +33,13 @@ Deno.test("a workload is stopped for good even if its node does not answer the c
 
 Deno.test("a stop that removes volumes on another node takes as long as it needs", async () => {
   const timeouts: (number | undefined)[] = [];
-  const copy = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
+  const instance = { nodeId: "b", nodeName: "b", isSelf: false, isLive: true, workload: workload("w") };
   const stop = (_request: unknown, { timeoutMs }: CallOptions) => {
     timeouts.push(timeoutMs);
     return Promise.resolve({});
   };
   const calls = new ClusterCalls(fake<ClusterCallsOptions>({
-    view: { find: () => copy as ListedCopy },
+    view: { find: () => instance as ListedInstance },
     membership: { members: () => new Map([["b", member("b")]]) },
     network: { client: fakeClients(ClusterService, () => ({ stop })) },
     states: { catchUp: () => Promise.resolve() },

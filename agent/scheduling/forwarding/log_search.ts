@@ -86,13 +86,13 @@ export class LogSearch {
     const endMs = performance.now() + NEXT_LOG_MS;
     while (!signal.aborted && !core.isStopped(id)) {
       const found = core.find(id);
-      const copy = found.kind === "found" && found.id === id ? found.copies[0] : undefined;
-      if (copy !== undefined) {
-        const owner = copy.isSelf ? undefined : copy.nodeId;
-        if (copy.isLive && (isLost || owner !== nodeId) && copy.workload.status !== "stopping") {
+      const instance = found.kind === "found" && found.id === id ? found.instances[0] : undefined;
+      if (instance !== undefined) {
+        const owner = instance.isSelf ? undefined : instance.nodeId;
+        if (instance.isLive && (isLost || owner !== nodeId) && instance.workload.status !== "stopping") {
           return { id, nodeId: owner };
         }
-        if (hasEnded(copy.workload)) return undefined;
+        if (hasEnded(instance.workload)) return undefined;
       }
       if (performance.now() > endMs) {
         throw new RuntimeError(
@@ -189,7 +189,7 @@ export async function* clusterLogs(
   let failingSinceMs = Infinity;
   while (location !== undefined) {
     const { id, nodeId = self, isGone }: LogLocation = location;
-    // If the position is from another node, the workload has moved, so the new copy's log is read from its start.
+    // If the position is from another node, the workload has moved, so the new instance's log is read from its start.
     if (lastNode !== undefined && lastNode !== nodeId) [after, tail] = ["", undefined];
     const wanted = { ...request, id, tail, after };
     const chunks = nodeId === self

@@ -12,7 +12,7 @@ import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded, isServing } from "../../cluster/state/core/instances.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
@@ -31,8 +31,8 @@ const MAX_HEALTH_WAIT_MS = 600_000;
 /** Interval at which the published health of a moved workload is polled, milliseconds. */
 const HEALTH_POLL_MS = 100;
 /**
- * Time for all nodes to learn that a new copy is healthy, milliseconds. The states of two nodes arrive in any order, and a node that
- * learned first that the old copy stops would have no route.
+ * Time for all nodes to learn that a new instance is healthy, milliseconds. The states of two nodes arrive in any order, and a node that
+ * learned first that the old instance stops would have no route.
  */
 const SPREAD_MS = 2_000;
 /**
@@ -42,7 +42,7 @@ const SPREAD_MS = 2_000;
 const [RETURNS, RETURN_AGAIN_MS] = [3, 500];
 /** Number of restarts after which a workload of a moved group counts as unhealthy. */
 const MAX_GROUP_RESTARTS = 3;
-/** Timeout of a call that stops a workload's copy on another node, milliseconds; longer than any grace period. */
+/** Timeout of a call that stops a workload's instance on another node, milliseconds; longer than any grace period. */
 const EVICT_MS = MAX_GRACE_MS + 60_000;
 
 export interface ClusterMovesOptions {
@@ -59,7 +59,7 @@ export interface ClusterMovesOptions {
   identity: NodeIdentity;
 }
 
-/** A workload that is being moved, with the properties that its new copy needs. */
+/** A workload that is being moved, with the properties that its new instance needs. */
 export interface Movable {
   id: string;
   nodeId: string;
@@ -93,11 +93,11 @@ export interface TargetNode {
   refusal?: string;
 }
 
-/** The node on which a move has started a new copy. */
+/** The node on which a move has started a new instance. */
 export interface Target {
   id: string;
   name: string;
-  /** Whether the node has taken over the workload's volumes. The old copy has then stopped for good. */
+  /** Whether the node has taken over the workload's volumes. The old instance has then stopped for good. */
   tookVolumes: boolean;
 }
 
@@ -105,13 +105,13 @@ export interface MoveOptions extends OnBehalf {
   signal: AbortSignal;
   /** Time that a workload without a health check must run on the new node, milliseconds; `MIN_UPTIME_MS` by default. */
   minUptimeMs?: number;
-  /** Called if the move is canceled while its new copy is not healthy yet. Reports whether that copy stays; by default it does not. */
-  keepsNewCopy?: () => boolean;
+  /** Called if the move is canceled while its new instance is not healthy yet. Reports whether that instance stays; by default it does not. */
+  keepsNewInstance?: () => boolean;
   /** Whether a member of a stateful set moves only while the other members are healthy. */
   needsHealthySet?: boolean;
 }
 
-/** Options for watching the new copy on the node `nodeId`. */
+/** Options for watching the new instance on the node `nodeId`. */
 export interface WatchOptions {
   nodeId: string;
   minUptimeMs: number;
@@ -154,10 +154,10 @@ export class ClusterMoves {
 
   /** Returns a workload by id or name. Throws if it does not exist or cannot be moved. */
   find(idOrName: string): Movable {
-    const copy = this.#options.view.find(idOrName);
-    const reason = obstacleOf(copy);
-    if (reason !== undefined) throw refusal(copy.workload.id, "precondition", reason);
-    return this.#movable(copy);
+    const instance = this.#options.view.find(idOrName);
+    const reason = obstacleOf(instance);
+    if (reason !== undefined) throw refusal(instance.workload.id, "precondition", reason);
+    return this.#movable(instance);
   }
 
   /**
@@ -167,8 +167,8 @@ export class ClusterMoves {
   members({ id, nodeId }: Movable, { replica }: VmSpawnRequest): Member[] {
     if (replica === undefined) return [];
     const { apps, core } = this.#options;
-    const here = core.list().filter(({ workload, ...copy }) =>
-      copy.nodeId === nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
+    const here = core.list().filter(({ workload, ...instance }) =>
+      instance.nodeId === nodeId && !hasEnded(workload) && workload.status !== "stopping" &&
       workload.sourceRequest?.replica?.application === replica.application
     );
     const replicasOf = (service: string) =>
@@ -177,9 +177,9 @@ export class ClusterMoves {
     return group.services.flatMap(({ name: service, dependsOn }) => {
       const awaitedIds = dependsOn.filter(({ condition }) => condition === "healthy")
         .flatMap(({ service }) => replicasOf(service)).map(({ workload }) => workload.id);
-      return replicasOf(service).map((copy) => {
-        const name = replicaName(copy.workload.sourceRequest!.replica!);
-        const reason = obstacleOf(copy);
+      return replicasOf(service).map((instance) => {
+        const name = replicaName(instance.workload.sourceRequest!.replica!);
+        const reason = obstacleOf(instance);
         if (reason !== undefined) {
           throw refusal(
             id,
@@ -187,12 +187,12 @@ export class ClusterMoves {
             `${name} shares its ${group.volumes.length > 0 ? "volumes" : "network"}, and ${reason}`,
           );
         }
-        return { ...this.#movable(copy), name, awaitedIds };
+        return { ...this.#movable(instance), name, awaitedIds };
       });
     });
   }
 
-  #movable({ nodeId, nodeName, isLive, workload }: ListedCopy): Movable {
+  #movable({ nodeId, nodeName, isLive, workload }: ListedInstance): Movable {
     const { id, generation, createdAtMs, restarts, sourceRequest } = workload;
     if (!isLive) throw refusal(id, "unavailable", `its node "${nodeName}" is unreachable`);
     if (hasEnded(workload)) throw refusal(id, "precondition", `it has ${workload.status}`);
@@ -217,16 +217,18 @@ export class ClusterMoves {
       : { id, name, refusal: "runs the original Hypercore or plain Serf, and cannot take part in a move" };
   }
 
-  /** Returns the generation of a workload's copy on its node; undefined if that copy has ended or is being stopped. */
+  /** Returns the generation of a workload's instance on its node; undefined if that instance has ended or is being stopped. */
   generation({ id, nodeId }: Pick<Movable, "id" | "nodeId">): number | undefined {
-    const workload = this.#copy(id, nodeId)?.workload;
+    const workload = this.#instance(id, nodeId)?.workload;
     return workload === undefined || workload.status === "stopping" ? undefined : Number(workload.generation);
   }
 
   /** Returns the workloads of a node. */
   on(nodeId: string): Movable[] {
-    const copies = this.#options.core.list().filter((copy) => copy.nodeId === nodeId && copy.isLive);
-    return copies.filter(({ workload }) => !hasEnded(workload)).map((copy) => this.#movable(copy));
+    const instances = this.#options.core.list().filter((instance) =>
+      instance.nodeId === nodeId && instance.isLive
+    );
+    return instances.filter(({ workload }) => !hasEnded(workload)).map((instance) => this.#movable(instance));
   }
 
   /** Returns the volumes whose data a node holds, each with the id of a workload that has it, if any. */
@@ -252,7 +254,7 @@ export class ClusterMoves {
   }
 
   /**
-   * Transfers the volumes of a workload to another node, and starts a new copy there. `onTry` receives the name of each node that
+   * Transfers the volumes of a workload to another node, and starts a new instance there. `onTry` receives the name of each node that
    * is tried.
    */
   async place(
@@ -283,7 +285,7 @@ export class ClusterMoves {
       signal,
       by,
     }).catch(async (error) => {
-      // Gossip may not have told yet that the new copy is gone, or that the workload was stopped.
+      // Gossip may not have told yet that the new instance is gone, or that the workload was stopped.
       if (!signal.aborted) await Promise.all(involved.values().map((each) => this.#catchUp(each)));
       throw error;
     });
@@ -325,7 +327,7 @@ export class ClusterMoves {
     if (this.isStopped(id) || this.generation({ id, nodeId: to }) !== undefined) return;
     const found = this.#options.core.find(id);
     const known = found.kind === "found"
-      ? found.copies.map(({ workload }) => Number(workload.generation))
+      ? found.instances.map(({ workload }) => Number(workload.generation))
       : [];
     const start = {
       id,
@@ -341,7 +343,7 @@ export class ClusterMoves {
   }
 
   /**
-   * Waits until the new copies of a group's workloads are healthy or, without a health check, have run for `minUptimeMs`. Returns the
+   * Waits until the new instances of a group's workloads are healthy or, without a health check, have run for `minUptimeMs`. Returns the
    * reason if one does not. A few restarts are tolerated, because a workload may start before another one that it needs.
    */
   async groupHealthFailure(
@@ -356,7 +358,7 @@ export class ClusterMoves {
       if (this.#options.core.unreachable([nodeId]).length > 0) return "the node is unreachable";
       let pending: string | undefined;
       for (const { id, name } of members.filter(({ id }) => !this.isStopped(id))) {
-        const workload = this.#copy(id, nodeId)?.workload;
+        const workload = this.#instance(id, nodeId)?.workload;
         if (workload === undefined && firstRestarts.has(id)) return `${name}: it was stopped`;
         if (workload === undefined) {
           pending = name;
@@ -380,12 +382,12 @@ export class ClusterMoves {
     }
   }
 
-  /** Gives all nodes the time to route to a new copy that has just become healthy. */
+  /** Gives all nodes the time to route to a new instance that has just become healthy. */
   async awaitRoutes(): Promise<void> {
     await setTimeout(SPREAD_MS);
   }
 
-  /** Waits until a new copy receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
+  /** Waits until a new instance receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
   async healthFailure(
     id: string,
     { nodeId, minUptimeMs, signal }: WatchOptions,
@@ -393,9 +395,9 @@ export class ClusterMoves {
     const endMs = performance.now() + minUptimeMs + MAX_HEALTH_WAIT_MS;
     let wasSeen = false;
     while (performance.now() < endMs) {
-      const copy = this.#copy(id, nodeId);
-      if (copy !== undefined) {
-        const { workload, isLive } = copy;
+      const instance = this.#instance(id, nodeId);
+      if (instance !== undefined) {
+        const { workload, isLive } = instance;
         if (!isLive) return "the node is unreachable";
         if (workload.health === "unhealthy" && !isServing(workload)) return workload.healthReason;
         // A job can complete before its first health check.
@@ -409,7 +411,7 @@ export class ClusterMoves {
   }
 
   /**
-   * Watches a new copy for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
+   * Watches a new instance for `minUptimeMs`, unless it has a health check. Returns the reason if its process ends in this time,
    * otherwise undefined.
    */
   async crash(
@@ -419,7 +421,7 @@ export class ClusterMoves {
     const endMs = performance.now() + minUptimeMs;
     while (performance.now() < endMs) {
       if (this.isStopped(id)) return "it was stopped";
-      const { workload, isLive } = this.#copy(id, nodeId) ?? {};
+      const { workload, isLive } = this.#instance(id, nodeId) ?? {};
       if (workload !== undefined) {
         if (!isLive) return "the node is unreachable";
         // A health check has passed before the volumes were handed over.
@@ -431,9 +433,11 @@ export class ClusterMoves {
     }
   }
 
-  #copy(id: string, nodeId: string): ListedCopy | undefined {
+  #instance(id: string, nodeId: string): ListedInstance | undefined {
     const found = this.#options.core.find(id);
-    return found.kind === "found" ? found.copies.find((copy) => copy.nodeId === nodeId) : undefined;
+    return found.kind === "found"
+      ? found.instances.find((instance) => instance.nodeId === nodeId)
+      : undefined;
   }
 
   async #catchUp(nodeId: string): Promise<void> {
@@ -441,7 +445,7 @@ export class ClusterMoves {
   }
 
   /**
-   * Stops a node's copy of a workload, as {@linkcode evictLocal} does there. Returns whether the workload itself was
+   * Stops a node's instance of a workload, as {@linkcode evictLocal} does there. Returns whether the workload itself was
    * stopped permanently in the meantime.
    */
   async evict(
@@ -479,7 +483,7 @@ export class ClusterMoves {
 }
 
 /** Returns why a workload cannot leave its node; undefined if it can. */
-function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedCopy): string | undefined {
+function obstacleOf({ nodeName, workload: { sourceRequest, status } }: ListedInstance): string | undefined {
   if (status === "stopped") return `it is stopped; "hypercore start" it first`;
   if (sourceRequest?.job !== undefined) return "it is a job, which would run twice";
   if (sourceRequest?.replica?.isGlobal) return "its service is global, and has a replica on each node";
@@ -492,7 +496,7 @@ function companionsOf(companions: readonly Moved[] = []): Companion[] {
   return companions.map(({ id, request: { imageRef, imageDigest } }) => ({ id, imageRef, imageDigest }));
 }
 
-/** Returns why the process of a copy has ended. */
+/** Returns why the process of an instance has ended. */
 function endOf({ reason, exitReason, exitCode, status }: WorkloadState): string {
   return reason || exitReason ||
     (exitCode === undefined ? `it is ${status}` : `it ended with exit code ${exitCode}`);

@@ -23,7 +23,7 @@ function movesWith(states: State[]): ClusterMoves {
     if (state === "gone") return { kind: "none" } as const;
     const isLive = state !== "unreachable";
     const workload = create(WorkloadStateSchema, isLive ? state : {});
-    return { kind: "found", copies: [{ nodeId: "b", isLive, workload }] } as const;
+    return { kind: "found", instances: [{ nodeId: "b", isLive, workload }] } as const;
   };
   return new ClusterMoves(
     fake<ClusterMovesOptions>({ core: { find, isStopped: () => false, unreachable: () => [] } }),
@@ -43,7 +43,7 @@ Deno.test("a moved workload is healthy only after its health check has passed", 
   );
 });
 
-Deno.test("the wait for a moved workload ends if its copy or its node is lost", async () => {
+Deno.test("the wait for a moved workload ends if its instance or its node is lost", async () => {
   const checked = { status: "running", health: "starting" };
   assert.equal(await healthFailure("gone", checked, "gone"), "it was stopped");
   assert.equal(await healthFailure(checked, "unreachable"), "the node is unreachable");
@@ -65,12 +65,12 @@ Deno.test("a workload of a moved group may be restarted twice before it is healt
 Deno.test("a group that moves back takes along a member that has started meanwhile", async () => {
   const started = ["db"], attempts: string[][] = [];
   const request = create(VmSpawnRequestSchema);
-  const copyOf = (id: string) => ({
+  const instanceOf = (id: string) => ({
     nodeId: "b",
     isLive: true,
     workload: create(WorkloadStateSchema, { id, status: "running", sourceRequest: request }),
   });
-  const [core, view] = [{ list: () => started.map(copyOf) }, { find: copyOf }];
+  const [core, view] = [{ list: () => started.map(instanceOf) }, { find: instanceOf }];
   const putBack = (_request: unknown, { companions = [] }: { companions?: readonly { id: string }[] }) => {
     attempts.push(companions.map(({ id }) => id));
     if (attempts.length > 1) return Promise.reject(new Error("seen enough"));

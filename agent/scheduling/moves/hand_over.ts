@@ -14,7 +14,7 @@ import type { Mover } from "./mover.ts";
 export const MAX_HAND_OVER_MS = 60_000;
 /** Interval at which a hand-over checks whether other nodes still accept workloads, milliseconds. */
 const POLL_MS = 100;
-/** Maximum wait for canceled moves, milliseconds. The other nodes remove the new copies also if this one does not wait. */
+/** Maximum wait for canceled moves, milliseconds. The other nodes remove the new instances also if this one does not wait. */
 const CANCEL_MS = 1_000;
 
 export interface HandOverOptions {
@@ -42,8 +42,8 @@ export async function handOver(options: HandOverOptions): Promise<void> {
   const endMs = performance.now() + maxMs;
   const isLate = () => performance.now() >= endMs;
   const cancel = new AbortController();
-  // A new copy that is not healthy in time is kept, because it will be the only one.
-  const moved = moveAll(options, { signal: cancel.signal, keepsNewCopy: isLate });
+  // A new instance that is not healthy in time is kept, because it will be the only one.
+  const moved = moveAll(options, { signal: cancel.signal, keepsNewInstance: isLate });
   while (!await endsWithin(moved, POLL_MS)) {
     if (!isLate() && openNodes(options).length > 0) continue;
     const reason = isLate() ? "the time is up" : "no other node accepts workloads";
@@ -57,7 +57,7 @@ export async function handOver(options: HandOverOptions): Promise<void> {
 /** Moves the workloads. Tries those that are left again if a node has stopped accepting workloads meanwhile. Never throws. */
 async function moveAll(
   options: HandOverOptions,
-  moving: { signal: AbortSignal; keepsNewCopy: () => boolean },
+  moving: { signal: AbortSignal; keepsNewInstance: () => boolean },
 ): Promise<void> {
   const { nodeId, mover, log } = options;
   try {

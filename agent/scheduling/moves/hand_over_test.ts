@@ -68,9 +68,9 @@ Deno.test("a hand-over moves only workloads that would fail over", async () => {
   assert.deepEqual(await scene(() => {}, { others: 0 }), []);
 });
 
-Deno.test("a hand-over ends at its time limit and keeps the new copies", async () => {
-  const [{ signal, keepsNewCopy }] = await scene(() => new Promise(() => {}), { maxMs: 1 });
-  assert.deepEqual([signal.aborted, keepsNewCopy!()], [true, true]);
+Deno.test("a hand-over ends at its time limit and keeps the new instances", async () => {
+  const [{ signal, keepsNewInstance }] = await scene(() => new Promise(() => {}), { maxMs: 1 });
+  assert.deepEqual([signal.aborted, keepsNewInstance!()], [true, true]);
 });
 
 Deno.test("a hand-over is undone once all other nodes shut down too", async () => {
@@ -78,7 +78,7 @@ Deno.test("a hand-over is undone once all other nodes shut down too", async () =
     for (const other of others) other.cordoned = true;
     return once(signal, "abort");
   });
-  assert.deepEqual(attempts.map(({ keepsNewCopy }) => keepsNewCopy!()), [false]);
+  assert.deepEqual(attempts.map(({ keepsNewInstance }) => keepsNewInstance!()), [false]);
 });
 
 Deno.test("a hand-over is tried again after one of the other nodes has shut down", async () => {

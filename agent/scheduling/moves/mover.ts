@@ -33,7 +33,7 @@ export type MoveOperations = Pick<ClusterMoves, keyof ClusterMoves>;
 export type MoveStep = MessageInitShape<typeof MoveEventSchema>;
 
 /**
- * Moves workloads between live nodes: starts a new copy, waits until it is healthy, switches the routes, and stops the old copy.
+ * Moves workloads between live nodes: starts a new instance, waits until it is healthy, switches the routes, and stops the old instance.
  * The workload keeps its id and URL. Workloads that share volumes move together, see {@linkcode GroupMove}. The members of a
  * stateful set move one at a time.
  */
@@ -46,7 +46,7 @@ export class Mover {
     this.#cluster = cluster;
   }
 
-  /** Moves a workload and yields each step. Throws if it cannot be moved; the old copy then keeps running. */
+  /** Moves a workload and yields each step. Throws if it cannot be moved; the old instance then keeps running. */
   async *move(idOrName: string, options: MoveOptions & { to: string }): AsyncGenerator<MoveStep> {
     checkUptime(options);
     const { id, groupKey } = this.#cluster.find(idOrName);
@@ -109,9 +109,9 @@ export class Mover {
         await this.#cluster.awaitRoutes();
       }
       yield { id, step: "stopping", node: nodeName };
-      // With volumes, the old copy has stopped first.
+      // With volumes, the old instance has stopped first.
       if (node.tookVolumes) yield { id, step: "started", node: node.name };
-      // The old copy may have restarted during the wait. After a transfer of volumes it does not.
+      // The old instance may have restarted during the wait. After a transfer of volumes it does not.
       const latest = node.tookVolumes ? undefined : this.#cluster.generation(workload);
       const generation = (latest ?? workload.generation) + 1;
       const isStopped = await this.#cluster.evict(workload, { generation, signal, by });
@@ -157,11 +157,11 @@ export class Mover {
   }
 
   /**
-   * Reports the start of the new copy, and waits until it is healthy. If it does not become healthy or the move is canceled, stops
-   * it and throws the reason; the old copy is kept.
+   * Reports the start of the new instance, and waits until it is healthy. If it does not become healthy or the move is canceled, stops
+   * it and throws the reason; the old instance is kept.
    */
   async *#awaitHealth(workload: Movable, node: Target, options: MoveOptions): AsyncGenerator<MoveStep> {
-    const { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewCopy } = options;
+    const { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewInstance } = options;
     const { id } = workload;
     let reason: string | undefined = "the move was canceled";
     try {
@@ -169,10 +169,10 @@ export class Mover {
       reason = await this.#cluster.healthFailure(id, { nodeId: node.id, minUptimeMs, signal });
     } finally {
       // Also reached if the caller stops reading the steps.
-      const isKept = reason === undefined || (signal.aborted && keepsNewCopy?.());
-      // Without the old copy, the new one is all that is left of the workload.
+      const isKept = reason === undefined || (signal.aborted && keepsNewInstance?.());
+      // Without the old instance, the new one is all that is left of the workload.
       if (!isKept && this.#cluster.generation(workload) !== undefined) {
-        // Each restart has increased the generation of the new copy. It would replace the old one if it continued to run.
+        // Each restart has increased the generation of the new instance. It would replace the old one if it continued to run.
         const all = {
           generation: Number.MAX_SAFE_INTEGER,
           remainingNodeId: workload.nodeId,
@@ -240,7 +240,7 @@ export class Mover {
     };
     look();
     const running = new Map<AsyncGenerator<MoveStep>, Promise<NextStep>>();
-    // Moves that only wait for the health of their new copy do not hold up others.
+    // Moves that only wait for the health of their new instance do not hold up others.
     const placing = new Set<AsyncGenerator<MoveStep>>();
     const advance = (move: AsyncGenerator<MoveStep>) => {
       running.set(move, move.next().then((result) => ({ move, result })));
@@ -405,13 +405,13 @@ class GroupMove {
       by,
     });
     this.nodeId = nodeId;
-    // A copy that has failed for good is still there, and would count as the replica.
+    // An instance that has failed for good is still there, and would count as the replica.
     await Promise.all(others.map((each) => this.#evict(each, node.id)));
     const failure = await this.#follow(others, nodeId);
     if (failure !== undefined) throw new Error(failure);
   }
 
-  /** Waits until a node has removed its copy of a member. */
+  /** Waits until a node has removed its instance of a member. */
   async #evict({ id }: Member, nodeId: string): Promise<void> {
     const { signal } = new AbortController();
     await this.#cluster.evict({ id, nodeId }, {

@@ -70,7 +70,7 @@ function scene(
   };
 }
 
-Deno.test("a move starts the next copy, then ends the old one", async () => {
+Deno.test("a move starts the next instance, then ends the old one", async () => {
   const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }));
   assert.deepEqual((await move()).map(({ step, node }) => [step, node]), [
     ["placing", "name-b"],
@@ -81,24 +81,24 @@ Deno.test("a move starts the next copy, then ends the old one", async () => {
   assert.deepEqual(deeds, ["place on b", "evict from a what is older than 4"]);
 });
 
-Deno.test("a move ends the old copy only after all nodes had the time to route to the new one", async () => {
+Deno.test("a move ends the old instance only after all nodes had the time to route to the new one", async () => {
   const awaitRoutes = (): Promise<void> => Promise.resolve(void deeds.push("await routes"));
   const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { awaitRoutes });
   await move();
   assert.deepEqual(deeds, ["place on b", "await routes", "evict from a what is older than 4"]);
 });
 
-Deno.test("a move ends the next copy and keeps the old one if the next one is unhealthy", async () => {
+Deno.test("a move ends the next instance and keeps the old one if the next one is unhealthy", async () => {
   const healthFailure = () => Promise.resolve("exit code 1");
   const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { healthFailure });
   await assert.rejects(move(), {
     message: 'Cannot move workload "web": it is unhealthy on node "name-b": exit code 1',
   });
-  // The next copy gets a higher generation each time it restarts.
+  // The next instance gets a higher generation each time it restarts.
   assert.deepEqual(deeds, ["place on b", `evict from b what is older than ${Number.MAX_SAFE_INTEGER}`]);
 });
 
-Deno.test("a move that is canceled before the next copy is healthy keeps only the old one", async () => {
+Deno.test("a move that is canceled before the next instance is healthy keeps only the old one", async () => {
   const healthFailure = () => Promise.reject(new Error("the client has left"));
   const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { healthFailure });
   await assert.rejects(move(), /the client has left/);
@@ -106,17 +106,17 @@ Deno.test("a move that is canceled before the next copy is healthy keeps only th
   assert.match(deeds[1], /^evict from b /);
 });
 
-Deno.test("a move whose steps are no longer read removes the next copy, unless it must stay", async () => {
+Deno.test("a move whose steps are no longer read removes the next instance, unless it must stay", async () => {
   for (const isKept of [false, true]) {
     const { deeds, moveLive } = scene(() => ({ id: "b", name: "name-b" }));
-    for await (const { step } of moveLive({ signal: AbortSignal.abort(), keepsNewCopy: () => isKept })) {
+    for await (const { step } of moveLive({ signal: AbortSignal.abort(), keepsNewInstance: () => isKept })) {
       if (step === "started") break;
     }
     assert.deepEqual(deeds.slice(1).map((deed) => deed.slice(0, 12)), isKept ? [] : ["evict from b"]);
   }
 });
 
-Deno.test("a move never ends the only copy, and ends an old one that has restarted", async () => {
+Deno.test("a move never ends the only instance, and ends an old one that has restarted", async () => {
   const node = () => ({ id: "b", name: "name-b" });
   const alone = scene(node, {
     healthFailure: () => Promise.resolve("exit code 1"),

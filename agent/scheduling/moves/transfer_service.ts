@@ -106,7 +106,7 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
 }
 
 /**
- * Returns the copy that replaces the local one after a move: the calling node's id and the generation of its copy. Throws `denied`
+ * Returns the instance that replaces the local one after a move: the calling node's id and the generation of its instance. Throws `denied`
  * unless the caller has signed the command.
  */
 function successorOf(

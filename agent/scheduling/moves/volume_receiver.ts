@@ -33,12 +33,12 @@ const MAX_LIVE_PASSES = 3;
 const SHORT_PASS_MS = 2_000;
 /**
  * Duration of the lease that keeps a workload stopped on the source node during its move, milliseconds. When the lease expires, the
- * source node restarts the workload. This node stops its own copy earlier, after {@linkcode SILENCE_MS}, so that two copies never
+ * source node restarts the workload. This node stops its own instance earlier, after {@linkcode SILENCE_MS}, so that two instances never
  * run at once.
  */
 const LEASE_MS = 30_000;
 /**
- * Interval between lease renewals, and time without a successful renewal after which this node stops its own copy, milliseconds.
+ * Interval between lease renewals, and time without a successful renewal after which this node stops its own instance, milliseconds.
  */
 const [RENEW_MS, SILENCE_MS] = [3_000, 12_000];
 /**
@@ -188,7 +188,7 @@ export class VolumeReceiver implements IncomingVolumes {
 interface HoldOptions extends ReceiveOptions {
   volumes: readonly TransferredVolume[];
   identity: VolumeReceiverOptions["identity"];
-  /** Reports whether the workload stays on this node. The source node then keeps its copy stopped until the move removes it. */
+  /** Reports whether the workload stays on this node. The source node then keeps its instance stopped until the move removes it. */
   isSettled(): boolean;
   /** Called at disposal, while the lease lasts, unless the move is settled. */
   beforeEnd(): Promise<void> | undefined;

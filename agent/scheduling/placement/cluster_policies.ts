@@ -12,7 +12,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
-import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import {
   type Candidate,
   placedState,
@@ -135,7 +135,7 @@ function parse(request: VmSpawnRequest): PlacementRequest {
 }
 
 export interface PolicyNodesOptions {
-  core: { nodes(): NodeSummary[]; list(): ListedCopy[] };
+  core: { nodes(): NodeSummary[]; list(): ListedInstance[] };
   /** Returns this node as a candidate. */
   selfCandidate(): Candidate;
   beacon: Pick<NodeBeacon, "measured">;
@@ -158,7 +158,7 @@ export class PolicyNodes {
   }
 
   /**
-   * Returns the candidates for a placement, this node first. Counts a workload on one node only, even if several have a copy of it.
+   * Returns the candidates for a placement, this node first. Counts a workload on one node only, even if several have an instance of it.
    * Stock Serf agents run no workloads and are included only if `wanted` names them.
    */
   list(wanted?: Pick<VmSpawnRequest, "node">): Candidate[] {

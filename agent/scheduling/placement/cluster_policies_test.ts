@@ -7,7 +7,7 @@ import {
   type VmSpawnRequest,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
-import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import { member, spawnRequest, workload } from "../../cluster/state/core/testing.ts";
 import type { Candidate } from "../../trust/policy/candidates.ts";
 import { PolicyGate } from "../../trust/policy/gate.ts";
@@ -114,15 +114,15 @@ function node(id: string, init: Partial<NodeSummary> = {}): NodeSummary {
   return { id, name: `name-${id}`, header, member: member(id), ...base, ...init };
 }
 
-function copy(id: string, nodeId: string, init: Partial<ListedCopy> = {}): ListedCopy {
+function instance(id: string, nodeId: string, init: Partial<ListedInstance> = {}): ListedInstance {
   const sourceRequest = spawnRequest({ labels: { app: id } });
   const base = { nodeName: `name-${nodeId}`, isSelf: false, isLive: true };
   return { nodeId, ...base, workload: workload(id, { sourceRequest }), ...init };
 }
 
-function nodesOf(nodes: NodeSummary[], copies: ListedCopy[] = []) {
+function nodesOf(nodes: NodeSummary[], instances: ListedInstance[] = []) {
   return new PolicyNodes({
-    core: { nodes: () => nodes, list: () => copies },
+    core: { nodes: () => nodes, list: () => instances },
     selfCandidate: () => candidate({ name: "self" }),
     beacon: { measured: ({ id }) => id === "a" ? { latencyMs: 7 } : {} },
   });
@@ -136,9 +136,9 @@ Deno.test("candidates combine states and measurements", () => {
   const beacon = { latencyMs: 50, pricePerGb: 0.02, reputationScore: "0.8", nodeCapabilities: ["kvm"] };
   const header = headerOf({ beacon, cordoned: true, tags: { zone: "a" } });
   const nodes = nodesOf([self, node("a", { header }), node("b", { header, isVerified: false })], [
-    copy("w1", "a"),
-    copy("w2", "b", { isLive: false }),
-    copy("w3", "self", { isSelf: true }),
+    instance("w1", "a"),
+    instance("w2", "b", { isLive: false }),
+    instance("w3", "self", { isSelf: true }),
   ]);
   const [own, a, b] = nodes.list();
   assert.equal(own.name, "self");

@@ -11,8 +11,8 @@ export interface EvictionOptions {
 }
 
 /**
- * Stops this node's copy of a workload if its generation is lower than `generation`. Throws `precondition` if `remainingNodeId` names a
- * node that no longer has a copy: a caller that was cut off does not know that this one has replaced it.
+ * Stops this node's instance of a workload if its generation is lower than `generation`. Throws `precondition` if `remainingNodeId` names a
+ * node that no longer has an instance: a caller that was cut off does not know that this one has replaced it.
  */
 export async function evictLocal(
   { core, manager, states }: EvictionOptions,
@@ -24,9 +24,9 @@ export async function evictLocal(
   if (remainingNodeId !== "") await states.catchUp(remainingNodeId);
   if (!manager.list().some((each) => each.id === id && each.record.generation < generation)) return;
   if (remainingNodeId !== "" && !core.isStopped(id)) {
-    const found = core.find(id), copies = found.kind === "found" ? found.copies : [];
+    const found = core.find(id), instances = found.kind === "found" ? found.instances : [];
     if (
-      !copies.some(({ nodeId, workload }) => nodeId === remainingNodeId && workload.status !== "stopping")
+      !instances.some(({ nodeId, workload }) => nodeId === remainingNodeId && workload.status !== "stopping")
     ) {
       throw new RuntimeError(
         "precondition",

@@ -70,13 +70,13 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
 
 /** Transfers the volumes of workloads that move to this node. */
 export interface IncomingVolumes {
-  /** Transfers a workload's volumes. Returns undefined if it has none: the new copy can then start while the old one runs. */
+  /** Transfers a workload's volumes. Returns undefined if it has none: the new instance can then start while the old one runs. */
   receive(request: VmSpawnRequest, options: ReceiveOptions): Promise<SourceLease | undefined>;
 }
 
 export interface ReceiveOptions extends CreateOptions {
   id: string;
-  /** Generation of this node's copy. */
+  /** Generation of this node's instance. */
   generation: number;
   /** Id of the node that has the volumes. */
   from: string;
@@ -96,7 +96,7 @@ export interface Companion {
  * disposed, or when this node takes over the workload.
  */
 export interface SourceLease extends AsyncDisposable {
-  /** Generation of this node's copy, higher than that of the source node's copy. */
+  /** Generation of this node's instance, higher than that of the source node's instance. */
   generation: number;
   /** Aborts when the lease is lost. The source node may then restart the workload. */
   signal: AbortSignal;
@@ -167,7 +167,7 @@ export class LocalNode {
   }
 
   /**
-   * Starts a workload on this node. Idempotent: if there is already a copy of the same or a later generation, returns that copy.
+   * Starts a workload on this node. Idempotent: if there is already an instance of the same or a later generation, returns that instance.
    * Throws the errors of a spawn, `precondition` for a permanently stopped workload, and `conflict` if it exceeds `siblings`.
    */
   async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
@@ -208,7 +208,7 @@ export class LocalNode {
         );
       }
       if (present.record.generation >= generation && present.phase !== "stopping") return this.#answer(id);
-      // An older copy that was replaced while this node was down, or one that is being stopped.
+      // An older instance that was replaced while this node was down, or one that is being stopped.
       await manager.stop(id, { replaced: "a newer instance starts here" });
     }
     const ending = manager.list().find(({ phase, spec }) =>

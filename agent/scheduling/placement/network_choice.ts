@@ -51,5 +51,5 @@ export function withNetworkOwner(request: VmSpawnRequest, core: Sources["core"])
 function networkOwner(request: VmSpawnRequest, core: Sources["core"]) {
   const name = joinedWorkload(request);
   const found = name === undefined ? undefined : core.find(name);
-  return found?.kind === "found" ? found.copies.find(({ isLive }) => isLive) : undefined;
+  return found?.kind === "found" ? found.instances.find(({ isLive }) => isLive) : undefined;
 }

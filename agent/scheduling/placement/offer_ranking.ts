@@ -8,7 +8,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { MAX_ASKED, MAX_REASONS } from "../../cluster/state/core/limits.ts";
-import type { ListedCopy, NodeSummary } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import type { Judgement } from "../../trust/policy/evaluate.ts";
 import { allocatedMib } from "../../spec/memory_limit.ts";
 import { isVm } from "../../spec/vm.ts";
@@ -376,7 +376,7 @@ const FIRST_NEW_FIELD = 150;
 
 /** Returns the candidates for a workload's placement, with their properties as known by gossip. */
 export function placementCandidates(
-  core: { nodes(): NodeSummary[]; list(): ListedCopy[] },
+  core: { nodes(): NodeSummary[]; list(): ListedInstance[] },
   request: VmSpawnRequest,
 ): PlacementCandidate[] {
   const { imageRef, node } = request;

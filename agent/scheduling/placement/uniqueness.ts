@@ -3,7 +3,7 @@ import { sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import { coversDomain, domainsOverlap, withoutWww } from "../../spec/domain.ts";
@@ -179,7 +179,7 @@ export class Uniqueness {
   }
 
   /** Returns the workload with this name, domain, volume or port, if any. */
-  #owner({ kind, value }: Address): ListedCopy | undefined {
+  #owner({ kind, value }: Address): ListedInstance | undefined {
     const { core, view } = this.#options;
     switch (kind) {
       case "name":

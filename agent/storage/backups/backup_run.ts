@@ -8,8 +8,8 @@ import type { NodeVolume, WorkloadManager } from "../../workloads/manager.ts";
 import type { BackupRecords } from "./backup_records.ts";
 import { commonTimes, expiredSnapshots, MAX_DATE_MS, newestBackup } from "./catalog.ts";
 import { backUpConsistently } from "./consistent_backup.ts";
-import type { Party } from "./joint_run.ts";
-import { MAX_MOMENT_VOLUMES, MAX_PAUSED_WAIT_MS } from "./limits.ts";
+import type { Participant } from "./joint_run.ts";
+import { MAX_PAUSED_WAIT_MS, MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { Restic } from "./restic.ts";
 import type { OpenRepository, VolumeRepositories } from "./volume_repositories.ts";
 
@@ -50,16 +50,18 @@ export class BackupRuns {
    * Backs up the volumes of a task. The caller has their locks. Throws `not-found` if this node has no data of one, and `unavailable` if
    * no node can store it.
    */
-  async run(task: BackupTask, party: Party): Promise<CompletedBackup> {
+  async run(task: BackupTask, participant: Participant): Promise<CompletedBackup> {
     const { repositories, backupRecords, restic } = this.#options;
-    const { signal } = party;
+    const { signal } = participant;
     await restic.require();
     const volumes = await this.#find(Object.keys(task.copies));
     const confirmAll = async () => {
       for (const { name } of volumes) await this.#options.volumes.confirm(name, signal);
     };
     await confirmAll();
-    const ids = (await party.meet({ volumes: volumes.map(({ id }) => id) })).flatMap((each) => each.volumes);
+    const ids = (await participant.barrier({ volumes: volumes.map(({ id }) => id) })).flatMap((each) =>
+      each.volumes
+    );
     const open: OpenRepository[] = [];
     for (const volume of volumes) {
       const before = Math.min(MAX_BACKUP_STORES, Math.max(1, backupRecords.places(volume.id).length));
@@ -67,14 +69,14 @@ export class BackupRuns {
         await repositories.open(volume, { ...task, stores: task.copies[volume.name] || before }, signal),
       );
     }
-    const { snapshots, ...times } = await this.#copy(open, { task, party }).catch(async (error) => {
+    const { snapshots, ...times } = await this.#copy(open, { task, participant }).catch(async (error) => {
       // If a move has removed the volume meanwhile, report that instead.
       if (!signal.aborted) await this.#find(Object.keys(task.copies));
       throw error;
     });
     // A backup of an outdated copy would count as the newest one.
     await confirmAll();
-    await this.#store(open, { task, party, ids, snapshots, atMs: times.atMs });
+    await this.#store(open, { task, participant, ids, snapshots, atMs: times.atMs });
     return {
       ...times,
       nodes: [...new Set(open.flatMap(({ places }) => places.map(({ nodeName }) => nodeName)))],
@@ -82,9 +84,9 @@ export class BackupRuns {
   }
 
   async #find(names: readonly string[]): Promise<NodeVolume[]> {
-    if (names.length > MAX_MOMENT_VOLUMES) {
+    if (names.length > MAX_RESTORE_POINT_VOLUMES) {
       const reason =
-        `one node has ${names.length} of them, and can back up at most ${MAX_MOMENT_VOLUMES} together`;
+        `one node has ${names.length} of them, and can back up at most ${MAX_RESTORE_POINT_VOLUMES} together`;
       throw new RuntimeError("exhausted", `Cannot back up the volumes: ${reason}`);
     }
     const all = await this.#options.manager.volumes();
@@ -96,10 +98,13 @@ export class BackupRuns {
     });
   }
 
-  /** Writes the snapshots, and agrees with the other parties on their time. */
-  async #copy(open: readonly OpenRepository[], { task, party }: { task: BackupTask; party: Party }) {
+  /** Writes the snapshots, and agrees with the other participants on their time. */
+  async #copy(
+    open: readonly OpenRepository[],
+    { task, participant }: { task: BackupTask; participant: Participant },
+  ) {
     const { manager, restic, volumeRecords, nowMs } = this.#options;
-    const { signal } = party;
+    const { signal } = participant;
     const sources = open.map(({ volume, catalog, ...repository }) => ({
       ...repository,
       volume: volume.name,
@@ -112,7 +117,7 @@ export class BackupRuns {
       ...open.map(({ volume }) => volumeRecords.get(volume.id)?.replacedUntilMs ?? 0),
     );
     const propose = (clockMs: number) =>
-      party.meet({ atMs: BigInt(Math.max(clockMs, Math.min(newestMs + 1, MAX_DATE_MS))) });
+      participant.barrier({ atMs: BigInt(Math.max(clockMs, Math.min(newestMs + 1, MAX_DATE_MS))) });
     let clockMs = nowMs(), reports: JointReport[] = [];
     const whilePaused = async (work: (signal: AbortSignal) => Promise<void>) => {
       const users = [...(await this.#users(open)).keys()];
@@ -124,7 +129,7 @@ export class BackupRuns {
         await this.#requireOnly(users, open);
       };
       // A health check or a restart on one node must not prolong the pause on another.
-      const allIdle = (idle: AbortSignal) => untilAborted(party.meet(), idle);
+      const allIdle = (idle: AbortSignal) => untilAborted(participant.barrier(), idle);
       if (users.length > 0) await manager.whilePaused(users, paused, allIdle);
       else await allIdle(signal).then(() => paused(signal));
     };
@@ -133,7 +138,7 @@ export class BackupRuns {
       restic,
       nowMs,
       signal,
-      onDrafted: () => party.meet(),
+      onDrafted: () => participant.barrier(),
       ...(needsPause && { whilePaused }),
     };
     const { snapshots } = await backUpConsistently(sources, options);
@@ -147,16 +152,16 @@ export class BackupRuns {
   /** Adds the snapshots to the catalogs, and removes expired ones. */
   async #store(
     open: readonly OpenRepository[],
-    { task, party, ids, snapshots, atMs }: {
+    { task, participant, ids, snapshots, atMs }: {
       task: BackupTask;
-      party: Party;
+      participant: Participant;
       ids: readonly string[];
       snapshots: readonly string[];
       atMs: number;
     },
   ): Promise<void> {
     const { repositories } = this.#options;
-    const { signal } = party;
+    const { signal } = participant;
     const forget = () => open.forEach(({ volume }) => this.#incomplete.delete(volume.id));
     const replaced = open.map(({ volume }, i) => {
       const earlier = this.#incomplete.get(volume.id);
@@ -174,7 +179,7 @@ export class BackupRuns {
     );
     const own = commonTimes(retained.map((backups) => backups.map((each) => Number(each.atMs))));
     // All volumes get the new backup before any loses an earlier one.
-    const reports = await party.meet({ times: own.map(BigInt) });
+    const reports = await participant.barrier({ times: own.map(BigInt) });
     // The other nodes will keep their part of the restore point, so a retry must not replace this part.
     if (task.hasOthers) forget();
     const times = commonTimes(reports.map((each) => each.times.map(Number)));
@@ -209,7 +214,7 @@ export class BackupRuns {
   }
 }
 
-/** Waits for the other parties to pause their workloads. Throws `timeout` after {@linkcode MAX_PAUSED_WAIT_MS}. */
+/** Waits for the other participants to pause their workloads. Throws `timeout` after {@linkcode MAX_PAUSED_WAIT_MS}. */
 export async function inTime<T>(allPaused: Promise<T>, pause: AbortSignal): Promise<T> {
   using scope = new AbortScope([pause], { timeoutMs: MAX_PAUSED_WAIT_MS, ignoresStalls: true });
   return await untilAborted(allPaused, scope.signal).catch((cause) => {

@@ -7,7 +7,7 @@ import type { PauseWork } from "../../workloads/pause.ts";
 import type { WorkloadBackup } from "../../workloads/workload.ts";
 import { Backups, type BackupsOptions } from "./backups.ts";
 import { type Connect, takePart } from "./joint_run.ts";
-import { MAX_MOMENT_VOLUMES } from "./limits.ts";
+import { MAX_RESTORE_POINT_VOLUMES } from "./limits.ts";
 import type { ResticRun } from "./restic.ts";
 import type { OpenRepository } from "./volume_repositories.ts";
 
@@ -21,8 +21,8 @@ async function scene() {
   const nodes = new Map<string, Backups>();
   const connect: Connect = (nodeId, { orders, signal }) =>
     takePart(orders, {
-      work: ({ order }, party) =>
-        order.case === "backup" ? nodes.get(nodeId)!.takePart(order.value, party) : assert.fail(),
+      work: ({ order }, participant) =>
+        order.case === "backup" ? nodes.get(nodeId)!.takePart(order.value, participant) : assert.fail(),
       signal,
     });
   const plan = { ...DEFAULT_BACKUPS, restoreAfterSeconds: 600 };
@@ -209,7 +209,10 @@ Deno.test("a backup whose volume has moved away says so", async () => {
 
 Deno.test("rule 8: a node backs up a limited number of volumes at one moment", async () => {
   await using at = await scene();
-  const volumes = Array.from({ length: MAX_MOMENT_VOLUMES + 1 }, (_, i) => ({ name: `v${i}`, nodeId: "n1" }));
+  const volumes = Array.from(
+    { length: MAX_RESTORE_POINT_VOLUMES + 1 },
+    (_, i) => ({ name: `v${i}`, nodeId: "n1" }),
+  );
   await assert.rejects(
     at.n1.lead({ volumes, isWhole: true }, { signal }),
     /has 33 of them, and can back up at most 32/,

@@ -15,7 +15,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { BackupPlace, BackupRecords } from "./backup_records.ts";
 import { BackupRuns, type BackupRunsOptions, type CompletedBackup } from "./backup_run.ts";
-import { type Connect, type Party, type Report, runJointly } from "./joint_run.ts";
+import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS } from "./limits.ts";
 import { commonTimes } from "./catalog.ts";
 import type { VolumeRepositories } from "./volume_repositories.ts";
@@ -146,16 +146,16 @@ export class Backups implements AsyncDisposable {
   }
 
   /** Does this node's part of a backup. */
-  async takePart(task: BackupTask, party: Party): Promise<Report> {
+  async takePart(task: BackupTask, participant: Participant): Promise<Report> {
     const { manager } = this.#options;
-    using both = new AbortScope([party.signal, this.#closing.signal]);
+    using both = new AbortScope([participant.signal, this.#closing.signal]);
     const { signal } = both;
-    const meet = (report?: Report) => untilAborted(party.meet(report), signal);
+    const barrier = (report?: Report) => untilAborted(participant.barrier(report), signal);
     const names = Object.keys(task.copies);
     return await this.whileLocked(names, {
       signal,
       work: async () => {
-        const { atMs, clockMs, nodes } = await this.#runs.run(task, { meet, signal });
+        const { atMs, clockMs, nodes } = await this.#runs.run(task, { barrier, signal });
         for (const name of names) this.#urgent.delete(name);
         for (
           const { id, spec: { backup, mounts } } of new Set(names.flatMap((name) => manager.usersOf(name)))

@@ -95,8 +95,8 @@ function scene(placeIds: string[], full = new Set<string>(), away = new Set<stri
   const manager = { volumes: () => Promise.resolve([volume]), usersOf: () => [] };
   const connect: Connect = (_nodeId, { orders, signal }) =>
     takePart(orders, {
-      work: ({ order }, party) =>
-        order.case === "backup" ? backups.takePart(order.value, party) : assert.fail(),
+      work: ({ order }, participant) =>
+        order.case === "backup" ? backups.takePart(order.value, participant) : assert.fail(),
       signal,
     });
   const backups: Backups = new Backups(

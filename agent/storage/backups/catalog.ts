@@ -73,7 +73,7 @@ export interface VolumeHistory {
 }
 
 /** A time to which an application can be restored. */
-export interface Moment {
+export interface RestorePoint {
   atMs: number;
   /** Ids of the volumes that have a backup with this time. */
   volumes: string[];
@@ -82,7 +82,7 @@ export interface Moment {
 }
 
 /** Returns the restore points of an application, oldest first. Omits backups that were interrupted, or cover only some of its volumes. */
-export function momentsOf(histories: readonly VolumeHistory[]): Moment[] {
+export function restorePointsOf(histories: readonly VolumeHistory[]): RestorePoint[] {
   const all = histories.flatMap(({ id, backups }) => backups.map((backup) => ({ id, ...backup })));
   return Array.from(Map.groupBy(all, ({ atMs }) => atMs)).flatMap(([atMs, backups]) => {
     const found = new Set(backups.map(({ id }) => id));

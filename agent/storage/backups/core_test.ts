@@ -2,7 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { BackupSchema } from "../../../proto/gen/hypercore/v1/backup_pb.ts";
 import { BackupSchedule } from "./backups.ts";
-import { commonTimes, expiredBackups, expiredSnapshots, momentsOf, newestBackup } from "./catalog.ts";
+import { commonTimes, expiredBackups, expiredSnapshots, newestBackup, restorePointsOf } from "./catalog.ts";
 import { BACKUP_RETRY_MS, FIRST_BACKUP_MS, MAX_CONCURRENT_BACKUPS, REPLACE_PLACE_MS } from "./limits.ts";
 import { choosePlaces } from "./volume_repositories.ts";
 
@@ -86,17 +86,17 @@ Deno.test("rule 8: a node makes a limited number of backups at the same time", (
   assert.deepEqual(schedule.due(all, 60_000), all.slice(-1));
 });
 
-Deno.test("a moment is a time of which all volumes have a backup", () => {
+Deno.test("a restore point is a time of which all volumes have a backup", () => {
   assert.deepEqual(commonTimes([[30, 10, 10, 40, 9], [9, 10, 20, 30], [50, 30, 10, 9]]), [9, 10, 30]);
   assert.deepEqual(commonTimes([[10], [20]]), []);
   assert.deepEqual(commonTimes([]), []);
 });
 
-Deno.test("an application is offered only the moments that are whole", () => {
+Deno.test("an application is offered only the restore points that are whole", () => {
   const backups = (times: Record<number, string>) =>
     Object.entries(times).map(([atMs, ids]) => ({ atMs: Number(atMs), volumes: ids.split(" "), node: "n1" }));
   const all = "db files cache";
-  const moments = momentsOf([
+  const restorePoints = restorePointsOf([
     // At 10 the other volume did not exist, at 30 it was left out, and at 50 the backup was interrupted.
     {
       id: "db",
@@ -112,7 +112,7 @@ Deno.test("an application is offered only the moments that are whole", () => {
     },
     { id: "cache", createdAtMs: 0, isRequired: false, backups: backups({ 20: all, 60: "cache" }) },
   ]);
-  assert.deepEqual(moments.map(({ atMs, volumes }) => `${atMs} ${volumes.join(" ")}`), [
+  assert.deepEqual(restorePoints.map(({ atMs, volumes }) => `${atMs} ${volumes.join(" ")}`), [
     "10 db",
     `20 ${all}`,
     "40 db files",
@@ -146,7 +146,7 @@ Deno.test("retention removes a restore point from all its volumes or from none",
   };
   backUp("db", "files");
   for (let i = 0; i < 2; i++) backUp("db");
-  assert.equal(backUp("db"), "1,3,4 / 1", "frequent backups of one volume leave the common moment");
+  assert.equal(backUp("db"), "1,3,4 / 1", "frequent backups of one volume leave the common restore point");
   for (let i = 0; i < 2; i++) add(["db"], ["db", "files"]);
   assert.equal(backUp("db", "files"), "1,3,4,5,6,7 / 1,7", "interrupted backups do not count");
   assert.equal(backUp("db", "files"), "7,8 / 7,8");

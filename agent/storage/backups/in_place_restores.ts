@@ -11,7 +11,7 @@ import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Backups } from "./backups.ts";
-import { type Connect, type Party, type Report, runJointly } from "./joint_run.ts";
+import { type Connect, type Participant, type Report, runJointly } from "./joint_run.ts";
 import type { Restorer } from "./restorer.ts";
 
 /** First and longest delay before a holder asks the others again, or repeats a failed step, milliseconds. */
@@ -116,8 +116,8 @@ export class InPlaceRestores implements AsyncDisposable {
   }
 
   /** Does this node's part of a restore. Once it is prepared, that continues without the leading node. */
-  takePart(task: RestoreTask, party: Party): Promise<Report> {
-    return this.#track(this.#takePart(task, party));
+  takePart(task: RestoreTask, participant: Participant): Promise<Report> {
+    return this.#track(this.#takePart(task, participant));
   }
 
   /** Returns how far this node is with a restore. */
@@ -132,9 +132,9 @@ export class InPlaceRestores implements AsyncDisposable {
     while (this.#running.size > 0) await Promise.all(this.#running);
   }
 
-  async #takePart(task: RestoreTask, party: Party): Promise<Report> {
+  async #takePart(task: RestoreTask, participant: Participant): Promise<Report> {
     const { nodeId, manager, replacements, volumeRecords, restorer, backups } = this.#options;
-    using scope = new AbortScope([party.signal, this.#closing.signal]);
+    using scope = new AbortScope([participant.signal, this.#closing.signal]);
     const { signal } = scope;
     await untilAborted(this.#loaded.promise, signal);
     const { id, holders } = task, atMs = Number(task.atMs);
@@ -145,13 +145,13 @@ export class InPlaceRestores implements AsyncDisposable {
     });
     const names = registers.map(({ name }) => name);
     const work = async () => {
-      await untilAborted(party.meet(), signal);
+      await untilAborted(participant.barrier(), signal);
       const restores: Restore[] = [];
       for (const register of registers) {
         restores.push({ register, ...await restorer.open(register, { atMs, isExact: true, signal }) });
       }
       const replacement = { id, atMs, holders, volumes: await replacements.stage(id, restores) };
-      await untilAborted(party.meet(), signal);
+      await untilAborted(participant.barrier(), signal);
       await this.#prepare(replacement);
       return replacement;
     };

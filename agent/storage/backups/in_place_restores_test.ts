@@ -27,8 +27,8 @@ async function scene() {
   const connect: Connect = async function* (nodeId, { orders, signal }) {
     const { inPlace, killed } = nodes.get(nodeId)!;
     const reports = takePart(orders, {
-      work: ({ order }, party) =>
-        order.case === "restore" ? inPlace.takePart(order.value, party) : assert.fail(),
+      work: ({ order }, participant) =>
+        order.case === "restore" ? inPlace.takePart(order.value, participant) : assert.fail(),
       signal,
     });
     for (let next; !(next = await untilAborted(reports.next(), killed.signal)).done;) yield next.value;
@@ -239,14 +239,14 @@ Deno.test("a failover after a restore does not bring back the replaced data", as
   const catalogs = () =>
     Promise.resolve([{ catalog: { backups: times.map((atMs) => ({ atMs: BigInt(atMs) })) } }]);
   const restorer = new Restorer(fake<RestorerOptions>({ repositories: { catalogs } }));
-  const newestMoment = () => restorer.newestMoment(at.registers(), new AbortController().signal);
-  assert.equal(await newestMoment(), AT_MS + 1);
+  const newestRestorePoint = () => restorer.newestRestorePoint(at.registers(), new AbortController().signal);
+  assert.equal(await newestRestorePoint(), AT_MS + 1);
   await at.restore();
   await at.hasEnded("old");
   for (const register of at.registers()) await at.nodes.get("n3")!.volumes.restores.acknowledge(register);
-  assert.equal(await newestMoment(), AT_MS);
+  assert.equal(await newestRestorePoint(), AT_MS);
   times.shift();
-  await assert.rejects(newestMoment(), /data that a restore has replaced/);
+  await assert.rejects(newestRestorePoint(), /data that a restore has replaced/);
   times.push(Date.now() + 1);
-  assert.equal(await newestMoment(), times[1]);
+  assert.equal(await newestRestorePoint(), times[1]);
 });

@@ -15,26 +15,26 @@ import { AbortScope, untilAborted } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 
-/** What a party tells the others. */
+/** What a participant tells the others. */
 export type Report = MessageInitShape<typeof JointReportSchema>;
 
-/** A party's side of a run. */
-export interface Party {
+/** A participant's side of a run. */
+export interface Participant {
   /** Waits until all participants have reached this barrier. Returns their reports. Throws if the run has ended. */
-  meet(report?: Report): Promise<JointReport[]>;
+  barrier(report?: Report): Promise<JointReport[]>;
   signal: AbortSignal;
 }
 
-/** Opens the stream to the party on a node. */
+/** Opens the stream to the participant on a node. */
 export type Connect = (
   nodeId: string,
   call: { orders: AsyncIterable<JointOrder>; signal: AbortSignal },
 ) => AsyncIterable<JointReport>;
 
 /**
- * Leads a run, and returns the last report of each party. `tasks` has their first orders, by node id. The parties make their first report
+ * Leads a run, and returns the last report of each participant. `tasks` has their first orders, by node id. The participants make their first report
  * one after the other, always in the same order, so they can take locks before it without a deadlock. `onRound` is called with the
- * number of each round, from 1, before the parties continue; it can throw to end the run. Throws the first error of a party.
+ * number of each round, from 1, before the participants continue; it can throw to end the run. Throws the first error of a participant.
  */
 export async function runJointly(
   tasks: ReadonlyMap<string, MessageInitShape<typeof JointOrderSchema>>,
@@ -47,21 +47,21 @@ export async function runJointly(
   const ended = new AbortController();
   using scope = new AbortScope([options.signal, ended.signal]);
   const { signal } = scope;
-  const parties: { orders: Channel<JointOrder>; answers: AsyncIterator<JointReport> }[] = [];
+  const participants: { orders: Channel<JointOrder>; answers: AsyncIterator<JointReport> }[] = [];
   let reports: JointReport[] = [];
   try {
     for (const nodeId of [...tasks.keys()].sort()) {
       const orders = new Channel<JointOrder>("orders");
       orders.push(create(JointOrderSchema, tasks.get(nodeId)));
       const answers = connect(nodeId, { orders: orders.read(signal), signal })[Symbol.asyncIterator]();
-      parties.push({ orders, answers });
+      participants.push({ orders, answers });
       reports.push(await nextOf(answers, signal));
     }
     for (let round = 1; reports.some(({ isLast }) => !isLast); round++) {
       onRound?.(round);
       const order = create(JointOrderSchema, { order: { case: "round", value: { reports } } });
-      for (const { orders } of parties) orders.push(order);
-      reports = await Promise.all(parties.map(({ answers }) => nextOf(answers, signal)));
+      for (const { orders } of participants) orders.push(order);
+      reports = await Promise.all(participants.map(({ answers }) => nextOf(answers, signal)));
     }
     return reports;
   } finally {
@@ -69,18 +69,21 @@ export async function runJointly(
       new RuntimeError("canceled", "Cannot continue the backup or restore: another node has aborted it"),
     );
     // Reads each stream to its end, which releases it.
-    for (const { answers } of parties) answers.next().catch(() => {});
+    for (const { answers } of participants) answers.next().catch(() => {});
   }
 }
 
 /** Does a node's part of a run, and yields its reports. `work` gets the first order, and returns the last report. */
 export async function* takePart(
   orders: AsyncIterable<JointOrder>,
-  { work, signal }: { work: (task: JointOrder, party: Party) => Promise<Report>; signal: AbortSignal },
+  { work, signal }: {
+    work: (task: JointOrder, participant: Participant) => Promise<Report>;
+    signal: AbortSignal;
+  },
 ): AsyncGenerator<JointReport> {
   const received = orders[Symbol.asyncIterator]();
   const reports = new Channel<JointReport>("reports");
-  const meet = async (report: Report = {}) => {
+  const barrier = async (report: Report = {}) => {
     reports.push(create(JointReportSchema, report));
     const { order } = await nextOf(received, signal);
     if (order.case === "round") return order.value.reports;
@@ -89,7 +92,7 @@ export async function* takePart(
       "Cannot continue the backup or restore: the coordinating node sent a malformed message",
     );
   };
-  work(await nextOf(received, signal), { meet, signal }).then((last) => {
+  work(await nextOf(received, signal), { barrier, signal }).then((last) => {
     reports.push({ ...create(JointReportSchema, last), isLast: true });
     reports.end();
   }, (error) => reports.end(error));

@@ -5,7 +5,7 @@ export const MAX_REPOSITORY_FILE_BYTES = 1_073_741_824;
 /** Maximum number of concurrent periodic backups on a node. Its parts of those that other nodes lead do not count. */
 export const MAX_CONCURRENT_BACKUPS = 2;
 /** Maximum number of a node's volumes in one backup. Each needs its own restic process while the workloads are paused. */
-export const MAX_MOMENT_VOLUMES = 32;
+export const MAX_RESTORE_POINT_VOLUMES = 32;
 /** Time without progress after which a restic process is killed, in milliseconds. */
 export const RESTIC_IDLE_MS = 86_400_000;
 /** Time for which the node with a repository may be silent while a workload is paused for its backup, milliseconds. */

@@ -13,7 +13,7 @@ import type { Restorer } from "./restorer.ts";
 
 export interface LostVolumesOptions {
   nodeId: string;
-  restorer: Pick<Restorer, "open" | "newestMoment">;
+  restorer: Pick<Restorer, "open" | "newestRestorePoint">;
   restores: Pick<Restores, "failOver" | "giveBack">;
   registers: Pick<Registers, "records" | "read">;
   manager: Pick<WorkloadManager, "usersOf">;
@@ -69,7 +69,7 @@ export class LostVolumes {
         "its node may still be writing to it, because automatic failover needs three members; if that node is gone, use `node lost`";
       throw new RuntimeError("precondition", `Cannot restore volume "${unleased.name}": ${reason}`);
     }
-    const atMs = await restorer.newestMoment(lost, signal);
+    const atMs = await restorer.newestRestorePoint(lost, signal);
     const planned: Restore[] = [];
     for (const register of lost) {
       planned.push({ register, ...await restorer.open(register, { atMs, isExact: true, signal }) });

@@ -20,7 +20,7 @@ Deno.test("a late member of a group does not take its volumes from the node that
   let failovers = 0;
   const lostVolumes = new LostVolumes(fake<LostVolumesOptions>({
     nodeId: "n3",
-    restorer: { newestMoment: () => Promise.resolve(1), open: () => Promise.resolve({}) },
+    restorer: { newestRestorePoint: () => Promise.resolve(1), open: () => Promise.resolve({}) },
     restores: { failOver: () => Promise.resolve(failovers++) },
     registers: {
       records: { registers: () => [register] },
@@ -46,7 +46,7 @@ Deno.test("a replica that has not started yet gets the volumes that its image ha
   const restored: Restore[] = [];
   const lostVolumes = new LostVolumes(fake<LostVolumesOptions>({
     nodeId: "n2",
-    restorer: { newestMoment: () => Promise.resolve(1), open: () => Promise.resolve({}) },
+    restorer: { newestRestorePoint: () => Promise.resolve(1), open: () => Promise.resolve({}) },
     restores: { failOver: (all: Restore[]) => Promise.resolve(restored.push(...all)) },
     registers: {
       records: { registers: () => [register], holders: () => [], declaredBy: () => ["slot"] },

@@ -27,7 +27,7 @@ import type { BackupRecords } from "./backup_records.ts";
 import { clusterBackups, localBackups } from "./backup_service.ts";
 import { Backups, type BackupScope } from "./backups.ts";
 import { InPlaceRestores } from "./in_place_restores.ts";
-import { type Connect, type Party, takePart } from "./joint_run.ts";
+import { type Connect, type Participant, takePart } from "./joint_run.ts";
 import { LostVolumes } from "./lost_volumes.ts";
 import { listBackups, type ListedBackup, RepositoryNodes } from "./repository_nodes.ts";
 import { repositoryService } from "./repository_service.ts";
@@ -126,9 +126,9 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     core,
     view,
   });
-  const work = ({ order }: JointOrder, party: Party) => {
-    if (order.case === "backup") return backups.takePart(order.value, party);
-    if (order.case === "restore") return inPlace.takePart(order.value, party);
+  const work = ({ order }: JointOrder, participant: Participant) => {
+    if (order.case === "backup") return backups.takePart(order.value, participant);
+    if (order.case === "restore") return inPlace.takePart(order.value, participant);
     throw new RuntimeError("invalid", "Cannot start a backup or restore: the first message names no task");
   };
   const connect: Connect = (to, { orders, signal }) =>

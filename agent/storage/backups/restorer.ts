@@ -71,7 +71,7 @@ export class Restorer {
    * Returns the time of the newest restore point for which all these volumes have a reachable backup, in milliseconds since the epoch.
    * Ignores backups of data that a restore has replaced. Throws `not-found` if there is none.
    */
-  async newestMoment(volumes: readonly Register[], signal: AbortSignal): Promise<number> {
+  async newestRestorePoint(volumes: readonly Register[], signal: AbortSignal): Promise<number> {
     const times = await Promise.all(volumes.map(async (register) => {
       const { id, name } = register;
       const catalogs = await this.#options.repositories.catalogs(id, signal);

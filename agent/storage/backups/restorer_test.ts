@@ -32,7 +32,7 @@ Deno.test("a failover skips the data that earlier restores have replaced", async
   await restore(10_000);
   nowMs = 45_000;
   await restore(30_000);
-  const newestOf = (...times: number[]) => restorerOf(times).newestMoment([register()], signal);
+  const newestOf = (...times: number[]) => restorerOf(times).newestRestorePoint([register()], signal);
   assert.equal(await newestOf(10_000, 20_000, 30_000, 40_000), 30_000);
   assert.equal(await newestOf(10_000, 20_000), 10_000);
   await assert.rejects(newestOf(20_000), /data that a restore has replaced; `node lost`/);

@@ -104,7 +104,7 @@ export class Conversions {
 
   async #toCopy(pause: Pause): Promise<void> {
     const { files, store, directories, signal } = this.#context;
-    const mount = this.#mount, { name, directory, tenure } = mount;
+    const mount = this.#mount, { name, directory, primary } = mount;
     const { register } = await directories.require(name);
     const dir = directory.data;
     const copyFiles = async (isFinal: boolean) => {
@@ -120,12 +120,12 @@ export class Conversions {
       }
     };
     // Remove the leftovers of an interrupted conversion.
-    await files.remove(tenure.copyId);
+    await files.remove(primary.copyId);
     const reason = await files.refusal(0);
     if (reason !== undefined) {
       throw refusal(name, { action: "convert", reason: `its node cannot store a copy: ${reason}` });
     }
-    await files.create(nextCopy(register, tenure.copyId), { sizeBytes: register.mirroring!.sizeBytes });
+    await files.create(nextCopy(register, primary.copyId), { sizeBytes: register.mirroring!.sizeBytes });
     let isProposed = false;
     try {
       await copyFiles(false);
@@ -133,21 +133,21 @@ export class Conversions {
         await copyFiles(true);
         await this.#remount(async () => {
           const volume = await store.get(name);
-          if (volume?.copy?.id !== tenure.copyId || volume.isReleased) {
+          if (volume?.copy?.id !== primary.copyId || volume.isReleased) {
             throw refusal(name, { action: "convert", reason: "it was moved or replaced" });
           }
           isProposed = true;
           await directory.mark();
-          await mount.change(beginMirroring(tenure, Date.now()));
+          await mount.change(beginMirroring(primary, Date.now()));
         });
       });
     } finally {
-      if (!isProposed) await files.remove(tenure.copyId);
+      if (!isProposed) await files.remove(primary.copyId);
     }
   }
 
   async #toDirectory(pause: Pause): Promise<void> {
-    const mount = this.#mount, { directory, tenure } = mount;
+    const mount = this.#mount, { directory, primary } = mount;
     using scope = mount.whileOpen();
     const pass = { dir: directory.plain, signal: scope.signal };
     let isProposed = false;
@@ -163,7 +163,7 @@ export class Conversions {
           if (!await exists(pass.dir)) {
             throw refusal(mount.name, { action: "convert", reason: "it was interrupted" });
           }
-          await mount.change(endMirroring(tenure));
+          await mount.change(endMirroring(primary));
         });
       });
     } finally {

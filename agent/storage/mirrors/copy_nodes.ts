@@ -10,7 +10,7 @@ import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { brokenConstraint, parseConstraints } from "../../cluster/state/constraints.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
-import type { Site } from "./core/copy_plan.ts";
+import type { Candidate } from "./core/copy_plan.ts";
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
@@ -42,11 +42,11 @@ export class CopyNodes {
     return this.#options.network.client(CopyService, nodeId);
   }
 
-  /** Returns the live nodes in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Site.hasGroup}. */
-  sites(
+  /** Returns the live nodes in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Candidate.hasGroup}. */
+  candidates(
     key: string,
     { constraints = [], groupNodes = [] }: { constraints?: string[]; groupNodes?: string[] } = {},
-  ): Site[] {
+  ): Candidate[] {
     const live = new Map(this.#live().map((node) => [node.id, node]));
     const parsed = constraints.flatMap((each) => parseConstraints([each]));
     return new Rendezvous(live.keys()).first(key, live.size).map((id) => {
@@ -59,18 +59,18 @@ export class CopyNodes {
 
   /** Returns the first `count` of these nodes that can store a copy with this much data. Throws `precondition` if too few can. */
   async choose(
-    sites: readonly Site[],
+    candidates: readonly Candidate[],
     { count, neededBytes }: { count: number; neededBytes: number },
-  ): Promise<Site[]> {
-    const chosen: Site[] = [], reasons: string[] = [];
-    for (const site of sites) {
+  ): Promise<Candidate[]> {
+    const chosen: Candidate[] = [], reasons: string[] = [];
+    for (const candidate of candidates) {
       if (chosen.length >= count) break;
-      const reason = await this.client(site.id).probe({ neededBytes }).then(
+      const reason = await this.client(candidate.id).probe({ neededBytes }).then(
         ({ refusal }) => refusal,
         reasonOf,
       );
-      if (reason === "") chosen.push(site);
-      else reasons.push(`${site.name}: ${reason}`);
+      if (reason === "") chosen.push(candidate);
+      else reasons.push(`${candidate.name}: ${reason}`);
     }
     if (chosen.length >= count) return chosen;
     const why = reasons.length === 0 ? "; add a node" : ` (${reasons.slice(0, MAX_REASONS).join("; ")})`;

@@ -87,15 +87,15 @@ export function copyService(
       return {};
     },
     async prepare({ names }, call) {
-      const guest = callerOf(call).nodeId;
-      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(guest, call.signal)));
+      const movePeer = callerOf(call).nodeId;
+      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(movePeer, call.signal)));
       return {};
     },
     async release({ names }, call) {
-      const guest = callerOf(call).nodeId;
-      const check = () => requireHold(names, guest);
+      const movePeer = callerOf(call).nodeId;
+      const check = () => requireHold(names, movePeer);
       check();
-      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(guest, call.signal)));
+      await Promise.all(names.map((name) => held.require(name).repairs.prepareMove(movePeer, call.signal)));
       // The hold can end during the flush, and the workloads then run again.
       await allDone(names.map((name) => held.require(name).mount.close({ check })));
       return {};

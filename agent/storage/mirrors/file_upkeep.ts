@@ -7,7 +7,7 @@ import { copiesOf, divergence, KEPT_FILE } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import type { MirrorContext } from "./context.ts";
 import { hasDiverged } from "./core/lineage.ts";
-import { fateOfFile } from "./core/steps.ts";
+import { actionForFile } from "./core/steps.ts";
 
 const UPKEEP_MS = 2_000;
 /** Free space of the disk, beyond its reserve, below which a node with copies warns. */
@@ -46,11 +46,11 @@ async function settle(
   // The holder's own file may be that of a conversion in progress.
   if (value.copyId === file.id) return;
   if (nodes.isRevoked(value.holder)) await files.closeExport(file.id);
-  const fate = await fateOf(context, { file, value });
-  if (fate === "keep") return;
-  if (fate !== "delete" && await files.has(file.id)) {
+  const action = await actionFor(context, { file, value });
+  if (action === "keep") return;
+  if (action !== "delete" && await files.has(file.id)) {
     const createdAtMs = Date.now();
-    const name = (fate === "diverged" ? divergedName : nameWithTime)(value.name, createdAtMs);
+    const name = (action === "diverged" ? divergedName : nameWithTime)(value.name, createdAtMs);
     const volume = { name, createdAtMs, workload: "", target: "" };
     const fill = async (dir: string) => {
       await Deno.mkdir(`${dir}/data`);
@@ -70,19 +70,19 @@ async function settle(
   await files.remove(file.id);
 }
 
-/** Like {@linkcode fateOfFile}, but also checks the copy's stamp for divergence. */
-async function fateOf(
+/** Like {@linkcode actionForFile}, but also checks the copy's stamp for divergence. */
+async function actionFor(
   { files, registers }: MirrorContext,
   { file, value }: { file: VolumeCopy; value: Register },
-): Promise<ReturnType<typeof fateOfFile> | "diverged"> {
-  const fate = fateOfFile(file, value);
+): Promise<ReturnType<typeof actionForFile> | "diverged"> {
+  const action = actionForFile(file, value);
   const isInSync = (value: Register) =>
     copiesOf(value).some(({ id, isInSync }) => id === file.id && isInSync);
-  if (fate === "set-aside" || value.holder === "" || isInSync(value) || !await files.has(file.id)) {
-    return fate;
+  if (action === "set-aside" || value.holder === "" || isInSync(value) || !await files.has(file.id)) {
+    return action;
   }
   const { stamp } = await files.get(file.id).mirror.inspect();
-  if (!hasDiverged(stamp, value)) return fate;
+  if (!hasDiverged(stamp, value)) return action;
   // This node's cached register may be older than the stamp, so read the current one.
   const { value: latest, isCurrent } = await registers.read(value);
   return isCurrent && !isInSync(latest) && hasDiverged(stamp, latest) ? "diverged" : "keep";

@@ -9,7 +9,7 @@ import type { Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
-import { amend, holds } from "./core/steps.ts";
+import { amend, isPrimary } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
 import { VolumeMount } from "./volume_mount.ts";
 
@@ -50,7 +50,7 @@ export class HeldVolume {
 
   /** Whether this node is still the primary, as far as it knows. */
   get isHeld(): boolean {
-    return !this.#ended.signal.aborted && holds(this.mount.tenure, this.mount.value);
+    return !this.#ended.signal.aborted && isPrimary(this.mount.primary, this.mount.value);
   }
 
   /** Whether the workloads of its group are stopped for a move to another node. */
@@ -151,7 +151,7 @@ export class HeldVolume {
     const { mount } = this;
     if (!mount.isOpen) return await this.#reopen();
     try {
-      const state = await mount.mend();
+      const state = await mount.dropFailedMirrors();
       if (state?.kind === "broken" || state?.kind === "unmounted") {
         await this.#restart("its mount has failed");
       }
@@ -185,7 +185,7 @@ export class HeldVolume {
       await this.#makeDirectory();
       await mount.open(() => this.isHeld && !this.isLeaving && !directories.lock.isBusy(name));
     } catch (error) {
-      const isUnusable = !await files.has(mount.tenure.copyId) || await files.refusal(0) !== undefined;
+      const isUnusable = !await files.has(mount.primary.copyId) || await files.refusal(0) !== undefined;
       if (isUnusable && this.#canLeave()) await this.#leave();
       throw error;
     } finally {
@@ -244,7 +244,7 @@ export class HeldVolume {
     if (mount.isOpen || !isMirrored(mount.value)) return;
     await directories.lock.run(name, async () => {
       const present = await store.get(name);
-      if (!this.isHeld || present?.copy?.id === mount.tenure.copyId) return;
+      if (!this.isHeld || present?.copy?.id === mount.primary.copyId) return;
       if (present !== undefined) {
         throw refusal(name, {
           action: "use",
@@ -270,11 +270,11 @@ export class HeldVolume {
     this.usage = mount.isOpen ? await mount.copy.usage() : undefined;
     const isNearlyFull = this.usage?.level && isLow(this.usage.level);
     if (isNearlyFull !== undefined && isNearlyFull !== mount.value.mirroring!.isNearlyFull) {
-      await mount.change(amend(mount.tenure, { isNearlyFull }));
+      await mount.change(amend(mount.primary, { isNearlyFull }));
     }
     const isDamaged = mount.isOpen ? (await mount.copy.holder.fileSystem())?.isDamaged : undefined;
     if (isDamaged !== undefined && isDamaged !== mount.value.mirroring!.isDamaged) {
-      await mount.change(amend(mount.tenure, { isDamaged }));
+      await mount.change(amend(mount.primary, { isDamaged }));
     }
     const isBusy = this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
       manager.usersOf(name).some(({ phase, record }) =>

@@ -8,16 +8,16 @@ import type { MirrorAge } from "./core/protocol.ts";
 /** Time that a mirror has for its answer, milliseconds. */
 const ANSWER_MS = 4_000;
 /** Timeout if the primary cannot trust its own copy, milliseconds. It has just booted, and may not have found the other nodes yet. */
-const PATIENT_MS = 15_000;
+const RETRY_TIMEOUT_MS = 15_000;
 const RETRY_MS = 250;
 
-/** Asks a mirror how recent its copy is. With `isPatient`, failed calls are repeated. Throws only if the agent stops. */
+/** Asks a mirror how recent its copy is. With `shouldRetry`, failed calls are repeated. Throws only if the agent stops. */
 export async function askAge(
   { nodes, signal, log }: MirrorContext,
-  { mirror, value, isPatient }: { mirror: MirrorCopy; value: Register; isPatient: boolean },
+  { mirror, value, shouldRetry }: { mirror: MirrorCopy; value: Register; shouldRetry: boolean },
 ): Promise<MirrorAge> {
   using scope = new AbortScope([signal], {
-    timeoutMs: isPatient ? PATIENT_MS : ANSWER_MS,
+    timeoutMs: shouldRetry ? RETRY_TIMEOUT_MS : ANSWER_MS,
     ignoresStalls: true,
   });
   for (; !nodes.isRevoked(mirror.nodeId); await setTimeout(RETRY_MS, undefined, { signal })) {
@@ -26,7 +26,7 @@ export async function askAge(
     } catch (error) {
       signal.throwIfAborted();
       if (error instanceof RuntimeError && error.code === "not-found") break;
-      if (isPatient && !scope.signal.aborted) continue;
+      if (shouldRetry && !scope.signal.aborted) continue;
       log.warn("a mirror has failed", { volume: value.name, reason: reasonOf(error) });
       return "silent";
     }

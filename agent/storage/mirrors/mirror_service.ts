@@ -5,12 +5,12 @@ import { forwarded } from "../../rpc/principal.ts";
 import { checkCopies, checkVolumeSize } from "../../spec/mounts.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
-import type { Settings } from "./settings.ts";
+import type { SettingsManager } from "./settings.ts";
 
 type Methods = ServiceImpl<typeof MirrorService>;
 
 /** Returns the service for calls from other nodes. It covers only the volumes that this node holds. */
-export function localMirrors(settings: Settings, held: HeldVolumes): Methods {
+export function localMirrors(settings: SettingsManager, held: HeldVolumes): Methods {
   return {
     async set({ name, copies, sizeBytes }, { signal }) {
       checkCopies(copies);

@@ -29,7 +29,7 @@ import { keepFiles } from "./file_upkeep.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 import { registerMetrics } from "./metrics.ts";
 import { clusterMirrors, localMirrors } from "./mirror_service.ts";
-import { DEFAULT_KEY, Settings } from "./settings.ts";
+import { DEFAULT_KEY, SettingsManager } from "./settings.ts";
 import { Takeovers } from "./takeovers.ts";
 import { VolumeGroups } from "./volume_groups.ts";
 
@@ -69,7 +69,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   const closing = new AbortController();
   const context = contextOf(options, closing.signal);
   const held = new HeldVolumes(context);
-  const settings = new Settings(context, { held, records });
+  const settings = new SettingsManager(context, { held, records });
   const local = localMirrors(settings, held);
   volumes.copies.mirrors = mirroredVolumes(context, { held, settings });
   registerMetrics(registry, held);
@@ -165,7 +165,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 
 function mirroredVolumes(
   { store }: MirrorContext,
-  { held, settings }: { held: HeldVolumes; settings: Settings },
+  { held, settings }: { held: HeldVolumes; settings: SettingsManager },
 ): MirroredVolumes {
   return {
     check: (request) => settings.check(request),

@@ -6,7 +6,7 @@ import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.t
 import type { MirrorCopy } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { nextChange, type Site, type Surroundings, verdictOf } from "./core/copy_plan.ts";
+import { type Candidate, nextChange, type PlacementView, verdictOf } from "./core/copy_plan.ts";
 import { addCopy, amend, removeCopy } from "./core/steps.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
@@ -15,7 +15,7 @@ const BYTES_PER_SECOND = 64 << 20;
 /** Time for which a copy can be away, or fail to catch up, before another node gets one; milliseconds. */
 const REPLACE_MS = 600_000;
 /** Time for which the source or destination of a move keeps a copy beyond the configured number, milliseconds. */
-const GUEST_MS = 120_000;
+const MOVE_PEER_MS = 120_000;
 /** First and longest delay after a failed repair, milliseconds. */
 const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
 /** Number of failed repairs after which a caller stops waiting. */
@@ -32,7 +32,7 @@ export class Repairs {
   readonly #behindMs = new Map<string, number>();
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
-  #guest: { nodeId: string; untilMs: number } | undefined;
+  #movePeer: { nodeId: string; untilMs: number } | undefined;
   #failure: { reason: string; count: number; retryMs: number } | undefined;
 
   constructor(context: MirrorContext, mount: VolumeMount) {
@@ -45,28 +45,30 @@ export class Repairs {
     return this.#failure?.reason;
   }
 
-  /** Lets the source or destination of a move have an extra copy for {@linkcode GUEST_MS}. */
-  invite(nodeId: string): void {
-    this.#guest = { nodeId, untilMs: performance.now() + GUEST_MS };
+  /** Lets the source or destination of a move have an extra copy for {@linkcode MOVE_PEER_MS}. */
+  keepCopyOn(nodeId: string): void {
+    this.#movePeer = { nodeId, untilMs: performance.now() + MOVE_PEER_MS };
   }
 
-  /** Flushes the volume, and resolves once the node `guest` has a copy in sync. Throws if that stalls. */
-  async prepareMove(guest: string, signal: AbortSignal): Promise<void> {
-    this.#guest = { nodeId: guest, untilMs: Infinity };
-    await this.#mount.flush(signal).finally(() => this.invite(guest));
-    await this.complete({ guest, signal });
+  /** Flushes the volume, and resolves once the node `movePeer` has a copy in sync. Throws if that stalls. */
+  async prepareMove(movePeer: string, signal: AbortSignal): Promise<void> {
+    this.#movePeer = { nodeId: movePeer, untilMs: Infinity };
+    await this.#mount.flush(signal).finally(() => this.keepCopyOn(movePeer));
+    await this.complete({ movePeer, signal });
   }
 
-  /** Resolves once the node `guest` has a copy in sync; by default, once the configured number of copies are. Throws if repairs keep failing. */
-  async complete({ guest, signal }: { guest?: string; signal?: AbortSignal }): Promise<void> {
+  /** Resolves once the node `movePeer` has a copy in sync; by default, once the configured number of copies are. Throws if repairs keep failing. */
+  async complete({ movePeer, signal }: { movePeer?: string; signal?: AbortSignal }): Promise<void> {
     this.#failure &&= { ...this.#failure, count: 0, retryMs: 0 };
     for (;;) {
       const { value, name } = this.#mount;
-      if (guest !== undefined) this.invite(guest);
+      if (movePeer !== undefined) this.keepCopyOn(movePeer);
       const reachable = copiesOf(value).filter(({ nodeId }) => this.#context.nodes.isLive(nodeId));
       const { wanted, copies } = value.mirroring!;
-      if (guest === undefined ? mirrorsInSync(value).length + 1 >= wanted : isInSyncOn(value, guest)) return;
-      const isAwaiting = guest === undefined && copies.length >= wanted && reachable.length < wanted;
+      if (movePeer === undefined ? mirrorsInSync(value).length + 1 >= wanted : isInSyncOn(value, movePeer)) {
+        return;
+      }
+      const isAwaiting = movePeer === undefined && copies.length >= wanted && reachable.length < wanted;
       if (isAwaiting || (this.#failure?.count ?? 0) >= MAX_FAILURES) {
         const reason = isAwaiting ? "the node of a copy is unreachable" : this.problem;
         throw refusal(name, {
@@ -98,7 +100,7 @@ export class Repairs {
 
   /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
   async compare(signal?: AbortSignal): Promise<Record<string, number>> {
-    const mount = this.#mount, { name, tenure } = mount;
+    const mount = this.#mount, { name, primary } = mount;
     const mirrors = mirrorsInSync(mount.value);
     if (mirrors.length === 0) throw refusal(name, { action: "compare", reason: "no other copy is in sync" });
     using scope = mount.whileOpen(signal);
@@ -109,7 +111,7 @@ export class Repairs {
     }
     const { outvoted, undecided } = verdictOf(differences);
     for (const { id, nodeName } of mirrors.filter(({ id }) => differences.get(id)!.length > 0)) {
-      if (outvoted.includes(id)) await mount.change(removeCopy(tenure, id));
+      if (outvoted.includes(id)) await mount.change(removeCopy(primary, id));
       const outcome = outvoted.includes(id)
         ? "the others agree, so it is replaced"
         : "it is unknown which one is right";
@@ -117,21 +119,21 @@ export class Repairs {
         `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
       );
     }
-    await mount.change(amend(tenure, { comparedAtMs: Date.now(), differingBlocks: undecided }));
+    await mount.change(amend(primary, { comparedAtMs: Date.now(), differingBlocks: undecided }));
     return Object.fromEntries(mirrors.map(({ id, nodeName }) => [nodeName, differences.get(id)!.length]));
   }
 
   async #changeCopies(): Promise<void> {
     const mount = this.#mount;
-    const change = nextChange(mount.value, this.#surroundings());
-    if (change?.kind === "add") await this.#add(change.sites);
+    const change = nextChange(mount.value, this.#placementView());
+    if (change?.kind === "add") await this.#add(change.candidates);
     if (change?.kind === "remove") {
-      await mount.change(removeCopy(mount.tenure, change.id));
+      await mount.change(removeCopy(mount.primary, change.id));
       this.#missing.delete(change.id);
     }
   }
 
-  #surroundings(): Surroundings {
+  #placementView(): PlacementView {
     const { nodes, groups, manager } = this.#context;
     const { name, value } = this.#mount;
     const nowMs = performance.now();
@@ -144,12 +146,12 @@ export class Repairs {
     );
     const groupNodes = first === name ? [] : copiesOf(groups.own(first)).map(({ nodeId }) => nodeId);
     return {
-      sites: nodes.sites(first, { constraints, groupNodes }),
+      candidates: nodes.candidates(first, { constraints, groupNodes }),
       gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
         { id },
       ) => id),
       overdue: behind.filter((id) => nowMs - this.#behindMs.get(id)! > REPLACE_MS),
-      guest: nowMs < (this.#guest?.untilMs ?? 0) ? this.#guest!.nodeId : this.#otherNodeOfMove(),
+      movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),
     };
   }
 
@@ -160,13 +162,13 @@ export class Repairs {
       .flatMap(({ hold, record }) => hold?.nodeId ?? record.takenFrom ?? []).at(0);
   }
 
-  async #add(sites: readonly Site[]): Promise<void> {
+  async #add(candidates: readonly Candidate[]): Promise<void> {
     const { nodes, signal } = this.#context;
     const mount = this.#mount;
     const { allocatedBytes: neededBytes } = await mount.copy.usage();
-    const [{ id: nodeId, name: nodeName }] = await nodes.choose(sites, { count: 1, neededBytes });
+    const [{ id: nodeId, name: nodeName }] = await nodes.choose(candidates, { count: 1, neededBytes });
     // Without a majority, each attempt would leave a file behind.
-    const register = await mount.change(amend(mount.tenure, {}));
+    const register = await mount.change(amend(mount.primary, {}));
     if (copiesOf(register).length === 0 || copiesOf(register).some((copy) => copy.nodeId === nodeId)) return;
     const id = randomId();
     await nodes.client(nodeId).create({ id, register }, { signal });
@@ -177,7 +179,7 @@ export class Repairs {
     const mount = this.#mount;
     using scope = mount.whileOpen();
     // The data path may still have the copy, after a change of the register that was interrupted.
-    await mount.mend();
+    await mount.dropFailedMirrors();
     try {
       await mount.copy.holder.catchUp(mount.peer(copy), {
         bytesPerSecond: BYTES_PER_SECOND,

@@ -10,7 +10,13 @@ import { copiesOf, DAMAGE_WARNING, isMirrored } from "../volumes/core/mirroring.
 import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { amend } from "./core/steps.ts";
-import { changedWishes, defaultSize, sizeProblem, wholeSize, type Wish } from "./core/mirror_settings.ts";
+import {
+  changedSettings,
+  defaultSize,
+  type MirrorSettings,
+  sizeProblem,
+  wholeSize,
+} from "./core/mirror_settings.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
 /** Key of the record whose only byte is the number of copies of new volumes. */
@@ -19,7 +25,7 @@ export const DEFAULT_KEY = "volume-default/copies";
 const MIN_NODES = 3;
 
 /** Checks and applies what workloads and operators ask of the volumes that this node holds. */
-export class Settings {
+export class SettingsManager {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
   readonly #records: Pick<Records, "get" | "put">;
@@ -45,7 +51,7 @@ export class Settings {
     const isOwnUsable = await this.#context.files.refusal(0) === undefined;
     const reason = copies === 1
       ? undefined
-      : await this.#lackOfNodes({ count: copies - Number(isOwnUsable) });
+      : await this.#placementProblem({ count: copies - Number(isOwnUsable) });
     if (reason !== undefined) {
       throw new RuntimeError("precondition", `Cannot keep ${copies} copies of new volumes: ${reason}`);
     }
@@ -54,20 +60,20 @@ export class Settings {
 
   /** See `MirroredVolumes.check`. */
   async check(request: MirrorRequest): Promise<void> {
-    await this.#checked(await this.#wishesOf(request));
+    await this.#checked(await this.#changesFor(request));
   }
 
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
     const { manager } = this.#context;
-    const wishes = await this.#checked(await this.#wishesOf(request));
-    await this.#apply(wishes, async () => {
+    const changes = await this.#checked(await this.#changesFor(request));
+    await this.#apply(changes, async () => {
       for (const name of volumeNames(request.mounts)) {
         await this.#starts.run(name, async () => {
           const volume = this.#held.find(name);
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
-          if (isNew || (wishes.has(name) && manager.usersOf(name).length === 1)) {
+          if (isNew || (changes.has(name) && manager.usersOf(name).length === 1)) {
             await volume.conversions.convertUnused();
           }
           // Even the first write to a new volume must survive the loss of this node.
@@ -106,9 +112,9 @@ export class Settings {
       throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
     }
     const names = groups.around([name]);
-    const wishes = await this.#checked(
+    const changes = await this.#checked(
       new Map(names.map((each) => {
-        const before = this.#wishOf(each);
+        const before = this.#settingsOf(each);
         return [each, {
           ...before,
           wanted,
@@ -116,7 +122,7 @@ export class Settings {
         }];
       })),
     );
-    await this.#apply(wishes, async () => {
+    await this.#apply(changes, async () => {
       for (const each of names) await this.#held.find(each)?.conversions.convert();
     });
     if (wanted > 1) {
@@ -126,20 +132,20 @@ export class Settings {
   }
 
   /** Stores settings, and runs `convert`. If that fails, the volumes that it has not converted get their former settings. */
-  async #apply(wishes: ReadonlyMap<string, Wish>, convert: () => Promise<void>): Promise<void> {
+  async #apply(changes: ReadonlyMap<string, MirrorSettings>, convert: () => Promise<void>): Promise<void> {
     const { groups, registers, log } = this.#context;
-    const before = Array.from(wishes.keys(), (name) => ({ name, wish: this.#wishOf(name) }));
-    const store = async (name: string, wish: Wish) => {
+    const before = Array.from(changes.keys(), (name) => ({ name, settings: this.#settingsOf(name) }));
+    const store = async (name: string, settings: MirrorSettings) => {
       const known = groups.own(name);
-      if (known !== undefined) this.#held.follow(await registers.change(known, amend(known, wish)));
+      if (known !== undefined) this.#held.follow(await registers.change(known, amend(known, settings)));
     };
     try {
-      for (const [name, wish] of wishes) await store(name, wish);
+      for (const [name, settings] of changes) await store(name, settings);
       await convert();
     } catch (error) {
-      for (const { name, wish } of before) {
-        if (isMirrored(groups.own(name)) === wishes.get(name)!.wanted > 1) continue;
-        await store(name, wish).catch((cause) =>
+      for (const { name, settings } of before) {
+        if (isMirrored(groups.own(name)) === changes.get(name)!.wanted > 1) continue;
+        await store(name, settings).catch((cause) =>
           log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) })
         );
       }
@@ -147,7 +153,7 @@ export class Settings {
     }
   }
 
-  #wishOf(name: string): Wish {
+  #settingsOf(name: string): MirrorSettings {
     const { wanted = 1, requested = 0, sizeBytes = 0 } = this.#context.groups.own(name)?.mirroring ?? {};
     return { wanted, requested, sizeBytes };
   }
@@ -157,7 +163,7 @@ export class Settings {
     return !isMirrored(groups.own(name)) && !await exists(store.dataPath(name));
   }
 
-  async #wishesOf({ mounts, copies }: MirrorRequest): Promise<Map<string, Wish>> {
+  async #changesFor({ mounts, copies }: MirrorRequest): Promise<Map<string, MirrorSettings>> {
     const { groups } = this.#context;
     const sizes = new Map(
       mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
@@ -172,20 +178,20 @@ export class Settings {
         sizeBytes: sizes.get(name) ?? 0,
       })),
     );
-    return changedWishes(group, { requested: copies, byDefault: this.byDefault });
+    return changedSettings(group, { requested: copies, byDefault: this.byDefault });
   }
 
   /** Returns the settings with default sizes filled in. Throws `precondition` if the cluster cannot provide the copies. */
-  async #checked(wishes: ReadonlyMap<string, Wish>): Promise<Map<string, Wish>> {
-    const checked = new Map<string, Wish>();
-    for (const [name, wish] of wishes) {
+  async #checked(changes: ReadonlyMap<string, MirrorSettings>): Promise<Map<string, MirrorSettings>> {
+    const checked = new Map<string, MirrorSettings>();
+    for (const [name, settings] of changes) {
       const neededBytes = await this.#dataBytes(name);
       const sized = {
-        ...wish,
-        sizeBytes: wish.wanted === 1 ? 0 : wish.sizeBytes || defaultSize(neededBytes),
+        ...settings,
+        sizeBytes: settings.wanted === 1 ? 0 : settings.sizeBytes || defaultSize(neededBytes),
       };
       const reason = await this.#obstacle(name, { ...sized, neededBytes });
-      const action = wish.wanted === 1 ? "convert" : `keep ${wish.wanted} copies of`;
+      const action = settings.wanted === 1 ? "convert" : `keep ${settings.wanted} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
       checked.set(name, sized);
     }
@@ -201,7 +207,7 @@ export class Settings {
 
   async #obstacle(
     name: string,
-    { wanted, sizeBytes, neededBytes }: Wish & { neededBytes: number },
+    { wanted, sizeBytes, neededBytes }: MirrorSettings & { neededBytes: number },
   ): Promise<string | undefined> {
     const { groups, files } = this.#context;
     const having = copiesOf(groups.own(name)).map(({ nodeId }) => nodeId);
@@ -211,20 +217,20 @@ export class Settings {
       const problem = wanted > 1 ? sizeProblem(sizeBytes, neededBytes) : undefined;
       if (problem !== undefined) return problem;
     }
-    if (wanted <= this.#wishOf(name).wanted) return undefined;
-    return await this.#lackOfNodes({ count: wanted - Math.max(1, having.length), having, neededBytes });
+    if (wanted <= this.#settingsOf(name).wanted) return undefined;
+    return await this.#placementProblem({ count: wanted - Math.max(1, having.length), having, neededBytes });
   }
 
   /** Returns why `count` more copies cannot be placed; undefined if they can. `having` are the nodes that already have one. */
-  async #lackOfNodes(
+  async #placementProblem(
     { count, having = [], neededBytes = 0 }: { count: number; having?: string[]; neededBytes?: number },
   ): Promise<string | undefined> {
     const { nodes, nodeId } = this.#context;
-    const sites = nodes.sites(nodeId);
-    if (sites.length < MIN_NODES) {
-      return `that takes ${MIN_NODES} reachable nodes, and the cluster has ${sites.length}; add nodes; one can be a small tie-breaker that stores no data`;
+    const candidates = nodes.candidates(nodeId);
+    if (candidates.length < MIN_NODES) {
+      return `that takes ${MIN_NODES} reachable nodes, and the cluster has ${candidates.length}; add nodes; one can be a small tie-breaker that stores no data`;
     }
-    const others = sites.filter(({ id }) => id !== nodeId && !having.includes(id));
+    const others = candidates.filter(({ id }) => id !== nodeId && !having.includes(id));
     return await nodes.choose(others, { count, neededBytes }).then(() => undefined, reasonOf);
   }
 }

@@ -59,7 +59,7 @@ export class Takeovers {
     const values = (await this.#read(groups.ofWorkload(names))).filter(({ holder }) => holder === from);
     signal.throwIfAborted();
     await this.take(values);
-    for (const name of names) this.#held.require(name).repairs.invite(from);
+    for (const name of names) this.#held.require(name).repairs.keepCopyOn(from);
   }
 
   /** Reports whether a workload has started with the volumes on this node, so that they stay here. */

@@ -4,7 +4,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
-import { wentBack } from "../volumes/restores.ts";
+import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import {
@@ -12,12 +12,12 @@ import {
   join,
   mirrorsToKeep,
   mount,
-  narrow,
   type Procedure,
   type Result,
+  shrinkInSync,
   unmount,
 } from "./core/protocol.ts";
-import { amend, holds, type Tenure } from "./core/steps.ts";
+import { amend, isPrimary, type Primary } from "./core/steps.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
 
@@ -31,7 +31,7 @@ const EQUALIZE_BYTES = 4 * 2 ** 30;
 /** Mounts a volume on its primary, and changes its set of mirrors: the driver of `core/protocol.ts`. */
 export class VolumeMount {
   readonly name: string;
-  readonly tenure: Tenure;
+  readonly primary: Primary;
   readonly directory: VolumeDirectory;
   readonly #context: MirrorContext;
   readonly #first: Register;
@@ -49,7 +49,7 @@ export class VolumeMount {
     this.#context = context;
     this.#first = value;
     this.name = value.name;
-    this.tenure = { holder: value.holder, copyId: value.copyId };
+    this.primary = { holder: value.holder, copyId: value.copyId };
     this.directory = new VolumeDirectory(value.name, context);
   }
 
@@ -60,7 +60,7 @@ export class VolumeMount {
 
   /** This node's copy. Throws `not-found`. */
   get copy(): BlockCopy {
-    return this.#context.files.get(this.tenure.copyId);
+    return this.#context.files.get(this.primary.copyId);
   }
 
   get isOpen(): boolean {
@@ -80,7 +80,7 @@ export class VolumeMount {
   /** Changes the register. Throws `unavailable` without a majority, or if this node is no longer the primary. */
   async change(update: Update): Promise<Register> {
     const value = await this.#context.registers.change(this.value, update);
-    if (!holds(this.tenure, value)) throw this.#unavailable("it no longer belongs to this node");
+    if (!isPrimary(this.primary, value)) throw this.#unavailable("it no longer belongs to this node");
     return value;
   }
 
@@ -90,12 +90,14 @@ export class VolumeMount {
    */
   async open(isWanted = () => true): Promise<void> {
     const { files } = this.#context;
-    const { directory, tenure } = this;
+    const { directory, primary } = this;
     if (this.isOpen) return;
     await this.#turn.runExclusive(async () => {
       if (this.isOpen || !isWanted()) return;
       // A snapshot from before the conversion has brought the plain files back.
-      if (isMirrored(this.value) && holds(tenure, this.value) && await directory.isPlain(tenure.copyId)) {
+      if (
+        isMirrored(this.value) && isPrimary(primary, this.value) && await directory.isPlain(primary.copyId)
+      ) {
         await directory.mark();
       }
       if (!await directory.isMarked()) return;
@@ -103,11 +105,11 @@ export class VolumeMount {
       if (found === "broken") throw this.#unavailable("its mount has failed");
       if (found === "unmounted") {
         await directory.dropMountPoint();
-        if (!isMirrored(await this.change(amend(tenure, {})))) {
+        if (!isMirrored(await this.change(amend(primary, {})))) {
           await directory.unmark();
-          return await files.remove(tenure.copyId);
+          return await files.remove(primary.copyId);
         }
-        if (await files.has(tenure.copyId)) await directory.dropPlain();
+        if (await files.has(primary.copyId)) await directory.dropPlain();
         await this.#mount();
       }
       this.#isUninterrupted = true;
@@ -144,7 +146,7 @@ export class VolumeMount {
       const isMounted = this.isOpen ||
         (await this.directory.isMarked() && await this.#find() !== "unmounted");
       check?.();
-      if (isMounted) await this.#run(unmount(this.tenure));
+      if (isMounted) await this.#run(unmount(this.primary));
       await next?.();
     });
   }
@@ -154,7 +156,7 @@ export class VolumeMount {
     this.#fetching?.abort(this.#unavailable("it was unmounted"));
     return this.#turn.runExclusive(async () => {
       this.#endMount();
-      await this.#context.files.abortMount(this.tenure.copyId);
+      await this.#context.files.abortMount(this.primary.copyId);
       if (await this.directory.isMarked()) await this.directory.dropMountPoint();
     });
   }
@@ -163,7 +165,7 @@ export class VolumeMount {
    * Checks the data path, and continues without the mirrors that have failed. Returns the state that it has found; undefined if the
    * volume is not open. Throws if writes still wait.
    */
-  mend(): Promise<HolderState | undefined> {
+  dropFailedMirrors(): Promise<HolderState | undefined> {
     return this.#turn.runExclusive(async () => {
       if (!this.isOpen) return undefined;
       const state = await this.copy.holder.check(STALL_MS);
@@ -172,7 +174,7 @@ export class VolumeMount {
       const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
       const kept = mirrorsToKeep(this.value, { served: state.peers, failed });
       if (kept !== undefined || state.kind === "no-back-end" || this.#isUnfinished) {
-        await this.#run(narrow(this.tenure, kept ?? state.peers));
+        await this.#run(shrinkInSync(this.primary, kept ?? state.peers));
       }
       return state;
     });
@@ -181,7 +183,7 @@ export class VolumeMount {
   /** Retries the writes that are blocked because this node's disk was full. */
   retryWrites(): Promise<void> {
     return this.#turn.runExclusive(() =>
-      this.#run(narrow(this.tenure, mirrorsInSync(this.value).map(({ id }) => id)))
+      this.#run(shrinkInSync(this.primary, mirrorsInSync(this.value).map(({ id }) => id)))
     );
   }
 
@@ -189,7 +191,7 @@ export class VolumeMount {
   join(mirror: MirrorCopy, signal: AbortSignal): Promise<void> {
     return this.#turn.runExclusive(async () => {
       signal.throwIfAborted();
-      if (!await this.#run(join(this.tenure, mirror))) throw this.#unavailable("a mirror has failed");
+      if (!await this.#run(join(this.primary, mirror))) throw this.#unavailable("a mirror has failed");
     });
   }
 
@@ -207,10 +209,10 @@ export class VolumeMount {
   async #mount(): Promise<void> {
     const { nodes, note } = this.#context, { restoredAtMs } = this.value;
     const reason = await this.#run(
-      mount(this.tenure, { isUsable: ({ nodeId }) => nodes.isLive(nodeId), newId: randomId }),
+      mount(this.primary, { isUsable: ({ nodeId }) => nodes.isLive(nodeId), newId: randomId }),
     );
     if (reason !== undefined) throw this.#unavailable(reason);
-    if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(wentBack(this.value));
+    if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(restoreNotice(this.value));
   }
 
   async #fetch({ mirror, isOutdated }: Effect & { kind: "fetch" }): Promise<void> {
@@ -228,7 +230,7 @@ export class VolumeMount {
   }
 
   async #find(): Promise<HolderState["kind"]> {
-    const hasFile = await this.#context.files.has(this.tenure.copyId);
+    const hasFile = await this.#context.files.has(this.primary.copyId);
     return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
   }
 
@@ -253,7 +255,7 @@ export class VolumeMount {
       case "inspect-own":
         return { own: { ...await this.copy.mirror.inspect(), isUninterrupted: this.#isUninterrupted } };
       case "inspect-mirrors": {
-        const options = { value: this.value, isPatient: effect.isPatient };
+        const options = { value: this.value, shouldRetry: effect.shouldRetry };
         return {
           ages: await allDone(effect.mirrors.map((mirror) => askAge(this.#context, { mirror, ...options }))),
         };
@@ -262,7 +264,7 @@ export class VolumeMount {
         return await this.#fetch(effect);
       case "close-export":
         this.#isUninterrupted ||= (await this.copy.mirror.inspect()).isUninterrupted;
-        return await this.#context.files.closeExport(this.tenure.copyId);
+        return await this.#context.files.closeExport(this.primary.copyId);
       case "equalize": {
         if ((await this.copy.usage()).allocatedBytes > EQUALIZE_BYTES) return { failedId: effect.mirror.id };
         using scope = new AbortScope([], { timeoutMs: EQUALIZE_MS });

@@ -5,7 +5,7 @@ import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/vol
 import type { VolumeHandover } from "../../workloads/volume_provider.ts";
 import { type Epoch, handOver, rewind, takeOver } from "./core/epochs.ts";
 import type { Register, Update } from "./core/register.ts";
-import { wentBack } from "./restores.ts";
+import { restoreNotice } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 
 export interface HandoverOptions {
@@ -85,7 +85,7 @@ export class Handover implements VolumeHandover {
         : undefined;
     for (const name of await this.#accept(names, { from, step })) {
       const restoredAtMs = copies.restoredAtMs(name);
-      if (restoredAtMs > 0) copies.cluster.note(wentBack({ name, restoredAtMs }));
+      if (restoredAtMs > 0) copies.cluster.note(restoreNotice({ name, restoredAtMs }));
     }
     for (const name of names) await copies.settle(name);
   }

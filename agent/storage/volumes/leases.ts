@@ -34,7 +34,7 @@ export interface LeasesOptions {
 }
 
 /** The lease state of a volume in use that is leased, or should be. */
-interface Tenancy {
+interface Lease {
   name: string;
   copy: VolumeCopy;
   /** Whether the register may say that the volume is leased. */
@@ -52,7 +52,7 @@ interface Tenancy {
 export class Leases implements AsyncDisposable {
   readonly #options: LeasesOptions;
   readonly #copies: VolumeCopies;
-  readonly #tenancies = new Map<string, Tenancy>();
+  readonly #leases = new Map<string, Lease>();
   readonly #lock = new KeyedLock();
   readonly #closing = new AbortController();
   readonly #joined = Promise.withResolvers<void>();
@@ -74,7 +74,7 @@ export class Leases implements AsyncDisposable {
     const { store, fence } = this.#options;
     this.#inherited = this.#deadlines = await fence.read();
     for (const volume of await store.list()) if (volume.takenFrom === undefined) this.#track(volume);
-    for (const tenancy of this.#tenancies.values()) tenancy.isAdopted = true;
+    for (const lease of this.#leases.values()) lease.isAdopted = true;
     this.#joined.resolve();
     this.#running = Promise.all([this.#keepRenewing(), this.#keepWatching()]);
   }
@@ -86,15 +86,14 @@ export class Leases implements AsyncDisposable {
   async require(volume: StoredVolume): Promise<void> {
     const { fence, leaseMs } = this.#options;
     await this.#joined.promise;
-    const tenancy = this.#track(volume);
+    const lease = this.#track(volume);
     // The workload may have had a deadline for another copy.
-    if (tenancy === undefined) return await this.#setFence();
-    const isValid = () =>
-      !tenancy.isLeased || (tenancy.endMs ?? 0) - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
-    if (!isValid()) await this.#renewOne(tenancy);
-    if (isValid()) await this.#adjust(tenancy);
+    if (lease === undefined) return await this.#setFence();
+    const isValid = () => !lease.isLeased || (lease.endMs ?? 0) - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
+    if (!isValid()) await this.#renewOne(lease);
+    if (isValid()) await this.#adjust(lease);
     if (!isValid()) {
-      const reason = this.#whyUnconfirmed(this.#valueOf(tenancy)!);
+      const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
       throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
     }
     await this.#setFence();
@@ -102,7 +101,7 @@ export class Leases implements AsyncDisposable {
 
   /** Forgets the lease of a volume that has moved away, so that its deadline does not apply when the volume moves back. */
   async forget(name: string): Promise<void> {
-    if (this.#tenancies.delete(name)) await this.#setFence();
+    if (this.#leases.delete(name)) await this.#setFence();
   }
 
   /** Extends the leases of running workloads for a restart of the agent. */
@@ -113,37 +112,37 @@ export class Leases implements AsyncDisposable {
     if (this.#running === undefined) return;
     await this.#running;
     const used = new Set(users().filter(({ isRunning }) => isRunning).flatMap(({ volumes }) => volumes));
-    const leased = [...this.#tenancies.values()].filter(({ name, isLeased }) => isLeased && used.has(name));
-    await Promise.all(leased.map((tenancy) => this.#lock.run(tenancy.name, () => this.#extend(tenancy))));
+    const leased = [...this.#leases.values()].filter(({ name, isLeased }) => isLeased && used.has(name));
+    await Promise.all(leased.map((lease) => this.#lock.run(lease.name, () => this.#extend(lease))));
     await this.#setFence().catch((error) => log.error("cannot extend leases", { reason: reasonOf(error) }));
   }
 
   /** Extends a lease and the fence's deadline to cover a restart of the agent. Never throws. */
-  async #extend(tenancy: Tenancy): Promise<void> {
+  async #extend(lease: Lease): Promise<void> {
     const { fence, log } = this.#options;
     for (let attempt = 1; attempt <= EXTEND_ATTEMPTS; attempt++) {
       if (attempt > 1) await setTimeout(TICK_MS);
       try {
         const askedMs = fence.nowMs();
-        const value = await this.#setLease(tenancy, RESTART_LEASE_MS);
-        this.#renewed(tenancy, value, { askedMs, leaseMs: RESTART_LEASE_MS });
+        const value = await this.#setLease(lease, RESTART_LEASE_MS);
+        this.#renewed(lease, value, { askedMs, leaseMs: RESTART_LEASE_MS });
         return await this.#setFence();
       } catch (error) {
-        log.warn("cannot extend a lease", { volume: tenancy.name, attempt, reason: reasonOf(error) });
+        log.warn("cannot extend a lease", { volume: lease.name, attempt, reason: reasonOf(error) });
       }
     }
   }
 
   /** Returns the lease state of a volume, and creates it if necessary; undefined if the volume needs no lease. */
-  #track({ name, copy, isLeased: isMarked = false }: StoredVolume): Tenancy | undefined {
-    const known = this.#tenancies.get(name);
+  #track({ name, copy, isLeased: isMarked = false }: StoredVolume): Lease | undefined {
+    const known = this.#leases.get(name);
     if (copy === undefined) return undefined;
     if (known?.copy.id === copy.id) return known;
     const isLeased = isMarked || (this.#valueOf({ copy })?.leaseMs ?? 0) > 0;
-    if (!isLeased && !this.#mayFailOver(name)) return void this.#tenancies.delete(name);
-    const tenancy = { name, copy, isLeased };
-    this.#tenancies.set(name, tenancy);
-    return tenancy;
+    if (!isLeased && !this.#mayFailOver(name)) return void this.#leases.delete(name);
+    const lease = { name, copy, isLeased };
+    this.#leases.set(name, lease);
+    return lease;
   }
 
   async #keepRenewing(): Promise<void> {
@@ -153,15 +152,13 @@ export class Leases implements AsyncDisposable {
       let isRenewed = false;
       try {
         const isUsed = usedBy(users());
-        for (const name of this.#tenancies.keys()) if (!isUsed(name)) this.#tenancies.delete(name);
-        const all = [...this.#tenancies.values()];
+        for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
+        const all = [...this.#leases.values()];
         isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
         await this.#setFence();
         const mayFailOver = usedBy(users().filter(({ mayFailOver }) => mayFailOver));
-        const changed = all.filter((tenancy) =>
-          this.#wantedMs(tenancy, mayFailOver(tenancy.name)) !== undefined
-        );
-        for (const tenancy of changed) if (!this.#lock.isBusy(tenancy.name)) void this.#adjust(tenancy);
+        const changed = all.filter((lease) => this.#wantedMs(lease, mayFailOver(lease.name)) !== undefined);
+        for (const lease of changed) if (!this.#lock.isBusy(lease.name)) void this.#adjust(lease);
       } catch (error) {
         log.error("cannot renew leases", { reason: reasonOf(error) });
       }
@@ -199,11 +196,11 @@ export class Leases implements AsyncDisposable {
   }
 
   /** Renews leases with as few calls as possible: first it asks a bare majority of the voters. Reports whether all are renewed. */
-  async #renewAll(tenancies: readonly Tenancy[]): Promise<boolean> {
+  async #renewAll(leases: readonly Lease[]): Promise<boolean> {
     const { fence, leaseMs } = this.#options;
     const { registers } = this.#copies.cluster;
-    let open = tenancies.map((tenancy) => ({ tenancy, value: this.#valueOf(tenancy)! }))
-      .filter(({ tenancy, value }) => this.#holds(tenancy, value));
+    let open = leases.map((lease) => ({ lease, value: this.#valueOf(lease)! }))
+      .filter(({ lease, value }) => this.#holds(lease, value));
     if (open.length === 0) return true;
     const askedMs = fence.nowMs();
     const answers = new Map<string, ReadonlySet<string>>();
@@ -219,9 +216,9 @@ export class Leases implements AsyncDisposable {
         this.#silent.delete(voter.id);
         answers.set(voter.id, stamps);
       }));
-      open = open.filter(({ tenancy, value }) => {
+      open = open.filter(({ lease, value }) => {
         if (!isConfirmed(value, answers)) return true;
-        this.#renewed(tenancy, value, { askedMs, leaseMs });
+        this.#renewed(lease, value, { askedMs, leaseMs });
       });
       // Update the renewed deadlines now, because the next round may wait for slow voters of other volumes.
       if (open.length > 0) await this.#setFence();
@@ -230,60 +227,60 @@ export class Leases implements AsyncDisposable {
     const disputed = open.filter(({ value }) =>
       value.voters.filter(({ id }) => answers.has(id)).length >= majorityOf(value)
     );
-    await Promise.all(disputed.map(({ tenancy }) => this.#renewOne(tenancy)));
+    await Promise.all(disputed.map(({ lease }) => this.#renewOne(lease)));
     return open.length === 0;
   }
 
-  async #renewOne(tenancy: Tenancy): Promise<void> {
+  async #renewOne(lease: Lease): Promise<void> {
     const { fence, leaseMs } = this.#options;
     const askedMs = fence.nowMs();
-    const { value, isCurrent } = await this.#copies.cluster.registers.read(this.#valueOf(tenancy)!);
-    if (isCurrent) this.#renewed(tenancy, value, { askedMs, leaseMs });
+    const { value, isCurrent } = await this.#copies.cluster.registers.read(this.#valueOf(lease)!);
+    if (isCurrent) this.#renewed(lease, value, { askedMs, leaseMs });
   }
 
-  #renewed(tenancy: Tenancy, value: Register, lease: { askedMs: number; leaseMs: number }): void {
-    if (this.#holds(tenancy, value)) tenancy.endMs = leaseEndMs(value, lease);
+  #renewed(lease: Lease, value: Register, renewal: { askedMs: number; leaseMs: number }): void {
+    if (this.#holds(lease, value)) lease.endMs = leaseEndMs(value, renewal);
   }
 
   /** Returns the lease duration to write to the register, zero for no lease; undefined if no change is needed. */
-  #wantedMs(tenancy: Tenancy, mayFailOver: boolean): number | undefined {
-    const value = this.#valueOf(tenancy);
-    if (value === undefined || !this.#holds(tenancy, value)) return undefined;
-    if (!mayFailOver || !canFailOver(value)) return tenancy.isLeased ? 0 : undefined;
+  #wantedMs(lease: Lease, mayFailOver: boolean): number | undefined {
+    const value = this.#valueOf(lease);
+    if (value === undefined || !this.#holds(lease, value)) return undefined;
+    if (!mayFailOver || !canFailOver(value)) return lease.isLeased ? 0 : undefined;
     return value.leaseMs === this.#options.leaseMs ? undefined : this.#options.leaseMs;
   }
 
   /** Begins, shortens or ends the lease of a volume in its register, as its workloads need. Never throws: it is repeated. */
-  #adjust(tenancy: Tenancy): Promise<void> {
+  #adjust(lease: Lease): Promise<void> {
     const { store, log } = this.#options;
-    const { name } = tenancy;
+    const { name } = lease;
     return this.#lock.run(name, async () => {
-      const wantedMs = this.#wantedMs(tenancy, this.#mayFailOver(name));
+      const wantedMs = this.#wantedMs(lease, this.#mayFailOver(name));
       if (wantedMs === undefined || this.#closing.signal.aborted) return;
       if (wantedMs > 0) {
-        if (!tenancy.isLeased) {
-          tenancy.endMs = undefined;
-          await this.#renewOne(tenancy);
+        if (!lease.isLeased) {
+          lease.endMs = undefined;
+          await this.#renewOne(lease);
         }
-        if (tenancy.endMs === undefined) return;
+        if (lease.endMs === undefined) return;
         // The disk and the fence know of the lease before any voter does.
-        tenancy.isLeased = true;
+        lease.isLeased = true;
         await store.mark(name, "leased", true);
         await this.#setFence();
       }
-      const value = await this.#setLease(tenancy, wantedMs);
-      if (wantedMs > 0 || !this.#holds(tenancy, value)) return;
+      const value = await this.#setLease(lease, wantedMs);
+      if (wantedMs > 0 || !this.#holds(lease, value)) return;
       await store.mark(name, "leased", false);
-      tenancy.isLeased = false;
+      lease.isLeased = false;
       await this.#setFence();
     }).catch((error) => log.debug("cannot change a lease yet", { volume: name, reason: reasonOf(error) }));
   }
 
   /** Always writes, so that no earlier proposal for another duration can be chosen afterwards. */
-  #setLease(tenancy: Tenancy, leaseMs: number): Promise<Register> {
+  #setLease(lease: Lease, leaseMs: number): Promise<Register> {
     return this.#copies.cluster.registers.change(
-      this.#valueOf(tenancy)!,
-      (current) => this.#holds(tenancy, current) ? { ...current, leaseMs } : undefined,
+      this.#valueOf(lease)!,
+      (current) => this.#holds(lease, current) ? { ...current, leaseMs } : undefined,
     );
   }
 
@@ -293,8 +290,8 @@ export class Leases implements AsyncDisposable {
     // The empty key cannot collide with the lock of a volume.
     return this.#lock.run("", async () => {
       const deadlines = new Map<string, number>();
-      for (const { id, volumes } of this.#tenancies.size > 0 ? users() : []) {
-        const leased = volumes.flatMap((name) => this.#tenancies.get(name) ?? []).filter(({ isLeased }) =>
+      for (const { id, volumes } of this.#leases.size > 0 ? users() : []) {
+        const leased = volumes.flatMap((name) => this.#leases.get(name) ?? []).filter(({ isLeased }) =>
           isLeased
         );
         const ends = leased.flatMap(({ endMs, isAdopted }) =>
@@ -326,11 +323,11 @@ export class Leases implements AsyncDisposable {
     );
   }
 
-  #valueOf({ copy }: Pick<Tenancy, "copy">): Register | undefined {
+  #valueOf({ copy }: Pick<Lease, "copy">): Register | undefined {
     return this.#copies.cluster.registers.records.get(copy.volumeId);
   }
 
-  #holds({ copy }: Tenancy, value: Register | undefined): boolean {
+  #holds({ copy }: Lease, value: Register | undefined): boolean {
     return value?.holder === this.#options.nodeId && value.copyId === copy.id && value.priorLeaseMs === 0;
   }
 }

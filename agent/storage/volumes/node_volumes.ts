@@ -17,7 +17,7 @@ import type { AcquiredMounts, ListedVolume, VolumeProvider } from "../../workloa
 import { remove } from "./core/epochs.ts";
 import { Handover } from "./handover.ts";
 import { Leases, type LeasesOptions } from "./leases.ts";
-import { Restores, type VolumeContent, wentBack } from "./restores.ts";
+import { restoreNotice, Restores, type VolumeContent } from "./restores.ts";
 import { noMajority } from "./registers.ts";
 import { Replacements } from "./replacements.ts";
 import { type VolumeCluster, VolumeCopies, type VolumeCopiesOptions } from "./volume_copies.ts";
@@ -168,7 +168,7 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   /** Returns a message for each of these volumes that went back to a backup, until an operator acknowledges that. */
   restoreNotices(mounts: readonly ContainerMount[]): string[] {
     return volumeNames(mounts).map((name) => ({ name, restoredAtMs: this.copies.restoredAtMs(name) }))
-      .filter(({ restoredAtMs }) => restoredAtMs > 0).map(wentBack);
+      .filter(({ restoredAtMs }) => restoredAtMs > 0).map(restoreNotice);
   }
 
   /** Returns a warning if these volumes do not get the number of copies that their workload asks for. */

@@ -4,7 +4,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { nextCopy, replaceCopy, rewind } from "./core/epochs.ts";
 import type { Update } from "./core/register.ts";
-import { type Restore, wentBack } from "./restores.ts";
+import { type Restore, restoreNotice } from "./restores.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 
@@ -145,7 +145,7 @@ export class Replacements {
         await Deno.rename(staged.path(name), store.path(name));
         await syncDirectory(store.dir);
         await syncDirectory(staged.dir);
-        cluster.note(wentBack({ name, restoredAtMs }));
+        cluster.note(restoreNotice({ name, restoredAtMs }));
       });
     }
   }

@@ -109,7 +109,7 @@ export class Restores {
       }
       const value = firstValue({ id, name, createdAtMs, ...copies.holding(copy) }, [voter]);
       await registers.create({ ...value, ...next, founder: randomId(), restoredAtMs, hasOldCopies: true });
-      if (content !== undefined) copies.cluster.note(wentBack({ name, restoredAtMs }));
+      if (content !== undefined) copies.cluster.note(restoreNotice({ name, restoredAtMs }));
     });
   }
 
@@ -218,7 +218,7 @@ export class Restores {
           );
         }
         await store.put(volume);
-        copies.cluster.note(wentBack({ name: volume.name, restoredAtMs: atMs }));
+        copies.cluster.note(restoreNotice({ name: volume.name, restoredAtMs: atMs }));
       }
     };
     try {
@@ -232,7 +232,7 @@ export class Restores {
 }
 
 /** Returns the message for a volume that was restored from a backup. */
-export function wentBack({ name, restoredAtMs }: Pick<Register, "name" | "restoredAtMs">): string {
+export function restoreNotice({ name, restoredAtMs }: Pick<Register, "name" | "restoredAtMs">): string {
   return `volume "${name}" is restored as of ${
     new Date(restoredAtMs).toISOString()
   }; later changes are missing`;

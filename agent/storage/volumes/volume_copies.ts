@@ -194,7 +194,7 @@ export class VolumeCopies implements AsyncDisposable {
       if (register.joint !== undefined) {
         await this.lock.run(name, () => registers.change(register, () => undefined), { signal });
       } else if (register.priorLeaseMs === 0) return { volume, register };
-      else await this.#outwait(register, signal);
+      else await this.#awaitPriorLease(register, signal);
     }
   }
 
@@ -249,14 +249,14 @@ export class VolumeCopies implements AsyncDisposable {
     await this.#askOnce(seen.copy);
     if (this.reserved.has(name) || this.stateOf(seen) === "current") return;
     const options = { signal: this.#closing.signal };
-    const outdated = await this.lock.run(name, () => this.#judge(name), options);
+    const outdated = await this.lock.run(name, () => this.#checkOutdated(name), options);
     if (outdated === undefined) return;
     // First, because a process that waits for a write cannot end.
     if (outdated.volume.isMirrored) await this.mirrors?.vacate(name);
     // Without the lock, because the stop of a workload that has moved deletes its volumes.
     await evict(name, `its volume "${name}" ${outdated.reason}`);
     await this.lock.run(name, async () => {
-      const still = await this.#judge(name);
+      const still = await this.#checkOutdated(name);
       if (still === undefined || still.volume.copy?.id !== outdated.volume.copy?.id) return;
       // The directory of a mirrored volume has no data.
       if (still.volume.isProvisional || still.volume.isMirrored) await this.discard(name);
@@ -275,7 +275,7 @@ export class VolumeCopies implements AsyncDisposable {
       await store.rename(name, newName);
       log.warn("an outdated copy of a volume is kept under another name", { name, newName });
       this.cluster.note(`volume "${name}" ${reason}; the data that this node had is kept as "${newName}"`);
-      await this.#renew({ ...volume, name: newName }).catch((error) => {
+      await this.#registerExisting({ ...volume, name: newName }).catch((error) => {
         this.#unsettled.add(newName);
         throw error;
       });
@@ -319,7 +319,7 @@ export class VolumeCopies implements AsyncDisposable {
   }
 
   /** Waits until the lease of the former holder has certainly ended, and stores that in the register. */
-  async #outwait(register: Register, signal: AbortSignal): Promise<void> {
+  async #awaitPriorLease(register: Register, signal: AbortSignal): Promise<void> {
     const { id, name, generation, epoch } = register;
     const key = `${id}/${generation}/${epoch}`;
     const endMs = this.#waits.get(key) ?? performance.now() + waitMsOf(register);
@@ -338,7 +338,7 @@ export class VolumeCopies implements AsyncDisposable {
     const { registers } = this.cluster;
     const refuse = (reason: string) =>
       new RuntimeError("unavailable", `Cannot use volume "${name}": ${reason}`);
-    let outdated = await this.#judge(name);
+    let outdated = await this.#checkOutdated(name);
     const volume = await store.get(name);
     if (volume === undefined) throw refuse("this node does not have it");
     if (volume.takenFrom !== undefined) throw refuse("it is being moved to this node");
@@ -346,7 +346,7 @@ export class VolumeCopies implements AsyncDisposable {
     if (outdated === undefined && volume.isReleased) {
       if (!takesBack) throw refuse("it is being moved to another node");
       await registers.change(registers.records.get(copy.volumeId)!, takeBack(this.holding(copy)));
-      outdated = await this.#judge(name);
+      outdated = await this.#checkOutdated(name);
       if (outdated === undefined) await store.mark(name, "released", false);
     }
     if (outdated === undefined) return;
@@ -358,7 +358,7 @@ export class VolumeCopies implements AsyncDisposable {
    * Checks a copy that is not known to be current. Returns why it is outdated; undefined if it is current or missing. Throws
    * `unavailable` if that cannot be decided yet. The caller holds the lock of the name.
    */
-  async #judge(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
+  async #checkOutdated(name: string): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { cluster, cluster: { registers } } = this;
     const volume = await this.#options.store.get(name);
     if (volume === undefined || volume.takenFrom !== undefined) return undefined;
@@ -380,7 +380,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /**
    * Gives an identity to a directory without a known one: its description was damaged, its creation or renaming was interrupted, or an
-   * operator has put it there. Returns a reason like {@linkcode #judge} if another volume has its name.
+   * operator has put it there. Returns a reason like {@linkcode #checkOutdated} if another volume has its name.
    */
   async #identify(volume: StoredVolume): Promise<{ volume: StoredVolume; reason: string } | undefined> {
     const { store, nodeId } = this.#options;
@@ -406,11 +406,11 @@ export class VolumeCopies implements AsyncDisposable {
       const doubt = this.cluster.uncertainty() ?? await this.cluster.objection(name);
       if (doubt !== undefined) throw new RuntimeError("unavailable", `Cannot use volume "${name}": ${doubt}`);
     }
-    await this.#renew(volume);
+    await this.#registerExisting(volume);
   }
 
   /** Registers an existing directory as a new volume. */
-  #renew(volume: StoredVolume): Promise<void> {
+  #registerExisting(volume: StoredVolume): Promise<void> {
     const { store } = this.#options;
     return this.register(volume, async (copy) => {
       await store.put({ ...volume, copy });

@@ -5,7 +5,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type IdentityClaim, SIGNATURE_BYTES, verifyClaim } from "../beacon/identity.ts";
 import type { Deed } from "../beacon/reputation.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { contradiction, contradictionBetween, NUMBER_FIELDS, parseBody, type ProofBody } from "./body.ts";
 import { hashOf, isSigned, type ProofEntry } from "./entry.ts";
 
@@ -87,7 +87,7 @@ function contradictionToKnown(known: ProofBody, body: ProofBody): string | undef
 
 export interface ProofSampleOptions {
   /** Returns the workloads of the cluster. */
-  list(): readonly ListedCopy[];
+  list(): readonly ListedInstance[];
   /** Returns the verified identity of a node; undefined if no verified state of the node is known. */
   claimOf(nodeId: string): IdentityClaim | undefined;
   /** Returns a random integer from 0 (inclusive) to `limit` (exclusive). */

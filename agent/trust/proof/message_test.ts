@@ -5,7 +5,7 @@ import {
   WorkloadStateSchema,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { memoryIdentity } from "../beacon/testing.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { signBody } from "./entry.ts";
 import { bodyOfMessage, proofMessage, sampleProof, verifyMessage } from "./message.ts";
 import { firstBody, followingBody } from "./testing.ts";
@@ -99,7 +99,7 @@ Deno.test("a proof signed before a key rotation verifies", async () => {
 
 const genuine = proofMessage(signBody(firstBody(identity.nodeId), identity));
 
-function sample(proof: typeof genuine | undefined, init: Partial<ListedCopy> = {}, claim = true) {
+function sample(proof: typeof genuine | undefined, init: Partial<ListedInstance> = {}, claim = true) {
   const workload = create(WorkloadStateSchema, { id: "00000000000a", proof });
   const copy = { nodeId: identity.nodeId, nodeName: "n2", isSelf: false, isLive: true, workload, ...init };
   return sampleProof({

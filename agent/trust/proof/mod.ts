@@ -20,7 +20,7 @@ import type { IdentityClaim, NodeIdentity } from "../beacon/identity.ts";
 import { verifiedClaim } from "../beacon/mod.ts";
 import type { BeaconSources, NodeBeacon } from "../beacon/node_beacon.ts";
 import type { ClusterView } from "../../cluster/state/cluster_view.ts";
-import type { ListedCopy } from "../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -163,7 +163,7 @@ function remoteVerifier(
   };
 }
 
-function findWorkload(view: ClusterView, id: string): ListedCopy | undefined {
+function findWorkload(view: ClusterView, id: string): ListedInstance | undefined {
   try {
     return view.find(id);
   } catch (error) {

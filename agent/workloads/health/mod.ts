@@ -1,7 +1,7 @@
 /**
  * Health checks of the workloads of this node, by the rules of Docker. `schedule.ts` decides when a check runs
  * and what its result means, without I/O; `probes.ts` runs a command or a GET request.
- * A copy that a move has started and that has no health check is on probation instead.
+ * An instance that a move has started and that has no health check is on probation instead.
  */
 
 import { Mutex } from "async-mutex";

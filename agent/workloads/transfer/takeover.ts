@@ -15,9 +15,9 @@ const MAX_HEALTH_WAIT_MS = 600_000;
 const HEALTH_POLL_MS = 100;
 /** Minimum run time after which a workload without a health check counts as healthy, in milliseconds. */
 const UP_MS = 500;
-/** Maximum number of calls to the former node before this node stops its copy, and the delay between them in milliseconds. */
+/** Maximum number of calls to the former node before this node stops its instance, and the delay between them in milliseconds. */
 const [ASK_TIMES, ASK_AGAIN_MS] = [2, 1_000];
-/** Maximum grace period for stopping this node's copy while the outcome of the move is unknown, in milliseconds. */
+/** Maximum grace period for stopping this node's instance while the outcome of the move is unknown, in milliseconds. */
 const UNDECIDED_GRACE_MS = 3_000;
 /** Maximum delay of the exponential backoff between later calls to the former node, milliseconds. */
 const ASK_MAX_MS = 30_000;
@@ -60,8 +60,8 @@ export async function takeOver(
 }
 
 /**
- * Completes or reverts a move in the background after the former node did not respond. Stops this node's copy, and asks the former
- * node with exponential backoff whether it has handed the workload over. Depending on the answer, starts the copy again or removes
+ * Completes or reverts a move in the background after the former node did not respond. Stops this node's instance, and asks the former
+ * node with exponential backoff whether it has handed the workload over. Depending on the answer, starts the instance again or removes
  * it.
  */
 export function decideLater(context: WorkloadContext, workload: Workload): void {
@@ -78,7 +78,7 @@ export function decideLater(context: WorkloadContext, workload: Workload): void 
           "backing-off",
           `waits for node "${record.takenFrom}" to confirm the move`,
         );
-        // Short, because the former node may start the workload again before this copy has stopped.
+        // Short, because the former node may start the workload again before this instance has stopped.
         const graceMs = Math.min(workload.spec.stopGraceMs, UNDECIDED_GRACE_MS);
         await engine.end(id, { graceMs, signal: context.closing.signal });
       }),

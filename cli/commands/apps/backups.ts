@@ -18,7 +18,7 @@ export async function backup(given: string | undefined, options: Options, io: Io
     options,
     io,
   });
-  const { at, volumes, nodes } = momentJson(moment!);
+  const { at, volumes, nodes } = restorePointJson(moment!);
   await io.out(
     options.json
       ? `${JSON.stringify({ application, at, volumes, nodes, folders })}\n`
@@ -46,7 +46,7 @@ export async function backups(given: string | undefined, options: Options, io: I
   ]);
   await io.out(
     options.json
-      ? `${JSON.stringify(moments.map(momentJson), null, 2)}\n`
+      ? `${JSON.stringify(moments.map(restorePointJson), null, 2)}\n`
       : formatTable(["TIME", "AGE", "STORED ON", "VOLUMES"], rows),
   );
   await io.err(formatLines(unreachable.map((reason) => `warning: restore points may be missing: ${reason}`)));
@@ -115,6 +115,6 @@ async function call<T>(
     .catch(api.failure(action, interrupt));
 }
 
-function momentJson({ atMs, volumes, nodes }: AppMoment) {
+function restorePointJson({ atMs, volumes, nodes }: AppMoment) {
   return { at: formatTime(atMs), volumes, nodes };
 }

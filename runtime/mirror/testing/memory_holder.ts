@@ -15,7 +15,7 @@ import {
   TRAILER_BYTES,
 } from "../contract.ts";
 import { compareRange, equalize, fetchDifferences, ranges, sendDifferences } from "../passes.ts";
-import { blaming, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
+import { callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
 import { incompleteStamp, isSameStamp, type MountIdentity } from "../stamp.ts";
 import { packDirectory, unpackImage } from "./memory_files.ts";
 import type { MemoryImage } from "./memory_image.ts";
@@ -73,7 +73,7 @@ export class MemoryHolder implements Holder {
       }
       mount.links = await this.#open(peers, { isContinued: false, signal });
       for (const peer of peers) {
-        const { stamp } = await blaming(peer, () => peer.inspect(signal), { signal });
+        const { stamp } = await callPeer(peer, () => peer.inspect(signal), { signal });
         if (stamp && !isSameStamp(stamp, await image.stamp())) {
           throw new PeerError(peer.id, "it has another stamp");
         }

@@ -38,14 +38,14 @@ export function AppBackups({ application }: { application: string }) {
       </p>)}
       <ol class="revisions">
         {value?.moments.toReversed().map((moment) => (
-          <Moment key={String(moment.atMs)} application={application} moment={moment} />
+          <RestorePoint key={String(moment.atMs)} application={application} moment={moment} />
         ))}
       </ol>
     </section>
   );
 }
 
-function Moment(
+function RestorePoint(
   { application, moment: { atMs, volumes, nodes } }: { application: string; moment: AppMoment },
 ) {
   const date = new Date(Number(atMs));

@@ -1,12 +1,12 @@
 import type { ClusterEffect, StoredNode, StoredRequests } from "./contract.ts";
-import type { CopyIndex } from "./instances.ts";
+import type { InstanceIndex } from "./instances.ts";
 import type { NodeView, StateTable } from "./state_table.ts";
 import type { Tombstones } from "./tombstones.ts";
 
 /** The part of `CoreContext` that {@linkcode AbsentNodes} uses. */
 interface Context {
   readonly nowMs: number;
-  readonly copies: CopyIndex;
+  readonly instances: InstanceIndex;
   readonly touched: Set<string>;
   readonly tombstones: Tombstones;
   readonly selfId: string;
@@ -28,7 +28,7 @@ export interface AbsentNode extends StoredNode {
 }
 
 /**
- * Adds the workloads of absent nodes to the index of copies, so that they are listed, stopped and rescheduled like those of any
+ * Adds the workloads of absent nodes to the index of instances, so that they are listed, stopped and rescheduled like those of any
  * unreachable node. A node is absent if it has stored requests, is not live, and its state is unknown: it failed before this agent
  * started, as in an outage of all members, or it was revoked or removed from the membership.
  */
@@ -87,14 +87,14 @@ export class AbsentNodes {
 
   /** Marks the workloads of all absent nodes for re-evaluation. */
   touch(): void {
-    for (const { copies } of this.#nodes.values()) {
-      for (const id of copies.keys()) this.#context.touched.add(id);
+    for (const { instances } of this.#nodes.values()) {
+      for (const id of instances.keys()) this.#context.touched.add(id);
     }
   }
 
   /** `failedMs` is the time at which gossip reported the node's failure, if it has. */
   #update(nodeId: string, failedMs?: number): void {
-    const { nowMs, copies, touched, tombstones, selfId, table, requests, awaited } = this.#context;
+    const { nowMs, instances, touched, tombstones, selfId, table, requests, awaited } = this.#context;
     const view = table.get(nodeId);
     const isKnown = nodeId === selfId || view?.life === "live" || view?.state !== undefined;
     if (isKnown || (awaited.has(nodeId) && !new Set(requests.memberIds()).has(nodeId))) {
@@ -102,10 +102,10 @@ export class AbsentNodes {
     }
     const stored = isKnown ? undefined : requests.ofNode(nodeId);
     const before = this.#nodes.get(nodeId);
-    for (const [id, { state }] of before?.copies ?? []) {
-      // The node's own state may have replaced the copy already.
-      if (stored?.copies.has(id) || copies.copyOf(id, nodeId)?.state !== state) continue;
-      copies.set(id, nodeId, undefined);
+    for (const [id, { state }] of before?.instances ?? []) {
+      // The node's own state may have replaced the instance already.
+      if (stored?.instances.has(id) || instances.instanceOf(id, nodeId)?.state !== state) continue;
+      instances.set(id, nodeId, undefined);
       touched.add(id);
     }
     if (stored === undefined) return void this.#nodes.delete(nodeId);
@@ -115,9 +115,9 @@ export class AbsentNodes {
     this.#nodes.set(nodeId, { ...stored, deadMs, isAwaited });
     const isSame = deadMs === before?.deadMs && isAwaited === before?.isAwaited;
     let isExpected = false;
-    for (const [id, { state }] of stored.copies) {
-      if (copies.copyOf(id, nodeId)?.state === state && isSame) continue;
-      copies.set(id, nodeId, state);
+    for (const [id, { state }] of stored.instances) {
+      if (instances.instanceOf(id, nodeId)?.state === state && isSame) continue;
+      instances.set(id, nodeId, state);
       touched.add(id);
       if (tombstones.expectReturn(id)) isExpected = true;
     }

@@ -21,7 +21,7 @@ import { NameWatch } from "./names.ts";
 import { type NetworkMember, NetworkPlan } from "./network_plan.ts";
 import { OriginalStates } from "./original_states.ts";
 import type { Headcount } from "./rank.ts";
-import { type Found, type ListedCopy, type NodeSummary, Reads } from "./reads.ts";
+import { type Found, type ListedInstance, type NodeSummary, Reads } from "./reads.ts";
 import { Rendezvous } from "./rendezvous.ts";
 import { type PlannedRoute, RoutePlan } from "./route_plan.ts";
 import { Serving, type ServingRevision } from "./service_plan.ts";
@@ -58,7 +58,7 @@ export class ClusterCore {
   constructor(options: ClusterCoreOptions) {
     const { node, random } = options;
     const context = this.#context = new CoreContext(options);
-    const { selfId, own, copies } = context;
+    const { selfId, own, instances } = context;
     const records = this.#recordsDigest = options.recordsDigest ?? (() => 0n);
     this.#derive = options.derive ?? deriveAgain;
     this.#announcer = new Announcer({ own, random, isMixed: () => context.isMixed, records });
@@ -69,11 +69,11 @@ export class ClusterCore {
       tombstones: (tombstones, from) => this.#stopped.learn(tombstones, from),
       life: (view) => this.#lifeChanged(view),
     });
-    this.#duplicates = new DuplicateWatch({ selfId, copies });
-    this.#names = new NameWatch({ selfId, copies });
+    this.#duplicates = new DuplicateWatch({ selfId, instances });
+    this.#names = new NameWatch({ selfId, instances });
     this.#failover = new Failover(context, options.respawnQuorum);
-    this.#routes = new RoutePlan({ selfId, copies, serving: this.#serving });
-    this.#networks = new NetworkPlan({ selfId, copies, serving: this.#serving });
+    this.#routes = new RoutePlan({ selfId, instances, serving: this.#serving });
+    this.#networks = new NetworkPlan({ selfId, instances, serving: this.#serving });
     this.#originals = new OriginalStates(context, node.name);
     this.#reads = new Reads(context, node);
     if (options.tombstones !== undefined) {
@@ -112,7 +112,7 @@ export class ClusterCore {
         this.#originals.forget(view);
       }
       this.#context.absent.changed([...change.appeared, ...change.disappeared, ...change.forgotten]);
-      if (change.appeared.length > 0) this.#failover.roomMayBe();
+      if (change.appeared.length > 0) this.#failover.onCapacityChanged();
       if (change.isRankingChanged) this.#rankingChanged();
       this.#count();
     });
@@ -247,14 +247,14 @@ export class ClusterCore {
     return this.#reads.root(nodeId);
   }
 
-  /** Returns the highest-ranked copy of every workload, oldest workload first. */
-  list(): ListedCopy[] {
+  /** Returns the highest-ranked instance of every workload, oldest workload first. */
+  list(): ListedInstance[] {
     return this.#reads.list();
   }
 
-  /** Returns the highest-ranked copy of each replica of an application. */
-  replicas(application: string): ListedCopy[] {
-    return this.#context.replicas.of(application).flatMap((id) => this.#reads.copies(id).slice(0, 1));
+  /** Returns the highest-ranked instance of each replica of an application. */
+  replicas(application: string): ListedInstance[] {
+    return this.#context.replicas.of(application).flatMap((id) => this.#reads.instances(id).slice(0, 1));
   }
 
   /** Finds a workload by id, name or id prefix, in this order. */
@@ -263,7 +263,7 @@ export class ClusterCore {
   }
 
   /** Returns the workload with this name, even if its node is unreachable. If there are several, returns the oldest. */
-  named(name: string): ListedCopy | undefined {
+  named(name: string): ListedInstance | undefined {
     return this.#reads.named(name);
   }
 
@@ -352,7 +352,7 @@ export class ClusterCore {
   get sizes() {
     return {
       nodes: this.#context.table.nodes.size,
-      workloads: this.#context.copies.size,
+      workloads: this.#context.instances.size,
       absentNodes: this.#context.absent.size,
       duplicates: this.#duplicates.size,
       names: this.#names.size,

@@ -174,7 +174,7 @@ Deno.test("rule 5c: a workload with a backup is rescheduled only after the chose
   assert.deepEqual([...new Set(started())], ["backedup0000"]);
 });
 
-Deno.test("rule 3d: after a partition the losing copy ends once the winner is running", () => {
+Deno.test("rule 3d: after a partition the losing instance ends once the winner is running", () => {
   const bench = new Bench();
   const a = bench.add("a");
   const b = bench.add("b");
@@ -191,7 +191,7 @@ Deno.test("rule 3d: after a partition the losing copy ends once the winner is ru
   assert.equal(bench.seen("b", "end-duplicate").length, 0);
 });
 
-Deno.test("rule 3e: a node that missed a stop ends its copy", () => {
+Deno.test("rule 3e: a node that missed a stop ends its instance", () => {
   const bench = new Bench();
   const a = bench.add("a");
   const b = bench.add("b");
@@ -202,7 +202,7 @@ Deno.test("rule 3e: a node that missed a stop ends its copy", () => {
   bench.feed("b", b.tombstone(bench.nowMs, { id: "aaaaaaaaaaaa", generation: 1n }));
   bench.advance(60_000);
   assert.equal(bench.seen("b", "reschedule").length, 0);
-  // The stopped workload is not listed, although its copy on the failed node may still run.
+  // The stopped workload is not listed, although its instance on the failed node may still run.
   assert.deepEqual(b.list(), []);
   for (const text of ["aaaaaaaaaaaa", "aaa"]) assert.equal(b.find(text).kind, "none");
   bench.cut.delete("a");

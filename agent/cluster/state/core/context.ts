@@ -10,7 +10,7 @@ import type {
   StateVerifier,
   StoredRequests,
 } from "./contract.ts";
-import { CopyIndex, ReplicaIndex } from "./instances.ts";
+import { InstanceIndex, ReplicaIndex } from "./instances.ts";
 import { MAX_CLOCK_STEP_MS } from "./limits.ts";
 import { OwnState } from "./own_state.ts";
 import { type Headcount, OwnRank, rankOf } from "./rank.ts";
@@ -62,14 +62,14 @@ export class CoreContext {
   /** Ids of the nodes for which `AbsentNode.isAwaited` may hold. */
   readonly awaited: Set<string>;
   readonly clock = new SteadyClock();
-  readonly copies: CopyIndex;
+  readonly instances: InstanceIndex;
   readonly absent: AbsentNodes = new AbsentNodes(this);
   readonly replicas: ReplicaIndex;
   readonly tombstones = new Tombstones();
   readonly rank: OwnRank;
   /** Wall-clock time, milliseconds since the epoch. */
   wallMs: number;
-  /** Ids of workloads whose copies, nodes or tombstones have changed. `ClusterCore` re-evaluates them at the end of each input. */
+  /** Ids of workloads whose instances, nodes or tombstones have changed. `ClusterCore` re-evaluates them at the end of each input. */
   readonly touched = new Set<string>();
   /** Fetches the latest state of another node. Set by `StateTracker`. */
   refresh: (nodeId: string) => void = () => {};
@@ -88,7 +88,7 @@ export class CoreContext {
     this.awaited = new Set(options.awaited);
     this.wallMs = options.nowMs;
     this.clock.advance(options.nowMs);
-    this.copies = new CopyIndex({
+    this.instances = new InstanceIndex({
       isLive: (nodeId) => nodeId === selfId || table.get(nodeId)?.life === "live",
       isStopped: (id) => this.tombstones.has(id),
       isCurrent: (nodeId, sinceMs) => {
@@ -98,13 +98,13 @@ export class CoreContext {
       refresh: (nodeId) => this.refresh(nodeId),
       rank: (nodeId) => rankOf(nodeId === selfId ? own.header : table.get(nodeId)?.state?.header),
     });
-    this.replicas = new ReplicaIndex(this.copies);
+    this.replicas = new ReplicaIndex(this.instances);
     this.rank = new OwnRank({
       selfId,
       startedMs: Number(incarnation),
       isJoining,
       isOnlyMember,
-      copies: this.copies,
+      instances: this.instances,
     });
   }
 
@@ -119,7 +119,7 @@ export class CoreContext {
     return {
       statesFetched: count("fetch"),
       reschedules: count("reschedule"),
-      copiesEnded: count("end-duplicate") + count("end-stopped"),
+      instancesEnded: count("end-duplicate") + count("end-stopped"),
     };
   }
 
@@ -138,15 +138,15 @@ export class CoreContext {
   }
 
   /**
-   * Updates the index of copies after a change of another node's workloads. Emits an event for each change, unless this is the
+   * Updates the index of instances after a change of another node's workloads. Emits an event for each change, unless this is the
    * first known state of that node.
    */
   copied(view: NodeView, ids: Iterable<string>, isFirst: boolean): void {
     for (const id of ids) {
       const after = view.state!.workloads.get(id)?.state;
-      const change = isFirst ? undefined : changeOf(this.copies.copyOf(id, view.id)?.state, after);
+      const change = isFirst ? undefined : changeOf(this.instances.instanceOf(id, view.id)?.state, after);
       if (change !== undefined) this.emit({ kind: "workload", nodeId: view.id, id, change });
-      this.copies.set(id, view.id, after);
+      this.instances.set(id, view.id, after);
       this.touched.add(id);
     }
   }
@@ -155,7 +155,7 @@ export class CoreContext {
    * Updates this node's published state. Returns the deltas to announce, and whether any workload was added, removed or changed.
    */
   updateOwn(local: LocalState): { updates: StateUpdate[]; isChanged: boolean } {
-    const { nowMs, wallMs, copies, touched, rank, own, selfId } = this;
+    const { nowMs, wallMs, instances, touched, rank, own, selfId } = this;
     const before = new Map(own.workloads);
     const rankBefore = own.header.rank;
     const workloads = rank.state(local.workloads, nowMs);
@@ -168,7 +168,7 @@ export class CoreContext {
     const changed = [...new Set([...before.keys(), ...after.keys()])]
       .filter((id) => before.get(id) !== after.get(id));
     for (const id of changed) {
-      copies.set(id, selfId, after.get(id)?.state);
+      instances.set(id, selfId, after.get(id)?.state);
       touched.add(id);
     }
     return { updates, isChanged: changed.length > 0 };

@@ -59,13 +59,13 @@ export type ClusterEffect =
   /** Removes the name of a local workload, because the older workload with the id `winner` has the same name. */
   | { kind: "lose-name"; id: string; winner: string }
   /**
-   * Ends a local copy because the copy on node `winner` ranks higher. Publishes no tombstone, so that the other copy keeps running.
+   * Ends a local instance because the instance on node `winner` ranks higher. Publishes no tombstone, so that the other instance keeps running.
    * `reason` explains the decision.
    */
   | { kind: "end-duplicate"; id: string; generation: bigint; winner: string; reason: string }
   /** Ends a local workload that has a tombstone. `from` is the node that published it, unless this node did. */
   | { kind: "end-stopped"; id: string; generation: bigint; from?: string }
-  /** Reschedules a failed node's workload, as a copy with this generation. Result: `rescheduled`. */
+  /** Reschedules a failed node's workload, as an instance with this generation. Result: `rescheduled`. */
   | {
     kind: "reschedule";
     id: string;
@@ -145,7 +145,7 @@ export interface StateVerifier {
 }
 
 /** A workload that can fail over, as its node has stored it. */
-export interface StoredCopy {
+export interface StoredInstance {
   /** The workload as its node would publish it: without secrets. Its generation may be outdated. */
   state: WorkloadState;
   /** The complete spawn request. */
@@ -157,8 +157,8 @@ export interface StoredNode {
   name: string;
   /** Whether its agent was stopped gracefully and may return. Such a node has not failed, and its containers may still run. */
   hasLeft: boolean;
-  /** At least one copy, by workload id. A copy is the same object until it changes. */
-  copies: ReadonlyMap<string, StoredCopy>;
+  /** At least one instance, by workload id. An instance is the same object until it changes. */
+  instances: ReadonlyMap<string, StoredInstance>;
 }
 
 /** The records on which failover depends. They are on the disks of all members. Implemented by `RequestRecords`. */

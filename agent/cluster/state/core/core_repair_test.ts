@@ -69,7 +69,7 @@ Deno.test("rule 3e: a stopped workload stays stopped when its node returns", () 
     assert.equal(each.find(old).kind, "none");
     assert.equal(each.nodes().find((node) => node.id === "a")!.workloads, 0);
   };
-  // The stopped copy on node a is still running.
+  // The stopped instance on node a is still running.
   for (const each of [b, c]) isRight(each);
   // Node d learns the tombstone from c, which did not perform the stop.
   bench.feed("b", b.tombstone(bench.nowMs, { id: "cccccccccccc", generation: 1n }));
@@ -329,7 +329,7 @@ Deno.test("a restarted workload is found where it runs, not where its move has f
   assert.deepEqual(listed(), ["a", "a"]);
 });
 
-Deno.test("a copy does not end in favor of one that its node cannot confirm", () => {
+Deno.test("an instance does not end in favor of one that its node cannot confirm", () => {
   const bench = new Bench();
   const [a, b] = ["a", "b"].map((id) => bench.add(id));
   bench.advance(1_000);
@@ -337,7 +337,7 @@ Deno.test("a copy does not end in favor of one that its node cannot confirm", ()
   bench.feed("a", a.localChanged(bench.nowMs, local([workload(id)])));
   bench.feed("b", b.localChanged(bench.nowMs, local([workload(id, { generation: 2n })])));
   bench.advance(1_000);
-  // Node b may end its copy now, without a's knowledge.
+  // Node b may end its instance now, without a's knowledge.
   bench.cut.add("b");
   bench.advance(60_000);
   assert.deepEqual(bench.seen("a", "end-duplicate"), []);

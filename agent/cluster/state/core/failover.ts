@@ -6,7 +6,7 @@ import {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
-import { type Copy, hasEnded } from "./instances.ts";
+import { hasEnded, type Instance } from "./instances.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
 import { type Headcount, isMajority } from "./rank.ts";
@@ -98,7 +98,7 @@ export class Failover implements RescheduleView {
   }
 
   /** Shortens the backoff of failed reschedulings, because resources may have become available. */
-  roomMayBe(): void {
+  onCapacityChanged(): void {
     this.#rescheduler.nudge(this.#context.nowMs);
   }
 
@@ -152,7 +152,7 @@ export class Failover implements RescheduleView {
     if (deadMs === undefined) return undefined;
     // Nobody may have seen an absent node fail: it can be the last one to start.
     const waitMs = Math.max(failover.afterMs, absent === undefined ? 0 : QUORUM_REGAINED_MS);
-    const generations = this.#context.copies.of(id).map(({ state }) => state.generation);
+    const generations = this.#context.instances.of(id).map(({ state }) => state.generation);
     const generation = generations.reduce((a, b) => a > b ? a : b);
     return { id, from: best.nodeId, deadMs, generation, waitMs };
   }
@@ -205,17 +205,17 @@ export class Failover implements RescheduleView {
     return failoverOf(state, { group: this.#context.requests.sharersOf(state) });
   }
 
-  /** Returns the highest-ranked copy of a workload on failed nodes; undefined if a reachable node has a copy in any state. */
-  #best(id: string): Copy | undefined {
-    const { copies, selfId, table } = this.#context;
-    const dead: Copy[] = [];
-    for (const copy of copies.of(id)) {
-      const view = table.get(copy.nodeId);
-      if (copy.nodeId === selfId || view?.life === "live") return undefined;
-      if (view?.kind === "foreign" || copy.state.status === "stopping") continue;
-      dead.push(copy);
+  /** Returns the highest-ranked instance of a workload on failed nodes; undefined if a reachable node has an instance in any state. */
+  #best(id: string): Instance | undefined {
+    const { instances, selfId, table } = this.#context;
+    const dead: Instance[] = [];
+    for (const instance of instances.of(id)) {
+      const view = table.get(instance.nodeId);
+      if (instance.nodeId === selfId || view?.life === "live") return undefined;
+      if (view?.kind === "foreign" || instance.state.status === "stopping") continue;
+      dead.push(instance);
     }
-    return dead.length > 1 ? copies.ranked(dead)[0] : dead[0];
+    return dead.length > 1 ? instances.ranked(dead)[0] : dead[0];
   }
 
   /** `ClusterEffects` (agent/node/cluster_effects.ts) performs the effect, and reports the result. */
@@ -237,12 +237,12 @@ export class Failover implements RescheduleView {
   #requestOf(id: string): VmSpawnRequest | undefined {
     const best = this.#best(id);
     if (best === undefined) return undefined;
-    const { copies, requests } = this.#context;
+    const { instances, requests } = this.#context;
     const { replica, hostname, imageDigest = "" } = best.state.sourceRequest ?? {};
     const template = replica && requests.templateOf(replica.application, id);
-    // The best copy's node may have failed before it stored the request that an earlier node still has.
-    const stored = [best, ...copies.of(id)].values()
-      .map(({ nodeId }) => requests.ofNode(nodeId)?.copies.get(id)?.request).find((each) =>
+    // The best instance's node may have failed before it stored the request that an earlier node still has.
+    const stored = [best, ...instances.of(id)].values()
+      .map(({ nodeId }) => requests.ofNode(nodeId)?.instances.get(id)?.request).find((each) =>
         each !== undefined
       );
     // A replica that has just started may have no stored request yet.
@@ -305,16 +305,16 @@ export class Failover implements RescheduleView {
    * node. One live node is responsible for each unreachable one. If that was only cut off, it writes its records again.
    */
   #removeRequests(): void {
-    const { copies, tombstones, selfId, table, requests } = this.#context;
+    const { instances, tombstones, selfId, table, requests } = this.#context;
     const isObsolete = (id: string) =>
       tombstones.has(id) ||
-      copies.live(id).some(({ nodeId, state }) =>
-        hasEnded(state) || isInRevision(state) || requests.ofNode(nodeId)?.copies.has(id)
+      instances.live(id).some(({ nodeId, state }) =>
+        hasEnded(state) || isInRevision(state) || requests.ofNode(nodeId)?.instances.has(id)
       );
     for (const nodeId of [...requests.nodeIds()]) {
       if (nodeId === selfId || table.get(nodeId)?.life === "live") continue;
       if (this.#context.liveRanking().position(nodeId, selfId, { most: 1 }) !== 0) continue;
-      const ids = [...requests.ofNode(nodeId)?.copies.keys() ?? []].filter(isObsolete);
+      const ids = [...requests.ofNode(nodeId)?.instances.keys() ?? []].filter(isObsolete);
       if (ids.length > 0) this.#context.emit({ kind: "remove-requests", nodeId, ids });
     }
   }

@@ -61,7 +61,7 @@ function revoke(bench: Bench, id: string): void {
 }
 
 const started = ({ log }: Bench) => log.flatMap(({ effect }) => effect.kind === "reschedule" ? effect : []);
-const stored = ({ requests }: Bench, id: string) => [...requests.ofNode(id)?.copies.keys() ?? []];
+const stored = ({ requests }: Bench, id: string) => [...requests.ofNode(id)?.instances.keys() ?? []];
 const notes = (bench: Bench, id: string) => bench.seen(id, "note").map(({ text }) => text).join("\n");
 
 Deno.test("rule 4e: a workload with secrets is rescheduled with its stored request", () => {

@@ -3,16 +3,16 @@ import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 import { NextDeadline } from "./next_deadline.ts";
 
-/** A node's copy of a workload. */
-export interface Copy {
+/** A node's instance of a workload. */
+export interface Instance {
   nodeId: string;
   state: WorkloadState;
 }
 
 /**
- * Compares copies of a workload for sorting: highest generation first, then running copies, then the lowest node id.
+ * Compares instances of a workload for sorting: highest generation first, then running instances, then the lowest node id.
  */
-function compareGenerations(a: Copy, b: Copy): number {
+function compareGenerations(a: Instance, b: Instance): number {
   if (a.state.generation !== b.state.generation) return a.state.generation > b.state.generation ? -1 : 1;
   const [aRuns, bRuns] = [isRunning(a.state), isRunning(b.state)];
   if (aRuns !== bRuns) return aRuns ? -1 : 1;
@@ -20,24 +20,24 @@ function compareGenerations(a: Copy, b: Copy): number {
 }
 
 /**
- * Reports whether a copy is running. Sleeping copies count as running, because the next request wakes them up. Copies with an empty
+ * Reports whether an instance is running. Sleeping instances count as running, because the next request wakes them up. Instances with an empty
  * status count as well: nodes that run the Go original publish only running workloads, without a status.
  */
 export function isRunning({ status }: Pick<WorkloadState, "status">): boolean {
   return status === "running" || status === "sleeping" || status === "";
 }
 
-/** Reports whether a copy is running, and healthy if it has a health check. */
+/** Reports whether an instance is running, and healthy if it has a health check. */
 export function isHealthy(state: WorkloadState): boolean {
   return isRunning(state) && (state.health === "" || state.health === "healthy");
 }
 
-/** Reports whether a copy runs and receives requests although its health check has never passed. See docs/decisions/first-rollout.md. */
+/** Reports whether an instance runs and receives requests although its health check has never passed. See docs/decisions/first-rollout.md. */
 export function servesUnchecked(state: WorkloadState): boolean {
   return isRunning(state) && !isHealthy(state) && state.sourceRequest?.replica?.healthIsOptional === true;
 }
 
-/** Reports whether a copy has finished its start and receives requests: it is healthy, or its optional health check has failed. */
+/** Reports whether an instance has finished its start and receives requests: it is healthy, or its optional health check has failed. */
 export function isServing(state: WorkloadState): boolean {
   return isHealthy(state) || (state.health === "unhealthy" && servesUnchecked(state));
 }
@@ -47,21 +47,21 @@ export function hasEnded({ status }: WorkloadState): boolean {
   return status === "completed" || status === "failed";
 }
 
-/** Reachability and place of the highest-ranked copy of a workload on other nodes. The place is from 1 (best) to 4. */
-export interface OtherCopy {
+/** Reachability and place of the highest-ranked instance of a workload on other nodes. The place is from 1 (best) to 4. */
+export interface OtherInstance {
   isLive: boolean;
   place: number;
 }
 
-/** Returns the place of a copy from its own rank and its node's, from 1 (best) to 4: see rule 3c in docs/development/rules.md. */
-function placeOf(copy: Rank, node: Rank): number {
-  if (copy === Rank.RESUMED) return 4;
-  if (copy === Rank.MINORITY) return 3;
-  return copy === Rank.UNSPECIFIED && node === Rank.MINORITY ? 2 : 1;
+/** Returns the place of an instance from its own rank and its node's, from 1 (best) to 4: see rule 3c in docs/development/rules.md. */
+function placeOf(instance: Rank, node: Rank): number {
+  if (instance === Rank.RESUMED) return 4;
+  if (instance === Rank.MINORITY) return 3;
+  return instance === Rank.UNSPECIFIED && node === Rank.MINORITY ? 2 : 1;
 }
 
-/** Lookups that {@linkcode CopyIndex} uses to hide and rank copies. Implemented by `CoreContext`. */
-export interface CopyLookups {
+/** Lookups that {@linkcode InstanceIndex} uses to hide and rank instances. Implemented by `CoreContext`. */
+export interface InstanceLookups {
   /** Reports whether a node is reachable. */
   isLive(nodeId: string): boolean;
   /** Reports whether a workload id has a tombstone. */
@@ -70,83 +70,85 @@ export interface CopyLookups {
   isCurrent(nodeId: string, sinceMs: number): boolean;
   /** Asks another node for its latest state. */
   refresh(nodeId: string): void;
-  /** Returns a node's published rank, which applies to copies without one of their own. */
+  /** Returns a node's published rank, which applies to instances without one of their own. */
   rank(nodeId: string): Rank;
 }
 
 /**
- * Index of all copies of all workloads in the cluster. Copies of workloads with a tombstone are hidden, unless a live node is still
+ * Index of all instances of all workloads in the cluster. Instances of workloads with a tombstone are hidden, unless a live node is still
  * stopping them.
  */
-export class CopyIndex {
-  readonly #copies = new Map<string, Copy[]>();
-  readonly #lookups: CopyLookups;
+export class InstanceIndex {
+  readonly #instances = new Map<string, Instance[]>();
+  readonly #lookups: InstanceLookups;
 
-  constructor(lookups: CopyLookups) {
+  constructor(lookups: InstanceLookups) {
     this.#lookups = lookups;
   }
 
-  /** Number of workloads with at least one copy. */
+  /** Number of workloads with at least one instance. */
   get size(): number {
-    return this.#copies.size;
+    return this.#instances.size;
   }
 
-  /** Yields the ids of all workloads with at least one visible copy. */
+  /** Yields the ids of all workloads with at least one visible instance. */
   *ids(): Generator<string> {
-    for (const id of this.#copies.keys()) if (this.of(id).length > 0) yield id;
+    for (const id of this.#instances.keys()) if (this.of(id).length > 0) yield id;
   }
 
-  /** Adds or replaces a node's copy of a workload. An undefined `state` removes the copy. */
+  /** Adds or replaces a node's instance of a workload. An undefined `state` removes the instance. */
   set(id: string, nodeId: string, state: WorkloadState | undefined): void {
-    const copies = this.#copies.get(id);
-    const at = copies?.findIndex((copy) => copy.nodeId === nodeId) ?? -1;
+    const instances = this.#instances.get(id);
+    const at = instances?.findIndex((instance) => instance.nodeId === nodeId) ?? -1;
     if (state === undefined) {
       if (at < 0) return;
-      if (copies!.length === 1) this.#copies.delete(id);
-      else copies!.splice(at, 1);
-    } else if (copies === undefined) this.#copies.set(id, [{ nodeId, state }]);
-    else if (at < 0) copies.push({ nodeId, state });
-    else copies[at] = { nodeId, state };
+      if (instances!.length === 1) this.#instances.delete(id);
+      else instances!.splice(at, 1);
+    } else if (instances === undefined) this.#instances.set(id, [{ nodeId, state }]);
+    else if (at < 0) instances.push({ nodeId, state });
+    else instances[at] = { nodeId, state };
   }
 
-  /** Returns a node's copy of a workload, even if it is hidden. */
-  copyOf(id: string, nodeId: string): Copy | undefined {
-    return this.#copies.get(id)?.find((copy) => copy.nodeId === nodeId);
+  /** Returns a node's instance of a workload, even if it is hidden. */
+  instanceOf(id: string, nodeId: string): Instance | undefined {
+    return this.#instances.get(id)?.find((instance) => instance.nodeId === nodeId);
   }
 
-  /** Returns the visible copies of a workload on all nodes, unordered. */
-  of(id: string): readonly Copy[] {
-    const copies = this.#copies.get(id) ?? NONE;
-    if (copies.length === 0 || !this.#lookups.isStopped(id)) return copies;
-    return copies.filter(({ nodeId, state }) => state.status === "stopping" && this.#lookups.isLive(nodeId));
+  /** Returns the visible instances of a workload on all nodes, unordered. */
+  of(id: string): readonly Instance[] {
+    const instances = this.#instances.get(id) ?? NONE;
+    if (instances.length === 0 || !this.#lookups.isStopped(id)) return instances;
+    return instances.filter(({ nodeId, state }) =>
+      state.status === "stopping" && this.#lookups.isLive(nodeId)
+    );
   }
 
   /**
-   * Returns the copies of a workload on live nodes, highest rank first. Excludes copies that are being stopped. Returns none if the
+   * Returns the instances of a workload on live nodes, highest rank first. Excludes instances that are being stopped. Returns none if the
    * workload has a tombstone.
    */
-  live(id: string): readonly Copy[] {
-    const copies = this.of(id);
-    if (copies.length === 1) return this.#isUp(copies[0]) ? copies : NONE;
-    return this.ranked(copies.filter((copy) => this.#isUp(copy)));
+  live(id: string): readonly Instance[] {
+    const instances = this.of(id);
+    if (instances.length === 1) return this.#isUp(instances[0]) ? instances : NONE;
+    return this.ranked(instances.filter((instance) => this.#isUp(instance)));
   }
 
   /**
-   * Sorts copies of a workload best first: by rank (rule 3c in docs/development/rules.md), then by generation. The
+   * Sorts instances of a workload best first: by rank (rule 3c in docs/development/rules.md), then by generation. The
    * order depends only on published states, so all nodes with the same states agree.
    */
-  ranked(copies: readonly Copy[]): Copy[] {
-    if (copies.length < 2) return [...copies];
-    return copies.toSorted((a, b) => this.#place(a) - this.#place(b) || compareGenerations(a, b));
+  ranked(instances: readonly Instance[]): Instance[] {
+    if (instances.length < 2) return [...instances];
+    return instances.toSorted((a, b) => this.#place(a) - this.#place(b) || compareGenerations(a, b));
   }
 
   /**
-   * Returns the reachability and place of the highest-ranked copy on nodes other than `nodeId`; undefined if there is none.
-   * Considers copies on unreachable nodes only if no live node has a copy.
+   * Returns the reachability and place of the highest-ranked instance on nodes other than `nodeId`; undefined if there is none.
+   * Considers instances on unreachable nodes only if no live node has an instance.
    */
-  other(id: string, nodeId: string): OtherCopy | undefined {
-    const others = this.of(id).filter((copy) => copy.nodeId !== nodeId);
-    const live = others.filter((copy) => this.#lookups.isLive(copy.nodeId));
+  other(id: string, nodeId: string): OtherInstance | undefined {
+    const others = this.of(id).filter((instance) => instance.nodeId !== nodeId);
+    const live = others.filter((instance) => this.#lookups.isLive(instance.nodeId));
     const [best] = this.ranked(live.length > 0 ? live : others);
     return best && { isLive: live.length > 0, place: this.#place(best) };
   }
@@ -156,15 +158,15 @@ export class CopyIndex {
     return this.#lookups.isLive(nodeId);
   }
 
-  #place({ nodeId, state }: Copy): number {
+  #place({ nodeId, state }: Instance): number {
     return placeOf(state.rank, this.#lookups.rank(nodeId));
   }
 
-  /** Returns the reason why the copy on node `nodeId` must end in favor of the highest-ranked live copy, for messages. */
+  /** Returns the reason why the instance on node `nodeId` must end in favor of the highest-ranked live instance, for messages. */
   whyFirst(id: string, nodeId: string): string {
     const live = this.live(id);
     const [first] = live;
-    const other = live.find((copy) => copy.nodeId === nodeId)!;
+    const other = live.find((instance) => instance.nodeId === nodeId)!;
     if (compareGenerations(first, other) > 0) {
       return "the instance there ran or was started on the majority's side of the cluster";
     }
@@ -183,65 +185,65 @@ export class CopyIndex {
     this.#lookups.refresh(nodeId);
   }
 
-  /** Returns the copies on live nodes that still have to be stopped because the workload has a tombstone. */
-  forbidden(id: string): readonly Copy[] {
+  /** Returns the instances on live nodes that still have to be stopped because the workload has a tombstone. */
+  forbidden(id: string): readonly Instance[] {
     if (!this.#lookups.isStopped(id)) return NONE;
-    return (this.#copies.get(id) ?? NONE).filter((copy) => this.#isUp(copy));
+    return (this.#instances.get(id) ?? NONE).filter((instance) => this.#isUp(instance));
   }
 
-  #isUp({ nodeId, state }: Copy): boolean {
+  #isUp({ nodeId, state }: Instance): boolean {
     return state.status !== "stopping" && this.#lookups.isLive(nodeId);
   }
 }
 
-const NONE: readonly Copy[] = [];
+const NONE: readonly Instance[] = [];
 
-/** A local copy that must end because another one ranks higher. */
-export interface LostCopy {
+/** A local instance that must end because another one ranks higher. */
+export interface LostInstance {
   id: string;
-  /** Id of the node with the higher-ranked copy. */
+  /** Id of the node with the higher-ranked instance. */
   winner: string;
-  /** Reason why the other copy ranks higher, for messages. */
+  /** Reason why the other instance ranks higher, for messages. */
   reason: string;
 }
 
 /** Interval at which this node checks whether another one has confirmed its state, milliseconds. */
 const CONFIRM_MS = 250;
 
-interface LosingCopy {
+interface LosingInstance {
   winner: string;
   generation: bigint;
-  /** Time since which the higher-ranked copy has been running or completed; undefined while it is neither. */
+  /** Time since which the higher-ranked instance has been running or completed; undefined while it is neither. */
   runningMs: number | undefined;
   endedMs: number | undefined;
-  /** Time until which the other node can confirm that it still has the higher-ranked copy. */
+  /** Time until which the other node can confirm that it still has the higher-ranked instance. */
   confirmMs?: number;
 }
 
 /**
- * Detects local copies that must end because a copy on another node ranks higher. A local copy ends only after the same
- * higher-ranked copy has been running for {@linkcode DUPLICATE_HOLD_MS}. This prevents two copies from ending in favor of each
+ * Detects local instances that must end because an instance on another node ranks higher. A local instance ends only after the same
+ * higher-ranked instance has been running for {@linkcode DUPLICATE_HOLD_MS}. This prevents two instances from ending in favor of each
  * other.
  */
 export class DuplicateWatch {
   readonly #selfId: string;
-  readonly #copies: CopyIndex;
-  readonly #lost = new Map<string, LosingCopy>();
+  readonly #instances: InstanceIndex;
+  readonly #lost = new Map<string, LosingInstance>();
   readonly #deadline = new NextDeadline(() => this.#nextMs());
 
-  constructor(options: { selfId: string; copies: CopyIndex }) {
+  constructor(options: { selfId: string; instances: InstanceIndex }) {
     this.#selfId = options.selfId;
-    this.#copies = options.copies;
+    this.#instances = options.instances;
   }
 
-  /** Number of local copies that must end because a copy on another node ranks higher. */
+  /** Number of local instances that must end because an instance on another node ranks higher. */
   get size(): number {
     return this.#lost.size;
   }
 
-  /** Re-evaluates a workload after a change of its copies or their nodes. */
+  /** Re-evaluates a workload after a change of its instances or their nodes. */
   check(id: string, nowMs: number): void {
-    const live = this.#copies.live(id);
+    const live = this.#instances.live(id);
     const winner = live[0];
     this.#deadline.changed();
     const isLocalLost = live.length > 1 && winner.nodeId !== this.#selfId &&
@@ -258,21 +260,21 @@ export class DuplicateWatch {
     else known.runningMs ??= runningMs;
   }
 
-  /** Returns the local copies that must end now. A copy that still exists after {@linkcode END_AGAIN_MS} is returned again. */
-  due(nowMs: number): LostCopy[] {
-    const due: LostCopy[] = [];
+  /** Returns the local instances that must end now. An instance that still exists after {@linkcode END_AGAIN_MS} is returned again. */
+  due(nowMs: number): LostInstance[] {
+    const due: LostInstance[] = [];
     if (nowMs < this.nextMs()) return due;
     this.#deadline.changed();
     for (const [id, lost] of this.#lost) {
       if (this.#dueMs(lost) > nowMs) continue;
-      // The known state may be outdated: the other node may have ended its copy in favor of this one, and then lost the connection.
-      if (!this.#copies.isCurrent(lost.winner, lost.runningMs! + DUPLICATE_HOLD_MS)) {
+      // The known state may be outdated: the other node may have ended its instance in favor of this one, and then lost the connection.
+      if (!this.#instances.isCurrent(lost.winner, lost.runningMs! + DUPLICATE_HOLD_MS)) {
         lost.confirmMs = nowMs + CONFIRM_MS;
-        this.#copies.refresh(lost.winner);
+        this.#instances.refresh(lost.winner);
         continue;
       }
       lost.endedMs = nowMs;
-      due.push({ id, winner: lost.winner, reason: this.#copies.whyFirst(id, this.#selfId) });
+      due.push({ id, winner: lost.winner, reason: this.#instances.whyFirst(id, this.#selfId) });
     }
     return due;
   }
@@ -288,7 +290,7 @@ export class DuplicateWatch {
     return next;
   }
 
-  #dueMs({ runningMs, endedMs, confirmMs }: LosingCopy): number {
+  #dueMs({ runningMs, endedMs, confirmMs }: LosingInstance): number {
     if (runningMs === undefined) return Infinity;
     return Math.max(
       runningMs + DUPLICATE_HOLD_MS,
@@ -300,14 +302,14 @@ export class DuplicateWatch {
 
 /** Index of the replicas of each application. */
 export class ReplicaIndex {
-  readonly #copies: CopyIndex;
+  readonly #instances: InstanceIndex;
   readonly #ids = new Map<string, Set<string>>();
   /** Name of each replica's application, by workload id. */
   readonly #applications = new Map<string, string>();
   readonly #changed = new Set<string>();
 
-  constructor(copies: CopyIndex) {
-    this.#copies = copies;
+  constructor(instances: InstanceIndex) {
+    this.#instances = instances;
   }
 
   /** Number of replicas of all applications. */
@@ -315,11 +317,11 @@ export class ReplicaIndex {
     return this.#applications.size;
   }
 
-  /** Re-evaluates a workload after a change of its copies or their nodes. */
+  /** Re-evaluates a workload after a change of its instances or their nodes. */
   touch(id: string): void {
     const before = this.#applications.get(id);
-    const [copy] = this.#copies.of(id);
-    const after = copy?.state.sourceRequest?.replica?.application;
+    const [instance] = this.#instances.of(id);
+    const after = instance?.state.sourceRequest?.replica?.application;
     if (before !== undefined) this.#changed.add(before);
     if (before === after) return;
     if (before !== undefined) this.#remove(id, before);

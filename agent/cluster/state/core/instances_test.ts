@@ -1,20 +1,20 @@
 import assert from "node:assert/strict";
 import { seededRandom } from "../../../../gossip/random.ts";
 import { Rank } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Copy, CopyIndex, DuplicateWatch } from "./instances.ts";
+import { DuplicateWatch, type Instance, InstanceIndex } from "./instances.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 import { workload } from "./testing.ts";
 
-const copy = (nodeId: string, generation: bigint, status = "running") => {
+const instance = (nodeId: string, generation: bigint, status = "running") => {
   return { nodeId, state: workload("w", { generation, status }) };
 };
 
 /**
- * Asserts that copies are ranked in this order, regardless of the order of the input. `ranks` are those
+ * Asserts that instances are ranked in this order, regardless of the order of the input. `ranks` are those
  * of the nodes; MAJORITY by default.
  */
-function assertRanked(ordered: readonly Copy[], ranks: { [nodeId: string]: Rank } = {}): void {
-  const index = new CopyIndex({
+function assertRanked(ordered: readonly Instance[], ranks: { [nodeId: string]: Rank } = {}): void {
+  const index = new InstanceIndex({
     isLive: () => true,
     isStopped: () => false,
     isCurrent: () => true,
@@ -27,42 +27,49 @@ function assertRanked(ordered: readonly Copy[], ranks: { [nodeId: string]: Rank 
   }
 }
 
-Deno.test("rule 3c: copies rank by generation, then running ones, then the lowest node id", () => {
+Deno.test("rule 3c: instances rank by generation, then running ones, then the lowest node id", () => {
   assertRanked([
-    copy("z", 3n, "backing-off"),
-    copy("b", 2n),
-    copy("c", 2n),
-    copy("a", 2n, "starting"),
-    copy("a", 1n),
+    instance("z", 3n, "backing-off"),
+    instance("b", 2n),
+    instance("c", 2n),
+    instance("a", 2n, "starting"),
+    instance("a", 1n),
   ]);
 });
 
-Deno.test("rule 3c: a copy that ran or was started with a majority beats all others", () => {
+Deno.test("rule 3c: an instance that ran or was started with a majority beats all others", () => {
   const { MAJORITY, MINORITY, RESUMED } = Rank;
-  const rank = (nodeId: string, generation: bigint, rank: Rank): Copy => {
+  const rank = (nodeId: string, generation: bigint, rank: Rank): Instance => {
     return { nodeId, state: workload("w", { generation, rank }) };
   };
   const ordered = [
     rank("cut-off", 3n, MAJORITY), // started after the node had regained the majority
-    copy("whole", 1n),
-    copy("cut-off", 5n),
+    instance("whole", 1n),
+    instance("cut-off", 5n),
     rank("cut-off", 9n, MINORITY),
     rank("rebooted", 10n, RESUMED),
   ];
   assertRanked(ordered, { "cut-off": MINORITY });
 });
 
-Deno.test("copies are live if their node is reachable and they are not being stopped", () => {
+Deno.test("instances are live if their node is reachable and they are not being stopped", () => {
   const live = new Set(["a", "b", "c"]);
   let isStopped = false;
-  const index = new CopyIndex({
+  const index = new InstanceIndex({
     isLive: (nodeId) => live.has(nodeId),
     isStopped: () => isStopped,
     isCurrent: () => true,
     refresh() {},
     rank: () => Rank.MAJORITY,
   });
-  for (const { nodeId, state } of [copy("a", 1n), copy("b", 2n), copy("c", 3n, "stopping"), copy("d", 4n)]) {
+  for (
+    const { nodeId, state } of [
+      instance("a", 1n),
+      instance("b", 2n),
+      instance("c", 3n, "stopping"),
+      instance("d", 4n),
+    ]
+  ) {
     index.set("w", nodeId, state);
   }
   assert.deepEqual(index.live("w").map(({ nodeId }) => nodeId), ["b", "a"]);
@@ -78,14 +85,14 @@ Deno.test("copies are live if their node is reachable and they are not being sto
 });
 
 function watched() {
-  const index = new CopyIndex({
+  const index = new InstanceIndex({
     isLive: () => true,
     isStopped: () => false,
     isCurrent: () => true,
     refresh() {},
     rank: () => Rank.MAJORITY,
   });
-  const watch = new DuplicateWatch({ selfId: "self", copies: index });
+  const watch = new DuplicateWatch({ selfId: "self", instances: index });
   const set = (nodeId: string, generation: bigint, nowMs: number, status = "running") => {
     index.set("w", nodeId, workload("w", { generation, status }));
     watch.check("w", nowMs);
@@ -102,7 +109,7 @@ Deno.test("the loser ends when the winner has completed, not when it has failed"
   assert.deepEqual(watch.due(DUPLICATE_HOLD_MS).map(({ winner }) => winner), ["other"]);
 });
 
-Deno.test("the losing copy ends only after the winner has been running for a while", () => {
+Deno.test("the losing instance ends only after the winner has been running for a while", () => {
   const { watch, set } = watched();
   set("self", 1n, 0);
   set("other", 2n, 0, "starting");
@@ -130,16 +137,16 @@ Deno.test("a change of the winner restarts the wait", () => {
   assert.equal(watch.size, 0);
 });
 
-Deno.test("rule 3c: of two equal copies exactly one node ends its own", () => {
+Deno.test("rule 3c: of two equal instances exactly one node ends its own", () => {
   const ends = ["a", "b"].map((selfId) => {
-    const index = new CopyIndex({
+    const index = new InstanceIndex({
       isLive: () => true,
       isStopped: () => false,
       isCurrent: () => true,
       refresh() {},
       rank: () => Rank.MAJORITY,
     });
-    const watch = new DuplicateWatch({ selfId, copies: index });
+    const watch = new DuplicateWatch({ selfId, instances: index });
     for (const nodeId of ["a", "b"]) index.set("w", nodeId, workload("w"));
     watch.check("w", 0);
     return watch.due(DUPLICATE_HOLD_MS).length;

@@ -128,17 +128,17 @@ export const FETCH_ALL_MS = 60_000;
 export const FETCH_ALL_RETRY_MS = 2_000;
 
 /**
- * Delay before a duplicate copy of a workload ends, in milliseconds. The highest-ranked copy must be running throughout this time.
+ * Delay before a duplicate instance of a workload ends, in milliseconds. The highest-ranked instance must be running throughout this time.
  * Also the delay before a workload loses its name to an older workload with the same name.
  */
 export const DUPLICATE_HOLD_MS = 3_000;
 /**
- * Retry delay of the effects `end-duplicate`, `end-stopped` and `lose-name`, milliseconds. Each is repeated until the copy or name
+ * Retry delay of the effects `end-duplicate`, `end-stopped` and `lose-name`, milliseconds. Each is repeated until the instance or name
  * is gone.
  */
 export const END_AGAIN_MS = 10_000;
 /**
- * Base delay before a node republishes a tombstone, in milliseconds. This is necessary if another live node still has a copy of the
+ * Base delay before a node republishes a tombstone, in milliseconds. This is necessary if another live node still has an instance of the
  * stopped workload. The delay differs between nodes, so that usually only one of them republishes the tombstone.
  */
 export const TOMBSTONE_CONFLICT_MS = 5_000;

@@ -39,11 +39,11 @@ export function applyMembers(
   }
   const seen = byId(context, members);
   const change = applyEach(context, seen.values());
-  const { copies, table, selfId, tombstones, touched } = context;
+  const { instances, table, selfId, tombstones, touched } = context;
   for (const view of [...table.nodes.values()]) {
     if (seen.has(view.id)) continue;
     for (const id of table.forget(view.id)) {
-      copies.set(id, view.id, undefined);
+      instances.set(id, view.id, undefined);
       touched.add(id);
       if (tombstones.miss(id)) context.emit({ kind: "save-tombstones" });
     }
@@ -86,7 +86,7 @@ function applyEach(context: CoreContext, members: Iterable<ClusterMember>): Memb
     if (isMoved && life !== "live") {
       change.disappeared.push(view);
       const ids = [...view.state?.workloads.keys() ?? []];
-      // Stored, because this node may restart before a workload is stopped, and then knows nothing of the copy.
+      // Stored, because this node may restart before a workload is stopped, and then knows nothing of the instance.
       if (ids.filter((id) => tombstones.expectReturn(id)).length > 0) {
         context.emit({ kind: "save-tombstones" });
       }

@@ -1,4 +1,4 @@
-import type { CopyIndex } from "./instances.ts";
+import type { InstanceIndex } from "./instances.ts";
 import { NextDeadline } from "./next_deadline.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 
@@ -15,16 +15,16 @@ interface LostName {
  */
 export class NameWatch {
   readonly #selfId: string;
-  readonly #copies: CopyIndex;
+  readonly #instances: InstanceIndex;
   readonly #idsOf = new Map<string, Set<string>>();
   readonly #nameOf = new Map<string, string>();
   /** Workloads of this node that must lose their name. */
   readonly #lost = new Map<string, LostName>();
   readonly #deadline = new NextDeadline(() => this.#nextMs());
 
-  constructor(options: { selfId: string; copies: CopyIndex }) {
+  constructor(options: { selfId: string; instances: InstanceIndex }) {
     this.#selfId = options.selfId;
-    this.#copies = options.copies;
+    this.#instances = options.instances;
   }
 
   /** Number of this node's workloads that must lose their name. */
@@ -32,10 +32,10 @@ export class NameWatch {
     return this.#lost.size;
   }
 
-  /** Re-evaluates the name of a workload after a change of its copies or their nodes. */
+  /** Re-evaluates the name of a workload after a change of its instances or their nodes. */
   check(id: string, nowMs: number): void {
     const before = this.#nameOf.get(id);
-    const now = this.#copies.live(id)[0]?.state.sourceRequest?.name || undefined;
+    const now = this.#instances.live(id)[0]?.state.sourceRequest?.name || undefined;
     if (before !== now) {
       this.#move(id, before, now);
       if (before !== undefined) this.#judge(before, nowMs);
@@ -84,7 +84,7 @@ export class NameWatch {
     const winner = ids.size === 1 ? undefined : this.#oldest(ids);
     for (const id of ids) {
       const isLost = winner !== undefined && id !== winner &&
-        this.#copies.live(id).some(({ nodeId }) => nodeId === this.#selfId);
+        this.#instances.live(id).some(({ nodeId }) => nodeId === this.#selfId);
       if (!isLost) this.#forget(id);
       else if (this.#lost.get(id)?.winner !== winner) {
         this.#lost.set(id, { winner, dueMs: nowMs + DUPLICATE_HOLD_MS });
@@ -96,7 +96,7 @@ export class NameWatch {
   #oldest(ids: Iterable<string>): string {
     const aged = Array.from(
       ids,
-      (id) => ({ id, createdAtMs: this.#copies.live(id)[0]?.state.createdAtMs ?? 0n }),
+      (id) => ({ id, createdAtMs: this.#instances.live(id)[0]?.state.createdAtMs ?? 0n }),
     );
     return aged.reduce((a, b) => {
       if (a.createdAtMs !== b.createdAtMs) return a.createdAtMs < b.createdAtMs ? a : b;

@@ -1,6 +1,6 @@
 import { isDeepStrictEqual } from "node:util";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type Copy, type CopyIndex, isHealthy, isRunning } from "./instances.ts";
+import { type Instance, type InstanceIndex, isHealthy, isRunning } from "./instances.ts";
 import type { Serving } from "./service_plan.ts";
 
 /** A workload that belongs to at least one private network. It is plain JSON. */
@@ -27,16 +27,16 @@ export interface NetworkMember {
   role: "selected" | "standby" | "removed";
   /** Milliseconds since the epoch. */
   createdAtMs: number;
-  /** Highest rank first. */
-  copies: readonly MemberCopy[];
+  /** Highest rank first. Stored as `copies` for the next agent, so the name must stay. */
+  copies: readonly MemberInstance[];
 }
 
-/** A node's copy of a {@linkcode NetworkMember}. */
-export interface MemberCopy {
+/** A node's instance of a {@linkcode NetworkMember}. */
+export interface MemberInstance {
   nodeId: string;
   /** Address of the container as the node has published it, not validated; empty if there is none. */
   address: string;
-  /** A copy is ready if it sleeps, or runs and passes its health check. */
+  /** An instance is ready if it sleeps, or runs and passes its health check. */
   status: "ready" | "running" | "down" | "stopping";
   /** Whether the node's agent is reachable. Containers keep running without it. */
   isLive: boolean;
@@ -50,22 +50,22 @@ type PlannedMember = Omit<NetworkMember, "role">;
  */
 export class NetworkPlan {
   readonly #selfId: string;
-  readonly #copies: CopyIndex;
+  readonly #instances: InstanceIndex;
   readonly #serving: Serving;
   readonly #members = new Map<string, PlannedMember>();
   readonly #byNetwork = new Map<string, Set<PlannedMember>>();
-  /** Members with a copy on this node, by network. */
+  /** Members with an instance on this node, by network. */
   readonly #local = new Map<string, Set<PlannedMember>>();
   readonly #touched = new Set<string>();
   #isChanged = false;
 
-  constructor(options: { selfId: string; copies: CopyIndex; serving: Serving }) {
+  constructor(options: { selfId: string; instances: InstanceIndex; serving: Serving }) {
     this.#selfId = options.selfId;
-    this.#copies = options.copies;
+    this.#instances = options.instances;
     this.#serving = options.serving;
   }
 
-  /** Marks a workload for re-evaluation after a change of its copies or their nodes. */
+  /** Marks a workload for re-evaluation after a change of its instances or their nodes. */
   touch(id: string): void {
     this.#touched.add(id);
   }
@@ -126,8 +126,8 @@ export class NetworkPlan {
   }
 
   #plan(id: string): PlannedMember | undefined {
-    const copies = this.#copies.ranked(this.#copies.of(id));
-    const state = (this.#copies.live(id)[0] ?? copies[0])?.state;
+    const instances = this.#instances.ranked(this.#instances.of(id));
+    const state = (this.#instances.live(id)[0] ?? instances[0])?.state;
     const request = state?.sourceRequest;
     if (request === undefined || request.networks.length === 0) return undefined;
     const { name, networks, replica } = request;
@@ -143,14 +143,14 @@ export class NetworkPlan {
       owner: replica !== undefined ? `${application}/${service}` : name === "" ? id : `${name}/${name}`,
       slot,
       createdAtMs: Number(state.createdAtMs),
-      copies: copies.map(({ nodeId, state }) => (
-        { nodeId, address: state.address, status: statusOf(state), isLive: this.#copies.isLive(nodeId) }
+      copies: instances.map(({ nodeId, state }) => (
+        { nodeId, address: state.address, status: statusOf(state), isLive: this.#instances.isLive(nodeId) }
       )),
     };
   }
 }
 
-function statusOf(state: Copy["state"]): MemberCopy["status"] {
+function statusOf(state: Instance["state"]): MemberInstance["status"] {
   if (isRunning(state)) return isHealthy(state) ? "ready" : "running";
   return state.status === "stopping" ? "stopping" : "down";
 }

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { Rank, ReplicaSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { CopyIndex } from "./instances.ts";
+import { InstanceIndex } from "./instances.ts";
 import { NetworkPlan } from "./network_plan.ts";
 import { Serving } from "./service_plan.ts";
 import { servingRevision, spawnRequest, workload } from "./testing.ts";
@@ -9,25 +9,25 @@ import { servingRevision, spawnRequest, workload } from "./testing.ts";
 function planned() {
   const dead = new Set<string>();
   const serving = new Serving();
-  const copies = new CopyIndex({
+  const instances = new InstanceIndex({
     isLive: (nodeId) => !dead.has(nodeId),
     isStopped: () => false,
     isCurrent: () => true,
     refresh() {},
     rank: () => Rank.MAJORITY,
   });
-  return { dead, copies, serving, plan: new NetworkPlan({ selfId: "self", copies, serving }) };
+  return { dead, instances, serving, plan: new NetworkPlan({ selfId: "self", instances, serving }) };
 }
 
-Deno.test("members of private networks are planned with all their copies, also on unreachable nodes", () => {
-  const { dead, copies, plan } = planned();
+Deno.test("members of private networks are planned with all their instances, also on unreachable nodes", () => {
+  const { dead, instances, plan } = planned();
   const set = (nodeId: string, state: Parameters<typeof workload>[1]) => {
     const sourceRequest = spawnRequest({ name: "db", hostname: "Main", networks: ["shop"] });
-    copies.set("w", nodeId, workload("w", { sourceRequest, ...state }));
+    instances.set("w", nodeId, workload("w", { sourceRequest, ...state }));
     plan.touch("w");
     return plan.update();
   };
-  copies.set("other", "self", workload("other"));
+  instances.set("other", "self", workload("other"));
   plan.touch("other");
   assert.equal(plan.update(), false, "it is in no network");
   assert.equal(
@@ -46,18 +46,18 @@ Deno.test("members of private networks are planned with all their copies, also o
     { nodeId: "n1", address: "10.48.1.2", status: "ready", isLive: false },
     { nodeId: "self", address: "10.48.0.2", status: "running", isLive: true },
   ]);
-  copies.set("w", "self", undefined);
+  instances.set("w", "self", undefined);
   plan.touch("w");
   assert.equal(plan.update(), true);
   assert.deepEqual(plan.list(), []);
 });
 
 Deno.test("replicas have the names of their service, and the role that the rollout gives them", () => {
-  const { copies, plan, serving } = planned();
+  const { instances, plan, serving } = planned();
   const replica = create(ReplicaSchema, { application: "shop", service: "DB" });
   const sourceRequest = spawnRequest({ networks: ["shop_default"], aliases: ["postgres", "db"], replica });
   for (const id of ["old", "next"]) {
-    copies.set(id, "self", workload(id, { sourceRequest }));
+    instances.set(id, "self", workload(id, { sourceRequest }));
     plan.touch(id);
   }
   const roles = () => plan.list().map(({ role }) => role);
@@ -77,10 +77,10 @@ Deno.test("replicas have the names of their service, and the role that the rollo
 
 Deno.test("a new workload costs a node the same work among 4,000 nodes as among 40", () => {
   const work = (nodes: number) => {
-    const { copies, plan, serving } = planned();
+    const { instances, plan, serving } = planned();
     const add = (id: string, { nodeId, application }: { nodeId: string; application: string }) => {
       const replica = create(ReplicaSchema, { application, service: id });
-      copies.set(
+      instances.set(
         id,
         nodeId,
         workload(id, { sourceRequest: spawnRequest({ networks: [application], replica }) }),
@@ -93,8 +93,8 @@ Deno.test("a new workload costs a node the same work among 4,000 nodes as among 
       add(`w${i}`, { nodeId: i === 0 ? "self" : `n${i}`, application: `a${i >> 2}` });
     }
     let lookups = 0;
-    const [of, has] = [copies.of.bind(copies), serving.has.bind(serving)];
-    copies.of = (id) => (lookups++, of(id));
+    const [of, has] = [instances.of.bind(instances), serving.has.bind(serving)];
+    instances.of = (id) => (lookups++, of(id));
     serving.has = (application, id) => (lookups++, has(application, id));
     const listed = ["a5", "a0"].map((application) =>
       add(`new-${application}`, { nodeId: "n9", application })

@@ -68,9 +68,9 @@ export class OriginalStates {
    * the workload counts as stopped.
    */
   stopAsked(id: string): void {
-    const { nowMs, copies, table } = this.#context;
-    const copy = copies.of(id).find(({ nodeId }) => table.get(nodeId)?.kind === "foreign");
-    if (copy !== undefined) this.#stopping.set(id, { nodeId: copy.nodeId, sinceMs: nowMs });
+    const { nowMs, instances, table } = this.#context;
+    const instance = instances.of(id).find(({ nodeId }) => table.get(nodeId)?.kind === "foreign");
+    if (instance !== undefined) this.#stopping.set(id, { nodeId: instance.nodeId, sinceMs: nowMs });
   }
 
   #endStopped(): void {

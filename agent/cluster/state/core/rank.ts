@@ -5,10 +5,10 @@ import {
   type WorkloadState,
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type CopyIndex, isRunning, type OtherCopy } from "./instances.ts";
+import { type InstanceIndex, isRunning, type OtherInstance } from "./instances.ts";
 import { QUORUM_REGAINED_MS } from "./limits.ts";
 
-/** Interval at which this node checks whether other nodes still have copies of its workloads, milliseconds. */
+/** Interval at which this node checks whether other nodes still have instances of its workloads, milliseconds. */
 const SETTLE_RETRY_MS = 5_000;
 
 /**
@@ -38,18 +38,18 @@ interface Mark {
 }
 
 /**
- * Determines the rank that this node publishes for itself and its copies. If a workload has several
- * copies, the one with the highest rank survives.
+ * Determines the rank that this node publishes for itself and its instances. If a workload has several
+ * instances, the one with the highest rank survives.
  *
  * After a loss of the majority, the node publishes `MINORITY`. It publishes `MAJORITY` again once it has had a majority for
- * {@linkcode QUORUM_REGAINED_MS} and no other live node has a copy of its workloads.
+ * {@linkcode QUORUM_REGAINED_MS} and no other live node has an instance of its workloads.
  */
 export class OwnRank {
   readonly #startedMs: number;
   readonly #selfId: string;
   readonly #isOnlyMember: () => boolean;
-  readonly #copies: Pick<CopyIndex, "other" | "live">;
-  /** Ranks of individual copies on this node, by workload id. They override the rank of the node. */
+  readonly #instances: Pick<InstanceIndex, "other" | "live">;
+  /** Ranks of individual instances on this node, by workload id. They override the rank of the node. */
   readonly #marks = new Map<string, Mark>();
   /**
    * Time at which each workload of this node was rescheduled from a failed node, by workload id; undefined for workloads that were
@@ -78,12 +78,12 @@ export class OwnRank {
     isJoining: boolean;
     /** Reports whether all other members were revoked. */
     isOnlyMember?: () => boolean;
-    copies: Pick<CopyIndex, "other" | "live">;
+    instances: Pick<InstanceIndex, "other" | "live">;
   }) {
     this.#startedMs = options.startedMs;
     this.#selfId = options.selfId;
     this.#isOnlyMember = options.isOnlyMember ?? (() => false);
-    this.#copies = options.copies;
+    this.#instances = options.instances;
     this.#isAlone = this.#isMinority = options.isJoining;
   }
 
@@ -133,7 +133,7 @@ export class OwnRank {
       const { id } = workload;
       ids.add(id);
       if (this.#replacedMs.has(id)) continue;
-      const other = isFirst ? undefined : this.#copies.other(id, this.#selfId);
+      const other = isFirst ? undefined : this.#instances.other(id, this.#selfId);
       this.#replacedMs.set(id, other?.isLive === false ? nowMs : undefined);
       const rank = isFirst ? this.#found(workload) : this.#placed(other);
       if (rank !== Rank.UNSPECIFIED) this.#mark(id, rank, nowMs);
@@ -147,8 +147,8 @@ export class OwnRank {
   }
 
   /**
-   * Resets ranks that are no longer needed to choose between copies. A copy's rank is reset once no other live node has a
-   * copy of the workload. The node's own rank is reset once this applies to all its workloads. Reports whether the published
+   * Resets ranks that are no longer needed to choose between instances. An instance's rank is reset once no other live node has an
+   * instance of the workload. The node's own rank is reset once this applies to all its workloads. Reports whether the published
    * state has changed.
    */
   settle(nowMs: number): boolean {
@@ -177,17 +177,17 @@ export class OwnRank {
     return Math.max(next, this.#retryMs);
   }
 
-  /** Returns the rank of a copy that an earlier run of the agent has started on this node. */
+  /** Returns the rank of an instance that an earlier run of the agent has started on this node. */
   #found(workload: WorkloadState): Rank {
     const ranOn = isRunning(workload) && Number(workload.startedAtMs) < this.#startedMs;
     return ranOn || this.rank === Rank.MAJORITY ? Rank.UNSPECIFIED : Rank.RESUMED;
   }
 
   /**
-   * Returns the rank of a copy that this run of the agent has started. If the workload was moved from a live node, the new copy
-   * counts as started with a majority, so that it does not rank below the old copy.
+   * Returns the rank of an instance that this run of the agent has started. If the workload was moved from a live node, the new instance
+   * counts as started with a majority, so that it does not rank below the old instance.
    */
-  #placed(other: OtherCopy | undefined): Rank {
+  #placed(other: OtherInstance | undefined): Rank {
     if (other?.isLive === false && this.#isMinority) return Rank.MINORITY;
     const isMoved = other?.isLive === true && (other.place === 1 || !this.#isMinority);
     return isMoved || (!this.#isMinority && this.#regainedMs !== undefined)
@@ -195,9 +195,9 @@ export class OwnRank {
       : Rank.UNSPECIFIED;
   }
 
-  /** Reports whether another live node has a copy of a workload as well. */
+  /** Reports whether another live node has an instance of a workload as well. */
   #hasRival(id: string): boolean {
-    return this.#copies.live(id).some(({ nodeId }) => nodeId !== this.#selfId);
+    return this.#instances.live(id).some(({ nodeId }) => nodeId !== this.#selfId);
   }
 
   #mark(id: string, rank: Rank, sinceMs: number): void {

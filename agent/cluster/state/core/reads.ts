@@ -25,8 +25,8 @@ export interface NodeSummary {
   isVerified: boolean;
 }
 
-/** A copy of a workload, with the name and reachability of its node. */
-export interface ListedCopy {
+/** An instance of a workload, with the name and reachability of its node. */
+export interface ListedInstance {
   nodeId: string;
   nodeName: string;
   isSelf: boolean;
@@ -37,8 +37,8 @@ export interface ListedCopy {
 
 /** Result of a search by id, name or id prefix. */
 export type Found =
-  /** The workload's id and all of its copies, highest-ranked first. */
-  | { kind: "found"; id: string; copies: readonly ListedCopy[] }
+  /** The workload's id and all of its instances, highest-ranked first. */
+  | { kind: "found"; id: string; instances: readonly ListedInstance[] }
   | { kind: "ambiguous"; ids: readonly string[] }
   | { kind: "none" };
 
@@ -57,7 +57,7 @@ export class Reads {
 
   /** Returns all nodes, this one first. */
   nodes(selfMember: ClusterMember | undefined): NodeSummary[] {
-    const { copies, table, own } = this.#context;
+    const { instances, table, own } = this.#context;
     const self: NodeSummary = {
       ...this.#self,
       isSelf: true,
@@ -79,7 +79,7 @@ export class Reads {
       get workloads() {
         let count = 0;
         for (const workload of state?.workloads.keys() ?? []) {
-          if (copies.of(workload).some(({ nodeId }) => nodeId === id)) count++;
+          if (instances.of(workload).some(({ nodeId }) => nodeId === id)) count++;
         }
         return count;
       },
@@ -106,24 +106,26 @@ export class Reads {
     return { incarnation, version, root: stateRoot(headerDigest(header), workloads) };
   }
 
-  /** Returns the first of each workload's {@linkcode copies}, oldest workload first. */
-  list(): ListedCopy[] {
-    const listed: ListedCopy[] = [];
-    for (const id of this.#context.copies.ids()) listed.push(...this.copies(id).slice(0, 1));
+  /** Returns the first of each workload's {@linkcode instances}, oldest workload first. */
+  list(): ListedInstance[] {
+    const listed: ListedInstance[] = [];
+    for (const id of this.#context.instances.ids()) listed.push(...this.instances(id).slice(0, 1));
     return listed.sort((a, b) => compareAge(a.workload, b.workload));
   }
 
   /**
-   * Returns all copies of a workload, sorted by these criteria: copies on live nodes first, then copies that are not being stopped,
+   * Returns all instances of a workload, sorted by these criteria: instances on live nodes first, then instances that are not being stopped,
    * then those that are not left from a failed move, then the highest rank.
    */
-  copies(id: string): ListedCopy[] {
-    const { copies } = this.#context;
-    const listed = copies.ranked(copies.of(id)).map((copy) => this.#listed(copy.nodeId, copy.state));
+  instances(id: string): ListedInstance[] {
+    const { instances } = this.#context;
+    const listed = instances.ranked(instances.of(id)).map((instance) =>
+      this.#listed(instance.nodeId, instance.state)
+    );
     if (listed.length < 2) return listed;
-    // After a failed move, the target's copy counts as starting until it learns that the source has restarted the workload. It ranks
+    // After a failed move, the target's instance counts as starting until it learns that the source has restarted the workload. It ranks
     // higher if the source was down.
-    const isAbandoned = ({ workload: { status, generation } }: ListedCopy) =>
+    const isAbandoned = ({ workload: { status, generation } }: ListedInstance) =>
       status === "starting" &&
       listed.some(({ isLive, workload }) =>
         isLive && isRunning(workload) && workload.generation >= generation
@@ -137,45 +139,45 @@ export class Reads {
 
   /** Finds a workload by id, name or unique id prefix, in this order. */
   find(text: string): Found {
-    const { copies } = this.#context;
-    const exact = this.copies(text);
-    if (exact.length > 0) return { kind: "found", id: text, copies: exact };
+    const { instances } = this.#context;
+    const exact = this.instances(text);
+    if (exact.length > 0) return { kind: "found", id: text, instances: exact };
     if (text === "") return { kind: "none" };
     const named: string[] = [];
     const prefixed: string[] = [];
-    for (const id of copies.ids()) {
-      if (copies.of(id).some(({ state }) => state.sourceRequest?.name === text)) named.push(id);
+    for (const id of instances.ids()) {
+      if (instances.of(id).some(({ state }) => state.sourceRequest?.name === text)) named.push(id);
       else if (id.startsWith(text)) prefixed.push(id);
     }
     const ids = named.length > 0 ? this.#preferLive(named) : prefixed;
     if (ids.length === 0) return { kind: "none" };
-    if (ids.length === 1) return { kind: "found", id: ids[0], copies: this.copies(ids[0]) };
+    if (ids.length === 1) return { kind: "found", id: ids[0], instances: this.instances(ids[0]) };
     return { kind: "ambiguous", ids: ids.sort().slice(0, MAX_AMBIGUOUS) };
   }
 
   /**
-   * Returns the highest-ranked copy of the workload with this name, even if its node is unreachable. If several workloads have the
+   * Returns the highest-ranked instance of the workload with this name, even if its node is unreachable. If several workloads have the
    * name, returns the oldest.
    */
-  named(name: string): ListedCopy | undefined {
-    const { copies } = this.#context;
-    let oldest: ListedCopy | undefined;
-    for (const id of copies.ids()) {
-      if (!copies.of(id).some(({ state }) => state.sourceRequest?.name === name)) continue;
-      const copy: ListedCopy | undefined = this.copies(id)[0];
-      if (copy?.workload.sourceRequest?.name !== name) continue;
-      if (oldest === undefined || compareAge(copy.workload, oldest.workload) < 0) oldest = copy;
+  named(name: string): ListedInstance | undefined {
+    const { instances } = this.#context;
+    let oldest: ListedInstance | undefined;
+    for (const id of instances.ids()) {
+      if (!instances.of(id).some(({ state }) => state.sourceRequest?.name === name)) continue;
+      const instance: ListedInstance | undefined = this.instances(id)[0];
+      if (instance?.workload.sourceRequest?.name !== name) continue;
+      if (oldest === undefined || compareAge(instance.workload, oldest.workload) < 0) oldest = instance;
     }
     return oldest;
   }
 
-  /** Narrows an ambiguous name down to the workloads with a live copy. If there are none, returns all given workloads. */
+  /** Narrows an ambiguous name down to the workloads with a live instance. If there are none, returns all given workloads. */
   #preferLive(ids: string[]): string[] {
-    const live = ids.filter((id) => this.#context.copies.live(id).length > 0);
+    const live = ids.filter((id) => this.#context.instances.live(id).length > 0);
     return live.length > 0 ? live : ids;
   }
 
-  #listed(nodeId: string, workload: WorkloadState): ListedCopy {
+  #listed(nodeId: string, workload: WorkloadState): ListedInstance {
     if (nodeId === this.#self.id) {
       return { nodeId, nodeName: this.#self.name, isSelf: true, isLive: true, workload };
     }

@@ -14,14 +14,14 @@ import {
 import { NextDeadline } from "./next_deadline.ts";
 import type { Rendezvous } from "./rendezvous.ts";
 
-/** A workload that has no live copy because its node failed. */
+/** A workload that has no live instance because its node failed. */
 export interface LostWorkload {
   id: string;
   /** Id of the failed node that ran the workload. */
   from: string;
   /** Monotonic time at which the failure was detected, in milliseconds. */
   deadMs: number;
-  /** Highest generation of all known copies. */
+  /** Highest generation of all known instances. */
   generation: bigint;
   /** Grace period for the failed node to return before the workload is rescheduled, in milliseconds. Default: 0. */
   waitMs?: number;
@@ -29,7 +29,7 @@ export interface LostWorkload {
 
 /** Queries about the cluster that {@linkcode Rescheduler} depends on; implemented by `Failover`. */
 export interface RescheduleView {
-  /** Returns the workload if it has no live copy and must be rescheduled; undefined otherwise. */
+  /** Returns the workload if it has no live instance and must be rescheduled; undefined otherwise. */
   lost(id: string): LostWorkload | undefined;
   /** Reports whether this node has the complete spawn request of a workload. */
   canStart(id: string): boolean;
@@ -47,7 +47,7 @@ export type RescheduleAction =
 
 interface Case {
   /**
-   * Time since which the workload has had no live copy. Undefined once it has one again; the entry is then kept only for its
+   * Time since which the workload has had no live instance. Undefined once it has one again; the entry is then kept only for its
    * exponential backoff.
    */
   lostMs: number | undefined;
@@ -64,7 +64,7 @@ interface Case {
   /** Earliest time of the next attempt. */
   notBeforeMs: number;
   failures: number;
-  /** Attempt in progress: its start time, and the generation of the new copy. */
+  /** Attempt in progress: its start time, and the generation of the new instance. */
   under?: { sinceMs: number; generation: bigint };
   isReported: boolean;
 }
@@ -80,7 +80,7 @@ export interface ReschedulerOptions {
 
 /**
  * Decides which lost workloads this node reschedules, and when. All nodes rank the candidates for a workload
- * identically. The k-th candidate, counted from 0, starts the workload if there is no live copy after k
+ * identically. The k-th candidate, counted from 0, starts the workload if there is no live instance after k
  * takeover delays.
  */
 export class Rescheduler {
@@ -102,7 +102,7 @@ export class Rescheduler {
     return this.#underWay;
   }
 
-  /** Re-evaluates a workload after a change of its copies or the members. */
+  /** Re-evaluates a workload after a change of its instances or the members. */
   check(id: string, nowMs: number): void {
     const lost = this.#options.view.lost(id);
     const position = lost === undefined ? -1 : this.#position(id);
@@ -187,7 +187,7 @@ export class Rescheduler {
     this.#underWay--;
     const { nowMs } = result;
     if (result.ok) {
-      // The new copy's state is in flight; if it does not arrive, the workload is rescheduled again.
+      // The new instance's state is in flight; if it does not arrive, the workload is rescheduled again.
       each.failures = 0;
       each.notBeforeMs = nowMs + RESCHEDULE_APPEAR_MS;
     } else {

@@ -52,7 +52,7 @@ Deno.test("rule 4b: the first three candidates take over one after the other", (
   assert.equal(scene(order("w")[3], ["w"]).rescheduler.size, 0);
 });
 
-Deno.test("a workload with a live copy is not rescheduled", () => {
+Deno.test("a workload with a live instance is not rescheduled", () => {
   const { lost, rescheduler } = scene(order("w")[1], ["w"]);
   lost.clear();
   assert.deepEqual(rescheduler.due(60_000), []);
@@ -76,7 +76,7 @@ Deno.test("failed reschedulings are retried with backoff", () => {
   assert.ok(rescheduler.nextMs() - nowMs <= 3_000);
 });
 
-Deno.test("the backoff persists while a copy appears and fails again", () => {
+Deno.test("the backoff persists while an instance appears and fails again", () => {
   const { lost, rescheduler } = scene(order("w")[0], ["w"]);
   for (let i = 0; i < 8; i++) {
     const nowMs = rescheduler.nextMs();

@@ -3,7 +3,7 @@ import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/
 import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
 import type { ServedPort } from "../route_set.ts";
-import { type Copy, type CopyIndex, isHealthy, isServing, servesUnchecked } from "./instances.ts";
+import { type Instance, type InstanceIndex, isHealthy, isServing, servesUnchecked } from "./instances.ts";
 import {
   type PlannedReplica,
   type PlannedService,
@@ -40,7 +40,7 @@ export interface PlannedDestination {
 /** Route for requests to a workload: the nodes that serve it, and its proxy settings. */
 export interface PlannedRoute extends PlannedDestination {
   target: RouteTarget;
-  /** Fallback targets: the remaining healthy copies on live nodes, highest rank first. */
+  /** Fallback targets: the remaining healthy instances on live nodes, highest rank first. */
   fallbacks: readonly RouteTarget[];
   /** Whether the workload speaks HTTP/2. */
   isHttp2: boolean;
@@ -51,8 +51,8 @@ export interface PlannedRoute extends PlannedDestination {
 }
 
 /**
- * Outage of a workload on one of its host ports: no node has a copy that can receive requests. The fields describe the workload's
- * highest-ranked copy.
+ * Outage of a workload on one of its host ports: no node has an instance that can receive requests. The fields describe the workload's
+ * highest-ranked instance.
  */
 export interface PlannedOutage extends PlannedDestination {
   status: string;
@@ -72,7 +72,7 @@ interface PlannedPort {
   /** Milliseconds since the epoch. */
   createdAtMs: number;
   mapping: PublishedMapping;
-  /** Healthy copies, in order of preference: that of this node first, then by rank. */
+  /** Healthy instances, in order of preference: that of this node first, then by rank. */
   targets: ServedPort["targets"];
 }
 
@@ -89,12 +89,12 @@ const LOCAL: RouteTarget = { kind: "local" };
 const NOTHING: Plan = { routes: [], outages: [], published: [] };
 
 /**
- * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy copies on live nodes, with the local
- * copy first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}.
+ * Maintains the routes to all workloads of the cluster. The targets of a route are all healthy instances on live nodes, with the local
+ * instance first. {@linkcode update} re-evaluates only the workloads marked with {@linkcode touch}.
  */
 export class RoutePlan {
   readonly #selfId: string;
-  readonly #copies: CopyIndex;
+  readonly #instances: InstanceIndex;
   readonly #serving: Serving;
   readonly #plans = new Map<string, Plan>();
   /** Ids of the workloads with published ports. */
@@ -108,13 +108,13 @@ export class RoutePlan {
   #published: readonly ServedPort[] | undefined;
   #services: ServicePlan | undefined;
 
-  constructor(options: { selfId: string; copies: CopyIndex; serving: Serving }) {
+  constructor(options: { selfId: string; instances: InstanceIndex; serving: Serving }) {
     this.#selfId = options.selfId;
-    this.#copies = options.copies;
+    this.#instances = options.instances;
     this.#serving = options.serving;
   }
 
-  /** Marks a workload for re-evaluation after a change of its copies or their nodes. */
+  /** Marks a workload for re-evaluation after a change of its instances or their nodes. */
   touch(id: string): void {
     this.#touched.add(id);
   }
@@ -204,12 +204,12 @@ export class RoutePlan {
   }
 
   #plan(id: string): Plan {
-    const live = this.#copies.live(id);
+    const live = this.#instances.live(id);
     const serving = live.filter(({ state }) => isServing(state));
     const running = serving.length > 0 ? serving : live.filter(({ state }) => servesUnchecked(state));
     if (running.length > 0) return this.#route(id, running);
     const best = live[0] ??
-      this.#copies.ranked(this.#copies.of(id).filter(({ state }) => state.status !== "stopping"))[0];
+      this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0];
     if (best?.state.sourceRequest === undefined) return NOTHING;
     const { sourceRequest, createdAtMs, status, health, exitCode, restartAtMs } = best.state;
     const outages = destinations(id, sourceRequest, createdAtMs).map((destination) => ({
@@ -226,7 +226,7 @@ export class RoutePlan {
     return whole({ outages, routes: [], published, replica });
   }
 
-  #route(id: string, running: readonly Copy[]): Plan {
+  #route(id: string, running: readonly Instance[]): Plan {
     const local = running.findIndex(({ nodeId }) => nodeId === this.#selfId);
     const ordered = local > 0 ? [running[local], ...running.toSpliced(local, 1)] : running;
     const { sourceRequest, createdAtMs } = ordered[0].state;
@@ -251,8 +251,11 @@ export class RoutePlan {
     return whole({ outages: [], routes, published: this.#ports(ordered[0], ordered), replica });
   }
 
-  /** Returns the published ports of a workload, which lead to its `healthy` copies; none if its node has sent invalid ones. */
-  #ports({ state: { id, sourceRequest, createdAtMs } }: Copy, healthy: readonly Copy[]): PlannedPort[] {
+  /** Returns the published ports of a workload, which lead to its `healthy` instances; none if its node has sent invalid ones. */
+  #ports(
+    { state: { id, sourceRequest, createdAtMs } }: Instance,
+    healthy: readonly Instance[],
+  ): PlannedPort[] {
     if (!sourceRequest?.publish.length) return [];
     const canSleep = sourceRequest.sleepAfterMs > 0;
     const targets = healthy
@@ -293,7 +296,7 @@ function ownerOf(id: string, replica: PlannedReplica | undefined): string {
 /** Describes a workload as a replica of its service; undefined if the workload belongs to no service. */
 function replicaOf(
   id: string,
-  { sourceRequest, createdAtMs }: Copy["state"],
+  { sourceRequest, createdAtMs }: Instance["state"],
   { isRunning, isHealthy }: Pick<PlannedReplica, "isRunning" | "isHealthy">,
 ): PlannedReplica | undefined {
   if (sourceRequest?.replica === undefined) return undefined;

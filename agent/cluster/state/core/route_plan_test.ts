@@ -5,7 +5,7 @@ import {
   Rank,
   ReplicaSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { CopyIndex } from "./instances.ts";
+import { InstanceIndex } from "./instances.ts";
 import { RoutePlan } from "./route_plan.ts";
 import { Serving } from "./service_plan.ts";
 import { servingRevision, spawnRequest, workload } from "./testing.ts";
@@ -13,14 +13,14 @@ import { servingRevision, spawnRequest, workload } from "./testing.ts";
 function planned() {
   const dead = new Set<string>();
   const serving = new Serving();
-  const index = new CopyIndex({
+  const index = new InstanceIndex({
     isLive: (nodeId) => !dead.has(nodeId),
     isStopped: () => false,
     isCurrent: () => true,
     refresh() {},
     rank: () => Rank.MAJORITY,
   });
-  const plan = new RoutePlan({ selfId: "self", copies: index, serving });
+  const plan = new RoutePlan({ selfId: "self", instances: index, serving });
   const set = (id: string, nodeId: string, init?: Parameters<typeof workload>[1] | null) => {
     index.set(id, nodeId, init === null ? undefined : workload(id, { address: "10.48.0.2", ...init }));
     plan.touch(id);
@@ -49,7 +49,7 @@ Deno.test("a workload is routed by its id and name on each of its host ports", (
   assert.deepEqual({ responseTimeoutMs, idleTimeoutMs }, timeouts);
 });
 
-Deno.test("rule 7b: only running copies on live nodes are routed to", () => {
+Deno.test("rule 7b: only running instances on live nodes are routed to", () => {
   const { dead, plan, set } = planned();
   for (const status of ["starting", "backing-off", "stopping"]) set(status, "n1", { status });
   for (const health of ["starting", "unhealthy"]) set(health, "n1", { health });
@@ -62,7 +62,7 @@ Deno.test("rule 7b: only running copies on live nodes are routed to", () => {
   assert.deepEqual(plan.list(), []);
 });
 
-Deno.test("rule 7a: the local copy comes first, others are fallbacks by rank", () => {
+Deno.test("rule 7a: the local instance comes first, others are fallbacks by rank", () => {
   const { plan, set } = planned();
   set("w", "n1", { generation: 3n });
   set("w", "n2", { generation: 2n });

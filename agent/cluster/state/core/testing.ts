@@ -14,7 +14,7 @@ import type {
   ClusterMember,
   LocalState,
   RequestPlan,
-  StoredCopy,
+  StoredInstance,
   StoredNode,
   StoredRequests,
 } from "./contract.ts";
@@ -102,25 +102,28 @@ export class SharedRequests implements StoredRequests {
     { wanted, kept }: RequestPlan,
     requestOf: (id: string) => VmSpawnRequest | undefined,
   ): void {
-    const before = this.nodes.get(nodeId)?.copies ?? new Map<string, StoredCopy>();
-    const copies = new Map([...before].filter(([id]) => kept.includes(id)));
+    const before = this.nodes.get(nodeId)?.instances ?? new Map<string, StoredInstance>();
+    const instances = new Map([...before].filter(([id]) => kept.includes(id)));
     for (const state of wanted) {
       const request = requestOf(state.id) ?? state.sourceRequest!;
       const known = before.get(state.id);
       if (state.backupAtMs > 0n) this.backedUp.add(state.id);
-      copies.set(state.id, { state: known?.state ?? { ...state, backupAtMs: 0n }, request });
+      instances.set(state.id, { state: known?.state ?? { ...state, backupAtMs: 0n }, request });
     }
-    this.#set(nodeId, { name: `name-${nodeId}`, hasLeft: false, copies });
+    this.#set(nodeId, { name: `name-${nodeId}`, hasLeft: false, instances });
   }
 
   /** Performs the effect `remove-requests`. */
   remove({ nodeId, ids }: { nodeId: string; ids: readonly string[] }): void {
     const node = this.nodes.get(nodeId)!;
-    this.#set(nodeId, { ...node, copies: new Map([...node.copies].filter(([id]) => !ids.includes(id))) });
+    this.#set(nodeId, {
+      ...node,
+      instances: new Map([...node.instances].filter(([id]) => !ids.includes(id))),
+    });
   }
 
   #set(nodeId: string, node: StoredNode): void {
-    if (node.copies.size === 0) this.nodes.delete(nodeId);
+    if (node.instances.size === 0) this.nodes.delete(nodeId);
     else this.nodes.set(nodeId, node);
   }
 }

@@ -13,16 +13,16 @@ import type { Tombstones } from "./tombstones.ts";
 const MAX_WAITS = 8;
 
 /**
- * Enforces tombstones: ends local copies of permanently stopped workloads, and publishes a tombstone again if another live node
- * still has a copy.
+ * Enforces tombstones: ends local instances of permanently stopped workloads, and publishes a tombstone again if another live node
+ * still has an instance.
  */
 export class TombstoneWatch {
   readonly tombstones: Tombstones;
   readonly #context: CoreContext;
-  /** Scheduled times for ending local copies of stopped workloads, by workload id. */
+  /** Scheduled times for ending local instances of stopped workloads, by workload id. */
   readonly #endings = new Map<string, number>();
   /**
-   * Scheduled times for republishing tombstones, by workload id. A tombstone is republished if another live node still has a copy
+   * Scheduled times for republishing tombstones, by workload id. A tombstone is republished if another live node still has an instance
    * of the workload.
    */
   readonly #conflicts = new Map<string, number>();
@@ -60,8 +60,8 @@ export class TombstoneWatch {
   }
 
   /**
-   * Schedules or cancels the actions for a workload's tombstone: ending the local copy, and republishing the tombstone if another
-   * node still has a copy.
+   * Schedules or cancels the actions for a workload's tombstone: ending the local instance, and republishing the tombstone if another
+   * node still has an instance.
    */
   check(id: string): void {
     this.#deadline.changed();
@@ -71,8 +71,8 @@ export class TombstoneWatch {
       this.#conflicts.delete(id);
       return;
     }
-    const { nowMs, copies, selfId, table } = this.#context;
-    const live = copies.forbidden(id);
+    const { nowMs, instances, selfId, table } = this.#context;
+    const live = instances.forbidden(id);
     if (!live.some(({ nodeId }) => nodeId === selfId)) this.#endings.delete(id);
     else if (!this.#endings.has(id)) this.#endings.set(id, nowMs + (buried.isOwn ? END_AGAIN_MS : 0));
     const isElsewhere = live.some(({ nodeId }) => table.get(nodeId)?.kind === "hypercore");
@@ -86,11 +86,11 @@ export class TombstoneWatch {
   }
 
   /**
-   * Performs the actions that are due: removes expired tombstones, ends local copies of stopped workloads, and republishes
+   * Performs the actions that are due: removes expired tombstones, ends local instances of stopped workloads, and republishes
    * tombstones that other nodes have missed.
    */
   tick(): void {
-    const { nowMs, wallMs, copies, own } = this.#context;
+    const { nowMs, wallMs, instances, own } = this.#context;
     if (this.tombstones.expire(wallMs)) this.#context.emit({ kind: "save-tombstones" });
     if (nowMs < this.nextMs()) return;
     this.#deadline.changed();
@@ -104,7 +104,7 @@ export class TombstoneWatch {
       if (dueMs > nowMs) continue;
       this.#conflicts.delete(id);
       const buried = this.tombstones.get(id);
-      if (buried === undefined || copies.forbidden(id).length === 0) continue;
+      if (buried === undefined || instances.forbidden(id).length === 0) continue;
       // Published again with the current time, because other nodes reject an expired tombstone.
       this.tombstones.miss(id);
       this.stop(id, buried.tombstone.generation);

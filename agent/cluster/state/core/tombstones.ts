@@ -7,7 +7,7 @@ import { MAX_TOMBSTONES, MISSED_TOMBSTONE_MS, TOMBSTONE_MS } from "./limits.ts";
 export interface Buried {
   tombstone: Tombstone;
   isOwn: boolean;
-  /** Whether a node with a copy of the workload failed, so that it may return with this copy. */
+  /** Whether a node with an instance of the workload failed, so that it may return with this instance. */
   isMissed: boolean;
   /** Id of the node that published the tombstone; absent if this node did. */
   from?: string;
@@ -22,7 +22,7 @@ const EXPIRE_EVERY_MS = 60_000;
  */
 export class Tombstones {
   readonly #buried = new Map<string, Buried>();
-  /** Ids of workloads of which a node that failed has a copy, in order of the failures. */
+  /** Ids of workloads of which a node that failed has an instance, in order of the failures. */
   readonly #away = new Set<string>();
   #expiredMs = -Infinity;
 
@@ -85,7 +85,7 @@ export class Tombstones {
     return true;
   }
 
-  /** Keeps later tombstones of a workload for longer, because a node with a copy has failed. Returns whether this is new. */
+  /** Keeps later tombstones of a workload for longer, because a node with an instance has failed. Returns whether this is new. */
   expectReturn(id: string): boolean {
     if (this.#away.has(id)) return false;
     this.#away.add(id);
@@ -94,9 +94,9 @@ export class Tombstones {
   }
 
   /**
-   * Keeps a workload's tombstone for longer, also one that is added later, because a node with a copy was removed from the
+   * Keeps a workload's tombstone for longer, also one that is added later, because a node with an instance was removed from the
    * membership. Returns whether there is a tombstone. This node no longer publishes it, but does so again, with a new time, if the
-   * copy returns.
+   * instance returns.
    */
   miss(id: string): boolean {
     this.expectReturn(id);

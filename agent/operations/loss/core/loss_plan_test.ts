@@ -151,9 +151,9 @@ Deno.test("the plan names the copy that the sender of a move has set aside", () 
 
 Deno.test("a copy in sync comes before a backup, and is awaited unless it is lost too", () => {
   const scene = sceneWithout(5, "n1");
-  const volume = scene.volume("pg", { n3: [5] }), tenure = volume.register;
-  const first = beginMirroring(tenure, 0)(tenure)!;
-  volume.register = markInSync(tenure, "m")(
+  const volume = scene.volume("pg", { n3: [5] }), primary = volume.register;
+  const first = beginMirroring(primary, 0)(primary)!;
+  volume.register = markInSync(primary, "m")(
     addCopy(first, { id: "m", nodeId: "n4", nodeName: "n4" })(first)!,
   )!;
   const [{ mirror, atMs }] = planLoss(scene, ["n1"]).groups[0].volumes;

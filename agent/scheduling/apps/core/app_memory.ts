@@ -1,5 +1,5 @@
 import { backoffMs } from "../../../../runtime/lib/backoff.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { MAX_RETRY_MS, RETRY_MS } from "./limits.ts";
 
 /**
@@ -85,8 +85,8 @@ export class AppMemory {
   }
 
   /** Reports whether a running replica has been up for `durationMs` since its last start. */
-  isUpFor(copy: ListedCopy, durationMs: number, nowMs: number): boolean {
-    const { id, startedAtMs, restarts, generation } = copy.workload;
+  isUpFor(instance: ListedInstance, durationMs: number, nowMs: number): boolean {
+    const { id, startedAtMs, restarts, generation } = instance.workload;
     if (startedAtMs > 0n && nowMs - Number(startedAtMs) > durationMs + MAX_SKEW_MS) return true;
     return this.hasHeld(`up ${id} ${generation} ${restarts} ${startedAtMs}`, durationMs, nowMs);
   }

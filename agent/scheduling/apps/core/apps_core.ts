@@ -1,5 +1,5 @@
 import type { AppRecord, AppRevision, AppRollout } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { AppMemory } from "./app_memory.ts";
 import { ARRIVAL_MS, RETRY_MS, SWEEP_MS, TAKEOVER_MS, UNRECORDED_MS } from "./limits.ts";
 import { begin, nextSteps, removalSteps } from "./next_steps.ts";
@@ -26,10 +26,10 @@ export interface AppsView {
   rollout(application: string): { value: AppRollout } & Origin | undefined;
   revision(application: string, key: string): AppRevision | undefined;
   /**
-   * Returns one copy of each replica of an application. If a partition has led to several copies of a replica, prefers one on a
+   * Returns one instance of each replica of an application. If a partition has led to several instances of a replica, prefers one on a
    * live node.
    */
-  replicas(application: string): readonly ListedCopy[];
+  replicas(application: string): readonly ListedInstance[];
   isStopped(id: string): boolean;
   isCordoned(nodeId: string): boolean;
   isLive(nodeId: string): boolean;
@@ -137,21 +137,21 @@ export class AppsCore {
     const view = this.#view;
     const record = view.record(application);
     const known = view.rollout(application)?.value;
-    // A node that has failed in the middle of a halt never reports its end, and the rescheduler ignores copies that are stopping.
-    const isGone = ({ isLive, workload: { id, status } }: ListedCopy) =>
+    // A node that has failed in the middle of a halt never reports its end, and the rescheduler ignores instances that are stopping.
+    const isGone = ({ isLive, workload: { id, status } }: ListedInstance) =>
       !isLive && status === "stopping" && known?.halted.some((each) => each.id === id);
-    const present = view.replicas(application).filter((copy) => !isGone(copy));
-    const copies = new Map(present.map((copy) => [copy.workload.id, copy]));
+    const present = view.replicas(application).filter((instance) => !isGone(instance));
+    const instances = new Map(present.map((instance) => [instance.workload.id, instance]));
     const isStopped = (id: string) => view.isStopped(id);
     if (record === undefined) {
       // The application was removed on the other side of a partition, or its record has not arrived yet.
-      if (copies.size === 0 || !memory.hasHeld("unrecorded", UNRECORDED_MS, nowMs)) return [];
-      return removalSteps({ nowMs, copies, memory, isStopped, rollout: known, removesVolumes: false });
+      if (instances.size === 0 || !memory.hasHeld("unrecorded", UNRECORDED_MS, nowMs)) return [];
+      return removalSteps({ nowMs, instances, memory, isStopped, rollout: known, removesVolumes: false });
     }
     const target = view.revision(application, record.revision);
     if (record.isRemoving) {
       const { removesVolumes } = record;
-      return removalSteps({ nowMs, copies, memory, isStopped, target, rollout: known, removesVolumes });
+      return removalSteps({ nowMs, instances, memory, isStopped, target, rollout: known, removesVolumes });
     }
     if (target === undefined) return [];
     const isBegun = known?.revision === record.revision;
@@ -163,7 +163,7 @@ export class AppsCore {
       target,
       rollout,
       serving: rollout.serving === record.revision ? target : view.revision(application, rollout.serving),
-      copies,
+      instances,
       isStopped,
       isKnown: (revision) => view.revision(application, revision) !== undefined,
       isCordoned: (nodeId) => view.isCordoned(nodeId),

@@ -34,7 +34,7 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
     }),
   });
   const memory = new AppMemory(), isLive = (id: string) => live.includes(id);
-  const copies = new Map([["r1", "n1"], ["r2", "n2"]].map(([id, nodeId]) => {
+  const instances = new Map([["r1", "n1"], ["r2", "n2"]].map(([id, nodeId]) => {
     const workload = create(WorkloadStateSchema, { id, status: "running" });
     return [id, { nodeId, nodeName: nodeId, isSelf: false, isLive: isLive(nodeId), workload }];
   }));
@@ -46,7 +46,7 @@ function stepsOf(services: MessageInitShape<typeof ServiceSchema>[], live: strin
       target,
       serving: target,
       rollout: create(AppRolloutSchema, { phase: "done" }),
-      copies,
+      instances,
       memory,
       isLive,
       liveNodes: () => liveNodes(...live),

@@ -2,7 +2,7 @@
 
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { desiredReplicas, slotIdOf } from "./situation.ts";
 
 /** Number of digits of a slot's id that make its host name: as many as Docker's host names have. */
@@ -22,13 +22,13 @@ export function usesDefaultHostname({ hostname, networkMode, hostNamespaces }: V
  */
 export function inheritedNames(
   application: string,
-  { stored, releases, copies }: {
+  { stored, releases, instances }: {
     stored: InheritedNames;
     releases: readonly ServiceRelease[];
-    copies: readonly Pick<ListedCopy, "workload">[];
+    instances: readonly Pick<ListedInstance, "workload">[];
   },
 ): InheritedNames {
-  const requests = new Map(copies.map(({ workload }) => [workload.id, workload.sourceRequest]));
+  const requests = new Map(instances.map(({ workload }) => [workload.id, workload.sourceRequest]));
   const names = { ...stored };
   for (const replica of desiredReplicas({ services: releases })) {
     const { id, release } = replica, request = requests.get(id);

@@ -7,7 +7,7 @@ import {
   type ReplicaNode,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded, isServing } from "../../../cluster/state/core/instances.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { failoverOf } from "../../../spec/failover.ts";
@@ -78,7 +78,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
  * rollout as at any other time. See docs/decisions/one-rescheduler.md.
  */
 function roll(situation: Situation): AppStep[] {
-  const { rollout, copies, target, memory, nowMs } = situation;
+  const { rollout, instances, target, memory, nowMs } = situation;
   const serving = new Set(rollout.servingIds);
   const desired = desiredReplicas(target);
   if (target.followsNodes) return [succeeded(situation, desired)];
@@ -89,18 +89,18 @@ function roll(situation: Situation): AppStep[] {
     if (reason !== undefined) return [failed(situation, replica, reason)];
   }
   const isDesired = new Set(desired.map(({ id }) => id));
-  for (const copy of copies.values()) {
-    const { id } = copy.workload;
+  for (const instance of instances.values()) {
+    const { id } = instance.workload;
     // Healthy replicas of an abandoned rollout are kept until this one succeeds, because they may be receiving requests.
-    if (isDesired.has(id) || serving.has(id) || isServing(copy.workload)) continue;
-    starts.stop(copy, delayOf(situation, copy));
+    if (isDesired.has(id) || serving.has(id) || isServing(instance.workload)) continue;
+    starts.stop(instance, delayOf(situation, instance));
   }
   let areReady = !starts.turns.isReturning;
   for (const replica of desired) {
     const { id, release: { service } } = replica;
     if (hasCompleted(situation, id)) continue;
     if (!serving.has(id) && !isReady(situation, replica)) areReady = false;
-    if (copies.has(id) || rollout.suspendedIds.includes(id)) continue;
+    if (instances.has(id) || rollout.suspendedIds.includes(id)) continue;
     const wait = waitOf(situation, service!);
     if (wait === undefined) starts.start(replica);
     else if (wait.hasLimit && memory.hasHeld(`waiting ${id}`, READY_MS, nowMs)) {
@@ -118,11 +118,11 @@ function roll(situation: Situation): AppStep[] {
  * successor is therefore stopped only once it has started elsewhere, or the old replica has.
  */
 function rollBack(situation: Situation): AppStep[] {
-  const { serving, rollout, copies } = situation;
+  const { serving, rollout, instances } = situation;
   const tolerated = survivors(situation);
   const desired = desiredReplicas(serving).filter(({ id, slot, release: { service } }) => {
-    if (copies.has(id) || !rollout.halted.some((each) => each.id === id)) return true;
-    const successor = copies.values().find((
+    if (instances.has(id) || !rollout.halted.some((each) => each.id === id)) return true;
+    const successor = instances.values().find((
       { isLive, workload, workload: { sourceRequest, status, generation } },
     ) =>
       sourceRequest?.replica?.service === service!.name && sourceRequest.replica.slot === slot &&
@@ -138,17 +138,17 @@ function rollBack(situation: Situation): AppStep[] {
 
 /** Returns the ids of the new replicas that continue to run although their rollout has failed. */
 function survivors(situation: Situation): Set<string> {
-  const { target, serving, rollout, copies, memory } = situation;
+  const { target, serving, rollout, instances, memory } = situation;
   // An old replica that this rollout has stopped may need the memory or ports of the new ones to start again.
   const isBlocked = desiredReplicas(serving).some(({ id }) =>
-    !copies.has(id) && (memory.failureOf(`start ${id}`)?.count ?? 0) >= MAX_STARTS
+    !instances.has(id) && (memory.failureOf(`start ${id}`)?.count ?? 0) >= MAX_STARTS
   );
   if (isBlocked) return new Set();
-  const services = survivorsOf(target, rollout, copies.values());
+  const services = survivorsOf(target, rollout, instances.values());
   const replicas = desiredReplicas({ services }).filter((replica) => {
-    const copy = copies.get(replica.id);
-    // Without a copy, `failureOf` would only keep the failed start in memory, and the next rollout would fail at once.
-    return copy !== undefined && copy.workload.status !== "completed" &&
+    const instance = instances.get(replica.id);
+    // Without an instance, `failureOf` would only keep the failed start in memory, and the next rollout would fail at once.
+    return instance !== undefined && instance.workload.status !== "completed" &&
       failureOf(situation, replica) === undefined;
   });
   return new Set(replicas.map(({ id }) => id));
@@ -163,25 +163,25 @@ function keep(
   desired: readonly DesiredReplica[],
   tolerated: ReadonlySet<string> = new Set(),
 ): AppStep[] {
-  const { rollout, copies, memory, nowMs, isStopped } = situation;
+  const { rollout, instances, memory, nowMs, isStopped } = situation;
   const starts = new StartPlan(situation, desired);
   // The replicas of the serving revision must keep running even if its record is unreadable.
   const isDesired = new Set([
     ...desired.map(({ id }) => id),
     ...(rollout.phase === "failed" ? rollout.servingIds : []),
   ]);
-  for (const copy of copies.values()) {
-    const { id } = copy.workload;
-    if (!isDesired.has(id) && !tolerated.has(id)) starts.stop(copy, delayOf(situation, copy));
+  for (const instance of instances.values()) {
+    const { id } = instance.workload;
+    if (!isDesired.has(id) && !tolerated.has(id)) starts.stop(instance, delayOf(situation, instance));
   }
   const steps: AppStep[] = [];
   for (const { id } of rollout.halted) {
-    if (!isDesired.has(id) && !copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
+    if (!isDesired.has(id) && !instances.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
   const stopped = partedOwners(situation, desired);
   for (const replica of desired) {
     const { id } = replica;
-    if (copies.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
+    if (instances.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
     if (replica.node !== undefined && !isDue(situation, replica)) continue;
     // No other node can be about to report a global replica.
@@ -195,7 +195,7 @@ function keep(
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
   else steps.push(...followNodes(situation));
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
-  const observed = { copies, suspendedIds: rollout.suspendedIds };
+  const observed = { instances, suspendedIds: rollout.suspendedIds };
   const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
   if (completedIds.some((id) => !rollout.completedIds.includes(id))) {
     steps.push({ kind: "write", rollout: { ...rollout, completedIds } });
@@ -212,7 +212,7 @@ function keep(
 
 /** Returns a step if the global services of the serving revision should have other nodes. */
 function followNodes(situation: Situation): AppStep[] {
-  const { serving, copies, memory, nowMs } = situation;
+  const { serving, instances, memory, nowMs } = situation;
   const services = serving?.services.filter(({ service }) => service!.isGlobal) ?? [];
   if (services.length === 0) return [];
   // A change of a node is no change of the application.
@@ -221,8 +221,9 @@ function followNodes(situation: Situation): AppStep[] {
   const changed = services.filter((release) => {
     if (release.replicaIds.some((id) => situation.rollout.suspendedIds.includes(id))) return false;
     const keeps = (node: ReplicaNode) => {
-      const id = replicaOn(release, node)!, copy = copies.get(id);
-      const isLost = !copy?.isLive && memory.hasHeld(`left ${id}`, copy ? UNREACHABLE_MS : DRAINED_MS, nowMs);
+      const id = replicaOn(release, node)!, instance = instances.get(id);
+      const isLost = !instance?.isLive &&
+        memory.hasHeld(`left ${id}`, instance ? UNREACHABLE_MS : DRAINED_MS, nowMs);
       if (isLost) ids.push(id);
       return !isLost;
     };
@@ -234,15 +235,15 @@ function followNodes(situation: Situation): AppStep[] {
 }
 
 /** Reports whether a missing global replica should start: its node takes workloads, and the others of its service are not all stopped. */
-function isDue({ isLive, isCordoned, copies }: Situation, { node, release }: DesiredReplica): boolean {
-  const statuses = new Set(release.replicaIds.flatMap((id) => copies.get(id)?.workload.status ?? []));
+function isDue({ isLive, isCordoned, instances }: Situation, { node, release }: DesiredReplica): boolean {
+  const statuses = new Set(release.replicaIds.flatMap((id) => instances.get(id)?.workload.status ?? []));
   return isLive(node!.id) && !isCordoned(node!.id) && !(statuses.size === 1 && statuses.has("stopped"));
 }
 
 /** Returns the ids of replicas that have failed over without one that joins their network. Their successors start beside its data. */
-function partedOwners({ copies, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
+function partedOwners({ instances, memory, nowMs }: Situation, desired: readonly DesiredReplica[]): string[] {
   return desired.flatMap(({ id, release }) => {
-    const own = copies.get(id), owner = copies.get(joinedWorkload(release.service!.template!) ?? "");
+    const own = instances.get(id), owner = instances.get(joinedWorkload(release.service!.template!) ?? "");
     if (!own?.isLive || !owner?.isLive || hasEnded(own.workload) || own.nodeId === owner.nodeId) return [];
     return memory.hasHeld(`apart ${id}`, APART_MS, nowMs) ? owner.workload.id : [];
   });
@@ -253,7 +254,7 @@ function partedOwners({ copies, memory, nowMs }: Situation, desired: readonly De
  * switch to the new replicas. Replicas of a newer revision are probably not obsolete: this node has not yet received the record that
  * makes the revision the desired one, or the revision itself, which can take much longer.
  */
-function delayOf({ revision: desired, rollout, isKnown }: Situation, { workload }: ListedCopy): number {
+function delayOf({ revision: desired, rollout, isKnown }: Situation, { workload }: ListedInstance): number {
   const revision = workload.sourceRequest?.replica?.revision ?? "";
   if (revision !== desired && numberOf(revision) >= numberOf(desired)) {
     return isKnown(revision) ? ARRIVAL_MS : UNKNOWN_MS;
@@ -280,7 +281,7 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
 }
 
 function failed(situation: Situation, { id, slot, release }: DesiredReplica, reason: string): AppStep {
-  const { rollout, revision, copies, nowMs } = situation;
+  const { rollout, revision, instances, nowMs } = situation;
   const name = release.service!.name;
   const problem = `replica ${slot} of "${name}": ${reason}`;
   const failures = withFailure(rollout.failures, revision, problem);
@@ -293,7 +294,7 @@ function failed(situation: Situation, { id, slot, release }: DesiredReplica, rea
       failures,
       changedAtMs: BigInt(nowMs),
     }),
-    logsOf: copies.has(id) ? id : undefined,
+    logsOf: instances.has(id) ? id : undefined,
   };
 }
 
@@ -314,41 +315,41 @@ const EMPTY_MS = 2_000;
 
 /** Input of {@linkcode removalSteps}. `target` and `rollout` are absent if their records are missing or unreadable. */
 type RemovalSituation =
-  & Pick<Situation, "nowMs" | "copies" | "memory" | "isStopped">
+  & Pick<Situation, "nowMs" | "instances" | "memory" | "isStopped">
   & Partial<Pick<Situation, "target" | "rollout">>
   & { removesVolumes: boolean };
 
 /** Returns the next steps for an application that is being removed. Each service stops before its dependencies. */
 export function removalSteps(situation: RemovalSituation): AppStep[] {
-  const { copies, memory, target, rollout, isStopped, removesVolumes, nowMs } = situation;
+  const { instances, memory, target, rollout, isStopped, removesVolumes, nowMs } = situation;
   const steps: AppStep[] = [];
-  // Replicas without a copy are stopped too, because a node may be about to start them.
+  // Replicas without an instance are stopped too, because a node may be about to start them.
   const ids = [...desiredReplicas(target), ...rollout?.halted ?? []].map(({ id }) => id);
   for (const id of new Set(ids)) {
-    if (!copies.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
+    if (!instances.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
   }
-  for (const copy of copies.values()) {
-    const { id, status } = copy.workload;
-    if (status === "stopping" || isNeeded(situation, copy) || memory.isBackingOff(`stop ${id}`, nowMs)) {
+  for (const instance of instances.values()) {
+    const { id, status } = instance.workload;
+    if (status === "stopping" || isNeeded(situation, instance) || memory.isBackingOff(`stop ${id}`, nowMs)) {
       continue;
     }
     steps.push({ kind: "stop", id });
   }
-  if (copies.size > 0 || steps.length > 0) return steps;
+  if (instances.size > 0 || steps.length > 0) return steps;
   if (removesVolumes && !memory.hasHeld("empty", EMPTY_MS, nowMs)) return [];
   return memory.isBackingOff("forget", nowMs) ? [] : [{ kind: "forget", removesVolumes }];
 }
 
 /** Reports whether live replicas of another service depend on this replica. */
-function isNeeded({ copies, target }: RemovalSituation, { workload }: ListedCopy): boolean {
+function isNeeded({ instances, target }: RemovalSituation, { workload }: ListedInstance): boolean {
   const name = serviceOf(workload);
   const dependents = new Set(
     target?.services.filter(({ service }) => service!.dependsOn.some((each) => each.service === name))
       .map(({ service }) => service!.name),
   );
-  return copies.values().some((other) => other.isLive && dependents.has(serviceOf(other.workload) ?? ""));
+  return instances.values().some((other) => other.isLive && dependents.has(serviceOf(other.workload) ?? ""));
 }
 
-function serviceOf({ sourceRequest }: ListedCopy["workload"]): string | undefined {
+function serviceOf({ sourceRequest }: ListedInstance["workload"]): string | undefined {
   return sourceRequest?.replica?.service;
 }

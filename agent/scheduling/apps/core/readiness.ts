@@ -46,20 +46,22 @@ export function isHealthOptional(situation: Situation, { name, template }: Servi
  * must have run for {@linkcode MIN_UPTIME_MS} or {@linkcode FIRST_UPTIME_MS}.
  */
 export function isReady(situation: Situation, { id, release }: DesiredReplica): boolean {
-  const { copies, memory, nowMs, rollout } = situation;
-  const copy = copies.get(id), { name, template } = release.service!;
+  const { instances, memory, nowMs, rollout } = situation;
+  const instance = instances.get(id), { name, template } = release.service!;
   if (hasCompleted(situation, id)) return true;
-  if (copy === undefined || !copy.isLive || !isRunning(copy.workload) || isJob(situation, name)) return false;
-  const { health, restarts } = copy.workload;
+  if (instance === undefined || !instance.isLive || !isRunning(instance.workload) || isJob(situation, name)) {
+    return false;
+  }
+  const { health, restarts } = instance.workload;
   if (health === "healthy") return true;
-  if (health !== "" && !mayFailChecks(situation, copy.workload)) return false;
+  if (health !== "" && !mayFailChecks(situation, instance.workload)) return false;
   if (health === "starting") {
-    return memory.isUpFor(copy, (template!.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);
+    return memory.isUpFor(instance, (template!.health?.startPeriodMs ?? 0) + OPTIONAL_HEALTH_MS, nowMs);
   }
   if (rollout.servingIds.includes(id)) return true;
   const isFirst = restarts === 0 && replacesNothing(situation, name) &&
     !isAwaited(situation, { name, condition: "healthy" });
-  return memory.isUpFor(copy, isFirst ? FIRST_UPTIME_MS : MIN_UPTIME_MS, nowMs);
+  return memory.isUpFor(instance, isFirst ? FIRST_UPTIME_MS : MIN_UPTIME_MS, nowMs);
 }
 
 /** A later revision can add a service that waits for a check that was optional. */
@@ -69,17 +71,17 @@ function mayFailChecks(situation: Situation, workload: WorkloadState): boolean {
 }
 
 /** Returns the names of the desired services whose replicas serve although none has ever passed its health check. */
-export function neverHealthy({ target, copies, rollout }: Situation): string[] {
+export function neverHealthy({ target, instances, rollout }: Situation): string[] {
   return target.services.filter(({ service, replicaIds }) => {
-    const states = replicaIds.flatMap((id) => copies.get(id)?.workload ?? []);
+    const states = replicaIds.flatMap((id) => instances.get(id)?.workload ?? []);
     return (rollout.neverHealthy.includes(service!.name) || states.some(servesUnchecked)) &&
       !states.some((state) => state.status === "running" && isHealthy(state));
   }).map(({ service }) => service!.name);
 }
 
 /** Reports whether a replica has completed its work. */
-export function hasCompleted({ rollout, copies }: Situation, id: string): boolean {
-  return rollout.completedIds.includes(id) || copies.get(id)?.workload.status === "completed";
+export function hasCompleted({ rollout, instances }: Situation, id: string): boolean {
+  return rollout.completedIds.includes(id) || instances.get(id)?.workload.status === "completed";
 }
 
 /** Unmet dependency that blocks the start of a service. */
@@ -94,7 +96,7 @@ export interface Wait {
 
 /** Returns the first unmet dependency of a service; undefined if all dependencies meet their conditions. */
 export function waitOf(situation: Situation, { dependsOn }: Service): Wait | undefined {
-  const { target, copies, rollout } = situation;
+  const { target, instances, rollout } = situation;
   for (const { service: name, condition } of dependsOn) {
     const release = target.services.find(({ service }) => service!.name === name);
     for (const [at, id] of (release?.replicaIds ?? []).entries()) {
@@ -106,8 +108,9 @@ export function waitOf(situation: Situation, { dependsOn }: Service): Wait | und
       if (condition === "healthy" && !isReady(situation, replica)) {
         return { reason: `"${name}" is not healthy`, hasLimit };
       }
-      const copy = copies.get(id);
-      const isStarted = hasCompleted(situation, id) || (copy?.isLive && copy.workload.startedAtMs > 0n);
+      const instance = instances.get(id);
+      const isStarted = hasCompleted(situation, id) ||
+        (instance?.isLive && instance.workload.startedAtMs > 0n);
       if (!isStarted) return { reason: `"${name}" has not started`, hasLimit };
     }
   }
@@ -115,56 +118,57 @@ export function waitOf(situation: Situation, { dependsOn }: Service): Wait | und
 
 /** Returns why a new replica has failed; undefined if it has not. */
 export function failureOf(situation: Situation, replica: DesiredReplica): string | undefined {
-  const { copies, memory, nowMs, isStopped } = situation;
+  const { instances, memory, nowMs, isStopped } = situation;
   const { id, release: { service } } = replica;
-  if (isStopped(id) || copies.get(id)?.workload.status === "stopped") return "it was stopped";
+  if (isStopped(id) || instances.get(id)?.workload.status === "stopped") return "it was stopped";
   for (const step of [`pull ${id}`, `start ${id}`]) {
     const failure = memory.failureOf(step);
     if (failure !== undefined && (failure.isFinal || failure.count >= MAX_STARTS)) return failure.reason;
   }
-  const copy = copies.get(id);
-  if (copy === undefined || isReady(situation, replica)) return undefined;
-  const { status, restarts, health, healthReason } = copy.workload;
-  if (status === "failed") return endOf(copy.workload);
+  const instance = instances.get(id);
+  if (instance === undefined || isReady(situation, replica)) return undefined;
+  const { status, restarts, health, healthReason } = instance.workload;
+  if (status === "failed") return endOf(instance.workload);
   const loneRestarts = mayNeedAnother(situation, service!.name)
     ? 0
     : restarts - memory.first(`alone ${id}`, restarts);
   const hasEndedAgain = status === "backing-off" && loneRestarts >= MAX_LONE_RESTARTS;
   if (restarts >= MAX_RESTARTS || hasEndedAgain) {
-    return `it was restarted ${restarts} times: ${endOf(copy.workload)}`;
+    return `it was restarted ${restarts} times: ${endOf(instance.workload)}`;
   }
   if (
-    health === "unhealthy" && !mayFailChecks(situation, copy.workload) && !mayCreateData(situation, replica)
+    health === "unhealthy" && !mayFailChecks(situation, instance.workload) &&
+    !mayCreateData(situation, replica)
   ) return `it is unhealthy: ${healthReason}`;
   if (isJob(situation, service!.name)) return undefined;
   // The limit begins with the container's start, because its image can be large.
-  if (copy.isLive && copy.workload.startedAtMs === 0n) return undefined;
-  const limitMs = READY_MS + (copy.workload.sourceRequest?.health?.startPeriodMs ?? 0);
+  if (instance.isLive && instance.workload.startedAtMs === 0n) return undefined;
+  const limitMs = READY_MS + (instance.workload.sourceRequest?.health?.startPeriodMs ?? 0);
   if (!memory.hasHeld(`unready ${id}`, limitMs, nowMs)) return undefined;
   return `it is not ready after ${limitMs / 60_000} minutes`;
 }
 
 /** Returns why a rollout no longer waits for a new replica on an unreachable node to return or be rescheduled; otherwise undefined. */
 export function lossOf(situation: Situation, { id }: DesiredReplica): string | undefined {
-  const { copies, memory, nowMs } = situation;
-  const copy = copies.get(id);
-  if (copy === undefined || copy.isLive || hasCompleted(situation, id)) return undefined;
+  const { instances, memory, nowMs } = situation;
+  const instance = instances.get(id);
+  if (instance === undefined || instance.isLive || hasCompleted(situation, id)) return undefined;
   const isLost = memory.hasHeld(`unreachable ${id}`, UNREACHABLE_MS, nowMs);
-  return isLost ? `its node "${copy.nodeName}" is unreachable` : undefined;
+  return isLost ? `its node "${instance.nodeName}" is unreachable` : undefined;
 }
 
 /** Reports whether another service is still starting, which can explain crashes of replicas of `service`. */
 function mayNeedAnother(situation: Situation, service: string): boolean {
-  const { target, copies, memory, nowMs, rollout } = situation;
+  const { target, instances, memory, nowMs, rollout } = situation;
   return desiredReplicas(target).some((replica) => {
     const { id, release } = replica;
     if (release.service!.name === service) return false;
-    const copy = copies.get(id), workload = copy?.workload;
+    const instance = instances.get(id), workload = instance?.workload;
     if (isReady(situation, replica)) {
       if (workload?.status !== "running" || workload.health === "healthy") return false;
       // Without a health check that passes, it can count as ready before it accepts connections.
       return mayCreateData(situation, replica) ||
-        (!rollout.servingIds.includes(id) && !memory.isUpFor(copy!, MIN_UPTIME_MS, nowMs));
+        (!rollout.servingIds.includes(id) && !memory.isUpFor(instance!, MIN_UPTIME_MS, nowMs));
     }
     return memory.isBusy(`start ${id}`) || (workload?.restarts === 0 && workload.status !== "failed");
   });
@@ -175,13 +179,14 @@ function mayNeedAnother(situation: Situation, service: string): boolean {
  * stopping it would leave incomplete data.
  */
 function mayCreateData(
-  { copies, memory, nowMs, rollout }: Situation,
+  { instances, memory, nowMs, rollout }: Situation,
   { id, release }: DesiredReplica,
 ): boolean {
-  const copy = copies.get(id);
-  if (copy?.workload.sourceRequest === undefined || !isRunning(copy.workload)) return false;
-  return hasData(copy.workload.sourceRequest) &&
-    !rollout.servingServices.includes(release.service!.name) && !memory.isUpFor(copy, INITIAL_DATA_MS, nowMs);
+  const instance = instances.get(id);
+  if (instance?.workload.sourceRequest === undefined || !isRunning(instance.workload)) return false;
+  return hasData(instance.workload.sourceRequest) &&
+    !rollout.servingServices.includes(release.service!.name) &&
+    !memory.isUpFor(instance, INITIAL_DATA_MS, nowMs);
 }
 
 /** Returns how the last run of a replica has ended, as a clause. */

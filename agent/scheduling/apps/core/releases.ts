@@ -8,7 +8,7 @@ import {
   type ServiceRelease,
   ServiceReleaseSchema,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { hasData } from "../../../spec/folders.ts";
 import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
 import { type LiveNode, nodesFor } from "./global_services.ts";
@@ -79,10 +79,10 @@ export function releasesOf(services: readonly Service[], options: ReleaseOptions
 export function survivorsOf(
   { services }: { services: readonly ServiceRelease[] },
   { servingServices }: Pick<AppRollout, "servingServices">,
-  copies: Iterable<Pick<ListedCopy, "workload">>,
+  instances: Iterable<Pick<ListedInstance, "workload">>,
 ): ServiceRelease[] {
   // Unlike the template, the spawn request of a running replica includes the volumes that its image declares.
-  const requests = new Map(Array.from(copies, ({ workload }) => [workload.id, workload.sourceRequest]));
+  const requests = new Map(Array.from(instances, ({ workload }) => [workload.id, workload.sourceRequest]));
   return services.filter(({ service, replicaIds }) =>
     !servingServices.includes(service!.name) &&
     [service!.template, ...replicaIds.map((id) => requests.get(id))].some((request) =>

@@ -2,7 +2,7 @@
 
 import type { Service, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { hasEnded, isHealthy, isServing, servesUnchecked } from "../../../cluster/state/core/instances.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { FIRST_UPTIME_MS, MAX_LONE_RESTARTS, OPTIONAL_HEALTH_MS, READY_MS } from "./limits.ts";
 import { endOf } from "./readiness.ts";
@@ -32,14 +32,14 @@ export interface RestartRequest extends Observed {
  * service or stateful set do. Those that are down do not wait for each other, because they may need each other to get healthy.
  */
 export function restartSteps(releases: readonly ServiceRelease[], request: RestartRequest): RestartStep[] {
-  const { copies, completedIds } = request;
+  const { instances, completedIds } = request;
   const services = releases.map(({ service }) => service!),
     names = withDependents(services, request.services);
   const chosen = desiredReplicas({ services: releases }).filter((each) => names.has(serviceOf(each)));
   const ended = chosen.filter(({ id }) =>
-    completedIds.includes(id) || (copies.has(id) && hasEnded(copies.get(id)!.workload))
+    completedIds.includes(id) || (instances.has(id) && hasEnded(instances.get(id)!.workload))
   );
-  const serves = ({ id }: DesiredReplica) => copies.has(id) && isServing(copies.get(id)!.workload);
+  const serves = ({ id }: DesiredReplica) => instances.has(id) && isServing(instances.get(id)!.workload);
   const left = new Set(chosen).difference(new Set(ended)), begun = new Set<DesiredReplica>();
   const steps: RestartStep[] = [];
   const begin = (replica: DesiredReplica) => {
@@ -77,9 +77,9 @@ export function restartSteps(releases: readonly ServiceRelease[], request: Resta
 }
 
 /** Returns why a replica cannot be restarted or watched; undefined if it can. */
-export function absenceOf(copy: ListedCopy | undefined): string | undefined {
-  if (copy === undefined) return "no node runs it";
-  return copy.isLive ? undefined : `its node "${copy.nodeName}" is unreachable`;
+export function absenceOf(instance: ListedInstance | undefined): string | undefined {
+  if (instance === undefined) return "no node runs it";
+  return instance.isLive ? undefined : `its node "${instance.nodeName}" is unreachable`;
 }
 
 /** Decides from successive observations of a restarted replica whether it is ready. Times are monotonic milliseconds. */
@@ -95,9 +95,9 @@ export class RestartWatch {
   }
 
   /** Returns the problem if the replica has failed, an empty object once it is ready, and undefined until then. */
-  observe(copy: ListedCopy | undefined, nowMs: number): { problem?: string } | undefined {
-    if (!copy?.isLive) return { problem: absenceOf(copy) };
-    const { workload } = copy, { status, health, generation, restarts } = workload;
+  observe(instance: ListedInstance | undefined, nowMs: number): { problem?: string } | undefined {
+    if (!instance?.isLive) return { problem: absenceOf(instance) };
+    const { workload } = instance, { status, health, generation, restarts } = workload;
     const waitedMs = nowMs - this.#options.beganMs - (workload.sourceRequest?.health?.startPeriodMs ?? 0);
     const pending = waitedMs < READY_MS
       ? undefined

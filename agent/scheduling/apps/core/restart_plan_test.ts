@@ -2,14 +2,14 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type DependencySchema, ServiceReleaseSchema } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { OPTIONAL_HEALTH_MS, READY_MS } from "./limits.ts";
 import { restartSteps, RestartWatch } from "./restart_plan.ts";
 
-function copy(state: MessageInitShape<typeof WorkloadStateSchema> = {}): ListedCopy {
+function instance(state: MessageInitShape<typeof WorkloadStateSchema> = {}): ListedInstance {
   const workload = create(WorkloadStateSchema, { status: "running", generation: 2n, ...state });
-  return { workload, isLive: true, nodeName: "n1" } as ListedCopy;
+  return { workload, isLive: true, nodeName: "n1" } as ListedInstance;
 }
 
 /** Returns a service with one replica for each of these statuses. */
@@ -18,10 +18,10 @@ function service(
   statuses: string[],
   ...dependsOn: MessageInitShape<typeof DependencySchema>[]
 ) {
-  const copies = statuses.map((status, at) => [`${name}.${at + 1}`, copy({ status })] as const);
-  const replicaIds = copies.map(([id]) => id);
+  const instances = statuses.map((status, at) => [`${name}.${at + 1}`, instance({ status })] as const);
+  const replicaIds = instances.map(([id]) => id);
   return {
-    copies,
+    instances,
     release: create(ServiceReleaseSchema, { service: { name, dependsOn, template: {} }, replicaIds }),
   };
 }
@@ -32,7 +32,7 @@ function plan(
 ): string {
   return restartSteps(all.map(({ release }) => release), {
     services,
-    copies: new Map(all.flatMap(({ copies }) => copies)),
+    instances: new Map(all.flatMap(({ instances }) => instances)),
     completedIds: [],
     otherMembers: ({ id }) => set.filter((other) => other !== id),
   }).map((step) => `${step.kind} ${step.kind === "rerun" ? step.ids : step.replica.id}`).join(", ");
@@ -72,21 +72,25 @@ Deno.test("a service that is down delays only those that need it healthy", () =>
 
 Deno.test("a restarted replica without a health check takes over once one run has lasted", () => {
   const watch = new RestartWatch({ generation: 1n, takesOver: true, beganMs: 0 });
-  assert.equal(watch.observe(copy(), 0), undefined);
-  assert.equal(watch.observe(copy({ generation: 3n }), MIN_UPTIME_MS), undefined);
-  assert.deepEqual(watch.observe(copy({ generation: 3n }), 2 * MIN_UPTIME_MS), {});
+  assert.equal(watch.observe(instance(), 0), undefined);
+  assert.equal(watch.observe(instance({ generation: 3n }), MIN_UPTIME_MS), undefined);
+  assert.deepEqual(watch.observe(instance({ generation: 3n }), 2 * MIN_UPTIME_MS), {});
 });
 
 Deno.test("a restart ends at a replica that is unhealthy, crashes, is lost or takes too long", () => {
   const watch = new RestartWatch({ generation: 1n, beganMs: 0 });
-  const problem = (seen: ListedCopy, nowMs = 0) => watch.observe(seen, nowMs)?.problem ?? "";
-  assert.equal(watch.observe(copy({ generation: 1n, health: "healthy" }), 0), undefined, "the run before");
-  assert.equal(problem(copy({ status: "backing-off", restarts: 7 })), "");
-  assert.match(problem(copy({ status: "backing-off", restarts: 9, exitCode: 3 })), /exit code 3/);
-  assert.match(problem(copy({ health: "unhealthy" })), /unhealthy/);
-  assert.match(problem({ ...copy(), isLive: false }), /"n1" is unreachable/);
-  assert.match(problem(copy({ health: "starting" }), READY_MS), /not ready after 5 minutes/);
-  const unchecked = copy({ health: "starting", sourceRequest: { replica: { healthIsOptional: true } } });
+  const problem = (seen: ListedInstance, nowMs = 0) => watch.observe(seen, nowMs)?.problem ?? "";
+  assert.equal(
+    watch.observe(instance({ generation: 1n, health: "healthy" }), 0),
+    undefined,
+    "the run before",
+  );
+  assert.equal(problem(instance({ status: "backing-off", restarts: 7 })), "");
+  assert.match(problem(instance({ status: "backing-off", restarts: 9, exitCode: 3 })), /exit code 3/);
+  assert.match(problem(instance({ health: "unhealthy" })), /unhealthy/);
+  assert.match(problem({ ...instance(), isLive: false }), /"n1" is unreachable/);
+  assert.match(problem(instance({ health: "starting" }), READY_MS), /not ready after 5 minutes/);
+  const unchecked = instance({ health: "starting", sourceRequest: { replica: { healthIsOptional: true } } });
   assert.equal(watch.observe(unchecked, OPTIONAL_HEALTH_MS), undefined);
   assert.deepEqual(watch.observe(unchecked, READY_MS), {});
 });

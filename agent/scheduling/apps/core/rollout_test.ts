@@ -58,7 +58,7 @@ Deno.test("old replicas receive no requests after a rollback, a scaling and a sc
   }
   const serving = new Serving();
   serving.set("shop", bench.latest!.value);
-  const replicas = Array.from(bench.copies.values(), ({ workload: { id, sourceRequest } }) => {
+  const replicas = Array.from(bench.instances.values(), ({ workload: { id, sourceRequest } }) => {
     return { id, ...sourceRequest!.replica!, isRunning: true, isHealthy: true };
   });
   assert.ok(bench.running.includes("web.1 v2"), "it runs until all nodes know the change");
@@ -69,7 +69,7 @@ Deno.test("old replicas receive no requests after a rollback, a scaling and a sc
 
 Deno.test("sleeping replicas are left alone, and replaced by an update like running ones", () => {
   const bench = deployed({ web: { image: "web:v1", replicas: 2 } });
-  for (const { workload } of bench.copies.values()) {
+  for (const { workload } of bench.instances.values()) {
     Object.assign(workload, { status: "sleeping", health: "" });
   }
   bench.changed();
@@ -140,7 +140,7 @@ Deno.test("a new database may be unhealthy while it creates its data, but not fo
     bench.advance(60_000);
     assert.deepEqual([bench.phase, bench.running], ["rolling", ["db.1 sick"]]);
   }
-  slow.copies.values().next().value!.workload.health = "healthy";
+  slow.instances.values().next().value!.workload.health = "healthy";
   for (const bench of [slow, broken]) {
     bench.changed();
     bench.advance(90_000);
@@ -156,7 +156,7 @@ Deno.test("a health check that nothing waits for is optional until it has passed
     return bench.phase;
   };
   assert.deepEqual(["a:sick", "a:crash", "b:sick"].map(phaseAfter), ["done", "failed", "done"]);
-  bench.copies.values().next().value!.workload.health = "healthy";
+  bench.instances.values().next().value!.workload.health = "healthy";
   bench.changed();
   bench.advance(1_000);
   assert.equal(phaseAfter("c:sick"), "failed");
@@ -203,7 +203,7 @@ Deno.test("a new database outlives the failure of another service, for the next 
   for (const _attempt of [1, 2]) {
     broken.deploy({ db: { image: "db:crash", volume: "shop_db" } });
     broken.advance(SETTLED_MS);
-    assert.deepEqual([broken.phase, broken.copies.size], ["failed", 0]);
+    assert.deepEqual([broken.phase, broken.instances.size], ["failed", 0]);
   }
   assert.equal(broken.log.filter((step) => step.startsWith("start")).length, 2);
 });
@@ -212,7 +212,7 @@ Deno.test("a new database outlives a failure also if only its image declares the
   const bench = new AppBench();
   bench.deploy({ web: { image: "web:crash" }, db: { image: "db:v1" } });
   bench.advance(1_000);
-  const db = bench.copies.values().find(({ workload }) => workload.health === "healthy")!;
+  const db = bench.instances.values().find(({ workload }) => workload.health === "healthy")!;
   db.workload.sourceRequest!.mounts = [create(MountSchema, { type: "volume", source: "slot-data" })];
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.phase, bench.running], ["failed", ["db.1 v1"]]);
@@ -254,7 +254,7 @@ Deno.test("a rollout waits for large images, also if other services depend on th
 
 Deno.test("a rollout fails if a service waits too long for a running one that is unhealthy", () => {
   const bench = deployed({ db: { image: "db:v1" } });
-  bench.copies.values().next().value!.workload.health = "unhealthy";
+  bench.instances.values().next().value!.workload.health = "unhealthy";
   const dependsOn = [{ service: "db", condition: "healthy" }];
   bench.deploy({ db: { image: "db:v1" }, web: { image: "web:v1", dependsOn } });
   bench.advance(READY_MS + SETTLED_MS);
@@ -274,12 +274,12 @@ Deno.test("a rollback keeps healthy replicas of unchanged services", () => {
 Deno.test("a replica with volumes stops before its successor starts, and returns if that fails", () => {
   const bench = deployed({ db: { image: "db:v1", volume: "data" }, web: { image: "web:v1" } });
   bench.check = () => {
-    const users = bench.copies.values().filter(({ isLive, workload }) =>
+    const users = bench.instances.values().filter(({ isLive, workload }) =>
       isLive && workload.sourceRequest!.mounts.length > 0
     ).toArray();
     assert.ok(users.length <= 1, "two containers use the volume");
   };
-  const [{ nodeId }] = bench.copies.values();
+  const [{ nodeId }] = bench.instances.values();
   bench.deploy({ db: { image: "db:v2", volume: "data" }, web: { image: "web:v1" } });
   bench.advance(SETTLED_MS);
   assert.deepEqual(bench.log, ["pull db.1 v2", "halt db.1 v1", "start db.1 v2", "stop db.1 v1"]);
@@ -294,7 +294,7 @@ Deno.test("a replica with volumes stops before its successor starts, and returns
     "stop db.1 sick",
     "start db.1 v2",
   ]);
-  const db = bench.copies.values().find(({ workload }) => workload.sourceRequest!.mounts.length > 0)!;
+  const db = bench.instances.values().find(({ workload }) => workload.sourceRequest!.mounts.length > 0)!;
   assert.deepEqual([db.nodeId, db.workload.generation], [nodeId, 2n]);
 });
 
@@ -305,16 +305,16 @@ Deno.test("a failed update does not pin a service to the node that once had its 
     bench.controller = "n2";
     bench.deploy({ db: { image: "db:sick", volume } });
     bench.advance(SETTLED_MS);
-    const [[id, copy]] = bench.copies;
-    assert.deepEqual([bench.phase, copy.nodeId], ["failed", "n1"]);
-    if (fate === "moved") bench.copies.set(id, { ...copy, nodeId: "n3" });
+    const [[id, instance]] = bench.instances;
+    assert.deepEqual([bench.phase, instance.nodeId], ["failed", "n1"]);
+    if (fate === "moved") bench.instances.set(id, { ...instance, nodeId: "n3" });
     bench.kill(fate === "moved" ? "n3" : "n1");
-    if (fate === "missing") bench.copies.clear();
+    if (fate === "missing") bench.instances.clear();
     else bench.deploy({ db: { image: "db:v2", volume } });
     // The operator has restored the volume on n2.
     bench.dataOn = "n2";
     bench.advance(SETTLED_MS);
-    assert.deepEqual([...bench.copies.values()].map(({ nodeId }) => nodeId), ["n2"], fate);
+    assert.deepEqual([...bench.instances.values()].map(({ nodeId }) => nodeId), ["n2"], fate);
   }
 });
 
@@ -328,7 +328,7 @@ Deno.test("the volumes of a node that fails during an update are restored for th
   bench.controller = "n2";
   bench.deploy({ db: db("db:slow") });
   bench.advance(2_000);
-  const [[id, copy]] = bench.copies;
+  const [[id, instance]] = bench.instances;
   bench.dataOn = "n1";
   bench.kill("n1");
   bench.advance(600_000);
@@ -337,11 +337,15 @@ Deno.test("the volumes of a node that fails during an update are restored for th
   bench.dataOn = "n3";
   for (const status of ["starting", "running"]) {
     assert.equal(bench.stopped.has(id), false);
-    bench.copies.set(id, { ...copy, nodeId: "n3", workload: { ...copy.workload, status, generation: 2n } });
+    bench.instances.set(id, {
+      ...instance,
+      nodeId: "n3",
+      workload: { ...instance.workload, status, generation: 2n },
+    });
     bench.changed();
     bench.advance(2 * MAX_RETRY_MS);
   }
-  assert.deepEqual([bench.running, [...bench.copies.values()][0].nodeId], [["db.1 v1"], "n3"]);
+  assert.deepEqual([bench.running, [...bench.instances.values()][0].nodeId], [["db.1 v1"], "n3"]);
 });
 
 /** Returns a bench whose node n1 is down in the middle of an update: its old replica has stopped, and the new one has not started. */
@@ -354,7 +358,7 @@ function interruptedUpdate(restoreAfterSeconds: number, { isDeclared = false } =
   const bench = deployed({ db: db("db:v1") });
   if (isDeclared) {
     bench.declaredBy = () => ["slot"];
-    for (const { workload } of bench.copies.values()) {
+    for (const { workload } of bench.instances.values()) {
       const declared = create(MountSchema, { type: "volume", source: "slot" });
       workload.sourceRequest = { ...workload.sourceRequest!, mounts: [declared] };
     }
@@ -384,9 +388,10 @@ Deno.test("the restore of volumes does not wait for a replica that is never resc
     template: { imageRef: image, mounts, restart, backup: { restoreAfterSeconds: 600 } },
   });
   const bench = deployed({ db: service("db:v1"), tool: service("tool:v1", "no") });
-  for (const [id, copy] of bench.copies) {
-    if (copy.workload.sourceRequest!.restart === "no") bench.copies.set(id, { ...copy, nodeId: "n1" });
-    else bench.copies.delete(id);
+  for (const [id, instance] of bench.instances) {
+    if (instance.workload.sourceRequest!.restart === "no") {
+      bench.instances.set(id, { ...instance, nodeId: "n1" });
+    } else bench.instances.delete(id);
   }
   bench.controller = "n2";
   bench.dataOn = "n1";
@@ -397,10 +402,10 @@ Deno.test("the restore of volumes does not wait for a replica that is never resc
 
 Deno.test("volumes are restored also if their node fails while the old replica is stopping", () => {
   const bench = interruptedUpdate(600);
-  const [[id, stopping]] = bench.copies;
+  const [[id, stopping]] = bench.instances;
   bench.advance(200);
   // The node has not published the end of the stop.
-  bench.copies.set(id, stopping);
+  bench.instances.set(id, stopping);
   bench.changed();
   bench.advance(600_000 + 2 * MISSING_MS);
   assert.deepEqual([stopping.workload.status, bench.running], ["stopping", ["db.1 v1"]]);
@@ -427,7 +432,7 @@ Deno.test("a replica with volumes runs on if the image of its successor cannot b
 
 Deno.test("a successor finishes the rollout of a controller that dies", () => {
   const bench = deployed({ web: { image: "web:v1", replicas: 2 }, db: { image: "db:v1", volume: "data" } });
-  for (const [, copy] of bench.copies) copy.nodeId = "n2";
+  for (const [, instance] of bench.instances) instance.nodeId = "n2";
   bench.deploy({ web: { image: "web:v2", replicas: 2 }, db: { image: "db:v2", volume: "data" } });
   bench.advance(400);
   assert.ok(bench.log.includes("halt db.1 v1"));
@@ -499,7 +504,7 @@ Deno.test("replicas of a newer revision run on until this node knows that it is 
 
 Deno.test("an application is updated while one of its replicas fails again and again", () => {
   const bench = deployed({ web: { image: "web:v1" }, worker: { image: "worker:v1" } });
-  const worker = bench.copies.values().find(({ workload }) =>
+  const worker = bench.instances.values().find(({ workload }) =>
     workload.sourceRequest!.imageRef === "worker:v1"
   )!;
   worker.workload.status = "backing-off";
@@ -518,8 +523,8 @@ Deno.test("a job runs once, and services wait for its completion", () => {
     migrate: { image: "migrate:job" },
   };
   const bench = deployed(services);
-  bench.copies.delete(
-    bench.copies.values().find(({ workload }) => workload.status === "completed")!.workload.id,
+  bench.instances.delete(
+    bench.instances.values().find(({ workload }) => workload.status === "completed")!.workload.id,
   );
   bench.deploy({ ...services, other: { image: "other:v1" } });
   bench.advance(SETTLED_MS * 4);
@@ -529,12 +534,12 @@ Deno.test("a job runs once, and services wait for its completion", () => {
 Deno.test("a stopped replica is not started when its node is gone", () => {
   const services = { web: { image: "web:v1" } };
   const bench = deployed(services);
-  const [{ workload }] = bench.copies.values();
+  const [{ workload }] = bench.instances.values();
   workload.status = "stopped";
   assert(!failoverOf(workload).failsOver);
   bench.changed();
   bench.advance(SETTLED_MS);
-  bench.copies.clear();
+  bench.instances.clear();
   bench.deploy({ ...services, other: { image: "other:v1" } });
   bench.advance(SETTLED_MS + 2 * MISSING_MS);
   assert.deepEqual([bench.phase, bench.running], ["done", ["other.1 v1"]]);
@@ -542,13 +547,13 @@ Deno.test("a stopped replica is not started when its node is gone", () => {
 
 Deno.test("a replica that no node has is started again", () => {
   const bench = deployed({ web: { image: "web:v1", replicas: 2 } });
-  bench.copies.delete(bench.copies.keys().next().value!);
+  bench.instances.delete(bench.instances.keys().next().value!);
   bench.changed();
   bench.advance(2 * MISSING_MS);
   assert.deepEqual(bench.running, ["web.1 v1", "web.2 v1"]);
-  const [id] = bench.copies.keys();
+  const [id] = bench.instances.keys();
   bench.stopped.add(id);
-  bench.copies.delete(id);
+  bench.instances.delete(id);
   bench.changed();
   bench.advance(2 * MISSING_MS);
   assert.ok(bench.log.includes("replace"), "a stopped id cannot start again");
@@ -593,13 +598,13 @@ Deno.test("a removal stops services before those that they depend on", () => {
 
 Deno.test("a removal stops replicas that are just starting before it removes volumes", () => {
   const bench = deployed({ web: { image: "web:v1" } });
-  const [[id, copy]] = bench.copies;
-  bench.copies.clear();
+  const [[id, instance]] = bench.instances;
+  bench.instances.clear();
   bench.app = create(AppRecordSchema, { ...bench.app!, isRemoving: true, removesVolumes: true });
   bench.changed();
   bench.advance(500);
   assert.deepEqual([bench.log, bench.app?.isRemoving], [["stop web.1 v1"], true]);
-  bench.copies.set(id, copy);
+  bench.instances.set(id, instance);
   bench.changed();
   bench.advance(SETTLED_MS);
   assert.deepEqual([bench.log.length, bench.running, bench.app], [2, [], undefined]);

@@ -1,5 +1,5 @@
 import { isServing } from "../../../cluster/state/core/instances.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { MIN_UPTIME_MS } from "../../../spec/limits.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import {
@@ -18,7 +18,7 @@ interface MemberState {
   /** Its replicas that should run. */
   wanted: readonly DesiredReplica[];
   /** Its replicas of other revisions. */
-  obsolete: readonly ListedCopy[];
+  obsolete: readonly ListedInstance[];
 }
 
 /**
@@ -34,8 +34,8 @@ export class SetTurns {
   /** `desired` are the ids of the replicas that should run. */
   constructor(situation: Situation, desired: ReadonlySet<string>) {
     this.#situation = situation;
-    const { application, copies, serving, target, rollout, declaredBy } = situation;
-    const obsolete = [...copies.values()].filter(({ workload }) => !desired.has(workload.id));
+    const { application, instances, serving, target, rollout, declaredBy } = situation;
+    const obsolete = [...instances.values()].filter(({ workload }) => !desired.has(workload.id));
     if (serving === undefined || (obsolete.length === 0 && rollout.phase !== "rolling")) return;
     const releases = [...serving.services, ...target.services];
     const sets = statefulSets(
@@ -65,23 +65,23 @@ export class SetTurns {
 
   /** Whether a member has yet to return to a replica that an abandoned rollout has stopped. */
   get isReturning(): boolean {
-    const { copies, rollout: { halted } } = this.#situation;
+    const { instances, rollout: { halted } } = this.#situation;
     return this.#sets.flat().some((member) =>
       member.wanted.some(({ id }) => {
         if (!halted.some((each) => each.id === id)) return false;
-        const copy = copies.get(id);
-        if (copy === undefined) return this.#awaited.has(member) || member.obsolete.some(works);
-        return this.#awaited.has(member) && isStarting(copy);
+        const instance = instances.get(id);
+        if (instance === undefined) return this.#awaited.has(member) || member.obsolete.some(works);
+        return this.#awaited.has(member) && isStarting(instance);
       })
     );
   }
 
   /** Reports whether these obsolete replicas may stop now. If so, it is their turn, and the other members of their sets wait. */
-  take(copies: readonly ListedCopy[]): boolean {
-    const working = copies.filter(works);
+  take(instances: readonly ListedInstance[]): boolean {
+    const working = instances.filter(works);
     const isStopping = ({ wanted, obsolete }: MemberState) =>
-      obsolete.some((copy) => working.includes(copy)) &&
-      wanted.some(({ id }) => !this.#situation.copies.has(id));
+      obsolete.some((instance) => working.includes(instance)) &&
+      wanted.some(({ id }) => !this.#situation.instances.has(id));
     const members = this.#sets.filter((set) => set.some(isStopping)).flat();
     if (members.some((member) => this.#awaited.has(member) && !isStopping(member))) return false;
     for (const member of members.filter(isStopping)) this.#awaited.add(member);
@@ -89,12 +89,15 @@ export class SetTurns {
   }
 
   #isAwaited(member: MemberState): boolean {
-    const { copies, memory, nowMs } = this.#situation;
-    const hasOld = member.obsolete.filter((copy) => this.#isUp(copy) && !this.#isLeaving(copy)).length > 0;
-    const down = member.wanted.filter(({ id }) => copies.has(id) ? !this.#isUp(copies.get(id)!) : !hasOld);
+    const { instances, memory, nowMs } = this.#situation;
+    const hasOld =
+      member.obsolete.filter((instance) => this.#isUp(instance) && !this.#isLeaving(instance)).length > 0;
+    const down = member.wanted.filter(({ id }) =>
+      instances.has(id) ? !this.#isUp(instances.get(id)!) : !hasOld
+    );
     // Each is evaluated, because the memory drops observations that are not repeated.
     return down.filter((replica) => {
-      const condition = `down ${replica.id} ${copies.has(replica.id)} ${member.obsolete.length}`;
+      const condition = `down ${replica.id} ${instances.has(replica.id)} ${member.obsolete.length}`;
       return !memory.hasHeld(condition, this.#waitMs(replica, member), nowMs);
     }).length > 0;
   }
@@ -103,44 +106,47 @@ export class SetTurns {
   #waitMs(replica: DesiredReplica, { obsolete }: MemberState): number {
     const { id, release: { service } } = replica;
     const situation = this.#situation;
-    const { application, copies, rollout, memory, nowMs, absentHolder, declaredBy } = situation;
-    const copy = copies.get(id);
+    const { application, instances, rollout, memory, nowMs, absentHolder, declaredBy } = situation;
+    const instance = instances.get(id);
     if (rollout.phase === "rolling" && !rollout.servingIds.includes(id)) {
-      if (copy === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
+      if (instance === undefined && waitOf(situation, service!) !== undefined) return MEMBER_WAIT_MS;
       // Once nothing is in the way of a new replica, it gets ready or the rollout fails.
-      return copy === undefined && obsolete.some(works) ? READY_MS : Infinity;
+      return instance === undefined && obsolete.some(works) ? READY_MS : Infinity;
     }
     if (rollout.phase === "failed") {
       const declared = declaredBy(slotIdOf(application, replica));
       // Nobody has asked for this rollback, and it does not bring a node back.
-      if (copy?.isLive === false || absentHolder([...requestedVolumes(service!.template!), ...declared])) {
+      if (
+        instance?.isLive === false || absentHolder([...requestedVolumes(service!.template!), ...declared])
+      ) {
         memory.wakeAt(nowMs + SWEEP_MS);
         return Infinity;
       }
     }
-    const isChanging = copy === undefined
+    const isChanging = instance === undefined
       ? obsolete.some(({ isLive, workload }) => isLive && workload.status === "stopping")
-      : isStarting(copy);
+      : isStarting(instance);
     return isChanging ? READY_MS + (service!.template!.health?.startPeriodMs ?? 0) : MEMBER_WAIT_MS;
   }
 
-  #isUp(copy: ListedCopy): boolean {
+  #isUp(instance: ListedInstance): boolean {
     const { memory, nowMs } = this.#situation;
-    return works(copy) && (copy.workload.health !== "" || memory.isUpFor(copy, MIN_UPTIME_MS, nowMs));
+    return works(instance) &&
+      (instance.workload.health !== "" || memory.isUpFor(instance, MIN_UPTIME_MS, nowMs));
   }
 
   /** Reports whether the stop of a replica is decided, although its node may not have reported that yet. */
-  #isLeaving({ workload: { id, generation } }: ListedCopy): boolean {
+  #isLeaving({ workload: { id, generation } }: ListedInstance): boolean {
     const { rollout, memory, isStopped } = this.#situation;
     return isStopped(id) || memory.isBusy(`stop ${id}`) ||
       rollout.halted.some((each) => each.id === id && each.generation === generation);
   }
 }
 
-function works({ isLive, workload }: ListedCopy): boolean {
+function works({ isLive, workload }: ListedInstance): boolean {
   return isLive && isServing(workload);
 }
 
-function isStarting({ isLive, workload: { status, health } }: ListedCopy): boolean {
+function isStarting({ isLive, workload: { status, health } }: ListedInstance): boolean {
   return isLive && (status === "starting" || (status === "running" && health !== "unhealthy"));
 }

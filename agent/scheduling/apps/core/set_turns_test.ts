@@ -30,7 +30,7 @@ function deployed(services: Services, least = 2): AppBench {
   return bench;
 }
 
-function copyOf(bench: AppBench, service: string) {
+function instanceOf(bench: AppBench, service: string) {
   return bench.replicas().find(({ workload }) => workload.sourceRequest!.replica!.service === service)!;
 }
 
@@ -88,7 +88,7 @@ Deno.test("a stateful set keeps its turns if its update is replaced or taken ove
 
 Deno.test("an update replaces the broken members of a stateful set first, and together", () => {
   const bench = deployed(members("etcd:v1"));
-  copyOf(bench, "c").workload.health = "unhealthy";
+  instanceOf(bench, "c").workload.health = "unhealthy";
   bench.deploy(members("etcd:v2"));
   ends(bench, "done", all("v2"));
   bench.check = () => {};
@@ -100,7 +100,7 @@ Deno.test("an update replaces the broken members of a stateful set first, and to
 Deno.test("an update waits only for a while for a broken member that it cannot replace first", () => {
   for (const c of [{ image: "etcd:v1" }, { dependsOn: [{ service: "a", condition: "healthy" }] }]) {
     const bench = deployed(members("etcd:v1"), 1);
-    copyOf(bench, "c").workload.health = "unhealthy";
+    instanceOf(bench, "c").workload.health = "unhealthy";
     bench.deploy(members("etcd:v2", { c }));
     ends(bench, "rolling", all("v1"));
     ends(bench, "done", ["a.1 v2", "b.1 v2", "image" in c ? "c.1 v1" : "c.1 v2"]);
@@ -109,8 +109,8 @@ Deno.test("an update waits only for a while for a broken member that it cannot r
 
 Deno.test("a failed update takes no member back while the node of another is unreachable", () => {
   const bench = deployed(members("etcd:v1"));
-  const { workload: { id } } = copyOf(bench, "c");
-  bench.copies.set(id, { ...copyOf(bench, "c"), nodeId: "n3" });
+  const { workload: { id } } = instanceOf(bench, "c");
+  bench.instances.set(id, { ...instanceOf(bench, "c"), nodeId: "n3" });
   bench.deploy({
     ...members("etcd:v2", { c: { image: "etcd:v1" } }),
     web: { image: "web:exit", dependsOn: [{ service: "b", condition: "healthy" }] },
@@ -119,7 +119,7 @@ Deno.test("a failed update takes no member back while the node of another is unr
   bench.kill("n3");
   bench.advance(2 * READY_MS);
   ends(bench, "failed", ["a.1 v2", "b.1 v2"]);
-  bench.copies.set(id, { ...copyOf(bench, "c"), isLive: true });
+  bench.instances.set(id, { ...instanceOf(bench, "c"), isLive: true });
   ends(bench, "failed", all("v1"));
 });
 

@@ -6,7 +6,7 @@ import type {
   ReplicaNode,
   ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { joinedService } from "../../../spec/namespaces.ts";
 import type { AppMemory } from "./app_memory.ts";
 import { type LiveNode, onNode } from "./global_services.ts";
@@ -23,7 +23,7 @@ export interface Situation {
   /** Revision whose replicas receive requests; undefined before the first successful rollout. */
   serving: AppRevision | undefined;
   /** Replicas of all revisions, by workload id. If a replica is listed on several nodes, the entry of a live node is preferred. */
-  copies: ReadonlyMap<string, ListedCopy>;
+  instances: ReadonlyMap<string, ListedInstance>;
   /** Reports whether a workload was stopped permanently. */
   isStopped(id: string): boolean;
   /** Reports whether this node has the record of a revision. */
@@ -91,7 +91,7 @@ export type AppStep =
   /** Removes all records of an application whose replicas have ended. */
   | { kind: "forget"; removesVolumes: boolean };
 
-/** A replica that a revision asks for. What runs of it is a `ListedCopy`, whose request names it in the field `replica`. */
+/** A replica that a revision asks for. What runs of it is a `ListedInstance`, whose request names it in the field `replica`. */
 export interface DesiredReplica {
   id: string;
   /** Index of the replica within its service, starting at 1. */

@@ -9,7 +9,7 @@ import {
   HaltedReplicaSchema,
   type ServiceRelease,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import {
   commonFolder,
   hasData,
@@ -45,7 +45,7 @@ export class StartPlan {
   readonly #templates = new Map<string, VmSpawnRequest>();
   readonly #starting: DesiredReplica[];
   /** Replicas that can start once `others` have stopped. */
-  readonly #blocked: { replica: DesiredReplica; others: readonly ListedCopy[] }[] = [];
+  readonly #blocked: { replica: DesiredReplica; others: readonly ListedInstance[] }[] = [];
   /** Names of the services with a replica whose step `pull` is not done yet. */
   readonly #pulling = new Set<string>();
 
@@ -74,11 +74,11 @@ export class StartPlan {
   }
 
   /** Stops a replica permanently once it has been obsolete for `delayMs`. */
-  stop(copy: ListedCopy, delayMs: number): void {
-    const { id, status } = copy.workload;
+  stop(instance: ListedInstance, delayMs: number): void {
+    const { id, status } = instance.workload;
     const { memory, nowMs } = this.#situation;
     if (status === "stopping" || !memory.hasHeld(`unwanted ${id}`, delayMs, nowMs)) return;
-    if (this.turns.take([copy]) && !memory.isBackingOff(`stop ${id}`, nowMs)) {
+    if (this.turns.take([instance]) && !memory.isBackingOff(`stop ${id}`, nowMs)) {
       this.#steps.push({ kind: "stop", id });
     }
   }
@@ -88,7 +88,7 @@ export class StartPlan {
    * has failed without a workload that the cluster would reschedule with them, as in the middle of an update, this start restores them.
    */
   resume(replica: DesiredReplica): void {
-    const { application, nowMs, memory, copies, absentHolder, declaredBy } = this.#situation;
+    const { application, nowMs, memory, instances, absentHolder, declaredBy } = this.#situation;
     const template = replica.release.service!.template!;
     const ownSlot = slotIdOf(application, replica);
     const declared = declaredBy(ownSlot);
@@ -106,7 +106,7 @@ export class StartPlan {
       isMirrored: holder.hasMirrors === true,
       group,
     });
-    const isRescheduled = copies.values().some(({ nodeId, workload }) =>
+    const isRescheduled = instances.values().some(({ nodeId, workload }) =>
       nodeId === holder.nodeId && failoverOf(workload).failsOver &&
       (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
@@ -150,7 +150,7 @@ export class StartPlan {
   }
 
   /** Returns why the old replicas must not stop: a cordoned node would accept neither their successor nor them again. */
-  #cordonProblem(replica: DesiredReplica, others: readonly ListedCopy[]): string | undefined {
+  #cordonProblem(replica: DesiredReplica, others: readonly ListedInstance[]): string | undefined {
     const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
     if (closed === undefined) return undefined;
     const request = this.#request(replica);
@@ -171,18 +171,18 @@ export class StartPlan {
    */
   #nodeWithData(replica: DesiredReplica): string | undefined {
     const template = replica.release.service!.template!;
-    const { rollout: { halted }, copies, isLive } = this.#situation;
+    const { rollout: { halted }, instances, isLive } = this.#situation;
     const before = halted.some(({ id }) => id === replica.id) ? replica.id : this.#predecessor(replica);
     if (before === undefined) return undefined;
     const halt = halted.find(({ id }) => id === before);
     // The entry outlives a failed rollout. If the replica has started again since, its volumes may have moved.
     const hasRunAgain = halt !== undefined &&
-      (copies.get(before)?.workload.generation ?? 0n) > halt.generation;
+      (instances.get(before)?.workload.generation ?? 0n) > halt.generation;
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
     // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
     if (requestedVolumes(template).length > 0) return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
     return followsFolders(replica, this.#templates.get(before)!)
-      ? haltedOn ?? copies.get(before)?.nodeId
+      ? haltedOn ?? instances.get(before)?.nodeId
       : undefined;
   }
 
@@ -190,7 +190,7 @@ export class StartPlan {
    * Reports whether the old replicas can be stopped: none of them receives requests, or the new image has been pulled. Otherwise,
    * adds a step that pulls the image and checks the node while the old replica continues to serve.
    */
-  #hasImage(replica: DesiredReplica, others: readonly ListedCopy[]): boolean {
+  #hasImage(replica: DesiredReplica, others: readonly ListedInstance[]): boolean {
     const { application, memory, nowMs, rollout } = this.#situation;
     const { id } = replica;
     const all = others.filter(({ workload }) => rollout.servingIds.includes(workload.id));
@@ -209,9 +209,9 @@ export class StartPlan {
     return false;
   }
 
-  #inTheWay(replica: DesiredReplica): ListedCopy[] {
-    const { application, copies } = this.#situation;
-    const others = [...copies.values()].filter(({ workload }) => !this.#desired.has(workload.id));
+  #inTheWay(replica: DesiredReplica): ListedInstance[] {
+    const { application, instances } = this.#situation;
+    const others = [...instances.values()].filter(({ workload }) => !this.#desired.has(workload.id));
     return inTheWay(replica, { application, others, templates: this.#templates });
   }
 
@@ -219,10 +219,10 @@ export class StartPlan {
    * Stops replicas to free their data. Replicas that receive requests are recorded first, so that a failed rollout can be rolled
    * back.
    */
-  #clear(copies: readonly ListedCopy[]): void {
+  #clear(instances: readonly ListedInstance[]): void {
     const { rollout, memory } = this.#situation;
     const unrecorded: HaltedReplica[] = [];
-    for (const { nodeId, workload: { id, status, generation } } of copies) {
+    for (const { nodeId, workload: { id, status, generation } } of instances) {
       if (status === "stopping") continue;
       const isRecorded = rollout.halted.some((each) => each.id === id && each.generation === generation);
       if (!rollout.servingIds.includes(id)) this.#steps.push({ kind: "stop", id });
@@ -267,11 +267,11 @@ export class StartPlan {
 
   /** Returns the image digest of a replica's service; empty until its first replica has started. */
   #digest({ release: { service, replicaIds } }: DesiredReplica): string {
-    const { copies } = this.#situation;
+    const { instances } = this.#situation;
     const { imageDigest, imageRef } = service!.template!;
     if (imageDigest !== "") return imageDigest;
     for (const id of replicaIds) {
-      const request = copies.get(id)?.workload.sourceRequest;
+      const request = instances.get(id)?.workload.sourceRequest;
       if (request?.imageRef === imageRef && request.imageDigest !== "") return request.imageDigest;
     }
     return "";
@@ -350,10 +350,10 @@ export function inTheWay(
   replica: DesiredReplica,
   { application, others, templates }: {
     application: string;
-    others: readonly ListedCopy[];
+    others: readonly ListedInstance[];
     templates: ReadonlyMap<string, VmSpawnRequest>;
   },
-): ListedCopy[] {
+): ListedInstance[] {
   const ownSlot = slotIdOf(application, replica);
   const { node, release: { service } } = replica, { networkMode } = service!.template!;
   const sharesPorts = networkMode === "host" || joinedWorkload({ networkMode }) !== undefined;

@@ -12,7 +12,7 @@ import {
   type Service,
   ServiceSchema,
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { revisionKey } from "../../../cluster/state/core/revision_key.ts";
 import { type AppEffect, AppsCore, type AppsView, type Origin } from "./apps_core.ts";
 import { READY_MS } from "./limits.ts";
@@ -65,7 +65,7 @@ export class AppBench implements AppsView {
   dataOn: string | undefined;
   hasQuorum = true;
   isCurrent = true;
-  readonly copies = new Map<string, ListedCopy>();
+  readonly instances = new Map<string, ListedInstance>();
   readonly stopped = new Set<string>();
   readonly down = new Set<string>();
   /** Those of the nodes that are down whose agent was stopped. */
@@ -92,10 +92,10 @@ export class AppBench implements AppsView {
     const bases = [hasFailed ? undefined : current, serving].filter((each) => each !== undefined);
     const number = this.revisions.size + 1;
     const key = revisionKey(number, "abc");
-    const survivors = hasFailed ? survivorsOf(current!, this.latest!.value, this.copies.values()) : [];
+    const survivors = hasFailed ? survivorsOf(current!, this.latest!.value, this.instances.values()) : [];
     const releases = releasesOf(servicesOf(services), {
       bases: [...bases, { services: survivors }],
-      isUsable: (id) => !this.stopped.has(id) && this.copies.get(id)?.workload.status !== "failed",
+      isUsable: (id) => !this.stopped.has(id) && this.instances.get(id)?.workload.status !== "failed",
       isRenewed,
       newId: () => `id${++this.#ids}`,
     });
@@ -126,12 +126,17 @@ export class AppBench implements AppsView {
    */
   kill(nodeId: string): void {
     this.down.add(nodeId);
-    for (const [id, copy] of this.copies) {
-      if (copy.nodeId !== nodeId) continue;
-      this.copies.set(id, { ...copy, isLive: false });
-      const request = copy.workload.sourceRequest!;
+    for (const [id, instance] of this.instances) {
+      if (instance.nodeId !== nodeId) continue;
+      this.instances.set(id, { ...instance, isLive: false });
+      const request = instance.workload.sourceRequest!;
       if (this.left.has(nodeId) || request.mounts.length > 0) continue;
-      const start = { kind: "start", id, request, generation: Number(copy.workload.generation) + 1 } as const;
+      const start = {
+        kind: "start",
+        id,
+        request,
+        generation: Number(instance.workload.generation) + 1,
+      } as const;
       this.#after(RESCHEDULE_MS, () => this.stopped.has(id) || this.#start(start, () => {}));
     }
     if (this.controller === nodeId) this.controller = this.#pick();
@@ -140,7 +145,7 @@ export class AppBench implements AppsView {
 
   /** Returns the running replicas on live nodes, such as `web.1 v2`. */
   get running(): string[] {
-    const live = this.copies.values().filter(({ isLive, workload }) =>
+    const live = this.instances.values().filter(({ isLive, workload }) =>
       isLive && workload.status === "running"
     );
     return live.map(({ workload }) => this.#nameOf(workload.id)).toArray().sort();
@@ -162,7 +167,7 @@ export class AppBench implements AppsView {
   origin = () => this.#origin;
   rollout = () => this.latest;
   revision = (_application: string, key: string) => this.revisions.get(key);
-  replicas = () => [...this.copies.values()];
+  replicas = () => [...this.instances.values()];
   isStopped = (id: string) => this.stopped.has(id);
   liveNodes = () => [];
   isCordoned = (nodeId: string) => this.cordoned.has(nodeId);
@@ -210,7 +215,7 @@ export class AppBench implements AppsView {
   }
 
   #isHealthy(service: string): boolean {
-    return this.copies.values().some(({ workload: { health, sourceRequest, startedAtMs } }) => {
+    return this.instances.values().some(({ workload: { health, sourceRequest, startedAtMs } }) => {
       const isInitialized = sourceRequest?.imageRef.endsWith(":initial") && startedAtMs > 0n &&
         this.nowMs - Number(startedAtMs) >= INITIAL_MS;
       return (health === "healthy" || isInitialized) && sourceRequest?.replica?.service === service;
@@ -266,14 +271,14 @@ export class AppBench implements AppsView {
     };
     const set = (init: Omit<Partial<WorkloadState>, "$typeName">) => {
       if (this.stopped.has(id)) return;
-      const current = this.copies.get(id);
+      const current = this.instances.get(id);
       if (current !== undefined && (!current.isLive || current.workload.status === "stopping")) return;
       if (init.health === "healthy") request.replica!.healthIsOptional = false;
       const workload = create(WorkloadStateSchema, { ...base, startedAtMs: BigInt(this.nowMs), ...init });
-      this.copies.set(id, { nodeId, nodeName: nodeId, isSelf: false, isLive: true, workload });
+      this.instances.set(id, { nodeId, nodeName: nodeId, isSelf: false, isLive: true, workload });
       this.changed();
     };
-    this.copies.delete(id);
+    this.instances.delete(id);
     set({ status: "starting", startedAtMs: 0n });
     done();
     const isChecked = !["plain", "initial"].includes(tag);
@@ -307,13 +312,13 @@ export class AppBench implements AppsView {
   }
 
   #end(id: string, done: () => void): void {
-    const copy = this.copies.get(id);
-    if (copy?.isLive) {
-      const workload = create(WorkloadStateSchema, { ...copy.workload, status: "stopping" });
-      this.copies.set(id, { ...copy, workload });
+    const instance = this.instances.get(id);
+    if (instance?.isLive) {
+      const workload = create(WorkloadStateSchema, { ...instance.workload, status: "stopping" });
+      this.instances.set(id, { ...instance, workload });
     }
     this.#after(STEP_MS, () => {
-      this.copies.delete(id);
+      this.instances.delete(id);
       done();
     });
   }

@@ -1,6 +1,6 @@
 import type { AppRollout, ServiceRelease } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isHealthy, servesUnchecked } from "../../../cluster/state/core/instances.ts";
-import type { ListedCopy } from "../../../cluster/state/core/reads.ts";
+import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { endOf } from "./readiness.ts";
 
 /** Statuses of a service that does not run as it should, the worst first. */
@@ -15,7 +15,7 @@ export interface Trouble {
 /** The replicas of an application as the cluster knows them. */
 export interface Observed {
   /** By workload id. */
-  copies: ReadonlyMap<string, ListedCopy>;
+  instances: ReadonlyMap<string, ListedInstance>;
   /** A completed job needs no container, which a later rollout or the loss of its node can remove. */
   completedIds: readonly string[];
   /** Replicas that were stopped when they were last seen. */
@@ -31,8 +31,8 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
     }
     const absent = replicaIds.filter((id) => !isAvailable(id, observed) && !isSuspended(id, observed));
     if (absent.length > 0) {
-      const copy = observed.copies.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
-      const reason = node && !copy ? `node "${node.name}" has not started it` : absenceOf(copy);
+      const instance = observed.instances.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
+      const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
       return absent.length === replicaIds.length
         ? { status: "down", text: `"${name}" is down: ${reason}` }
         : {
@@ -40,7 +40,7 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
           text: `"${name}" lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`,
         };
     }
-    const unchecked = replicaIds.flatMap((id) => observed.copies.get(id)?.workload ?? []).find(
+    const unchecked = replicaIds.flatMap((id) => observed.instances.get(id)?.workload ?? []).find(
       servesUnchecked,
     );
     if (unchecked === undefined) return [];
@@ -53,15 +53,15 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
 }
 
 /** Reports whether a replica can receive requests, or has completed. */
-export function isAvailable(id: string, { copies, completedIds }: Observed): boolean {
-  const copy = copies.get(id);
-  return completedIds.includes(id) || copy?.workload.status === "completed" ||
-    (copy?.isLive === true && (isHealthy(copy.workload) || servesUnchecked(copy.workload)));
+export function isAvailable(id: string, { instances, completedIds }: Observed): boolean {
+  const instance = instances.get(id);
+  return completedIds.includes(id) || instance?.workload.status === "completed" ||
+    (instance?.isLive === true && (isHealthy(instance.workload) || servesUnchecked(instance.workload)));
 }
 
 /** Reports whether a replica meets a condition of `depends_on` now. */
 export function meets(id: string, { condition, ...observed }: Observed & { condition: string }): boolean {
-  const workload = observed.copies.get(id)?.workload;
+  const workload = observed.instances.get(id)?.workload;
   if (observed.completedIds.includes(id) || workload?.status === "completed") return true;
   if (workload === undefined || condition === "completed") return false;
   return condition === "healthy" ? isAvailable(id, observed) : workload.startedAtMs > 0n;
@@ -70,23 +70,27 @@ export function meets(id: string, { condition, ...observed }: Observed & { condi
 /** Reports whether an operator has stopped a replica. */
 export function isSuspended(
   id: string,
-  { copies, suspendedIds = [] }: Omit<Observed, "completedIds">,
+  { instances, suspendedIds = [] }: Omit<Observed, "completedIds">,
 ): boolean {
-  const copy = copies.get(id);
-  return copy === undefined ? suspendedIds.includes(id) : copy.workload.status === "stopped";
+  const instance = instances.get(id);
+  return instance === undefined ? suspendedIds.includes(id) : instance.workload.status === "stopped";
 }
 
-/** Returns what an application's copies and its latest rollout say about its replicas. */
-export function observe(copies: readonly ListedCopy[], rollout: AppRollout | undefined): Observed {
+/** Returns what an application's instances and its latest rollout say about its replicas. */
+export function observe(instances: readonly ListedInstance[], rollout: AppRollout | undefined): Observed {
   const { completedIds = [], suspendedIds } = rollout ?? {};
-  return { copies: new Map(copies.map((copy) => [copy.workload.id, copy])), completedIds, suspendedIds };
+  return {
+    instances: new Map(instances.map((instance) => [instance.workload.id, instance])),
+    completedIds,
+    suspendedIds,
+  };
 }
 
-function absenceOf(copy: ListedCopy | undefined): string {
-  if (copy === undefined) return "no node runs it";
-  if (!copy.isLive) return `its node "${copy.nodeName}" is unreachable`;
-  const { status, health, healthReason, reason } = copy.workload;
-  if (status === "failed" || status === "backing-off") return endOf(copy.workload);
+function absenceOf(instance: ListedInstance | undefined): string {
+  if (instance === undefined) return "no node runs it";
+  if (!instance.isLive) return `its node "${instance.nodeName}" is unreachable`;
+  const { status, health, healthReason, reason } = instance.workload;
+  if (status === "failed" || status === "backing-off") return endOf(instance.workload);
   if (status !== "running") return `it is ${status}${reason && `: ${reason}`}`;
   return health === "unhealthy"
     ? `it is unhealthy: ${healthReason}`

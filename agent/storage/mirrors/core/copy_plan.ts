@@ -11,7 +11,7 @@ import type { Register } from "../../volumes/core/register.ts";
 export const MAX_LISTED_COPIES = MAX_COPIES + 2;
 
 /** A live node, as a candidate for a copy. */
-export interface Site {
+export interface Candidate {
   id: string;
   name: string;
   /** Its tag `zone`. */
@@ -23,24 +23,24 @@ export interface Site {
 }
 
 /** The primary's view of nodes and copies, from which it plans their placement. */
-export interface Surroundings {
+export interface PlacementView {
   /** In an order that is the same for all volumes of a group. */
-  sites: readonly Site[];
+  candidates: readonly Candidate[];
   /** Ids of the copies that cannot return: their node was revoked, or has lost the file. */
   gone: readonly string[];
   /** Ids of the copies that have failed to catch up for a long time. */
   overdue: readonly string[];
   /** Id of a node that needs a copy for a move. */
-  guest?: string;
+  movePeer?: string;
 }
 
-/** A change of the list of copies. The first of `sites` that agrees gets the new one. */
-export type CopyChange = { kind: "add"; sites: Site[] } | { kind: "remove"; id: string };
+/** A change of the list of copies. The first of `candidates` that agrees gets the new one. */
+export type CopyChange = { kind: "add"; candidates: Candidate[] } | { kind: "remove"; id: string };
 
 /** Returns the next change of a volume's copies; undefined if none is due. A copy that may return stays until its successor is in sync. */
 export function nextChange(
   value: Register,
-  { sites, gone, overdue, guest }: Surroundings,
+  { candidates, gone, overdue, movePeer }: PlacementView,
 ): CopyChange | undefined {
   const { wanted, copies } = value.mirroring!;
   const mirrors = copies.filter(({ id }) => id !== value.copyId);
@@ -48,29 +48,29 @@ export function nextChange(
     gone.includes(id) || (copies.length >= MAX_LISTED_COPIES && overdue.includes(id))
   );
   if (lost !== undefined) return { kind: "remove", id: lost.id };
-  const free = sites.filter(({ id }) => !copies.some(({ nodeId }) => nodeId === id));
+  const free = candidates.filter(({ id }) => !copies.some(({ nodeId }) => nodeId === id));
   const useful = copies.filter(({ id }) => !overdue.includes(id));
-  const merit = (nodeId: string) => {
-    const site = sites.find(({ id }) => id === nodeId);
-    if (site === undefined) return -1;
-    const sharesZone = site.zone !== undefined &&
-      sites.some(({ id, zone }) =>
-        id !== nodeId && zone === site.zone && useful.some((copy) => copy.nodeId === id)
+  const score = (nodeId: string) => {
+    const candidate = candidates.find(({ id }) => id === nodeId);
+    if (candidate === undefined) return -1;
+    const sharesZone = candidate.zone !== undefined &&
+      candidates.some(({ id, zone }) =>
+        id !== nodeId && zone === candidate.zone && useful.some((copy) => copy.nodeId === id)
       );
-    return 4 * Number(site.hasGroup) + 2 * Number(site.isEligible) + Number(!sharesZone);
+    return 4 * Number(candidate.hasGroup) + 2 * Number(candidate.isEligible) + Number(!sharesZone);
   };
-  const ranked = sites.toSorted((a, b) => merit(b.id) - merit(a.id));
+  const ranked = candidates.toSorted((a, b) => score(b.id) - score(a.id));
   if (copies.length < MAX_LISTED_COPIES) {
     if (useful.length < wanted) {
-      const order = ranked.toSorted((a, b) => Number(b.id === guest) - Number(a.id === guest));
-      return { kind: "add", sites: order.filter((site) => free.includes(site)) };
+      const order = ranked.toSorted((a, b) => Number(b.id === movePeer) - Number(a.id === movePeer));
+      return { kind: "add", candidates: order.filter((candidate) => free.includes(candidate)) };
     }
-    const needed = free.filter(({ id, hasGroup }) => guest === undefined ? hasGroup : id === guest);
-    if (needed.length > 0) return { kind: "add", sites: needed };
-    if (guest !== undefined) return undefined;
+    const needed = free.filter(({ id, hasGroup }) => movePeer === undefined ? hasGroup : id === movePeer);
+    if (needed.length > 0) return { kind: "add", candidates: needed };
+    if (movePeer !== undefined) return undefined;
   }
   const isNeeded = (nodeId: string) =>
-    nodeId === guest || sites.some(({ id, hasGroup }) => id === nodeId && hasGroup);
+    nodeId === movePeer || candidates.some(({ id, hasGroup }) => id === nodeId && hasGroup);
   const rank = (nodeId: string) => ranked.toReversed().findIndex(({ id }) => id === nodeId);
   const [worst] = mirrors.filter(({ nodeId }) => !isNeeded(nodeId))
     .sort((a, b) => Number(a.isInSync) - Number(b.isInSync) || rank(a.nodeId) - rank(b.nodeId));

@@ -2,19 +2,19 @@ import assert from "node:assert/strict";
 import { abandon, failOver, firstValue, remove } from "../../volumes/core/epochs.ts";
 import { copiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
-import { MAX_LISTED_COPIES, nextChange, type Site, type Surroundings, verdictOf } from "./copy_plan.ts";
+import { type Candidate, MAX_LISTED_COPIES, nextChange, type PlacementView, verdictOf } from "./copy_plan.ts";
 import { eventsBetween } from "./events.ts";
 import {
+  actionForFile,
   addCopy,
   amend,
   beginMirroring,
-  fateOfFile,
   keepInSync,
   markInSync,
   promote,
   removeCopy,
 } from "./steps.ts";
-import { changedWishes, type GroupVolume, sizeProblem } from "./mirror_settings.ts";
+import { changedSettings, type GroupVolume, sizeProblem } from "./mirror_settings.ts";
 
 const A = { holder: "a", copyId: "a" };
 
@@ -28,17 +28,20 @@ function volume(mirrors: string): Register {
   }, beginMirroring(A, 0)(amend(A, { wanted: 2 })(first)!)!);
 }
 
-function plan(mirrors: string, given: Partial<Surroundings> & { of?: Record<string, Partial<Site>> } = {}) {
-  const sites = [..."abcd"].map((id) => ({
+function plan(
+  mirrors: string,
+  given: Partial<PlacementView> & { of?: Record<string, Partial<Candidate>> } = {},
+) {
+  const candidates = [..."abcd"].map((id) => ({
     id,
     name: id,
     isEligible: true,
     hasGroup: false,
     ...given.of?.[id],
   }));
-  const change = nextChange(volume(mirrors), { sites, gone: [], overdue: [], ...given });
+  const change = nextChange(volume(mirrors), { candidates, gone: [], overdue: [], ...given });
   return change &&
-    (change.kind === "add" ? `add ${change.sites.map(({ id }) => id).join("")}` : `remove ${change.id}`);
+    (change.kind === "add" ? `add ${change.candidates.map(({ id }) => id).join("")}` : `remove ${change.id}`);
 }
 
 Deno.test("of a holder that drops its mirror and that mirror, only one succeeds", () => {
@@ -66,7 +69,7 @@ Deno.test("the file of a copy is deleted only if the volume has all its writes",
     remove(value, "c")(value),
     abandon(value),
   ];
-  assert.deepEqual(after.map((each) => fateOfFile(file, each!)), [
+  assert.deepEqual(after.map((each) => actionForFile(file, each!)), [
     "keep",
     "keep",
     "delete",
@@ -81,8 +84,8 @@ Deno.test("copies go to the nodes of their group, to eligible ones, and to other
   assert.equal(plan("", { of: { b: { isEligible: false }, d: { hasGroup: true } } }), "add dcb");
   assert.equal(plan("B", { of: { d: { hasGroup: true } } }), "add d");
   assert.equal(plan("BD", { of: { d: { hasGroup: true } } }), "remove b");
-  assert.equal(plan("B", { guest: "d" }), "add d");
-  assert.equal(plan("BD", { guest: "d" }), undefined);
+  assert.equal(plan("B", { movePeer: "d" }), "add d");
+  assert.equal(plan("BD", { movePeer: "d" }), undefined);
 });
 
 Deno.test("a copy that stays away is given up once its successor is in sync", () => {
@@ -110,7 +113,10 @@ Deno.test("only two equal copies outvote a third one", () => {
 Deno.test("a group has one number of copies, which only a new request changes", () => {
   const wanted = (group: Partial<GroupVolume>[], requested = 0, byDefault = 1) => {
     const volumes = group.map((each, at) => ({ name: String(at), isNew: false, sizeBytes: 0, ...each }));
-    return Array.from(changedWishes(volumes, { requested, byDefault }).values(), (wish) => wish.wanted);
+    return Array.from(
+      changedSettings(volumes, { requested, byDefault }).values(),
+      (settings) => settings.wanted,
+    );
   };
   const set = { settings: { wanted: 3, requested: 2, sizeBytes: 0 } };
   assert.deepEqual(

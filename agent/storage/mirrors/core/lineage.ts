@@ -48,14 +48,14 @@ export function isFarBehind(stamp: Stamp | undefined, other: Stamp | undefined):
 }
 
 /** Reports whether the volume was unmounted cleanly, and a copy still has the stamp of that unmount. */
-export function isAsUnmounted(stamp: Stamp | undefined, { mirroring }: Register): boolean {
+export function matchesCleanUnmount(stamp: Stamp | undefined, { mirroring }: Register): boolean {
   const { isClean, lineage } = mirroring!;
   return isClean && lineage?.mountId === "" && isSameStamp(stamp, lineage.ends.at(-1));
 }
 
 /** Reports whether a copy that is listed as in sync certainly has all confirmed writes. */
-export function isProven({ stamp, isUninterrupted }: CopyAge, value: Register): boolean {
-  return isAsUnmounted(stamp, value) || (isUninterrupted && !isOutdated(stamp, value));
+export function hasAllWrites({ stamp, isUninterrupted }: CopyAge, value: Register): boolean {
+  return matchesCleanUnmount(stamp, value) || (isUninterrupted && !isOutdated(stamp, value));
 }
 
 /** Returns the newest of the copies that are listed as in sync, the first of equals; undefined if all are incomplete. */
@@ -66,7 +66,7 @@ export function newestCopy<T extends CopyAge>(copies: readonly T[], value: Regis
     .filter(({ stamp }) => !hasDiverged(stamp, value))
     .sort((a, b) => counterOf(b.stamp) - counterOf(a.stamp));
   // Of copies with equal stamps, one may lack the writes made after that stamp, so prefer one that provably has them.
-  return recent.find((copy) => isProven(copy, value) && !isFarBehind(copy.stamp, highest.stamp)) ??
+  return recent.find((copy) => hasAllWrites(copy, value) && !isFarBehind(copy.stamp, highest.stamp)) ??
     highest ?? complete.at(0);
 }
 

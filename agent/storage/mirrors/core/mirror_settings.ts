@@ -13,13 +13,13 @@ const USABLE_SHARE = 0.85;
 const MIB = 2 ** 20;
 
 /** The configured number of copies and size of a volume. A size of zero means the default. */
-export type Wish = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
+export type MirrorSettings = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
 
 /** A volume of a group. */
 export interface GroupVolume {
   name: string;
   /** Absent if nothing was ever set. */
-  settings?: Wish;
+  settings?: MirrorSettings;
   /** Whether no workload has mounted it yet. */
   isNew: boolean;
   /** Whether it belongs to another application, and is in the group only because some workload mounts volumes of both. */
@@ -33,27 +33,27 @@ export interface GroupVolume {
  * number of copies: `requested` if that is a new request, else what the group has, else the cluster's default for a new group. A request
  * is ignored if it would take copies from a foreign volume, which a token with a scope must not do.
  */
-export function changedWishes(
+export function changedSettings(
   group: readonly GroupVolume[],
   { requested: asked, byDefault }: { requested: number; byDefault: number },
-): Map<string, Wish> {
+): Map<string, MirrorSettings> {
   const harmsOthers = group.some(({ isForeign, settings }) => isForeign && (settings?.wanted ?? 1) > asked);
   const requested = harmsOthers ? 0 : asked;
   const known = group.flatMap(({ settings }) => settings ?? []);
   const isNewRequest = requested > 0 && !known.some((each) => each.requested === requested);
   const otherwise = known.length === 0 && group.every(({ isNew }) => isNew) ? byDefault : 1;
   const wanted = isNewRequest ? requested : Math.max(otherwise, ...known.map((each) => each.wanted));
-  const changed = new Map<string, Wish>();
+  const changed = new Map<string, MirrorSettings>();
   for (const { name, settings, sizeBytes } of group) {
     if (settings === undefined && wanted === 1) continue;
-    const wish = {
+    const next = {
       wanted,
       requested: requested || (settings?.requested ?? 0),
       sizeBytes: Math.max(wholeSize(sizeBytes), settings?.sizeBytes ?? 0),
     };
-    const isSame = wanted === settings?.wanted && wish.requested === settings.requested &&
-      wish.sizeBytes === settings.sizeBytes;
-    if (!isSame) changed.set(name, wish);
+    const isSame = wanted === settings?.wanted && next.requested === settings.requested &&
+      next.sizeBytes === settings.sizeBytes;
+    if (!isSame) changed.set(name, next);
   }
   return changed;
 }

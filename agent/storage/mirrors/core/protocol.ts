@@ -9,8 +9,15 @@
 import type { CopyAge, MountIdentity } from "../../../../runtime/mirror/stamp.ts";
 import { mirrorsInSync } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../../volumes/core/register.ts";
-import { hasDiverged, isAsUnmounted, isFarBehind, isOutdated, isProven, newestCopy } from "./lineage.ts";
-import { amend, beginMount, endMount, keepInSync, markInSync, type Tenure } from "./steps.ts";
+import {
+  hasAllWrites,
+  hasDiverged,
+  isFarBehind,
+  isOutdated,
+  matchesCleanUnmount,
+  newestCopy,
+} from "./lineage.ts";
+import { amend, beginMount, endMount, keepInSync, markInSync, type Primary } from "./steps.ts";
 
 /** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */
 export type Effect =
@@ -18,8 +25,8 @@ export type Effect =
   | { kind: "change"; update: Update }
   | { kind: "close-export" }
   | { kind: "inspect-own" }
-  /** With `isPatient`, failed calls are retried for longer, because the primary's own copy may have been rolled back by a snapshot. */
-  | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; isPatient: boolean }
+  /** With `shouldRetry`, failed calls are retried for longer, because the primary's own copy may have been rolled back by a snapshot. */
+  | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; shouldRetry: boolean }
   /** Makes the unmounted copy equal to a mirror. */
   | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
   /** Makes a mirror equal to the unmounted copy. */
@@ -58,26 +65,26 @@ export interface MountOptions {
  * Mounts the volume with the data of the newest copy in sync. Drops mirrors that fail or were rolled back. Returns the reason if the
  * volume must wait; undefined once it is mounted.
  */
-export function* mount(tenure: Tenure, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
+export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
   // This fences the former primary: it can confirm no more writes, and this copy no longer changes.
   yield { kind: "close-export" };
-  for (let value = yield* change(amend(tenure, {}));;) {
+  for (let value = yield* change(amend(primary, {}));;) {
     const ids = yield* reconcile(value, isUsable);
     if (typeof ids === "string") return ids;
     const mountId = newId(), from = (yield* ownAge()).stamp;
-    value = yield* change(beginMount(tenure, { ids, from, mountId }));
+    value = yield* change(beginMount(primary, { ids, from, mountId }));
     const mirrors = mirrorsInSync(value);
     const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
     if (failedId === undefined) return undefined;
     // The attempt may have written to only some of the others.
-    value = yield* change(keepInSync(tenure, idsWithout(mirrors, failedId)));
+    value = yield* change(keepInSync(primary, idsWithout(mirrors, failedId)));
   }
 }
 
 /** Shrinks the in-sync set to those of the mirrors `ids` that answer, and resumes writes. */
-export function* narrow(tenure: Tenure, ids: readonly string[]): Procedure {
+export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedure {
   for (;;) {
-    const mirrors = mirrorsInSync(yield* change(keepInSync(tenure, ids)));
+    const mirrors = mirrorsInSync(yield* change(keepInSync(primary, ids)));
     const { failedId } = yield { kind: "serve", mirrors };
     if (failedId === undefined) return;
     ids = idsWithout(mirrors, failedId);
@@ -85,20 +92,20 @@ export function* narrow(tenure: Tenure, ids: readonly string[]): Procedure {
 }
 
 /** Adds a mirror that has just caught up to those in sync. Returns whether that has succeeded. */
-export function* join(tenure: Tenure, mirror: MirrorCopy): Procedure<boolean> {
-  const others = mirrorsInSync(yield* change(amend(tenure, {}))).filter(({ id }) => id !== mirror.id);
+export function* join(primary: Primary, mirror: MirrorCopy): Procedure<boolean> {
+  const others = mirrorsInSync(yield* change(amend(primary, {}))).filter(({ id }) => id !== mirror.id);
   const { failedId } = yield { kind: "serve", mirrors: [...others, mirror] };
-  if (failedId === undefined) yield* change(markInSync(tenure, mirror.id));
-  else yield* narrow(tenure, idsWithout(others, failedId));
+  if (failedId === undefined) yield* change(markInSync(primary, mirror.id));
+  else yield* shrinkInSync(primary, idsWithout(others, failedId));
   return failedId === undefined;
 }
 
 /** Unmounts the volume. After a clean end, the next mount on any node needs no comparison. */
-export function* unmount(tenure: Tenure): Procedure {
-  if ((yield { kind: "unmount" }).isClean) yield* change(endMount(tenure, (yield* ownAge()).stamp));
+export function* unmount(primary: Primary): Procedure {
+  if ((yield { kind: "unmount" }).isClean) yield* change(endMount(primary, (yield* ownAge()).stamp));
 }
 
-/** Returns the mirrors to pass to {@linkcode narrow}; undefined if none has failed, and the data path agrees with the register. */
+/** Returns the mirrors to pass to {@linkcode shrinkInSync}; undefined if none has failed, and the data path agrees with the register. */
 export function mirrorsToKeep(
   value: Register,
   { served, failed }: { served: readonly string[]; failed: readonly string[] },
@@ -110,9 +117,9 @@ export function mirrorsToKeep(
 
 /** Resynchronizes the copies in sync from the newest one. Returns the ids of the mirrors that are now equal, or why the volume must wait. */
 function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Procedure<string[] | string> {
-  const own = yield* ownAge(), isPatient = !isProven(own, value);
-  const mirrors = mirrorsInSync(value).filter((mirror) => isPatient || isUsable(mirror));
-  const ages = (yield { kind: "inspect-mirrors", mirrors, isPatient }).ages!;
+  const own = yield* ownAge(), shouldRetry = !hasAllWrites(own, value);
+  const mirrors = mirrorsInSync(value).filter((mirror) => shouldRetry || isUsable(mirror));
+  const ages = (yield { kind: "inspect-mirrors", mirrors, shouldRetry }).ages!;
   const answers = ages.flatMap((age, index) =>
     typeof age === "string" ? [] : { ...age, mirror: mirrors[index] }
   );
@@ -137,7 +144,8 @@ function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Proced
   const equal: string[] = [];
   for (const answer of answers) {
     const { mirror, stamp } = answer;
-    const isEqual = answer === newest || [stamp, newest.stamp].every((each) => isAsUnmounted(each, value));
+    const isEqual = answer === newest ||
+      [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
     // A stale mirror must leave the in-sync set before it is overwritten, because it is unusable meanwhile.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
     if (isEqual || (yield { kind: "equalize", mirror }).failedId === undefined) equal.push(mirror.id);

@@ -11,7 +11,7 @@ import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core
 import { continueLineage, isOutdated } from "./lineage.ts";
 
 /** The primary of a mirrored volume: the node that mounts it (the register's `holder`), and that node's copy. */
-export type Tenure = Pick<Register, "holder" | "copyId">;
+export type Primary = Pick<Register, "holder" | "copyId">;
 
 const PLAIN: Mirroring = {
   wanted: 1,
@@ -27,26 +27,26 @@ const PLAIN: Mirroring = {
 };
 
 /** Returns true if the register still names this node's copy as the primary. */
-export function holds({ holder, copyId }: Tenure, value: Register | undefined): boolean {
+export function isPrimary({ holder, copyId }: Primary, value: Register | undefined): boolean {
   return value?.holder === holder && value.copyId === copyId;
 }
 
 /** Updates mirror fields without starting an epoch. It writes even if nothing changes, so that no earlier pending proposal can commit later. */
-export function amend(tenure: Tenure, fields: Partial<Omit<Mirroring, "copies">>): Update {
+export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies">>): Update {
   return (current) =>
-    holds(tenure, current)
+    isPrimary(primary, current)
       ? { ...current, mirroring: { ...PLAIN, ...current.mirroring, ...fields } }
       : undefined;
 }
 
 /** Commits the conversion from a plain directory to a disk image, which is the only copy at first. */
-export function beginMirroring(tenure: Tenure, nowMs: number): Update {
+export function beginMirroring(primary: Primary, nowMs: number): Update {
   return (current) => {
-    const own = { id: tenure.copyId, nodeId: tenure.holder, nodeName: current.holderName, isInSync: true };
-    const next = withCopies(tenure, () => [own])(current);
+    const own = { id: primary.copyId, nodeId: primary.holder, nodeName: current.holderName, isInSync: true };
+    const next = withCopies(primary, () => [own])(current);
     // The record must outlast the volume, so that a mirror that is away learns of the removal.
     return next &&
-      amend(tenure, {
+      amend(primary, {
         comparedAtMs: nowMs,
         differingBlocks: 0,
         isNearlyFull: false,
@@ -60,8 +60,8 @@ export function beginMirroring(tenure: Tenure, nowMs: number): Update {
 }
 
 /** Commits the conversion back to a plain directory. */
-export function endMirroring(tenure: Tenure): Update {
-  return withCopies(tenure, () => []);
+export function endMirroring(primary: Primary): Update {
+  return withCopies(primary, () => []);
 }
 
 /** Adds an empty copy that is not in sync yet. Refused if the epoch has changed since `known`, for which the copy was created. */
@@ -71,15 +71,15 @@ export function addCopy(known: Register, copy: Omit<MirrorCopy, "isInSync">): Up
 }
 
 /** Removes a mirror. Its node then deletes the file. */
-export function removeCopy(tenure: Tenure, id: string): Update {
-  return withCopies(tenure, (copies) => copies.filter((copy) => copy.id !== id));
+export function removeCopy(primary: Primary, id: string): Update {
+  return withCopies(primary, (copies) => copies.filter((copy) => copy.id !== id));
 }
 
 /** Marks all mirrors except `ids` as out of sync, and clears `isClean` so that the volume may be written. */
-export function keepInSync(tenure: Tenure, ids: readonly string[]): Update {
-  const kept = [tenure.copyId, ...ids];
+export function keepInSync(primary: Primary, ids: readonly string[]): Update {
+  const kept = [primary.copyId, ...ids];
   return withCopies(
-    tenure,
+    primary,
     (copies) => copies.map((copy) => ({ ...copy, isInSync: copy.isInSync && kept.includes(copy.id) })),
   );
 }
@@ -89,27 +89,27 @@ export function keepInSync(tenure: Tenure, ids: readonly string[]): Update {
  * stamp shows that confirmed writes are lost, the volume is reported as restored.
  */
 export function beginMount(
-  tenure: Tenure,
+  primary: Primary,
   { ids, from, mountId }: { ids: readonly string[]; from: Stamp | undefined; mountId: string },
 ): Update {
   return (current) => {
-    const next = keepInSync(tenure, ids)(current);
+    const next = keepInSync(primary, ids)(current);
     const restoredAtMs = isOutdated(from, current) ? from?.atMs ?? current.createdAtMs : current.restoredAtMs;
     return next &&
-      amend(tenure, { lineage: continueLineage(next, { from, mountId }) })({ ...next, restoredAtMs });
+      amend(primary, { lineage: continueLineage(next, { from, mountId }) })({ ...next, restoredAtMs });
   };
 }
 
 /** Records a clean unmount, which has left the copies in sync equal, with the stamp `from`. */
-export function endMount(tenure: Tenure, from: Stamp | undefined): Update {
+export function endMount(primary: Primary, from: Stamp | undefined): Update {
   return (current) =>
-    amend(tenure, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
+    amend(primary, { isClean: true, lineage: continueLineage(current, { from, mountId: "" }) })(current);
 }
 
 /** Marks a mirror as in sync. It must have caught up, and already confirm each write. */
-export function markInSync(tenure: Tenure, id: string): Update {
+export function markInSync(primary: Primary, id: string): Update {
   return withCopies(
-    tenure,
+    primary,
     (copies) => copies.map((copy) => copy.id === id ? { ...copy, isInSync: true } : copy),
   );
 }
@@ -141,7 +141,10 @@ export function admits(value: Register, { caller, copyId }: { caller: string; co
  * Decides what to do with a copy's file. One that the register no longer lists is deleted, or set aside if it may have writes that the
  * volume lacks.
  */
-export function fateOfFile(file: Epoch & { id: string }, value: Register): "keep" | "delete" | "set-aside" {
+export function actionForFile(
+  file: Epoch & { id: string },
+  value: Register,
+): "keep" | "delete" | "set-aside" {
   const isPending = (value.generation - file.generation || value.epoch - file.epoch) < 0;
   if (isPending || copiesOf(value).some(({ id }) => id === file.id)) return "keep";
   const isContinued = file.generation === value.generation &&
@@ -149,9 +152,9 @@ export function fateOfFile(file: Epoch & { id: string }, value: Register): "keep
   return isContinued ? "delete" : "set-aside";
 }
 
-function withCopies(tenure: Tenure, change: (copies: MirrorCopy[]) => MirrorCopy[]): Update {
+function withCopies(primary: Primary, change: (copies: MirrorCopy[]) => MirrorCopy[]): Update {
   return (current) => {
-    if (!holds(tenure, current)) return undefined;
+    if (!isPrimary(primary, current)) return undefined;
     const mirroring = { ...PLAIN, ...current.mirroring, copies: change(copiesOf(current)), isClean: false };
     return { ...current, epoch: current.epoch + 1, mirroring };
   };

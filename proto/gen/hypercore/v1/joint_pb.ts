@@ -162,7 +162,7 @@ export const OffsiteTaskSchema: GenMessage<OffsiteTask> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_joint, 3);
 
 /**
- * The reports of all parties.
+ * The reports of all participants.
  *
  * @generated from message hypercore.v1.JointRound
  */
@@ -185,14 +185,14 @@ export const JointRoundSchema: GenMessage<JointRound> = /*@__PURE__*/
  */
 export type JointReport = Message<"hypercore.v1.JointReport"> & {
   /**
-   * Whether the party has finished.
+   * Whether the participant has finished.
    *
    * @generated from field: bool is_last = 1;
    */
   isLast: boolean;
 
   /**
-   * Backup: ids of the party's volumes.
+   * Backup: ids of the participant's volumes.
    *
    * @generated from field: repeated string volumes = 2;
    */

@@ -572,7 +572,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
   id: string;
 
   /**
-   * Generation of the remaining copy. Copies with this or a higher generation are not evicted.
+   * Generation of the remaining instance. Instances with this or a higher generation are not evicted.
    *
    * @generated from field: uint64 generation = 2;
    */
@@ -591,7 +591,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
   reason: string;
 
   /**
-   * Node of the remaining copy. If set, the call fails unless that node still has its copy.
+   * Node of the remaining instance. If set, the call fails unless that node still has its instance.
    *
    * @generated from field: string remaining_node_id = 5;
    */
@@ -610,7 +610,7 @@ export const EvictRequestSchema: GenMessage<EvictRequest> = /*@__PURE__*/
  */
 export type EvictResponse = Message<"hypercore.v1.EvictResponse"> & {
   /**
-   * True if the workload was stopped permanently, so that the caller must end its other copy.
+   * True if the workload was stopped permanently, so that the caller must end its other instance.
    *
    * @generated from field: bool stopped = 1;
    */
@@ -946,7 +946,7 @@ export const PeerService: GenService<{
     output: typeof FetchImageResponseSchema;
   },
   /**
-   * Ends the callee's copy of a workload that also runs on another node.
+   * Ends the callee's instance of a workload that also runs on another node.
    *
    * @generated from rpc hypercore.v1.PeerService.Evict
    */

@@ -1746,7 +1746,7 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
   observations: PeerObservation[];
 
   /**
-   * Rank of copies that have none of their own.
+   * Rank of instances that have none of their own.
    *
    * @generated from field: cluster.services.api.Rank rank = 111;
    */
@@ -2117,20 +2117,20 @@ export const ClusterEventSchema: GenEnum<ClusterEvent> = /*@__PURE__*/
   enumDesc(file_cluster_services_api_cluster, 0);
 
 /**
- * Rank of a copy if the workload also runs on another node: see rule 3 in docs/development/rules.md.
+ * Rank of an instance if the workload also runs on another node: see rule 3 in docs/development/rules.md.
  *
  * @generated from enum cluster.services.api.Rank
  */
 export enum Rank {
   /**
-   * For a copy: it has the rank of its node. The Go original publishes no rank.
+   * For an instance: it has the rank of its node. The Go original publishes no rank.
    *
    * @generated from enum value: RANK_UNSPECIFIED = 0;
    */
   UNSPECIFIED = 0,
 
   /**
-   * For a node: it reaches more than half of the members. For a copy: its node did so at the start, but has lost the
+   * For a node: it reaches more than half of the members. For an instance: its node did so at the start, but has lost the
    * majority since.
    *
    * @generated from enum value: RANK_MAJORITY = 1;
@@ -2146,7 +2146,7 @@ export enum Rank {
   MINORITY = 2,
 
   /**
-   * For a copy: restarted by its node after the node was down, when another node may already have rescheduled it.
+   * For an instance: restarted by its node after the node was down, when another node may already have rescheduled it.
    *
    * @generated from enum value: RANK_RESUMED = 3;
    */
