@@ -75,7 +75,7 @@ export class MemoryHolder implements Holder {
       for (const peer of peers) {
         const { stamp } = await callPeer(peer, () => peer.inspect(signal), { signal });
         if (stamp && !isSameStamp(stamp, await image.stamp())) {
-          throw new PeerError(peer.id, "it has another stamp");
+          throw new PeerError(peer.id, "its data has another version than the primary's");
         }
       }
       this.#requireReachable(mount.links);
@@ -127,7 +127,7 @@ export class MemoryHolder implements Holder {
   }
 
   async catchUp(peer: Peer, options: PassOptions): Promise<void> {
-    if (this.#serves(peer)) throw refusal("the peer is served");
+    if (this.#serves(peer)) throw refusal("the mirror is already in sync");
     const { image, mirror } = this.#copy, mount = this.#mount, pass = { ...options, image };
     await mirror.close();
     const [link] = await this.#open([peer], { isContinued: false, signal: options.signal });
@@ -145,7 +145,7 @@ export class MemoryHolder implements Holder {
   }
 
   async compare(peer: Peer, options: PassOptions): Promise<number[]> {
-    if (!this.#serves(peer)) throw refusal("the peer is not served");
+    if (!this.#serves(peer)) throw refusal("the mirror is not in sync");
     const pass = { ...options, image: this.#copy.image }, found: number[] = [];
     await this.#writes.run(async () => {
       for await (const range of ranges(pass)) found.push(...(await compareRange(peer, range, pass)).blocks);
