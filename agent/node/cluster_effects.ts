@@ -48,7 +48,7 @@ export interface ClusterEffectsOptions {
   log: Log;
 }
 
-/** Performs the effects that the cluster core requests, and passes their results to the core. Makes no decisions. */
+/** Performs the effects that the cluster core requests, and passes their results to the core. */
 export class ClusterEffects {
   readonly #options: ClusterEffectsOptions;
   #areRequestsStored = true;
@@ -161,14 +161,14 @@ export class ClusterEffects {
     const { id, generation, from, request, createdAtMs, restarts } = effect;
     const hasVolumes = requestedVolumes(request).length > 0;
     let error: Error | undefined;
-    // A restore can take longer than the core's timeout for rescheduling. The lock prevents a second, concurrent restore after
-    // that timeout.
+    // Switching to a mirror or restoring a backup can take longer than the core's timeout for rescheduling. The lock prevents a second,
+    // concurrent attempt after that timeout.
     const lock = hasVolumes ? await locks.take(`restore/${id}`, "it is already failing over") : undefined;
     const key = groupKey(id, request.replica, apps);
     let turn: Lock | undefined;
     try {
       if (lock?.kind === "held") throw new Error(lock.holder);
-      // The first workload of a group restores all its volumes, and the others follow it.
+      // The first workload of a group takes over all its volumes, and the others follow it.
       if (key !== id) {
         turn = await patiently(() => locks.take(`restore/${key}`, "its volumes are failing over"), signal);
       }

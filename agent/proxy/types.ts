@@ -220,7 +220,7 @@ export interface SleepingWorkloads {
 
 /**
  * Proxy of a node, for HTTP and for relayed connections of other protocols. The agent supplies the routes; the proxy itself does
- * not depend on gossip or containerd.
+ * not depend on gossip or containerd. Implemented by `Supervisor` in mod.ts.
  */
 export interface Proxy extends AsyncDisposable {
   readonly sleeping: SleepingWorkloads;

@@ -88,7 +88,7 @@ export interface WorkloadManagerOptions {
   onChange: () => void;
   /**
    * Returns the routes to the workloads of all nodes. `own` contains the routes to this node's workloads, and
-   * `agent/cluster/state/cluster_routes.ts` adds the others.
+   * `LaterWings.routes` in agent/node/later_wings.ts adds the others.
    */
   routes: (own: RouteSet) => RouteSet;
 }

@@ -392,7 +392,7 @@ export class WorkloadManager implements AsyncDisposable {
     return domainUrl(domain, spec, this.#context.options.node);
   }
 
-  /** Updates the proxy's routes. Must be called after changes to the routes of other nodes. */
+  /** Updates the proxy's routes and the published ports. Must be called after changes to the routes of other nodes. */
   syncRoutes(): Promise<void> {
     return this.#context.syncRoutes();
   }

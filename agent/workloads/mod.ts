@@ -1,6 +1,6 @@
 /**
  * What runs on this node: admission, starts, restarts, health checks, sleep, and the reconciliation with containerd.
- * manager.ts is the face of all that; the other wings call only it.
+ * manager.ts is where the other wings read and change workloads.
  * It works without a cluster, and declares what it needs from the wings above it in context.ts and volume_provider.ts.
  */
 

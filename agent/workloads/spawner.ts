@@ -25,7 +25,7 @@ import { isExposed } from "./routes.ts";
 import { checkSharing, rejoinNetworks } from "./shared_namespaces.ts";
 import { requireStaying, SlotVolumes, withdrawVolumes } from "./workload_volumes.ts";
 import { stopWorkload } from "./stopper.ts";
-import { takeOver, UndecidedMove } from "./transfer/takeover.ts";
+import { completeMove, UndecidedMove } from "./transfer/takeover.ts";
 import { Workload } from "./workload.ts";
 import { parseContainerOptions } from "../spec/container_options.ts";
 
@@ -46,7 +46,7 @@ export interface WorkloadStart {
   takenFrom?: string;
   /** With `takenFrom`: see {@linkcode WorkloadRecord.groupVolumes}. */
   groupVolumes?: readonly string[];
-  /** With `takenFrom`: whether its health may depend on its group or its stateful set; see {@linkcode takeOver}. */
+  /** With `takenFrom`: whether its health may depend on its group or its stateful set; see {@linkcode completeMove}. */
   needsOthers?: boolean;
   /** In a move: see {@linkcode Workload.probationMs}. Ignored with `takenFrom`, because the old instance has stopped then. */
   minUptimeMs?: number;
@@ -214,7 +214,7 @@ async function createAndRoute(
     else {
       // The container runs. Until it is healthy, which can take minutes, other workloads can start.
       place[Symbol.dispose]();
-      await takeOver(context, workload, { container, needsOthers: options.needsOthers, signal });
+      await completeMove(context, workload, { container, needsOthers: options.needsOthers, signal });
     }
   } catch (error) {
     if (error instanceof UndecidedMove) throw error;

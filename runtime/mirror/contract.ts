@@ -25,7 +25,7 @@ export const SHUTDOWN_FLUSH_MS = 600_000;
 /** What the operator is told about a volume after {@linkcode Holder.abort}. */
 export const FORCED_UNMOUNT = "is unmounted by force, and loses what was not synced";
 
-/** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. */
+/** The copies of a node. Their daemons outlive the agent, and the next one finds them by the copy's id. Implemented by `QemuBlockStore` in mod.ts. */
 export interface BlockStore {
   /** Returns which program or device this node lacks to store copies, with a remedy; undefined if none. */
   lacks(): Promise<string | undefined>;
@@ -37,7 +37,7 @@ export interface BlockStore {
   abort(id: string): Promise<void>;
 }
 
-/** A node's copy of a volume: a sparse file with an ext4 file system. */
+/** A node's copy of a volume: a sparse file with an ext4 file system. Implemented by `QemuCopy` in mod.ts. */
 export interface BlockCopy {
   /** Creates the file atomically: with an empty file system, or blank for a mirror that will catch up. */
   create(options: { sizeBytes: number; isBlank?: boolean }): Promise<void>;
@@ -152,7 +152,10 @@ export interface PassOptions {
   signal: AbortSignal;
 }
 
-/** Operations on a copy that is a mirror. The caller must check that requests come from the current primary; arguments are validated here. */
+/**
+ * Operations on a copy that is a mirror. The caller must check that requests come from the current primary; arguments are validated here.
+ * Implemented by `MirrorExport` in export.ts.
+ */
 export interface Mirror {
   /**
    * Replaces the export by one for `request.key`, and returns its TCP port. Nothing else starts an export.

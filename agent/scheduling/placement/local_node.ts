@@ -289,7 +289,7 @@ export class LocalNode {
       id,
       url: manager.url(workload),
       node: nodeName,
-      // The first are about moves, and a job does not move.
+      // `spawnWarnings` are about moves, and a job does not move.
       warnings: [...workload.spec.job ? [] : spawnWarnings(workload), ...manager.copyWarnings(workload)],
       hasHealthCheck: workload.health !== undefined && workload.health.status !== "healthy",
     });

@@ -56,15 +56,15 @@ export class VolumeNodes {
   }
 
   /**
-   * Returns the candidate to which the volumes of a failed node's workload have gone with its group; otherwise all that have copies in
-   * sync of those that are mirrored. Throws `precondition` if none has.
+   * Returns the candidates for a workload of a failed node. If another workload of its group has taken the volumes to a node already,
+   * that is the one. Otherwise a candidate needs a copy in sync of each mirrored volume; throws `precondition` if none has them.
    */
   afterFailure<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
-    const left = having(
+    const holders = having(
       candidates,
       this.#own(request).flatMap((name) => this.#options.volumeRecords.holders(name)),
     );
-    if (left.length > 0) return left;
+    if (holders.length > 0) return holders;
     const mirrored = this.#mirrored(request);
     const inSync = inSyncWith(candidates, mirrored);
     if (inSync.length > 0 || mirrored.length === 0) return inSync;

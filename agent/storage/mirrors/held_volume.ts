@@ -110,7 +110,7 @@ export class HeldVolume {
     await this.conversions.settled();
     await this.#makeDirectory();
     await mount.open(() => this.#blocked === undefined && this.isHeld);
-    if (this.#blocked === undefined && (mount.isOpen || !await mount.directory.isMarked())) return;
+    if (this.#blocked === undefined && (mount.isOpen || !await mount.directory.isMarkedAsMirrored())) return;
     throw refusal(mount.name, {
       action: "use",
       reason: this.#blocked ?? "it is not mounted",

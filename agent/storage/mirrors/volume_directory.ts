@@ -23,7 +23,7 @@ export class VolumeDirectory {
   }
 
   /** Reports whether the directory is marked as mirrored. Only the register then tells where the current data is. */
-  async isMarked(): Promise<boolean> {
+  async isMarkedAsMirrored(): Promise<boolean> {
     return (await this.#store.get(this.name))?.isMirrored === true;
   }
 

@@ -100,11 +100,12 @@ export class VolumeMount {
       ) {
         await directory.mark();
       }
-      if (!await directory.isMarked()) return;
+      if (!await directory.isMarkedAsMirrored()) return;
       const found = await this.#find();
       if (found === "broken") throw this.#unavailable("its mount has failed");
       if (found === "unmounted") {
         await directory.dropMountPoint();
+        // With an empty change, a majority confirms that this copy is still the primary.
         if (!isMirrored(await this.change(amend(primary, {})))) {
           await directory.unmark();
           return await files.remove(primary.copyId);
@@ -121,7 +122,7 @@ export class VolumeMount {
   /** Reports whether an earlier agent has left parts of a mount, which cannot be adopted. {@linkcode abort} removes them. */
   isBroken(): Promise<boolean> {
     return this.#turn.runExclusive(async () =>
-      await this.directory.isMarked() && await this.#find() === "broken"
+      await this.directory.isMarkedAsMirrored() && await this.#find() === "broken"
     );
   }
 
@@ -144,7 +145,7 @@ export class VolumeMount {
     return this.#turn.runExclusive(async () => {
       // An earlier agent, or an unmount that has failed, leaves a mount that is not open.
       const isMounted = this.isOpen ||
-        (await this.directory.isMarked() && await this.#find() !== "unmounted");
+        (await this.directory.isMarkedAsMirrored() && await this.#find() !== "unmounted");
       check?.();
       if (isMounted) await this.#run(unmount(this.primary));
       await next?.();
@@ -157,7 +158,7 @@ export class VolumeMount {
     return this.#turn.runExclusive(async () => {
       this.#endMount();
       await this.#context.files.abortMount(this.primary.copyId);
-      if (await this.directory.isMarked()) await this.directory.dropMountPoint();
+      if (await this.directory.isMarkedAsMirrored()) await this.directory.dropMountPoint();
     });
   }
 

@@ -8,7 +8,7 @@ export interface MirrorRequest {
   copies: number;
 }
 
-/** What the volumes of a node need from agent/storage/mirrors. Volumes are given by their names. */
+/** What the volumes of a node need from its mirrors, by their names. Implemented by `mirroredVolumes` in agent/storage/mirrors/mod.ts. */
 export interface MirroredVolumes {
   /** Throws the reason if {@linkcode configure} would refuse. Changes nothing. */
   check(request: MirrorRequest): Promise<void>;

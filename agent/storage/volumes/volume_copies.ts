@@ -64,7 +64,7 @@ export interface VolumeCopiesOptions {
   store: VolumeStore;
   nodeId: string;
   nodeName: string;
-  /** Stops and removes the workloads that use a volume of this node. `reason` is for the operator. */
+  /** Stops and removes the workloads that use a volume of this node (`WorkloadManager.evict`). `reason` is for the operator. */
   evict: (name: string, reason: string) => Promise<void>;
   nowMs: () => number;
   log: Log;

@@ -33,7 +33,7 @@ export class UndecidedMove extends RuntimeError {}
  * Throws if the former node keeps the workload. Throws {@linkcode UndecidedMove} if the former node does not respond;
  * {@linkcode decideLater} then completes or reverts the move in the background.
  */
-export async function takeOver(
+export async function completeMove(
   context: WorkloadContext,
   workload: Workload,
   { container, needsOthers, signal }: {

@@ -143,6 +143,7 @@ export class Failover implements RescheduleView {
     if (best === undefined) return undefined;
     const failover = this.#decide(best.state);
     if (!failover.failsOver) return undefined;
+    // The workloads of an absent node are known only from the records. It is awaited if it may just have shut down.
     const absent = this.#context.absent.get(best.nodeId);
     const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
     if (failover.data === "backup" && !hasBackup) return undefined;
