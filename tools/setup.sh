@@ -21,7 +21,7 @@ rabbitmq_packages="$run_packages rabbitmq-server python3-minimal python3-pika"
 arm64_packages="qemu-user libc6-arm64-cross libgcc-s1-arm64-cross"
 
 guestbook_packages="busybox-static postgresql python3-minimal python3-psycopg2"
-queue_packages="busybox-static redis-server python3-minimal python3-redis"
+queue_packages="busybox-static redis-server python3-minimal python3-redis python3-async-timeout python3-deprecated python3-packaging python3-wrapt"
 site_packages="busybox-static nginx-light"
 
 packages="" need_deno=no need_proto=no
