@@ -95,4 +95,14 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     await mirrors.set({ name: "notes", copies: 1 });
     assert.match((await spawn()).warnings.join(), /volume notes is NOT mirrored/);
   });
+
+  await step("the copies of volume set outlast a workload that had asked for one", async () => {
+    const mounts = [{ type: "volume", source: "single", target: "/data" }];
+    const request = { imageRef: "db:1", memory: 64, node: voter.name, mounts, volumeCopies: 1 };
+    const { id } = await workloads.spawn(request);
+    await mirrors.set({ name: "single", copies: 2, sizeBytes });
+    await workloads.stop({ id });
+    await workloads.spawn(request);
+    assert.equal(voter.running.volumeRecords.registers("single")[0].mirroring?.wanted, 2);
+  });
 });

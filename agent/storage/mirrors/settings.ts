@@ -91,7 +91,7 @@ export class SettingsManager {
     name: string,
     { copies, sizeBytes, signal }: { copies: number; sizeBytes: number; signal: AbortSignal },
   ): Promise<string[]> {
-    const { groups, directories, files } = this.#context;
+    const { groups, directories, files, manager } = this.#context;
     // This node may just be completing an earlier attempt.
     await this.#held.find(name)?.conversions.idle(signal);
     const { register } = await directories.require(name, { signal });
@@ -112,12 +112,17 @@ export class SettingsManager {
       throw refusal(name, { action: "resize", reason: DAMAGE_WARNING });
     }
     const names = groups.around([name]);
+    const asksForOne = names.flatMap((each) => manager.usersOf(each)).some(({ record }) =>
+      record.request.volumeCopies === 1
+    );
     const changes = await this.#checked(
       new Map(names.map((each) => {
         const before = this.#settingsOf(each);
         return [each, {
           ...before,
           wanted,
+          // A request for one copy is not stored for a plain volume. The next start would take it for a new one, and undo this change.
+          requested: before.requested || (asksForOne ? 1 : 0),
           ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
         }];
       })),
