@@ -195,9 +195,12 @@ export class Ballast implements AsyncDisposable {
 
 /** Deletes files of one directory, unless that was done by hand, and makes their space available. */
 async function release(paths: readonly string[]): Promise<void> {
-  for (const path of paths) await Deno.remove(path).catch(ignoreMissing);
+  // A file that cannot be deleted must not keep the space of the others.
+  const failures: unknown[] = [];
+  for (const path of paths) await Deno.remove(path).catch((error) => failures.push(error));
   // Some file systems reuse blocks only after their journal has recorded the deletion.
   if (paths.length > 0) await syncDirectory(dirname(paths[0]));
+  for (const error of failures) ignoreMissing(error);
 }
 
 /** Creates files with `bytes` of disk space each, without writing data, until the disk is full. Returns their number. */

@@ -264,7 +264,7 @@ class Supervisor implements Proxy {
     this.#closed = true;
     this.#certificate?.[Symbol.dispose]();
     await this.#handOvers[Symbol.asyncDispose]();
-    await this.#queue.waitForUnlock();
+    await this.#queue.runExclusive(() => {}); // waits for earlier changes only
     await Promise.all(this.#slots.map(async (slot) => {
       clearTimeout(slot.timer);
       await slot.handle?.stop(this.#limits.shutdownGraceMs);
