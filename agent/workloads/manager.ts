@@ -6,10 +6,10 @@ import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { PortFailure } from "../proxy/mod.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
-import { parseIdOrName, type WorkloadSpec } from "../spec/mod.ts";
+import { parseIdOrName, parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
 import { isOfGroup } from "../spec/service_groups.ts";
-import type { Capacity, Usage } from "./admission.ts";
+import type { Admission, Capacity, Usage } from "./admission.ts";
 import { WorkloadContext, type WorkloadManagerOptions } from "./context.ts";
 import { DiskWatch, type DiskWatchOptions } from "./disk_watch.ts";
 import {
@@ -82,6 +82,13 @@ export class WorkloadManager implements AsyncDisposable {
   /** Checks whether this node would admit a spawn request, without creating anything. Rejects if it would not. */
   dryRun(request: VmSpawnRequest): Promise<void> {
     return dryRun(this.#context, request);
+  }
+
+  /** Returns the rules for signatures that a request's image must satisfy here; undefined for none. Throws if a policy refuses the request. */
+  async requiredSignatures(request: VmSpawnRequest): Promise<Admission["signatures"]> {
+    const { node, policies } = this.#context.options, { own } = await policies.choose(request);
+    const workload = { ...parseSpawn(request, node), id: request.workloadId || undefined };
+    return policies.admit(own, workload, { isDryRun: true }).signatures;
   }
 
   /** Returns those of these paths at which this node has files that workloads may mount. */

@@ -2,8 +2,8 @@ import { setTimeout } from "node:timers/promises";
 import type { Client } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
-import type { CreateOptions } from "../../../runtime/engine.ts";
 import type { PullProgress } from "../../../runtime/image/mod.ts";
+import type { Images } from "../../storage/images/images.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -49,13 +49,8 @@ const HOLD_TIMEOUT_MS = MAX_GRACE_MS + 60_000;
 export interface VolumeReceiverOptions {
   network: Pick<PeerNetwork, "client" | "streams">;
   identity: Pick<NodeIdentity, "nodeId" | "sign">;
-  manager: Pick<WorkloadManager, "dryRun">;
-  images: {
-    ensure(
-      ref: string,
-      options: { digest?: string; signal?: AbortSignal; onProgress?: CreateOptions["onPull"] },
-    ): Promise<unknown>;
-  };
+  manager: Pick<WorkloadManager, "dryRun" | "requiredSignatures">;
+  images: Pick<Images, "ensure">;
   volumes: Pick<NodeVolumes, "taken" | "requireRoom">;
   /** Backup program (restic). A node must have it to run workloads with backups. */
   restic: Pick<Restic, "require">;
@@ -117,7 +112,14 @@ export class VolumeReceiver implements IncomingVolumes {
     if (request.backup !== undefined) await restic.require();
     await check();
     await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
-    for (const { imageRef, imageDigest } of [request, ...options.companions ?? []]) {
+    const signatures = await manager.requiredSignatures(withoutVolumes(request));
+    await images.ensure(request.imageRef, {
+      digest: request.imageDigest || undefined,
+      signatures,
+      signal,
+      onProgress,
+    });
+    for (const { imageRef, imageDigest } of options.companions ?? []) {
       await images.ensure(imageRef, { digest: imageDigest || undefined, signal, onProgress });
     }
     // The move continues if no node has room for the backups, because it may be what frees a full disk.

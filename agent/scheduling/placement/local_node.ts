@@ -33,7 +33,7 @@ export interface LocalNodeOptions {
   nodeId: string;
   nodeName: string;
   manager: WorkloadManager;
-  images: Pick<Images, "names">;
+  images: Pick<Images, "names" | "ensure">;
   config: { tags: Readonly<Record<string, string>> };
   core: Pick<ClusterCore, "isStopped" | "localChanged">;
   driver: Pick<CoreDriver, "input">;
@@ -231,16 +231,25 @@ export class LocalNode {
 
   /**
    * Throws `precondition` if a replica on this node must not stop for the successor `request`, because the node could start neither
-   * of them afterwards. Passes if the successor is meant for another node.
+   * of them afterwards. Passes if the successor is meant for another node. Also fetches the signatures that the start will need, so
+   * that no registry is asked while nothing serves; throws `unavailable` if that fails.
    */
-  async checkReplacement(request: VmSpawnRequest): Promise<void> {
-    const { manager, nodeId, nodeName } = this.#options;
+  async checkReplacement(request: VmSpawnRequest, signal: AbortSignal): Promise<void> {
+    const { manager, images, nodeId, nodeName } = this.#options;
     if (this.isCordoned || ![undefined, nodeId, nodeName].includes(namedNode(request))) return;
     // Without data, the successor can go to a node that has its runtime.
     await manager.checkNode(hasData(request) ? request.runtime : undefined).catch((cause) => {
       const message = `Cannot replace the replica on node "${nodeName}": ${reasonOf(cause)}`;
       throw new RuntimeError("precondition", message, { cause });
     });
+    const { imageRef, imageDigest } = request;
+    try {
+      const signatures = await manager.requiredSignatures(request);
+      if (signatures) await images.ensure(imageRef, { digest: imageDigest || undefined, signatures, signal });
+    } catch (cause) {
+      const message = `Cannot check image "${imageRef}" in advance: ${reasonOf(cause)}`;
+      throw new RuntimeError("unavailable", message, { cause });
+    }
   }
 
   /** Returns the published state of this node. */

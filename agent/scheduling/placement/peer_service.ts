@@ -62,7 +62,7 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
       if (request === undefined || !ID.test(id)) {
         throw new RuntimeError("invalid", `Cannot check replica "${id.slice(0, 40)}": no request, or no id`);
       }
-      await local.checkReplacement(request);
+      await local.checkReplacement(request, context.signal);
       return {};
     },
     async fetchImage({ imageRef, imageDigest }, { signal }) {

@@ -25,16 +25,16 @@ interface CheckContext extends Pick<PlacerOptions, "nodeId" | "network" | "ident
 
 /**
  * Asks a node whether a replica there may stop for its successor. Throws `precondition` if the node could not start a container
- * afterwards, for example because its disk is full. Other errors are only logged: the stop needs the node too, and is retried.
+ * afterwards, for example because its disk is full. Other errors are only logged: the stop or the start meets them again.
  */
 export async function checkReplacement(
   { nodeId, local, network, identity, log }: CheckContext,
   { id, request, to, by, signal }: Replacement,
 ): Promise<void> {
-  if (to === nodeId) return await local.checkReplacement(request);
   const command = { call: "PeerService/StandBy", id, generation: 0, to } as const;
-  const headers = { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) };
   try {
+    if (to === nodeId) return await local.checkReplacement(request, signal);
+    const headers = { ...onBehalfOf(by), ...signCommand(identity, command, Date.now()) };
     await network.peer(to).standBy({ request, id }, { signal, headers, timeoutMs: ANSWER_MS });
   } catch (error) {
     if (error instanceof RuntimeError && error.code === "precondition") throw error;

@@ -1,5 +1,6 @@
 import type {
   Credentials,
+  EnsureOptions,
   Image,
   ImageMembers,
   LoadOptions,
@@ -25,10 +26,10 @@ export interface Images {
   ): Promise<Image[]>;
   /** Yields the image with this digest as an archive, in which it has `name`. Throws `not-found` if no node has it. */
   save?(digest: string, options: { name: string; signal: AbortSignal }): AsyncIterable<Uint8Array>;
-  /** Pulls an image unless this node already has it. `digest` selects a version of the image. */
+  /** Pulls an image unless this node already has it. `digest` selects a version of the image. Checks `signatures`, and keeps them for the start. */
   ensure(
     ref: string,
-    options: { digest?: string; signal?: AbortSignal; onProgress?: (progress: PullProgress) => void },
+    options: Pick<EnsureOptions, "digest" | "signatures" | "signal" | "onProgress">,
   ): Promise<unknown>;
   /** Returns the digest that a tag refers to in its registry. */
   resolve(ref: string, signal?: AbortSignal): Promise<string>;
