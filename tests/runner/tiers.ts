@@ -65,6 +65,9 @@ const WITH_REAL_PARTS = [
   "agent/storage/backups/(backup_run|in_place_restores)",
   "agent/(network/certificates/certificate_orders|node/mod|trust/proof/log)",
   "agent/storage/volumes/(groups|leases|one_history)",
+  // Their subject is the real event loop, or timers inside of Deno that no fake clock reaches.
+  "agent/(api/(idle|listener)|cluster/peer/upheaval|proxy/http2/stream)",
+  "runtime/deno/(http2_streams|keep_accepting|socket_polling)",
 ].map((pattern) => new RegExp(`^${pattern}_test\\.ts$`));
 
 /** Returns the tier of a file, by its path from the repository's root; undefined if no command runs it. */
