@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../tests/support/fake_time.ts";
 import { createSerf, rotateKey, type Serf } from "./mod.ts";
 
 const [OLD, OLDER, FRESH] = [1, 2, 3].map((fill) => new Uint8Array(32).fill(fill));
@@ -8,20 +9,22 @@ function member(name: string, keys: Uint8Array[] = [OLD, OLDER]): Promise<Serf> 
 }
 
 Deno.test("a key rotation leaves every member with only the new key", async () => {
+  using time = new FakeTime();
   await using a = await member("a");
   await using b = await member("b");
   await b.join([`127.0.0.1:${a.local.port}`]);
-  const { ok, step } = await rotateKey(a, FRESH, { timeoutMs: 10_000 });
+  const { ok, step } = await time.run(rotateKey(a, FRESH, { timeoutMs: 10_000 }), { stepMs: 10 });
   assert.deepEqual([ok, step, a.keys(), b.keys()], [true, "remove", [FRESH], [FRESH]]);
 });
 
 Deno.test("a key rotation stops at a missing member and can be resumed", async () => {
+  using time = new FakeTime();
   await using a = await member("a");
   await using b = await member("b");
   const c = await member("c");
   for (const other of [b, c]) await other.join([`127.0.0.1:${a.local.port}`]);
   await c[Symbol.asyncDispose]();
-  const { ok, step, result } = await rotateKey(a, FRESH, { timeoutMs: 200 });
+  const { ok, step, result } = await time.run(rotateKey(a, FRESH, { timeoutMs: 200 }), { stepMs: 10 });
   assert.deepEqual([ok, step, result.missing, a.keys()], [false, "install", ["c"], [OLD, OLDER, FRESH]]);
   await using _again = await createSerf({
     name: "c",
@@ -32,7 +35,7 @@ Deno.test("a key rotation stops at a missing member and can be resumed", async (
     await back.join([`127.0.0.1:${a.local.port}`]);
     return back;
   });
-  assert.equal((await rotateKey(a, FRESH, { timeoutMs: 10_000 })).ok, true);
+  assert.equal((await time.run(rotateKey(a, FRESH, { timeoutMs: 10_000 }), { stepMs: 10 })).ok, true);
   assert.deepEqual(b.keys(), [FRESH]);
 });
 

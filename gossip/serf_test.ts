@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../tests/support/fake_time.ts";
 import { freePort } from "../tests/support/free_port.ts";
 import {
   createSerf,
@@ -10,6 +11,8 @@ import {
 } from "./mod.ts";
 
 const LOOPBACK = { host: "127.0.0.1", port: 0 };
+/** Steps of the fake clock in which a response arrives long before the timeout of its query. */
+const STEPS = { stepMs: 10 };
 
 function member(name: string, options: Partial<SerfOptions> = {}): Promise<Serf> {
   return createSerf({ name, bind: LOOPBACK, profile: "lan", ...options });
@@ -76,6 +79,7 @@ Deno.test("changed tags arrive as a member update", async () => {
 });
 
 Deno.test("reachability lists responsive and unresponsive members", async () => {
+  using time = new FakeTime();
   // Prevents the detection of the stopped node.
   const timing = { probeIntervalMs: 3_600_000 };
   await using a = await member("a", { timing });
@@ -83,19 +87,16 @@ Deno.test("reachability lists responsive and unresponsive members", async () => 
   const c = await member("c", { timing });
   await b.join([at(a)]);
   await c.join([at(a)]);
-  const all = await a.reachability({ timeoutMs: 3_600_000 });
+  const all = await time.run(a.reachability({ timeoutMs: 3_600_000 }), STEPS);
   assert.deepEqual([all.members, all.acks.sort(), all.missing], [3, ["a", "b", "c"], []], "it ends early");
   await c[Symbol.asyncDispose]();
-  let result = await a.reachability({ timeoutMs: 300 });
-  // Retried with longer timeouts, because a busy machine may respond late.
-  for (let timeoutMs = 600; !result.acks.includes("b") && timeoutMs < 60_000; timeoutMs *= 2) {
-    result = await a.reachability({ timeoutMs });
-  }
+  const result = await time.run(a.reachability({ timeoutMs: 300 }), STEPS);
   assert.deepEqual([result.acks.sort(), result.missing], [["a", "b"], ["c"]]);
   assert.deepEqual([a.isAlive("c"), a.isAlive("nobody"), a.aliveCount], [true, false, 3]);
 });
 
 Deno.test("payload limits are exact to the byte", async () => {
+  using time = new FakeTime();
   await using a = await member("a", { serf: { userEventSizeLimit: 2_048 } });
   const { limits } = a;
   assert.deepEqual([limits.userEvent, limits.query, limits.response], [2_048, 1_024, 1_024]);
@@ -108,13 +109,13 @@ Deno.test("payload limits are exact to the byte", async () => {
     nodes: [...filter.nodes],
   }));
   const ask = limits.queryPayload("ask", { filters });
-  await a.query("ask", { payload: new Uint8Array(ask), filters, timeoutMs: 1 });
+  await time.run(a.query("ask", { payload: new Uint8Array(ask), filters, timeoutMs: 1 }), STEPS);
   assert.throws(
     () => a.query("ask", { payload: new Uint8Array(ask + 32), filters, timeoutMs: 1 }),
     SerfError,
   );
   a.listen((event) => event.kind === "query" && a.respond(event, new Uint8Array(limits.responsePayload())));
-  const { responses } = await a.query("ask", { timeoutMs: 50 });
+  const { responses } = await time.run(a.query("ask", { timeoutMs: 300 }), STEPS);
   assert.equal(responses[0].payload.length, limits.responsePayload());
 });
 
@@ -144,6 +145,7 @@ Deno.test("probe outcomes report round-trip times and failures", async () => {
 });
 
 Deno.test("key operations emit events and list members without a response", async () => {
+  using time = new FakeTime();
   const [old, fresh] = [1, 2].map((fill) => new Uint8Array(32).fill(fill));
   await using a = await member("a", { keys: [old] });
   const b = await member("b", { keys: [old] });
@@ -151,16 +153,17 @@ Deno.test("key operations emit events and list members without a response", asyn
   assert.equal(plain.keys(), undefined);
   await b.join([at(a)]);
   const changed = next(b, "keyring");
-  assert.ok((await a.installKey(fresh, { timeoutMs: 60_000 })).ok);
+  assert.ok((await time.run(a.installKey(fresh, { timeoutMs: 60_000 }), STEPS)).ok);
   assert.deepEqual((await changed).keys, [old, fresh]);
-  assert.ok((await a.useKey(fresh, { timeoutMs: 60_000 })).ok);
+  assert.ok((await time.run(a.useKey(fresh, { timeoutMs: 60_000 }), STEPS)).ok);
   assert.deepEqual(b.keys(), [fresh, old]);
   await b[Symbol.asyncDispose]();
-  const result = await a.removeKey(old, { timeoutMs: 300 });
+  const result = await time.run(a.removeKey(old, { timeoutMs: 300 }), STEPS);
   assert.deepEqual([result.ok, result.answers, result.missing, result.errors.size], [false, 1, ["b"], 0]);
 });
 
 Deno.test("queue depth counts queued messages and returns to zero", async () => {
+  using time = new FakeTime();
   await using a = await member("a", { eager: false, timing: { gossipIntervalMs: 20 } });
   await using b = await member("b");
   await b.join([at(a)]);
@@ -170,6 +173,6 @@ Deno.test("queue depth counts queued messages and returns to zero", async () => 
   assert.ok(membership >= 1 && events === 1 && total >= 2);
   for (const end = performance.now() + 60_000; a.queueDepth.total > 0;) {
     assert.ok(performance.now() < end, "the queues do not drain");
-    await new Promise((resolve) => setTimeout(resolve, 20));
+    await time.tick(20);
   }
 });

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import net from "node:net";
+import { FakeTime } from "../tests/support/fake_time.ts";
 import http2 from "./deno/http2.ts";
 import { ContainerdClient } from "./containerd/client.ts";
 import { Http2Link } from "./http2_link.ts";
@@ -63,6 +64,7 @@ for (const [when, { onConnection, die }] of Object.entries(DEATHS)) {
 }
 
 Deno.test("idle connections are closed, unresponsive ones are detected by pings", async () => {
+  using time = new FakeTime();
   await using there = await server((socket, http) => void http.emit("connection", socket));
   there.http.on("stream", (stream: http2.ServerHttp2Stream) => {
     stream.on("error", () => {});
@@ -77,9 +79,11 @@ Deno.test("idle connections are closed, unresponsive ones are detected by pings"
   };
   const link = await Http2Link.connect("http://localhost", connect, { idleMs: 20, pingIntervalMs: 1 });
   await call(link);
+  await time.tick(5); // the next call begins with a ping
   await call(link);
   assert.equal(link.isBusy, false);
-  while (link.isOpen) await new Promise((resolve) => setTimeout(resolve, 5));
+  await time.tick(20);
+  assert.equal(link.isOpen, false);
   await assert.rejects(link.request("GET", "/", {}));
 
   await using silent = await server(() => {});
@@ -88,12 +92,13 @@ Deno.test("idle connections are closed, unresponsive ones are detected by pings"
     pingTimeoutMs: 20,
   });
   assert.equal(other.isOpen, true);
-  await new Promise((resolve) => setTimeout(resolve, 5));
-  await assert.rejects(other.request("GET", "/", {}), /it does not answer/);
+  await time.tick(5);
+  await assert.rejects(time.run(other.request("GET", "/", {})), /it does not answer/);
   assert.equal(other.isOpen, false);
 });
 
 Deno.test("a connection with a pending ping does not count as idle", async () => {
+  using time = new FakeTime();
   await using there = await server((socket, http) => void http.emit("connection", socket));
   there.http.on("stream", (stream: http2.ServerHttp2Stream) => {
     stream.respond({ ":status": 200 });
@@ -111,11 +116,13 @@ Deno.test("a connection with a pending ping does not count as idle", async () =>
   });
   const answered = Promise.withResolvers<void>();
   gate = answered.promise;
+  await time.tick(1);
   const asked = link.request("GET", "/", {});
-  await new Promise((resolve) => setTimeout(resolve, 60));
+  await time.tick(60);
   answered.resolve();
   const stream = await asked;
   stream.resume();
   await new Promise((resolve) => stream.once("close", resolve));
-  while (link.isOpen) await new Promise((resolve) => setTimeout(resolve, 5));
+  await time.tick(20);
+  assert.equal(link.isOpen, false);
 });

@@ -1,3 +1,4 @@
+import { setImmediate } from "node:timers/promises";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import FakeTimers from "@sinonjs/fake-timers";
 import {
@@ -285,9 +286,9 @@ export async function startManager(
   return { manager, engine, proxy, sleepGates, clock };
 }
 
-/** Waits until all operations that do not depend on the clock have completed. */
+/** Waits until all operations that depend neither on the clock nor on I/O have completed. */
 export async function settle(): Promise<void> {
-  for (let i = 0; i < 5; i++) await new Promise((resolve) => setTimeout(resolve, 0));
+  for (let i = 0; i < 5; i++) await setImmediate();
 }
 
 /** Advances the clock in steps of `stepMs` until `work` completes. Returns the result of `work`. */

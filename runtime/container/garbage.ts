@@ -1,7 +1,7 @@
-import { setTimeout as delay } from "node:timers/promises";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { probe } from "../containerd/retries.ts";
 import type { GarbageReport } from "../engine.ts";
+import { sleep } from "../lib/async.ts";
 import { backoffMs } from "../lib/backoff.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import type { KeyedLock } from "../lib/locks.ts";
@@ -158,7 +158,7 @@ export class Leftovers implements AsyncDisposable {
     let left = MAX_COLLECTIONS;
     try {
       for (let probes = 0; this.#isDue; probes++) {
-        await delay(backoffMs(probes, PROBE_BACKOFF), undefined, { signal });
+        await sleep(backoffMs(probes, PROBE_BACKOFF), signal);
         if (await probe(this.#options.client, signal) === undefined) continue;
         this.#isDue = false;
         if (await this.#isAwayAgain() && --left > 0) this.#isDue = true;

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { fake } from "../../tests/support/fake.ts";
+import { FakeTime } from "../../tests/support/fake_time.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import type { GarbageReport } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
@@ -25,19 +26,21 @@ function scene(collect: (nth: number) => Promise<GarbageReport>, answersFrom = 1
 }
 
 Deno.test("leftovers are collected once containerd responds, with retries", async () => {
+  using time = new FakeTime();
   const { leftovers, seen } = scene((nth) => nth < 2 ? Promise.reject(away) : Promise.resolve(NOTHING), 3);
-  await Promise.all([leftovers.add(), leftovers.add()]);
+  await time.run(Promise.all([leftovers.add(), leftovers.add()]));
   assert.deepEqual(seen, { looks: 4, collections: 2 });
-  await leftovers.add();
+  await time.run(leftovers.add());
   assert.equal(seen.collections, 3);
 });
 
 Deno.test("leftovers are collected at most five times in a row", async () => {
+  using time = new FakeTime();
   const failed = scene(() => Promise.reject(new RuntimeError("failed", "it is stuck")));
-  await failed.leftovers.add();
+  await time.run(failed.leftovers.add());
   assert.equal(failed.seen.collections, 1);
   const lost = scene(() => Promise.reject(away));
-  await lost.leftovers.add();
+  await time.run(lost.leftovers.add());
   assert.equal(lost.seen.collections, 5);
 });
 

@@ -1,14 +1,12 @@
 import assert from "node:assert/strict";
-import { until } from "../../tests/support/until.ts";
+import { FakeTime } from "../../tests/support/fake_time.ts";
 import { EventLoopLag, MAX_LAG_SAMPLES } from "./event_loop_lag.ts";
 
 Deno.test("a blocked thread shows as lag", async () => {
-  let nowMs = 0;
-  using lag = new EventLoopLag(() => nowMs);
-  nowMs += 3_500;
-  let worstMs = 0;
-  await until("the timer fires", () => (worstMs = lag.take([1])[0]) > 0);
-  assert.equal(worstMs, 3_000);
+  using time = new FakeTime();
+  using lag = new EventLoopLag(() => time.nowMs);
+  await time.stall(3_500);
+  assert.deepEqual(lag.take([1]), [3_000]);
 });
 
 Deno.test("rule 8: only the latest samples of the lag are kept", () => {

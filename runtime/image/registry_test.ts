@@ -1,7 +1,9 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../../tests/support/fake_time.ts";
 import { type FaultRegistry, startFaultRegistry } from "../../tests/support/fault_registry.ts";
 import { freePort } from "../../tests/support/free_port.ts";
 import { buildIndex } from "../../tests/support/images.ts";
+import { until } from "../../tests/support/until.ts";
 import { MAX_MANIFEST_BYTES } from "./manifest.ts";
 import { parseReference } from "./reference.ts";
 import { RegistryClient } from "./registry.ts";
@@ -104,14 +106,35 @@ Deno.test("a server that ignores range requests is supported", async () => {
 });
 
 Deno.test("stalled connections are replaced, slow ones are not", async () => {
+  using time = new FakeTime();
   await using registry = startFaultRegistry();
   using client = new TestRegistryClient({ stallTimeoutMs: 1_000 });
   const name = registry.add(REGISTRY_IMAGE, "a:1");
+  const { endpoint } = await client.manifest(name);
+  let length = 0;
+  const download = async () => {
+    const bytes = new Uint8Array(LAYER.size);
+    length = 0;
+    for await (const chunk of client.client.blob(parseReference(name), LAYER, { endpoint, offset: 0 })) {
+      bytes.set(chunk, length);
+      length += chunk.length;
+    }
+    return bytes;
+  };
   breakLayer(registry, { kind: "stall", afterBytes: 70_000 }, 1);
-  assert.deepEqual(await client.blob(name, LAYER), LAYER.bytes);
+  const stalled = download();
+  await until("the connection stalls", () => length === 70_000);
+  await time.tick(1_100);
+  assert.deepEqual(await stalled, LAYER.bytes);
   assert.equal(registry.matching({ target: LAYER.digest }).length, 2);
+
   breakLayer(registry, { kind: "drip", chunkBytes: 30_000, pauseMs: 120 });
-  assert.deepEqual(await client.blob(name, LAYER), LAYER.bytes);
+  const slow = download();
+  for (let sent = 0; sent < LAYER.size; sent += 30_000) {
+    await until("the next piece arrives", () => length >= Math.min(sent + 30_000, LAYER.size));
+    await time.tick(120);
+  }
+  assert.deepEqual(await slow, LAYER.bytes);
   assert.equal(
     registry.matching({ target: LAYER.digest }).length,
     3,
@@ -120,31 +143,34 @@ Deno.test("stalled connections are replaced, slow ones are not", async () => {
 });
 
 Deno.test("a blocked event loop does not count as a stall", async () => {
+  using time = new FakeTime();
   await using registry = startFaultRegistry();
   using client = new TestRegistryClient({ stallTimeoutMs: 1_000 });
   const name = registry.add(REGISTRY_IMAGE, "a:1");
   const { endpoint } = await client.manifest(name);
+  let blocked: Promise<void> | undefined;
   registry.fault = ({ kind }) => {
-    // Blocks the event loop for longer than the timeout, so that the client's timer runs before it receives
-    // data.
-    if (kind === "blob") { for (const end = performance.now() + 1_100; performance.now() < end;); }
+    // The client's timer runs after more than the timeout, and before it receives data.
+    if (kind === "blob") blocked ??= time.stall(1_100);
     return undefined;
   };
   let length = 0;
   const stream = client.client.blob(parseReference(name), LAYER, { endpoint, offset: 0 });
   for await (const chunk of stream) length += chunk.length;
+  await blocked;
   assert.equal(length, LAYER.size);
   assert.equal(registry.matching({ target: LAYER.digest }).length, 1);
 });
 
 Deno.test("a slow consumer does not count as a stall", async () => {
+  using time = new FakeTime();
   await using registry = startFaultRegistry();
   using client = new TestRegistryClient({ stallTimeoutMs: 1_000 });
   const name = registry.add(REGISTRY_IMAGE, "a:1");
   const { endpoint } = await client.manifest(name);
   let length = 0;
   for await (const chunk of client.client.blob(parseReference(name), LAYER, { endpoint, offset: 0 })) {
-    if (length === 0) await new Promise((resolve) => setTimeout(resolve, 1_500));
+    if (length === 0) await time.tick(1_500);
     length += chunk.length;
   }
   assert.equal(length, LAYER.size);

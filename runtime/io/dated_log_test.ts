@@ -1,4 +1,6 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../../tests/support/fake_time.ts";
+import { until } from "../../tests/support/until.ts";
 import type { LogOptions } from "../engine.ts";
 import { readDatedLog } from "./log_reader.ts";
 import { LogFile, LogTimes, MAX_LOG_MARKS, timesPathOf } from "./log_file.ts";
@@ -83,8 +85,16 @@ Deno.test("a period selects whole lines", async () => {
   for (const [options, expected] of cases) {
     assert.equal(await log.read(options), expected, JSON.stringify(options));
   }
-  const until = { untilMs: Date.now() + 300, follow: true };
-  assert.equal(await log.read(until), "1\n2\n3\n4\n"); // ends at that time
+  using time = new FakeTime();
+  let text = "";
+  const followed = Array.fromAsync(
+    readDatedLog(log.file, { untilMs: Date.now() + 300, follow: true }),
+    ({ data }) => text += new TextDecoder().decode(data),
+  );
+  await until("the last line is read", () => text.endsWith("4\n"));
+  await time.tick(300);
+  await followed;
+  assert.equal(text, "1\n2\n3\n4\n");
 });
 
 Deno.test("rule 8: the times of a log are bounded, and those of old lines become less exact", async () => {

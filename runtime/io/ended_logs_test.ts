@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
+import { DEADLINE_MS } from "../../tests/support/until.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { ContainerIo } from "./mod.ts";
 import { ENDED_LOG_MS, type EndedLogLimits, EndedLogs } from "./ended_logs.ts";
@@ -131,7 +132,7 @@ Deno.test("a reader that starts during the removal of a container gets its log t
       log,
     });
     await io.start();
-    const signal = AbortSignal.timeout(10_000);
+    const signal = AbortSignal.timeout(DEADLINE_MS);
     // The readers start at different moments of the removal.
     await Promise.all(Array.from({ length: 40 }, async (_, ticks) => {
       const id = `c${ticks}`;
@@ -140,6 +141,7 @@ Deno.test("a reader that starts during the removal of a container gets its log t
       const removed = io.release(id, { keepLog: true });
       for (let tick = 0; tick < ticks; tick++) await setImmediate();
       assert.equal(await text(io.logs(id, { follow: true, signal })), "one\n");
+      signal.throwIfAborted();
       await removed;
       assert.equal(await text(io.logs(id)), "one\n");
     }));

@@ -1,4 +1,4 @@
-import { setImmediate } from "node:timers/promises";
+import { setImmediate, setTimeout as realSleep } from "node:timers/promises";
 import FakeTimers from "@sinonjs/fake-timers";
 
 /**
@@ -21,6 +21,17 @@ export class FakeTime implements Disposable {
   /** Lets `ms` milliseconds pass. Each timer runs at its time, and the promises that it settles run before the next one. */
   async tick(ms: number): Promise<void> {
     await this.#clock.tickAsync(ms);
+  }
+
+  /**
+   * Lets time pass in steps of `stepMs` until `work` has settled, and returns its result. The process reads its sockets before each
+   * step, so an exchange on loopback takes a few steps however busy the machine is. That does not hold for files, Web Crypto and
+   * other processes: wait for those while the time stands still.
+   */
+  async run<T>(work: Promise<T>, { stepMs = 100 } = {}): Promise<T> {
+    const settled = Promise.allSettled([work]);
+    while (!await Promise.race([settled, realSleep(1)])) await this.tick(stepMs);
+    return await work;
   }
 
   /** Skips `ms` milliseconds, as if the process had been stopped: the timers that are due run late, at the end. */

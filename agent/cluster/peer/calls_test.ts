@@ -6,6 +6,7 @@ import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
 import { callerOf } from "./caller.ts";
 import { makePeerCertificate, startPeer, type TestPeer, type TestPeerOptions } from "./testing.ts";
@@ -145,6 +146,7 @@ Deno.test("cancelling a stream ends it on the other node", async () => {
 });
 
 Deno.test("the deadline of a unary call reaches the other node", async () => {
+  using time = new FakeTime();
   let [begun, ended] = [0, 0];
   await using pair = await startPair({
     limits: { callMs: 150 },
@@ -164,8 +166,10 @@ Deno.test("the deadline of a unary call reaches the other node", async () => {
   const late = is("timeout", /^Cannot cordon on node "b": it did not answer in time$/);
   for (const options of [{}, { timeoutMs: 50 }]) {
     const before = begun;
-    // On a busy machine a call may time out before it reaches the other node, so it is retried.
-    while (begun === before) await assert.rejects(client.cordon({}, options), late);
+    const refused = assert.rejects(client.cordon({}, options), late);
+    await until("the call arrives", () => begun > before);
+    await time.tick(options.timeoutMs ?? 150);
+    await refused;
     await until("all calls have ended", () => ended === begun);
   }
 });

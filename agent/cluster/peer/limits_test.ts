@@ -5,13 +5,14 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { startPeer, type TestPeer, type TestPeerOptions } from "./testing.ts";
 import { until } from "../../../tests/support/until.ts";
 
 type Peer = Partial<ServiceImpl<typeof PeerService>>;
 
 const DATA = new Uint8Array(1024);
-/** Timeout that a responsive peer meets on a busy machine, milliseconds. */
+/** Timeout of a ping, milliseconds. */
 const ANSWER_MS = 1_000;
 
 Deno.test("connections of one node beyond the limit evict the oldest", async () => {
@@ -102,49 +103,43 @@ Deno.test("requests and responses above the size limit are refused", async () =>
 });
 
 Deno.test("idle connections are closed and dialed again", async () => {
+  using time = new FakeTime();
   const cluster = new Cluster();
   await using b = await cluster.start("b", {
     limits: { serverIdleMs: 150, serverPingMs: 20 },
     peer: { cordon: () => ({}) },
     async *logs() {
       yield { data: DATA };
-      await new Promise((resolve) => setTimeout(resolve, 400));
+      await time.tick(400);
       yield { data: DATA };
     },
   });
   await using patient = await cluster.start("patient");
-  // On a busy machine the connection may time out before the call starts, so it is retried.
-  await until(
-    "the peer accepts a call",
-    () => patient.peers.client(PeerService, "b").cordon({}).then(() => true, () => false),
-  );
-  await until(
-    "the connections are closed",
-    () => b.server.connections === 0 && patient.peers.connections === 0,
-  );
+  await patient.peers.client(PeerService, "b").cordon({});
+  await until("the connections are closed", async () => {
+    await time.tick(50);
+    return b.server.connections === 0 && patient.peers.connections === 0;
+  });
   const before = dials(patient);
   // A connection with a call stays open.
   let chunks = 0;
-  await until("the peer accepts a call", async () => {
-    try {
-      for await (const _ of patient.peers.client(WorkloadService, "b").streamLogs({})) chunks++;
-    } catch (error) {
-      if (chunks > 0) throw error;
-    }
-    return chunks > 0;
-  });
+  for await (const _ of patient.peers.client(WorkloadService, "b").streamLogs({})) chunks++;
   assert.equal(chunks, 2);
   assert(dials(patient) > before);
 
   await using _c = await cluster.start("c", { peer: { cordon: () => ({}) } });
   await using hasty = await cluster.start("hasty", { limits: { clientIdleMs: 30 } });
   await hasty.peers.client(PeerService, "c").cordon({});
-  await until("the connections are closed", () => hasty.peers.connections === 0);
+  await until("the connections are closed", async () => {
+    await time.tick(30);
+    return hasty.peers.connections === 0;
+  });
   await hasty.peers.client(PeerService, "c").cordon({});
   assert.equal(dials(hasty), 2);
 });
 
 Deno.test("an unresponsive peer is detected by pings on both sides", async () => {
+  using time = new FakeTime();
   const cluster = new Cluster();
   const ended = Promise.withResolvers<void>();
   await using b = await cluster.start("b", {
@@ -162,7 +157,10 @@ Deno.test("an unresponsive peer is detected by pings on both sides", async () =>
     is("unavailable", /^Cannot reach node "b": /),
   );
   const stream = assert.rejects(async () => {
-    for await (const _ of a.peers.client(WorkloadService, "b").streamLogs({})) wire.cut();
+    for await (const _ of a.peers.client(WorkloadService, "b").streamLogs({})) {
+      wire.cut();
+      await time.tick(100 + ANSWER_MS);
+    }
   }, is("unavailable", /^Cannot reach node "b": /));
   await Promise.all([unary, stream, ended.promise]);
   await until("the connections are closed", () => b.server.connections === 0 && a.peers.connections === 0);

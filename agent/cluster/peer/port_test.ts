@@ -4,10 +4,12 @@ import net from "node:net";
 import tls from "node:tls";
 import type { ConnectRouter } from "@connectrpc/connect";
 import http2 from "../../../runtime/deno/http2.ts";
-import type { ByteStream } from "../../../gossip/mod.ts";
+import { type ByteStream, seededRandom } from "../../../gossip/mod.ts";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { freePort } from "../../../tests/support/free_port.ts";
+import { SEED } from "../../../tests/support/seed.ts";
 import { dialPeer, PROTOCOL } from "./handshake/dial.ts";
 import { encodeMessage } from "./handshake/messages.ts";
 import { PeerPort } from "./port.ts";
@@ -122,14 +124,15 @@ Deno.test("unauthenticated calls reach no handler", async () => {
 });
 
 Deno.test("connections without a first byte time out", async () => {
+  using time = new FakeTime();
   await using b = await startPeer({ nodeId: "b", limits: { firstByteMs: 300, handshakeMs: 60_000 } });
-  await ended(net.connect(b.address.port, "127.0.0.1"));
+  await time.run(ended(net.connect(b.address.port, "127.0.0.1")));
   assert.deepEqual(refused(b), ["silence"]);
   while (b.port.pending > 0) await turn();
 });
 
 Deno.test("connections that stall during TLS or authentication time out", async () => {
-  // Long enough for TLS on a busy machine.
+  using time = new FakeTime();
   await using b = await startPeer({ nodeId: "b", limits: { firstByteMs: 60_000, handshakeMs: 3_000 } });
   const { port } = b.address;
   const inTls = async (socket: net.Socket) => {
@@ -151,7 +154,7 @@ Deno.test("connections that stall during TLS or authentication time out", async 
   const hello = Uint8Array.of(1, 0, 0x23, 1, 1, ...new Uint8Array(30));
   let sent = 0;
   let proofDrip: ReturnType<typeof setInterval> | undefined;
-  const reasons = await Promise.all([
+  const ends = Promise.all([
     inTls(half),
     inTls(slow),
     inProof(() => {}),
@@ -159,6 +162,7 @@ Deno.test("connections that stall during TLS or authentication time out", async 
       proofDrip = setInterval(() => sent < hello.length && socket.write(hello.subarray(sent, ++sent)), 30);
     }),
   ]);
+  const reasons = await time.run(ends, { stepMs: 50 });
   clearInterval(drip);
   clearInterval(proofDrip);
   assert.deepEqual(refused(b).sort(), reasons.sort());
@@ -238,11 +242,13 @@ Deno.test("a thousand unauthenticated connections neither leak nor block members
   });
   await using a = await startPeer({ nodeId: "a", directory });
   b.port.transport.start({ packet() {}, stream: (stream) => stream.close() });
+  const random = seededRandom(SEED);
+  const noise = () => Uint8Array.from({ length: 1000 }, () => random.float() * 256);
   const kinds = [
     (_socket: net.Socket) => {},
     (socket: net.Socket) => void socket.write(Uint8Array.of(0x16, 3, 1, 2)),
-    (socket: net.Socket) => void socket.write(crypto.getRandomValues(new Uint8Array(1000)).with(0, 0x16)),
-    (socket: net.Socket) => void socket.write(crypto.getRandomValues(new Uint8Array(1000)).with(0, 7)),
+    (socket: net.Socket) => void socket.write(noise().with(0, 0x16)),
+    (socket: net.Socket) => void socket.write(noise().with(0, 7)),
     (socket: net.Socket) => void socket.destroy(),
   ];
   for (let round = 0; round < 10; round++) {

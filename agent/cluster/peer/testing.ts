@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
+import { setTimeout } from "node:timers/promises";
 import tls from "node:tls";
 import type { ConnectRouter } from "@connectrpc/connect";
 import { PeerService } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
@@ -140,7 +141,7 @@ export function refused({ seen }: TestPeer): string[] {
   return seen.flatMap((one) => one.kind === "refused" ? [one.reason] : []);
 }
 
-/** Waits for the next turn of the event loop. */
+/** Waits for the next turn of the event loop, also under a fake clock. */
 export function turn(): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, 1));
+  return setTimeout(1);
 }

@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { isMachineSilent } from "./machine_probe.ts";
 
 const { signal } = new AbortController();
 
 Deno.test("a machine is silent only if its kernel neither accepts nor refuses connections", async () => {
+  using time = new FakeTime();
   // Like a stalled agent, the listener accepts nothing.
   const listener = Deno.listen({ hostname: "127.0.0.1", port: 0, tcpBacklog: 1 });
   const address = { host: "127.0.0.1", port: listener.addr.port };
@@ -11,7 +13,7 @@ Deno.test("a machine is silent only if its kernel neither accepts nor refuses co
     assert.equal(await isMachineSilent(address, signal), false);
     // Once its queue is full, the kernel drops further attempts.
     let probes = 0;
-    while (!await isMachineSilent(address, signal)) assert(++probes < 16);
+    while (!await time.run(isMachineSilent(address, signal))) assert(++probes < 16);
     assert.equal(await isMachineSilent(address, AbortSignal.abort()), false);
   } finally {
     listener.close();

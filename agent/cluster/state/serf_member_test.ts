@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
 import { createSerf, type Serf } from "../../../gossip/mod.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { SerfMember } from "./serf_member.ts";
 
 Deno.test("a node that lost its name stops without a leave message", async () => {
+  using time = new FakeTime();
   const dir = await Deno.makeTempDir();
   try {
     const errors: string[] = [];
@@ -25,7 +27,7 @@ Deno.test("a node that lost its name stops without a leave message", async () =>
     let losses = 0;
     const lost = new Promise<void>((resolve) => late.listen({ nameLost: () => resolve(void losses++) }));
     await late.join([`127.0.0.1:${other.local.port}`]);
-    await lost;
+    await time.run(lost, { stepMs: 50 });
     assert.equal(losses, 1);
     assert.equal(errors.filter((line) => line.includes("gave this node's name to another node")).length, 1);
     await late.leave();

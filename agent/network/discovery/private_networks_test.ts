@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import type { PrivateNetworkRules } from "../../../runtime/network/mod.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import { Claims } from "../../cluster/subnets/core/claims.ts";
@@ -82,13 +83,16 @@ Deno.test("an address counts only if it is valid and in the subnet of the node t
 });
 
 Deno.test("a restarted agent keeps the members of another node until it has that node's state", async () => {
+  using time = new FakeTime();
   await using dir = await tempDir();
   const first = await start(dir.path, { members: [WEB, DB] });
   await first[Symbol.asyncDispose]();
   await using node = await start(dir.path, { members: [WEB] });
+  await time.tick(500);
   await until("it has given up waiting for the node", () => node.applied.length > 1);
   assert.deepEqual(node.applied, [first.applied[0], first.applied[0]]);
   node.known.add("n2");
+  await time.tick(500);
   await until("the member is gone", () => node.applied.at(-1)!.networks[0].members.length === 1);
 });
 

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { setImmediate } from "node:timers/promises";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import type { TunnelPlan } from "../../../runtime/network/tunnel/contract.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import { memoryIdentity } from "../../trust/beacon/testing.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
@@ -116,9 +117,11 @@ Deno.test("a revoked node is no peer, and its connections end", async () => {
 });
 
 Deno.test("a node announces a new address, and a new key after a rotation", async () => {
+  using time = new FakeTime();
   await using node = await setUp([]);
   await node.identity.rotate(0);
   node.host = "2001:db8::1";
+  await time.tick(3_000);
   await until("it is announced", () => node.written.length === 2);
   const [before, after] = node.written.map((record) => parseEnd(record)!);
   assert.equal(after.host, node.host);

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import { Deadlines } from "../io/deadlines.ts";
 import {
@@ -25,6 +26,7 @@ Deno.test("rule 8: empty datagrams for a slow link are limited too", async () =>
 });
 
 Deno.test("rule 8: datagrams for a slow link are limited, and keep their order", async () => {
+  using time = new FakeTime();
   const sent: number[] = [];
   const send = async (datagram: Uint8Array) => {
     // The earlier datagrams are delayed most.
@@ -35,9 +37,10 @@ Deno.test("rule 8: datagrams for a slow link are limited, and keep their order",
   const to = { transport: "udp", hostname: "127.0.0.1", port: 7 } as const;
   for (let i = 0; i < 10; i++) sender.send(new Uint8Array(50_000).fill(i), to);
   const accepted = Math.floor(MAX_PENDING_BYTES / 50_000);
-  await until("the link is free", () => sent.length === accepted);
+  await time.tick(100);
+  assert.equal(sent.length, accepted);
   sender.send(Uint8Array.of(9), to);
-  await until("a later datagram is sent", () => sent.length > accepted);
+  await time.tick(100);
   assert.deepEqual(sent, [0, 1, 2, 3, 4, 9]);
 });
 
@@ -90,12 +93,14 @@ Deno.test("a relay of datagrams ends a minute after the last one", async () => {
 Deno.test("rule 8: the clients of a UDP port are limited, and the oldest is evicted", async () => {
   const clients: Datagrams[] = [], sockets: Deno.DatagramConn[] = [];
   const address = { hostname: "127.0.0.1", port: 0 };
-  const port = new UdpPort(address, (client) => clients.push(client));
+  let arrived = Promise.withResolvers<Datagrams>();
+  const port = new UdpPort(address, (client) => arrived.resolve(client));
   const to = { transport: "udp", hostname: "127.0.0.1", port: port.port } as const;
   for (let i = 0; i <= MAX_UDP_CLIENTS; i++) {
     sockets.push(Deno.listenDatagram({ transport: "udp", ...address }));
     await sockets[i].send(Uint8Array.of(i), to);
-    await until("the datagram arrives", () => clients.length === i + 1);
+    clients.push(await arrived.promise);
+    arrived = Promise.withResolvers();
   }
   assert.deepEqual(await clients[0].receive(), undefined);
   assert.deepEqual(await clients[1].receive(), Uint8Array.of(1));

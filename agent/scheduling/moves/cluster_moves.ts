@@ -1,4 +1,3 @@
-import { setTimeout } from "node:timers/promises";
 import type {
   Replica,
   VmSpawnRequest,
@@ -6,6 +5,7 @@ import type {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { CreateOptions } from "../../../runtime/engine.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
@@ -313,7 +313,7 @@ export class ClusterMoves {
       } catch (error) {
         const isRefused = error instanceof RuntimeError && error.code === "precondition";
         if (!isRefused || attempt === RETURNS) throw error;
-        await setTimeout(RETURN_AGAIN_MS, undefined, { signal });
+        await sleep(RETURN_AGAIN_MS, signal);
       }
     }
   }
@@ -378,13 +378,13 @@ export class ClusterMoves {
       }
       if (pending === undefined) return undefined;
       if (performance.now() > endMs) return `${pending}: no health check has passed in time`;
-      await setTimeout(HEALTH_POLL_MS, undefined, { signal });
+      await sleep(HEALTH_POLL_MS, signal);
     }
   }
 
   /** Gives all nodes the time to route to a new instance that has just become healthy. */
   async awaitRoutes(): Promise<void> {
-    await setTimeout(SPREAD_MS);
+    await sleep(SPREAD_MS);
   }
 
   /** Waits until a new instance receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
@@ -405,7 +405,7 @@ export class ClusterMoves {
         if (workload.status !== "starting" && workload.status !== "running") return endOf(workload);
         wasSeen = true;
       } else if (wasSeen || this.isStopped(id)) return "it was stopped";
-      await setTimeout(HEALTH_POLL_MS, undefined, { signal });
+      await sleep(HEALTH_POLL_MS, signal);
     }
     return "no health check has passed in time";
   }
@@ -429,7 +429,7 @@ export class ClusterMoves {
         const hasExited = workload.status === "backing-off" || workload.status === "failed";
         if (hasExited || workload.restarts > restarts) return endOf(workload);
       }
-      await setTimeout(Math.min(HEALTH_POLL_MS, minUptimeMs), undefined, { signal });
+      await sleep(Math.min(HEALTH_POLL_MS, minUptimeMs), signal);
     }
   }
 

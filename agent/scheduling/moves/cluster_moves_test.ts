@@ -6,14 +6,16 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { ClusterMoves, type ClusterMovesOptions, type Member, type Moved } from "./cluster_moves.ts";
 
 type State = MessageInitShape<typeof WorkloadStateSchema> | "gone" | "unreachable";
 
 const WATCH = { nodeId: "b", minUptimeMs: 0, signal: new AbortController().signal };
 
-function healthFailure(...states: State[]): Promise<string | undefined> {
-  return movesWith(states).healthFailure("web", WATCH);
+async function healthFailure(...states: State[]): Promise<string | undefined> {
+  using time = new FakeTime();
+  return await time.run(movesWith(states).healthFailure("web", WATCH));
 }
 
 /** Returns the moves of a cluster in which the node of a moved workload publishes these states, one per poll. */
@@ -50,6 +52,7 @@ Deno.test("the wait for a moved workload ends if its instance or its node is los
 });
 
 Deno.test("a workload of a moved group may be restarted twice before it is healthy", async () => {
+  using time = new FakeTime();
   const web = { id: "web", name: "shop/web.1" } as Member;
   const after = (restarts: number) =>
     movesWith([{ status: "backing-off", restarts: 5 }, {
@@ -58,11 +61,12 @@ Deno.test("a workload of a moved group may be restarted twice before it is healt
       exitCode: 1,
     }])
       .groupHealthFailure([web], WATCH);
-  assert.equal(await after(2), undefined);
-  assert.equal(await after(3), "shop/web.1: it ended with exit code 1");
+  assert.equal(await time.run(after(2)), undefined);
+  assert.equal(await time.run(after(3)), "shop/web.1: it ended with exit code 1");
 });
 
 Deno.test("a group that moves back takes along a member that has started meanwhile", async () => {
+  using time = new FakeTime();
   const started = ["db"], attempts: string[][] = [];
   const request = create(VmSpawnRequestSchema);
   const instanceOf = (id: string) => ({
@@ -81,6 +85,7 @@ Deno.test("a group that moves back takes along a member that has started meanwhi
   const [workload, ...companions] = ["db", "app", "backup"].map((id) =>
     ({ id, nodeId: "a", request }) as Moved
   );
-  await assert.rejects(moves.putBack(request, { workload, companions, signal: WATCH.signal }), /seen enough/);
+  const moved = moves.putBack(request, { workload, companions, signal: WATCH.signal });
+  await assert.rejects(time.run(moved), /seen enough/);
   assert.deepEqual(attempts, [[], ["backup"]]);
 });

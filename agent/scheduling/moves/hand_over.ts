@@ -1,4 +1,4 @@
-import { setTimeout } from "node:timers/promises";
+import { sleep } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -100,7 +100,7 @@ function openNodes({ core }: HandOverOptions): string[] {
 async function endsWithin(work: Promise<void>, ms: number): Promise<boolean> {
   const timer = new AbortController();
   try {
-    return await Promise.race([work.then(() => true), setTimeout(ms, false, { signal: timer.signal })]);
+    return await Promise.race([work.then(() => true), sleep(ms, timer.signal).then(() => false)]);
   } finally {
     timer.abort();
   }

@@ -4,6 +4,7 @@ import { create } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { handOver, type HandOverOptions } from "./hand_over.ts";
 import type { Mover } from "./mover.ts";
@@ -69,7 +70,8 @@ Deno.test("a hand-over moves only workloads that would fail over", async () => {
 });
 
 Deno.test("a hand-over ends at its time limit and keeps the new instances", async () => {
-  const [{ signal, keepsNewInstance }] = await scene(() => new Promise(() => {}), { maxMs: 1 });
+  using time = new FakeTime();
+  const [{ signal, keepsNewInstance }] = await time.run(scene(() => new Promise(() => {}), { maxMs: 1 }));
   assert.deepEqual([signal.aborted, keepsNewInstance!()], [true, true]);
 });
 

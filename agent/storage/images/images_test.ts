@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { once } from "node:events";
 import type { HandlerContext } from "@connectrpc/connect";
 import {
   BlobService,
@@ -7,6 +8,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/blob_pb.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { startPeer } from "../../cluster/peer/testing.ts";
 import {
   blobService,
@@ -58,6 +60,7 @@ Deno.test("rule 8: a node sends a limited number of blobs at the same time", asy
 });
 
 Deno.test("a node that sends nothing is given up for the next source", async () => {
+  using time = new FakeTime();
   const directory = new Map();
   const calls: string[] = [];
   const member = (nodeId: string, data?: Uint8Array<ArrayBuffer>) =>
@@ -69,7 +72,7 @@ Deno.test("a node that sends nothing is given up for the next source", async () 
           find: () => ({ digests: [DIGEST], nodes: nodeId === "silent" ? ["silent"] : [] }),
           async *read(_request, { signal }) {
             calls.push(nodeId);
-            if (data === undefined) await new Promise((resolve) => signal.addEventListener("abort", resolve));
+            if (data === undefined) await Promise.all([once(signal, "abort"), time.tick(550)]);
             yield { data };
           },
         }),
@@ -86,11 +89,8 @@ Deno.test("a node that sends nothing is given up for the next source", async () 
     log: silentLog,
   });
   const received: number[] = [];
-  // On a busy machine the other node can be too slow as well.
-  while (received.length === 0) {
-    const found = await images.find(DIGEST, [DIGEST], { isStarting: true });
-    for await (const chunk of found.read(DIGEST, { offset: 0, endBytes: 3 })) received.push(...chunk);
-  }
+  const found = await images.find(DIGEST, [DIGEST], { isStarting: true });
+  for await (const chunk of found.read(DIGEST, { offset: 0, endBytes: 3 })) received.push(...chunk);
   assert.deepEqual(received, [1, 2, 3]);
   assert(calls.includes("silent"), `${calls}`);
 });

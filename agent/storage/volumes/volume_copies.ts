@@ -1,5 +1,5 @@
 import { setTimeout } from "node:timers/promises";
-import { untilAborted } from "../../../runtime/lib/async.ts";
+import { sleep, untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -303,7 +303,7 @@ export class VolumeCopies implements AsyncDisposable {
     while (!signal.aborted) {
       await Promise.all([upkeep.run(signal), upkeep.recoverVotes(signal)]);
       for (const name of [...this.#unsettled]) this.settleSoon(name);
-      await setTimeout(UPKEEP_MS, undefined, { signal }).catch(() => {}); // the agent is stopping
+      await sleep(UPKEEP_MS, signal).catch(() => {}); // the agent is stopping
     }
   }
 

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import { firstValue } from "./core/epochs.ts";
 import { recoveredVote } from "./core/register.ts";
@@ -34,12 +35,16 @@ Deno.test("a voter that returns from a snapshot learns its votes before it votes
 });
 
 Deno.test("a voter votes without an unreachable one, and learns from it when it is back", async () => {
+  using time = new FakeTime();
   await using at = await scene();
   at.away.add("n1");
   const { registers } = await at.start("n2");
   assert.equal((await registers.vote({ base: at.base })).accepted, undefined);
   at.away.clear();
-  await until("it has learned", () => registers.votes.get(at.base.id)!.accepted);
+  await until("it has learned", async () => {
+    await time.tick(500);
+    return registers.votes.get(at.base.id)!.accepted;
+  });
   at.away.add("n1");
   assert.equal((await at.n3.read(at.base)).value.holder, "n1");
 });

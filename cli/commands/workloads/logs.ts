@@ -1,5 +1,4 @@
 import { Buffer } from "node:buffer";
-import { setTimeout as delay } from "node:timers/promises";
 import { Code, ConnectError } from "@connectrpc/connect";
 import { type LogChunk, WorkloadService } from "../../../proto/gen/hypercore/v1/workload_pb.ts";
 import { type Api, apiError, connectApi } from "../../client/mod.ts";
@@ -114,7 +113,7 @@ function request(id: string, options: LogsOptions): LogRequest {
  */
 async function printInOrder(logs: readonly Log[], output: Output): Promise<void> {
   const streams = logs.map(({ request }) =>
-    streamLog(output.api, { ...request, follow: false, timestamps: true }, output.signal)
+    streamLog(output, { ...request, follow: false, timestamps: true }, output.signal)
   );
   const read = async (at: number) => {
     try {
@@ -145,7 +144,7 @@ async function printAsWritten(logs: readonly Log[], output: Output): Promise<voi
   await Promise.all(logs.map(async (log) => {
     output.missing.delete(log); // it may exist by now
     try {
-      for await (const { data, position, writtenMs } of streamLog(output.api, log.request, signal)) {
+      for await (const { data, position, writtenMs } of streamLog(output, log.request, signal)) {
         const times = writtenMs === undefined ? {} : { writtenMs: Number(writtenMs) };
         await output.printer.print(log.index, { data, ...times });
         Object.assign(log.request, { after: position, tail: undefined });
@@ -231,7 +230,7 @@ interface LogRequest {
  * restart of the agent, and resumes after the last received line.
  */
 async function* streamLog(
-  api: Api,
+  { api, io }: Output,
   request: LogRequest,
   signal: AbortSignal,
 ): AsyncGenerator<LogChunk> {
@@ -257,7 +256,7 @@ async function* streamLog(
       failingSinceMs ??= nowMs;
       const isFinal = (FINAL.has(code) && !isEarly) || nowMs - failingSinceMs > RECONNECT_MS;
       if (!request.follow || !wasOpen || isFinal || signal.aborted) throw error;
-      await delay(RECONNECT_DELAY_MS, undefined, { signal });
+      await io.sleep(RECONNECT_DELAY_MS, signal);
     }
   }
 }

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import net from "node:net";
 import tls from "node:tls";
+import { FakeTime } from "../../../../tests/support/fake_time.ts";
 import { freePort } from "../../../../tests/support/free_port.ts";
 import { loadPeerCertificate, type PeerCertificate } from "../certificate.ts";
 import { testIdentity } from "./test_identity.ts";
@@ -105,19 +106,22 @@ Deno.test("a man in the middle cannot relay a handshake", async () => {
 });
 
 Deno.test("a handshake with an unresponsive peer times out", async () => {
+  using time = new FakeTime();
   await using silent = await serve((socket) => {
     socket.on("error", () => {});
     socket.resume();
     return once(socket, "close");
   });
   const options = { ...A, protocol: PROTOCOL.calls, timeoutMs: 200 };
-  await assert.rejects(dialPeer(silent.peer, options), is("timeout", "us"));
+  const refused = assert.rejects(dialPeer(silent.peer, options), is("timeout", "us"));
+  await silent.opened();
+  await time.run(refused);
 
   await using patient = await serve(async (socket, { der }) => {
     await proveAsServer(socket, { ...B, certificate: der, timeoutMs: 200 });
   });
   const quiet = await openTls(patient.peer.port);
-  await once(quiet, "close");
+  await time.run(once(quiet, "close"));
   await patient.settled();
   assert.deepEqual(patient.failures, ["timeout"]);
 

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../../../runtime/lib/log.ts";
+import { FakeTime } from "../../../../tests/support/fake_time.ts";
 import { freePort } from "../../../../tests/support/free_port.ts";
 import { until } from "../../../../tests/support/until.ts";
 import {
@@ -100,9 +101,10 @@ Deno.test("responses of a name server are accepted however its IPv6 address is w
 
 Deno.test("rule 8: queries and DNS connections of a container are limited", async () => {
   const answer = Promise.withResolvers<Resolution>();
-  let asked = 0;
+  let asked = 0, arrived = Promise.withResolvers<void>();
   await using server = start(() => {
     asked++;
+    arrived.resolve();
     return answer.promise;
   });
   const connections = await Promise.all(
@@ -120,17 +122,24 @@ Deno.test("rule 8: queries and DNS connections of a container are limited", asyn
   const to: Deno.NetAddr = { transport: "udp", hostname: HOST, port: server.port };
   for (let sent = 0; sent < MAX_CONTAINER_QUERIES; sent++) {
     const before = asked;
+    arrived = Promise.withResolvers();
     await socket.send(QUERY, to);
-    if (before < MAX_CONTAINER_QUERIES) await until("the query arrives", () => asked > before);
+    if (before < MAX_CONTAINER_QUERIES) await arrived.promise;
   }
+  // Once the query of another container has arrived, the server has read all earlier ones.
+  const other = Deno.listenDatagram({ transport: "udp", hostname: "127.0.0.2", port: 0 });
+  await other.send(QUERY, to);
+  await arrived.promise;
   answer.resolve({ type: "A", data: ["10.127.0.5"] });
-  await socket.receive();
-  assert.equal(asked, MAX_CONTAINER_QUERIES);
+  await Promise.all([socket.receive(), other.receive()]);
+  assert.equal(asked, MAX_CONTAINER_QUERIES + 1);
+  other.close();
   socket.close();
   for (const connection of connections) connection.close();
 });
 
 Deno.test("the name server retries until its port is free, and logs the reason once", async () => {
+  using time = new FakeTime();
   const port = freePort();
   const [udp, tcp] = [
     Deno.listenDatagram({ transport: "udp", hostname: HOST, port }),
@@ -147,9 +156,11 @@ Deno.test("the name server retries until its port is free, and logs the reason o
   await using server = new DnsServer({ hostname: HOST, port, resolve, log });
   server.start();
   udp.close(); // the TCP port is still taken at the next attempt
-  await new Promise((resolve) => setTimeout(resolve, 1_500));
+  await time.tick(1_500);
+  assert(!isRunning);
   tcp.close();
-  await until("it runs", () => isRunning);
+  await time.tick(1_000);
+  assert(isRunning);
   const nameServer = { ipAddr: HOST, port };
   assert.deepEqual(await Deno.resolveDns("db.", "A", { nameServer }), ["10.127.0.5"]);
   assert.equal(errors.length, 1);
