@@ -83,7 +83,7 @@ export class ProofRecorder implements AsyncDisposable {
   #watching?: Promise<void>;
   #cancelTimer = () => {};
   #cancelNotification?: () => void;
-  #isTicking = false;
+  #ticking: Promise<void> | undefined;
   #sweptMs = -Infinity;
 
   constructor(options: ProofRecorderOptions) {
@@ -151,9 +151,10 @@ export class ProofRecorder implements AsyncDisposable {
     });
   }
 
-  /** Resolves when the proofs for all events so far are on disk. */
-  settled(): Promise<void> {
-    return this.#queue.idle();
+  /** Resolves when the proofs for all events so far are on disk, and a running round has ended. */
+  async settled(): Promise<void> {
+    await this.#ticking;
+    await this.#queue.idle();
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -305,13 +306,12 @@ export class ProofRecorder implements AsyncDisposable {
     this.#cancelTimer = setTimer(() => {
       this.#arm();
       // Skip a tick while a slow one is still running.
-      if (!this.#isTicking) this.#tick();
+      this.#ticking ??= this.#tick().finally(() => this.#ticking = undefined);
     }, intervalMs);
   }
 
   async #tick(): Promise<void> {
     const { workloads, monotonicMs, observe, log } = this.#options;
-    this.#isTicking = true;
     const beganMs = monotonicMs();
     try {
       const due = workloads.list().filter(({ phase }) => phase === "running");
@@ -322,8 +322,6 @@ export class ProofRecorder implements AsyncDisposable {
       await this.#sweep();
     } catch (error) {
       log.warn("a round of proofs failed", { error: reasonOf(error) });
-    } finally {
-      this.#isTicking = false;
     }
   }
 

@@ -345,8 +345,7 @@ Deno.test("logs of stopped workloads expire", () =>
     // The file's modification time uses the machine's clock.
     node.clock.nowMs = Date.now() + 25 * 3_600_000;
     await node.pass(10 * INTERVAL_MS);
-    // Runs in the background, so the test polls.
-    while ((await node.logs.ids()).length > 0) await node.quiet();
+    assert.deepEqual(await node.logs.ids(), []);
     assert.equal((await node.recorder.verify(id)).result, "UNKNOWN");
     await node.stop();
   }));
