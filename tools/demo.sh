@@ -314,9 +314,11 @@ stop() {
 cgroups_of() { find /sys/fs/cgroup -depth -type d -path "*/hc$id-n$1*" 2>/dev/null || true; }
 
 # Kills the processes in a node's network and cgroups, and removes the cgroups. The end of the storage daemons fails all requests to
-# mirrored volumes, for which containers and unmounts would wait.
+# mirrored volumes, for which containers and unmounts would wait. The node's mount namespace is held open meanwhile: its last user unmounts
+# the volumes, and a storage daemon would then wait for itself.
 end_node() {
-  local node=$1 dir pids deadline=$((SECONDS + STOP_SECONDS))
+  local node=$1 dir pid pids killed="" mounts=/dev/null deadline=$((SECONDS + STOP_SECONDS))
+  if pid=$(live_pid "$data/n$node/mounts.pid"); then mounts=/proc/$pid/ns/mnt; fi
   while :; do
     pids=$(ip netns pids "$(netns "$node")" 2>/dev/null) || true
     for dir in $(cgroups_of "$node"); do
@@ -324,11 +326,14 @@ end_node() {
       pids+=" $(cat "$dir/cgroup.procs" || true)"
       rmdir "$dir" || true
     done 2>/dev/null
+    # A process is no longer listed once its first thread has ended.
+    for pid in $killed; do [ -z "$(readlink /proc/"$pid"/task/*/ns/mnt)" ] || pids+=" $pid"; done
     [ -n "$pids" ] || return 0
     [ "$SECONDS" -lt "$deadline" ] || die "cannot end the processes of node n$node ($(echo $pids)); try again, or reboot"
     kill -KILL $pids 2>/dev/null || true
+    killed=$pids
     sleep 0.1
-  done
+  done 9<"$mounts"
 }
 
 case ${1:-start} in
