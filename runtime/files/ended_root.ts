@@ -85,6 +85,9 @@ async function mount(pid: number, args: readonly string[], { directory = "/" } =
       ...[`--mount=/proc/${pid}/ns/mnt`, "--", "env", `--chdir=${directory}`],
       ...["mount", "--no-mtab", "--no-canonicalize", ...args],
     ],
+    // With the newer system calls, which util-linux uses since 2.39, the target cannot be a link in /proc, and the list of layers
+    // is limited to 255 bytes.
+    env: { LIBMOUNT_FORCE_MOUNT2: "always" },
     timeoutMs: MOUNT_TIMEOUT_MS,
   });
   if (code !== 0) throw new Error(stderr.split("\n")[0]);
