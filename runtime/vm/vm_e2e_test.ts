@@ -284,7 +284,11 @@ Deno.test("a container in a virtual machine works like one on the node", async (
       [`${dir}/none`, /does not exist; copy it/],
       [`${dir}/text`, /is not a Linux kernel; name a vmlinuz/],
       ["/etc/hostname", /is not below \/boot or /],
-      [`${dir}/without-modules`, /machine has ended\. The last lines of its console:[^]*No such device/],
+      // The kernels of Debian 12 and 13 fail with different errors.
+      [
+        `${dir}/without-modules`,
+        /machine has ended\. The last lines of its console:[^]*mounting share on \/share failed: (No such device|Invalid argument)/,
+      ],
     ];
     for (const [kernel, reason] of cases) {
       await assert.rejects(
