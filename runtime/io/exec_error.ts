@@ -34,7 +34,9 @@ export function execStartError(error: unknown, command: string, containerId: str
 
 /** Reports whether runc or crun has failed to start a container because of its command. */
 export function isOfCommand(error: unknown): boolean {
-  return error instanceof RuntimeError && /exec: "|executable file `|open executable/.test(error.message);
+  return error instanceof RuntimeError &&
+    /exec: "|executable file `|open executable|the path `.*` (exists but it is not executable|is not a regular file)/
+      .test(error.message);
 }
 
 interface Reason {
@@ -63,7 +65,8 @@ const REASONS: readonly Reason[] = [
     exitCode: EXIT_NOT_EXECUTABLE,
   },
   {
-    pattern: /permission denied|open executable: Operation not permitted/i,
+    pattern:
+      /permission denied|open executable: Operation not permitted|` (exists but it is not executable|is not a regular file)/i,
     text: "permission denied",
     exitCode: EXIT_NOT_EXECUTABLE,
   },

@@ -3,7 +3,7 @@ import { fake } from "../../tests/support/fake.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { silentLog } from "../lib/log.ts";
 import { mergeEnv } from "../oci/spec.ts";
-import { ExecStartError, execStartError } from "./exec_error.ts";
+import { ExecStartError, execStartError, isOfCommand } from "./exec_error.ts";
 import { FifoReader, FifoWriter, Libc, MAX_PENDING_WRITE_BYTES } from "./fifo.ts";
 import { LogFile } from "./log_file.ts";
 import { OUTPUT_HIGH_WATER_BYTES, OutputQueue } from "./piped_process.ts";
@@ -190,6 +190,22 @@ Deno.test("runc's errors for commands that cannot start map to exit codes", () =
   }
   const other = said("something else");
   assert.equal(execStartError(other, "cmd", "c"), other);
+});
+
+Deno.test("the errors of crun 1.8 and 1.21 about a command have the same exit codes", () => {
+  const table: [string, number][] = [
+    ["executable file `/none` not found in $PATH: No such file or directory", 127],
+    ["executable file `/none` not found: No such file or directory", 127],
+    ["open executable: Permission denied", 126],
+    ["the path `/file` exists but it is not executable: Operation not permitted", 126],
+    ["open executable: Operation not permitted", 126],
+    ["the path `/directory` is not a regular file: Operation not permitted", 126],
+  ];
+  for (const [text, exitCode] of table) {
+    const said = new RuntimeError("failed", text), error = execStartError(said, "cmd", "c");
+    assert(isOfCommand(said) && error instanceof ExecStartError, text);
+    assert.equal(error.exitCode, exitCode, text);
+  }
 });
 
 Deno.test("stdio accepts unusual paths and rejects relative ones", async () => {
