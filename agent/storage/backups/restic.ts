@@ -6,6 +6,7 @@ import { digHoles } from "../../../runtime/volumes/file_tools.ts";
 import { type Access, type Command, sandboxed } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "./limits.ts";
 import {
+  type ByteRange,
   FILE_TYPES,
   type FileName,
   parseFileName,
@@ -248,6 +249,19 @@ class ResticGateway implements AsyncDisposable {
     return new Response(JSON.stringify(files), { headers: { "content-type": LIST_TYPE } });
   }
 
+  /** Reads a range, and stops restic if the file ends too early: restic would take the short response for a network error, and retry. */
+  async *#read(file: FileName, range: ByteRange, signal: AbortSignal): AsyncGenerator<Uint8Array> {
+    let missing = range.length ?? 0;
+    for await (const chunk of this.#options.files.read(file, range, signal)) {
+      missing -= chunk.length;
+      yield chunk;
+    }
+    if (missing <= 0) return;
+    this.#broken.abort(
+      new RuntimeError("failed", `the repository's file "${file.type}/${file.name}" is truncated`),
+    );
+  }
+
   async #file(request: Request, file: FileName): Promise<Response> {
     const { files, onSnapshotRead } = this.#options;
     const { signal } = request;
@@ -264,11 +278,13 @@ class ResticGateway implements AsyncDisposable {
         const [, from, to] = /^bytes=([0-9]+)-([0-9]*)$/.exec(request.headers.get("range") ?? "") ?? [];
         const offset = Number(from ?? 0);
         const range = { offset, ...(to && { length: Number(to) - offset + 1 }) };
-        const chunks = files.read(file, range, signal)[Symbol.asyncIterator]();
+        const chunks = this.#read(file, range, signal);
         // Reads the first chunk before responding, because the status is 404 if the file is missing.
         const first = await chunks.next();
         const body = first.done ? null : ReadableStream.from(startingWith(first.value, chunks));
-        return new Response(body, { status: from === undefined ? 200 : 206 });
+        // Since 0.17, restic refuses a range that comes without its length.
+        const headers = to ? { "content-length": String(range.length) } : undefined;
+        return new Response(body, { status: from === undefined ? 200 : 206, headers });
       }
       case "POST": {
         const size = Number(request.headers.get("content-length") ?? NaN);

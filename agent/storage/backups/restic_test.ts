@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { createHash } from "node:crypto";
 import { RepositoryStore } from "./repository_store.ts";
 import { Restic } from "./restic.ts";
 
@@ -33,6 +34,32 @@ Deno.test("names from other nodes become neither options of restic nor paths", a
     await assert.rejects(restic.restore("--help", { ...run, target: `${dir}/target` }), invalid);
     await assert.rejects(restic.run(["init"], { ...run, repository: `../${REPOSITORY}` }), invalid);
     await assert.rejects(restic.forgetSnapshots(`../${REPOSITORY}`), invalid);
+  } finally {
+    await Deno.remove(dir, { recursive: true });
+  }
+});
+
+Deno.test("a range is served with its length, and one beyond the end of its file stops restic", async () => {
+  const dir = await Deno.makeTempDir({ prefix: "hc-restic-" });
+  try {
+    const files = new RepositoryStore(`${dir}/store`, { reserve: 0 }).files(REPOSITORY);
+    const pack = new Uint8Array(300_000).map((_, at) => at % 251);
+    const name = createHash("sha256").update(pack).digest("hex");
+    await files.write({ type: "data", name, size: pack.length }, ReadableStream.from([pack]));
+    // Stands in for restic, because the installed one may be too old to check the length.
+    const read = (from: number, end: number) =>
+      new Restic(`${dir}/cache`, async ({ env, signal }) => {
+        const url = `${env?.RESTIC_REPOSITORY.replace("rest:", "")}data/${name}`;
+        const response = await fetch(url, { headers: { range: `bytes=${from}-${end - 1}` }, signal });
+        assert.deepEqual(await response.bytes(), pack.slice(from, end));
+        assert.equal(response.headers.get("content-length"), String(end - from));
+        return { code: 0, stdout: "", stderr: "" };
+      }).run(["restore"], { repository: REPOSITORY, files, password: "secret" });
+    await read(0, 1);
+    await read(7, pack.length);
+    for (const from of [7, pack.length]) {
+      await assert.rejects(read(from, pack.length + 1), /file "data\/\w+" is truncated/);
+    }
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
