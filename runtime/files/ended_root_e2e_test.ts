@@ -11,7 +11,7 @@ Deno.test("the root of an ended container has its files", async (t) => {
     await Deno.writeTextFile(`${layer}/file-${index}`, "");
   }
   await Deno.mkdir(`${top}/volume`);
-  await Deno.writeTextFile(`${top}/volume/report`, "");
+  await Deno.writeTextFile(`${top}/volume/report`, "the result");
   using trees = new ForeignTrees();
   const snapshotOf = (directories: string[]) => [
     { type: "overlay", source: "overlay", options: [`lowerdir=${directories.join(":")}`] },
@@ -20,7 +20,8 @@ Deno.test("the root of an ended container has its files", async (t) => {
   await t.step("those of a volume", async () => {
     const mounts = [{ base: top, subpath: "volume", destination: "/data" }];
     using root = await openEndedRoot({ snapshot: snapshotOf(layers.slice(0, 2)), mounts }, trees);
-    assert.equal((await root.stat("/data/report")).isFile, true);
+    const archive = root.pack("/data", { args: ["-cf", "-", "report"], name: "report" });
+    assert.match(await new Response(ReadableStream.from(archive)).text(), /the result/);
   });
 
   await t.step("those of an image with many layers", async () => {

@@ -93,10 +93,12 @@ class ConfinedTar implements AsyncDisposable {
 
   constructor(args: readonly string[], { directory, userNamespace, umask = "022", signal }: TarPlace) {
     this.#scope = new AbortScope([signal]);
+    // nsenter of util-linux 2.41 requires a namespace, if only the one that it is in already.
+    const namespace = userNamespace === undefined ? "--mount=/proc/self/ns/mnt" : `--user=${userNamespace}`;
     this.#child = new Deno.Command("unshare", {
       args: [
         ...["--mount", "--", "sh", "-c", CONFINE, umask],
-        ...[...userNamespace === undefined ? [] : [`--user=${userNamespace}`], `--wd=${directory}`, "--"],
+        ...[namespace, `--wd=${directory}`, "--"],
         ...["/bin/setpriv", "--no-new-privs", `--bounding-set=${CAPABILITIES}`, "/bin/tar", ...args],
       ],
       env: { ...helperEnvironment(), LC_ALL: "C" },
