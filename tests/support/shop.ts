@@ -1,8 +1,11 @@
+import { existsSync } from "node:fs";
 import { debianLayer } from "./debian_layer.ts";
 import { busyboxImage, type TestImage } from "./images.ts";
 
 const PYTHON = Deno.realPathSync("/usr/bin/python3").replace("/bin/", "/lib/");
 const PACKAGES = "/usr/lib/python3/dist-packages";
+/** What the Python packages import on one release of Debian or another. */
+const DEPENDENCIES = ["async_timeout", "deprecated", "packaging", "wrapt", "typing_extensions.py"];
 /** Large parts of Python's library that the application does not need. */
 const UNUSED_MODULES =
   /^(config-|test$|distutils|ensurepip|idlelib|lib2to3|pydoc|tkinter|turtle|unittest|venv|xml)/;
@@ -68,9 +71,8 @@ export async function shopImage(): Promise<TestImage> {
     programs: ["/usr/bin/python3", ...objects],
     files: [
       ...modules.map((name) => `${PYTHON}/${name}`),
-      ...["psycopg2", "redis", "sqlalchemy", "async_timeout", "deprecated", "packaging", "wrapt"].map((
-        name,
-      ) => `${PACKAGES}/${name}`),
+      ...["psycopg2", "redis", "sqlalchemy"].map((name) => `${PACKAGES}/${name}`),
+      ...DEPENDENCIES.map((name) => `${PACKAGES}/${name}`).filter(existsSync),
     ],
   });
   return busyboxImage({
