@@ -104,7 +104,9 @@ export class ImageBench implements AsyncDisposable {
     });
     const dir = await Deno.makeTempDir({ dir: this.containerd.scratch });
     const [{ type, source, options }] = mounts;
-    await must("mount", "-t", type === "bind" ? "none" : type, "-o", options.join(","), source, dir);
+    const args = ["-t", type === "bind" ? "none" : type, "-o", options.join(","), source, dir];
+    // fsconfig(2), which newer versions of mount(8) prefer, limits the list of layers to 255 bytes.
+    await must("env", "LIBMOUNT_FORCE_MOUNT2=always", "mount", ...args);
     try {
       return await look(dir);
     } finally {
