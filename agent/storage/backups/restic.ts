@@ -282,7 +282,7 @@ class ResticGateway implements AsyncDisposable {
         // Reads the first chunk before responding, because the status is 404 if the file is missing.
         const first = await chunks.next();
         const body = first.done ? null : ReadableStream.from(startingWith(first.value, chunks));
-        // Since 0.17, restic refuses a range that comes without its length.
+        // Unlike 0.14, restic 0.18 refuses a range that comes without its length.
         const headers = to ? { "content-length": String(range.length) } : undefined;
         return new Response(body, { status: from === undefined ? 200 : 206, headers });
       }
