@@ -50,7 +50,7 @@ Deno.test("domains have valid certificates on every node, also when the ordering
           )
         )
       ));
-      return statuses.every((status) => status === "200 HTTPS");
+      return statuses.every((status) => status.toUpperCase() === "200 HTTPS");
     });
   });
 
