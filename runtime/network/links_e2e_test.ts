@@ -13,7 +13,7 @@ function watchInside(site: Site): AsyncDisposable {
     });
     await networks.ensureHost();
     networks.watch();`;
-  const child = site.host.spawn(Deno.execPath(), ["eval", "--no-config", script]);
+  const child = site.host.spawn(Deno.execPath(), ["eval", script]);
   return {
     async [Symbol.asyncDispose]() {
       child.kill("SIGKILL");
