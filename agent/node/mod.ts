@@ -146,7 +146,8 @@ export async function startNode(
   // 3. The wings that need the cluster, from the bottom up. Nothing is awaited: no timer may fire before step 4 has connected them.
   const trust = openTrust(node, { cluster, manager, localTrust, proofs });
   const network = openNetwork(node, { ...machine, cluster, manager, ports, discovery });
-  const storage = openStorage(node, { ...machine, cluster, manager, disk, stored, desired, audit, later });
+  const local = { ...machine, localTrust, disk, manager };
+  const storage = openStorage(node, { ...local, cluster, stored, desired, audit, later });
   const scheduling = openScheduling(node, { ...machine, cluster, workloads, trust, storage, desired, audit });
   openOperations(node, { ...machine, cluster, manager, network, storage, scheduling, later });
   const tokens = openAccess(node, { cluster, audit });

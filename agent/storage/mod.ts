@@ -115,6 +115,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
   /** Ends the agent at once, because its disk hangs. */
   crash: () => void;
   cluster: ClusterWing;
+  localTrust: { policies: { gate: Pick<ShareImagesOptions, "signatureRules"> } };
   disk: LocalStorage;
   stored: StorageRecords;
   /** The stored applications and schedules. */
@@ -157,6 +158,8 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     engine,
     manager,
     schedules,
+    volumeRecords,
+    signatureRules: (image) => options.localTrust.policies.gate.signatureRules(image),
     required: () => desired.requiredImages(core),
     audit,
     log,

@@ -26,6 +26,7 @@ export class MirroredShop implements AsyncDisposable {
   /** Starts the nodes and deploys. Returns the nodes by their roles for the volume. */
   async start(
     cluster?: TestNodeOptions["cluster"],
+    partsOf?: (name: string) => TestNodeOptions["parts"],
   ): Promise<Record<"holder" | "mirror" | "voter", TestNode>> {
     const network = new Set<MemoryBlockStore>();
     const { nodes } = this.#stack.use(
@@ -35,7 +36,7 @@ export class MirroredShop implements AsyncDisposable {
         return {
           isEnrolled: true,
           cluster: { key: new Uint8Array(32).fill(1), ...cluster },
-          parts: { blocks },
+          parts: { blocks, ...partsOf?.(name) },
         };
       }),
     );

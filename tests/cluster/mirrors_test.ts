@@ -1,11 +1,12 @@
 import assert from "node:assert/strict";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { VolumeService } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import { clientOf, startNodes, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, NO_IMAGES, startNodes, untilRecordsAgree } from "./nodes.ts";
 
 Deno.test("copies without enough nodes or their package are refused, and change nothing", async () => {
   await using cluster = await startNodes(["n1"]);
@@ -35,8 +36,32 @@ Deno.test("copies without enough nodes or their package are refused, and change 
 Deno.test("a mirrored database outlasts a partition, a move and conversions", async (t) => {
   const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
   await using shop = new MirroredShop();
-  const { holder, mirror, voter } = await shop.start(), mirrors = clientOf(voter, MirrorService);
+  const downloaded = Promise.withResolvers<void>(), digests = new Map<string, string>();
+  const { holder, mirror, voter } = await shop.start(undefined, (node) => ({
+    images: {
+      ...NO_IMAGES,
+      blobs: { present: () => Promise.resolve([]), open: () => assert.fail() },
+      ensure: async (_ref, { digest }) =>
+        digest && await downloaded.promise.then(() => digests.set(node, digest)),
+      names: () => Promise.resolve(digests.has(node) ? [{ name: "db:1", digest: digests.get(node)! }] : []),
+    },
+  }));
+  const mirrors = clientOf(voter, MirrorService);
   const rows = ["1 before", "2 on the mirror"], sizeBytes = 16n << 20n;
+
+  await step("the mirror downloads the image, and check warns until then", async () => {
+    const check = async () => {
+      const { findings: [{ status, text }] } = await clientOf(voter, LossService).check({
+        application: "shop",
+      });
+      return `${status}: ${text}`;
+    };
+    assert.match(await check(), /^warning: .* only if the registry answers: no other node has its image/);
+    downloaded.resolve();
+    await until("the mirror has the image", () => digests.has(mirror.name));
+    assert.match(await check(), /^ok: .* db returns automatically$/);
+    assert.ok(!digests.has(voter.name));
+  });
 
   await step("a former holder confirms no write, and returns as a mirror", async () => {
     await shop.commit(holder, rows[0]);

@@ -330,7 +330,8 @@ export const TEST_CONFIG: AgentConfig = {
 
 const notFound = (ref: string) => new RuntimeError("not-found", `Cannot pull image "${ref}": not found`);
 
-const NO_IMAGES: Images = {
+/** An image store that has nothing, and reaches no registry. */
+export const NO_IMAGES: Images = {
   pull: (ref) => Promise.reject(notFound(ref)),
   resolve: (ref) => Promise.reject(notFound(ref)),
   load: () => Promise.resolve([]),

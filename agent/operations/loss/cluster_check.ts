@@ -32,7 +32,7 @@ import {
   problemsOf,
 } from "./core/findings.ts";
 import { type Fate, Forecast } from "./core/forecast.ts";
-import type { NodeInfo, Snapshot, WorkloadInfo } from "./core/snapshot.ts";
+import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
@@ -154,8 +154,8 @@ export class ClusterCheck {
     },
   ): Promise<void> {
     const { nodeId, network } = this.#options;
-    const loaded = workloads.filter(({ hasLoadedImage }) => hasLoadedImage);
-    const imageDigests = [...new Set(loaded.map(({ request }) => request.imageDigest))];
+    const kept = workloads.filter(({ hasLoadedImage, state }) => hasLoadedImage || state.mirrored);
+    const imageDigests = [...new Set(kept.map(({ request }) => request.imageDigest))];
     const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
     const calls = new Semaphore(MAX_PROBED);
     await Promise.all(nodes.map((node, at) =>
@@ -280,7 +280,7 @@ function liveNodes({ nodes }: Snapshot): NodeInfo[] {
   return [...nodes.values()].filter(({ life }) => life === "live");
 }
 
-/** Returns the nodes that should have spare copies of the loaded images of these workloads. */
+/** Returns the nodes that should have spare copies of the images of these workloads. */
 function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): NodeInfo[] {
   const byArchitecture = Map.groupBy(liveNodes(snapshot), ({ tags }) => tags[TAG.arch]);
   const images = new Map(
@@ -292,5 +292,7 @@ function spareNodesOf(workloads: readonly WorkloadInfo[], snapshot: Snapshot): N
     const able = byArchitecture.get(snapshot.nodes.get(nodeId)?.tags[TAG.arch] ?? "") ?? [];
     return new Rendezvous(able.map(({ id }) => id)).first(`image/${digest}`, IMAGE_HOLDERS);
   });
-  return Array.from(new Set(ids), (id) => snapshot.nodes.get(id)!);
+  const mirrors = workloads.flatMap(({ volumes }) => volumes)
+    .flatMap(({ register }) => liveMirrors(snapshot, register)).map(({ nodeId }) => nodeId);
+  return Array.from(new Set([...ids, ...mirrors]), (id) => snapshot.nodes.get(id)!);
 }

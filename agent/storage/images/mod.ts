@@ -1,6 +1,6 @@
 /**
  * Images in the cluster: which nodes have one, and how it gets from there to here.
- * Nodes pull from each other (member_images.ts, blob_service.ts), keep spare copies of loaded images (spare_images.ts), and delete
+ * Nodes pull from each other (member_images.ts, blob_service.ts), keep spare copies for failovers (spare_images.ts), and delete
  * the unused ones (image_garbage.ts).
  */
 
@@ -26,7 +26,7 @@ import { MemberImages } from "./member_images.ts";
 import { SharedImages } from "./shared_images.ts";
 import { SPARE_INTERVAL_MS, SpareImages, type SpareImagesOptions } from "./spare_images.ts";
 
-export interface ShareImagesOptions {
+export interface ShareImagesOptions extends Pick<SpareImagesOptions, "volumeRecords" | "signatureRules"> {
   config: AgentConfig;
   nodeId: string;
   images: Images;
@@ -45,7 +45,7 @@ export interface ShareImagesOptions {
 
 /**
  * Shares images and registry credentials among members. This node serves its images to the other members, and can pull images from
- * them. It also keeps its share of the spare copies of loaded images.
+ * them. It also keeps its share of the spare copies of images.
  */
 export function shareImages(options: ShareImagesOptions): Feature & { garbage: ImageGarbage } {
   const { nodeId, images, imageRecords, registryLogins, network, engine, manager, schedules, required, log } =
@@ -78,6 +78,8 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
       schedules,
       images,
       imageRecords,
+      volumeRecords: options.volumeRecords,
+      signatureRules: options.signatureRules,
       steadyMs: () => performance.now(),
       signal,
       log,

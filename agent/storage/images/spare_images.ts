@@ -1,4 +1,5 @@
 import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { SignatureRule } from "../../../runtime/image/mod.ts";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -10,6 +11,8 @@ import { TAG } from "../../cluster/state/core/tags.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { isPortable } from "../../spec/folders.ts";
 import { failoverOf } from "../../spec/failover.ts";
+import { copiesOf } from "../volumes/core/mirroring.ts";
+import type { VolumeRecords } from "../volumes/volume_records.ts";
 import { type ImageRecords, versionName } from "./image_records.ts";
 import type { Images } from "./images.ts";
 
@@ -26,6 +29,9 @@ export interface SpareImagesOptions {
   schedules: { list(): readonly { request: VmSpawnRequest }[] };
   images: Pick<Images, "ensure">;
   imageRecords: Pick<ImageRecords, "get" | "list">;
+  volumeRecords: Pick<VolumeRecords, "registers">;
+  /** Returns the signatures that this node's policy requires of an image. */
+  signatureRules: (imageRef: string) => readonly SignatureRule[];
   /** Returns the time of a monotonic clock, milliseconds. */
   steadyMs: () => number;
   signal: AbortSignal;
@@ -38,12 +44,16 @@ interface Needed {
   digest: string;
   /** Id of a node that can run it. */
   nodeId: string;
+  /** Whether this node is the one to start it after a failover, so that it needs the signatures too. */
+  startsHere?: boolean;
 }
 
 /**
  * Keeps spare copies of loaded images, which no registry has, so that workloads and schedules can start after the node with their
  * image has failed. The live nodes that rank highest for an image by rendezvous hashing download it. They are among the nodes that
  * any other one asks for this image.
+ *
+ * A node with a copy of a mirrored volume also keeps the images of that volume's workloads, so that a failover needs no registry.
  */
 export class SpareImages {
   readonly #options: SpareImagesOptions;
@@ -60,7 +70,7 @@ export class SpareImages {
     if (this.#isFetching) return;
     this.#isFetching = true;
     try {
-      const own = this.#own();
+      const own = new Map([...this.#own(), ...this.#ofMirrors()]);
       for (const version of this.#kept.keys()) if (!own.has(version)) this.#kept.delete(version);
       for (const [version, image] of own) await this.#keep(version, image);
     } catch (error) {
@@ -71,12 +81,16 @@ export class SpareImages {
     }
   }
 
-  async #keep(version: string, { imageRef, digest }: Needed): Promise<void> {
-    const { images, steadyMs, signal, log } = this.#options;
+  async #keep(version: string, { imageRef, digest, startsHere }: Needed): Promise<void> {
+    const { images, signatureRules, steadyMs, signal, log } = this.#options;
     const { dueMs = -Infinity, failures = 0 } = this.#kept.get(version) ?? {};
     if (steadyMs() < dueMs) return;
     try {
-      await images.ensure(imageRef, { digest, signal });
+      await images.ensure(imageRef, {
+        digest,
+        signatures: startsHere ? signatureRules(imageRef) : [],
+        signal,
+      });
       this.#kept.set(version, { dueMs: steadyMs() + SPARE_AGAIN_MS, failures: 0 });
     } catch (error) {
       signal.throwIfAborted();
@@ -86,7 +100,27 @@ export class SpareImages {
     }
   }
 
-  /** Returns the images that this node must keep, by `versionName`. Only nodes with the architecture of an image can store it. */
+  /** Returns the images of other nodes' workloads that can fail over to this node's copies of their volumes. */
+  #ofMirrors(): Map<string, Needed> {
+    const { nodeId: selfId, core, volumeRecords } = this.#options;
+    const needed = new Map<string, Needed>();
+    const mirrored = new Set(
+      volumeRecords.registers().filter((each) => copiesOf(each).some(({ nodeId }) => nodeId === selfId))
+        .map(({ name }) => name),
+    );
+    if (mirrored.size === 0) return needed;
+    for (const { nodeId, workload, workload: { sourceRequest: request } } of core.list()) {
+      if (nodeId === selfId || !request?.imageDigest) continue;
+      if (!requestedVolumes(request).some((name) => mirrored.has(name))) continue;
+      if (!mayStartElsewhere(workload, true)) continue;
+      const { imageRef, imageDigest: digest } = request;
+      // Not the key of a spare copy, which lacks the signatures.
+      needed.set(`mirror ${versionName(imageRef, digest)}`, { imageRef, digest, nodeId, startsHere: true });
+    }
+    return needed;
+  }
+
+  /** Returns this node's share of the loaded images, by `versionName`. Only nodes with the architecture of an image can store it. */
   #own(): Map<string, Needed> {
     const { nodeId: selfId, core } = this.#options;
     const needed = this.#needed();

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { EnsureOptions } from "../../../runtime/image/mod.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
@@ -47,6 +48,8 @@ async function scene(size: number, workloads: Request[], schedules: Request[] = 
         },
       },
       imageRecords,
+      volumeRecords: { registers: () => [] },
+      signatureRules: () => [],
       steadyMs: () => state.nowMs,
       signal: new AbortController().signal,
       log: silentLog,
@@ -115,4 +118,40 @@ Deno.test("spare copies of a digest are kept for each repository into which it w
   await imageRecords.put({ name: "worker:1", digest: "loaded", nodeId: "n0", nodeName: "n0" });
   await after(0);
   assert.deepEqual(state.names, ["web:1", "worker:1"]);
+});
+
+Deno.test("a node keeps images and signatures for the workloads that can fail over to its copies", async () => {
+  const on = (source: string, fields = {}) => {
+    const request = {
+      imageRef: source,
+      imageDigest: "pulled",
+      mounts: [{ type: "volume", source }],
+      ...fields,
+    };
+    return {
+      nodeId: "n0",
+      workload: { mirrored: true, sourceRequest: create(VmSpawnRequestSchema, request) },
+    };
+  };
+  const copies = { here: "n1", pinned: "n1", elsewhere: "n2" }, rules = [{ keys: {}, judge() {} }];
+  const fetched: unknown[] = [];
+  await new SpareImages(fake<SpareImagesOptions>({
+    nodeId: "n1",
+    core: { list: () => [on("here"), on("pinned", { node: "n0" }), on("elsewhere")] },
+    schedules: {},
+    imageRecords: { list: () => [] },
+    volumeRecords: {
+      registers: () =>
+        Object.entries(copies).map(([name, nodeId]) => ({ name, mirroring: { copies: [{ nodeId }] } })),
+    },
+    images: {
+      ensure: (ref: string, { digest, signatures }: EnsureOptions) =>
+        Promise.resolve(fetched.push([ref, digest, signatures])),
+    },
+    signatureRules: () => rules,
+    steadyMs: () => 0,
+    signal: new AbortController().signal,
+    log: silentLog,
+  })).fetch();
+  assert.deepEqual(fetched, [["here", "pulled", rules]]);
 });

@@ -1,4 +1,5 @@
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { SignatureRule } from "../../../runtime/image/mod.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { NetworkRules } from "../../../runtime/network/rules.ts";
 import {
@@ -88,6 +89,12 @@ export class PolicyGate {
   effective(own: Policy | undefined): Policy | undefined {
     const cluster = this.#options.store.current?.policy;
     return cluster === undefined || own === undefined ? cluster ?? own : tighten(cluster, own);
+  }
+
+  /** Returns the signatures that the cluster's policy requires of an image. */
+  signatureRules(image: string): SignatureRule[] {
+    const policy = this.effective(undefined);
+    return policy === undefined ? [] : requiredSignatures(policy, image, this.#options);
   }
 
   /** Returns the network rules that apply to a request; `own` is the request's policy. Does not evaluate any other rules. */

@@ -56,7 +56,7 @@ export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
   const [{ outcome, remedy, workload }] = worst;
   return {
     ...line,
-    status: STATUS_OF[outcome],
+    status: statusOf(worst),
     outcome,
     maxLossMs: maxLossOf(worst),
     text: `if it dies, these ${parts.join("; these ")}`,
@@ -75,7 +75,7 @@ export function ownerFindings(snapshot: Snapshot, fates: readonly Fate[]): Findi
     const worst = worstOf(workloads.flatMap((workload) => fatesOf.get(workload) ?? []));
     const { outcome = "serves", remedy = "" } = worst.at(0) ?? {};
     const text = outcome === "serves" ? "keeps serving if any one node dies" : fateText(snapshot, worst);
-    return { ...line, status: STATUS_OF[outcome], outcome, maxLossMs: maxLossOf(worst), text, remedy };
+    return { ...line, status: statusOf(worst), outcome, maxLossMs: maxLossOf(worst), text, remedy };
   });
 }
 
@@ -139,6 +139,7 @@ function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
   const why = `${reason}${others.length === 0 ? "" : `; also at risk: ${someOf(others)}`}`;
   if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${why}`;
   if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${why}`;
+  if (reason !== undefined) return `${cause}, ${who} return${s} only if the registry answers: ${reason}`;
   const afterMs = named.reduce((most, { afterMs = 0 }) => Math.max(most, afterMs), 0);
   const after = afterMs === 0 ? "" : ` after ${durationText(afterMs)}`;
   return `${cause}, ${who} return${s} automatically${after}${lossText(named)}`;
@@ -153,9 +154,16 @@ function maxLossOf(fates: readonly Fate[]): number {
   return fates.reduce((most, { maxLossMs = 0 }) => Math.max(most, maxLossMs), 0);
 }
 
+/** Returns the fates with the worst outcome, those with a reason first. */
 function worstOf(fates: readonly Fate[]): Fate[] {
   const worst = OUTCOMES.findLast((outcome) => fates.some((fate) => fate.outcome === outcome));
-  return fates.filter(({ outcome }) => outcome === worst);
+  return fates.filter(({ outcome }) => outcome === worst)
+    .sort((a, b) => Number(a.reason === undefined) - Number(b.reason === undefined));
+}
+
+function statusOf(worst: readonly Fate[]): Finding["status"] {
+  const { outcome = "serves", reason } = worst.at(0) ?? {};
+  return outcome === "returns" && reason !== undefined ? "warning" : STATUS_OF[outcome];
 }
 
 function shortName({ name, request: { replica } }: WorkloadInfo): string {

@@ -39,7 +39,7 @@ export interface Obstacle {
   remedy: string;
 }
 
-/** The consequence of a node's death for a workload. */
+/** The consequence of a node's death for a workload. One that `returns` has a `reason` if it needs its registry for that. */
 export interface Fate extends Partial<Obstacle> {
   workload: WorkloadInfo;
   /** Id of the node that dies. */
@@ -128,7 +128,8 @@ export class Forecast {
     if (
       volumes.length > 0 && volumes.every(({ register }) => liveMirrors(this.#snapshot, register).length > 0)
     ) {
-      return { workload, nodeId, outcome: obstacle ? "waits" : "returns", ...obstacle };
+      if (obstacle !== undefined) return { workload, nodeId, outcome: "waits", ...obstacle };
+      return { workload, nodeId, outcome: "returns", ...this.#needOfRegistry(workload) };
     }
     const newest = volumes.map((volume) => Math.max(0, ...backupTimes(volume, new Set([nodeId]))));
     const unsaved = volumes.filter((_, at) => newest[at] === 0);
@@ -153,6 +154,20 @@ export class Forecast {
       return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle };
     }
     return { workload, nodeId, outcome: "returns", maxLossMs, afterMs: failover.afterMs };
+  }
+
+  /** Returns why the failover of a mirrored workload would have to pull its image; undefined if it would not. */
+  #needOfRegistry(workload: WorkloadInfo): Obstacle | undefined {
+    return this.#isImageElsewhere(workload) ? undefined : {
+      reason: `no other node has its image ${workload.request.imageRef} yet`,
+      remedy: "the nodes with copies of its volumes download its image; if they fail, their logs say why",
+    };
+  }
+
+  #isImageElsewhere({ nodeId, request }: WorkloadInfo): boolean {
+    return this.#live.some(({ id, probe }) =>
+      id !== nodeId && probe?.imageDigests.includes(request.imageDigest)
+    );
   }
 
   /** Reports whether a workload has no volumes, and a replica on another node receives the requests of its service. */
@@ -212,9 +227,7 @@ export class Forecast {
     group: readonly WorkloadInfo[],
     { nodeId, taken }: { nodeId: string; taken: Map<NodeInfo, Resources> },
   ): Obstacle | undefined {
-    const image = group.find((each) =>
-      !this.#live.some((node) => node.id !== nodeId && hasImage(node, each))
-    );
+    const image = group.find((each) => each.hasLoadedImage && !this.#isImageElsewhere(each));
     if (image !== undefined) {
       const reason = `no other node has its image ${image.request.imageRef} yet`;
       return { reason, remedy: `if that persists, run "hypercore image load" on another node` };
@@ -330,10 +343,6 @@ function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) 
       return refuse("it lacks restic", "install restic");
     }
   };
-}
-
-function hasImage({ probe }: NodeInfo, { hasLoadedImage, request }: WorkloadInfo): boolean {
-  return !hasLoadedImage || probe?.imageDigests.includes(request.imageDigest) === true;
 }
 
 function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
