@@ -39,7 +39,7 @@ export interface AppRestore {
   volumes: { name: string; node: string; keptAs: string }[];
   /** Volumes and folders of nodes that the restore point does not have. */
   unchanged: string[];
-  /** Why replicas do not serve afterwards. */
+  /** Why replicas do not serve afterwards, and which volumes lack copies. */
   problems: string[];
 }
 

@@ -5,6 +5,7 @@ import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { retry } from "../../../runtime/lib/retry.ts";
+import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { Replacement, Replacements } from "../volumes/replacements.ts";
 import type { Restore } from "../volumes/restores.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
@@ -25,6 +26,7 @@ export interface InPlaceRestoresOptions {
   nodeId: string;
   manager: Pick<WorkloadManager, "suspendUsers" | "resumeUsers" | "awaitUsers">;
   replacements: Replacements;
+  copies: { readonly mirrors?: Pick<MirroredVolumes, "convertRestored" | "awaitCopies"> };
   volumeRecords: Pick<VolumeRecords, "get">;
   restorer: Pick<Restorer, "open">;
   backups: Pick<Backups, "whileLocked" | "restored">;
@@ -48,7 +50,7 @@ export type RestoreState = "staging" | "prepared" | "committed" | "unknown";
 export interface RestoredInPlace {
   /** Names of the restored volumes, each with the name under which its replaced data is kept; empty if it had none. */
   keptAs: Record<string, string>;
-  /** Why workloads of these volumes do not serve. */
+  /** Why workloads of these volumes do not serve, and which volumes lack copies. */
   problems: string[];
 }
 
@@ -172,7 +174,11 @@ export class InPlaceRestores implements AsyncDisposable {
         "another node has taken it meanwhile, while other volumes may be restored; repeat the restore";
       throw new RuntimeError("precondition", `Cannot restore volume "${taken}": ${reason}`);
     }
-    return { keptAs, problems: await manager.awaitUsers(names, signal) };
+    const problems = await Promise.all([
+      manager.awaitUsers(names, signal),
+      this.#options.copies.mirrors?.awaitCopies(names, signal) ?? [],
+    ]);
+    return { keptAs, problems: problems.flat() };
   }
 
   /** Stops the workloads, and stores that. After a failure they start again. */
@@ -198,7 +204,7 @@ export class InPlaceRestores implements AsyncDisposable {
     replacement: Replacement,
     onStall: (error: unknown) => void,
   ): Promise<Record<string, string>> {
-    const { replacements, backups } = this.#options;
+    const { replacements, copies, backups } = this.#options;
     const { id, volumes } = replacement;
     const decide = async () => {
       const decision = decideRestore(await this.#askOthers(replacement));
@@ -220,7 +226,9 @@ export class InPlaceRestores implements AsyncDisposable {
       await this.#suspend(replacement);
       await replacements.swap(replacement, keptAs);
     }, onStall);
-    backups.restored(volumes.map(({ name }) => name));
+    const names = volumes.map(({ name }) => name);
+    await copies.mirrors?.convertRestored(names, { isReserved: true });
+    backups.restored(names);
     await this.#resume(replacement);
     this.#track(this.#forget(replacement));
     return keptAs;

@@ -50,6 +50,7 @@ async function scene() {
         awaitUsers: () => Promise.resolve([]),
       },
       replacements,
+      copies: node.volumes.copies,
       volumeRecords: node.registers.records,
       restorer: {
         open: () => Promise.resolve({ atMs: AT_MS, content: contentWith("old", () => reach("fill")) }),

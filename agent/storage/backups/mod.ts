@@ -154,6 +154,7 @@ export function openBackups(options: NodeBackupsOptions): NodeBackups {
     nodeId,
     manager,
     replacements: volumes.replacements,
+    copies: volumes.copies,
     volumeRecords,
     restorer,
     backups,

@@ -1,6 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { exists, makeDirectory } from "../../../runtime/lib/files.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -15,6 +16,8 @@ type Pause = (work: () => Promise<void>) => Promise<void>;
  * while the workloads run, and the last changes while they are stopped. One change of the register then commits the conversion.
  */
 export class Conversions {
+  /** Why the latest conversion to a disk image has failed; undefined if it has not. */
+  problem: string | undefined;
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
   readonly #turn = new Semaphore(1);
@@ -60,6 +63,11 @@ export class Conversions {
     if (this.#interrupting === 0) await this.#turn.run(() => this.#convert((work) => work()));
   }
 
+  /** Converts a volume that the caller has reserved, and whose workloads it has stopped. */
+  convertReserved(): Promise<void> {
+    return this.#turn.run(() => this.#convert((work) => work(), { isReserved: true }));
+  }
+
   /** Resolves once no {@linkcode convertUnused} is in progress, during which no process may start. */
   async settled(): Promise<void> {
     if (this.#interrupting === 0) await this.idle();
@@ -78,13 +86,17 @@ export class Conversions {
     });
   }
 
-  async #convert(pause: Pause): Promise<void> {
+  async #convert(pause: Pause, { isReserved = false } = {}): Promise<void> {
     const mount = this.#mount;
-    this.#failedGrowth = undefined;
+    this.#failedGrowth = this.problem = undefined;
     await mount.open();
     if (!await this.isDue()) return;
-    if (!isMirrored(mount.value)) await this.#toCopy(pause);
-    else if (mount.value.mirroring!.wanted === 1) await this.#toDirectory(pause);
+    if (!isMirrored(mount.value)) {
+      await this.#toCopy(pause, { isReserved }).catch((error) => {
+        this.problem = reasonOf(error);
+        throw error;
+      });
+    } else if (mount.value.mirroring!.wanted === 1) await this.#toDirectory(pause);
     else await this.#grow(pause);
   }
 
@@ -102,10 +114,10 @@ export class Conversions {
     throw this.#failedGrowth;
   }
 
-  async #toCopy(pause: Pause): Promise<void> {
+  async #toCopy(pause: Pause, { isReserved }: { isReserved: boolean }): Promise<void> {
     const { files, store, directories, signal } = this.#context;
     const mount = this.#mount, { name, directory, primary } = mount;
-    const { register } = await directories.require(name);
+    const register = isReserved ? mount.value : (await directories.require(name)).register;
     const dir = directory.data;
     const copyFiles = async (isFinal: boolean) => {
       if (await exists(dir)) {
@@ -121,7 +133,8 @@ export class Conversions {
     };
     // Remove the leftovers of an interrupted conversion.
     await files.remove(primary.copyId);
-    const reason = await files.refusal(0);
+    const reason = await files.refusal(0) ??
+      await files.refusal(await exists(dir) ? await volumeSize(dir, signal) : 0);
     if (reason !== undefined) {
       throw refusal(name, { action: "convert", reason: `its node cannot store a copy: ${reason}` });
     }

@@ -118,6 +118,25 @@ export class HeldVolume {
     });
   }
 
+  /** Waits until the configured number of copies are in sync. Returns a message if that is not possible now. */
+  async awaitCopies(signal: AbortSignal): Promise<string | undefined> {
+    const { mount, repairs, conversions } = this;
+    await conversions.idle(signal);
+    const { wanted } = mount.value.mirroring!;
+    if (wanted === 1) return undefined;
+    const problem = (reason: string) => {
+      const count = mirrorsInSync(mount.value).length + 1;
+      return `volume "${mount.name}" has only ${count} of ${wanted} copies, and gets the rest when that is possible: ${reason}`;
+    };
+    if (!isMirrored(mount.value)) return problem(conversions.problem ?? "it is not converted yet");
+    try {
+      await repairs.complete({ signal });
+    } catch (error) {
+      signal.throwIfAborted();
+      return problem(repairs.problem ?? reasonOf(error));
+    }
+  }
+
   async #repeat(
     loop: string,
     { everyMs, retryMs = everyMs, work }: {

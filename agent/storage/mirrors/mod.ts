@@ -164,7 +164,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 }
 
 function mirroredVolumes(
-  { store }: MirrorContext,
+  { store, log }: MirrorContext,
   { held, settings }: { held: HeldVolumes; settings: SettingsManager },
 ): MirroredVolumes {
   return {
@@ -184,6 +184,18 @@ function mirroredVolumes(
     close: (name) => held.close(name),
     vacate: (name) => held.vacate(name),
     flatten: async (name) => await held.find(name)?.conversions.flatten(),
+    async convertRestored(names, { isReserved }) {
+      for (const name of names) {
+        const conversions = held.find(name)?.conversions;
+        await (isReserved ? conversions?.convertReserved() : conversions?.convert())?.catch((error) =>
+          log.warn("cannot mirror a restored volume yet", { volume: name, reason: reasonOf(error) })
+        );
+      }
+    },
+    async awaitCopies(names, signal) {
+      const problems = await Promise.all(names.map((name) => held.find(name)?.awaitCopies(signal)));
+      return problems.filter((problem) => problem !== undefined);
+    },
     status: (name) =>
       held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
   };

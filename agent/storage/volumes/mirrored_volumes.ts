@@ -20,7 +20,15 @@ export interface MirroredVolumes {
   close(name: string): Promise<void>;
   /** Ends the mount of a volume that this node has lost. Throws `unavailable` while a move may still bring it back. */
   vacate(name: string): Promise<void>;
-  /** Converts a reserved, unused volume to a plain directory. It is mirrored again when the reservation ends. */
+  /** Converts a reserved, unused volume to a plain directory. Its settings stay. */
   flatten(name: string): Promise<void>;
+  /**
+   * Converts restored volumes to disk images if their settings ask for copies, so that their workloads need no restart for that later.
+   * With `isReserved`, the caller has reserved them and stopped their workloads. Never throws: a volume that fails stays a plain
+   * directory, and is tried again in the background.
+   */
+  convertRestored(names: readonly string[], options: { isReserved: boolean }): Promise<void>;
+  /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */
+  awaitCopies(names: readonly string[], signal: AbortSignal): Promise<string[]>;
   status(name: string): MirrorStatus;
 }
