@@ -1,8 +1,11 @@
 import assert from "node:assert/strict";
+import { TargetRepository } from "../../agent/operations/offsite/target_repository.ts";
 import { runCli } from "../../cli/testing/run_cli.ts";
+import { MemoryBlockStore } from "../../runtime/mirror/testing/memory_store.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
-import { MirroredShop } from "./mirrored_shop.ts";
-import type { TestNode } from "./nodes.ts";
+import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
+import { startNodes, type TestNode } from "./nodes.ts";
 
 /** Runs a command line that must succeed, and returns its output as JSON. */
 async function cli({ running }: TestNode, line: string, stdin = "") {
@@ -16,6 +19,50 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
   await using shop = new MirroredShop();
   const { holder } = await shop.start();
   await shop.commit(holder, "1 saved");
+
+  await using stack = new AsyncDisposableStack();
+  const target = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { recoveryKey } = await cli(holder, `offsite set ${target}`);
+  await cli(holder, "offsite backup");
+  const network = new Set<MemoryBlockStore>();
+  const start = async (name: string, { joins = [] as string[], lacking = "" } = {}) => {
+    const blocks = new MemoryBlockStore(network);
+    blocks.lacking = lacking || undefined;
+    stack.defer(async () => {
+      for (const id of await blocks.active()) await blocks.abort(id);
+    });
+    const { nodes: [node] } = stack.use(
+      await startNodes([name], () => ({ cluster: { joins }, parts: { blocks } })),
+    );
+    node.engine.onExec = withoutShell();
+    return node;
+  };
+  const recover = async (node: TestNode) => {
+    const { warnings } = await cli(node, `recover ${target} --read-only`, recoveryKey);
+    assert.deepEqual([shop.runsOn(node), shop.rows(node)], [true, ["1 saved"]]);
+    return warnings.join();
+  };
+
+  await t.step("it is recovered on one machine, and a node that joins gets the other copy", async () => {
+    const fresh = await start("fresh"), { host, port } = fresh.running.cluster.membership.self.address;
+    assert.match(await recover(fresh), /has only 1 of 2 copies.* add a node$/);
+    await start("second", { joins: [`${host}:${port}`] });
+    await until("it has two copies", () => shop.inSync(fresh).length === 2);
+  });
+
+  await t.step("it is recovered from a backup of 0.1.0, on a machine that cannot mirror", async () => {
+    const { prototype, prototype: { readCluster } } = TargetRepository;
+    stack.defer(() => void (prototype.readCluster = readCluster));
+    prototype.readCluster = async function (id) {
+      const saved = await readCluster.call(this, id);
+      assert.equal(saved.volumes[0].mirroring?.wanted, 2);
+      delete saved.volumes[0].mirroring;
+      return saved;
+    };
+    const bare = await start("bare", { lacking: "QEMU is missing" });
+    assert.match(await recover(bare), /has only 1 of 2 copies.* QEMU is missing$/);
+    assert.equal(bare.running.volumeRecords.registers(VOLUME)[0].mirroring?.wanted, 2);
+  });
 
   await t.step("it survives the death of its node right after a restore", async () => {
     await cli(holder, "backup shop");

@@ -4,6 +4,7 @@ import {
   type OffsiteProgress,
   type SavedCluster,
   SavedClusterSchema,
+  SavedMirroringSchema,
   type SavedVolume,
   SavedVolumeSchema,
   type SavedWorkload,
@@ -331,7 +332,7 @@ export async function backUpCluster(
       earlier?.volumes.find((each) => each.id === id && isPresent(each)) ??
         create(SavedVolumeSchema, { id, name, generation, epoch })
     ),
-  ];
+  ].map((volume) => withMirroring(volume, volumeRecords));
   if (stale.length > 0) {
     problems.unshift(`it lacks the current data of ${stale.map(({ name }) => `"${name}"`).join(", ")}`);
   }
@@ -443,6 +444,16 @@ function copiedVolumes(
     inOrder.filter(({ snapshot }) => copies.has(snapshot))
       .map((volume) => [volume.id, { ...volume, snapshot: copies.get(volume.snapshot)! }]),
   );
+}
+
+function withMirroring(volume: SavedVolume, records: ClusterSources["volumeRecords"]): SavedVolume {
+  const settings = records.get(volume.id)?.mirroring;
+  if (settings === undefined) return volume;
+  const { wanted, requested, sizeBytes } = settings;
+  return {
+    ...volume,
+    mirroring: create(SavedMirroringSchema, { wanted, requested, sizeBytes: BigInt(sizeBytes) }),
+  };
 }
 
 async function readEarlier(repository: TargetRepository, previous?: ClusterSnapshot) {

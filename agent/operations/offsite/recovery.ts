@@ -39,7 +39,7 @@ export interface RecoveryOptions extends SavedImagesOptions, RecoveredRecordsOpt
   core: Pick<ClusterCore, "list" | "find">;
   records: Pick<Records, "list" | "put">;
   offsiteRecords: OffsiteRecords;
-  volumes: Pick<NodeVolumes, "restores">;
+  volumes: Pick<NodeVolumes, "restores" | "copies">;
   volumeRecords: Pick<VolumeRecords, "holders">;
   placer: Pick<Placer, "place">;
   /** Clock by which backups become due, milliseconds since the epoch. */
@@ -77,7 +77,8 @@ export class Recovery {
   }
 
   /**
-   * Recovers, and waits until the applications run or have failed. Nothing changes before all data is on this node's disk. After a
+   * Recovers, and waits until the applications run or have failed, and the possible mirrors are in sync.
+   * Nothing changes before all data is on this node's disk. After a
    * later error, or a crash, another call continues. Throws `precondition` if the cluster is not empty, `not-found` without a matching
    * backup, `exhausted` if the disk is too small, and the errors of the target.
    */
@@ -86,6 +87,8 @@ export class Recovery {
     const { onStep, signal } = options;
     const { outcome, applications } = await this.#lock.runExclusive(() => this.#recover(target, options));
     for (const name of applications) await this.#follow(name, { outcome, onStep, signal });
+    const { mirrors } = this.#options.volumes.copies;
+    outcome.warnings.push(...await mirrors?.awaitCopies(Object.keys(outcome.volumesAtMs), signal) ?? []);
     return outcome;
   }
 
@@ -125,6 +128,8 @@ export class Recovery {
         await offsiteRecords.putRecovery(backup.id);
         hasChanged = true;
       });
+      const { mirrors } = this.#options.volumes.copies;
+      await mirrors?.convertRestored(Object.keys(outcome.volumesAtMs), { isReserved: false });
       return { outcome, applications: await this.#complete(run) };
     } catch (cause) {
       if (!hasChanged) throw cause;
@@ -153,7 +158,10 @@ export class Recovery {
       const content = snapshot === ""
         ? undefined
         : { workload, target, sizeBytes: await repository.sizeOf(snapshot), fill };
-      volumes.push({ id, name, generation, epoch, atMs: Number(volume.atMs), content });
+      const settings = content && volume.mirroring;
+      const mirroring = settings &&
+        { wanted: settings.wanted, requested: settings.requested, sizeBytes: Number(settings.sizeBytes) };
+      volumes.push({ id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring });
     }
     return volumes;
   }

@@ -13,6 +13,7 @@ import { amend } from "./core/steps.ts";
 import {
   changedSettings,
   defaultSize,
+  mayHaveLostSettings,
   type MirrorSettings,
   sizeProblem,
   wholeSize,
@@ -60,13 +61,14 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.check`. */
   async check(request: MirrorRequest): Promise<void> {
-    await this.#checked(await this.#changesFor(request));
+    await this.#checked(await this.#changesFor(request), { isStart: true });
   }
 
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
-    const { manager } = this.#context;
-    const changes = await this.#checked(await this.#changesFor(request));
+    const { manager, groups, log } = this.#context;
+    const recovered = volumeNames(request.mounts).filter((name) => mayHaveLostSettings(groups.own(name)));
+    const changes = await this.#checked(await this.#changesFor(request), { isStart: true });
     await this.#apply(changes, async () => {
       for (const name of volumeNames(request.mounts)) {
         await this.#starts.run(name, async () => {
@@ -74,7 +76,10 @@ export class SettingsManager {
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
           if (isNew || (changes.has(name) && manager.usersOf(name).length === 1)) {
-            await volume.conversions.convertUnused();
+            await volume.conversions.convertUnused().catch((error) => {
+              if (!recovered.includes(name)) throw error;
+              log.warn("cannot mirror a restored volume yet", { volume: name, reason: reasonOf(error) });
+            });
           }
           // Even the first write to a new volume must survive the loss of this node.
           if (isNew && volume.mount.isOpen) await volume.repairs.complete({ signal });
@@ -187,7 +192,10 @@ export class SettingsManager {
   }
 
   /** Returns the settings with default sizes filled in. Throws `precondition` if the cluster cannot provide the copies. */
-  async #checked(changes: ReadonlyMap<string, MirrorSettings>): Promise<Map<string, MirrorSettings>> {
+  async #checked(
+    changes: ReadonlyMap<string, MirrorSettings>,
+    { isStart = false } = {},
+  ): Promise<Map<string, MirrorSettings>> {
     const checked = new Map<string, MirrorSettings>();
     for (const [name, settings] of changes) {
       const neededBytes = await this.#dataBytes(name);
@@ -195,7 +203,8 @@ export class SettingsManager {
         ...settings,
         sizeBytes: settings.wanted === 1 ? 0 : settings.sizeBytes || defaultSize(neededBytes),
       };
-      const reason = await this.#obstacle(name, { ...sized, neededBytes });
+      const isRecovered = isStart && mayHaveLostSettings(this.#context.groups.own(name));
+      const reason = isRecovered ? undefined : await this.#obstacle(name, { ...sized, neededBytes });
       const action = settings.wanted === 1 ? "convert" : `keep ${settings.wanted} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
       checked.set(name, sized);

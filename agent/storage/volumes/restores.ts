@@ -1,7 +1,8 @@
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { type Epoch, failOver, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
-import type { Register, Update } from "./core/register.ts";
+import { PLAIN } from "./core/mirroring.ts";
+import type { Mirroring, Register, Update } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 import { randomId } from "./vote_store.ts";
 
@@ -32,6 +33,8 @@ export interface RecoveredVolume extends Epoch {
   atMs: number;
   /** Absent if the data is lost. Nothing can use the name then, until an operator gives the volume up. */
   content?: VolumeContent;
+  /** Its mirror settings, which apply even if this cluster has too few nodes for them. */
+  mirroring?: Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
 }
 
 export interface RestoresOptions {
@@ -108,6 +111,7 @@ export class Restores {
         });
       }
       const value = firstValue({ id, name, createdAtMs, ...copies.holding(copy) }, [voter]);
+      if (first.mirroring !== undefined) value.mirroring = { ...PLAIN, ...first.mirroring };
       await registers.create({ ...value, ...next, founder: randomId(), restoredAtMs, hasOldCopies: true });
       if (content !== undefined) copies.cluster.note(restoreNotice({ name, restoredAtMs }));
     });

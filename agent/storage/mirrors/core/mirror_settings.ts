@@ -4,7 +4,7 @@
  * @module
  */
 import { formatSize } from "../../../../runtime/disk_level.ts";
-import type { Mirroring } from "../../volumes/core/register.ts";
+import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
 /** Size of a mirrored volume for which none is given, unless its data needs more. */
 export const DEFAULT_SIZE_BYTES = 10 * 2 ** 30;
@@ -56,6 +56,15 @@ export function changedSettings(
     if (!isSame) changed.set(name, next);
   }
   return changed;
+}
+
+/**
+ * Reports whether a volume may have lost its mirror settings in a recovery, because the backups of version 0.1.0 have none. Its workload
+ * then asks for them again, and must start even if the copies are not possible yet.
+ */
+export function mayHaveLostSettings(register: Register | undefined): boolean {
+  return register !== undefined && register.mirroring === undefined && register.generation > 0 &&
+    register.restoredAtMs > 0;
 }
 
 /** Rounds a size up to whole MiB. */

@@ -6,25 +6,12 @@
  */
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import type { Epoch } from "../../volumes/core/epochs.ts";
-import { copiesOf, mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import { copiesOf, mirrorsInSync, PLAIN } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
 
 /** The primary of a mirrored volume: the node that mounts it (the register's `holder`), and that node's copy. */
 export type Primary = Pick<Register, "holder" | "copyId">;
-
-const PLAIN: Mirroring = {
-  wanted: 1,
-  requested: 0,
-  sizeBytes: 0,
-  copies: [],
-  isClean: false,
-  sinceEpoch: 0,
-  comparedAtMs: 0,
-  differingBlocks: 0,
-  isNearlyFull: false,
-  isDamaged: false,
-};
 
 /** Returns true if the register still names this node's copy as the primary. */
 export function isPrimary({ holder, copyId }: Primary, value: Register | undefined): boolean {

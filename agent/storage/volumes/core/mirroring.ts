@@ -4,10 +4,24 @@
  * @module
  */
 import { divergedFrom } from "../../../../runtime/volumes/names.ts";
-import type { MirrorCopy, Register } from "./register.ts";
+import type { MirrorCopy, Mirroring, Register } from "./register.ts";
 
 /** Name of the disk image in a volume that preserves an outdated or diverged mirror. */
 export const KEPT_FILE = "ext4.img";
+
+/** The mirror state of a plain directory. */
+export const PLAIN: Mirroring = {
+  wanted: 1,
+  requested: 0,
+  sizeBytes: 0,
+  copies: [],
+  isClean: false,
+  sinceEpoch: 0,
+  comparedAtMs: 0,
+  differingBlocks: 0,
+  isNearlyFull: false,
+  isDamaged: false,
+};
 
 /** Returns the copies of a volume; none for a plain directory. */
 export function copiesOf(register: Register | undefined): MirrorCopy[] {
