@@ -279,8 +279,8 @@ Deno.test("a group of mirrored volumes is updated, restored, drained and failed 
     const [holder, mirror] = await allInSync(2);
     // The restore has kept the former data as volumes without a workload.
     const unused = (await volumesOn(n1)).map(({ name }) => name).filter((name) => !names.includes(name));
-    const { code, out } = await n1.cli(["drain", holder.name, "--min-uptime", "1s"]);
-    assert.deepEqual([code, out.match(/^\S+(?= {2}failed)/gm)?.sort()], [1, unused.sort()]);
+    const { code, out } = await n1.cli(["drain", holder.name, "--min-uptime", "1s", "--json"]);
+    assert.deepEqual([code, out.match(/[^"]+(?=","step":"failed")/g)?.sort()], [1, unused.sort()]);
     for (const name of unused) await n1.ok("volume", "remove", name);
     await n1.ok("drain", holder.name);
     await n1.ok("uncordon", holder.name);
