@@ -15,6 +15,7 @@ import {
   defaultSize,
   mayHaveLostSettings,
   type MirrorSettings,
+  recoveredSize,
   sizeProblem,
   wholeSize,
 } from "./core/mirror_settings.ts";
@@ -204,6 +205,7 @@ export class SettingsManager {
         sizeBytes: settings.wanted === 1 ? 0 : settings.sizeBytes || defaultSize(neededBytes),
       };
       const isRecovered = isStart && mayHaveLostSettings(this.#context.groups.own(name));
+      if (isRecovered && sized.wanted > 1) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
       const reason = isRecovered ? undefined : await this.#obstacle(name, { ...sized, neededBytes });
       const action = settings.wanted === 1 ? "convert" : `keep ${settings.wanted} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });

@@ -14,7 +14,7 @@ import {
   promote,
   removeCopy,
 } from "./steps.ts";
-import { changedSettings, type GroupVolume, sizeProblem } from "./mirror_settings.ts";
+import { changedSettings, type GroupVolume, recoveredSize, sizeProblem } from "./mirror_settings.ts";
 
 const A = { holder: "a", copyId: "a" };
 
@@ -141,4 +141,13 @@ Deno.test("each change of the copies is one event", () => {
   ]);
   assert.match(eventsBetween(value, full).join(), /^volume "v": it is nearly full/);
   assert.deepEqual(eventsBetween(full, full), []);
+});
+
+Deno.test("a recovered volume gets more than the size that is asked for only if its data needs that", () => {
+  assert.deepEqual([0, 80, 90, 300].map((mib) => recoveredSize(100 << 20, mib << 20) >> 20), [
+    100,
+    100,
+    180,
+    600,
+  ]);
 });

@@ -77,6 +77,11 @@ export function defaultSize(dataBytes: number): number {
   return Math.max(DEFAULT_SIZE_BYTES, wholeSize(2 * dataBytes));
 }
 
+/** Returns the size of a volume that has lost its settings. After a `volume set --size`, its data can exceed what its workload asks for. */
+export function recoveredSize(askedBytes: number, dataBytes: number): number {
+  return sizeProblem(askedBytes, dataBytes) === undefined ? askedBytes : wholeSize(2 * dataBytes);
+}
+
 /** Returns why files do not fit into a new volume of this size; undefined if they do. */
 export function sizeProblem(sizeBytes: number, dataBytes: number): string | undefined {
   if (dataBytes <= sizeBytes * USABLE_SHARE) return undefined;
