@@ -4,8 +4,8 @@ import { MAX_RESTART_LIMIT } from "./limits.ts";
 
 /** Base delay of the exponential backoff between restarts, in milliseconds. */
 export const BACKOFF_FIRST_MS = 1_000;
-/** Maximum delay before a restart, milliseconds. */
-export const BACKOFF_MAX_MS = 300_000;
+/** Maximum delay before a restart, milliseconds. Docker has the same. */
+export const BACKOFF_MAX_MS = 60_000;
 /** Duration of a run after which the backoff is reset, milliseconds. */
 export const BACKOFF_RESET_MS = 600_000;
 
@@ -71,7 +71,7 @@ export interface RestartPlan {
 }
 
 /**
- * Plans the next start with exponential backoff. The first restart is immediate, the next ones wait 1 s, 2 s and so on up to 5 min;
+ * Plans the next start with exponential backoff. The first restart is immediate, the next ones wait 1 s, 2 s and so on up to 1 min;
  * a run of 10 min resets the backoff. A failed start has no immediate retry, because it would probably fail again.
  */
 export function planRestart({ startedAtMs, endedAtMs, failures }: EndedRun): RestartPlan {

@@ -76,7 +76,7 @@ Deno.test("rule 6b: admission limits the open host ports of a node", () => {
   );
 });
 
-Deno.test("rule 5a: after an immediate restart, others back off from 1 s to 5 min", () => {
+Deno.test("rule 5a: after an immediate restart, others back off from 1 s to 1 min", () => {
   let failures = 0;
   const delays: number[] = [];
   for (let i = 0; i < 12; i++) {
@@ -84,7 +84,7 @@ Deno.test("rule 5a: after an immediate restart, others back off from 1 s to 5 mi
     delays.push(plan.delayMs / 1000);
     failures = plan.failures;
   }
-  assert.deepEqual(delays, [0, 1, 2, 4, 8, 16, 32, 64, 128, 256, 300, 300]);
+  assert.deepEqual(delays, [0, 1, 2, 4, 8, 16, 32, 60, 60, 60, 60, 60]);
   const rested = planRestart({ failures, startedAtMs: 0, endedAtMs: BACKOFF_RESET_MS });
   assert.deepEqual(
     rested,

@@ -114,6 +114,11 @@ export class WorkloadManager implements AsyncDisposable {
     return new DiskWatch(this.#context, options, this.#supervisor);
   }
 
+  /** See {@linkcode Supervisor.endBackoff}. Ignores an unknown id. */
+  endBackoff(id: string): void {
+    this.#supervisor.endBackoff(id);
+  }
+
   /** Reports that the firewall drops new connections of the container with this address. */
   reportRefusedConnections(address: string, reason: string): void {
     const id = this.at(address)?.id;

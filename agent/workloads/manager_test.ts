@@ -151,6 +151,22 @@ Deno.test("rule 3a: an exited container restarts with its id and backoff", async
   assert.deepEqual(clock.pending, [0], "ten minutes up begin anew");
 });
 
+Deno.test("the return of a dependency ends one backoff, also that of a run that fails just afterwards", async () => {
+  const { manager, engine, clock } = await startManager();
+  await using _manager = manager;
+  const { id } = await manager.spawn(request());
+  for (const [returns, pauseMs] of [["", 0], ["after", 0], ["before", 0], ["", 4_000]] as const) {
+    if (returns === "before") manager.endBackoff(id);
+    engine.exit(id, 3);
+    await settle();
+    if (returns === "after") manager.endBackoff(id);
+    await settle();
+    assert.deepEqual(clock.pending, [pauseMs]);
+    clock.advance(pauseMs);
+    await settle();
+  }
+});
+
 Deno.test("an exit during the spawn is reported after it", async () => {
   const proxy = new FakeProxy();
   const { manager, engine } = await startManager({ proxy });

@@ -119,7 +119,9 @@ export class Supervisor {
     }
     workload.enter("backing-off", `ended: ${exit}`);
     // The system clock may have been set back since the end of the run.
-    const delayMs = Math.min(plan.delayMs, Math.max(0, plan.restartAtMs - nowMs()));
+    const delayMs = workload.skipsBackoff
+      ? 0
+      : Math.min(plan.delayMs, Math.max(0, plan.restartAtMs - nowMs()));
     log.info("workload ended, starting it again", { id, exitCode: ending.exitCode, delayMs });
     this.#context.emit("exited", id, exit);
     this.#restartIn(workload, delayMs);
@@ -235,6 +237,25 @@ export class Supervisor {
     await this.#context.syncRoutes();
   }
 
+  /**
+   * Restarts a workload now if it waits for the end of its backoff. One that runs may be about to fail for a cause that is gone, so
+   * its next restart is immediate. The number of its failures stays.
+   */
+  endBackoff(id: string): void {
+    const context = this.#context, workload = context.workloads.get(id);
+    if (workload === undefined) return;
+    workload.skipsBackoff = true;
+    context.background("cannot restart a workload", id, () =>
+      context.queue.run(id, () => {
+        const { phase, hold, record, restartAtMs = 0 } = workload;
+        const isHeld = hold !== undefined || record.isHeld || record.isAsleep || record.isStopping;
+        if (phase === "backing-off" && !isHeld && restartAtMs > context.options.nowMs()) {
+          this.#restartIn(workload, 0);
+        }
+        return Promise.resolve();
+      }));
+  }
+
   #restartIn(workload: Workload, delayMs: number): void {
     const context = this.#context;
     workload.restartAtMs = context.options.nowMs() + delayMs;
@@ -253,6 +274,7 @@ export class Supervisor {
     const { closing, options: { engine, nowMs, observe } } = this.#context;
     if (workload.phase !== "backing-off" || closing.signal.aborted || workload.abort.signal.aborted) return;
     if (volumeNames(workload.spec.mounts).length > 0 && !await this.#hasVolumes(workload)) return;
+    workload.skipsBackoff = false;
     workload.enter("starting", workload.reason);
     const { record, isBooting } = workload;
     const next: WorkloadRecord = {

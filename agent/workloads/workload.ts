@@ -87,6 +87,8 @@ export class Workload {
   backup?: WorkloadBackup;
   /** Time of the next restart, milliseconds since the epoch. Valid only in the phase "backing-off". */
   restartAtMs?: number;
+  /** Whether its dependencies have returned since its last start began, so that its next restart is immediate. */
+  skipsBackoff = false;
   /** Incremented by each change. A reconciliation skips workloads whose version has changed since it read their state. */
   version = 0;
   /** Latest proof of the workload's resource usage, if any. */

@@ -1,15 +1,18 @@
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { LocalNode } from "../placement/local_node.ts";
 import type { AppController } from "./app_controller.ts";
 import type { AppStore } from "./app_store.ts";
+import { DependencyWatch } from "./core/dependency_watch.ts";
 import type { ReplicaBackups } from "./replica_backups.ts";
 
 export interface AppWatcherOptions {
-  store: Pick<AppStore, "names" | "record" | "rollout" | "watch">;
+  store: Pick<AppStore, "names" | "record" | "releases" | "rollout" | "watch">;
   controller: Pick<AppController, "wake">;
   replicaBackups: Pick<ReplicaBackups, "adjust">;
-  core: Pick<ClusterCore, "serve">;
+  core: Pick<ClusterCore, "serve" | "replicas">;
+  manager: Pick<WorkloadManager, "endBackoff">;
   driver: Pick<CoreDriver, "input">;
   local: Pick<LocalNode, "changed">;
 }
@@ -22,6 +25,7 @@ export class AppWatcher {
   readonly #options: AppWatcherOptions;
   /** Pending calls of {@linkcode next}, by application. */
   readonly #waiting = new Map<string, Set<() => void>>();
+  readonly #dependencies = new DependencyWatch();
 
   constructor(options: AppWatcherOptions) {
     this.#options = options;
@@ -48,6 +52,9 @@ export class AppWatcher {
 
   /** Handles the cluster core's effect `application`: a replica has started, stopped or become healthy, or its node has changed. */
   replicasChanged(application: string): void {
+    const { store, core, manager } = this.#options;
+    const observed = { instances: core.replicas(application), releases: () => store.releases(application) };
+    for (const id of this.#dependencies.observe(application, observed)) manager.endBackoff(id);
     this.#wake(application);
   }
 

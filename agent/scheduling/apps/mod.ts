@@ -197,7 +197,7 @@ export function openApps(options: AppsOptions): Apps {
     }),
   );
   const replicaBackups = new ReplicaBackups({ nodeId, store, appVolumes, manager, core, signal, log });
-  const watcher = new AppWatcher({ store, controller, replicaBackups, core, driver, local });
+  const watcher = new AppWatcher({ manager, store, controller, replicaBackups, core, driver, local });
   const rollouts = { store, core, watcher, urls, manager };
   const suspensions = new Suspensions({ store, core, watcher, manager, network, states });
   const service = appService({

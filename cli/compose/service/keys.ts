@@ -289,7 +289,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     for (const key of ["delay", "window"]) {
       const entry = entryOf(value, key);
       if (entry !== undefined) {
-        project.notes.add(entry, "it has no effect; the time between restarts grows from 1 s to 5 min");
+        project.notes.add(entry, "it has no effect; the time between restarts grows from 1 s to 1 min");
       }
     }
   },

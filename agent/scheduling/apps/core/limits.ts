@@ -25,7 +25,7 @@ export const FIRST_UPTIME_MS = 1_500;
  * they create their data.
  */
 export const INITIAL_DATA_MS = 120_000;
-/** Number of restarts after which a new replica counts as failed. With the growing delays between them, they take three minutes. */
+/** Number of restarts after which a new replica counts as failed. With the growing delays between them, they take two minutes. */
 export const MAX_RESTARTS = 8;
 /**
  * Number of restarts after which a new replica counts as failed if no other service is starting. Lower than
