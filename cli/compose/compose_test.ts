@@ -77,6 +77,17 @@ async function serviceOf(...lines: string[]) {
   };
 }
 
+Deno.test("update_config replaces one replica at a time unless it says otherwise", async () => {
+  const paceOf = async (config: string) => {
+    const { service } = await serviceOf(`deploy: {${config}}`);
+    return [service.updateParallelism, service.updateDelayMs];
+  };
+  assert.deepEqual(await paceOf("replicas: 3"), [0, 0]);
+  assert.deepEqual(await paceOf("update_config: {delay: 1m30s}"), [1, 90_000]);
+  assert.deepEqual(await paceOf("update_config: {parallelism: 0, delay: 0s}"), [0, 0]);
+  await assert.rejects(paceOf("update_config: {parallelism: -1}"), /update_config.parallelism/);
+});
+
 Deno.test("limits and replicas have the same meaning in deploy and in the service", async () => {
   const { template, service } = await serviceOf(
     "deploy:",

@@ -37,17 +37,18 @@ function application(
 async function follow(events: AsyncIterable<RolloutEvent>) {
   const changes: string[] = [];
   const steps: string[] = [];
-  const warnings: string[] = [];
+  const warnings: string[] = [], notes: string[] = [];
   let outcome: RolloutOutcome | undefined;
   for await (const { event } of events) {
     if (event.case === "plan") {
+      notes.push(...event.value.notes);
       warnings.push(...event.value.warnings);
       changes.push(...event.value.changes.map(({ service, action }) => `${service} ${action}`));
     }
     if (event.case === "step") steps.push(`${event.value.service}.${event.value.slot} ${event.value.text}`);
     if (event.case === "outcome") outcome = event.value;
   }
-  return { changes, steps, warnings, problem: outcome?.problem, outcome };
+  return { changes, steps, warnings, notes, problem: outcome?.problem, outcome };
 }
 
 Deno.test("an application is deployed, updated and removed through any node", async (t) => {
@@ -289,11 +290,19 @@ Deno.test("an application is deployed, updated and removed through any node", as
     const small = { ...taking(0.3, 3), image: "hypercore.internal/blog/small" };
     for (const { engine } of nodes) engine.images!.add(small.image);
     assert.equal((await blog({ small, large })).problem, "");
-    assert.match((await blog({ small, large }, true)).warnings.join(), /if the build changes .* "small"/);
+    assert.deepEqual((await blog({ small, large }, true)).warnings, []);
+    assert.match(
+      (await blog({ small: { ...small, replicas: 1 }, large }, true)).warnings.join(),
+      /if the build changes .* "small"/,
+    );
     await assert.rejects(
-      blog({ small, large: { ...large, image: "web:2" } }, true),
+      blog({ small, large: { ...large, image: "web:2", replicas: 1 } }, true),
       /do not fit.*stop-first/,
     );
+    const rolled = await blog({ small, large: { ...large, image: "web:2" } }, true);
+    assert.match(rolled.notes.join(), /^large is updated one replica at a time.*each stops before/);
+    const paced = await blog({ small, large: { ...large, updateParallelism: 1 } });
+    assert.deepEqual([paced.changes, paced.steps], [["small keep", "large configure"], []]);
     assert.equal((await blog({ small, large: { ...large, image: "web:2", stopFirst: true } })).problem, "");
     await follow(first.remove({ application: "blog" }));
   });

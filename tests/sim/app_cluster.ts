@@ -20,6 +20,8 @@ export interface ShopVersion {
   web: string;
   db: string;
   files: string;
+  /** Number of replicas of `web` that are replaced at a time; all by default. */
+  parallelism?: number;
   /** Name of the service with a folder of its node. */
   filesName: string;
   /** Path that it mounts, below the application's folder. */
@@ -33,7 +35,12 @@ function shopServices(name: string, version: ShopVersion, canary?: AppCanary): S
   const source = `/srv/${name}${version.subfolder}`;
   const folder = { type: "bind", source, target: "/data", ...(canary === "unpinned" && { pinned: false }) };
   return [
-    service({ name: "web", replicas: REPLICAS, template: { imageRef: version.web, memory: 64 } }),
+    service({
+      name: "web",
+      replicas: REPLICAS,
+      updateParallelism: version.parallelism ?? 0,
+      template: { imageRef: version.web, memory: 64 },
+    }),
     service({ name: "db", template: { imageRef: version.db, memory: 64, mounts: [volume] } }),
     service({ name: version.filesName, template: { imageRef: version.files, memory: 64, mounts: [folder] } }),
   ];

@@ -2,6 +2,8 @@ import { create } from "@bufbuild/protobuf";
 import { type AppEffect, AppsCore, type AppsView } from "../../agent/scheduling/apps/core/apps_core.ts";
 import { releasesOf } from "../../agent/scheduling/apps/core/releases.ts";
 import type { AppStep } from "../../agent/scheduling/apps/core/situation.ts";
+import { isHealthy, isRunning } from "../../agent/cluster/state/core/instances.ts";
+import { Serving } from "../../agent/cluster/state/core/service_plan.ts";
 import { Rendezvous } from "../../agent/cluster/state/core/rendezvous.ts";
 import { numberOf, revisionKey } from "../../agent/cluster/state/core/revision_key.ts";
 import {
@@ -136,6 +138,21 @@ export class AppNode implements AppsView {
     return this.#cluster.world.options.quorum !== "majority" || this.#agent.core.hasMajority;
   }
 
+  /** Returns the ids of the replicas to which this node sends the requests of an application. */
+  receivers(name: string): string[] {
+    const serving = new Serving();
+    serving.set(name, this.rollout(name)?.value);
+    const replicas = this.replicas(name).map(({ isLive, workload }) => ({
+      ...workload.sourceRequest!.replica!,
+      id: workload.id,
+      isRunning: isLive && isRunning(workload),
+      isHealthy: isLive && isHealthy(workload),
+    }));
+    return [...Map.groupBy(replicas, ({ service }) => service).values()].flatMap((group) =>
+      serving.choose(name, group)
+    ).map(({ id }) => id);
+  }
+
   #arm(delayMs: number): void {
     const { world } = this.#cluster;
     const atMs = world.nowMs + Math.max(0, delayMs);
@@ -212,7 +229,9 @@ export class AppNode implements AppsView {
         if (other.service === service && other.revision !== revision) this.#stop(workload.id, () => {});
       }
     }
-    if (request.imageRef.endsWith(":broken")) this.#crash(id);
+    if (
+      request.imageRef.endsWith(":broken") || request.imageRef.endsWith(`:broken-${request.replica!.slot}`)
+    ) this.#crash(id);
     if (pinnedFolders(request).length > 0) {
       const nodeId = this.#folderNode(request, to);
       if (nodeId instanceof Error) return finish(nodeId);

@@ -61,6 +61,7 @@ export function runAppScenario({ seed, nodes, minutes, canary }: AppScenarioOpti
     const web = isBroken ? "web:broken" : `web:${++version}`;
     apps.deploy(world.pick(NAMES), {
       web,
+      parallelism: report.deploys % 2,
       db: `db:${Math.floor(version / 3)}`,
       files: `files:${Math.floor(version / 2)}`,
       filesName: world.pick(["files", "files", "media"]),

@@ -5,6 +5,7 @@ import { ServiceSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { APP_CANARIES, AppCluster } from "./app_cluster.ts";
 import { appReplayCommand, runAppScenario } from "./app_scenario.ts";
 import { Violation } from "./checks.ts";
+import type { SimAgent } from "./cluster_agent.ts";
 import { ClusterWorld } from "./cluster_world.ts";
 
 Deno.test("simulated applications converge to one revision after any faults", () => {
@@ -88,6 +89,66 @@ Deno.test("a simulated stateful set never has two members down, whatever becomes
     watch(600_000, () => apps.settled() === undefined);
     assert.equal(apps.settled(), undefined, `seed ${seed}`);
   }
+});
+
+/** Updates four replicas again and again, while updates fail half-way or replace each other, and their controllers die. */
+function rollReplicas(seed: number, pace: { stopFirst: boolean; updateParallelism: number }): void {
+  const world = new ClusterWorld({ seed, nodes: 5, profile: "lan", quorum: "majority", skewMs: 10_000 });
+  const apps = new AppCluster(world);
+  const deploy = (tag: string) => {
+    const through = world.pick(world.up), template = { imageRef: `web:${tag}`, memory: 64 };
+    apps.lock("app/shop", through);
+    apps.nodes.get(through)!.deploy("shop", [
+      fromJson(ServiceSchema, { name: "web", replicas: 4, updateDelayMs: 2_000, template, ...pace }),
+    ]);
+    return through;
+  };
+  const watch = (limitMs: number, { lost = 0, isOver = (): boolean => false } = {}) =>
+    world.gossip.advanceUntil(() => {
+      const runs = (id: string) =>
+        world.agents.some(({ runtime }) => runtime.workloads.get(id)?.status === "running");
+      const versionOf = (agent: SimAgent) => apps.nodes.get(agent)!.rollout("shop")!.counter;
+      const latest = Math.max(...world.up.map(versionOf));
+      for (const agent of world.up) {
+        const { length } = apps.nodes.get(agent)!.receivers("shop").filter(runs);
+        // A node that has missed a record does not use the latest replicas yet.
+        if (length < (versionOf(agent) < latest ? 1 : 4 - Number(pace.stopFirst) - lost)) {
+          throw new Violation(
+            `seed ${seed}: ${agent.id} has routes to ${length} running replicas at ${world.nowMs} ms`,
+          );
+        }
+      }
+      return isOver();
+    }, { stepMs: 250, limitMs });
+  const settle = (lost = 0) => {
+    watch(600_000, { lost, isOver: () => apps.settled() === undefined });
+    assert.equal(apps.settled(), undefined, `seed ${seed}`);
+  };
+  world.startKnown();
+  world.gossip.advance(30_000);
+  apps.names.push("shop");
+  deploy("0");
+  world.gossip.advance(60_000);
+  for (const tag of ["1", "0", "broken-3", "2", "broken-4"]) {
+    deploy(tag);
+    watch(world.random.float() * 90_000);
+  }
+  settle();
+  for (const tag of ["broken-4", "3"]) {
+    const controller = deploy(tag);
+    watch(5_000 + world.random.float() * 50_000);
+    const lost = controller.runtime.workloads.size;
+    world.kill(controller, { machine: true });
+    settle(lost);
+    assert.equal(apps.nodes.get(world.up[0])!.rollout("shop")!.value.phase, tag === "3" ? "done" : "failed");
+    world.restart(controller);
+    world.gossip.advance(world.nowMs + 60_000);
+  }
+}
+
+Deno.test("simulated rolling updates keep the routes of all nodes serving, whatever becomes of them", () => {
+  for (const seed of [3, 4]) rollReplicas(seed, { stopFirst: seed % 2 === 0, updateParallelism: 1 });
+  assert.throws(() => rollReplicas(1, { stopFirst: true, updateParallelism: 2 }), Violation);
 });
 
 /** Seeds of the runs with an injected bug. Not each run has the faults under which the bug does harm. */

@@ -57,6 +57,7 @@ import {
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
 import { desiredReplicas, slotIdOf } from "./core/situation.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
+import { paceNotes } from "./core/update_pace.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
 import type { Preflight } from "./preflight.ts";
 
@@ -403,12 +404,17 @@ export class AppChanges {
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (!options.isRepair) {
-        const { plannedNodes, volumeNodes, warnings } = await this.#options.preflight.check(name, {
-          key,
-          value: revision,
-          ...options,
-        });
+        const { plannedNodes, forcedOrders, volumeNodes, warnings } = await this.#options.preflight.check(
+          name,
+          {
+            key,
+            value: revision,
+            ...options,
+          },
+        );
         revision.plannedNodes = plannedNodes;
+        revision.forcedOrders = forcedOrders;
+        plan.notes.push(...paceNotes(revision, changes));
         plan.volumeNodes = volumeNodes;
         plan.warnings.push(...warnings);
       }

@@ -181,7 +181,7 @@ export class AppController implements Disposable {
   async #write(application: string, { rollout, logsOf }: AppStep & { kind: "write" }): Promise<void> {
     const { store, garbage, nodeName, events, log } = this.#options;
     const before = store.rollout(application)?.value;
-    const logs = logsOf === undefined ? "" : await this.#logs(logsOf);
+    const logs = logsOf === undefined ? rollout.logs : await this.#logs(logsOf);
     // Before the rollout ends, because a rollback that follows at once compares the digests of revisions.
     if (rollout.phase === "done" && before?.phase !== "done") await this.#pinImages(application, rollout);
     await store.putRollout(application, { ...rollout, logs }, before);

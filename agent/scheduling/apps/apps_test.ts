@@ -144,7 +144,7 @@ function changesOf(store: AppStore): AppChanges {
     imageChoice,
     workloadSecrets: { check: () => Promise.resolve() },
     preflight: {
-      check: () => Promise.resolve({ plannedNodes: {}, warnings: [] }),
+      check: () => Promise.resolve({ plannedNodes: {}, forcedOrders: {}, warnings: [] }),
       checkRebuilds: () => Promise.resolve([]),
     },
     nodeId: "n1",

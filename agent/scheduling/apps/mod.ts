@@ -300,7 +300,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "services contents"),
       }),
       rules(ServiceSchema, {
-        ...all("free", "pullPolicy pullRefreshSeconds"),
+        ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),
         ...all("nested", "template dependsOn declaredBackup"),
         ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
       }),

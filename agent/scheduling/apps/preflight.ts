@@ -5,7 +5,7 @@ import { PreviewRequestSchema, type PreviewResponse } from "../../../proto/gen/h
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import { isServing } from "../../cluster/state/core/instances.ts";
+import { hasEnded, isServing } from "../../cluster/state/core/instances.ts";
 import { MAX_ASKED } from "../../cluster/state/core/limits.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
@@ -14,19 +14,26 @@ import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
 import { allocatedBytes } from "../../spec/memory_limit.ts";
+import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
 import type { Usage } from "../../workloads/admission.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { refusal, specOf } from "./check_application.ts";
-import { type NewReplica, planRoom, type RoomPlan } from "./core/room_plan.ts";
+import {
+  planRollingRoom,
+  type Predecessor,
+  type RollingRoomPlan,
+  type Successor,
+} from "./core/rolling_room.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
+import { laneCount, paceOf } from "./core/update_pace.ts";
 
 export interface PreflightOptions {
   nodeId: string;
-  store: Pick<AppStore, "rollout" | "revision">;
+  store: Pick<AppStore, "rollout" | "revision" | "revisions">;
   core: Pick<ClusterCore, "nodes" | "replicas">;
   placer: Pick<Placer, "eligibility">;
   manager: Pick<WorkloadManager, "preview">;
@@ -40,9 +47,7 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
 }
 
 /** A replica that the rollout would start. */
-interface Start {
-  id: string;
-  service: Service;
+interface Start extends Pick<Successor, "id" | "service" | "slot" | "lanes"> {
   eligibility: Eligibility;
 }
 
@@ -51,6 +56,8 @@ interface Turnover {
   starts: Start[];
   replaced: ListedInstance[];
   ending: ListedInstance[];
+  /** Those that stop before their successors start, but only in their turn of a rolling update. */
+  yielding: ListedInstance[];
 }
 
 /** Finds out whether the new replicas of a revision can start, before anything changes. See docs/decisions/preflight.md. */
@@ -68,7 +75,7 @@ export class Preflight {
   async check(
     application: string,
     subject: Subject,
-  ): Promise<RoomPlan & { warnings: string[] }> {
+  ): Promise<RollingRoomPlan & { warnings: string[] }> {
     const idle = subject.value.services.find(({ service, nodes }) =>
       service!.isGlobal && !service!.isDisabled && nodes.length === 0 &&
       joinedService(service!.template!) === undefined
@@ -81,7 +88,9 @@ export class Preflight {
       );
     }
     const turnover = await this.#turnover(application, subject);
-    if (turnover.starts.length === 0) return { plannedNodes: {}, volumeNodes: {}, warnings: [] };
+    if (turnover.starts.length === 0) {
+      return { plannedNodes: {}, volumeNodes: {}, forcedOrders: {}, warnings: [] };
+    }
     const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
     const names = new Map(nodes.map(({ id, name }) => [id, name]));
     const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds).sort((a, b) =>
@@ -102,7 +111,9 @@ export class Preflight {
         ...each,
         nodeIds: each.nodeIds.filter((id) => rooms.has(id)),
       }));
-      const plan = planRoom(replicas, { rooms, nameOf: (id) => names.get(id)! });
+      // Nodes that were not asked yet may have room for all.
+      const predecessors = unasked.length > 0 ? [] : this.#predecessors(application, turnover);
+      const plan = planRollingRoom(replicas, { rooms, predecessors, nameOf: (id) => names.get(id)! });
       if ("plannedNodes" in plan) return { ...plan, warnings: combined(warned) };
       if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
     }
@@ -137,36 +148,65 @@ export class Preflight {
     const { store, core, placer } = this.#options;
     const { serving = "", servingIds = [], completedIds = [] } = store.rollout(application)?.value ?? {};
     const instances = core.replicas(application), desired = desiredReplicas(value);
-    const earlier = desiredReplicas(store.revision(application, serving));
+    const served = store.revision(application, serving), earlier = desiredReplicas(served);
     const templates = new Map(earlier.map(({ id, release }) => [id, release.service!.template!]));
     const known = new Set([...servingIds, ...completedIds, ...instances.map(({ workload }) => workload.id)]);
     const replaced = instances.filter(({ workload }) => !desired.some(({ id }) => id === workload.id));
     const ending = new Set(
       replaced.filter(({ workload }) => !templates.has(workload.id) && !isServing(workload)),
     );
-    const starts: Start[] = [];
+    const starts: Start[] = [], yielding: ListedInstance[] = [];
     for (const replica of desired.filter(({ id }) => !known.has(id))) {
       const service = replica.release.service!;
       const request = replicaRequest(replica, { application, revision: key, services: value.services });
-      for (const instance of inTheWay(replica, { application, others: replaced, templates })) {
+      const lanes = laneCount(service.name, [served, value]), pace = paceOf(service, { lanes });
+      for (
+        const instance of inTheWay(replica, {
+          application,
+          others: replaced,
+          templates,
+          isRolled: pace !== undefined,
+        })
+      ) {
         ending.add(instance);
       }
       const before = replaced.find(({ workload: { id, sourceRequest } }) =>
         templates.has(id) && sourceRequest?.replica?.slotId === request.replica!.slotId
       );
+      if (before && pace?.stopFirst) yielding.push(before);
       const eligibility = await placer.eligibility(request, {
         to: before && followsFolders(replica, templates.get(before.workload.id)!)
           ? before.nodeId
           : replica.node?.id,
         // Policies do not count the workload with this id.
-        id: before && ending.has(before) ? before.workload.id : replica.id,
+        id: before && (ending.has(before) || pace?.stopFirst) ? before.workload.id : replica.id,
         signal,
       }).catch((error) => {
         throw serviceError(error, { service, action });
       });
-      starts.push({ id: replica.id, service, eligibility });
+      starts.push({ id: replica.id, slot: replica.slot, lanes, service, eligibility });
     }
-    return { starts, replaced, ending: [...ending] };
+    return { starts, replaced, ending: [...ending], yielding };
+  }
+
+  /** Returns the replaced replicas whose room the nodes do not report as free. */
+  #predecessors(application: string, { replaced, ending }: Turnover): Predecessor[] {
+    const { store } = this.#options,
+      releases = store.revisions(application).flatMap(({ value }) => value.services);
+    return replaced.filter((instance) => !ending.includes(instance)).flatMap(({ nodeId, workload }) => {
+      const release = releases.find(({ replicaIds }) => replicaIds.includes(workload.id));
+      if (
+        release === undefined || hasEnded(workload) ||
+        ["stopping", "stopped", "sleeping"].includes(workload.status)
+      ) return [];
+      const slot = release.replicaIds.indexOf(workload.id) + 1;
+      return {
+        service: release.service!.name,
+        slot,
+        nodeId,
+        usage: usageOf(parseStored(release.service!.template!)),
+      };
+    });
   }
 
   /** Asks a node, and excludes it for the replicas that it refuses. `room` is absent if it does not answer. */
@@ -199,14 +239,17 @@ export class Preflight {
 
   #ask(
     nodeId: string,
-    { requests, replaced, ending, signal }: Turnover & { requests: VmSpawnRequest[]; signal?: AbortSignal },
+    { requests, replaced, ending, yielding, signal }: Turnover & {
+      requests: VmSpawnRequest[];
+      signal?: AbortSignal;
+    },
   ): Promise<PreviewResponse> {
     const { manager, network } = this.#options;
     const idsOf = (instances: ListedInstance[]) =>
       instances.filter((instance) => instance.nodeId === nodeId).map(({ workload }) => workload.id);
     const question = create(PreviewRequestSchema, {
       requests: requests.map((request) => {
-        const own = ending.filter(({ workload }) =>
+        const own = [...ending, ...yielding].filter(({ workload }) =>
           workload.sourceRequest?.replica?.service === request.replica!.service
         );
         return { ...request, node: "", workloadId: idsOf(own).at(0) ?? "" };
@@ -220,16 +263,25 @@ export class Preflight {
 }
 
 /** Returns the replicas with the nodes that have not refused them so far. Throws if one has none. */
-function newReplicas(starts: readonly Start[], { action }: Subject): NewReplica[] {
-  return starts.map(({ id, service, eligibility }) => {
-    const spec = specOf(service);
-    const needs = { milliCpus: spec.milliCpus, memoryBytes: allocatedBytes(spec), workloads: 1 };
+function newReplicas(starts: readonly Start[], { action }: Subject): Successor[] {
+  return starts.map(({ service, eligibility, ...rest }) => {
+    const needs = usageOf(specOf(service));
     try {
-      return { id, service, needs, nodeIds: eligibility.nodeIds(), preferenceOf: eligibility.preferenceOf };
+      return {
+        ...rest,
+        service,
+        needs,
+        nodeIds: eligibility.nodeIds(),
+        preferenceOf: eligibility.preferenceOf,
+      };
     } catch (error) {
       throw serviceError(error, { service, action });
     }
   });
+}
+
+function usageOf(spec: WorkloadSpec): Usage {
+  return { milliCpus: spec.milliCpus, memoryBytes: allocatedBytes(spec), workloads: 1 };
 }
 
 /** Returns each text once, after the names of its nodes. */

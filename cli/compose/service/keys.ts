@@ -306,16 +306,27 @@ export const DEPLOY_KEYS: KeyReaders = {
     }
   },
   update_config(value, { project, service }) {
+    service.updateParallelism = 1;
     for (const [key, entry] of entriesOf(value)) {
+      if (isNull(entry) || key.startsWith("x-")) continue;
       if (key === "order") service.stopFirst = textOf(entry) === "stop-first";
-      else {project.notes.add(
+      else if (key === "parallelism") {
+        service.updateParallelism = parsedBy(entry, (text) => parseInteger(text, 0, 1_000_000));
+      } else if (key === "delay") {
+        service.updateDelayMs = parsedBy(
           entry,
-          "updates start all new replicas, and switch to them when all are healthy",
-        );}
+          (text) => parseDuration(text, { minMs: 0, maxMs: 24 * 3_600_000 }),
+        );
+      } else if (key !== "failure_action" || textOf(entry) !== "rollback") {
+        project.notes.add(
+          entry,
+          "it has no effect; an update is rolled back as soon as one new replica fails",
+        );
+      }
     }
   },
   rollback_config(value, { project }) {
-    project.notes.add(value, "a failed update leaves the earlier version running");
+    project.notes.add(value, "it has no effect; a failed update returns to the earlier version by itself");
   },
 };
 

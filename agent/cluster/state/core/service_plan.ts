@@ -134,7 +134,18 @@ export interface ServiceReplica {
 }
 
 /** The part of a rollout that determines which replicas of the application receive requests. */
-export type ServingRevision = Pick<AppRollout, "serving" | "servingIds" | "servingServices">;
+export type ServingRevision =
+  & Pick<AppRollout, "serving" | "servingIds" | "servingServices">
+  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds">>;
+
+/**
+ * Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count, because a controller
+ * of 0.1.0 ends a rolling update without clearing them.
+ */
+export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: ServingRevision): Set<string> {
+  const ids = new Set(phase === "done" ? servingIds : [...servingIds, ...addedIds]);
+  return phase === "rolling" ? ids.difference(new Set(drainedIds)) : ids;
+}
 
 interface Selection {
   ids: ReadonlySet<string>;
@@ -155,9 +166,9 @@ export class Serving {
   set(application: string, revision: ServingRevision | undefined): boolean {
     const before = this.#selections.get(application);
     if (revision === undefined) return this.#selections.delete(application);
-    const { serving, servingIds, servingServices } = revision;
+    const { serving, servingServices } = revision;
     const after = {
-      ids: new Set(servingIds),
+      ids: receiverIds(revision),
       services: new Set(servingServices),
       revision: numberOf(serving),
     };

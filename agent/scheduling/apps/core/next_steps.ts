@@ -65,6 +65,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
     halted: halted.filter(({ id }) => servingIds.includes(id)),
     completedIds,
     suspendedIds: before?.suspendedIds,
+    ...before?.phase !== "done" && { addedIds: before?.addedIds, drainedIds: before?.drainedIds },
     failures: isAbandoned ? withFailure(failures, before.revision, problem) : failures,
     changedAtMs: BigInt(nowMs),
   });
@@ -72,7 +73,7 @@ export function begin(before: AppRollout | undefined, revision: string, nowMs: n
 
 /**
  * Returns the next steps of a rollout. They start the replicas of the desired revision and, once all are ready, direct requests to
- * them. If one of the replicas fails, the rollout has failed.
+ * them; a rolling update does so replica by replica. If one of the replicas fails, the rollout has failed.
  *
  * Only replicas that no node has are started. One on a node that has failed is replaced by `agent/cluster/state/core/failover.ts`, during a
  * rollout as at any other time. See docs/decisions/one-rescheduler.md.
@@ -95,7 +96,13 @@ function roll(situation: Situation): AppStep[] {
     if (isDesired.has(id) || serving.has(id) || isServing(instance.workload)) continue;
     starts.stop(instance, delayOf(situation, instance));
   }
-  let areReady = !starts.turns.isReturning;
+  for (const replica of starts.rolling.returning) {
+    const limitMs = READY_MS + (replica.release.service!.template!.health?.startPeriodMs ?? 0);
+    if (memory.hasHeld(`returning ${replica.id}`, limitMs, nowMs)) {
+      return [failed(situation, replica, `it is not ready after ${limitMs / 60_000} minutes`)];
+    }
+  }
+  let areReady = !starts.turns.isReturning && !starts.rolling.isUnfinished;
   for (const replica of desired) {
     const { id, release: { service } } = replica;
     if (hasCompleted(situation, id)) continue;
@@ -193,7 +200,8 @@ function keep(
   }
   steps.push(...starts.finish());
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
-  else steps.push(...followNodes(situation));
+  // The rollout of such a change would end a rollback at once.
+  else if (!starts.rolling.isUnfinished) steps.push(...followNodes(situation));
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   const observed = { instances, suspendedIds: rollout.suspendedIds };
   const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
@@ -271,6 +279,8 @@ function succeeded(situation: Situation, desired: readonly DesiredReplica[]): Ap
       ...rollout,
       phase: "done",
       serving: revision,
+      addedIds: [],
+      drainedIds: [],
       servingIds,
       servingServices: [...new Set(desired.map(({ release }) => release.service!.name))],
       neverHealthy: neverHealthy(situation),

@@ -47,7 +47,15 @@ function actionOf(
 ): string {
   if (before === undefined) return "create";
   const others = fields.filter(({ field }) =>
-    !["backup", "nodes", "pull_policy", "pull_refresh_seconds"].includes(field)
+    ![
+      "backup",
+      "nodes",
+      "pull_policy",
+      "pull_refresh_seconds",
+      "stop_first",
+      "update_parallelism",
+      "update_delay_ms",
+    ].includes(field)
   );
   if (others.length > 0) return others.every(({ field }) => field === "replicas") ? "scale" : "update";
   const nodeIds = ({ nodes }: ServiceRelease) => nodes.map(({ id }) => id).join();

@@ -29,10 +29,10 @@ export interface RoomPlan {
   volumeNodes: Record<string, string>;
 }
 
-/** Returns where all new replicas find room together, or why they do not. */
+/** Returns where all new replicas find room together, or why they do not. With `plansAll`, each must keep to its node. */
 export function planRoom(
   replicas: readonly NewReplica[],
-  { rooms, nameOf }: { rooms: Rooms; nameOf: (nodeId: string) => string },
+  { rooms, nameOf, plansAll }: { rooms: Rooms; nameOf: (nodeId: string) => string; plansAll?: boolean },
 ): { problem: string } | RoomPlan {
   const bundles = bundlesOf(replicas);
   const torn = bundles.find(({ nodeIds }) => nodeIds.length === 0);
@@ -63,7 +63,7 @@ export function planRoom(
   const canStray = ({ ids, needs, nodeIds }: Bundle) =>
     ids.length > 1 &&
     ids.some((id) => choices.get(id)! > nodeIds.filter((node) => fits(needs, rooms.get(node)!)).length);
-  const planned = fitInAnyOrder(bundles, rooms) ? bundles.filter(canStray) : bundles;
+  const planned = !plansAll && fitInAnyOrder(bundles, rooms) ? bundles.filter(canStray) : bundles;
   const nodesOf = (some: Bundle[]) =>
     Object.fromEntries(some.flatMap((bundle) => bundle.ids.map((id) => [id, chosen.get(bundle)!])));
   const nodes = nodesOf(bundles);
@@ -134,7 +134,7 @@ function lackOfRoom(all: readonly Bundle[], { rooms, nameOf }: Parameters<typeof
   return `the new replicas of ${namesOf(bundles)} need ${amounts(needs)}${
     tooLarge ? " on one node" : ""
   }, and do not fit beside what ` +
-    `runs (${listed}); reserve less, add a node, or let old replicas make room with deploy.update_config.order: stop-first`;
+    `runs (${listed}); reserve less, add a node, or stop all old replicas first with deploy.update_config: {order: stop-first, parallelism: 0}`;
 }
 
 function namesOf(bundles: readonly Bundle[]): string {

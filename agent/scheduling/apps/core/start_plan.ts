@@ -24,6 +24,7 @@ import { groupWith } from "../../../spec/service_groups.ts";
 import { decideFailover, failoverOf } from "../../../spec/failover.ts";
 import { MISSING_MS, SWEEP_MS } from "./limits.ts";
 import { isHealthOptional } from "./readiness.ts";
+import { RollingUpdate } from "./rolling_update.ts";
 import { SetTurns } from "./set_turns.ts";
 import { type AppStep, type DesiredReplica, desiredReplicas, type Situation, slotIdOf } from "./situation.ts";
 
@@ -38,6 +39,7 @@ export class StartPlan {
    */
   refusal: { replica: DesiredReplica; reason: string } | undefined;
   readonly turns: SetTurns;
+  readonly rolling: RollingUpdate;
   readonly #steps: AppStep[] = [];
   readonly #situation: Situation;
   readonly #desired: ReadonlySet<string>;
@@ -57,6 +59,7 @@ export class StartPlan {
       ...(rollout.phase === "failed" ? rollout.servingIds : []),
     ]);
     this.turns = new SetTurns(situation, this.#desired);
+    this.rolling = new RollingUpdate(situation, desired);
     const { target, serving, memory } = situation;
     for (const { id, release: { service } } of [...desiredReplicas(serving), ...desiredReplicas(target)]) {
       this.#templates.set(id, service!.template!);
@@ -64,19 +67,21 @@ export class StartPlan {
     this.#starting = desired.filter(({ id }) => memory.isBusy(`start ${id}`));
   }
 
-  /** Returns all steps. A service with `stopFirst` stops as a whole, so it waits for the pulls of all its replicas. */
+  /** Returns all steps. A service with `stopFirst` waits for the pulls of all its replicas that are about to stop. */
   finish(): AppStep[] {
     for (const { replica: { release: { service } }, others } of this.#blocked.splice(0)) {
       if (service!.stopFirst && this.#pulling.has(service!.name)) continue;
-      if (this.turns.take(others)) this.#clear(others);
+      if (this.turns.take(others) && this.rolling.drain(others)) this.#clear(others);
     }
-    return this.#steps;
+    this.#clear(this.rolling.replaced.filter((instance) => this.rolling.drain([instance])));
+    return [...this.#steps, ...this.rolling.finish()];
   }
 
   /** Stops a replica permanently once it has been obsolete for `delayMs`. */
   stop(instance: ListedInstance, delayMs: number): void {
     const { id, status } = instance.workload;
     const { memory, nowMs } = this.#situation;
+    if (this.rolling.keeps(instance)) return;
     if (status === "stopping" || !memory.hasHeld(`unwanted ${id}`, delayMs, nowMs)) return;
     if (this.turns.take([instance]) && !memory.isBackingOff(`stop ${id}`, nowMs)) {
       this.#steps.push({ kind: "stop", id });
@@ -122,9 +127,10 @@ export class StartPlan {
     const { nowMs, memory, rollout } = this.#situation;
     const { id, release } = replica;
     const step = `start ${id}`;
-    if (memory.isBusy(step) || memory.isBackingOff(step, nowMs)) return;
-    const others = this.#inTheWay(replica);
-    const reason = this.#cordonProblem(replica, others);
+    if (memory.isBusy(step) || memory.isBackingOff(step, nowMs) || this.rolling.waits(id)) return;
+    const lane = this.rolling.inTheWay(id), conflicting = this.#inTheWay(replica, lane !== undefined);
+    const others = [...new Set([...conflicting, ...lane ?? []])];
+    const reason = this.#cordonProblem(replica, conflicting);
     if (reason !== undefined) {
       this.refusal = { replica, reason };
       return;
@@ -202,21 +208,23 @@ export class StartPlan {
     if (!memory.isBackingOff(step, nowMs)) {
       const request = this.#request(replica);
       const { imageRef, imageDigest } = request;
-      // The node of an additional replica is not known yet.
-      const checked = predecessor && request;
+      // The node of an additional replica is not known yet, nor that of one that leaves a cordoned node.
+      const checked = this.#situation.isCordoned(serving.nodeId) && !hasData(request)
+        ? undefined
+        : predecessor && request;
       this.#steps.push({ kind: "pull", id, imageRef, imageDigest, nodeId: serving.nodeId, request: checked });
     }
     return false;
   }
 
-  #inTheWay(replica: DesiredReplica): ListedInstance[] {
+  #inTheWay(replica: DesiredReplica, isRolled: boolean): ListedInstance[] {
     const { application, instances } = this.#situation;
     const others = [...instances.values()].filter(({ workload }) => !this.#desired.has(workload.id));
-    return inTheWay(replica, { application, others, templates: this.#templates });
+    return inTheWay(replica, { application, others, templates: this.#templates, isRolled });
   }
 
   /**
-   * Stops replicas to free their data. Replicas that receive requests are recorded first, so that a failed rollout can be rolled
+   * Stops replicas to free their data or room. Replicas that receive requests are recorded first, so that a failed rollout can be rolled
    * back.
    */
   #clear(instances: readonly ListedInstance[]): void {
@@ -342,16 +350,17 @@ export function replicaRequest(
 }
 
 /**
- * Returns those of the `others` that must stop before a replica starts: those that use its data and, if its service has `stopFirst`,
- * or would listen in the same network, all of the service. For a global replica, only its node counts.
+ * Returns those of the `others` that must stop before a replica starts: those that use its data and, if its service has `stopFirst`
+ * and is not rolled, or would listen in the same network, all of the service. For a global replica, only its node counts.
  * `templates` has their templates by workload id, because a published request may lack mounts.
  */
 export function inTheWay(
   replica: DesiredReplica,
-  { application, others, templates }: {
+  { application, others, templates, isRolled }: {
     application: string;
     others: readonly ListedInstance[];
     templates: ReadonlyMap<string, VmSpawnRequest>;
+    isRolled: boolean;
   },
 ): ListedInstance[] {
   const ownSlot = slotIdOf(application, replica);
@@ -361,7 +370,8 @@ export function inTheWay(
     if (!isLive || (node !== undefined && node.id !== nodeId)) return false;
     const { sourceRequest } = workload;
     const theirs = templates.get(workload.id) ?? sourceRequest;
-    const isReplaced = (service!.stopFirst || (sharesPorts && theirs?.networkMode === networkMode)) &&
+    const isReplaced =
+      ((service!.stopFirst && !isRolled) || (sharesPorts && theirs?.networkMode === networkMode)) &&
       sourceRequest?.replica?.service === service!.name;
     // Replicas in the same slot share the anonymous volumes that their image declares. A changed path can lead to the same folder.
     const isPredecessor = sourceRequest?.replica?.slotId === ownSlot &&

@@ -14,6 +14,7 @@ import {
 } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { revisionKey } from "../../../cluster/state/core/revision_key.ts";
+import { receiverIds } from "../../../cluster/state/core/service_plan.ts";
 import { type AppEffect, AppsCore, type AppsView, type Origin } from "./apps_core.ts";
 import { READY_MS } from "./limits.ts";
 import { releasesOf, survivorsOf } from "./releases.ts";
@@ -63,6 +64,8 @@ export class AppBench implements AppsView {
   controller = "n1";
   /** Node with the volumes, which the placement must choose; by default it chooses the first live one. */
   dataOn: string | undefined;
+  /** Number of replicas for which the cluster has room. */
+  room = Infinity;
   hasQuorum = true;
   isCurrent = true;
   readonly instances = new Map<string, ListedInstance>();
@@ -153,7 +156,7 @@ export class AppBench implements AppsView {
 
   /** Returns the replicas that receive requests, such as `web.1 v2`. */
   get serving(): string[] {
-    return (this.latest?.value.servingIds ?? []).map((id) => this.#nameOf(id)).sort();
+    return [...this.latest ? receiverIds(this.latest.value) : []].map((id) => this.#nameOf(id)).sort();
   }
 
   get phase(): string | undefined {
@@ -258,6 +261,7 @@ export class AppBench implements AppsView {
   ): void {
     const tag = request.imageRef.split(":")[1];
     if (tag === "missing") return done({ reason: "no such image", isFinal: true });
+    if (this.instances.size >= this.room) return done({ reason: "no room", isFinal: false });
     if (lostNodeId !== undefined) this.dataOn = this.#pick();
     const nodeId = to ?? this.dataOn ?? this.#pick();
     if (this.dataOn !== undefined && this.down.has(nodeId)) {

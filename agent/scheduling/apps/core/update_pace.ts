@@ -1,0 +1,72 @@
+/** Which services are updated a few replicas at a time. See docs/decisions/rolling-updates.md. */
+
+import type { AppRevision, Service, ServiceChange } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { writtenFolders } from "../../../spec/folders.ts";
+import { requestedVolumes } from "../../../spec/mounts.ts";
+import { joinedService, joinedWorkload } from "../../../spec/namespaces.ts";
+
+/** How a rolling update replaces the replicas of a service. */
+export interface Pace {
+  /** Number of lanes that are replaced at the same time. */
+  parallelism: number;
+  /** Pause between the end of one lane's turn and the next turn, milliseconds. */
+  delayMs: number;
+  stopFirst: boolean;
+}
+
+/**
+ * Returns the number of lanes of a service's update. A lane is an old replica with its successor; if the update also scales, the
+ * further replicas are dealt out to the lanes. Returns 0 if the service cannot be rolled, as when two versions cannot run together.
+ */
+export function laneCount(name: string, revisions: readonly (AppRevision | undefined)[]): number {
+  return Math.min(...revisions.map((revision) => {
+    const release = revision?.services.find(({ service }) => service!.name === name);
+    return release !== undefined && canRoll(release.service!) ? release.replicaIds.length : 0;
+  }));
+}
+
+/** Returns the lane of a replica, from 0. */
+export function laneOf(slot: number, lanes: number): number {
+  return (slot - 1) % lanes;
+}
+
+/**
+ * Returns the pace of a service's update; undefined if all its replicas are replaced together. `forcedOrder` is its entry in
+ * `AppRevision.forced_orders`.
+ */
+export function paceOf(
+  { updateParallelism, updateDelayMs: delayMs, stopFirst }: Service,
+  { lanes, forcedOrder }: { lanes: number; forcedOrder?: string },
+): Pace | undefined {
+  const parallelism = forcedOrder === undefined ? updateParallelism : 1;
+  if (parallelism === 0 || parallelism >= lanes) return undefined;
+  return { parallelism, delayMs, stopFirst: stopFirst || forcedOrder === "stop-first" };
+}
+
+/** Returns a sentence for each service that a revision updates otherwise than its settings say. */
+export function paceNotes(
+  { services, forcedOrders }: AppRevision,
+  changes: readonly ServiceChange[],
+): string[] {
+  const forced = Object.entries(forcedOrders).map(([name, order]) =>
+    `${name} is updated one replica at a time, because there is no room for more` +
+    (order === "stop-first" ? "; each stops before its successor starts" : "")
+  );
+  const unrolled = services.filter(({ service, replicaIds }) =>
+    !canRoll(service!) && paceOf(service!, { lanes: replicaIds.length }) !== undefined &&
+    changes.some((each) => each.service === service!.name && ["update", "recreate"].includes(each.action))
+  ).map(({ service }) =>
+    `parallelism and delay have no effect on ${service!.name}: ` +
+    (service!.isGlobal
+      ? "a global service is updated one node at a time"
+      : "its replicas share data or a network, so they are replaced together")
+  );
+  return [...forced, ...unrolled];
+}
+
+/** Reports whether old and new replicas of a service can run together on any node. Global services take turns by node instead. */
+function canRoll(service: Service): boolean {
+  const template = service.template!;
+  return !service.isGlobal && requestedVolumes(template).length + writtenFolders(template).length === 0 &&
+    template.networkMode !== "host" && (joinedService(template) ?? joinedWorkload(template)) === undefined;
+}
