@@ -69,7 +69,7 @@ export class Directory {
   #views(): PrivateNetworkRules["views"] {
     const groups = Map.groupBy(
       [...this.#clients.keys()].sort().map((address) => this.#clients.get(address)!),
-      ({ member }) => `${zoneKey(member)} ${member.application} ${member.revision}`,
+      ({ member }) => `${zoneKey(member)} ${member.application} ${member.revision} ${member.role}`,
     ).values().toArray();
     const shared = new Map<string, { target: DnatTarget; indexes: number[] }>();
     for (const [index, [{ zone, member }]] of groups.entries()) {

@@ -120,6 +120,18 @@ Deno.test("new replicas reach the new revision of other services, and others the
   assert.deepEqual(node.reach("front", C), [CLIENT], "an unchanged service");
 });
 
+Deno.test("a new replica that serves in a rolling update reaches another service's new replicas only once one is ready", () => {
+  for (const [status, reached] of [["running", A], ["ready", B]] as const) {
+    const node = new Node().set(
+      replica("shop/api", { address: A }),
+      replica("shop/api", { address: B, status, ...NEXT }),
+      replica("shop/web.1", { address: C, ...NEXT, role: "selected" }),
+      replica("shop/web.2", { address: D, ...NEXT }),
+    );
+    assert.deepEqual([C, D].map((client) => node.reach("api", client)), [[reached], [B]]);
+  }
+});
+
 Deno.test("no address of its own name leads a new replica to the revision beside which it runs", () => {
   const old = [A, B].map((address, i) => replica(`shop/web.${i + 1}`, { address }));
   const next = replica("shop/web.1", { address: C, status: "running", ...NEXT });

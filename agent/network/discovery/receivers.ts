@@ -2,11 +2,12 @@ import type { MemberInstance, NetworkMember } from "../../cluster/state/core/net
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 
 /** What determines the replicas that a workload reaches. */
-export type Caller = Pick<NetworkMember, "application" | "revision">;
+export type Caller = Pick<NetworkMember, "application" | "revision" | "role">;
 
 /**
  * Returns those replicas of a service that get the new connections of `caller`: see {@linkcode readiest}. While replicas of the caller's
- * own revision run beside their predecessors, only they count, even if they are not ready.
+ * own revision run beside their predecessors, only they count, even if they are not ready. But a caller that already serves, as in a
+ * rolling update, stays with the predecessors until a successor is ready or selected.
  */
 export function receivers(replicas: readonly NetworkMember[], caller: Caller): NetworkMember[] {
   const running = replicas.filter((member) => member.role !== "removed" && targetOf(member) !== undefined);
@@ -17,7 +18,9 @@ export function receivers(replicas: readonly NetworkMember[], caller: Caller): N
   const isReplacing = running.some(({ slot, revision }) =>
     slots.has(slot) && numberOf(revision) < numberOf(caller.revision)
   );
-  return readiest(isReplacing ? fresh : running);
+  const isTooEarly = caller.role === "selected" &&
+    fresh.every((member) => member.role === "standby" && targetOf(member)?.status !== "ready");
+  return readiest(isReplacing && !isTooEarly ? fresh : running);
 }
 
 /**
