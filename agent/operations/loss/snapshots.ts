@@ -13,6 +13,7 @@ import { isOfSlot, slotId, slotPrefix } from "../../../runtime/volumes/names.ts"
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
 import { shareData } from "../../scheduling/apps/core/start_plan.ts";
+import { observe, unavailableIds } from "../../scheduling/apps/core/troubles.ts";
 import type { BackupRecords } from "../../storage/backups/backup_records.ts";
 import type { RepositoryNodes } from "../../storage/backups/repository_nodes.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -37,7 +38,7 @@ import type { NodeInfo, ReceivedMove, Snapshot, VolumeInfo, WorkloadInfo } from 
 const MAX_ASKED = 32;
 
 export interface SnapshotsOptions {
-  core: Pick<ClusterCore, "nodes" | "list" | "find" | "headcount" | "isStopped">;
+  core: Pick<ClusterCore, "nodes" | "list" | "replicas" | "find" | "headcount" | "isStopped">;
   enrolled: Pick<EnrolledNodes, "everyone" | "isDenied">;
   apps: Pick<AppStore, "names" | "rollout" | "record" | "revision" | "groupOf">;
   requestRecords: Pick<StoredRequests, "ofNode">;
@@ -173,7 +174,7 @@ export class Snapshots {
 
   /** Returns the requests of the replicas that should run, by id. Omits those about which a rollout decides. */
   #replicas(): Map<string, VmSpawnRequest> {
-    const { apps } = this.#options;
+    const { apps, core } = this.#options;
     const requests = new Map<string, VmSpawnRequest>();
     for (const application of apps.names) {
       const rollout = apps.rollout(application)?.value;
@@ -185,6 +186,10 @@ export class Snapshots {
         if (rollout.completedIds.includes(id) || release.service!.isGlobal) continue;
         if (rollout.suspendedIds.includes(id)) continue;
         if (isRolling && rollout.halted.some((each) => each.id === id)) continue;
+        // During a rollback, a new replica may still serve in its place.
+        if (rollout.phase === "failed" && rollout.drainedIds.includes(id)) {
+          if (!unavailableIds(release, observe(core.replicas(application), rollout)).includes(id)) continue;
+        }
         const sharers = revision!.services.map((each) => each.service!)
           .filter((other) => other.name !== service && shareData(template!, other.template!)).map((
             { name },

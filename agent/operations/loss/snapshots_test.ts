@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { WorkloadStateSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
+import { AppBench } from "../../scheduling/apps/core/testing.ts";
 import { Snapshots, type SnapshotsOptions } from "./snapshots.ts";
 
 Deno.test("the volumes of a group share its fate also if no workload mounts them", () => {
@@ -42,4 +43,29 @@ Deno.test("a snapshot has the outcome of an interrupted move, and its instance o
     records: { writers: { suspendedKeys: () => new Set() } },
   })).take();
   assert.deepEqual([volumes[0].register.holder, workloads.map(({ nodeId }) => nodeId)], ["n2", ["n2"]]);
+});
+
+Deno.test("a snapshot misses no replica while a rolling update is taken back", () => {
+  const bench = new AppBench(), { replicas, isStopped, rollout, record, revision } = bench;
+  const web = (image: string) => ({ image, replicas: 4, updateParallelism: 1 });
+  bench.deploy({ web: web("web:1") });
+  bench.advance(2_000);
+  const last = { image: "last:exit", dependsOn: [{ service: "web", condition: "healthy" }] };
+  bench.deploy({ web: web("web:2"), last });
+  bench.advance(22_000);
+  const { workloads } = new Snapshots(fake<SnapshotsOptions>({
+    core: { nodes: () => [], list: replicas, replicas, isStopped },
+    enrolled: { everyone: [], isDenied: () => false },
+    apps: { names: new Set(bench.names()), rollout, record, revision },
+    volumeRecords: { registers: () => [] },
+    backupRecords: { places: () => [] },
+    imageRecords: { get: () => undefined },
+    folders: { uses: () => [] },
+    offsite: { state: () => undefined },
+    records: { writers: { suspendedKeys: () => new Set() } },
+  })).take();
+  assert.deepEqual([bench.phase, workloads.filter(({ nodeId }) => nodeId === undefined).length], [
+    "failed",
+    0,
+  ]);
 });

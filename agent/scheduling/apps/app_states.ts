@@ -26,7 +26,14 @@ import type { AppStore, StoredRevision } from "./app_store.ts";
 import { specOf } from "./check_application.ts";
 import { changesBetween } from "./core/plan.ts";
 import { replicaCount } from "./core/releases.ts";
-import { isAvailable, isSuspended, observe, type Observed, TROUBLES, troublesOf } from "./core/troubles.ts";
+import {
+  isSuspended,
+  observe,
+  type Observed,
+  TROUBLES,
+  troublesOf,
+  unavailableIds,
+} from "./core/troubles.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
 export interface AppStatesOptions {
@@ -98,7 +105,7 @@ export class AppStates {
       name: service!.name,
       image: template.imageRef,
       replicas: replicaIds.length,
-      ready: replicaIds.filter((id) => isAvailable(id, observed)).length,
+      ready: replicaIds.length - unavailableIds({ service, replicaIds }, observed).length,
       stopped: replicaIds.filter((id) => isSuspended(id, observed)).length,
       workloadIds: replicaIds,
       volumes: Object.fromEntries([...holders.map(({ name, nodeName }) => [name, nodeName]), ...folders]),

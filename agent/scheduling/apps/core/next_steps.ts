@@ -82,8 +82,14 @@ function roll(situation: Situation): AppStep[] {
   const { rollout, instances, target, memory, nowMs } = situation;
   const serving = new Set(rollout.servingIds);
   const desired = desiredReplicas(target);
-  if (target.followsNodes) return [succeeded(situation, desired)];
   const starts = new StartPlan(situation, desired);
+  if (target.followsNodes) {
+    const step = succeeded(situation, desired);
+    if (!starts.rolling.isUnfinished) return [step];
+    // The rollback goes on, because its end would stop the new replicas that still serve.
+    const { addedIds, drainedIds, failures } = rollout, problem = failures.at(0)?.problem ?? "";
+    return [{ ...step, rollout: { ...step.rollout, phase: "failed", problem, addedIds, drainedIds } }];
+  }
   for (const replica of desired) {
     if (serving.has(replica.id)) continue;
     const reason = failureOf(situation, replica) ?? lossOf(situation, replica);
@@ -200,8 +206,7 @@ function keep(
   }
   steps.push(...starts.finish());
   if (stopped.length > 0) steps.push({ kind: "replace", ids: stopped });
-  // The rollout of such a change would end a rollback at once.
-  else if (!starts.rolling.isUnfinished) steps.push(...followNodes(situation));
+  else steps.push(...followNodes(situation));
   const completedIds = desired.map(({ id }) => id).filter((id) => hasCompleted(situation, id));
   const observed = { instances, suspendedIds: rollout.suspendedIds };
   const suspendedIds = desired.map(({ id }) => id).filter((id) => isSuspended(id, observed));
@@ -270,7 +275,7 @@ function delayOf({ revision: desired, rollout, isKnown }: Situation, { workload 
   return rollout.phase === "done" ? DRAIN_MS : 0;
 }
 
-function succeeded(situation: Situation, desired: readonly DesiredReplica[]): AppStep {
+function succeeded(situation: Situation, desired: readonly DesiredReplica[]): AppStep & { kind: "write" } {
   const { rollout, revision, nowMs } = situation;
   const servingIds = desired.map(({ id }) => id);
   return {

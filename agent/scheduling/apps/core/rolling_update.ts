@@ -63,7 +63,7 @@ export class RollingUpdate {
   /** Reports whether an obsolete replica must stay until this update stops it, because it has received requests in its course. */
   keeps({ workload }: ListedInstance): boolean {
     const { id } = workload;
-    return this.#lanes.has(id) && isServing(workload) && (this.#added.has(id) || this.#drained.has(id));
+    return this.#lanes.has(id) && (this.#added.has(id) || (isServing(workload) && this.#drained.has(id)));
   }
 
   /** Returns the replicas that must stop before a wanted one starts; undefined if its service is not rolled. */
@@ -103,15 +103,17 @@ export class RollingUpdate {
     const pace = this.#paceOf(replicas[0].release.service!, replicas);
     if (pace === undefined) return;
     const lanes = this.#lanesOf(replicas, pace);
-    const busy = lanes.filter((lane) => lane.isOpen && !this.#isOver(lane, pace)).length;
-    for (const lane of lanes.filter(({ isOpen }) => !isOpen).slice(0, Math.max(0, pace.parallelism - busy))) {
-      lane.isOpen = true;
-    }
+    const skipped = this.#skipped(lanes);
+    const busy = lanes.filter((lane) => lane.isOpen && !this.#isOver(lane, pace) && !skipped.includes(lane));
+    const waiting = lanes.filter(({ isOpen }) => !isOpen)
+      .sort((a, b) => Math.sign(a.receiving.length) - Math.sign(b.receiving.length));
+    for (const lane of waiting.slice(0, Math.max(0, pace.parallelism - busy.length))) lane.isOpen = true;
     for (const lane of lanes) {
       const { wanted, obsolete } = lane;
       for (const { id } of [...wanted, ...obsolete.map(({ workload }) => workload)]) {
         this.#lanes.set(id, lane);
       }
+      if (skipped.includes(lane)) continue;
       if (!lane.isReady) {
         if (lane.isOpen) this.returning.push(...wanted.filter(({ id }) => this.#drained.has(id)));
         continue;
@@ -122,6 +124,23 @@ export class RollingUpdate {
         if (!servingIds.includes(id)) this.#added.add(id);
       }
     }
+  }
+
+  /**
+   * Returns the lanes whose old replicas have come back broken. A later rollout waits for them no more than for other replicas that it
+   * keeps, unless it would then stop the only ones that work.
+   */
+  #skipped(lanes: readonly Lane[]): Lane[] {
+    const { rollout, instances } = this.#situation;
+    const isSafe = lanes.some(({ isReady }) => isReady) ||
+      lanes.every(({ receiving }) => receiving.length === 0);
+    if (rollout.phase !== "rolling" || !isSafe) return [];
+    const isBroken = ({ id }: DesiredReplica) => {
+      const state = instances.get(id)?.workload;
+      return state !== undefined && this.#drained.has(id) && rollout.servingIds.includes(id) &&
+        (state.health === "unhealthy" || state.restarts > 0);
+    };
+    return lanes.filter(({ isReady, wanted }) => !isReady && wanted.some(isBroken));
   }
 
   #paceOf({ name }: Service, replicas: readonly DesiredReplica[]): Pace & { lanes: number } | undefined {
@@ -177,7 +196,7 @@ export class RollingUpdate {
         receiving,
         // Each is evaluated, because the memory drops observations that are not repeated.
         isReady: wanted.filter((replica) => !this.#isReady(replica)).length === 0,
-        isOpen: receiving.length === 0 ||
+        isOpen: !obsolete.some((each) => receivers.has(each) || selected.has(each.workload.id)) ||
           wanted.some(({ id }) => instances.has(id) || memory.isBusy(`start ${id}`)),
         stopFirst: stopFirst || lacksRoom,
       };

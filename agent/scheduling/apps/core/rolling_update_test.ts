@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { READY_MS } from "./limits.ts";
 import { planRollingRoom } from "./rolling_room.ts";
 import { AppBench, servicesOf } from "./testing.ts";
+import { observe, troublesOf, unavailableIds } from "./troubles.ts";
 
 const web = (tag: string, more: object = {}) => ({ web: { image: `web:${tag}`, replicas: 4, ...more } });
 const all = (tag: string, length = 4) => Array.from({ length }, (_, at) => `web.${at + 1} ${tag}`);
@@ -84,6 +85,71 @@ Deno.test("new replicas keep serving if the old ones cannot come back", () => {
   bench.deploy(web("v1"));
   bench.advance(READY_MS + 10_000);
   assert.deepEqual([bench.phase, bench.running], ["failed", ["web.2 v2", "web.3 v2", "web.4 v1"]]);
+});
+
+/** From now on, the running replicas with this tag fail their health checks; with `slot`, only that one. */
+function sicken(bench: AppBench, tag: string, slot?: number): void {
+  bench.check = () => {};
+  bench.replicas = () => {
+    for (const { workload } of bench.instances.values()) {
+      const { imageRef, replica } = workload.sourceRequest!;
+      const isMeant = imageRef.startsWith(`web:${tag}`) && replica!.slot === (slot ?? replica!.slot);
+      if (isMeant && workload.health === "healthy") workload.health = "unhealthy";
+    }
+    return [...bench.instances.values()];
+  };
+  bench.changed();
+}
+
+const FAILING = { image: "last:exit", dependsOn: [{ service: "web", condition: "healthy" }] };
+
+Deno.test("new replicas count as ready during a rolling update and its rollback", () => {
+  const bench = deployed({ least: 4, room: 6 }), [{ services }] = bench.revisions.values();
+  bench.check = () => {
+    const observed = observe(bench.replicas(), bench.latest!.value);
+    assert.deepEqual([unavailableIds(services[0], observed), troublesOf(services, observed)], [[], []]);
+  };
+  bench.deploy({ ...web("v2", { updateParallelism: 1 }), last: FAILING });
+  bench.advance(30_000);
+  ends(bench, "failed", all("v1"));
+});
+
+Deno.test("the pace holds if replicas turn unhealthy together, and an update repairs them", () => {
+  for (const sickTag of ["v1", "v"]) {
+    const bench = deployed({ least: 4, room: 5 });
+    bench.deploy(web("v2", { updateParallelism: 1 }));
+    bench.advance(8_000);
+    sicken(bench, sickTag);
+    bench.check = () => assert.ok(bench.running.length >= 3, bench.log.join(", "));
+    bench.advance(30_000);
+    assert.equal(bench.phase, sickTag === "v1" ? "done" : "failed");
+    bench.deploy(web("fixed", { updateParallelism: 1 }));
+    ends(bench, "done", all("fixed"));
+  }
+});
+
+Deno.test("an old replica that comes back unhealthy holds up neither global services nor deploys", () => {
+  const bench = new AppBench(), agent = { image: "agent:1", isGlobal: true }, nodes = ["n1"];
+  bench.liveNodes = () => nodes.map((id) => ({ id, name: id, tags: {}, cordoned: false }));
+  bench.deploy({ ...web("v1"), agent });
+  bench.advance(2_000);
+  bench.deploy({ ...web("v2", { updateParallelism: 1 }), agent, last: FAILING });
+  bench.advance(10_000);
+  sicken(bench, "v1", 1);
+  bench.advance(45_000);
+  const working = () => bench.serving.filter((name) => bench.running.includes(name)), before = working();
+  assert.ok(before.includes("web.2 v2"));
+
+  nodes.push("n2");
+  bench.changed();
+  bench.advance(100);
+  assert.ok(bench.log.includes("follow"));
+  bench.revisions.get(bench.deploy({ ...web("v1"), agent }))!.followsNodes = true;
+  bench.advance(20_000);
+  assert.deepEqual(working(), [...before, "agent.2 1"].sort());
+
+  bench.deploy({ ...web("v1"), agent, other: { image: "other:1" } });
+  ends(bench, "done", ["agent.1 1", "agent.2 1", "other.1 1", ...all("v1")]);
 });
 
 Deno.test("without room for all new replicas, only the services that need it are rolled", () => {

@@ -16,6 +16,7 @@ import type { ListedInstance } from "../../../cluster/state/core/reads.ts";
 import { revisionKey } from "../../../cluster/state/core/revision_key.ts";
 import { receiverIds } from "../../../cluster/state/core/service_plan.ts";
 import { type AppEffect, AppsCore, type AppsView, type Origin } from "./apps_core.ts";
+import type { LiveNode } from "./global_services.ts";
 import { READY_MS } from "./limits.ts";
 import { releasesOf, survivorsOf } from "./releases.ts";
 
@@ -100,6 +101,7 @@ export class AppBench implements AppsView {
       bases: [...bases, { services: survivors }],
       isUsable: (id) => !this.stopped.has(id) && this.instances.get(id)?.workload.status !== "failed",
       isRenewed,
+      liveNodes: this.liveNodes(),
       newId: () => `id${++this.#ids}`,
     });
     this.revisions.set(key, create(AppRevisionSchema, { number: BigInt(number), services: releases }));
@@ -172,7 +174,7 @@ export class AppBench implements AppsView {
   revision = (_application: string, key: string) => this.revisions.get(key);
   replicas = () => [...this.instances.values()];
   isStopped = (id: string) => this.stopped.has(id);
-  liveNodes = () => [];
+  liveNodes = (): LiveNode[] => [];
   isCordoned = (nodeId: string) => this.cordoned.has(nodeId);
   isLive = (nodeId: string) => !this.down.has(nodeId);
   rank = () => 0;
@@ -246,8 +248,9 @@ export class AppBench implements AppsView {
       case "write":
         this.latest = { value: step.rollout, ...this.#version() };
         return done();
+      case "follow":
       case "replace":
-        this.log.push("replace");
+        this.log.push(step.kind);
         return done();
       case "forget":
         this.app = this.latest = undefined;

@@ -20,6 +20,8 @@ export interface Observed {
   completedIds: readonly string[];
   /** Replicas that were stopped when they were last seen. */
   suspendedIds?: readonly string[];
+  /** New replicas that receive requests during a rolling update or its rollback. */
+  addedIds?: readonly string[];
 }
 
 /** Returns the troubles of these services, at most one of each. */
@@ -29,7 +31,9 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
     if (service!.isGlobal && !service!.isDisabled && nodes.length === 0) {
       return { status: "down", text: `"${name}" is down: no schedulable node meets its constraints` };
     }
-    const absent = replicaIds.filter((id) => !isAvailable(id, observed) && !isSuspended(id, observed));
+    const absent = unavailableIds({ service, replicaIds }, observed).filter((id) =>
+      !isSuspended(id, observed)
+    );
     if (absent.length > 0) {
       const instance = observed.instances.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
       const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
@@ -50,6 +54,19 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
       text: `"${name}" serves although its health check has never passed${reason}`,
     };
   });
+}
+
+/** Returns the replicas of a service that are not available, less one for each new replica that serves in their place. */
+export function unavailableIds(
+  { service, replicaIds }: Pick<ServiceRelease, "service" | "replicaIds">,
+  observed: Observed,
+): string[] {
+  const { instances, addedIds = [] } = observed;
+  const successors = addedIds.filter((id) =>
+    instances.get(id)?.workload.sourceRequest?.replica?.service === service!.name &&
+    !replicaIds.includes(id) && isAvailable(id, observed)
+  );
+  return replicaIds.filter((id) => !isAvailable(id, observed)).slice(successors.length);
 }
 
 /** Reports whether a replica can receive requests, or has completed. */
@@ -83,6 +100,7 @@ export function observe(instances: readonly ListedInstance[], rollout: AppRollou
     instances: new Map(instances.map((instance) => [instance.workload.id, instance])),
     completedIds,
     suspendedIds,
+    addedIds: rollout?.phase === "done" ? [] : rollout?.addedIds,
   };
 }
 
