@@ -192,7 +192,8 @@ Deno.test("a body beyond the limit gets a readable 413", async () => {
 Deno.test("an early response reaches a client that is still sending", async () => {
   const done = Promise.withResolvers<string>();
   await using upstream = answering("HTTP/1.1 403 No\r\nContent-Length: 3\r\n\r\nno!", () => done.promise);
-  const limits = { ...SHORT, lingerBytes: 64 << 20, lingerTimeoutMs: 15_000 };
+  // curl 8.14 stops sending without ending its request, so it sees the end of the response only after two of these timeouts.
+  const limits = { ...SHORT, lingerBytes: 64 << 20, lingerTimeoutMs: 7_000 };
   await using proxied = await proxyTo(upstream, { limits });
   const dir = await Deno.makeTempDir();
   try {
