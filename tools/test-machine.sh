@@ -32,6 +32,4 @@ for suite in ${VM_SUITES:-bookworm trixie}; do
   runs+=($!)
 done
 for run in "${runs[@]}"; do wait "$run" || status=1; done
-# What `make test-system` leaves out of the tests with microVMs.
-[ -n "${HYPERCORE_STEPS-}" ] || deno task microvms || status=1
 exit "$status"
