@@ -72,6 +72,18 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   return { failsOver: true, data, afterMs, ...onlyOn !== undefined && { onlyOn } };
 }
 
+/**
+ * Reports whether a workload with volumes may run only with a lease on them. What ties it to its node does not count: `node lost` takes
+ * the volumes all the same, and the end of the lease is also what frees a mirrored volume that waits without an agent.
+ */
+export function needsLease(
+  { restart, backup }: VmSpawnRequest,
+  { isMirrored }: Pick<FailoverFacts, "isMirrored">,
+): boolean {
+  return decideFailover(create(VmSpawnRequestSchema, { restart, backup }), { isMirrored, hasVolumes: true })
+    .failsOver;
+}
+
 /** Like {@linkcode decideFailover}, for a workload as its node publishes it. */
 export function failoverOf(
   { sourceRequest = create(VmSpawnRequestSchema), mirrored, status }: WorkloadState,

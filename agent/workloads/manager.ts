@@ -34,7 +34,7 @@ import { giveWorkload, type HoldOptions, holdWorkload, releaseHold, renewHold } 
 import type { ListedVolume, VolumeUser } from "./volume_provider.ts";
 import type { Successor, Workload, WorkloadBackup, WorkloadEvent } from "./workload.ts";
 import { replicaName } from "../spec/replica_name.ts";
-import { decideFailover } from "../spec/failover.ts";
+import { needsLease } from "../spec/failover.ts";
 import { decideNow, type IncomingMove, undecidedMoves } from "./transfer/takeover.ts";
 import { usersOfAny, volumesOf } from "./workload_volumes.ts";
 
@@ -248,9 +248,7 @@ export class WorkloadManager implements AsyncDisposable {
     return [...this.#context.workloads.values()].flatMap(({ id, spec, record, phase }) => {
       const volumes = volumeNames(spec.mounts);
       if (volumes.length === 0 || record.outcome !== undefined) return [];
-      // Without its status and group, because other nodes may decide by older ones.
-      const facts = { hasVolumes: true, isMirrored: this.isMirrored({ spec }) };
-      const mayFailOver = decideFailover(record.request, facts).failsOver;
+      const mayFailOver = needsLease(record.request, { isMirrored: this.isMirrored({ spec }) });
       const user = { id, volumes, mayFailOver, isRunning: phase === "running" };
       const group = spec.replica && this.#context.options.groupOf(spec.replica);
       const isAlone = group === undefined || (group.services.length <= 1 && group.slotIds.length <= 1);

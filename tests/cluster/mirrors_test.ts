@@ -108,11 +108,11 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
   const spawn = () =>
     workloads.spawn({ imageRef: "db:1", memory: 64, node: voter.name, mounts, volumeCopies: 2 });
 
-  await step("only a workload that can fail over has a lease", async () => {
+  await step("a mirrored workload has a lease even if it is bound to its node", async () => {
     const { id, warnings } = await spawn();
     const isLeased = (name: string) => voter.running.volumeRecords.registers(name)[0].leaseMs > 0;
-    assert.deepEqual([isLeased("notes"), warnings], [false, []]);
-    await until("the database has a lease", () => isLeased(VOLUME));
+    assert.deepEqual(warnings, []);
+    await until("both volumes have a lease", () => isLeased(VOLUME) && isLeased("notes"));
     await workloads.stop({ id });
   });
 
