@@ -9,8 +9,8 @@ import { ignoreMissing } from "../../runtime/lib/files.ts";
 const TIMEOUT_MS = 20 * 60_000;
 /** Number of lines that are shown of a process which has ended without a list of errors. */
 const TAIL_LINES = 60;
-/** Flags of V8 that save CPU time for the type check, and where one process runs many nodes. Other tests go without it, because some measure their memory. */
-export const FEW_COLLECTIONS = "--min-semi-space-size=32,--max-semi-space-size=64,--single-threaded-gc";
+/** Saves CPU time where one process runs many nodes. Other tests go without it, because some measure their memory. */
+const FEW_COLLECTIONS = "--v8-flags=--min-semi-space-size=32,--max-semi-space-size=64,--single-threaded-gc";
 
 /** One process: test files that share their loaded modules, or a check that counts as one test. */
 export type Job = { files: readonly string[] } | { name: string; command: readonly string[] };
@@ -80,7 +80,7 @@ async function testCommand(files: readonly string[], module: string): Promise<st
     module,
     files.map((file) => `import "${pathToFileURL(resolve(file))}";\n`).join(""),
   );
-  const flags = /^tests\/(sim|fuzz|cluster)\//.test(files[0]) ? [`--v8-flags=${FEW_COLLECTIONS}`] : [];
+  const flags = /^tests\/(sim|fuzz|cluster)\//.test(files[0]) ? [FEW_COLLECTIONS] : [];
   return [Deno.execPath(), "test", "-A", "--no-check", "--quiet", ...flags, module];
 }
 

@@ -4,7 +4,7 @@
  * @module
  */
 import { availableParallelism } from "node:os";
-import { FEW_COLLECTIONS, type Job } from "./jobs.ts";
+import type { Job } from "./jobs.ts";
 import { systemGroups, unitGroups } from "./plans.ts";
 import { TestRun } from "./test_run.ts";
 import { LONG_TASKS, sourceFiles, STORY, type Tier, tierOf } from "./tiers.ts";
@@ -40,10 +40,7 @@ async function runUnit(
   { bundle, obstacle }: { bundle: string; obstacle?: string },
 ): Promise<void> {
   const checks = [
-    {
-      name: "types",
-      command: ["env", `DENO_V8_FLAGS=${FEW_COLLECTIONS}`, "deno", "check", "--doc", "--quiet", "."],
-    },
+    { name: "types", command: ["deno", "check", "--doc", "--quiet", "."] },
     { name: "formatting", command: ["deno", "fmt", "--check"] },
     { name: "lint", command: ["deno", "lint"] },
     {
