@@ -49,7 +49,7 @@ const ONLY_LONG =
 const WITH_REAL_PARTS = [
   // They need root, or programs such as curl and restic.
   "agent/api/(http/(mod|server|streaming)|open_calls)",
-  "agent/storage/backups/consistent_backup",
+  "agent/storage/backups/(consistent_backup|volume_repositories)",
   "agent/operations/offsite/uploader",
   "cli/(client/tls|commands/completion)",
   "runtime/(oci/(layer_files|mod)|vm/vm)",
