@@ -224,7 +224,7 @@ class ResticGateway implements AsyncDisposable {
       // Creating a repository requires no action: its directories are created with the first files.
       if (path === "" && searchParams.has("create")) return new Response();
       const type = FILE_TYPES.find((each) => path === `${each}/`);
-      if (type !== undefined) return await this.#list(type);
+      if (type !== undefined) return await this.#list(type, request.signal);
       const [kind, name = ""] = path.split("/");
       const response = await this.#file(request, parseFileName({ type: kind, name }));
       this.#failingSinceMs = undefined;
@@ -244,8 +244,11 @@ class ResticGateway implements AsyncDisposable {
     this.#broken.abort(error);
   }
 
-  async #list(type: FileName["type"]): Promise<Response> {
-    const files = await Array.fromAsync(this.#options.files.list(type), ({ name, size }) => ({ name, size }));
+  async #list(type: FileName["type"], signal: AbortSignal): Promise<Response> {
+    const files = await Array.fromAsync(
+      this.#options.files.list(type, signal),
+      ({ name, size }) => ({ name, size }),
+    );
     return new Response(JSON.stringify(files), { headers: { "content-type": LIST_TYPE } });
   }
 
