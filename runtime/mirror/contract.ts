@@ -22,6 +22,10 @@ export const MIN_COPY_BYTES = 16 << 20;
 export const MAX_COPY_BYTES = 2 ** 43;
 /** Time for which a shutdown of the machine waits for a flush that makes progress, milliseconds. */
 export const SHUTDOWN_FLUSH_MS = 600_000;
+/** Pause between the heartbeats of a mounted volume: writes to all served copies that need no agent. Milliseconds. */
+export const HEARTBEAT_MS = 2_000;
+/** Longest {@linkcode Mirror.idleMs} of a healthy mount, whether or not its agent runs; milliseconds. Version 0.1.0 sends no heartbeats. */
+export const MAX_HEARTBEAT_GAP_MS = HEARTBEAT_MS + 1_500;
 /** What the operator is told about a volume after {@linkcode Holder.abort}. */
 export const FORCED_UNMOUNT = "is unmounted by force, and loses what was not synced";
 
@@ -172,6 +176,8 @@ export interface Mirror {
   write(request: BlockWrite): Promise<void>;
   /** Ends the export and syncs the file. Afterwards no write of the holder is confirmed. Idempotent. */
   close(): Promise<void>;
+  /** Returns the time since the primary's last write arrived, milliseconds; infinity if that is unknown, or the export is not open. */
+  idleMs(): Promise<number>;
   /** Returns the state of the export. After a restart of the machine it is `closed`. */
   state(): Promise<{ kind: "closed" | "open" } | { kind: "failed"; reason: string }>;
 }

@@ -119,6 +119,13 @@ export class MirrorExport implements Mirror {
     });
   }
 
+  async idleMs(): Promise<number> {
+    if ((await this.state()).kind !== "open") return Infinity;
+    const mtime = (await Deno.stat(this.#image.path).catch(ignoreMissing))?.mtime;
+    // A clock that was set back must not make an old write look recent.
+    return mtime ? Math.abs(Date.now() - mtime.getTime()) : Infinity;
+  }
+
   async state(): ReturnType<Mirror["state"]> {
     const isRunning = await this.#daemon.process() !== undefined;
     if (this.#isOpening) return { kind: "open" };

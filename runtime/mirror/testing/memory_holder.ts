@@ -55,6 +55,12 @@ export class MemoryHolder implements Holder {
     return this.#mount !== undefined;
   }
 
+  /** Reports whether writes are answered, and go to the export with this key. */
+  writesTo(key: string): boolean {
+    const links = this.#mount?.links ?? [];
+    return links.some((link) => link.key === key) && this.#stalled(links).length === 0;
+  }
+
   async mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
     if (this.isActive) throw refusal("it is mounted already");
     const { image, mirror } = this.#copy, filledBytes = image.capacityBytes;

@@ -25,10 +25,13 @@ export class MemoryMirror implements Mirror {
   /** Absent while the export is closed. */
   key: string | undefined;
   readonly #copy: Copy;
+  readonly #hasHeartbeat: (key: string) => boolean;
   /** The stamp that the copy had when its export was last closed. */
   #firstStamp: Stamp | undefined;
 
-  constructor(copy: Copy) {
+  /** `hasHeartbeat` reports whether a holder's writes reach the export with a key. */
+  constructor(copy: Copy, hasHeartbeat: (key: string) => boolean) {
+    this.#hasHeartbeat = hasHeartbeat;
     this.#copy = copy;
   }
 
@@ -67,6 +70,10 @@ export class MemoryMirror implements Mirror {
   close(): Promise<void> {
     this.key = undefined;
     return Promise.resolve();
+  }
+
+  idleMs(): Promise<number> {
+    return Promise.resolve(this.key !== undefined && this.#hasHeartbeat(this.key) ? 0 : Infinity);
   }
 
   state(): ReturnType<Mirror["state"]> {

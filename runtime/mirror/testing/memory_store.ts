@@ -30,7 +30,8 @@ export class MemoryBlockStore implements BlockStore {
   lacks = () => Promise.resolve(this.lacking);
 
   copy(id: string, image: string): MemoryCopy {
-    const copy = this.#copies.get(checkedId(id)) ?? new MemoryCopy((key) => this.#connect(key));
+    const copy = this.#copies.get(checkedId(id)) ??
+      new MemoryCopy((key) => this.#connect(key), (key) => this.#hasHeartbeat(key));
     this.#copies.set(id, copy);
     copy.path = image;
     return copy;
@@ -51,6 +52,12 @@ export class MemoryBlockStore implements BlockStore {
     await Promise.all(this.#copies.values().map(({ holder }) => holder.flush()));
   }
 
+  #hasHeartbeat(key: string): boolean {
+    return this.#network.values().flatMap((store) => store.#copies.values()).some(({ holder }) =>
+      holder.writesTo(key)
+    );
+  }
+
   #connect(key: string): MemoryImage | undefined {
     if (this.isCutOff) return undefined;
     return this.#network.values().filter(({ isCutOff }) => !isCutOff)
@@ -61,10 +68,11 @@ export class MemoryBlockStore implements BlockStore {
 class MemoryCopy implements BlockCopy {
   path = "";
   readonly holder: MemoryHolder;
-  readonly mirror: MemoryMirror = new MemoryMirror(this);
+  readonly mirror: MemoryMirror;
   #image: MemoryImage | undefined;
 
-  constructor(connect: (key: string) => MemoryImage | undefined) {
+  constructor(connect: (key: string) => MemoryImage | undefined, hasHeartbeat: (key: string) => boolean) {
+    this.mirror = new MemoryMirror(this, hasHeartbeat);
     this.holder = new MemoryHolder(this, connect);
   }
 

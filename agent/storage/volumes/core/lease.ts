@@ -5,8 +5,12 @@
  * The holder may therefore serve for `leaseMs` from that time, and a new holder waits longer than that after its takeover. The voters
  * need no timers, and clocks only need to run at about the same rate.
  *
+ * The lease of a mirrored volume is also renewed by a heartbeat: a write that all copies in the data path have answered. Only such a
+ * copy can take over, and it closes its export before it mounts. So none had mounted when the write was sent.
+ *
  * @module
  */
+import { isMirrored } from "./mirroring.ts";
 import { majorityOf, type Register, type Vote } from "./register.ts";
 
 /** Factor by which a new holder waits longer than the lease of the old one, for the delay of its fence and the drift of clocks. */
@@ -28,6 +32,34 @@ export function leaseEndMs(
   { askedMs, leaseMs }: { askedMs: number; leaseMs: number },
 ): number {
   return askedMs + Math.min(leaseMs, value.leaseMs || leaseMs);
+}
+
+/**
+ * Reports whether the heartbeats of a node's copy renew its lease, by the latest value that it knows. They do not while a plain
+ * directory is being converted, because that can still fail over to a backup.
+ */
+export function isRenewedByWrites(value: Register, own: Pick<Register, "holder" | "copyId">): boolean {
+  return isMirrored(value) && value.holder === own.holder && value.copyId === own.copyId;
+}
+
+/** The latest renewals of one volume's lease, by its holder's clock in milliseconds. */
+export interface Renewals {
+  /** Result of {@linkcode leaseEndMs} for the latest answer of a majority. */
+  majorityEndMs: number;
+  /** When the latest answered heartbeat of the present mount was sent. Absent without one, and unless {@linkcode isRenewedByWrites}. */
+  heartbeatSentMs?: number;
+}
+
+/**
+ * Returns when a workload must have ended, given the renewals of all its leased volumes; infinity without any. The watchdog
+ * (`runtime/container/fence.ts`) computes the same.
+ */
+export function workloadEndMs(volumes: readonly Renewals[], leaseMs: number): number {
+  return Math.min(
+    ...volumes.map(({ majorityEndMs, heartbeatSentMs = -Infinity }) =>
+      Math.max(majorityEndMs, heartbeatSentMs + leaseMs)
+    ),
+  );
 }
 
 /** Returns a voter's answer to a renewal: a version string ("stamp") for each leased register of `holder` that has no pending change. */
