@@ -169,6 +169,12 @@ export class FileSystem {
     return reads + writes;
   }
 
+  /** Returns the number of sectors that the loop device has written. */
+  async writtenSectors(): Promise<number> {
+    const stat = await readIfThere(`/sys/block/${this.#loopName()}/stat`);
+    return Number(stat.trim().split(/\s+/)[6] ?? 0);
+  }
+
   /** Flushes the file system's dirty pages. */
   sync(signal: AbortSignal): Promise<void> {
     return run(["sync", "--file-system", "--", this.#root], { signal });

@@ -237,10 +237,11 @@ export class HolderStack implements Holder {
 
   async #observe(stallMs: number): Promise<HolderState> {
     if (!this.#front.daemon.wasStarted && !this.#fileSystem.isMounted) return { kind: "unmounted" };
-    const [back, front, isBusy] = await allDone([
+    const [back, front, isBusy, written] = await allDone([
       this.#backs.current(),
       this.#front.daemon.process(),
       this.#fileSystem.isBusy(),
+      this.#fileSystem.writtenSectors(),
     ]);
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
     const state = await this.#backs.check(back, { stallMs, isBusy });
@@ -249,7 +250,10 @@ export class HolderStack implements Holder {
     if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy && isDue) void this.#checkpoint(back);
-    return state;
+    // On a saturated link, a probe waits behind the data. Each completed write was answered by all peers.
+    const isOnlySlow = state.kind === "serving" && !isHealthy &&
+      await this.#fileSystem.writtenSectors() > written;
+    return isOnlySlow ? { ...state, stalled: [] } : state;
   }
 
   /** Writes the next stamp. Starts the peers' new bitmaps before the flush, so that they are valid even if a peer loses power. Never throws. */

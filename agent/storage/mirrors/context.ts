@@ -1,3 +1,4 @@
+import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -24,6 +25,8 @@ export interface MirrorContext {
   >;
   /** Moves a workload with its group to another node. */
   moveAway: (id: string) => Promise<void>;
+  /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */
+  evacuate: (from: string, isWanted: (request: VmSpawnRequest) => boolean) => void;
   /** Ends the agent at once, without using a disk, so that the other nodes take this one for failed. */
   crash: () => void;
   /** Emits a message to `hypercore events`. */

@@ -1,16 +1,19 @@
 import { type Client, Code, ConnectError } from "@connectrpc/connect";
 import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { SingleFlight } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { Peer } from "../../../runtime/mirror/contract.ts";
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { BRIEF_PROBES, measureLoss, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { brokenConstraint, parseConstraints } from "../../cluster/state/constraints.ts";
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
+import { isLossy } from "./core/verdict.ts";
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
@@ -18,13 +21,14 @@ const MAX_REASONS = 3;
 export interface CopyNodesOptions {
   core: Pick<ClusterCore, "nodes">;
   membership: Pick<SerfMember, "locate">;
-  network: Pick<PeerNetwork, "client">;
+  network: Pick<PeerNetwork, "client" | "peer">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
 }
 
 /** Chooses the nodes for mirrors, and calls them. */
 export class CopyNodes {
   readonly #options: CopyNodesOptions;
+  readonly #linkChecks = new SingleFlight<number, never>();
 
   constructor(options: CopyNodesOptions) {
     this.#options = options;
@@ -36,6 +40,27 @@ export class CopyNodes {
 
   isLive(nodeId: string): boolean {
     return this.#live().some(({ id }) => id === nodeId);
+  }
+
+  /** Probes a node's machine; see {@linkcode measureLoss}. */
+  async loss(nodeId: string, options: ProbeSeries & { signal: AbortSignal }): Promise<number> {
+    const address = this.#options.membership.locate(nodeId);
+    return address === undefined ? 1 : await measureLoss(address, options);
+  }
+
+  /** Reports whether a node's agent answers a call before `signal` aborts. */
+  isResponsive(nodeId: string, signal: AbortSignal): Promise<boolean> {
+    return this.#options.network.peer(nodeId).checkNodes({}, { signal }).then(() => true, () => false);
+  }
+
+  /** Throws `unavailable` if the link to a node loses too many packets for a mirror. */
+  async requireGoodLink(nodeId: string, signal: AbortSignal): Promise<void> {
+    const loss = await this.#linkChecks.join(
+      nodeId,
+      ({ signal }) => this.loss(nodeId, { ...BRIEF_PROBES, signal }),
+      { signal },
+    );
+    if (isLossy({ loss })) throw new RuntimeError("unavailable", "the link to it loses packets");
   }
 
   client(nodeId: string): Client<typeof CopyService> {

@@ -7,18 +7,25 @@ import { encodeStamp } from "../../../runtime/mirror/stamp.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
-import type { Register } from "../volumes/core/register.ts";
+import { compareValues, type Register } from "../volumes/core/register.ts";
 import { isRegister, plain } from "../volumes/volume_records.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { missingFile } from "./copy_files.ts";
 import { hasDiverged } from "./core/lineage.ts";
 import { admits } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
+import type { Takeovers } from "./takeovers.ts";
+import type { Witness } from "./witness.ts";
 
 /** Returns the service for the other nodes that have copies. Exports listen on the IP address that `host` returns. */
 export function copyService(
   { registers, files, manager }: MirrorContext,
-  { held, host }: { held: HeldVolumes; host: () => string },
+  { held, takeovers, witness, host }: {
+    held: HeldVolumes;
+    takeovers: Takeovers;
+    witness: Witness;
+    host: () => string;
+  },
 ): ServiceImpl<typeof CopyService> {
   /** Persists the caller's register value, which fences off earlier holders, also after a restart. Returns the latest known value. */
   const learn = async (copy: CopyReference | undefined): Promise<Register> => {
@@ -84,6 +91,21 @@ export function copyService(
     }),
     async write({ copy, ...request }, call) {
       await withMirror(copy, call, (mirror) => mirror.write(request));
+      return {};
+    },
+    async judge({ register }, call) {
+      // Not stored, because a node with a full disk must still answer.
+      const given = register && plain(register);
+      if (!isRegister(given)) {
+        throw new RuntimeError("invalid", "Cannot judge a volume: its register is malformed");
+      }
+      const known = registers.records.get(given.id) ?? given;
+      const value = compareValues(known, given) >= 0 ? known : given;
+      if (value.holder !== callerOf(call).nodeId) throw outdated(value);
+      return { verdict: await witness.judge(value) };
+    },
+    relieve({ holder }, call) {
+      takeovers.relieve({ holder, witness: callerOf(call).nodeId });
       return {};
     },
     async prepare({ names }, call) {

@@ -2,7 +2,7 @@
  * Mirrored volumes: synchronous primary-backup replication of disk images. This folder decides which nodes have copies, which are in
  * sync, and which one takes over; the data path is runtime/mirror. core/ has the rules. held_volume.ts supervises a volume on its
  * primary (the holder), and copy_service.ts answers its calls on the mirrors. settings.ts applies what workloads and operators ask
- * for, and takeovers.ts changes the primary.
+ * for, and takeovers.ts changes the primary. witness.ts judges whether a primary or its mirror is at fault.
  */
 
 import type { Registry } from "prom-client";
@@ -32,6 +32,7 @@ import { clusterMirrors, localMirrors } from "./mirror_service.ts";
 import { DEFAULT_KEY, SettingsManager } from "./settings.ts";
 import { Takeovers } from "./takeovers.ts";
 import { VolumeGroups } from "./volume_groups.ts";
+import { Witness } from "./witness.ts";
 
 /** Finds the copies on this node's disk. */
 export function openCopyFiles(
@@ -70,12 +71,13 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
   const context = contextOf(options, closing.signal);
   const held = new HeldVolumes(context);
   const settings = new SettingsManager(context, { held, records });
+  const takeovers = new Takeovers(context, held);
   const local = localMirrors(settings, held);
   volumes.copies.mirrors = mirroredVolumes(context, { held, settings });
   registerMetrics(registry, held);
   let upkeep: Promise<void> | undefined;
   return {
-    takeovers: new Takeovers(context, held),
+    takeovers,
     clientApis: [clientApi(MirrorService, {
       methods: clusterMirrors(local, { ...context, network }),
       access: {
@@ -97,13 +99,19 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
       peerApi(CopyService, {
         methods: copyService(context, {
           held,
+          takeovers,
+          witness: new Witness(context, takeovers),
           host: () =>
             mirrorHost({
               bound: config.cluster.bind.host,
               announced: options.cluster.membership.self.address.host,
             }, Deno.networkInterfaces()),
         }),
-        recorded: { prepare: { fields: ["names"] }, release: { fields: ["names"] } },
+        recorded: {
+          prepare: { fields: ["names"] },
+          release: { fields: ["names"] },
+          relieve: { fields: ["holder"] },
+        },
       }),
     ],
     recordKinds: { [DEFAULT_KEY]: ({ value }) => ({ detail: `new volumes get ${value[0]} copies` }) },
@@ -140,6 +148,14 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
     manager,
     moveAway: async (id) => void await Array.fromAsync(move(id, signal)),
+    evacuate(from, isWanted) {
+      const ids = core.list()
+        .filter(({ nodeId, workload: { sourceRequest } }) =>
+          nodeId === from && sourceRequest && isWanted(sourceRequest)
+        )
+        .map(({ workload }) => workload.id);
+      options.cluster.driver.input((nowMs) => core.evacuate(nowMs, { ids, from }));
+    },
     crash: options.crash,
     note(text) {
       log.info("mirrors", { note: text });

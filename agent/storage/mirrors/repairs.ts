@@ -178,6 +178,10 @@ export class Repairs {
   async #catchUp(copy: MirrorCopy): Promise<void> {
     const mount = this.#mount;
     using scope = mount.whileOpen();
+    // Each return of such a mirror would stall the writes again. A move may be the way off a bad machine.
+    if (copy.nodeId !== this.#placementView().movePeer) {
+      await this.#context.nodes.requireGoodLink(copy.nodeId, scope.signal);
+    }
     // The data path may still have the copy, after a change of the register that was interrupted.
     await mount.dropFailedMirrors();
     try {

@@ -2,6 +2,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import { EVACUATION_MS } from "../../cluster/state/core/evacuations.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -9,6 +10,7 @@ import { noMajority } from "../volumes/registers.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { isOutdated } from "./core/lineage.ts";
 import { promote } from "./core/steps.ts";
+import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
 /** The mirrored volumes of a move to this node. */
@@ -22,6 +24,8 @@ export interface Switch {
 export class Takeovers {
   readonly #context: MirrorContext;
   readonly #held: HeldVolumes;
+  /** Monotonic times until which volumes may be taken from reachable nodes, by node id, in milliseconds. */
+  readonly #blamedUntilMs = new Map<string, number>();
 
   constructor(context: MirrorContext, held: HeldVolumes) {
     this.#context = context;
@@ -37,7 +41,7 @@ export class Takeovers {
     const known = groups.ofWorkload(requestedVolumes(request), request.replica);
     if (!known.some(isMirrored)) return;
     const lost = (await this.#read(known)).filter(({ holder }) => holder !== nodeId);
-    const kept = lost.find(({ holder }) => nodes.isLive(holder));
+    const kept = lost.find(({ holder }) => nodes.isLive(holder) && !this.#isBlamed(holder));
     if (kept !== undefined) {
       throw refusal(kept.name, {
         action: "take over",
@@ -45,6 +49,19 @@ export class Takeovers {
       });
     }
     await this.take(lost);
+  }
+
+  /** Begins to take over the workloads of a holder that a witness of their volumes blames, as far as this node has copies in sync. */
+  relieve({ holder, witness }: { holder: string; witness: string }): void {
+    const { groups, registers, evacuate, nodeId } = this.#context;
+    const canTake = (value: Register) =>
+      value.holder === holder && isInSyncOn(value, nodeId) && witnessesOf(value).includes(witness);
+    if (holder === nodeId || !registers.records.registers().some(canTake)) return;
+    this.#blamedUntilMs.set(holder, performance.now() + EVACUATION_MS);
+    evacuate(
+      holder,
+      (request) => groups.ofWorkload(requestedVolumes(request), request.replica).some(canTake),
+    );
   }
 
   /** Resolves once this node has copies in sync, and the holder has flushed the volumes. */
@@ -112,6 +129,10 @@ export class Takeovers {
       if (registers.records.get(id)?.holder !== nodeId) throw lacking(name);
     }
     await allDone(values.map(({ name }) => this.#held.require(name).open()));
+  }
+
+  #isBlamed(holder: string): boolean {
+    return performance.now() < (this.#blamedUntilMs.get(holder) ?? 0);
   }
 
   #read(known: readonly Register[]): Promise<Register[]> {

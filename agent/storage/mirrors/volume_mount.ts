@@ -18,10 +18,12 @@ import {
   unmount,
 } from "./core/protocol.ts";
 import { amend, isPrimary, type Primary } from "./core/steps.ts";
+import { Suspicion, witnessesOf } from "./core/verdict.ts";
 import { askAge } from "./mirror_ages.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
+import { askWitnesses } from "./witness.ts";
 
-/** Time without an answer after which a mirror is dropped, milliseconds. */
+/** Time without an answer after which a mirror counts as failed, milliseconds. */
 const STALL_MS = 2_500;
 /** Timeout of a mirror's resync before a mount that follows a crash, milliseconds. A slower mirror catches up after the mount. */
 const EQUALIZE_MS = 5_000;
@@ -44,6 +46,8 @@ export class VolumeMount {
   #isUninterrupted = false;
   /** Ends the fetch of a mirror's data, for which an unmount would otherwise wait. */
   #fetching: AbortController | undefined;
+  /** Set while the last mirrors in sync do not answer. */
+  #suspicion: Suspicion | undefined;
 
   constructor(context: MirrorContext, value: Register) {
     this.#context = context;
@@ -164,21 +168,18 @@ export class VolumeMount {
 
   /**
    * Checks the data path, and continues without the mirrors that have failed. Returns the state that it has found; undefined if the
-   * volume is not open. Throws if writes still wait.
+   * volume is not open. Throws if writes still wait, unless a witness has said that they should.
    */
-  dropFailedMirrors(): Promise<HolderState | undefined> {
-    return this.#turn.runExclusive(async () => {
-      if (!this.isOpen) return undefined;
-      const state = await this.copy.holder.check(STALL_MS);
-      if (state.kind !== "serving" && state.kind !== "no-back-end") return state;
-      const revoked = copiesOf(this.value).filter(({ nodeId }) => this.#context.nodes.isRevoked(nodeId));
-      const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
-      const kept = mirrorsToKeep(this.value, { served: state.peers, failed });
-      if (kept !== undefined || state.kind === "no-back-end" || this.#isUnfinished) {
-        await this.#run(shrinkInSync(this.primary, kept ?? state.peers));
-      }
-      return state;
-    });
+  async dropFailedMirrors(): Promise<HolderState | undefined> {
+    const { state, suspected } = await this.#turn.runExclusive(() => this.#checkMirrors());
+    // Without the lock, for which an unmount would wait.
+    if (suspected !== undefined && await this.#mayDropLastMirrors({ hasFailed: false })) {
+      await this.#turn.runExclusive(async () => {
+        if (!this.isOpen || this.value.epoch !== suspected.epoch) return;
+        await this.#run(shrinkInSync(this.primary, []), { isCleared: true });
+      });
+    }
+    return state;
   }
 
   /** Retries the writes that are blocked because this node's disk was full. */
@@ -205,6 +206,49 @@ export class VolumeMount {
         mirrorsInSync(value).map((each) => this.peer(each)),
       );
     });
+  }
+
+  /** Drops the mirrors that have failed, unless no other is in sync. Then it returns the register's value as `suspected`. */
+  async #checkMirrors(): Promise<{ state?: HolderState; suspected?: Register }> {
+    if (!this.isOpen) return {};
+    const state = await this.copy.holder.check(STALL_MS);
+    if (state.kind !== "serving" && state.kind !== "no-back-end") return { state };
+    const revoked = copiesOf(this.value).filter(({ nodeId }) => this.#context.nodes.isRevoked(nodeId));
+    const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
+    const kept = mirrorsToKeep(this.value, { served: state.peers, failed });
+    const needsBackEnd = state.kind === "no-back-end" || this.#isUnfinished;
+    const isLast = kept?.length === 0 && this.#needsVerdict;
+    if (isLast && !needsBackEnd) return { state, suspected: this.value };
+    // An unfinished procedure may have closed the exports, so their silence says nothing about the last mirrors.
+    if (kept !== undefined || needsBackEnd) {
+      await this.#run(shrinkInSync(this.primary, isLast ? state.peers : kept ?? state.peers));
+    }
+    this.#suspicion = undefined;
+    return { state };
+  }
+
+  /** Whether a mirror could take over, so that this node must not drop them all by itself. */
+  get #needsVerdict(): boolean {
+    return witnessesOf(this.value).length > 0 &&
+      mirrorsInSync(this.value).some(({ nodeId }) => !this.#context.nodes.isRevoked(nodeId));
+  }
+
+  /** Asks the witnesses. Throws `unavailable` if none answers. */
+  async #mayDropLastMirrors({ hasFailed }: { hasFailed: boolean }): Promise<boolean> {
+    const suspicion = this.#suspicion ??= new Suspicion();
+    const verdict = await askWitnesses(this.#context, this.value);
+    if (verdict === undefined) {
+      throw this.#unavailable("its mirror does not answer, and no majority is reachable");
+    }
+    this.#context.log.info("the last mirror of a volume does not answer", { volume: this.name, verdict });
+    return suspicion.allowsDrop(verdict, { nowMs: performance.now(), hasFailed });
+  }
+
+  /** Throws `unavailable` if an update would drop the last mirrors, and the witnesses do not allow that. */
+  async #requireCleared(update: Update): Promise<void> {
+    if (!this.#needsVerdict || mirrorsInSync(update(this.value) ?? this.value).length > 0) return;
+    if (await this.#mayDropLastMirrors({ hasFailed: true })) return;
+    throw this.#unavailable("its mirror does not answer, and this node's own network may be the cause");
   }
 
   async #mount(): Promise<void> {
@@ -235,9 +279,11 @@ export class VolumeMount {
     return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
   }
 
-  async #run<T>(procedure: Procedure<T>): Promise<T> {
+  /** `isCleared` means that the witnesses have allowed to drop the last mirrors. */
+  async #run<T>(procedure: Procedure<T>, { isCleared = false } = {}): Promise<T> {
     let step = procedure.next();
     while (!step.done) {
+      if (step.value.kind === "change" && !isCleared) await this.#requireCleared(step.value.update);
       const result = await this.#perform(step.value).catch((error) => {
         if (!(error instanceof PeerError)) throw error;
         this.#context.log.warn("a mirror has failed", { volume: this.name, reason: reasonOf(error) });
@@ -246,6 +292,7 @@ export class VolumeMount {
       step = procedure.next(result ?? {});
     }
     this.#isUnfinished = false;
+    this.#suspicion = undefined;
     return step.value;
   }
 

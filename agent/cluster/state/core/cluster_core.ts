@@ -173,6 +173,11 @@ export class ClusterCore {
     });
   }
 
+  /** Reschedules mirrored workloads of the node `from`, which may still be reachable. */
+  evacuate(nowMs: number, { ids, from }: { ids: readonly string[]; from: string }): ClusterEffect[] {
+    return this.#input(nowMs, () => ids.forEach((id) => this.#failover.evacuate(id, from)));
+  }
+
   /** Handles the result of the effect `ask-witness`. */
   witnessed(nowMs: number, question: WitnessQuestion, unreachable: readonly string[]): ClusterEffect[] {
     return this.#input(nowMs, () => this.#failover.witnesses.answered(question, unreachable));

@@ -6,6 +6,7 @@ import {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
+import { Evacuations } from "./evacuations.ts";
 import { hasEnded, type Instance } from "./instances.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
@@ -28,6 +29,7 @@ export class Failover implements RescheduleView {
   /** With `majority`, this node reschedules workloads only while more than half of the known members are reachable. */
   readonly #quorum: "none" | "majority";
   readonly #rescheduler: Rescheduler;
+  readonly #evacuations: Evacuations;
   readonly witnesses: Witnesses;
   #isRankingStale = false;
   #replanMs = 0;
@@ -41,6 +43,7 @@ export class Failover implements RescheduleView {
   constructor(context: CoreContext, quorum: "none" | "majority") {
     this.#context = context;
     this.#quorum = quorum;
+    this.#evacuations = new Evacuations(context);
     const { selfId, random } = context;
     this.witnesses = new Witnesses(random);
     this.#rescheduler = new Rescheduler({ selfId, random, view: this });
@@ -102,7 +105,25 @@ export class Failover implements RescheduleView {
     this.#rescheduler.nudge(this.#context.nowMs);
   }
 
+  /** Reschedules a mirrored workload of the node `from` whether or not that has failed, if it would fail over. */
+  evacuate(id: string, from: string): void {
+    const instance = this.#context.instances.instanceOf(id, from);
+    if (!instance?.state.mirrored || !this.#decide(instance.state).failsOver) return;
+    const request = this.#requestOf(id, instance), { generation, createdAtMs, restarts } = instance.state;
+    if (request === undefined || this.#context.ranking(instance.state).size === 0) return;
+    this.#evacuations.add({
+      kind: "reschedule",
+      id,
+      generation: generation + 1n,
+      from,
+      request,
+      createdAtMs,
+      restarts,
+    });
+  }
+
   rescheduled(id: string, result: { generation: bigint; ok: boolean }): void {
+    this.#evacuations.done(id, result);
     this.#rescheduler.done(id, { ...result, nowMs: this.#context.nowMs });
   }
 
@@ -121,6 +142,7 @@ export class Failover implements RescheduleView {
         );
       }
     }
+    this.#evacuations.tick();
     const others = () => this.#context.liveNodes().filter((id) => id !== this.#context.selfId);
     for (const question of this.witnesses.due(nowMs, others)) {
       this.#context.emit({ kind: "ask-witness", ...question });
@@ -133,7 +155,13 @@ export class Failover implements RescheduleView {
 
   nextMs(): number {
     const replanMs = this.#isRankingStale ? this.#replanMs : Infinity;
-    return Math.min(replanMs, this.#requestSweepMs, this.#pairSweepMs, this.#rescheduler.nextMs());
+    return Math.min(
+      replanMs,
+      this.#requestSweepMs,
+      this.#pairSweepMs,
+      this.#rescheduler.nextMs(),
+      this.#evacuations.nextMs(),
+    );
   }
 
   // ---- Interface for the rescheduler.
@@ -235,8 +263,7 @@ export class Failover implements RescheduleView {
   }
 
   /** Returns the complete request of a lost workload, with its host name and the digest of its image; undefined if this node has none. */
-  #requestOf(id: string): VmSpawnRequest | undefined {
-    const best = this.#best(id);
+  #requestOf(id: string, best = this.#best(id)): VmSpawnRequest | undefined {
     if (best === undefined) return undefined;
     const { instances, requests } = this.#context;
     const { replica, hostname, imageDigest = "" } = best.state.sourceRequest ?? {};

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/mirror.proto.
  */
 export const file_hypercore_v1_mirror: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiRAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEIiIKEVNldFZvbHVtZVJlc3BvbnNlEg0KBW5hbWVzGAEgAygJIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSIoChBQcm9iZUNvcHlSZXF1ZXN0EhQKDG5lZWRlZF9ieXRlcxgBIAEoASIkChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJIogBCg9PcGVuQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgBEhQKDGlzX2NvbnRpbnVlZBgEIAEoCBITCgtoYXNfdHJhaWxlchgFIAEoCCIgChBPcGVuQ29weVJlc3BvbnNlEgwKBHBvcnQYASABKA0iXwoUQ29weUNoZWNrc3Vtc1JlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNIioKFUNvcHlDaGVja3N1bXNSZXNwb25zZRIRCgljaGVja3N1bXMYASABKAwiUgoTSW5zcGVjdENvcHlSZXNwb25zZRINCgVzdGFtcBgBIAEoCRIYChBpc191bmludGVycnVwdGVkGAIgASgIEhIKCnNpemVfYnl0ZXMYAyABKAEiWQoPUmVhZENvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNIiAKEFJlYWRDb3B5UmVzcG9uc2USDAoEZGF0YRgBIAEoDCJoChBXcml0ZUNvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNEgwKBGRhdGEYBCABKAwiHgoNU3dpdGNoUmVxdWVzdBINCgVuYW1lcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMyhgUKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEkkKB0luc3BlY3QSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRohLmh5cGVyY29yZS52MS5JbnNwZWN0Q29weVJlc3BvbnNlEkUKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRDb3B5UmVzcG9uc2USPwoFV3JpdGUSHi5oeXBlcmNvcmUudjEuV3JpdGVDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdQcmVwYXJlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUmVsZWFzZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lYgZwcm90bzM", [file_hypercore_v1_register]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiRAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEIiIKEVNldFZvbHVtZVJlc3BvbnNlEg0KBW5hbWVzGAEgAygJIiQKFENvbXBhcmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkiowEKFUNvbXBhcmVWb2x1bWVSZXNwb25zZRJSChBkaWZmZXJpbmdfYmxvY2tzGAEgAygLMjguaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZS5EaWZmZXJpbmdCbG9ja3NFbnRyeRo2ChREaWZmZXJpbmdCbG9ja3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIhkKF0dldERlZmF1bHRDb3BpZXNSZXF1ZXN0Ih8KDURlZmF1bHRDb3BpZXMSDgoGY29waWVzGAEgASgNIkoKDUNvcHlSZWZlcmVuY2USLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZRIKCgJpZBgCIAEoCSIKCghDb3B5RG9uZSI9CgxKdWRnZVJlcXVlc3QSLQoIcmVnaXN0ZXIYASABKAsyGy5oeXBlcmNvcmUudjEuUmVnaXN0ZXJWYWx1ZSIgCg1KdWRnZVJlc3BvbnNlEg8KB3ZlcmRpY3QYASABKAkiIAoOUmVsaWV2ZVJlcXVlc3QSDgoGaG9sZGVyGAEgASgJIigKEFByb2JlQ29weVJlcXVlc3QSFAoMbmVlZGVkX2J5dGVzGAEgASgBIiQKEVByb2JlQ29weVJlc3BvbnNlEg8KB3JlZnVzYWwYASABKAkiiAEKD09wZW5Db3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAESFAoMaXNfY29udGludWVkGAQgASgIEhMKC2hhc190cmFpbGVyGAUgASgIIiAKEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDSJfChRDb3B5Q2hlY2tzdW1zUmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USDQoFZmlyc3QYAiABKA0SDQoFY291bnQYAyABKA0iKgoVQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEhEKCWNoZWNrc3VtcxgBIAEoDCJSChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoASJZCg9SZWFkQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0iIAoQUmVhZENvcHlSZXNwb25zZRIMCgRkYXRhGAEgASgMImgKEFdyaXRlQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0SDAoEZGF0YRgEIAEoDCIeCg1Td2l0Y2hSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJMsUCCg1NaXJyb3JTZXJ2aWNlEkYKA1NldBIeLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNldFZvbHVtZVJlc3BvbnNlElIKB0NvbXBhcmUSIi5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlc3BvbnNlElAKCkdldERlZmF1bHQSJS5oeXBlcmNvcmUudjEuR2V0RGVmYXVsdENvcGllc1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllcxJGCgpTZXREZWZhdWx0EhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllczKJBgoLQ29weVNlcnZpY2USSAoFUHJvYmUSHi5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVxdWVzdBofLmh5cGVyY29yZS52MS5Qcm9iZUNvcHlSZXNwb25zZRI9CgZDcmVhdGUSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJFCgRPcGVuEh0uaHlwZXJjb3JlLnYxLk9wZW5Db3B5UmVxdWVzdBoeLmh5cGVyY29yZS52MS5PcGVuQ29weVJlc3BvbnNlElQKCUNoZWNrc3VtcxIiLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVxdWVzdBojLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVzcG9uc2USSQoHSW5zcGVjdBIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlGiEuaHlwZXJjb3JlLnYxLkluc3BlY3RDb3B5UmVzcG9uc2USRQoEUmVhZBIdLmh5cGVyY29yZS52MS5SZWFkQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXNwb25zZRI/CgVXcml0ZRIeLmh5cGVyY29yZS52MS5Xcml0ZUNvcHlSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1ByZXBhcmUSGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdSZWxlYXNlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSQAoFSnVkZ2USGi5oeXBlcmNvcmUudjEuSnVkZ2VSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkp1ZGdlUmVzcG9uc2USPwoHUmVsaWV2ZRIcLmh5cGVyY29yZS52MS5SZWxpZXZlUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZWIGcHJvdG8z", [file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.SetVolumeRequest
@@ -170,6 +170,63 @@ export const CopyDoneSchema: GenMessage<CopyDone> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_mirror, 7);
 
 /**
+ * @generated from message hypercore.v1.JudgeRequest
+ */
+export type JudgeRequest = Message<"hypercore.v1.JudgeRequest"> & {
+  /**
+   * A chosen value in which the caller is the holder.
+   *
+   * @generated from field: hypercore.v1.RegisterValue register = 1;
+   */
+  register?: RegisterValue | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.JudgeRequest.
+ * Use `create(JudgeRequestSchema)` to create a new message.
+ */
+export const JudgeRequestSchema: GenMessage<JudgeRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 8);
+
+/**
+ * @generated from message hypercore.v1.JudgeResponse
+ */
+export type JudgeResponse = Message<"hypercore.v1.JudgeResponse"> & {
+  /**
+   * "mirror", "neither", "holder" or "unsure"; see agent/storage/mirrors/core/verdict.ts.
+   *
+   * @generated from field: string verdict = 1;
+   */
+  verdict: string;
+};
+
+/**
+ * Describes the message hypercore.v1.JudgeResponse.
+ * Use `create(JudgeResponseSchema)` to create a new message.
+ */
+export const JudgeResponseSchema: GenMessage<JudgeResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 9);
+
+/**
+ * @generated from message hypercore.v1.RelieveRequest
+ */
+export type RelieveRequest = Message<"hypercore.v1.RelieveRequest"> & {
+  /**
+   * Id of the node.
+   *
+   * @generated from field: string holder = 1;
+   */
+  holder: string;
+};
+
+/**
+ * Describes the message hypercore.v1.RelieveRequest.
+ * Use `create(RelieveRequestSchema)` to create a new message.
+ */
+export const RelieveRequestSchema: GenMessage<RelieveRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 10);
+
+/**
  * @generated from message hypercore.v1.ProbeCopyRequest
  */
 export type ProbeCopyRequest = Message<"hypercore.v1.ProbeCopyRequest"> & {
@@ -184,7 +241,7 @@ export type ProbeCopyRequest = Message<"hypercore.v1.ProbeCopyRequest"> & {
  * Use `create(ProbeCopyRequestSchema)` to create a new message.
  */
 export const ProbeCopyRequestSchema: GenMessage<ProbeCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 8);
+  messageDesc(file_hypercore_v1_mirror, 11);
 
 /**
  * @generated from message hypercore.v1.ProbeCopyResponse
@@ -203,7 +260,7 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
  * Use `create(ProbeCopyResponseSchema)` to create a new message.
  */
 export const ProbeCopyResponseSchema: GenMessage<ProbeCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 9);
+  messageDesc(file_hypercore_v1_mirror, 12);
 
 /**
  * @generated from message hypercore.v1.OpenCopyRequest
@@ -240,7 +297,7 @@ export type OpenCopyRequest = Message<"hypercore.v1.OpenCopyRequest"> & {
  * Use `create(OpenCopyRequestSchema)` to create a new message.
  */
 export const OpenCopyRequestSchema: GenMessage<OpenCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 10);
+  messageDesc(file_hypercore_v1_mirror, 13);
 
 /**
  * @generated from message hypercore.v1.OpenCopyResponse
@@ -257,7 +314,7 @@ export type OpenCopyResponse = Message<"hypercore.v1.OpenCopyResponse"> & {
  * Use `create(OpenCopyResponseSchema)` to create a new message.
  */
 export const OpenCopyResponseSchema: GenMessage<OpenCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 11);
+  messageDesc(file_hypercore_v1_mirror, 14);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsRequest
@@ -284,7 +341,7 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
  * Use `create(CopyChecksumsRequestSchema)` to create a new message.
  */
 export const CopyChecksumsRequestSchema: GenMessage<CopyChecksumsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 12);
+  messageDesc(file_hypercore_v1_mirror, 15);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsResponse
@@ -301,7 +358,7 @@ export type CopyChecksumsResponse = Message<"hypercore.v1.CopyChecksumsResponse"
  * Use `create(CopyChecksumsResponseSchema)` to create a new message.
  */
 export const CopyChecksumsResponseSchema: GenMessage<CopyChecksumsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 13);
+  messageDesc(file_hypercore_v1_mirror, 16);
 
 /**
  * @generated from message hypercore.v1.InspectCopyResponse
@@ -330,7 +387,7 @@ export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & 
  * Use `create(InspectCopyResponseSchema)` to create a new message.
  */
 export const InspectCopyResponseSchema: GenMessage<InspectCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 14);
+  messageDesc(file_hypercore_v1_mirror, 17);
 
 /**
  * @generated from message hypercore.v1.ReadCopyRequest
@@ -357,7 +414,7 @@ export type ReadCopyRequest = Message<"hypercore.v1.ReadCopyRequest"> & {
  * Use `create(ReadCopyRequestSchema)` to create a new message.
  */
 export const ReadCopyRequestSchema: GenMessage<ReadCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 15);
+  messageDesc(file_hypercore_v1_mirror, 18);
 
 /**
  * @generated from message hypercore.v1.ReadCopyResponse
@@ -374,7 +431,7 @@ export type ReadCopyResponse = Message<"hypercore.v1.ReadCopyResponse"> & {
  * Use `create(ReadCopyResponseSchema)` to create a new message.
  */
 export const ReadCopyResponseSchema: GenMessage<ReadCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 16);
+  messageDesc(file_hypercore_v1_mirror, 19);
 
 /**
  * @generated from message hypercore.v1.WriteCopyRequest
@@ -406,7 +463,7 @@ export type WriteCopyRequest = Message<"hypercore.v1.WriteCopyRequest"> & {
  * Use `create(WriteCopyRequestSchema)` to create a new message.
  */
 export const WriteCopyRequestSchema: GenMessage<WriteCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 17);
+  messageDesc(file_hypercore_v1_mirror, 20);
 
 /**
  * @generated from message hypercore.v1.SwitchRequest
@@ -423,7 +480,7 @@ export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
  * Use `create(SwitchRequestSchema)` to create a new message.
  */
 export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 18);
+  messageDesc(file_hypercore_v1_mirror, 21);
 
 /**
  * Settings of mirrored volumes. Implemented in agent/storage/mirrors/mirror_service.ts.
@@ -555,6 +612,26 @@ export const CopyService: GenService<{
   release: {
     methodKind: "unary";
     input: typeof SwitchRequestSchema;
+    output: typeof CopyDoneSchema;
+  },
+  /**
+   * From the holder, before it drops its last mirrors: asks whose fault their silence is. Version 0.1.0 has neither Judge nor Relieve.
+   *
+   * @generated from rpc hypercore.v1.CopyService.Judge
+   */
+  judge: {
+    methodKind: "unary";
+    input: typeof JudgeRequestSchema;
+    output: typeof JudgeResponseSchema;
+  },
+  /**
+   * From a witness that blames a holder: the callee takes over the volumes of which it has copies in sync.
+   *
+   * @generated from rpc hypercore.v1.CopyService.Relieve
+   */
+  relieve: {
+    methodKind: "unary";
+    input: typeof RelieveRequestSchema;
     output: typeof CopyDoneSchema;
   },
 }> = /*@__PURE__*/

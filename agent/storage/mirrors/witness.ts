@@ -1,0 +1,125 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import { AbortScope, SingleFlight } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { BRIEF_PROBES, LONG_PROBES, type ProbeSeries } from "../../cluster/state/machine_probe.ts";
+import { mirrorsInSync } from "../volumes/core/mirroring.ts";
+import type { Register } from "../volumes/core/register.ts";
+import type { MirrorContext } from "./context.ts";
+import {
+  type Evidence,
+  isWell,
+  judge,
+  judgeBriefly,
+  KEEP_VERDICT_MS,
+  type Verdict,
+  VERDICTS,
+  witnessesOf,
+} from "./core/verdict.ts";
+import type { Takeovers } from "./takeovers.ts";
+
+/** Timeout of a witness's verdict, milliseconds. */
+const VERDICT_MS = 8_000;
+
+/** Asks all witnesses of a volume that this node holds. Returns the first verdict other than `unsure`; undefined if none answers. */
+export async function askWitnesses(
+  { nodes, signal, log }: MirrorContext,
+  register: Register,
+): Promise<Verdict | undefined> {
+  using scope = new AbortScope([signal], { timeoutMs: VERDICT_MS, ignoresStalls: true });
+  const decided = new AbortController();
+  using calls = new AbortScope([scope.signal, decided.signal]);
+  let result: Verdict | undefined;
+  await Promise.all(
+    witnessesOf(register).map(async (nodeId) => {
+      const verdict = await nodes.client(nodeId).judge({ register }, { signal: calls.signal }).then(
+        ({ verdict }) => VERDICTS.find((each) => each === verdict),
+        (error): Verdict | undefined => {
+          // Version 0.1.0 can neither judge nor take over from a reachable holder.
+          if (ConnectError.from(error.cause).code === Code.Unimplemented) return "neither";
+          log.debug("a witness does not answer", { nodeId, reason: reasonOf(error) });
+        },
+      );
+      if (verdict === undefined || decided.signal.aborted) return;
+      result = verdict;
+      if (verdict !== "unsure") decided.abort();
+    }),
+  );
+  return result;
+}
+
+/** Judges for other nodes whether they or their mirrors are at fault: the driver of `core/verdict.ts`. */
+export class Witness {
+  readonly #context: MirrorContext;
+  readonly #takeovers: Takeovers;
+  /** Volumes on the same nodes share a judgement. */
+  readonly #judgements = new SingleFlight<Verdict, never>();
+  /** Verdicts against holders, with the mirrors that were well and a monotonic expiry, by the same key. */
+  readonly #kept = new Map<string, { successors: string[]; untilMs: number }>();
+
+  constructor(context: MirrorContext, takeovers: Takeovers) {
+    this.#context = context;
+    this.#takeovers = takeovers;
+  }
+
+  /** Judges a volume's holder and its mirrors in sync. Tells the mirrors to take over even if the holder never gets the answer. */
+  async judge(value: Register): Promise<Verdict> {
+    const mirrors = mirrorsInSync(value), nodeIds = mirrors.map(({ nodeId }) => nodeId).sort();
+    if (nodeIds.join() === this.#context.nodeId && await this.#hasFailed(mirrors[0].id)) return "mirror";
+    const key = [value.holder, ...nodeIds].join();
+    return await this.#judgements.join(key, () => this.#judge(value, { key, nodeIds }), {});
+  }
+
+  async #judge(value: Register, { key, nodeIds }: { key: string; nodeIds: string[] }): Promise<Verdict> {
+    const { nodeId: selfId, nodes, note } = this.#context;
+    const others = nodeIds.filter((id) => id !== selfId), probed = [value.holder, ...others];
+    for (const [each, { successors, untilMs }] of this.#kept) {
+      if (performance.now() > untilMs || !successors.every((id) => nodes.isLive(id))) this.#kept.delete(each);
+    }
+    let successors = this.#kept.get(key)?.successors;
+    if (successors === undefined) {
+      const early = judgeBriefly(await this.#measure(probed, BRIEF_PROBES));
+      if (early !== undefined) return early;
+      const evidence = await this.#measure(probed, LONG_PROBES), verdict = judge(evidence);
+      if (verdict !== "holder") return verdict;
+      successors = nodeIds.filter((id) => id === selfId || isWell(evidence.mirrors[others.indexOf(id)]));
+      this.#kept.set(key, { successors, untilMs: performance.now() + KEEP_VERDICT_MS });
+      const percent = Math.round(100 * evidence.holder.loss);
+      note(
+        `node "${value.holderName}" has missed ${percent} % of the probes, so its mirrors are asked to take over`,
+      );
+    }
+    await Promise.all(successors.map((nodeId) => this.#tell(nodeId, value.holder)));
+    return "holder";
+  }
+
+  /** Probes the holder, which is the first of `nodeIds`, and the mirrors. Ends with the holder's probes, because writes are waiting. */
+  async #measure(nodeIds: string[], series: ProbeSeries): Promise<Evidence> {
+    const { nodes, signal } = this.#context;
+    const ended = new AbortController();
+    using scope = new AbortScope([signal, ended.signal]);
+    const [holder, ...mirrors] = await Promise.all(nodeIds.map(async (nodeId, index) => {
+      const isResponsive = nodes.isResponsive(nodeId, scope.signal);
+      const loss = await nodes.loss(nodeId, { ...series, signal: scope.signal });
+      if (index === 0) ended.abort();
+      return { loss, isResponsive: await isResponsive };
+    }));
+    signal.throwIfAborted();
+    return { holder, mirrors };
+  }
+
+  /** Reports whether this node knows that its own copy can confirm no write. */
+  async #hasFailed(copyId: string): Promise<boolean> {
+    const { files } = this.#context;
+    return files.isShutDown || !await files.has(copyId) ||
+      (await files.get(copyId).mirror.state()).kind === "failed";
+  }
+
+  /** A failed call is repeated when the holder asks again. */
+  async #tell(nodeId: string, holder: string): Promise<void> {
+    const { nodeId: selfId, nodes, signal, log } = this.#context;
+    if (nodeId === selfId) return this.#takeovers.relieve({ holder, witness: selfId });
+    await nodes.client(nodeId).relieve({ holder }, { signal, timeoutMs: VERDICT_MS }).catch((error) =>
+      log.warn("cannot ask a mirror to take over", { nodeId, reason: reasonOf(error) })
+    );
+  }
+}
