@@ -21,7 +21,7 @@ Deno.test("a mirror takes over from a reachable holder that a witness blames", a
   await shop.commit(holder, "1 before");
   const [register] = mirror.running.volumeRecords.registers(VOLUME);
   await assert.rejects(
-    mirror.running.cluster.network.client(CopyService, voter.identity.nodeId).judge({ register }),
+    mirror.running.network.client(CopyService, voter.identity.nodeId).judge({ register }),
     /the caller is not its primary/,
   );
 
