@@ -2,7 +2,7 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
-import { EVACUATION_MS } from "../../cluster/state/core/evacuations.ts";
+import { EVACUATION_MS } from "../../cluster/state/core/reschedule.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";

@@ -15,7 +15,6 @@ import {
   VERDICTS,
   witnessesOf,
 } from "./core/verdict.ts";
-import type { Takeovers } from "./takeovers.ts";
 
 /** Timeout of a witness's verdict, milliseconds. */
 const VERDICT_MS = 8_000;
@@ -47,16 +46,21 @@ export async function askWitnesses(
   return result;
 }
 
+/** This node as a mirror that takes over; implemented by `Takeovers`. */
+interface Successor {
+  relieve(verdict: { holder: string; witness: string }): void;
+}
+
 /** Judges for other nodes whether they or their mirrors are at fault: the driver of `core/verdict.ts`. */
 export class Witness {
   readonly #context: MirrorContext;
-  readonly #takeovers: Takeovers;
+  readonly #takeovers: Successor;
   /** Volumes on the same nodes share a judgement. */
   readonly #judgements = new SingleFlight<Verdict, never>();
   /** Verdicts against holders, with the mirrors that were well and a monotonic expiry, by the same key. */
   readonly #kept = new Map<string, { successors: string[]; untilMs: number }>();
 
-  constructor(context: MirrorContext, takeovers: Takeovers) {
+  constructor(context: MirrorContext, takeovers: Successor) {
     this.#context = context;
     this.#takeovers = takeovers;
   }

@@ -6,13 +6,12 @@ import {
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
-import { Evacuations } from "./evacuations.ts";
 import { hasEnded, type Instance } from "./instances.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
 import { type Headcount, isMajority } from "./rank.ts";
 import type { Rendezvous } from "./rendezvous.ts";
-import { type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
+import { Evacuations, type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
 import { Witnesses } from "./witnesses.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
