@@ -20,6 +20,7 @@ import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
+import { failoversBench } from "./failovers.ts";
 import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./takeover.ts";
 import { vmBench } from "./vm.ts";
@@ -46,6 +47,7 @@ const BENCHES = {
   move: { title: "Move of a database", run: () => moveBench() },
   mirror: { title: "A database on a mirrored volume", run: mirrorBench },
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
+  failovers: { title: "Many failovers on weak machines", run: failoversBench },
   gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
   load: { title: "First load of an image", run: () => loadBench() },

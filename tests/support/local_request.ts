@@ -4,6 +4,8 @@ import { DEADLINE_MS } from "./until.ts";
 
 /** An HTTP request to a port on the loopback address of a host. */
 export interface LocalRequest {
+  /** Another address to which the host connects instead. */
+  address?: string;
   port: number;
   /** `/` by default. */
   path?: string;
@@ -35,13 +37,13 @@ const O_CLOEXEC = 0x8_0000;
  * and curl takes many times the CPU time of the server only to start.
  */
 export async function localRequest(host: TestHost, request: LocalRequest): Promise<LocalResponse> {
-  const { port, timeoutMs = DEADLINE_MS } = request;
+  const { address = "127.0.0.1", port, timeoutMs = DEADLINE_MS } = request;
   const timeout = new AbortController();
   const timer = setTimeout(() => timeout.abort(new DOMException("", "TimeoutError")), timeoutMs);
   const { signal } = timeout;
   try {
     // Deno creates the socket before `connect` returns, and a socket stays in the network in which it was created.
-    using conn = await inNetwork(host, () => Deno.connect({ hostname: "127.0.0.1", port, signal }));
+    using conn = await inNetwork(host, () => Deno.connect({ hostname: address, port, signal }));
     signal.addEventListener("abort", () => conn.close());
     for (let rest = encode(request); rest.length > 0;) rest = rest.subarray(await conn.write(rest));
     const parts: Uint8Array[] = [];
