@@ -1,40 +1,61 @@
 import { spawn } from "node:child_process";
 import { existsSync } from "node:fs";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
+import { signalProcess } from "../lib/command.ts";
 import { isDiskFull, reasonOf, RuntimeError } from "../lib/errors.ts";
 import { overwriteFile, writeAtomically } from "../lib/files.ts";
-import { END_WAITING_VOLUMES } from "../mirror/watchdog.ts";
+import { heartbeatRecord, heartbeatSentMs, uptimeMs } from "../mirror/heartbeat.ts";
+import { END_WAITING_VOLUMES, IS_RENEWED } from "../mirror/watchdog.ts";
 import { readIfThere } from "./lost_processes.ts";
 
 /**
- * Script of the watchdog. Its arguments are the file with lines `DEADLINE ID`, the parent of the containers' cgroups, and the state
- * directory. Times are seconds in /proc/uptime, which is CLOCK_BOOTTIME: it cannot be set, and runs on while the machine is suspended.
+ * Script of the watchdog. Its arguments are the file of deadlines (see {@linkcode linesOf}), the parent of the containers' cgroups, the
+ * state directory, and the path of a heartbeat's record in a copy's directory. Times are seconds in /proc/uptime.
  *
- * After a deadline it also ends the mirrored volumes that keep waiting, because their processes would not die.
+ * It also ends the mirrored volumes that keep waiting after their lease, because their processes would not die.
  */
-const WATCHDOG = `${END_WAITING_VOLUMES}
+const WATCHDOG = `${IS_RENEWED}${END_WAITING_VOLUMES}
 while [ -e "$1" ]; do
   read -r now rest </proc/uptime
-  while read -r deadline id; do
-    [ "\${now%.*}" -ge "$deadline" ] || continue
-    end_waiting_volumes "$3" "\${now%.*}"
+  now=\${now%.*} detailed= expired=
+  while read -r deadline id copy seconds; do
+    if [ -n "$copy" ]; then detailed=$id; elif [ "$id" = "$detailed" ]; then continue; fi
+    [ "$now" -ge "$deadline" ] || continue
+    is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
+    expired="$expired($copy)"
     [ -d "$2/$id" ] || continue
-    # On a full disk the file changes in place, so the line may be a mix of two.
-    grep -qx "$deadline $id" "$1" || continue
+    # The record changes in place, and so does the file on a full disk. What was read may be a mix of two versions.
+    grep -qx "$deadline $id\${copy:+ $copy $seconds}" "$1" || continue
+    [ -z "$copy" ] && grep -q "^[0-9]* $id " "$1" && continue
+    is_renewed "$3/mirrors/$copy/$4" "$now" "$seconds" && continue
     pids=$(find "$2/$id" -name cgroup.procs -exec cat {} +)
     [ -z "$pids" ] || kill -9 $pids
   done <"$1"
+  [ -z "$expired" ] || end_waiting_volumes "$3" "$now" "$expired"
   sleep 1
 done`;
+
+/** The end of the lease on one of a container's volumes. */
+export interface Deadline {
+  /** By {@linkcode Fence.nowMs}. */
+  atMs: number;
+  /** For a mirrored volume: each answered heartbeat of this copy postpones the deadline to `leaseMs` after its sending. */
+  heartbeat?: { copyId: string; leaseMs: number };
+}
+
+/** Deadlines by container id. A container has at least one, and ends at the first. */
+export type Deadlines = ReadonlyMap<string, readonly Deadline[]>;
 
 /** Ends containers at deadlines, whether or not the agent runs. */
 export interface Fence {
   /** Returns the time of the clock to which deadlines refer, milliseconds. */
   nowMs(): number;
-  /** Returns the deadlines that were set last, also by an earlier agent, by container id. */
+  /** Returns when the latest answered heartbeat of a mounted copy was sent, by that clock; undefined without one. */
+  heartbeatSentMs(copyId: string): Promise<number | undefined>;
+  /** Returns the earliest `atMs` of the deadlines that were set last, also by an earlier agent, by container id. */
   read(): Promise<Map<string, number>>;
   /** Replaces all deadlines. Calls must not overlap. Throws `failed`, and the former deadlines may then remain. */
-  set(deadlines: ReadonlyMap<string, number>): Promise<void>;
+  set(deadlines: Deadlines): Promise<void>;
 }
 
 export interface WatchdogOptions {
@@ -58,7 +79,11 @@ export class WatchdogFence implements Fence {
   }
 
   nowMs(): number {
-    return parseFloat(Deno.readTextFileSync("/proc/uptime")) * 1000;
+    return uptimeMs();
+  }
+
+  heartbeatSentMs(copyId: string): Promise<number | undefined> {
+    return heartbeatSentMs(`${this.#options.stateDir}/mirrors/${copyId}`);
   }
 
   async read(): Promise<Map<string, number>> {
@@ -66,17 +91,16 @@ export class WatchdogFence implements Fence {
     return new Map(lines.map(([, seconds, id]) => [id, Number(seconds) * 1000]));
   }
 
-  async set(deadlines: ReadonlyMap<string, number>): Promise<void> {
+  async set(deadlines: Deadlines): Promise<void> {
     try {
-      const pid = await this.#watchdog();
+      const running = await this.#watchdog();
       if (deadlines.size === 0) {
-        if (pid !== undefined) Deno.kill(pid, "SIGKILL");
+        if (running !== undefined) Deno.kill(running.pid, "SIGKILL");
         for (const path of [this.#path, `${this.#path}.pid`]) if (existsSync(path)) await Deno.remove(path);
         return;
       }
-      const lines = Array.from(deadlines, ([id, atMs]) => `${Math.floor(atMs / 1000)} ${id}\n`);
-      await replace(this.#path, lines.join(""));
-      if (pid === undefined) await this.#start();
+      await replace(this.#path, [...deadlines].flatMap(([id, each]) => linesOf(id, each)).join(""));
+      if (!running?.isCurrent) await this.#start(running?.pid);
     } catch (cause) {
       throw new RuntimeError(
         "failed",
@@ -86,14 +110,15 @@ export class WatchdogFence implements Fence {
     }
   }
 
-  /** Returns the process id of the watchdog; undefined if it does not run. */
-  async #watchdog(): Promise<number | undefined> {
+  /** Returns the watchdog's process, and whether it runs the script of this build; undefined if it does not run. */
+  async #watchdog(): Promise<{ pid: number; isCurrent: boolean } | undefined> {
     const pid = Number(await readIfThere(`${this.#path}.pid`));
     const args = pid > 0 ? (await readIfThere(`/proc/${pid}/cmdline`)).split("\0") : [];
-    return args.includes(this.#path) ? pid : undefined;
+    return args.includes(this.#path) ? { pid, isCurrent: args.includes(WATCHDOG) } : undefined;
   }
 
-  async #start(): Promise<void> {
+  /** Starts a watchdog, and then ends its predecessor. */
+  async #start(formerPid: number | undefined): Promise<void> {
     const { stateDir, containerdNamespace, cgroup } = this.#options;
     const root = existsSync("/sys/fs/cgroup/cgroup.controllers") ? "/sys/fs/cgroup" : "/sys/fs/cgroup/pids";
     const args = [
@@ -103,14 +128,30 @@ export class WatchdogFence implements Fence {
       this.#path,
       `${root}/${containerdNamespace}`,
       await Deno.realPath(stateDir),
+      heartbeatRecord(),
     ];
     const env = { PATH: "/usr/bin:/bin" };
     const child = spawn("/bin/sh", args, { detached: true, cwd: "/", env, stdio: "ignore" });
     await new Promise((resolve, reject) => child.once("spawn", resolve).once("error", reject));
     child.unref();
+    if (formerPid !== undefined) signalProcess(formerPid, "SIGKILL");
     await replace(`${this.#path}.pid`, String(child.pid));
     if (cgroup !== undefined) await moveToCgroup(child.pid!, cgroup);
   }
+}
+
+/**
+ * Returns a container's lines in the file of deadlines. The last is `DEADLINE ID` with the earliest, which is all that version 0.1.0
+ * understands. If any has a heartbeat, a line `DEADLINE ID COPY_ID LEASE_SECONDS` for each volume comes first, and overrides it.
+ */
+function linesOf(id: string, deadlines: readonly Deadline[]): string[] {
+  const seconds = (ms: number) => Math.floor(ms / 1000);
+  const earliest = `${seconds(Math.min(...deadlines.map(({ atMs }) => atMs)))} ${id}\n`;
+  if (deadlines.every(({ heartbeat }) => heartbeat === undefined)) return [earliest];
+  const details = deadlines.map(({ atMs, heartbeat = { copyId: "-", leaseMs: 0 } }) =>
+    `${seconds(atMs)} ${id} ${heartbeat.copyId} ${seconds(heartbeat.leaseMs)}\n`
+  );
+  return [...details, earliest];
 }
 
 /** Replaces a file, also on a full disk. Syncs nothing: no container survives the power failure that would lose it. */

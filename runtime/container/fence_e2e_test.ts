@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { TestDisk } from "../../tests/support/disk.ts";
-import { WatchdogFence } from "./fence.ts";
+import { until } from "../../tests/support/until.ts";
+import { type Deadline, WatchdogFence } from "./fence.ts";
 import { removeCgroup } from "./lost_processes.ts";
 
 Deno.test("the watchdog kills the processes of a container at its deadline, and no others", async () => {
@@ -20,14 +21,26 @@ Deno.test("the watchdog kills the processes of a container at its deadline, and 
   const [late, due] = [await start("late"), await start("due/nested")];
   const fence = new WatchdogFence({ stateDir, containerdNamespace });
   stack.defer(() => fence.set(new Map()));
-  const lateMs = fence.nowMs() + 3_600_000;
-  await fence.set(new Map([["late", lateMs], ["due", lateMs]]));
+  const lateMs = 1_000 * Math.floor(fence.nowMs() / 1_000 + 3_600);
+  // The watchdog of another build is replaced.
+  const former = stack.use(
+    new Deno.Command("tail", { args: ["-F", `${stateDir}/fence`], stdout: "null", stderr: "null" }).spawn(),
+  );
+  await Deno.writeTextFile(`${stateDir}/fence.pid`, String(former.pid));
+  await until("it runs", () => Deno.readTextFileSync(`/proc/${former.pid}/cmdline`).includes(stateDir));
+  const deadlines = new Map<string, Deadline[]>([
+    ["late", [{ atMs: 2 * lateMs }, { atMs: lateMs, heartbeat: { copyId: "copy", leaseMs: 1_000 } }]],
+    ["due", [{ atMs: lateMs }]],
+  ]);
+  await fence.set(deadlines);
+  assert.equal((await former.status).signal, "SIGKILL");
   const watchdog = await Deno.readTextFile(`${stateDir}/fence.pid`);
 
   // As the next agent would. Renewals must not depend on free space.
   await disk.fill();
   const next = new WatchdogFence({ stateDir, containerdNamespace });
-  await next.set((await next.read()).set("due", next.nowMs() + 1_000));
+  assert.deepEqual(await next.read(), new Map([["late", lateMs], ["due", lateMs]]));
+  await next.set(deadlines.set("due", [{ atMs: next.nowMs() + 1_000 }]));
   assert.equal((await due.status).signal, "SIGKILL");
   assert.equal(await Deno.readTextFile(`${stateDir}/fence.pid`), watchdog);
   late.kill("SIGTERM");

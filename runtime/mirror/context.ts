@@ -20,6 +20,8 @@ export interface CopyContext {
   inNetwork<T>(create: () => T): T;
   /** Interval of checkpoints (a new stamp and dirty bitmap), milliseconds. A returning peer is sent all blocks written since its last one. */
   checkpointMs?: number;
+  /** Pause between heartbeats, milliseconds. */
+  heartbeatMs?: number;
   /** Time after which the disk of a holder counts as hanging if it has not completed a write, milliseconds. */
   hangMs?: number;
   /** Time after which a front end that does not answer is killed, milliseconds. */

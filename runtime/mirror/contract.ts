@@ -74,7 +74,7 @@ export interface Holder {
   /**
    * Closes the copy's export, and mounts it. Each write is confirmed by all `peers`, which must be equal to this copy: after a clean
    * {@linkcode unmount} on any node, or after {@linkcode catchUp}. Throws {@linkcode PeerError}, and then leaves nothing mounted.
-   * The stamps of this mount have `identity`. Leave that out only to fill a new image, which then stays without a stamp.
+   * The stamps of this mount have `identity`. Leave that out only to fill a new image, which then has neither stamps nor heartbeats.
    */
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void>;
   /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */
@@ -89,6 +89,8 @@ export interface Holder {
   serve(peers: readonly Peer[]): Promise<void>;
   /** Probes the daemons and peers, also of an idle volume; takes at most about `stallMs`. Call it twice a second, also during other calls. */
   check(stallMs: number): Promise<HolderState>;
+  /** Returns the time since the latest heartbeat that all served copies have answered was sent, milliseconds; infinity without one. */
+  unansweredMs(): Promise<number>;
   /**
    * Resynchronizes a peer that is not served, until few enough blocks are left for {@linkcode serve}. Uses the dirty bitmap if the
    * peer's stamp is recent enough, otherwise checksums. The peer is marked as incomplete until it is served, and never blocks the

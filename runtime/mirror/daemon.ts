@@ -56,7 +56,7 @@ interface StartOptions {
 }
 
 /**
- * A qemu-storage-daemon that outlives the agent. All its state is in its working directory, so any later agent finds it.
+ * A process of the data path that outlives the agent. All its state is in its working directory, so any later agent finds it.
  *
  * A daemon with `stopsOnError` never answers an NBD request with an error, for which QEMU has no option: it logs the error to a pipe
  * first, and that makes the kernel stop it. See docs/decisions/mirror-data-path.md.
@@ -69,7 +69,7 @@ export class Daemon {
   constructor(context: DaemonContext, readonly name: string) {
     this.#context = context;
     this.dir = `${context.dir}/${name}`;
-    this.#pidFile = `${this.dir}/pid-${Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim()}`;
+    this.#pidFile = `${this.dir}/pid-${bootId()}`;
   }
 
   /** Whether it was started since the machine's boot, and not removed. */
@@ -78,17 +78,26 @@ export class Daemon {
   }
 
   /** Starts the daemon, and resolves when its options have taken effect. Removes it after a failure. */
-  async start(
-    options: readonly DaemonOption[],
-    { signal, ...how }: StartOptions,
-  ): Promise<void> {
+  start(options: readonly DaemonOption[], how: StartOptions): Promise<void> {
+    return this.startProgram([
+      DAEMON_PROGRAM,
+      ...how.stopsOnError ? ["--trace", `enable=${ERROR_EVENTS},file=errors`] : [],
+      ...options.flatMap((
+        [name, value],
+      ) => [`--${name}`, typeof value === "string" ? value : JSON.stringify(value)]),
+      ...how.user === undefined ? [`--pidfile=${this.dir}/ready`] : GREET_WHEN_READY,
+    ], how);
+  }
+
+  /** Like {@linkcode start}, for any program that writes to the file `ready` in its working directory. */
+  async startProgram(command: readonly string[], { signal, ...how }: StartOptions = {}): Promise<void> {
     await Deno.mkdir(this.dir, { recursive: true, mode: 0o700 });
     let child: ChildProcess | undefined, message = "", hasEnded = false;
     try {
       this.#context.calls.makeFifo(`${this.dir}/errors`);
       await Deno.writeTextFile(`${this.dir}/ready`, "", { mode: 0o600 });
       if (how.user !== undefined) await this.#shareFiles(how.user);
-      child = this.#spawn(options, how);
+      child = this.#spawn(command, how);
       child.stderr!.on("data", (text) => message += text);
       child.once("close", () => hasEnded = true);
       for (const endMs = performance.now() + TIMEOUT_MS; Deno.statSync(`${this.dir}/ready`).size === 0;) {
@@ -99,7 +108,7 @@ export class Daemon {
       await this.#protect(child.pid!);
     } catch (cause) {
       await this.remove();
-      throw new RuntimeError("failed", `Cannot start "${DAEMON_PROGRAM}": ${reasonOf(cause)}`, { cause });
+      throw new RuntimeError("failed", `Cannot start "${command[0]}": ${reasonOf(cause)}`, { cause });
     } finally {
       // Discard further output: unauthenticated connections could otherwise grow a log without bound.
       child?.stderr?.destroy();
@@ -188,18 +197,13 @@ export class Daemon {
   }
 
   #spawn(
-    options: readonly DaemonOption[],
+    command: readonly string[],
     { stopsOnError, user, inherited = [] }: StartOptions,
   ): ChildProcess {
     const { calls, inNetwork } = this.#context;
     const [program, ...args] = [
       ...user === undefined ? [] : ["setpriv", `--reuid=${user}`, `--regid=${user}`, ...NO_PRIVILEGES],
-      DAEMON_PROGRAM,
-      ...stopsOnError ? ["--trace", `enable=${ERROR_EVENTS},file=errors`] : [],
-      ...options.flatMap((
-        [name, value],
-      ) => [`--${name}`, typeof value === "string" ? value : JSON.stringify(value)]),
-      ...user === undefined ? [`--pidfile=${this.dir}/ready`] : GREET_WHEN_READY,
+      ...command,
     ];
     // As its standard input, the pipe stays open for as long as the daemon runs.
     const errors = openSync(`${this.dir}/errors`, constants.O_RDONLY | constants.O_NONBLOCK);
@@ -246,6 +250,11 @@ export class Daemon {
 /** Returns the reason for users that belongs to a result of {@linkcode Daemon.fault}. */
 export function faultReason(fault: string): string {
   return fault === "ENOSPC" ? "its disk is full" : `its disk fails (${fault})`;
+}
+
+/** Returns the random id of this boot of the machine. */
+export function bootId(): string {
+  return Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
 }
 
 /** Parses proc_pid_stat(5). */

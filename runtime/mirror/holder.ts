@@ -11,6 +11,7 @@ import type { CopyContext } from "./context.ts";
 import type { FileSystemState, Holder, HolderState, Mirror, PassOptions, Peer } from "./contract.ts";
 import { FileSystem } from "./file_system.ts";
 import { FrontEnd } from "./front_end.ts";
+import { Heartbeat, heartbeatSentMs, uptimeMs } from "./heartbeat.ts";
 import type { Image } from "./image.ts";
 import { localReceiver } from "./local_files.ts";
 import { catchUp, compare, equalize, fetchDifferences } from "./passes.ts";
@@ -23,6 +24,8 @@ import { switchBackEnd } from "./switch.ts";
 const CHECKPOINT_MS = 30_000;
 /** Default of {@linkcode CopyContext.idleMs}. Much longer than it takes to drop a mirror. */
 const IDLE_MS = 30_000;
+/** Interval at which a missing heartbeat process is started, milliseconds. */
+const REVIVE_MS = 5_000;
 
 /** The holder's stack: file system, front end and back end. It orders their changes; their state is in the kernel and in files. */
 export class HolderStack implements Holder {
@@ -31,6 +34,7 @@ export class HolderStack implements Holder {
   readonly #mirror: Mirror;
   readonly #front: FrontEnd;
   readonly #backs: BackEnds;
+  readonly #heartbeat: Heartbeat;
   readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
   readonly #turn = new Mutex();
@@ -43,12 +47,15 @@ export class HolderStack implements Holder {
   #changes = { begun: 0, ended: 0 };
   /** End of the last checkpoint; infinity while one runs. */
   #checkpointAtMs = performance.now();
+  /** When the heartbeat process is looked for next; infinity meanwhile. */
+  #reviveAtMs = 0;
 
   constructor(context: CopyContext, { image, mirror }: { image: Image; mirror: Mirror }) {
     this.#context = context;
     this.#image = image;
     this.#mirror = mirror;
     this.#front = new FrontEnd(context);
+    this.#heartbeat = new Heartbeat(context, this.#front.device);
     this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
@@ -89,6 +96,7 @@ export class HolderStack implements Holder {
           this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal),
           scope.signal,
         );
+        if (identity !== undefined) await this.#heartbeat.start();
       } catch (error) {
         await this.#remove();
         throw error;
@@ -119,6 +127,11 @@ export class HolderStack implements Holder {
     const { ended } = this.#changes, isSteady = () => this.#changes.begun === ended;
     const state = isSteady() ? await this.#observe(stallMs) : undefined;
     return state !== undefined && isSteady() ? state : { kind: "changing" };
+  }
+
+  async unansweredMs(): Promise<number> {
+    const nowMs = uptimeMs();
+    return nowMs - (await heartbeatSentMs(this.#context.dir) ?? -Infinity);
   }
 
   async catchUp(peer: Peer, options: PassOptions & { distrustsBitmap?: boolean }): Promise<void> {
@@ -244,6 +257,7 @@ export class HolderStack implements Holder {
       this.#fileSystem.writtenSectors(),
     ]);
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
+    if (performance.now() >= this.#reviveAtMs) void this.#reviveHeartbeat();
     const state = await this.#backs.check(back, { stallMs, isBusy });
     const isHealthy = state.kind === "serving" && state.stalled.length === 0;
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
@@ -254,6 +268,16 @@ export class HolderStack implements Holder {
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
       await this.#fileSystem.writtenSectors() > written;
     return isOnlySlow ? { ...state, stalled: [] } : state;
+  }
+
+  /** Starts the heartbeat if it was killed, or if version 0.1.0 has made the mount. Never throws. */
+  async #reviveHeartbeat(): Promise<void> {
+    this.#reviveAtMs = Infinity;
+    const { dir, log } = this.#context;
+    await this.#turn.runExclusive(async () => {
+      if (this.#fileSystem.isMounted) await this.#heartbeat.start();
+    }).catch((error) => log.warn("cannot start the heartbeat of a volume", { dir, reason: reasonOf(error) }));
+    this.#reviveAtMs = performance.now() + REVIVE_MS;
   }
 
   /** Writes the next stamp. Starts the peers' new bitmaps before the flush, so that they are valid even if a peer loses power. Never throws. */
@@ -277,6 +301,8 @@ export class HolderStack implements Holder {
   /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
   async #remove(): Promise<void> {
     this.#receivers.clear();
+    await this.#front.daemon.signal("SIGKILL");
+    await this.#heartbeat.remove();
     await this.#front.daemon.remove();
     await allDone([this.#backs.remove(), this.#fileSystem.remove()]);
   }

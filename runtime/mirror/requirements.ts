@@ -6,7 +6,7 @@ import { DAEMON_PROGRAM } from "./daemon.ts";
 /** TCP ports on which mirrors listen, one per copy. */
 export const MIRROR_PORTS = { first: 7700, last: 7899 };
 /** Programs that copies need, with their packages. The daemon is in the first in Debian 12, and in the second in 13. */
-const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common qemu-utils", mke2fs: "e2fsprogs" };
+const PROGRAMS = { [DAEMON_PROGRAM]: "qemu-system-common qemu-utils", mke2fs: "e2fsprogs", bash: "bash" };
 /** Devices that copies need, with their kernel modules. */
 const DEVICES = { "/dev/fuse": "fuse", "/dev/loop-control": "loop" };
 

@@ -191,7 +191,10 @@ export class HeldVolume {
     } catch (cause) {
       const reason = `its writes are blocked: ${reasonOf(cause)}`;
       const hasWaited = this.#failures.has("watch") && performance.now() - this.#servedMs > MAX_WAIT_MS;
-      if (hasWaited && this.isHeld) await this.#restart(reason);
+      // The supervision can fail while writes go on, for example in a starved agent or without a majority.
+      if (hasWaited && await mount.copy.holder.unansweredMs() > MAX_WAIT_MS && this.isHeld) {
+        await this.#restart(reason);
+      }
       throw new Error(reason, { cause });
     }
   }

@@ -1,18 +1,21 @@
 import { setTimeout } from "node:timers/promises";
 import { isDeepStrictEqual } from "node:util";
-import type { Fence } from "../../../runtime/container/fence.ts";
+import type { Deadline, Deadlines, Fence } from "../../../runtime/container/fence.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { KeyedLock } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { StoredVolume, VolumeCopy, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
-import { canFailOver, isConfirmed, leaseEndMs } from "./core/lease.ts";
+import { canFailOver, isConfirmed, isRenewedByWrites, leaseEndMs, workloadEndMs } from "./core/lease.ts";
 import { majorityOf, type Register, type Voter } from "./core/register.ts";
 import type { VolumeCopies } from "./volume_copies.ts";
 
-/** Duration of a lease, milliseconds. An agent that was killed must be back before it ends. */
+/** Duration of a lease, milliseconds. An agent that was killed must be back before it ends, unless heartbeats renew it. */
 export const LEASE_MS = 25_000;
-/** Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. */
+/**
+ * Duration of the lease that an agent takes before it stops, so that a restart or upgrade ends no workload, milliseconds. A mirrored
+ * volume needs it only if a mirror fails meanwhile.
+ */
 const RESTART_LEASE_MS = 120_000;
 /** Number of attempts to get that lease. Each voter must write it to its disk, which can be slow for a moment. */
 const EXTEND_ATTEMPTS = 3;
@@ -39,7 +42,7 @@ interface Lease {
   copy: VolumeCopy;
   /** Whether the register may say that the volume is leased. */
   isLeased: boolean;
-  /** End of the lease by the fence's clock; absent until this agent has renewed it. */
+  /** End of the lease that a majority has granted, by the fence's clock; absent until this agent has renewed it. */
   endMs?: number;
   /** Whether workloads of the previous agent may run with it. */
   isAdopted?: boolean;
@@ -61,7 +64,8 @@ export class Leases implements AsyncDisposable {
   readonly #interrupted = new Set<string>();
   /** Deadlines that the previous agent has set, by workload id. */
   #inherited: ReadonlyMap<string, number> = new Map();
-  #deadlines: ReadonlyMap<string, number> = new Map();
+  /** Absent until this agent has set the fence. */
+  #deadlines: Deadlines | undefined;
   #running: Promise<unknown> | undefined;
 
   constructor(options: LeasesOptions, copies: VolumeCopies) {
@@ -72,7 +76,7 @@ export class Leases implements AsyncDisposable {
   /** Takes over the leases of running workloads. Until then, their deadlines stay as the previous agent has set them. */
   async join(): Promise<void> {
     const { store, fence } = this.#options;
-    this.#inherited = this.#deadlines = await fence.read();
+    this.#inherited = await fence.read();
     for (const volume of await store.list()) if (volume.takenFrom === undefined) this.#track(volume);
     for (const lease of this.#leases.values()) lease.isAdopted = true;
     this.#joined.resolve();
@@ -80,8 +84,8 @@ export class Leases implements AsyncDisposable {
   }
 
   /**
-   * Resolves once a workload may start with a volume: it needs no lease, or the lease is valid and the fence enforces it. Throws
-   * `unavailable`.
+   * Resolves once a workload may start with a volume: it needs no lease, or the lease is valid and the fence enforces it. Without
+   * a majority, that is so for a mirrored volume that is still mounted, and whose heartbeats are answered. Throws `unavailable`.
    */
   async require(volume: StoredVolume): Promise<void> {
     const { fence, leaseMs } = this.#options;
@@ -89,13 +93,16 @@ export class Leases implements AsyncDisposable {
     const lease = this.#track(volume);
     // The workload may have had a deadline for another copy.
     if (lease === undefined) return await this.#setFence();
-    const isValid = () => !lease.isLeased || (lease.endMs ?? 0) - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
+    const lasts = (endMs: number) => endMs - fence.nowMs() > 2 * STOP_SHARE * leaseMs;
+    const isValid = () => !lease.isLeased || lasts(lease.endMs ?? 0);
     if (!isValid()) await this.#renewOne(lease);
     if (isValid()) await this.#adjust(lease);
-    if (!isValid()) {
+    if (!isValid() && !lasts(await this.#endMs([this.#deadline(lease, lease.endMs ?? 0)]))) {
       const reason = this.#whyUnconfirmed(this.#valueOf(lease)!);
       throw new RuntimeError("unavailable", `Cannot use volume "${volume.name}": ${reason}`);
     }
+    // The fence must know of a lease that only heartbeats have renewed.
+    if (lease.isLeased && !lease.isAdopted) lease.endMs ??= 0;
     await this.#setFence();
   }
 
@@ -153,6 +160,8 @@ export class Leases implements AsyncDisposable {
       try {
         const isUsed = usedBy(users());
         for (const name of this.#leases.keys()) if (!isUsed(name)) this.#leases.delete(name);
+        // The first renewal may wait for voters, and a watchdog of version 0.1.0 ignores heartbeats.
+        if (this.#deadlines === undefined) await this.#setFence();
         const all = [...this.#leases.values()];
         isRenewed = await this.#renewAll(all.filter(({ isLeased }) => isLeased));
         await this.#setFence();
@@ -169,19 +178,15 @@ export class Leases implements AsyncDisposable {
 
   /** Stops workloads shortly before the fence would kill them. */
   async #keepWatching(): Promise<void> {
-    const { users, interrupt, fence, leaseMs, log } = this.#options;
+    const { users, interrupt, leaseMs, log } = this.#options;
     const { signal } = this.#closing;
     const earlyMs = STOP_SHARE * leaseMs;
     while (
-      await setTimeout(this.#deadlines.size > 0 ? TICK_MS : earlyMs, true, { signal }).catch(() => false)
+      await setTimeout(this.#deadlines?.size === 0 ? earlyMs : TICK_MS, true, { signal }).catch(() => false)
     ) {
-      if (this.#deadlines.size === 0) continue;
-      const soonMs = fence.nowMs() + earlyMs;
-      if (this.#deadlines.values().every((atMs) => atMs > soonMs)) continue;
-      for (const { id, isRunning } of users()) {
-        if (!isRunning || (this.#deadlines.get(id) ?? Infinity) > soonMs || this.#interrupted.has(id)) {
-          continue;
-        }
+      const expiring = await this.#expiring(earlyMs);
+      for (const { id, isRunning } of expiring.size > 0 ? users() : []) {
+        if (!isRunning || !expiring.has(id) || this.#interrupted.has(id)) continue;
         this.#interrupted.add(id);
         interrupt(id, {
           reason: "its node cannot renew the lease on its volume, so another node may take over",
@@ -193,6 +198,36 @@ export class Leases implements AsyncDisposable {
           .finally(() => this.#interrupted.delete(id));
       }
     }
+  }
+
+  /** Returns the ids of the workloads that the fence kills within this time, unless their leases are renewed. */
+  async #expiring(withinMs: number): Promise<Set<string>> {
+    const ids = new Set<string>();
+    // The clock is read first, so that a stall of the agent makes no renewal look older than it is.
+    const soonMs = this.#options.fence.nowMs() + withinMs;
+    const due = (id: string) => this.#deadlines?.get(id)?.filter(({ atMs }) => atMs <= soonMs) ?? [];
+    for (const id of this.#deadlines?.keys() ?? []) if (await this.#endMs(due(id)) <= soonMs) ids.add(id);
+    return ids;
+  }
+
+  /** Returns the time at which the first of these deadlines passes, with the heartbeats so far. Never throws. */
+  async #endMs(deadlines: readonly Deadline[]): Promise<number> {
+    const { fence, leaseMs, log } = this.#options;
+    const renewals = deadlines.map(async ({ atMs, heartbeat }) => ({
+      majorityEndMs: atMs,
+      heartbeatSentMs: heartbeat &&
+        await fence.heartbeatSentMs(heartbeat.copyId).catch((error) =>
+          void log.warn("cannot read the heartbeat of a volume", { reason: reasonOf(error) })
+        ),
+    }));
+    return workloadEndMs(await Promise.all(renewals), leaseMs);
+  }
+
+  #deadline(lease: Lease, atMs: number): Deadline {
+    const { nodeId: holder, leaseMs } = this.#options, value = this.#valueOf(lease), copyId = lease.copy.id;
+    return value !== undefined && isRenewedByWrites(value, { holder, copyId })
+      ? { atMs, heartbeat: { copyId, leaseMs } }
+      : { atMs };
   }
 
   /** Renews leases with as few calls as possible: first it asks a bare majority of the voters. Reports whether all are renewed. */
@@ -284,20 +319,21 @@ export class Leases implements AsyncDisposable {
     );
   }
 
-  /** Sets each workload's deadline in the fence to the earliest expiry of its leases. */
+  /** Gives the fence the deadlines of each workload's leases. */
   #setFence(): Promise<void> {
     const { users, fence } = this.#options;
     // The empty key cannot collide with the lock of a volume.
     return this.#lock.run("", async () => {
-      const deadlines = new Map<string, number>();
+      const deadlines = new Map<string, Deadline[]>();
       for (const { id, volumes } of this.#leases.size > 0 ? users() : []) {
         const leased = volumes.flatMap((name) => this.#leases.get(name) ?? []).filter(({ isLeased }) =>
           isLeased
         );
-        const ends = leased.flatMap(({ endMs, isAdopted }) =>
-          endMs ?? (isAdopted ? this.#inherited.get(id) ?? 0 : [])
-        );
-        if (ends.length > 0) deadlines.set(id, Math.min(...ends));
+        const ends = leased.flatMap((lease) => {
+          const atMs = lease.endMs ?? (lease.isAdopted ? this.#inherited.get(id) ?? 0 : undefined);
+          return atMs === undefined ? [] : this.#deadline(lease, atMs);
+        });
+        if (ends.length > 0) deadlines.set(id, ends);
       }
       if (isDeepStrictEqual(deadlines, this.#deadlines)) return;
       await fence.set(deadlines);

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import type { ContainerMount } from "../../../runtime/engine.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { VolumeUser } from "../../workloads/volume_provider.ts";
+import { PLAIN } from "./core/mirroring.ts";
 import { LEASE_MS } from "./leases.ts";
 import { MemoryFence, volumeScene } from "./testing.ts";
 
@@ -34,6 +35,8 @@ Deno.test("a workload stops when its lease ends, and starts only with a majority
   await using at = await scene();
   assert(at.leftMs() <= LEASE_MS);
   at.away.add("n1");
+  // As during a conversion, which must not renew the lease of the plain directory.
+  at.fence.isAnswered = () => true;
   at.fence.skewMs = LEASE_MS;
   await until("it is stopped", () => at.interrupted.includes("db"));
   await assert.rejects(
@@ -49,6 +52,28 @@ Deno.test("a workload stops when its lease ends, and starts only with a majority
   at.away.clear();
   await again.volumes.requireCurrent(PG);
   assert(at.leftMs() > 0);
+});
+
+Deno.test("answered heartbeats renew the lease of a mirrored volume without a majority", async () => {
+  await using at = await scene();
+  await at.n1.registers.change(at.register(), (value) => {
+    const own = { id: value.copyId, nodeId: value.holder, nodeName: value.holderName, isInSync: true };
+    return { ...value, mirroring: { ...PLAIN, wanted: 2, copies: [own] } };
+  });
+  await at.n1.volumes.requireCurrent(PG);
+  let looks = 0;
+  at.fence.isAnswered = () => ++looks > 0;
+  at.away.add("n1");
+  at.fence.skewMs = 10 * LEASE_MS;
+  await until("the agent has found its deadline passed", () => looks > 0);
+  const { volumes } = await at.restart();
+  looks = 0;
+  await until("so has the next agent", () => looks > 0);
+  await volumes.requireCurrent(PG);
+  assert.equal(at.interrupted.length, 0);
+  at.fence.isAnswered = () => false;
+  await until("it is stopped", () => at.interrupted.includes("db"));
+  await assert.rejects(volumes.requireCurrent(PG), /cannot renew its lease/);
 });
 
 Deno.test("a failover waits until the lease of the old holder has ended", async () => {

@@ -1,7 +1,7 @@
 import { create, type DescMessage, fromBinary, toBinary } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
-import type { Fence } from "../../../runtime/container/fence.ts";
+import type { Deadlines, Fence } from "../../../runtime/container/fence.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import { VolumeStore } from "../../../runtime/volumes/mod.ts";
@@ -18,17 +18,25 @@ import { Allowlist } from "../../../runtime/allowlist.ts";
 export class MemoryFence implements Fence {
   deadlines: ReadonlyMap<string, number> = new Map();
   skewMs = 0;
+  /** Whether the heartbeats of a copy are answered. */
+  isAnswered = (_copyId: string) => false;
 
   nowMs(): number {
     return performance.now() + this.skewMs;
+  }
+
+  heartbeatSentMs(copyId: string): Promise<number | undefined> {
+    return Promise.resolve(this.isAnswered(copyId) ? this.nowMs() : undefined);
   }
 
   read(): Promise<Map<string, number>> {
     return Promise.resolve(new Map(this.deadlines));
   }
 
-  set(deadlines: ReadonlyMap<string, number>): Promise<void> {
-    this.deadlines = deadlines;
+  set(deadlines: Deadlines): Promise<void> {
+    this.deadlines = new Map(
+      deadlines.entries().map(([id, each]) => [id, Math.min(...each.map(({ atMs }) => atMs))]),
+    );
     return Promise.resolve();
   }
 }

@@ -132,6 +132,10 @@ export class MemoryHolder implements Holder {
     );
   }
 
+  unansweredMs(): Promise<number> {
+    return Promise.resolve(this.#mount && this.#stalled(this.#mount.links).length === 0 ? 0 : Infinity);
+  }
+
   async catchUp(peer: Peer, options: PassOptions): Promise<void> {
     if (this.#serves(peer)) throw refusal("the mirror is already in sync");
     const { image, mirror } = this.#copy, mount = this.#mount, pass = { ...options, image };

@@ -102,6 +102,7 @@ export class CopyNode extends StoreNode implements AsyncDisposable {
       log: silentLog,
       inNetwork: (create) => inNetwork(this.host, create),
       checkpointMs: 1_000,
+      heartbeatMs: 200,
       hangMs: 1_000,
       stepMs: DEADLINE_MS,
       ...options,

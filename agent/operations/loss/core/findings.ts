@@ -1,7 +1,12 @@
 import type { Finding as FindingMessage } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
-import { divergence, mirrorProblem, mirrorWarnings } from "../../../storage/volumes/core/mirroring.ts";
+import {
+  divergence,
+  isMirrored,
+  mirrorProblem,
+  mirrorWarnings,
+} from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf } from "../../../storage/volumes/core/register.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
 import {
@@ -119,8 +124,10 @@ function downOf(
 }
 
 /** Returns the ids of the nodes for lack of whose votes the lease of a workload's volume ends. */
-function missingVoters(snapshot: Snapshot, { volumes }: WorkloadInfo): string[] {
+function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadInfo): string[] {
   return volumes.flatMap(({ register }) => {
+    // It runs only while heartbeats renew its lease, for which it needs no other agent.
+    if (isMirrored(register) && state.status === "running") return [];
     const away = register.voters.filter((voter) => !isLiveVoter(snapshot, voter));
     const hasLease = register.leaseMs === 0 || register.voters.length - away.length >= majorityOf(register);
     return hasLease ? [] : away.map(({ nodeId }) => nodeId);

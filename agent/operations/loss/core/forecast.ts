@@ -261,6 +261,8 @@ export class Forecast {
       if (register.leaseMs === 0 || live.length !== majorityOf(register)) continue;
       const reason = `too few nodes are left to confirm which node may use volume ${register.name}`;
       for (const { nodeId } of live) {
+        // Heartbeats renew the lease for as long as all copies in sync answer.
+        if (isMirrored(register) && !isInSyncOn(register, nodeId)) continue;
         fates.set(nodeId, { workload, nodeId, outcome: "waits", reason, remedy: ADD_NODE });
       }
     }

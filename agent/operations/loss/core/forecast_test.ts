@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
 import { nodeFinding, ownerFindings, problemsOf } from "./findings.ts";
 import { Forecast } from "./forecast.ts";
 import { NOW_MS, Scene } from "./testing.ts";
@@ -116,6 +117,25 @@ Deno.test("the death of a voter stops a database elsewhere whose lease needs its
   assert.deepEqual(new Forecast(scene).ofNode("n2"), []);
   scene.set(["n3"], { life: "unreachable" });
   assert.match(new Forecast(scene).ofNode("n2")[0].reason!, /confirm which node may use volume pg/);
+});
+
+Deno.test("a mirrored database that runs needs its mirror or a majority", () => {
+  const scene = new Scene(5);
+  const { state, volumes: [{ register }] } = database(scene);
+  const copyOn = (nodeId: string, id: string) => ({ id, nodeId, nodeName: nodeId, isInSync: true });
+  register.mirroring = {
+    ...PLAIN,
+    wanted: 2,
+    copies: [copyOn("n1", register.copyId), copyOn("n4", "mirror")],
+  };
+  scene.set(["n3"], { life: "unreachable" });
+  assert.deepEqual(new Forecast(scene).ofNode("n2"), []);
+  register.mirroring.copies[1] = copyOn("n2", "mirror");
+  assert.equal(new Forecast(scene).ofNode("n2")[0].outcome, "waits");
+  scene.set(["n2"], { life: "unreachable" });
+  assert.doesNotMatch(linesOf(scene)[0], /^down/);
+  state.status = "restarting";
+  assert.match(linesOf(scene)[0], /^down/);
 });
 
 Deno.test("check reports disks, clocks, versions, ports, late backups and restores", () => {
