@@ -18,6 +18,8 @@ export function useRoute(): Route {
   useEffect(() => {
     const changed = () => setRoute(currentRoute());
     addEventListener("hashchange", changed);
+    // Effects run after the first paint, so a click may have come already.
+    changed();
     return () => removeEventListener("hashchange", changed);
   }, []);
   return route;
