@@ -63,6 +63,19 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     assert.ok(!digests.has(voter.name));
   });
 
+  await step("a mirror whose export has ended is not listed as in sync", async () => {
+    const stateOfMirror = async () =>
+      (await clientOf(voter, VolumeService).list({})).volumes[0].copies.find(({ node }) =>
+        node === mirror.name
+      )!
+        .state;
+    const blocks = shop.blocksOf(mirror);
+    await blocks.abort((await blocks.active())[0]);
+    assert.ok(await stateOfMirror() === "catching up" || (await blocks.active()).length > 0);
+    await until("it has caught up", async () => await stateOfMirror() === "in sync");
+    await shop.untilProtected();
+  });
+
   await step("a former holder confirms no write, and returns as a mirror", async () => {
     await shop.commit(holder, rows[0]);
     const reconnect = shop.cutOff(holder);

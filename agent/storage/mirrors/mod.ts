@@ -15,7 +15,7 @@ import { mirrorHost } from "../../spec/agent_ports.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { isMirrored } from "../volumes/core/mirroring.ts";
+import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import { compareValues } from "../volumes/core/register.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
@@ -180,7 +180,7 @@ function reportChanges({ registers: { records }, note, signal }: MirrorContext):
 }
 
 function mirroredVolumes(
-  { store, log }: MirrorContext,
+  { store, files, registers, log }: MirrorContext,
   { held, settings }: { held: HeldVolumes; settings: SettingsManager },
 ): MirroredVolumes {
   return {
@@ -214,5 +214,13 @@ function mirroredVolumes(
     },
     status: (name) =>
       held.find(name)?.status ?? { problem: "it is not mounted", warnings: [], progress: new Map() },
+    async closedMirrors() {
+      const closed = files.list().map(async ({ id, volumeId }) => {
+        const value = registers.records.get(volumeId);
+        if (value === undefined || !mirrorsInSync(value).some((mirror) => mirror.id === id)) return [];
+        return (await files.get(id).mirror.state()).kind === "open" ? [] : [volumeId];
+      });
+      return (await Promise.all(closed)).flat();
+    },
   };
 }

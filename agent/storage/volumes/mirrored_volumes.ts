@@ -31,4 +31,6 @@ export interface MirroredVolumes {
   /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */
   awaitCopies(names: readonly string[], signal: AbortSignal): Promise<string[]>;
   status(name: string): MirrorStatus;
+  /** Returns the ids of the volumes of which this node has a copy in sync that receives no writes from another node. */
+  closedMirrors(): Promise<string[]>;
 }

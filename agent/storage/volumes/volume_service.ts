@@ -40,7 +40,7 @@ export interface LocalVolumesOptions {
   nodeName: string;
   core: { nodes(): readonly KnownNode[] };
   manager: UsedVolumes;
-  volumes: Pick<NodeVolumes, "create" | "requireRoom" | "giveUp" | "restores">;
+  volumes: Pick<NodeVolumes, "create" | "requireRoom" | "giveUp" | "restores" | "copies">;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
 }
 
@@ -67,7 +67,8 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
           ...(sizes && path !== undefined && { sizeBytes: BigInt(await volumeSize(path, signal)) }),
         }));
       }
-      return create(ListVolumesResponseSchema, { volumes });
+      const closedMirrors = await options.volumes.copies.mirrors?.closedMirrors();
+      return create(ListVolumesResponseSchema, { volumes, closedMirrors });
     },
     async remove({ name, lost }) {
       const volume = (await manager.volumes()).find((each) => each.name === name);
@@ -121,12 +122,12 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
   };
   const list: Volumes["list"] = async (request, context) => {
     const response = create(ListVolumesResponseSchema);
-    const answered = new Set<string>();
+    const answered = new Set<string>(), closedOn = new Map<string, string[] | undefined>();
     const holders = () => volumeRecords.holders(request.name || undefined);
     const formerNodes = new Map(holders().map(({ id, nodeId }) => [id, nodeId]));
     response.missing = await askNodes(core, {
-      async ask({ id, isSelf }) {
-        const { volumes } = isSelf
+      async ask({ id, name, isSelf }) {
+        const { volumes, closedMirrors } = isSelf
           ? await local.list(request, context)
           : await network.client(VolumeService, id).list(request, {
             signal: context.signal,
@@ -134,9 +135,16 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
           });
         response.volumes.push(...volumes as Volume[]);
         answered.add(id);
+        closedOn.set(name, closedMirrors);
       },
       signal: context.signal,
     });
+    // A mirror that has rebooted may be back before its holder drops it, and may have returned from a snapshot.
+    for (const { id, node, copies = [] } of response.volumes.filter(({ path }) => path !== "")) {
+      for (const copy of copies) {
+        if (copy.node !== node && closedOn.get(copy.node)?.includes(id)) copy.state = "catching up";
+      }
+    }
     for (const holder of holders()) {
       // A node can take over after its answer, while this call waits for the one that has failed.
       const hasMoved = (formerNodes.get(holder.id) ?? holder.nodeId) !== holder.nodeId;
