@@ -28,6 +28,7 @@ import { AccessLogFile, openProxy } from "./proxy/mod.ts";
 import { hostRoutes } from "./cluster/subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./cluster/subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
+import { refuseRemoved } from "./cluster/members/removal_mark.ts";
 
 export { BUILD_CHECKS } from "./node/build_checks.ts";
 
@@ -109,6 +110,7 @@ async function runOnce(config: AgentConfig, options: AgentOptions): Promise<"sto
 export async function openAgent(config: AgentConfig, options: AgentOptions): Promise<RunningNode> {
   const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
   const { dataDir, stateDir, containerdNamespace } = config;
+  refuseRemoved(dataDir);
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();

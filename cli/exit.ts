@@ -1,8 +1,16 @@
 /**
  * Exit codes of `hypercore`. `run`, `exec` and `attach` return the exit code of the workload's process, or `clientError` if the
- * command itself fails. `interrupted` is the usual code after SIGINT.
+ * command itself fails. `interrupted` is the usual code after SIGINT. `formerMember` ends the agent of a removed or revoked node,
+ * which a service manager should not restart.
  */
-export const exitCode = { ok: 0, failed: 1, usage: 2, clientError: 125, interrupted: 130 } as const;
+export const exitCode = {
+  ok: 0,
+  failed: 1,
+  usage: 2,
+  formerMember: 78,
+  clientError: 125,
+  interrupted: 130,
+} as const;
 
 /** Exit codes of `hypercore check`, as monitoring plugins have them. `unknown` is for all failures of the command itself. */
 export const checkCode = { ok: 0, warning: 1, critical: 2, unknown: 3 } as const;

@@ -43,7 +43,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const WINGS: Record<string, readonly string[]> = {
   node: [],
   api: [],
-  operations: ["monitoring", "alerts", "loss", "admin", "offsite"],
+  operations: ["monitoring", "alerts", "removal", "loss", "admin", "offsite"],
   scheduling: ["apps", "forwarding", "moves", "placement", "cron"],
   storage: ["mirrors", "backups", "images", "volumes"],
   network: ["certificates", "tunnel", "discovery", "ports"],

@@ -1,6 +1,6 @@
 /**
  * Operations: what an operator does with the cluster as a whole. admin/ changes its members and keys, loss/ forecasts and handles the
- * loss of a node, offsite/ that of all nodes, alerts/ reports trouble, and monitoring/ the load.
+ * loss of a node, offsite/ that of all nodes, removal/ retires a healthy one, alerts/ reports trouble, and monitoring/ the load.
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -17,6 +17,7 @@ import { openAlerts } from "./alerts/mod.ts";
 import { openLoss } from "./loss/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
+import { openRemoval } from "./removal/mod.ts";
 
 export interface OperationsOptions extends Pick<AdminOptions, "runtimeCheck" | "stop"> {
   engine: ContainerEngine;
@@ -101,6 +102,22 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     tunnel,
     log,
   }));
+  const { storage, scheduling } = options;
+  stack.add(
+    openRemoval({
+      config,
+      nodeId,
+      cluster,
+      manager,
+      images,
+      storage,
+      scheduling,
+      snapshots,
+      revocation,
+      stop,
+      log,
+    }),
+  );
   stack.add(openAlerts({ config, nodeId, cluster, records, snapshots, appStates: apps.states, log }));
   const { createLogin } = later;
   stack.add(openMonitoring({ nodeId, cluster, network, manager, engine, proxy, createLogin, log }));

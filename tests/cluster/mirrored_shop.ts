@@ -8,6 +8,7 @@ import { until } from "../support/until.ts";
 import {
   clientOf,
   isolate,
+  newJoinToken,
   startNodes,
   type TestNode,
   type TestNodeOptions,
@@ -21,6 +22,7 @@ export const VOLUME = "shop_pg";
 export class MirroredShop implements AsyncDisposable {
   readonly #stores = new Map<string, MemoryBlockStore>();
   readonly #stack = new AsyncDisposableStack();
+  #optionsOf: (name: string) => TestNodeOptions = () => ({});
   nodes: TestNode[] = [];
 
   /** Starts the nodes and deploys. Returns the nodes by their roles for the volume. */
@@ -29,17 +31,16 @@ export class MirroredShop implements AsyncDisposable {
     partsOf?: (name: string) => TestNodeOptions["parts"],
   ): Promise<Record<"holder" | "mirror" | "voter", TestNode>> {
     const network = new Set<MemoryBlockStore>();
-    const { nodes } = this.#stack.use(
-      await startNodes(["n1", "n2", "n3"], (name) => {
-        const blocks = new MemoryBlockStore(network);
-        this.#stores.set(name, blocks);
-        return {
-          isEnrolled: true,
-          cluster: { key: new Uint8Array(32).fill(1), ...cluster },
-          parts: { blocks, ...partsOf?.(name) },
-        };
-      }),
-    );
+    this.#optionsOf = (name) => {
+      const blocks = new MemoryBlockStore(network);
+      this.#stores.set(name, blocks);
+      return {
+        isEnrolled: true,
+        cluster: { key: new Uint8Array(32).fill(1), ...cluster },
+        parts: { blocks, ...partsOf?.(name) },
+      };
+    };
+    const { nodes } = this.#stack.use(await startNodes(["n1", "n2", "n3"], this.#optionsOf));
     this.nodes = nodes;
     for (const { engine } of nodes) engine.onExec = withoutShell();
     await this.deploy();
@@ -47,6 +48,25 @@ export class MirroredShop implements AsyncDisposable {
     await this.untilProtected();
     const mirror = nodes.find((node) => node !== holder && this.inSync(holder).includes(node.name))!;
     return { holder, mirror, voter: nodes.find((node) => node !== holder && node !== mirror)! };
+  }
+
+  /** Adds a node. Resolves once all nodes know each other's states. */
+  async join(name: string): Promise<TestNode> {
+    const { host, port } = this.nodes[0].running.cluster.membership.self.address;
+    const options = this.#optionsOf(name), joinToken = await newJoinToken(this.nodes[0]);
+    const cluster = { ...options.cluster, key: undefined, joins: [`${host}:${port}`], joinToken };
+    const { nodes: [node] } = this.#stack.use(await startNodes([name], () => ({ ...options, cluster })));
+    node.engine.onExec = withoutShell();
+    this.nodes = [...this.nodes, node];
+    await until(
+      `all nodes know ${name}`,
+      () =>
+        this.nodes.every(({ running }) =>
+          running.cluster.core.nodes().filter(({ life, header }) => life === "live" && header).length ===
+            this.nodes.length
+        ),
+    );
+    return node;
   }
 
   /** Deploys the application, and returns the warnings of the plan. */

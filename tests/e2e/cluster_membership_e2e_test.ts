@@ -431,7 +431,7 @@ Deno.test("three agents form a cluster with the first one's tokens", async (test
       await isWhole(agents);
       await n4.end("SIGTERM");
       const { code, err } = await n4.runToEnd();
-      assert.deepEqual([code, /the cluster has revoked this node/.test(err)], [1, true], err);
+      assert.deepEqual([code, /the cluster has revoked this node/.test(err)], [78, true], err);
       for (const agent of agents) {
         await until(`${agent.name} serves it`, async () => /Hello/.test(await agent.page(id)));
       }

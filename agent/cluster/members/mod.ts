@@ -27,6 +27,7 @@ import { Enrollers, formerWriters } from "./enrollers.ts";
 import { type GossipKeys, writeGossipKeys } from "./gossip_keys.ts";
 import { KnownAddresses } from "./known_addresses.ts";
 import { memberDigest } from "./member_records.ts";
+import { FormerMemberError } from "./removal_mark.ts";
 
 /** File with the last known addresses of the other members. */
 const ADDRESSES_FILE = "addresses.json";
@@ -205,7 +206,7 @@ export class Members implements AsyncDisposable {
     if (isRevoked || own.enrolled.isDenied(node.id)) {
       // They would run beside their successors.
       await options.endWorkloads();
-      throw new Error(
+      throw new FormerMemberError(
         "Cannot start: the cluster has revoked this node; to join as a new one, delete all in its data directory " +
           "except volumes/, whose data is then kept under other names",
       );
@@ -273,6 +274,12 @@ export class Members implements AsyncDisposable {
         clearInterval(timer);
       },
     };
+  }
+
+  /** Asks a member whether the cluster has revoked this node. False if it does not answer. Needs enrolment. */
+  async isRevokedAt(nodeId: string): Promise<boolean> {
+    return this.enrolled.isDenied(this.#options.node.id) ||
+      (await this.#catchUp([nodeId], START_ANSWER_MS)).isRevoked;
   }
 
   /** Notes that a member has refused this instance as a clone. The next periodic check asks all members. */

@@ -30,9 +30,10 @@ export async function takeOver(
   };
   await Promise.all(
     [...records.table.records].filter(isAffected).filter(isReadable).map((record) => {
-      const isKept = record.value === undefined || records.writers.treatmentOf(record) === "kept" ||
-        isTrusted(record);
-      return records.signAgain(record, { revokedWriter: isKept ? "" : record.version.writer });
+      const isKept = record.value === undefined || records.writers.treatmentOf(record) === "kept";
+      // A trusted node may itself have signed the record for a revoked one.
+      const suspect = isTrusted(record) ? record.revokedWriter : record.version.writer;
+      return records.signAgain(record, { revokedWriter: isKept ? "" : suspect });
     }),
   );
 }

@@ -53,6 +53,14 @@ export interface Revoked {
   workloads: string[];
 }
 
+/** How the revocation of a healthy node, which has asked for it, differs. What that node wrote stays in force. */
+export interface Retirement {
+  /** Resolves once the other members have this node's records. They would otherwise suspend those of the node for a moment. */
+  spreadRecords(): Promise<void>;
+  /** Gives the node time to leave gossip, which it cannot do after the keys have changed. */
+  awaitLeave(): Promise<void>;
+}
+
 /** Revokes the membership of nodes permanently, and rotates the cluster's keys. */
 export class Revocation {
   readonly unconfirmed: UnconfirmedRecords;
@@ -74,7 +82,10 @@ export class Revocation {
    *
    * Suspends what the node wrote, by its kind. The API token `by` of the operator who asks stays valid: it could confirm itself.
    */
-  async revoke(nameOrId: string, { by }: OnBehalf = {}): Promise<Revoked> {
+  async revoke(
+    nameOrId: string,
+    { by, retirement }: OnBehalf & { retirement?: Retirement } = {},
+  ): Promise<Revoked> {
     const { enrolled, keyring, records, requestRecords, membership, log } = this.#options;
     const refuse = (reason: string) =>
       new RuntimeError("precondition", `Cannot revoke node "${nameOrId.slice(0, 128)}": ${reason}`);
@@ -97,18 +108,21 @@ export class Revocation {
       const isAffected = ({ version }: SignedRecord) => version.writer === node.id;
       await takeOver(records, {
         isAffected,
-        isTrusted: (record) => record === token,
+        isTrusted: (record) => retirement !== undefined || record === token,
         log,
       });
       // When members learn of the revocation, they drop the records of members that the node has signed. If they had no others yet,
       // they would ignore these members for a moment, and withdraw the routes to them.
       await distributeMembers(this.#options, { keyring, exceptId: node.id });
+      await retirement?.spreadRecords();
       await enrolled.deny(node);
       // What the node has written in the meantime would be dropped, with the revisions that it has replaced.
       await takeOver(records, {
         isAffected: (record) => isAffected(record) && !isMemberKey(record.key),
+        isTrusted: () => retirement !== undefined,
         log,
       });
+      await retirement?.awaitLeave();
       const missing = await distributeKeys(this.#options, { keyring, gossipKey: newSecret() });
       if (member !== undefined) await membership.serf.forceLeave(member.name, { prune: true });
       const unconfirmed = this.unconfirmed.list(node.id);

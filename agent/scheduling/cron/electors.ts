@@ -8,7 +8,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { NodeSummary } from "../../cluster/state/core/reads.ts";
 import { minorityReason } from "../../cluster/state/core/rank.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import { isForeign } from "../../cluster/state/core/tags.ts";
+import { isBeingRemoved, isForeign } from "../../cluster/state/core/tags.ts";
 import type { ClusterConfig } from "../../config.ts";
 import { callerOf, type PeerNetwork } from "../../cluster/peer/mod.ts";
 
@@ -50,7 +50,9 @@ export class Electors {
    */
   rank(scheduleId: string): number {
     const live = this.#options.core.nodes().filter((node) => node.life === "live" && isAgent(node));
-    const ranking = new Rendezvous(live.map(({ id }) => id));
+    // A node that is being removed could stop between its decision and the start.
+    if (live.some((node) => node.isSelf && isBeingRemoved(node))) return MAX_RANK;
+    const ranking = new Rendezvous(live.filter((node) => !isBeingRemoved(node)).map(({ id }) => id));
     return ranking.position(keyOf(scheduleId), this.#options.nodeId, { most: MAX_RANK });
   }
 

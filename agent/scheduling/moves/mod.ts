@@ -57,24 +57,26 @@ export function openTransfers(options: TransfersOptions): Transfers {
     signedCalls,
     log,
   } = options;
+  const receiver = new VolumeReceiver({
+    network,
+    identity,
+    manager,
+    images,
+    volumes,
+    restic,
+    custody,
+    takeovers,
+    log,
+  });
   return {
-    receiver: new VolumeReceiver({
-      network,
-      identity,
-      manager,
-      images,
-      volumes,
-      restic,
-      custody,
-      takeovers,
-      log,
-    }),
+    receiver,
     calls: new TransferCalls({ core, network, identity }),
     peerApis: [peerApi(TransferService, {
-      methods: transferService({ manager, volumes, apps, network, signedCalls }),
+      methods: transferService({ manager, receiver, volumes, apps, network, signedCalls }),
       recorded: {
         read: { fields: ["id", "volume"], isSession: true },
         hold: { fields: ["id"] },
+        take: { fields: [], isSession: true },
         give: { fields: ["id"] },
       },
     })],

@@ -13,6 +13,8 @@ import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Successor } from "../../workloads/workload.ts";
+import { BEING_SENT } from "../../storage/volumes/volume_copies.ts";
+import type { VolumeReceiver } from "./volume_receiver.ts";
 
 /** Maximum number of volumes that this node sends to other nodes concurrently. */
 export const MAX_SENT_VOLUMES = 16;
@@ -28,7 +30,8 @@ export interface TransferServiceOptions {
     WorkloadManager,
     "get" | "find" | "volumes" | "volumesOf" | "usersOf" | "hold" | "renewHold" | "give"
   >;
-  volumes: Pick<NodeVolumes, "handover">;
+  volumes: Pick<NodeVolumes, "handover" | "copies">;
+  receiver: Pick<VolumeReceiver, "take">;
   apps: ServiceGroups;
   network: Pick<PeerNetwork, "streams">;
 }
@@ -50,20 +53,12 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
           `${listedName(other.spec) ?? other.id} shares its volumes and is ${other.phase}`,
         );
       }
-      await requireRsync();
-      const found = await pathsOf(manager, names);
-      return {
-        volumes: await Promise.all(found.map(async ({ path, ...volume }) => ({
-          ...volume,
-          ...await volumes.handover.describe(volume.name, signal),
-          sizeBytes: BigInt(path === undefined ? 0 : await volumeSize(path, signal)),
-          isMirrored: path === undefined,
-        }))),
-      };
+      return { volumes: await describeVolumes(names, { manager, volumes, signal }) };
     },
     async *read({ id, companionIds, volume, sinceMs }, { signal }) {
       using _slot = slots.take();
-      const names = await movedVolumes(options, { id, companionIds });
+      const isUnused = id === "" && volumes.copies.reserved.get(volume) === BEING_SENT;
+      const names = isUnused ? [volume] : await movedVolumes(options, { id, companionIds });
       if (!names.includes(volume)) throw refusal(volume, `workload "${id}" does not have it`);
       const [{ path }] = await pathsOf(manager, [volume]);
       if (path === undefined) throw refusal(volume, "it has become mirrored; try again");
@@ -99,10 +94,32 @@ export function transferService(options: TransferServiceOptions): ServiceImpl<ty
       });
       return { given: await manager.give(id, successor) };
     },
+    async take(request, context) {
+      await options.receiver.take(request.volumes, {
+        from: callerOf(context).nodeId,
+        signal: context.signal,
+      });
+      return {};
+    },
     async accept({ names }, context) {
       return { names: await volumes.handover.accept(names, callerOf(context).nodeId) };
     },
   };
+}
+
+/** Describes volumes of this node to their receiver. Throws if one cannot be sent. */
+export async function describeVolumes(
+  names: readonly string[],
+  { manager, volumes, signal }: Pick<TransferServiceOptions, "manager" | "volumes"> & { signal: AbortSignal },
+) {
+  await requireRsync();
+  const found = await pathsOf(manager, names);
+  return await Promise.all(found.map(async ({ path, ...volume }) => ({
+    ...volume,
+    ...await volumes.handover.describe(volume.name, signal),
+    sizeBytes: BigInt(path === undefined ? 0 : await volumeSize(path, signal)),
+    isMirrored: path === undefined,
+  })));
 }
 
 /**

@@ -92,6 +92,42 @@ export class VolumeReceiver implements IncomingVolumes {
     }
   }
 
+  /**
+   * Fetches volumes that no workload uses, all mirrored or all plain, from the node that has reserved them for that. This node then holds
+   * mirrored ones; plain ones wait for `Handover.accept`.
+   */
+  async take(
+    volumes: readonly TransferredVolume[],
+    { from, signal }: { from: string; signal: AbortSignal },
+  ): Promise<void> {
+    const { network, custody, takeovers, volumes: own } = this.#options;
+    const names = volumes.map(({ name }) => name);
+    const busy = names.find((name) => this.#receiving.has(name));
+    if (busy !== undefined) {
+      throw new RuntimeError(
+        "precondition",
+        `Cannot receive volume "${busy}": it is being copied to this node already`,
+      );
+    }
+    for (const name of names) this.#receiving.add(name);
+    try {
+      for (const { id } of volumes) await custody.share(id, signal);
+      if (volumes.some(({ isMirrored }) => isMirrored)) {
+        return await takeovers.switchOver({ names, from }, signal);
+      }
+      await requireRsync();
+      await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
+      const source = network.client(TransferService, from);
+      for (const volume of volumes) {
+        const copy = await this.#copier(volume, { id: "", generation: 0, from, source });
+        await copy({ isFinal: true, signal });
+      }
+      await this.#complete(volumes, from);
+    } finally {
+      for (const name of names) this.#receiving.delete(name);
+    }
+  }
+
   async #receive(
     request: VmSpawnRequest,
     options: ReceiveOptions & { source: Client<typeof TransferService>; volumes: TransferredVolume[] },
@@ -142,16 +178,23 @@ export class VolumeReceiver implements IncomingVolumes {
     try {
       await hold.begin();
       for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });
-      for (const { name, workload, target, ...epoch } of volumes) {
-        const copy = epoch.id === "" ? undefined : nextCopy(epoch, randomId());
-        await own.taken.complete({ name, copy, workload, target, createdAtMs: Date.now() }, options.from);
-      }
+      await this.#complete(volumes, from);
       if (switched) await takeovers.switchOver(switched, hold.signal);
       hold.signal.throwIfAborted();
       return hold;
     } catch (error) {
       await hold[Symbol.asyncDispose]();
       throw error;
+    }
+  }
+
+  async #complete(volumes: readonly TransferredVolume[], from: string): Promise<void> {
+    for (const { name, workload, target, ...epoch } of volumes) {
+      const copy = epoch.id === "" ? undefined : nextCopy(epoch, randomId());
+      await this.#options.volumes.taken.complete(
+        { name, copy, workload, target, createdAtMs: Date.now() },
+        from,
+      );
     }
   }
 

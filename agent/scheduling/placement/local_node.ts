@@ -28,6 +28,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import { spawnWarnings, type WorkloadStart } from "../../workloads/spawner.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import type { SiblingLimit } from "./spreading.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
 
 export interface LocalNodeOptions {
   nodeId: string;
@@ -124,6 +125,7 @@ export class LocalNode {
   readonly #starting = new Set<LocalStart>();
   #isChangeDue = false;
   #isClosed = false;
+  #isBeingRemoved = false;
 
   constructor(options: LocalNodeOptions) {
     this.#options = options;
@@ -137,6 +139,16 @@ export class LocalNode {
   close(): void {
     this.#isClosed = true;
     this.changed();
+  }
+
+  /** Asks the members to move their copies, votes and backups off this node, while it is cordoned and until the result is disposed. */
+  announceRemoval(): Disposable {
+    const set = (isBeingRemoved: boolean) => {
+      this.#isBeingRemoved = isBeingRemoved;
+      this.changed();
+    };
+    set(true);
+    return { [Symbol.dispose]: () => set(false) };
   }
 
   /** Publishes this node's state after a change. Calls within the same task are coalesced. */
@@ -266,7 +278,7 @@ export class LocalNode {
         usedMemoryBytes: BigInt(usage.memoryBytes),
       },
       cordoned: this.isCordoned,
-      tags: { ...config.tags },
+      tags: { ...config.tags, ...(this.#isBeingRemoved && this.isCordoned && { [TAG.removing]: "1" }) },
       policy: policyContext(),
       beacon: beacon.metadata(),
       observations: beacon.observations(),

@@ -17,6 +17,7 @@ import type { RepositoryFiles } from "./repository.ts";
 import type { RepositoryNodes } from "./repository_nodes.ts";
 import { isDiskFull } from "./repository_store.ts";
 import type { Restic } from "./restic.ts";
+import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
 
 /** Maximum number of candidate nodes for the backups of a volume. */
 const CONSIDERED = 16;
@@ -107,13 +108,16 @@ export class VolumeRepositories {
     const newestMs = ({ catalog }: StoredCatalog) => Number(newestBackup(catalog)?.atMs ?? 0);
     const [other] = catalogs.filter(newestMs).sort((a, b) => newestMs(b) - newestMs(a));
     const catalogOn = (id: string) => catalogs.find(({ place }) => place.nodeId === id)?.catalog;
+    const leaving = core.nodes().filter(isBeingRemoved).map(({ id }) => id);
     const chosen = choosePlaces({
       places: known.filter((place) => place.nodeId !== nodeId).map((place) => {
         const stored = catalogOn(place.nodeId);
         const newest = stored && newestBackup(stored);
         return { ...place, ...this.#reachability(place.nodeId), newestMs: Number(newest?.atMs ?? 0) };
       }),
-      others: core.arbiters(`backup/${key.repository}`, CONSIDERED).filter((id) => id !== nodeId),
+      others: core.arbiters(`backup/${key.repository}`, CONSIDERED).filter((id) =>
+        id !== nodeId && !leaving.includes(id)
+      ),
       full: new Set([...this.#full].filter(([, sinceMs]) => nowMs() - sinceMs < FULL_MS).map(([id]) => id)),
       isMirror(id, first) {
         const [own, mirrored] = [catalogOn(id), catalogOn(first) ?? other?.catalog];
@@ -208,6 +212,51 @@ export class VolumeRepositories {
       if (old !== undefined && hasMoreBackups(old, catalog, keep)) continue;
       await this.remove({ volume: volume.id, nodeId }, repository);
     }
+  }
+
+  /**
+   * Moves the backups of a volume, given by its id, from the node `from` to one that is neither that nor this node. No backup of the volume
+   * may run meanwhile. Throws `unavailable`, and deletes nothing, if no node takes them.
+   */
+  async moveOff(volume: string, { from, signal }: { from: string; signal: AbortSignal }): Promise<void> {
+    const { core, nodeId: selfId, repositoryNodes, backupRecords } = this.#options;
+    const place = { volume, nodeId: from }, repository = backupRecords.key(volume)?.repository;
+    if (repository === undefined) return await backupRecords.removePlace(place);
+    const snapshotsOn = async (id: string) => {
+      const catalogs = await repositoryNodes.catalogs(id, { volume, signal });
+      return new Set(
+        catalogs.find((each) => each.repository === repository)?.backups.map(({ snapshot }) => snapshot),
+      );
+    };
+    const moved = await snapshotsOn(from);
+    if (moved.size === 0) return await this.remove(place, repository);
+    const isPlace = (id: string) => backupRecords.places(volume).some(({ nodeId }) => nodeId === id);
+    // New nodes first, so that as many as before have the backups.
+    const candidates = core.arbiters(`backup/${repository}`, CONSIDERED).filter((id) =>
+      id !== selfId && id !== from
+    )
+      .sort((a, b) => Number(isPlace(a)) - Number(isPlace(b)));
+    const reasons: string[] = [];
+    for (const nodeId of candidates) {
+      const nodeName = core.nodes().find(({ id }) => id === nodeId)?.name ?? nodeId;
+      try {
+        const present = isPlace(nodeId) ? await snapshotsOn(nodeId) : new Set();
+        if (!present.isSupersetOf(moved)) {
+          if (!present.isSubsetOf(moved)) throw new Error("it has other backups of this volume");
+          await this.#mirror(nodeId, { repository, from }, signal);
+        }
+      } catch (error) {
+        signal.throwIfAborted();
+        reasons.push(`${nodeName}: ${reasonOf(error)}`);
+        continue;
+      }
+      await backupRecords.addPlace({ volume, nodeId, nodeName });
+      return await this.remove(place, repository);
+    }
+    throw new RuntimeError(
+      "unavailable",
+      `Cannot move the backups: ${[...reasons, "add a node"].join("; ")}`,
+    );
   }
 
   /** Deletes the backups of a volume on one node. */

@@ -14,6 +14,7 @@ import { brokenConstraint, parseConstraints } from "../../cluster/state/constrai
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 import { isLossy } from "./core/verdict.ts";
+import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
@@ -63,16 +64,21 @@ export class CopyNodes {
     if (isLossy({ loss })) throw new RuntimeError("unavailable", "the link to it loses packets");
   }
 
+  /** Reports whether `node remove` is emptying a node. */
+  isLeaving(nodeId: string): boolean {
+    return this.#options.core.nodes().some((node) => node.id === nodeId && isBeingRemoved(node));
+  }
+
   client(nodeId: string): Client<typeof CopyService> {
     return this.#options.network.client(CopyService, nodeId);
   }
 
-  /** Returns the live nodes in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Candidate.hasGroup}. */
+  /** Returns the live nodes that stay, in an order that depends on `key`. `groupNodes` are the ids of those with {@linkcode Candidate.hasGroup}. */
   candidates(
     key: string,
     { constraints = [], groupNodes = [] }: { constraints?: string[]; groupNodes?: string[] } = {},
   ): Candidate[] {
-    const live = new Map(this.#live().map((node) => [node.id, node]));
+    const live = new Map(this.#live().filter((node) => !isBeingRemoved(node)).map((node) => [node.id, node]));
     const parsed = constraints.flatMap((each) => parseConstraints([each]));
     return new Rendezvous(live.keys()).first(key, live.size).map((id) => {
       const { name, header, member } = live.get(id)!;

@@ -16,10 +16,11 @@ import { admits } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 import type { Takeovers } from "./takeovers.ts";
 import type { Witness } from "./witness.ts";
+import { BEING_SENT } from "../volumes/volume_copies.ts";
 
 /** Returns the service for the other nodes that have copies. Exports listen on the IP address that `host` returns. */
 export function copyService(
-  { registers, files, manager }: MirrorContext,
+  { registers, files, directories, manager }: MirrorContext,
   { held, takeovers, witness, host }: {
     held: HeldVolumes;
     takeovers: Takeovers;
@@ -57,7 +58,9 @@ export function copyService(
   const requireHold = (names: readonly string[], to: string) => {
     const holds = names.flatMap((name) => manager.usersOf(name)).map(({ hold }) => hold);
     const isHeld = (name: string) =>
-      holds.length > 0 && holds.every((hold) => hold?.nodeId === to && hold.volumes.includes(name));
+      holds.length === 0
+        ? directories.reserved.get(name) === BEING_SENT
+        : holds.every((hold) => hold?.nodeId === to && hold.volumes.includes(name));
     const used = names.find((name) => !isHeld(name));
     if (used !== undefined) {
       throw refusal(used, { action: "release", reason: "it is not being moved to the caller" });

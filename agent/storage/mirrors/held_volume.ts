@@ -12,6 +12,7 @@ import { Conversions } from "./conversions.ts";
 import { amend, isPrimary } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
 import { VolumeMount } from "./volume_mount.ts";
+import { BEING_SENT } from "../volumes/volume_copies.ts";
 
 /** Intervals of the checks of the data path, of the mirrors, and for due conversions and free space; milliseconds. */
 const [WATCH_MS, REPAIR_MS, UPKEEP_MS] = [500, 500, 5_000];
@@ -53,8 +54,9 @@ export class HeldVolume {
     return !this.#ended.signal.aborted && isPrimary(this.mount.primary, this.mount.value);
   }
 
-  /** Whether the workloads of its group are stopped for a move to another node. */
+  /** Whether the workloads of its group are stopped for a move to another node, or it moves without any. */
   get isLeaving(): boolean {
+    if (this.#context.directories.reserved.get(this.mount.name) === BEING_SENT) return true;
     return this.#context.manager.list().some(({ hold }) => hold?.volumes.includes(this.mount.name));
   }
 

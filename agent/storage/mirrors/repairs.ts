@@ -150,6 +150,7 @@ export class Repairs {
       gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
         { id },
       ) => id),
+      leaving: copiesOf(value).filter(({ nodeId }) => nodes.isLeaving(nodeId)).map(({ id }) => id),
       overdue: behind.filter((id) => nowMs - this.#behindMs.get(id)! > REPLACE_MS),
       movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),
     };

@@ -129,6 +129,7 @@ export async function volumeScene() {
       objection: () => Promise.resolve(undefined),
       isLive: (id) => reaches(nodeId, id),
       isRevoked: () => false,
+      leaving: () => [],
       nodeName: (id) => id,
       voters: () =>
         [...nodes].filter(([id]) => id !== nodeId && reaches(nodeId, id)).map(([, node]) =>

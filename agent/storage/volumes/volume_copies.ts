@@ -36,6 +36,9 @@ const REPAIR_MS = 10_000;
  */
 const FORGET_MS = 30 * 86_400_000;
 
+/** Reason in {@linkcode VolumeCopies.reserved} for a volume that moves to another node without a workload. */
+export const BEING_SENT = "it is being moved to another node";
+
 /** What the volumes of a node need from its cluster. */
 export interface VolumeCluster {
   registers: Registers;
@@ -52,6 +55,8 @@ export interface VolumeCluster {
   /** Reports whether a member is reachable. */
   isLive(nodeId: string): boolean;
   isRevoked(nodeId: string): boolean;
+  /** Returns the ids of the other nodes that `node remove` is emptying. */
+  leaving(): string[];
   /** Returns a node's name for messages; the start of its id if the name is unknown. */
   nodeName(nodeId: string): string;
   /** Returns the voters of all other live members. The first ones are preferred. */
@@ -443,8 +448,10 @@ class RegisterUpkeep {
     const live = [cluster.registers.voter, ...cluster.voters()];
     const ids = new Map(live.map(({ id, nodeId }) => [nodeId, id]));
     for (const { id } of live) this.#awayMs.delete(id);
+    const leaving = cluster.leaving();
     return {
-      live,
+      // A leaving voter counts as live until it is replaced.
+      live: live.filter(({ nodeId }) => !leaving.includes(nodeId)),
       stateOf: ({ id, nodeId }) => {
         if (id === live[0].id || ids.get(nodeId) === id) return "live";
         if (ids.has(nodeId) || cluster.isRevoked(nodeId)) return "gone";

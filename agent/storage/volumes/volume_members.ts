@@ -3,7 +3,7 @@ import type { ClusterEvents } from "../../cluster/state/cluster_events.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { minorityReason } from "../../cluster/state/core/rank.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
-import { TAG } from "../../cluster/state/core/tags.ts";
+import { isBeingRemoved, TAG } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { ClusterConfig } from "../../config.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
@@ -54,6 +54,12 @@ export class VolumeMembers implements VolumeCluster {
 
   isRevoked(nodeId: string): boolean {
     return this.#options.enrolled.isDenied(nodeId);
+  }
+
+  leaving(): string[] {
+    return this.#options.core.nodes().filter((node) => !node.isSelf && isBeingRemoved(node)).map(({ id }) =>
+      id
+    );
   }
 
   nodeName(nodeId: string): string {

@@ -12,6 +12,7 @@ import { versionInfo } from "../../version.ts";
 import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
 import { agentConfig } from "./config.ts";
 import type { AgentOptions } from "./options.ts";
+import { FormerMemberError } from "../../../agent/cluster/members/removal_mark.ts";
 
 /**
  * Runs `hypercore agent`. The first SIGINT or SIGTERM stops it gracefully, the second immediately; SIGHUP reloads the policy.
@@ -82,7 +83,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
     return exitCode.ok;
   } catch (error) {
     log.error("the agent failed", { error: reasonOf(error) });
-    return exitCode.failed;
+    return error instanceof FormerMemberError ? exitCode.formerMember : exitCode.failed;
   } finally {
     for (const stop of stops) stop();
   }

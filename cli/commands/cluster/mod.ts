@@ -291,6 +291,16 @@ function addNodeCommands(program: Command, io: Io, finish: Finish): void {
       const { changeAllowlist } = await import("./node_allow.ts");
       finish(await changeAllowlist(texts, { ...options, isAllowed: false }, io));
     });
+  clientCommand(node, "remove")
+    .description("retire a healthy node: move its workloads and data to the others, and end its membership")
+    .argument("<node>", "name or id")
+    .addOption(onlyFlag(new Option("-y, --yes", "do not ask for confirmation")))
+    .option("--dry-run", "print what would move or what prevents it, and change nothing")
+    .addOption(jsonOption())
+    .action(async (name, options) => {
+      const { nodeRemove } = await import("./node_remove.ts");
+      finish(await nodeRemove(name, options, io));
+    });
   clientCommand(node, "lost")
     .description("give up nodes that will not return, and restart their workloads from mirrors or backups")
     .argument("<node...>", "names or ids")

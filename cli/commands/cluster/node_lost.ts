@@ -51,7 +51,8 @@ export async function nodeLost(nodes: string[], options: NodeLostOptions, io: Io
   return exitCode.ok;
 }
 
-async function confirm(action: string, io: Io): Promise<void> {
+/** Asks before a change that cannot be undone. Throws unless the user agrees; `action` begins the error without a terminal. */
+export async function confirm(action: string, io: Io): Promise<void> {
   if (!io.stdinIsTerminal) throw new UsageError(`${action}: there is no terminal to ask; --yes confirms it`);
   if (!await isConfirmed("This cannot be undone. Continue?", io)) {
     throw new CommandError("nothing was changed");

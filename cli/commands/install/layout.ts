@@ -101,6 +101,8 @@ ExecReload=/bin/kill -HUP $MAINPID
 EnvironmentFile=-${SETTINGS_PATH}
 # Not after "hypercore leave", which ends the agent successfully.
 Restart=on-failure
+# Nor on a node that was removed or revoked.
+RestartPreventExitStatus=78
 RestartSec=1
 # When the machine shuts down, the agent extends this time and stops the workloads.
 TimeoutStopSec=30

@@ -18,6 +18,8 @@ export const TAG = {
   voter: "vt",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
+  /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
+  removing: "hc.removing",
 } as const;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */
@@ -45,4 +47,11 @@ export const GOSSIP = {
  */
 export function isForeign({ tags }: { tags: Readonly<Record<string, string>> }): boolean {
   return tags[TAG.protocol] === undefined;
+}
+
+/** Reports whether a node gives up its copies, votes and backups, and must get no new ones. */
+export function isBeingRemoved(
+  { header }: { header?: { tags?: Readonly<Record<string, string>> } },
+): boolean {
+  return header?.tags?.[TAG.removing] !== undefined;
 }

@@ -312,7 +312,9 @@ function ownObstacle({ request }: WorkloadInfo, failover: FailoverDecision): Obs
 }
 
 /** Returns a function that tells why a node does not take a workload, regardless of its capacity. */
-function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) => Obstacle | undefined {
+export function nodeCheck(
+  { request, volumes, judge }: Pick<WorkloadInfo, "request" | "volumes" | "judge">,
+): (node: NodeInfo) => Obstacle | undefined {
   const constraints = parseConstraints(request.constraints);
   const policy = judge?.();
   return (node) => {
@@ -347,7 +349,8 @@ function nodeCheck({ request, volumes, judge }: WorkloadInfo): (node: NodeInfo) 
   };
 }
 
-function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
+/** Returns the obstacle for workloads that need these resources, and fit on no other node. */
+export function noRoom({ milliCpus, memoryMib }: Resources): Obstacle {
   return {
     reason: `no other node has ${milliCpus / 1000} vCPUs and ${memoryMib} MiB left for it`,
     remedy: "add a node, or reserve less CPU and memory",

@@ -4,7 +4,6 @@
  * @module
  */
 import { MAX_COPIES } from "../../../spec/mounts.ts";
-import { copiesOf } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 
 /** Maximum number of copies that a register lists, with those that are being replaced. */
@@ -30,6 +29,8 @@ export interface PlacementView {
   gone: readonly string[];
   /** Ids of the copies that have failed to catch up for a long time. */
   overdue: readonly string[];
+  /** Ids of the copies whose node is being removed. That node is no candidate. */
+  leaving?: readonly string[];
   /** Id of a node that needs a copy for a move. */
   movePeer?: string;
 }
@@ -40,7 +41,7 @@ export type CopyChange = { kind: "add"; candidates: Candidate[] } | { kind: "rem
 /** Returns the next change of a volume's copies; undefined if none is due. A copy that may return stays until its successor is in sync. */
 export function nextChange(
   value: Register,
-  { candidates, gone, overdue, movePeer }: PlacementView,
+  { candidates, gone, overdue, leaving = [], movePeer }: PlacementView,
 ): CopyChange | undefined {
   const { wanted, copies } = value.mirroring!;
   const mirrors = copies.filter(({ id }) => id !== value.copyId);
@@ -48,8 +49,13 @@ export function nextChange(
     gone.includes(id) || (copies.length >= MAX_LISTED_COPIES && overdue.includes(id))
   );
   if (lost !== undefined) return { kind: "remove", id: lost.id };
+  const staying = copies.filter(({ id }) => id === value.copyId || !leaving.includes(id));
+  const replaced = mirrors.find((copy) => !staying.includes(copy));
+  if (replaced !== undefined && staying.filter(({ isInSync }) => isInSync).length >= wanted) {
+    return { kind: "remove", id: replaced.id };
+  }
   const free = candidates.filter(({ id }) => !copies.some(({ nodeId }) => nodeId === id));
-  const useful = copies.filter(({ id }) => !overdue.includes(id));
+  const useful = staying.filter(({ id }) => !overdue.includes(id));
   const score = (nodeId: string) => {
     const candidate = candidates.find(({ id }) => id === nodeId);
     if (candidate === undefined) return -1;
@@ -74,7 +80,7 @@ export function nextChange(
   const rank = (nodeId: string) => ranked.toReversed().findIndex(({ id }) => id === nodeId);
   const [worst] = mirrors.filter(({ nodeId }) => !isNeeded(nodeId))
     .sort((a, b) => Number(a.isInSync) - Number(b.isInSync) || rank(a.nodeId) - rank(b.nodeId));
-  const left = copiesOf(value).filter((copy) => copy.isInSync && copy !== worst);
+  const left = staying.filter((copy) => copy.isInSync && copy !== worst);
   return worst !== undefined && left.length >= wanted ? { kind: "remove", id: worst.id } : undefined;
 }
 

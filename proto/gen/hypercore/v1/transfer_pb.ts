@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/transfer.proto.
  */
 export const file_hypercore_v1_transfer: GenFile = /*@__PURE__*/
-  fileDesc("ChtoeXBlcmNvcmUvdjEvdHJhbnNmZXIucHJvdG8SDGh5cGVyY29yZS52MSI7ChZEZXNjcmliZVZvbHVtZXNSZXF1ZXN0EgoKAmlkGAEgASgJEhUKDWNvbXBhbmlvbl9pZHMYAiADKAkiSwoXRGVzY3JpYmVWb2x1bWVzUmVzcG9uc2USMAoHdm9sdW1lcxgBIAMoCzIfLmh5cGVyY29yZS52MS5UcmFuc2ZlcnJlZFZvbHVtZSKbAQoRVHJhbnNmZXJyZWRWb2x1bWUSDAoEbmFtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoBBIKCgJpZBgFIAEoCRISCgpnZW5lcmF0aW9uGAYgASgNEg0KBWVwb2NoGAcgASgNEhMKC2lzX21pcnJvcmVkGAggASgIIlgKEVJlYWRWb2x1bWVSZXF1ZXN0EgoKAmlkGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIQCghzaW5jZV9tcxgDIAEoAxIVCg1jb21wYW5pb25faWRzGAQgAygJIlAKElJlYWRWb2x1bWVSZXNwb25zZRIVCg1zdGFydGVkX2F0X21zGAEgASgDEg4KBnRpY2tldBgCIAEoDBITCgtjZXJ0aWZpY2F0ZRgDIAEoCSJnCgtIb2xkUmVxdWVzdBIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEhAKCGxlYXNlX21zGAMgASgNEhUKDWNvbXBhbmlvbl9pZHMYBCADKAkSDwoHdm9sdW1lcxgFIAMoCSIiCgxIb2xkUmVzcG9uc2USEgoKZ2VuZXJhdGlvbhgBIAEoBCJEChBSZW5ld0hvbGRSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSEAoIbGVhc2VfbXMYAyABKA0iEwoRUmVuZXdIb2xkUmVzcG9uc2UiLQoLR2l2ZVJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBCIdCgxHaXZlUmVzcG9uc2USDQoFZ2l2ZW4YASABKAgiJQoUQWNjZXB0Vm9sdW1lc1JlcXVlc3QSDQoFbmFtZXMYASADKAkiJgoVQWNjZXB0Vm9sdW1lc1Jlc3BvbnNlEg0KBW5hbWVzGAEgAygJMtIDCg9UcmFuc2ZlclNlcnZpY2USVwoIRGVzY3JpYmUSJC5oeXBlcmNvcmUudjEuRGVzY3JpYmVWb2x1bWVzUmVxdWVzdBolLmh5cGVyY29yZS52MS5EZXNjcmliZVZvbHVtZXNSZXNwb25zZRJLCgRSZWFkEh8uaHlwZXJjb3JlLnYxLlJlYWRWb2x1bWVSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlYWRWb2x1bWVSZXNwb25zZTABEj0KBEhvbGQSGS5oeXBlcmNvcmUudjEuSG9sZFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuSG9sZFJlc3BvbnNlEkgKBVJlbmV3Eh4uaHlwZXJjb3JlLnYxLlJlbmV3SG9sZFJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUmVuZXdIb2xkUmVzcG9uc2USPQoER2l2ZRIZLmh5cGVyY29yZS52MS5HaXZlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5HaXZlUmVzcG9uc2USUQoGQWNjZXB0EiIuaHlwZXJjb3JlLnYxLkFjY2VwdFZvbHVtZXNSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkFjY2VwdFZvbHVtZXNSZXNwb25zZWIGcHJvdG8z");
+  fileDesc("ChtoeXBlcmNvcmUvdjEvdHJhbnNmZXIucHJvdG8SDGh5cGVyY29yZS52MSI7ChZEZXNjcmliZVZvbHVtZXNSZXF1ZXN0EgoKAmlkGAEgASgJEhUKDWNvbXBhbmlvbl9pZHMYAiADKAkiSwoXRGVzY3JpYmVWb2x1bWVzUmVzcG9uc2USMAoHdm9sdW1lcxgBIAMoCzIfLmh5cGVyY29yZS52MS5UcmFuc2ZlcnJlZFZvbHVtZSKbAQoRVHJhbnNmZXJyZWRWb2x1bWUSDAoEbmFtZRgBIAEoCRIQCgh3b3JrbG9hZBgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSEgoKc2l6ZV9ieXRlcxgEIAEoBBIKCgJpZBgFIAEoCRISCgpnZW5lcmF0aW9uGAYgASgNEg0KBWVwb2NoGAcgASgNEhMKC2lzX21pcnJvcmVkGAggASgIIlgKEVJlYWRWb2x1bWVSZXF1ZXN0EgoKAmlkGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIQCghzaW5jZV9tcxgDIAEoAxIVCg1jb21wYW5pb25faWRzGAQgAygJIlAKElJlYWRWb2x1bWVSZXNwb25zZRIVCg1zdGFydGVkX2F0X21zGAEgASgDEg4KBnRpY2tldBgCIAEoDBITCgtjZXJ0aWZpY2F0ZRgDIAEoCSJnCgtIb2xkUmVxdWVzdBIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEhAKCGxlYXNlX21zGAMgASgNEhUKDWNvbXBhbmlvbl9pZHMYBCADKAkSDwoHdm9sdW1lcxgFIAMoCSIiCgxIb2xkUmVzcG9uc2USEgoKZ2VuZXJhdGlvbhgBIAEoBCJEChBSZW5ld0hvbGRSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSEAoIbGVhc2VfbXMYAyABKA0iEwoRUmVuZXdIb2xkUmVzcG9uc2UiLQoLR2l2ZVJlcXVlc3QSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBCIdCgxHaXZlUmVzcG9uc2USDQoFZ2l2ZW4YASABKAgiJQoUQWNjZXB0Vm9sdW1lc1JlcXVlc3QSDQoFbmFtZXMYASADKAkiJgoVQWNjZXB0Vm9sdW1lc1Jlc3BvbnNlEg0KBW5hbWVzGAEgAygJIkYKElRha2VWb2x1bWVzUmVxdWVzdBIwCgd2b2x1bWVzGAEgAygLMh8uaHlwZXJjb3JlLnYxLlRyYW5zZmVycmVkVm9sdW1lIhUKE1Rha2VWb2x1bWVzUmVzcG9uc2UynwQKD1RyYW5zZmVyU2VydmljZRJXCghEZXNjcmliZRIkLmh5cGVyY29yZS52MS5EZXNjcmliZVZvbHVtZXNSZXF1ZXN0GiUuaHlwZXJjb3JlLnYxLkRlc2NyaWJlVm9sdW1lc1Jlc3BvbnNlEksKBFJlYWQSHy5oeXBlcmNvcmUudjEuUmVhZFZvbHVtZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuUmVhZFZvbHVtZVJlc3BvbnNlMAESPQoESG9sZBIZLmh5cGVyY29yZS52MS5Ib2xkUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Ib2xkUmVzcG9uc2USSAoFUmVuZXcSHi5oeXBlcmNvcmUudjEuUmVuZXdIb2xkUmVxdWVzdBofLmh5cGVyY29yZS52MS5SZW5ld0hvbGRSZXNwb25zZRI9CgRHaXZlEhkuaHlwZXJjb3JlLnYxLkdpdmVSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkdpdmVSZXNwb25zZRJRCgZBY2NlcHQSIi5oeXBlcmNvcmUudjEuQWNjZXB0Vm9sdW1lc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQWNjZXB0Vm9sdW1lc1Jlc3BvbnNlEksKBFRha2USIC5oeXBlcmNvcmUudjEuVGFrZVZvbHVtZXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLlRha2VWb2x1bWVzUmVzcG9uc2ViBnByb3RvMw");
 
 /**
  * @generated from message hypercore.v1.DescribeVolumesRequest
@@ -118,7 +118,7 @@ export const TransferredVolumeSchema: GenMessage<TransferredVolume> = /*@__PURE_
  */
 export type ReadVolumeRequest = Message<"hypercore.v1.ReadVolumeRequest"> & {
   /**
-   * Id of the workload, and the name of its volume.
+   * Id of the workload (empty during Take), and the name of its volume.
    *
    * @generated from field: string id = 1;
    */
@@ -365,8 +365,38 @@ export const AcceptVolumesResponseSchema: GenMessage<AcceptVolumesResponse> = /*
   messageDesc(file_hypercore_v1_transfer, 12);
 
 /**
+ * @generated from message hypercore.v1.TakeVolumesRequest
+ */
+export type TakeVolumesRequest = Message<"hypercore.v1.TakeVolumesRequest"> & {
+  /**
+   * @generated from field: repeated hypercore.v1.TransferredVolume volumes = 1;
+   */
+  volumes: TransferredVolume[];
+};
+
+/**
+ * Describes the message hypercore.v1.TakeVolumesRequest.
+ * Use `create(TakeVolumesRequestSchema)` to create a new message.
+ */
+export const TakeVolumesRequestSchema: GenMessage<TakeVolumesRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_transfer, 13);
+
+/**
+ * @generated from message hypercore.v1.TakeVolumesResponse
+ */
+export type TakeVolumesResponse = Message<"hypercore.v1.TakeVolumesResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.TakeVolumesResponse.
+ * Use `create(TakeVolumesResponseSchema)` to create a new message.
+ */
+export const TakeVolumesResponseSchema: GenMessage<TakeVolumesResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_transfer, 14);
+
+/**
  * Transfer of a workload's volumes between nodes, as part of a move. The node that gets the workload calls the one that
- * has it; only Accept goes the other way. Implemented in agent/scheduling/moves/transfer_service.ts.
+ * has it; only Accept and Take go the other way. Implemented in agent/scheduling/moves/transfer_service.ts.
  *
  * @generated from service hypercore.v1.TransferService
  */
@@ -433,6 +463,16 @@ export const TransferService: GenService<{
     methodKind: "unary";
     input: typeof AcceptVolumesRequestSchema;
     output: typeof AcceptVolumesResponseSchema;
+  },
+  /**
+   * Has the callee fetch volumes that no workload uses, all mirrored or all plain. Accept must follow for plain ones.
+   *
+   * @generated from rpc hypercore.v1.TransferService.Take
+   */
+  take: {
+    methodKind: "unary";
+    input: typeof TakeVolumesRequestSchema;
+    output: typeof TakeVolumesResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_transfer, 0);

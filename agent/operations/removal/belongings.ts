@@ -1,0 +1,126 @@
+import { create } from "@bufbuild/protobuf";
+import { ReplicaSchema, type VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { slotId } from "../../../runtime/volumes/names.ts";
+import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
+import { runRequest } from "../../scheduling/cron/scheduler.ts";
+import { folderUser, isSameUser } from "../../scheduling/placement/folder_choice.ts";
+import { pinnedFolders } from "../../spec/folders.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { listedName, replicaName } from "../../spec/replica_name.ts";
+import { isOfGroup } from "../../spec/service_groups.ts";
+import { versionName } from "../../storage/images/image_records.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import { exchangeRecords, type RemovalContext } from "./context.ts";
+import type { Belongings, User } from "./core/removal_plan.ts";
+
+/** Returns what this node has, after it has caught up with the live members. Throws if one of them does not answer. */
+export async function belongingsOf(context: RemovalContext, signal: AbortSignal): Promise<Belongings> {
+  const { nodeId, manager, storage: { backupRecords, registers }, scheduling: { desired, placement } } =
+    context;
+  const copyRefusals = await exchangeRecords(context, signal);
+  const volumes = await manager.volumes(), uses = placement.folders.uses();
+  const judgeOf = placement.policies.judges();
+  const describe = async ({ id, name, request }: Named, isActive: boolean): Promise<User> => {
+    const group = request.replica && desired.apps.groupOf(request.replica);
+    const used = volumes.filter(({ name, usedBy }) =>
+      usedBy === id || requestedVolumes(request).includes(name) ||
+      (group !== undefined && isOfGroup(name, group))
+    );
+    const isHere = isActive ||
+      uses.some((use) => use.nodeId === nodeId && isSameUser(use, folderUser(request)));
+    const folder = isHere ? pinnedFolders(request).at(0) : undefined;
+    return {
+      name,
+      request,
+      isActive,
+      folder,
+      volumes: used.map(({ name }) => name),
+      judge: await judgeOf(request, id),
+    };
+  };
+  const own = manager.list().filter(({ phase }) => phase !== "stopping")
+    .map((each) => ({ id: each.id, name: nameOf(each), request: each.record.request, kind: kindOf(each) }));
+  return {
+    nodeId,
+    copyRefusals,
+    users: await Promise.all([
+      ...own.filter(({ kind }) => kind === "active").map((each) => describe(each, true)),
+      ...dormant(context).map((each) => describe(each, false)),
+    ]),
+    staying: own.flatMap(({ name, kind }) => kind === "active" ? [] : { name, kind }),
+    volumes: volumes.map(({ name, path, isMirrored }) => ({
+      name,
+      isMissing: path === undefined && !isMirrored,
+    })),
+    backups: backupRecords.places().filter((place) => place.nodeId === nodeId)
+      .map(({ volume: id }) => ({ id, name: registers.records.get(id)?.name ?? id })),
+    images: await loadedImages(context),
+  };
+}
+
+/** Returns a workload's name for messages. */
+export function nameOf({ id, spec }: Workload): string {
+  return listedName(spec) ?? id;
+}
+
+/** Returns "active" for a workload that can move, and otherwise why it does not. */
+export function kindOf(
+  { phase, record: { outcome, request } }: Workload,
+): Belongings["staying"][number]["kind"] | "active" {
+  if (outcome !== undefined) return "ended";
+  if (request.job !== undefined) return "job";
+  if (request.replica?.isGlobal) return "global";
+  if (phase !== "stopped") return "active";
+  return request.replica === undefined ? "suspended" : "stopped";
+}
+
+interface Named {
+  id: string;
+  name: string;
+  request: VmSpawnRequest;
+}
+
+/** Returns the schedules, and the replicas that run nowhere. */
+function dormant(
+  { cluster: { core }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
+): Named[] {
+  const active = new Set(
+    core.list().filter(({ workload }) => !["stopped", "completed", "failed"].includes(workload.status))
+      .map(({ workload }) => workload.id),
+  );
+  const replicas = [...apps.names].flatMap((application) => {
+    const revision = apps.revision(application, apps.rollout(application)?.value.serving ?? "");
+    return desiredReplicas(revision).flatMap(({ id, slot, release: { service } }) => {
+      if (active.has(id) || service!.isGlobal) return [];
+      const place = { application, service: service!.name, slot };
+      const replica = create(ReplicaSchema, { ...place, slotId: slotId(place) });
+      return { id, name: replicaName(replica), request: { ...service!.template!, replica } };
+    });
+  });
+  return [
+    ...replicas,
+    ...schedules.list().map((each) => ({
+      id: each.id,
+      name: `schedule ${each.request.name || each.id}`,
+      request: runRequest(each, 0),
+    })),
+  ];
+}
+
+/** Returns this node's images that were loaded or built: the latest of each name, and the versions that a schedule or a rollback needs. */
+async function loadedImages(
+  { images, storage: { imageRecords }, scheduling: { desired: { apps, schedules } } }: RemovalContext,
+): Promise<Belongings["images"]> {
+  const templates = [...apps.names].flatMap((name) => apps.revisions(name)).flatMap(({ value }) =>
+    value.services
+  )
+    .map(({ service }) => service!.template!);
+  const versions = [...templates, ...schedules.list().map(({ request }) => request)]
+    .map(({ imageRef, imageDigest: digest }) => ({ name: imageRecords.get(imageRef)?.name, digest }));
+  const present = new Set((await images.names()).map(({ digest }) => digest));
+  const found = [...imageRecords.list(), ...versions]
+    .flatMap(({ name, digest }) =>
+      name !== undefined && present.has(digest) ? { imageRef: name, digest } : []
+    );
+  return [...new Map(found.map((each) => [versionName(each.imageRef, each.digest), each])).values()];
+}

@@ -1,0 +1,78 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { ClusterWing } from "../../cluster/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { OnBehalf } from "../../rpc/principal.ts";
+import type { SchedulingWing } from "../../scheduling/mod.ts";
+import type { Images } from "../../storage/images/images.ts";
+import type { StorageWing } from "../../storage/mod.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Revocation } from "../admin/revocation.ts";
+import type { Snapshots } from "../loss/snapshots.ts";
+
+/** Interval at which a removal checks what it waits for, milliseconds. */
+export const POLL_MS = 250;
+/** Maximum number of members that are called at once. Must be lower than the number of connections that a node can have. */
+const MAX_CALLED = 32;
+
+/** What the parts of this feature share. A removal concerns every wing below. */
+export interface RemovalContext {
+  config: Pick<AgentConfig, "nodeName" | "dataDir">;
+  nodeId: string;
+  cluster: ClusterWing;
+  manager: WorkloadManager;
+  images: Pick<Images, "names" | "ensure">;
+  storage: StorageWing;
+  scheduling: SchedulingWing;
+  snapshots: Pick<Snapshots, "take">;
+  revocation: Pick<Revocation, "revoke">;
+  /** Stops the agent. */
+  stop: () => void;
+  log: Log;
+}
+
+/** The operator's call. */
+export type Call = OnBehalf & { signal: AbortSignal };
+
+/**
+ * Exchanges states and records with all other live members. Returns why some cannot store copies of mirrored volumes, by their id. Throws
+ * if one does not answer.
+ */
+export async function exchangeRecords(
+  { cluster }: RemovalContext,
+  signal: AbortSignal,
+): Promise<Map<string, string>> {
+  const { core, network, recordSync, states } = cluster;
+  const others = core.nodes().filter(({ isSelf, life, kind }) =>
+    !isSelf && life === "live" && kind === "hypercore"
+  );
+  const calls = new Semaphore(MAX_CALLED), refusals = new Map<string, string>();
+  await Promise.all(others.map(({ id, name }) =>
+    calls.run(async () => {
+      const { copyRefusal } = await network.client(SuccessorService, id).catchUp({}, { signal }).catch(
+        explainOld(name),
+      );
+      if (copyRefusal !== "") refusals.set(id, copyRefusal);
+      await Promise.all([recordSync.catchUpAll(id), states.catchUp(id)]);
+    }, signal)
+  ));
+  return refusals;
+}
+
+/** Returns a handler that throws the error of a call to this node again, with the way out if that has version 0.1.0. */
+export function explainOld(name: string): (error: Error) => never {
+  return (cause) => {
+    if (ConnectError.from(cause.cause).code !== Code.Unimplemented) throw cause;
+    const reason =
+      `the version of node "${name}" cannot take part; run "hypercore upgrade" on all nodes first`;
+    throw new RuntimeError("precondition", `Cannot remove a node: ${reason}`, { cause });
+  };
+}
+
+/** Returns the error of a removal that does not take place. */
+export function refusal(name: string, reason: string, options?: ErrorOptions): RuntimeError {
+  return new RuntimeError("precondition", `Cannot remove node "${name}": ${reason}`, options);
+}

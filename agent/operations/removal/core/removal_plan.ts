@@ -1,0 +1,258 @@
+/**
+ * What must leave a node before its removal, where it can go, and what prevents that.
+ *
+ * @module
+ */
+import { ownerByName } from "../../../../runtime/volumes/names.ts";
+import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
+import { needsLease } from "../../../spec/failover.ts";
+import { howToLeave } from "../../../spec/folders.ts";
+import { groupsOf } from "../../../spec/service_groups.ts";
+import { copiesOf, isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
+import { nodeCheck, noRoom, type Obstacle } from "../../loss/core/forecast.ts";
+import {
+  type NodeInfo,
+  resourcesOf,
+  type Snapshot,
+  someOf,
+  type WorkloadInfo,
+} from "../../loss/core/snapshot.ts";
+
+/** Smallest cluster that has a majority after a failure. */
+const FAILOVER_NODES = 3;
+
+/** A workload of the node, or a service or schedule that may need the node later. */
+export interface User extends Pick<WorkloadInfo, "name" | "request" | "judge"> {
+  /** Whether it has a process to move, also one that sleeps. */
+  isActive: boolean;
+  /** Names of the node's volumes that it or its group uses. */
+  volumes: readonly string[];
+  /** A pinned folder that it has on the node. */
+  folder?: string;
+}
+
+/** What a node has. */
+export interface Belongings {
+  nodeId: string;
+  users: readonly User[];
+  /** The workloads that do not move, by the reason. */
+  staying: readonly { name: string; kind: keyof typeof ENDINGS | "suspended" }[];
+  /** The volumes that it holds. */
+  volumes: readonly { name: string; isMissing: boolean }[];
+  /** The volumes whose backups it stores. */
+  backups: readonly { id: string; name: string }[];
+  /** Its images that no registry has. */
+  images: readonly { imageRef: string; digest: string }[];
+  /** Why other nodes cannot store copies of mirrored volumes, by their id. */
+  copyRefusals: ReadonlyMap<string, string>;
+}
+
+/** See the message `RemovalPlan`. */
+export interface RemovalPlan {
+  changes: string[];
+  obstacles: string[];
+  /** The volumes that no active workload takes along, with their new nodes. */
+  transfers: { names: string[]; to: NodeInfo }[];
+}
+
+const ENDINGS = {
+  job: "is a job, whose end is awaited",
+  global: "ends, because its service is global",
+  stopped: `stays stopped, and gets a new container at "hypercore start"`,
+  ended: "has ended, and is deleted with its log",
+};
+
+/** Plans the removal of a live node. */
+export function planRemoval(snapshot: Snapshot, own: Belongings): RemovalPlan {
+  const self = snapshot.nodes.get(own.nodeId)!, others = remainingNodes(snapshot, own.nodeId);
+  const plan: RemovalPlan = { changes: [], obstacles: memberObstacles(snapshot, self), transfers: [] };
+  if (plan.obstacles.length > 0) return plan;
+  const scene = { snapshot, own, self, others };
+  placeUsers(plan, scene);
+  for (const { name, kind } of own.staying) {
+    if (kind === "suspended") {
+      plan.obstacles.push(`${name} is stopped, and belongs to no application; start or remove it`);
+    } else plan.changes.push(`${name} ${ENDINGS[kind]}`);
+  }
+  planData(plan, scene);
+  if (others.length === FAILOVER_NODES - 1) planTwoNodes(plan, snapshot);
+  plan.changes.push(
+    `node ${self.name} (${self.id}) leaves for good, and its address serves no more requests`,
+  );
+  return plan;
+}
+
+/** Returns the live nodes other than `nodeId`. */
+export function remainingNodes({ nodes }: Snapshot, nodeId: string): NodeInfo[] {
+  return [...nodes.values()].filter(({ id, life }) => id !== nodeId && life === "live");
+}
+
+/** Returns the way out for a node that does not answer. */
+export function ifUnreachable(name: string): string {
+  return `bring it back, or run "hypercore node lost ${name}" if it does not return`;
+}
+
+interface Scene {
+  snapshot: Snapshot;
+  own: Belongings;
+  self: NodeInfo;
+  others: readonly NodeInfo[];
+}
+
+/** Only its holder can replace the copies and voters of a volume, and one member less could cost a weakened cluster its majority. */
+function memberObstacles(snapshot: Snapshot, self: NodeInfo): string[] {
+  const obstacles = [...snapshot.nodes.values()].filter((node) => node !== self).flatMap(
+    ({ id, name, life, tags }) => {
+      if (life === "live") {
+        return tags[TAG.removing] ? `node ${name} is being removed; wait until that has ended` : [];
+      }
+      if (life !== "revoked") return `node ${name} is unreachable; ${ifUnreachable(name)}`;
+      const holds = snapshot.volumes.some(({ register }) => register.holder === id);
+      return holds ? `the revoked node ${name} still has volumes; run "hypercore node lost ${name}"` : [];
+    },
+  );
+  if (obstacles.length > 0 || remainingNodes(snapshot, self.id).length > 0) return obstacles;
+  return [`${self.name} is the only node; add another one, or run "hypercore uninstall" on it`];
+}
+
+/** Finds a node for each group. For active ones that is only a forecast: their moves choose for themselves. */
+function placeUsers(plan: RemovalPlan, scene: Scene): void {
+  const { snapshot, own, self, others } = scene;
+  const free = new Map(others.map((node) => [node, { ...node.free }]));
+  const owners = snapshot.volumes.map(({ register }) => ({
+    owner: ownerByName(register.name),
+    nodeId: register.holder,
+  }));
+  for (const { members, volumes } of groupsOn(own, self)) {
+    const subject = members.length > 0
+      ? someOf(members.map(({ name }) => name))
+      : `volume ${someOf(volumes)}`;
+    const active = members.filter(({ isActive }) => isActive), needed = resourcesOf(active);
+    const mirrored = snapshot.volumes.map(({ register }) => register)
+      .filter((register) => isMirrored(register) && volumes.includes(register.name));
+    const checks = members.map((user) => nodeCheck({ ...user, volumes: [] }));
+    const refusalOf = (node: NodeInfo): Obstacle | undefined => {
+      const lacking = mirrored.every((each) => isInSyncOn(each, node.id))
+        ? undefined
+        : own.copyRefusals.get(node.id);
+      const why = lacking ?? (node.isCordoned ? "it is cordoned" : undefined);
+      const { milliCpus, memoryMib } = free.get(node)!;
+      const broken = checks.map((check) => check(node)).find(Boolean);
+      if (broken !== undefined) return broken;
+      if (why !== undefined) {
+        return { reason: `no other node can store it (${node.name}: ${why})`, remedy: "add a node" };
+      }
+      if (active.length > 0 && (milliCpus < needed.milliCpus || memoryMib < needed.memoryMib)) {
+        return noRoom(needed);
+      }
+    };
+    const copiesOn = ({ id }: NodeInfo) => mirrored.filter((each) => isInSyncOn(each, id)).length;
+    // The members of a stateful set should stay apart.
+    const siblingsOn = ({ id }: NodeInfo) =>
+      owners.filter(({ owner, nodeId }) =>
+        nodeId === id && volumes.some((name) => ownerByName(name) === owner)
+      ).length;
+    const ranked = others.toSorted((a, b) =>
+      (active.length > 0 ? 0 : copiesOn(b) - copiesOn(a) || siblingsOn(a) - siblingsOn(b)) ||
+      free.get(b)!.memoryMib - free.get(a)!.memoryMib
+    );
+    const tie = members.map((user) => tieOf(user, self)).find(Boolean);
+    const to = tie ? undefined : ranked.find((node) => refusalOf(node) === undefined);
+    if (to === undefined) {
+      const { reason, remedy } = tie ?? refusalOf(ranked[0])!;
+      plan.obstacles.push(`${subject} cannot leave: ${reason}; ${remedy}`);
+    } else if (active.length > 0) {
+      free.get(to)!.milliCpus -= needed.milliCpus;
+      free.get(to)!.memoryMib -= needed.memoryMib;
+      for (const { name } of active) {
+        plan.changes.push(`${name} moves${volumes.length > 0 ? ` with volume ${someOf(volumes)}` : ""}`);
+      }
+    } else if (volumes.length > 0) {
+      plan.transfers.push({ names: volumes, to });
+      for (const name of volumes) {
+        owners.push({ owner: ownerByName(name), nodeId: to.id });
+        plan.changes.push(`volume ${name}, with which nothing runs, moves`);
+      }
+    }
+  }
+}
+
+/** Returns what must go to one node together, the largest first. Volumes without a known user stay together, since they may have one. */
+function groupsOn({ users, volumes }: Belongings, self: NodeInfo): { members: User[]; volumes: string[] }[] {
+  const unused = volumes.map(({ name }) => name).filter((name) =>
+    !users.some((user) => user.volumes.includes(name))
+  );
+  const mayRunHere = ({ request: { node, constraints } }: User) =>
+    ["", self.id, self.name].includes(node) &&
+    brokenConstraint(parseConstraints(constraints), self) === undefined;
+  const single = users.filter((user) => user.volumes.length === 0 && (user.isActive || mayRunHere(user)));
+  return [
+    ...groupsOf(users, (user) => user.volumes),
+    ...single.map((user) => ({ members: [user], volumes: [] })),
+    ...unused.length > 0 ? [{ members: [], volumes: unused }] : [],
+  ].sort((a, b) => resourcesOf(b.members).memoryMib - resourcesOf(a.members).memoryMib);
+}
+
+function tieOf({ folder, request, isActive }: User, self: NodeInfo): Obstacle | undefined {
+  if (folder !== undefined) {
+    return { reason: `its data is in the folder ${folder} of ${self.name}`, remedy: howToLeave(request) };
+  }
+  // A move overrides `--node`, but nothing changes a schedule.
+  if (!isActive && [self.id, self.name].includes(request.node)) {
+    return { reason: `it may run only on ${self.name}`, remedy: "create it again for another node" };
+  }
+}
+
+function planData({ changes, obstacles }: RemovalPlan, { snapshot, own, self, others }: Scene): void {
+  for (const { name } of own.volumes.filter(({ isMissing }) => isMissing)) {
+    obstacles.push(`the data of volume ${name} is missing; run "hypercore volume remove --lost ${name}"`);
+  }
+  for (const { register, register: { name } } of snapshot.volumes) {
+    const hasCopy = (id: string) => copiesOf(register).some(({ nodeId }) => nodeId === id);
+    if (!hasCopy(self.id)) continue;
+    const { wanted } = register.mirroring!;
+    const unable = others.filter(({ id }) => !hasCopy(id) && own.copyRefusals.has(id));
+    const able = others.length - unable.length;
+    const why = unable.length > 0 ? ` (${unable[0].name}: ${own.copyRefusals.get(unable[0].id)})` : "";
+    if (able >= wanted) changes.push(`the copy of volume ${name} is replaced`);
+    else {
+      obstacles.push(
+        `volume ${name} needs ${wanted} copies, but only ${able} of the other nodes can store one${why}; ` +
+          `add a node, or lower the number with "hypercore volume set ${name} --copies N"`,
+      );
+    }
+  }
+  const existing = snapshot.volumes.filter(({ places }) => places.length > 0).map(({ register }) =>
+    register.name
+  );
+  for (const name of others.length === 1 ? existing : []) {
+    obstacles.push(
+      `the backups of volume ${name} need a second node; add one, or delete them with "hypercore volume remove --backups ${name}"`,
+    );
+  }
+  for (const { name } of own.backups) changes.push(`the backups of volume ${name} move`);
+  const isRunnable = others.some(({ tags }) => tags[TAG.arch] === self.tags[TAG.arch]);
+  for (const name of new Set(own.images.map(({ imageRef }) => imageRef))) {
+    if (isRunnable) changes.push(`image ${name} is kept on another node`);
+    else {obstacles.push(
+        `no other node has the architecture of image ${name}; add one, or run "hypercore image remove ${name}" on ${self.name}`,
+      );}
+  }
+}
+
+function planTwoNodes({ changes, obstacles }: RemovalPlan, { volumes, workloads }: Snapshot): void {
+  const restored = workloads.filter(({ state }) => needsLease(state.sourceRequest!, { isMirrored: false }));
+  const names = [
+    ...volumes.filter(({ register }) => isMirrored(register)),
+    ...restored.flatMap((each) => each.volumes),
+  ]
+    .map(({ register }) => register.name);
+  if (names.length === 0) changes.push("two nodes remain: if one of them fails, the other is NO majority");
+  else {
+    obstacles.push(
+      `volume ${someOf(names)} could no longer fail over, which needs three nodes; add a node first, ` +
+        `or do without: "hypercore volume set NAME --copies 1", and backups without restore-after`,
+    );
+  }
+}

@@ -1,0 +1,57 @@
+import assert from "node:assert/strict";
+import { PLAIN } from "../../../storage/volumes/core/mirroring.ts";
+import { Scene } from "../../loss/core/testing.ts";
+import { type Belongings, planRemoval, type User } from "./removal_plan.ts";
+
+function plan(scene: Scene, own: Partial<Belongings> = {}) {
+  const nothing = { users: [], staying: [], volumes: [], backups: [], images: [], copyRefusals: new Map() };
+  return planRemoval(scene, { nodeId: "n1", ...nothing, ...own });
+}
+
+function user(request: Parameters<Scene["run"]>[1], fields: Partial<User> = {}): User {
+  return {
+    name: "db",
+    request: new Scene(1).run("db", request).request,
+    isActive: true,
+    volumes: [],
+    ...fields,
+  };
+}
+
+Deno.test("a removal is refused for a workload that no other node can run", () => {
+  const obstacle = (...users: User[]) => plan(new Scene(2), { users }).obstacles.join();
+  assert.match(obstacle(user({}, { folder: "/srv/db" })), /folder \/srv\/db of n1; .*copy the data/);
+  assert.match(obstacle(user({ constraints: ["node.name=n1"] })), /constraint .* is not met/);
+  assert.match(obstacle(user({ memory: 600 }), user({ memory: 600 })), /600 MiB left/);
+  assert.match(obstacle(user({ node: "n1" }, { isActive: false })), /only on n1/);
+  assert.equal(
+    obstacle(user({ node: "n1" }), user({ constraints: ["node.name=n9"] }, { isActive: false })),
+    "",
+  );
+});
+
+Deno.test("a removal is refused while another member is unreachable", () => {
+  const scene = new Scene(4);
+  scene.set(["n3"], { life: "left" });
+  assert.match(plan(scene).obstacles.join(), /n3 is unreachable; .*node lost n3/);
+});
+
+Deno.test("a removal is refused if too few nodes remain for copies or backups", () => {
+  const scene = new Scene(4), pair = new Scene(2);
+  const copies = ["n1", "n2", "n3"].map((id) => ({ id, nodeId: id, nodeName: id, isInSync: true }));
+  scene.volume("pg", {}, { mirroring: { ...PLAIN, wanted: 3, copies } });
+  assert.deepEqual(plan(scene).obstacles, []);
+  const copyRefusals = new Map([["n4", "it only votes"]]);
+  assert.match(plan(scene, { copyRefusals }).obstacles.join(), /pg needs 3 copies.*n4: it only votes/);
+  pair.volume("pg", { n2: [1] });
+  assert.match(plan(pair).obstacles.join(), /backups of volume pg need a second node/);
+});
+
+Deno.test("unused volumes go where their stopped service can run, or stay together", () => {
+  const { transfers, changes } = plan(new Scene(3), {
+    users: [user({ constraints: ["node.name=n3"] }, { isActive: false, volumes: ["pg"] })],
+    volumes: ["pg", "a", "b"].map((name) => ({ name, isMissing: false })),
+  });
+  assert.deepEqual(transfers.map(({ names, to }) => `${names} ${to.name}`), ["pg n3", "a,b n2"]);
+  assert.match(changes.join(), /two nodes remain/);
+});

@@ -1,0 +1,266 @@
+import { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { formatSize } from "../../../runtime/disk_level.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { markAsRemoved } from "../../cluster/members/removal_mark.ts";
+import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { onBehalfOf } from "../../rpc/principal.ts";
+import { sendUnused } from "../../scheduling/moves/unused_volumes.ts";
+import { actionForFile } from "../../storage/mirrors/core/steps.ts";
+import { copiesOf } from "../../storage/volumes/core/mirroring.ts";
+import { someOf } from "../loss/core/snapshot.ts";
+import { belongingsOf, kindOf, nameOf } from "./belongings.ts";
+import { type Call, POLL_MS, refusal, type RemovalContext } from "./context.ts";
+import { type Belongings, planRemoval, remainingNodes, type RemovalPlan } from "./core/removal_plan.ts";
+
+/** Time without progress after which a removal stops waiting, milliseconds. */
+const STALL_MS = 300_000;
+/** Minimum interval between reports about one wait, milliseconds. */
+const REPORT_MS = 2_000;
+/** Time for which this node asks whether its membership has ended, after it has lost the call for that; milliseconds. */
+const CONFIRM_MS = 30_000;
+/** Maximum number of times that data is moved away. More can arrive meanwhile, such as an import or a copy that is set aside. */
+const MAX_ROUNDS = 3;
+
+/** Something that a removal waits for. Any change of `progress` shows that the wait is not stalled. */
+interface Pending {
+  text: string;
+  progress?: number;
+}
+
+/**
+ * One attempt to remove this node. It stores nothing but the cordon: each step looks at what is left, so that a second attempt
+ * completes an interrupted one.
+ */
+export class NodeRemoval {
+  readonly #context: RemovalContext;
+  readonly #call: Call;
+
+  constructor(context: RemovalContext, call: Call) {
+    this.#context = context;
+    this.#call = call;
+  }
+
+  /** Returns what {@linkcode run} would do. Throws if a member does not answer, or is too old. */
+  async plan(): Promise<RemovalPlan & { own: Belongings }> {
+    const own = await belongingsOf(this.#context, this.#call.signal);
+    return { ...planRemoval(this.#context.snapshots.take(), own), own };
+  }
+
+  /**
+   * Empties this node, has the member `successorId` or any other end its membership, and stops the agent. Yields the progress. Throws
+   * `precondition` with what is left; before the first change if the plan shows it.
+   */
+  async *run(successorId?: string): AsyncGenerator<string> {
+    const { config: { nodeName }, nodeId, cluster, snapshots, scheduling: { placement: { local } } } =
+      this.#context;
+    const lock = await cluster.locks.take("node-removal", nodeName);
+    if (lock.kind === "held") throw this.#refusal(`node "${lock.holder}" is being removed; try again later`);
+    using announcement = new DisposableStack();
+    try {
+      await this.#requirePlan();
+      await local.setCordoned(true);
+      yield `cordoned ${nodeName}`;
+      yield* this.#moveWorkloads();
+      // Only now, because a workload that is unhealthy on its new node returns to its copy here.
+      announcement.use(local.announceRemoval());
+      yield* this.#moveData();
+    } finally {
+      // A former member could not release it. From here on, the announcement keeps other removals from beginning.
+      await lock.release();
+    }
+    this.#checkWanted();
+    await this.#leave(successorId ?? remainingNodes(snapshots.take(), nodeId)[0].id);
+    announcement.move();
+  }
+
+  async #requirePlan(): ReturnType<NodeRemoval["plan"]> {
+    const plan = await this.plan();
+    if (plan.obstacles.length > 0) throw this.#refusal(plan.obstacles.join("; also, "));
+    return plan;
+  }
+
+  async *#moveWorkloads(): AsyncGenerator<string> {
+    const { nodeId, manager, scheduling: { moves: { mover }, desired: { apps } } } = this.#context;
+    const having = (...kinds: ReturnType<typeof kindOf>[]) =>
+      manager.list().filter((each) => kinds.includes(kindOf(each)));
+    yield* this.#await(() => having("job").map((job) => ({ text: `the end of job ${nameOf(job)}` })));
+    // Otherwise their applications would start them elsewhere.
+    yield* this.#await(() =>
+      having("stopped").filter(({ id, spec }) =>
+        !apps.rollout(spec.replica!.application)?.value.suspendedIds.includes(id)
+      )
+        .map((each) => ({ text: `the application of ${nameOf(each)} to note that it is stopped` }))
+    );
+    // First, because a group with a stopped member does not move.
+    for (const each of having("stopped")) {
+      await manager.stop(each.id);
+      yield `deleted the container of the stopped ${nameOf(each)}`;
+    }
+    const names = new Map(manager.list().map((each) => [each.id, nameOf(each)]));
+    const only = new Set(having("active").map(({ id }) => id)), failures = new Map<string, string>();
+    for await (const event of mover.moveAll(nodeId, { ...this.#call, only, needsHealthySet: true })) {
+      const { id = "", step, node, detail, bytes, totalBytes } = event;
+      const copied = totalBytes && `${formatSize(Number(bytes))} of ${formatSize(Number(totalBytes))}`;
+      if (step === "failed") failures.set(id, `${names.get(id)} is left: ${detail}`);
+      yield [names.get(id) ?? id, step, node, detail, copied].filter(Boolean).join("  ");
+    }
+    const left = having("active", "stopped", "suspended", "job").filter(({ phase }) => phase !== "stopping");
+    for (const each of left) if (!failures.has(each.id)) failures.set(each.id, `${nameOf(each)} is left`);
+    if (failures.size > 0) throw this.#refusal([...failures.values()].join("; "));
+    this.#checkWanted();
+    for (const each of having("global", "ended")) {
+      await manager.stop(each.id);
+      yield `deleted ${nameOf(each)}`;
+    }
+    yield* this.#await(() => manager.list().map((each) => ({ text: `the end of ${nameOf(each)}` })));
+  }
+
+  async *#moveData(): AsyncGenerator<string> {
+    const { manager, cluster: { network, recordSync }, storage: { volumes } } = this.#context;
+    for (let round = 1;; round++) {
+      const { transfers, own } = await this.#requirePlan();
+      const left = [...own.volumes, ...own.backups].map(({ name }) => name);
+      if (round > 1 && left.length === 0 && (await this.#pendingRegisters()).length === 0) return;
+      if (round > MAX_ROUNDS) {
+        throw this.#refusal(
+          `it keeps getting new data${left.length > 0 ? `, of volume ${someOf(left)}` : ""}`,
+        );
+      }
+      for (const { names, to } of transfers) {
+        this.#checkWanted();
+        yield `moving volume ${someOf(names)} to ${to.name}`;
+        await sendUnused(names, { ...this.#call, manager, volumes, network, to: to.id });
+        await recordSync.catchUpAll(to.id);
+      }
+      for (const { id, name } of own.backups) {
+        this.#checkWanted();
+        yield `moving the backups of volume ${name}`;
+        await this.#moveBackups(id);
+      }
+      for (const image of own.images) {
+        yield `image ${image.imageRef} is on ${await this.#keepElsewhere(image)}`;
+      }
+      yield* this.#await(() => this.#pendingRegisters());
+    }
+  }
+
+  async #moveBackups(volumeId: string): Promise<void> {
+    const { nodeId, cluster: { network }, storage: { registers, backups } } = this.#context;
+    const holder = registers.records.get(volumeId)?.holder || nodeId;
+    if (holder === nodeId) {
+      await backups.repositories.moveOff(volumeId, { from: nodeId, signal: this.#call.signal });
+    } else await network.client(SuccessorService, holder).moveBackups({ volumeId }, this.#callOptions());
+  }
+
+  /** Has the node download an image that others ask for it first. Returns its name. */
+  async #keepElsewhere(image: Belongings["images"][number]): Promise<string> {
+    const { nodeId, snapshots, cluster: { network } } = this.#context;
+    const snapshot = snapshots.take(), architecture = snapshot.nodes.get(nodeId)!.tags[TAG.arch];
+    const able = remainingNodes(snapshot, nodeId).filter(({ tags }) => tags[TAG.arch] === architecture);
+    const [id] = new Rendezvous(able.map(({ id }) => id)).first(`image/${image.digest}`, 1);
+    if (id === undefined) throw this.#refusal(`no other node can store image ${image.imageRef}`);
+    await network.client(SuccessorService, id).keepImage(image, this.#callOptions());
+    return snapshot.nodes.get(id)!.name;
+  }
+
+  /** Returns the copies and votes of this node that the holders of their volumes have yet to replace. */
+  async #pendingRegisters(): Promise<Pending[]> {
+    const { nodeId, cluster: { network }, storage: { registers: { records }, copyFiles } } = this.#context;
+    const isOwn = (each: { nodeId: string }) => each.nodeId === nodeId;
+    const foreign = records.registers().filter(({ holder }) => holder !== "" && holder !== nodeId);
+    const pending: Pending[] = [];
+    for (
+      const [holder, mirrored] of Map.groupBy(
+        foreign.filter((each) => copiesOf(each).some(isOwn)),
+        ({ holder }) => holder,
+      )
+    ) {
+      const { volumes } = await network.client(VolumeService, holder).list({}, { signal: this.#call.signal });
+      for (const { id, name } of mirrored) {
+        const { copies = [], warnings = [] } = volumes.find((volume) => volume.id === id) ?? {};
+        const { node, progress } = copies.findLast(({ state }) => state !== "in sync") ?? {};
+        const state = progress === undefined ? "" : ` on ${node}, ${Math.floor(progress * 100)} %`;
+        pending.push({
+          text: `a new copy of volume ${name}${state}${warnings.map((each) => ` (${each})`).join("")}`,
+          progress,
+        });
+      }
+    }
+    const voted = foreign.filter(({ voters }) => voters.some(isOwn)).map(({ name }) => name);
+    if (voted.length > 0) pending.push({ text: `a new voter for volume ${someOf(voted)}` });
+    // Their daemons would outlive the agent, and one that has diverged becomes a volume.
+    for (const file of copyFiles.list()) {
+      const value = records.get(file.volumeId);
+      if (value === undefined || actionForFile(file, value) === "keep") continue;
+      pending.push({ text: `the deletion of the old copy of volume ${value.name}` });
+    }
+    return pending;
+  }
+
+  /** Polls until nothing is pending, and yields what is. Throws after {@linkcode STALL_MS} without a change. */
+  async *#await(list: () => Pending[] | Promise<Pending[]>): AsyncGenerator<string> {
+    let changed = { state: "", atMs: 0 }, reported = { texts: new Set<string>(), atMs: -Infinity };
+    for (;; await sleep(POLL_MS, this.#call.signal)) {
+      this.#checkWanted();
+      const pending = await list(), atMs = performance.now();
+      if (pending.length === 0) return;
+      const state = JSON.stringify(pending), texts = new Set(pending.map(({ text }) => text));
+      if (state !== changed.state) changed = { state, atMs };
+      if (atMs - changed.atMs > STALL_MS) throw this.#refusal(`it is still waiting for ${someOf(texts)}`);
+      if (atMs - reported.atMs < REPORT_MS) continue;
+      for (const text of texts.difference(reported.texts)) yield `waiting for ${text}`;
+      reported = { texts, atMs };
+    }
+  }
+
+  /** Ends the membership and the agent. The operator can no longer cancel that: the successor closes all calls with this node. */
+  async #leave(successorId: string): Promise<void> {
+    const { config: { dataDir }, cluster: { network, membership }, stop, log } = this.#context;
+    await network.client(SuccessorService, successorId)
+      .endMembership({}, { timeoutMs: STALL_MS, headers: onBehalfOf(this.#call.by) })
+      .catch((error) => this.#requireRevoked(successorId, error));
+    log.info("this node was removed from its cluster: stopping");
+    try {
+      await Promise.all([markAsRemoved(dataDir), membership.leave()]);
+    } finally {
+      // The API lets the operator's call end.
+      setTimeout(stop, POLL_MS);
+    }
+  }
+
+  /** Resolves if the call to the successor has failed with `cause` only because it has succeeded. */
+  async #requireRevoked(successorId: string, cause: unknown): Promise<void> {
+    const { members, signal } = this.#context.cluster;
+    if (!members.enrolled.isEnforced || (cause instanceof RuntimeError && cause.code === "precondition")) {
+      throw cause;
+    }
+    for (
+      const endMs = performance.now() + CONFIRM_MS;
+      performance.now() < endMs;
+      await sleep(POLL_MS, signal)
+    ) {
+      if (await members.isRevokedAt(successorId)) return;
+    }
+    throw this.#refusal(`it is empty, but no member confirms that it has left: ${reasonOf(cause)}`, {
+      cause,
+    });
+  }
+
+  #checkWanted(): void {
+    this.#call.signal.throwIfAborted();
+    if (!this.#context.scheduling.placement.local.isCordoned) {
+      throw this.#refusal("it was uncordoned meanwhile");
+    }
+  }
+
+  #callOptions() {
+    return { signal: this.#call.signal, timeoutMs: 0, headers: onBehalfOf(this.#call.by) };
+  }
+
+  #refusal(reason: string, options?: ErrorOptions): RuntimeError {
+    return refusal(this.#context.config.nodeName, reason, options);
+  }
+}

@@ -1,0 +1,79 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import { RemovalService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
+import { callerOf } from "../../cluster/peer/mod.ts";
+import { clientName, clientOfCall, forwarded } from "../../rpc/principal.ts";
+import type { NodeInfo } from "../loss/core/snapshot.ts";
+import { explainOld, refusal, type RemovalContext } from "./context.ts";
+import { ifUnreachable } from "./core/removal_plan.ts";
+import { NodeRemoval } from "./node_removal.ts";
+import type { Successor } from "./successor.ts";
+
+type Removals = ServiceImpl<typeof RemovalService>;
+
+/** Returns the service for calls from other nodes. It removes this node, with the caller as its successor. */
+export function localRemovals(context: RemovalContext): Removals {
+  return {
+    async planRemoval(_request, { signal }) {
+      const { changes, obstacles } = await new NodeRemoval(context, { signal }).plan();
+      return { nodeId: context.nodeId, nodeName: context.config.nodeName, changes, obstacles };
+    },
+    async *removeNode(_request, call) {
+      const removal = new NodeRemoval(context, { signal: call.signal, by: clientOfCall(call.requestHeader) });
+      for await (const text of removal.run(callerOf(call).nodeId)) yield { text };
+    },
+  };
+}
+
+/** Returns the service for clients. It forwards each call to the node that is to be removed. */
+export function clusterRemovals(context: RemovalContext, successor: Successor): Removals {
+  const { nodeId: selfId, cluster: { network }, revocation } = context;
+  return {
+    async planRemoval(request, call) {
+      const { id, name, life } = find(context, request.node);
+      if (life === "revoked") {
+        return { nodeId: id, nodeName: name, changes: [`node ${name} (${id}) has left already`] };
+      }
+      if (id === selfId) return await localRemovals(context).planRemoval(request, call);
+      return await network.client(RemovalService, id).planRemoval(request, forwarded(call)).catch(
+        explainOld(name),
+      );
+    },
+    async *removeNode(request, call) {
+      const { id, name, life } = find(context, request.node), by = clientName(call);
+      // An earlier attempt may have ended before the members had new keys.
+      if (life === "revoked") await revocation.revoke(id, { by });
+      else if (id === selfId) {
+        for await (const text of new NodeRemoval(context, { signal: call.signal, by }).run()) yield { text };
+      } else {
+        const before = successor.latest;
+        try {
+          yield* network.client(RemovalService, id).removeNode(request, forwarded(call));
+        } catch (error) {
+          // This node closes the connection itself when it ends the membership.
+          if (successor.latest === before || successor.latest?.nodeId !== id) {
+            explainOld(name)(error as Error);
+          }
+        }
+        if (successor.latest?.nodeId !== id) throw refusal(name, "it has not asked to leave");
+        await successor.latest.done;
+      }
+      yield { text: `removed ${name}` };
+    },
+  };
+}
+
+/** Returns a node that is live, or revoked and without volumes. Throws `not-found`, and `precondition` for any other. */
+function find(
+  { cluster: { members: { enrolled }, view }, snapshots }: RemovalContext,
+  nameOrId: string,
+): NodeInfo {
+  const { id, name } = enrolled.isEnforced ? enrolled.find(nameOrId) : view.node(nameOrId);
+  const { nodes, volumes } = snapshots.take(), node = nodes.get(id);
+  if (node === undefined) {
+    throw refusal(name, "it runs the original Hypercore or plain Serf; stop it instead");
+  }
+  if (node.life === "live") return node;
+  if (node.life !== "revoked") throw refusal(name, `it is unreachable; ${ifUnreachable(name)}`);
+  if (!volumes.some(({ register }) => register.holder === id)) return node;
+  throw refusal(name, `it was revoked with its volumes; run "hypercore node lost ${name}"`);
+}

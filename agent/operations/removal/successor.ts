@@ -1,0 +1,93 @@
+import type { ServiceImpl } from "@connectrpc/connect";
+import type { SuccessorService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { callerOf } from "../../cluster/peer/mod.ts";
+import { clientOfCall } from "../../rpc/principal.ts";
+import { acceptDecided } from "../../scheduling/moves/unused_volumes.ts";
+import { exchangeRecords, POLL_MS, refusal, type RemovalContext } from "./context.ts";
+
+/** Maximum wait for a removed node to leave gossip, milliseconds. */
+const LEAVE_MS = 10_000;
+
+/** This node's part in the removal of another one. */
+export class Successor implements AsyncDisposable {
+  /** The latest end of a membership that this node has begun. Only one node is removed at a time. */
+  latest: { nodeId: string; done: Promise<void> } | undefined;
+  readonly #context: RemovalContext;
+  readonly #closing = new AbortController();
+  #settled: Promise<void> = Promise.resolve();
+
+  constructor(context: RemovalContext) {
+    this.#context = context;
+  }
+
+  /** Returns the service that the node calls which is being removed. */
+  service(): ServiceImpl<typeof SuccessorService> {
+    const { images, cluster: { recordSync, states, members }, storage, log } = this.#context;
+    const { volumes, copyFiles, registers, backups: { backups, repositories } } = storage;
+    return {
+      async catchUp(_request, context) {
+        const { nodeId } = callerOf(context);
+        await Promise.all([recordSync.catchUpAll(nodeId), states.catchUp(nodeId)]);
+        await acceptDecided(volumes, nodeId);
+        return { copyRefusal: await copyFiles.refusal(0) };
+      },
+      async moveBackups({ volumeId }, context) {
+        const { signal } = context, from = callerOf(context).nodeId;
+        const name = registers.records.get(volumeId)?.name ?? volumeId;
+        await backups.whileLocked([name], {
+          signal,
+          work: () => repositories.moveOff(volumeId, { from, signal }),
+        });
+        return {};
+      },
+      async keepImage({ imageRef, digest }, { signal }) {
+        await images.ensure(imageRef, { digest, signal });
+        return {};
+      },
+      endMembership: async (_request, context) => {
+        const { nodeId } = callerOf(context);
+        const done = this.#endMembership(nodeId, clientOfCall(context.requestHeader));
+        this.latest = { nodeId, done };
+        this.#settled = done.catch((error) =>
+          log.warn("cannot end a membership", { nodeId, reason: reasonOf(error) })
+        );
+        // Without enrolment, the node stops being a member by leaving, for which it awaits the response.
+        if (members.enrolled.isEnforced) await done;
+        return {};
+      },
+    };
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#settled;
+  }
+
+  async #endMembership(nodeId: string, by = "an operator"): Promise<void> {
+    const { config, revocation, cluster: { members, membership, records, recordSync, view, events }, log } =
+      this.#context;
+    const { signal } = this.#closing, name = view.nodeName(nodeId);
+    const hasLeft = () => (membership.participants().get(nodeId)?.status ?? "left") === "left";
+    const awaitLeave = async () => {
+      const endMs = performance.now() + LEAVE_MS;
+      while (!hasLeft() && performance.now() < endMs) await sleep(POLL_MS, signal);
+    };
+    if (members.enrolled.isEnforced) {
+      await recordSync.catchUpAll(nodeId);
+      const keys = [...records.table.records].filter((record) =>
+        record.version.writer === nodeId && record.value !== undefined &&
+        records.writers.treatmentOf(record) === "suspended"
+      ).map(({ key }) => key);
+      log.info("keeping the records of a node that asks for its removal", { node: name, keys });
+      const spreadRecords = async () => void await exchangeRecords(this.#context, signal);
+      await revocation.revoke(nodeId, { retirement: { spreadRecords, awaitLeave } });
+    } else {
+      await awaitLeave();
+      if (!hasLeft()) throw refusal(name, "it has not left the cluster");
+      await membership.serf.forceLeave(name, { prune: true });
+    }
+    events.emit(config.nodeName, { case: "note", value: `${by} has removed node "${name}"` });
+  }
+}

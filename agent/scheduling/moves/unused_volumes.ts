@@ -1,0 +1,61 @@
+import { TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { isAnonymous } from "../../../runtime/volumes/names.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import { BEING_SENT } from "../../storage/volumes/volume_copies.ts";
+import { describeVolumes, type TransferServiceOptions } from "./transfer_service.ts";
+
+export interface SendOptions extends OnBehalf, Pick<TransferServiceOptions, "manager" | "volumes"> {
+  network: Pick<PeerNetwork, "client">;
+  /** Id of the receiver. */
+  to: string;
+  signal: AbortSignal;
+}
+
+/**
+ * Moves volumes of this node that no workload uses to another node, with the steps of a workload's move. They keep their ids, and so
+ * their backups. The plain ones change their holder in one step, and so do the mirrored ones. Throws if one stays; can be repeated.
+ */
+export async function sendUnused(names: readonly string[], options: SendOptions): Promise<void> {
+  const { manager, volumes: { copies, handover }, network, to, signal, by } = options;
+  // An interrupted attempt may have released them.
+  for (const name of names) if (!isAnonymous(name)) await copies.require(name, { signal, takesBack: true });
+  const described = await describeVolumes(names, options);
+  const used = names.find((name) => manager.usersOf(name).length > 0 || copies.reserved.has(name));
+  if (used !== undefined) throw refusal(used, "it is in use");
+  for (const name of names) copies.reserved.set(name, BEING_SENT);
+  try {
+    const receiver = network.client(TransferService, to);
+    for (const [isMirrored, volumes] of Map.groupBy(described, ({ isMirrored }) => isMirrored)) {
+      await receiver.take({ volumes }, { signal, timeoutMs: 0, headers: onBehalfOf(by) });
+      if (isMirrored) continue;
+      const sent = volumes.map(({ name }) => name);
+      await handover.release(sent);
+      const { names: accepted } = await receiver.accept({ names: sent });
+      for (const name of sent) {
+        if (!accepted.includes(name)) throw refusal(name, "it has changed meanwhile");
+        await handover.discard(name);
+      }
+    }
+  } finally {
+    for (const name of names) {
+      copies.reserved.delete(name);
+      copies.settleSoon(name);
+    }
+  }
+}
+
+/** Completes the moves from the node `from` during which this agent has ended, after the registers had made this node the holder. */
+export async function acceptDecided({ store, copies, handover }: NodeVolumes, from: string): Promise<void> {
+  for (const volume of await store.list()) {
+    if (volume.takenFrom === from && copies.stateOf(volume) === "current") {
+      await handover.accept([volume.name], from);
+    }
+  }
+}
+
+function refusal(name: string, reason: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot move volume "${name}": ${reason}`);
+}

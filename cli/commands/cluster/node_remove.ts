@@ -1,0 +1,46 @@
+import { RemovalService } from "../../../proto/gen/hypercore/v1/removal_pb.ts";
+import { apiError, connectApi } from "../../client/mod.ts";
+import { CommandError, exitCode } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import { formatLines, printable } from "../../output/mod.ts";
+import { confirm, type NodeLostOptions } from "./node_lost.ts";
+
+/** Runs `hypercore node remove NODE`. Prints the plan, asks, and carries it out. Exits with 1 if the node stays a member, or would. */
+export async function nodeRemove(node: string, options: NodeLostOptions, io: Io): Promise<number> {
+  const api = connectApi(options, io);
+  const client = api.client(RemovalService);
+  const action = `Cannot remove node "${printable(node)}"`;
+  const { nodeId, nodeName, changes, obstacles } = await client.planRemoval({ node }).catch(
+    api.failure(action),
+  );
+  const steps: string[] = [];
+  const json = () =>
+    `${JSON.stringify({ id: nodeId, name: nodeName, changes, obstacles, steps }, null, 2)}\n`;
+  if (obstacles.length > 0) {
+    await (options.json ? io.out(json()) : io.err(formatLines(obstacles)));
+    throw new CommandError(`${action}: see the obstacles above; nothing was changed`);
+  }
+  const asks = !options.yes && !options.dryRun;
+  if (!options.json) await io.out(formatLines(changes));
+  else if (asks) await io.err(formatLines(changes));
+  if (asks) await confirm(action, io);
+  if (!options.dryRun) {
+    using interrupt = untilInterrupted(io);
+    try {
+      for await (const { text } of client.removeNode({ node: nodeId }, interrupt.callOptions)) {
+        steps.push(text);
+        if (!options.json) await io.out(formatLines([text]));
+      }
+    } catch (error) {
+      const failure = interrupt.error(action, () => apiError(action, api, error));
+      if (steps.length === 0) throw failure;
+      const wayOut = `run the command again to complete it, or "hypercore uncordon ${
+        printable(nodeName)
+      }" to keep the node`;
+      throw new CommandError(`${failure.message}; ${wayOut}`, failure.code, { cause: error });
+    }
+  }
+  if (options.json) await io.out(json());
+  return exitCode.ok;
+}
