@@ -26,6 +26,7 @@ const OF_NODES = [
   "RegisterService",
   "RepositoryService",
   "RunVoteService",
+  "SuccessorService",
   "TransferService",
   "LossPeerService",
 ]
