@@ -5,6 +5,7 @@
  */
 import { MAX_COPIES } from "../../../spec/mounts.ts";
 import type { Register } from "../../volumes/core/register.ts";
+import { removeCopy } from "./steps.ts";
 
 /** Maximum number of copies that a register lists, with those that are being replaced. */
 export const MAX_LISTED_COPIES = MAX_COPIES + 2;
@@ -45,7 +46,7 @@ export function nextChange(
 ): CopyChange | undefined {
   const { wanted, copies } = value.mirroring!;
   const mirrors = copies.filter(({ id }) => id !== value.copyId);
-  const lost = mirrors.find(({ id }) =>
+  const lost = mirrors.filter(({ id }) => removeCopy(value, id)(value) !== undefined).find(({ id }) =>
     gone.includes(id) || (copies.length >= MAX_LISTED_COPIES && overdue.includes(id))
   );
   if (lost !== undefined) return { kind: "remove", id: lost.id };

@@ -4,11 +4,21 @@
  * The invariant: every mirror that a committed or pending register value lists as in sync must confirm each write. So a mirror leaves
  * the register before it leaves the data path, and joins the data path before it joins the register.
  *
+ * The data path never has fewer than `minCopies` copies. A mirror that is needed for that stays in it, so writes wait. No copy can catch
+ * up meanwhile, so the driver ends the mount, and the next {@linkcode mount} makes the missing copies first.
+ *
  * @module
  */
 import type { CopyAge, MountIdentity } from "../../../../runtime/mirror/stamp.ts";
-import { mirrorsInSync } from "../../volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  hasMinCopies,
+  minCopiesOf,
+  mirrorsInSync,
+  shortage,
+} from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../../volumes/core/register.ts";
+import { MAX_LISTED_COPIES } from "./copy_plan.ts";
 import {
   hasAllWrites,
   hasDiverged,
@@ -17,7 +27,16 @@ import {
   matchesCleanUnmount,
   newestCopy,
 } from "./lineage.ts";
-import { amend, beginMount, endMount, keepInSync, markInSync, type Primary } from "./steps.ts";
+import {
+  amend,
+  beginMount,
+  endMount,
+  keepInSync,
+  keepServing,
+  markInSync,
+  type Primary,
+  removeCopy,
+} from "./steps.ts";
 
 /** What a procedure asks of its driver. `runtime/mirror/contract.ts` describes the operations of the data path. */
 export type Effect =
@@ -29,14 +48,16 @@ export type Effect =
   | { kind: "inspect-mirrors"; mirrors: MirrorCopy[]; shouldRetry: boolean }
   /** Makes the unmounted copy equal to a mirror. */
   | { kind: "fetch"; mirror: MirrorCopy; isOutdated: boolean }
-  /** Makes a mirror equal to the unmounted copy. */
-  | { kind: "equalize"; mirror: MirrorCopy }
+  /** Makes a mirror equal to the unmounted copy. One that is not in sync is marked as incomplete meanwhile. Unless it `isNeeded`, a slow one fails. */
+  | { kind: "equalize"; mirror: MirrorCopy; isNeeded: boolean }
+  /** Makes the `nextChange` of the copies if that is possible, with these as overdue. */
+  | { kind: "replace"; ids: string[] }
   | { kind: "mount"; mirrors: MirrorCopy[]; identity: MountIdentity }
   | { kind: "serve"; mirrors: MirrorCopy[] }
   | { kind: "unmount" };
 
 export interface Result {
-  /** After `change`: the current value. */
+  /** After `change` and `replace`: the current value. */
   value?: Register;
   /** Id of the mirror at which the effect has failed. */
   failedId?: string;
@@ -68,36 +89,46 @@ export interface MountOptions {
 export function* mount(primary: Primary, { isUsable, newId }: MountOptions): Procedure<string | undefined> {
   // This fences the former primary: it can confirm no more writes, and this copy no longer changes.
   yield { kind: "close-export" };
+  const failed = new Set<string>();
+  const isLeft = (mirror: MirrorCopy) => !failed.has(mirror.id) && isUsable(mirror);
   for (let value = yield* change(amend(primary, {}));;) {
-    const ids = yield* reconcile(value, isUsable);
-    if (typeof ids === "string") return ids;
+    const reconciled = yield* reconcile(value, isLeft);
+    if (typeof reconciled === "string") return reconciled;
+    const equal = reconciled.filter((id) => !failed.has(id));
+    const ids = failed.size < MAX_LISTED_COPIES
+      ? yield* replenish(value, { equal, isUsable: isLeft })
+      : equal;
     const mountId = newId(), from = (yield* ownAge()).stamp;
     value = yield* change(beginMount(primary, { ids, from, mountId }));
-    const mirrors = mirrorsInSync(value);
+    const mirrors = mirrorsInSync(value), refusal = refusalOf(value, ids);
+    if (refusal !== undefined) return refusal;
     const { failedId } = yield { kind: "mount", mirrors, identity: { mountId, epoch: value.epoch } };
     if (failedId === undefined) return undefined;
+    failed.add(failedId);
     // The attempt may have written to only some of the others.
-    value = yield* change(keepInSync(primary, idsWithout(mirrors, failedId)));
+    value = yield* change(keepServing(primary, idsWithout(mirrors, failedId)));
   }
 }
 
-/** Shrinks the in-sync set to those of the mirrors `ids` that answer, and resumes writes. */
-export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedure {
+/** Shrinks the in-sync set to those of the mirrors `ids` that answer, and resumes writes. Returns the reason if too few would be left. */
+export function* shrinkInSync(primary: Primary, ids: readonly string[]): Procedure<string | undefined> {
   for (;;) {
-    const mirrors = mirrorsInSync(yield* change(keepInSync(primary, ids)));
+    const value = yield* change(keepServing(primary, ids));
+    const mirrors = mirrorsInSync(value), refusal = refusalOf(value, ids);
+    if (refusal !== undefined) return refusal;
     const { failedId } = yield { kind: "serve", mirrors };
     if (failedId === undefined) return;
     ids = idsWithout(mirrors, failedId);
   }
 }
 
-/** Adds a mirror that has just caught up to those in sync. Returns whether that has succeeded. */
-export function* join(primary: Primary, mirror: MirrorCopy): Procedure<boolean> {
+/** Adds a mirror that has just caught up to those in sync. Returns whether that has succeeded, or the reason if writes must wait. */
+export function* join(primary: Primary, mirror: MirrorCopy): Procedure<boolean | string> {
   const others = mirrorsInSync(yield* change(amend(primary, {}))).filter(({ id }) => id !== mirror.id);
   const { failedId } = yield { kind: "serve", mirrors: [...others, mirror] };
-  if (failedId === undefined) yield* change(markInSync(primary, mirror.id));
-  else yield* shrinkInSync(primary, idsWithout(others, failedId));
-  return failedId === undefined;
+  if (failedId !== undefined) return (yield* shrinkInSync(primary, idsWithout(others, failedId))) ?? false;
+  yield* change(markInSync(primary, mirror.id));
+  return true;
 }
 
 /** Unmounts the volume. After a clean end, the next mount on any node needs no comparison. */
@@ -148,9 +179,60 @@ function* reconcile(value: Register, isUsable: MountOptions["isUsable"]): Proced
       [stamp, newest.stamp].every((each) => matchesCleanUnmount(each, value));
     // A stale mirror must leave the in-sync set before it is overwritten, because it is unusable meanwhile.
     if (!isEqual && stamp !== undefined && lacksWrites(answer)) continue;
-    if (isEqual || (yield { kind: "equalize", mirror }).failedId === undefined) equal.push(mirror.id);
+    const isNeeded = equal.length + 1 < minCopiesOf(value);
+    if (isEqual || (yield { kind: "equalize", mirror, isNeeded }).failedId === undefined) {
+      equal.push(mirror.id);
+    }
   }
   return equal;
+}
+
+/**
+ * Makes more mirrors equal to the unmounted copy until there are `minCopies`: first those that exist, then new ones. Returns their ids
+ * with those that were `equal` before; too few if no more are possible now.
+ */
+function* replenish(
+  value: Register,
+  { equal, isUsable }: { equal: readonly string[]; isUsable: MountOptions["isUsable"] },
+): Procedure<string[]> {
+  const ids = [...equal], failed: string[] = [];
+  for (let changes = 0; ids.length + 1 < minCopiesOf(value) && changes <= MAX_LISTED_COPIES;) {
+    const mirror = copiesOf(value).find(({ id }) => ![value.copyId, ...ids, ...failed].includes(id));
+    if (mirror !== undefined) {
+      (isUsable(mirror) && (yield* refill(value, mirror)) ? ids : failed).push(mirror.id);
+      continue;
+    }
+    const { epoch } = value;
+    value = (yield { kind: "replace", ids: failed }).value!;
+    if (value.epoch === epoch) break;
+    changes++;
+  }
+  return ids;
+}
+
+/** Overwrites an outdated or blank mirror with the unmounted copy. Returns whether they are equal now. */
+function* refill(value: Register, mirror: MirrorCopy): Procedure<boolean> {
+  const [age] = (yield { kind: "inspect-mirrors", mirrors: [mirror], shouldRetry: false }).ages!;
+  if (age === "silent") return false;
+  if (age !== "gone") {
+    const { stamp } = yield* ownAge();
+    // A newer copy is set aside after the mount. One with all writes stays promotable, and is left to the next `reconcile`.
+    if (isFarBehind(stamp, age.stamp)) return false;
+    if (mirror.isInSync && !isOutdated(age.stamp, value) && !isFarBehind(age.stamp, stamp)) return false;
+  }
+  if (mirror.isInSync) yield* change(keepInSync(value, idsWithout(copiesOf(value), mirror.id)));
+  if (age === "gone") {
+    yield* change(removeCopy(value, mirror.id));
+    return false;
+  }
+  return (yield { kind: "equalize", mirror: { ...mirror, isInSync: false }, isNeeded: true }).failedId ===
+    undefined;
+}
+
+/** Returns the reason if `value` shows that the step to go on with only the mirrors `ids` was refused. */
+function refusalOf(value: Register, ids: readonly string[]): string | undefined {
+  if (hasMinCopies(value) && mirrorsInSync(value).every(({ id }) => ids.includes(id))) return undefined;
+  return shortage(value, copiesOf(value).filter(({ id }) => ids.includes(id)).length + 1);
 }
 
 function* ownAge(): Procedure<CopyAge> {

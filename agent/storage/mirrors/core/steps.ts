@@ -1,12 +1,12 @@
 /**
- * The changes of a mirrored volume's register. All but {@linkcode promote} are made by the primary, and are refused once it has been
+ * The changes of a mirrored volume's register. All but promotions and {@linkcode lowerMinCopies} are made by the primary, and are refused once it has been
  * replaced. So if the primary drops a mirror while that mirror takes over, exactly one of them succeeds.
  *
  * @module
  */
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
-import type { Epoch } from "../../volumes/core/epochs.ts";
-import { copiesOf, mirrorsInSync, PLAIN } from "../../volumes/core/mirroring.ts";
+import { type Epoch, rewind, takeOver } from "../../volumes/core/epochs.ts";
+import { copiesOf, hasMinCopies, minCopiesOf, mirrorsInSync, PLAIN } from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
 
@@ -24,6 +24,34 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
     isPrimary(primary, current)
       ? { ...current, mirroring: { ...PLAIN, ...current.mirroring, ...fields } }
       : undefined;
+}
+
+/** Stores the number of copies and the size. More copies do not bring back a `minCopies` that fewer had lowered. */
+export function setCopies(
+  primary: Primary,
+  settings: Pick<Mirroring, "wanted" | "requested" | "sizeBytes">,
+): Update {
+  return (current) =>
+    amend(primary, { ...settings, minCopies: current.mirroring?.minCopies ? minCopiesOf(current) : 0 })(
+      current,
+    );
+}
+
+/** Sets `minCopies`. A raise is refused unless that many copies are in sync, so it holds from the moment at which it is stored. */
+export function setMinCopies(
+  primary: Primary,
+  fields: Pick<Mirroring, "minCopies" | "requestedMin">,
+): Update {
+  return (current) => {
+    const next = amend(primary, fields)(current);
+    return minCopiesOf(next) > minCopiesOf(current) ? ifEnough(next) : next;
+  };
+}
+
+/** Lowers `minCopies` to `count`, on an operator's decision. Any node may propose it. */
+export function lowerMinCopies(count: number): Update {
+  return (current) =>
+    minCopiesOf(current) > count ? amend(current, { minCopies: count })(current) : undefined;
 }
 
 /** Commits the conversion from a plain directory to a disk image, which is the only copy at first. */
@@ -57,9 +85,12 @@ export function addCopy(known: Register, copy: Omit<MirrorCopy, "isInSync">): Up
   return (current) => isSameEpoch(current, known) ? add(current) : undefined;
 }
 
-/** Removes a mirror. Its node then deletes the file. */
+/** Removes a mirror. Its node then deletes the file. Refused if `minCopies` needs it. */
 export function removeCopy(primary: Primary, id: string): Update {
-  return withCopies(primary, (copies) => copies.filter((copy) => copy.id !== id));
+  return (current) => {
+    const next = withCopies(primary, (copies) => copies.filter((copy) => copy.id !== id))(current);
+    return mirrorsInSync(current).some((copy) => copy.id === id) ? ifEnough(next) : next;
+  };
 }
 
 /** Marks all mirrors except `ids` as out of sync, and clears `isClean` so that the volume may be written. */
@@ -71,16 +102,26 @@ export function keepInSync(primary: Primary, ids: readonly string[]): Update {
   );
 }
 
+/** Like {@linkcode keepInSync}, for a mounted volume: refused if fewer than `minCopies` would be left. */
+export function keepServing(primary: Primary, ids: readonly string[]): Update {
+  return (current) => ifEnough(keepInSync(primary, ids)(current));
+}
+
 /**
  * Records the start of the mount `mountId`. The primary's copy and the mirrors `ids` must be equal, with the stamp `from`. If that
- * stamp shows that confirmed writes are lost, the volume is reported as restored.
+ * stamp shows that confirmed writes are lost, the volume is reported as restored. Refused if they are fewer than `minCopies`.
  */
 export function beginMount(
   primary: Primary,
   { ids, from, mountId }: { ids: readonly string[]; from: Stamp | undefined; mountId: string },
 ): Update {
   return (current) => {
-    const next = keepInSync(primary, ids)(current);
+    const equal = [primary.copyId, ...ids];
+    const next = ifEnough(
+      withCopies(primary, (copies) => copies.map((copy) => ({ ...copy, isInSync: equal.includes(copy.id) })))(
+        current,
+      ),
+    );
     const restoredAtMs = isOutdated(from, current) ? from?.atMs ?? current.createdAtMs : current.restoredAtMs;
     return next &&
       amend(primary, { lineage: continueLineage(next, { from, mountId }) })({ ...next, restoredAtMs });
@@ -118,6 +159,29 @@ export function promote({ from, to }: { from: string; to: string }): Update {
   };
 }
 
+/**
+ * Continues with a mirror that is not in sync and has `stamp`, for `node lost`. As after a restore, the loss is announced, the new
+ * primary waits for the old lease, and all other copies are set aside. Refused if the epoch has changed since `known`.
+ */
+export function promoteOutdated(
+  known: Register,
+  { copy, stamp, nowMs }: { copy: MirrorCopy; stamp: Stamp; nowMs: number },
+): Update {
+  return (current) => {
+    // The generation is not compared, because the same command may just have replaced the voters.
+    if (!isPrimary(known, current) || current.epoch !== known.epoch) return undefined;
+    const next = takeOver(current, {
+      holder: copy.nodeId,
+      holderName: copy.nodeName,
+      copyId: copy.id,
+      ...rewind(current, { atMs: stamp.atMs, untilMs: nowMs }),
+    })(current)!;
+    const copies = [{ ...copy, isInSync: true }],
+      lineage = continueLineage(next, { from: stamp, mountId: "" });
+    return { ...next, mirroring: { ...next.mirroring!, copies, lineage, isClean: false } };
+  };
+}
+
 /** Reports whether the node `caller` may read and write a mirror, by the latest value that the mirror's node knows. */
 export function admits(value: Register, { caller, copyId }: { caller: string; copyId: string }): boolean {
   return value.holder === caller && value.copyId !== copyId &&
@@ -145,6 +209,10 @@ function withCopies(primary: Primary, change: (copies: MirrorCopy[]) => MirrorCo
     const mirroring = { ...PLAIN, ...current.mirroring, copies: change(copiesOf(current)), isClean: false };
     return { ...current, epoch: current.epoch + 1, mirroring };
   };
+}
+
+function ifEnough(next: Register | undefined): Register | undefined {
+  return next !== undefined && hasMinCopies(next) ? next : undefined;
 }
 
 function isSameEpoch(a: Epoch, b: Epoch): boolean {

@@ -38,6 +38,30 @@ export function mirrorsInSync(register: Register): MirrorCopy[] {
   return copiesOf(register).filter(({ id, isInSync }) => isInSync && id !== register.copyId);
 }
 
+/** Returns the number of copies that must have a write before it is confirmed: at least 1, and at most the volume's number of copies. */
+export function minCopiesOf(register: Pick<Register, "mirroring"> | undefined): number {
+  const { wanted, minCopies } = register?.mirroring ?? PLAIN;
+  return Math.min(wanted, minCopies || 1);
+}
+
+/** Reports whether enough copies are listed as in sync to confirm writes. */
+export function hasMinCopies(register: Register): boolean {
+  return mirrorsInSync(register).length + 1 >= minCopiesOf(register);
+}
+
+/** Returns why a volume with only `count` usable copies takes no writes, and the way out. */
+export function shortage(register: Register, count: number): string {
+  return `it has only ${count} of the ${minCopiesOf(register)} copies that min_copies requires; ` +
+    `bring a node back, add one, or run "hypercore volume set ${register.name} --min-copies ${count}"`;
+}
+
+/** Returns the warning for a volume whose `min_copies` is lowered to `count`, because no more copies are possible. */
+export function loweredWarning(register: Register, count: number): string {
+  const { name } = register, before = minCopiesOf(register);
+  return `min_copies of volume ${name} is LOWERED from ${before} to ${count}, because too few nodes can store a copy; ` +
+    `add nodes, then run "hypercore volume set ${name} --min-copies ${before}"`;
+}
+
 /** Reports whether a node has every confirmed write of a mirrored volume. */
 export function isInSyncOn(register: Register, nodeId: string): boolean {
   return copiesOf(register).some((copy) => copy.isInSync && copy.nodeId === nodeId);

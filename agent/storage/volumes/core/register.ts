@@ -75,6 +75,10 @@ export interface Mirroring {
   wanted: number;
   /** Number of copies that a workload last requested; zero for none. A deploy overrides `volume set` only if it requests a different number. */
   requested: number;
+  /** Number of copies that must have a write before it is confirmed; zero or absent if it was never set. Read it with `minCopiesOf`. */
+  minCopies?: number;
+  /** Like `requested`, for `minCopies`. */
+  requestedMin?: number;
   /** Size that its file system should have. */
   sizeBytes: number;
   /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
