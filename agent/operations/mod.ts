@@ -81,6 +81,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   }));
   const { snapshots } = stack.add(openLoss({
     config,
+    copyFiles: options.storage.copyFiles,
     nodeId,
     cluster,
     network,

@@ -106,6 +106,8 @@ export interface WorkloadSpec extends ContainerOptions {
   backup?: BackupPlan;
   /** Number of copies that it asks its volumes to have; absent for none. */
   volumeCopies?: number;
+  /** Number of copies below which its volumes confirm no write; absent if it asks for none. */
+  volumeMinCopies?: number;
   /** Set if the workload belongs to a service of an application. */
   replica?: ReplicaSpec;
   /**
@@ -171,7 +173,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
   const published = parsePublished(request);
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
-  checkCopies(request.volumeCopies);
+  checkCopies(request.volumeCopies, request.volumeMinCopies);
   const spec: WorkloadSpec = {
     image: parseImage(request.imageRef),
     imageDigest: parseImageDigest(request),
@@ -210,6 +212,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     secrets: parseSecrets(request),
     backup: parseBackup(request.backup, context.isService || request.replica ? undefined : mounts),
     ...(request.volumeCopies > 0 && { volumeCopies: request.volumeCopies }),
+    ...(request.volumeMinCopies > 0 && { volumeMinCopies: request.volumeMinCopies }),
     ...parseReplica(request),
   };
   if (isVm(spec)) checkVm(spec);

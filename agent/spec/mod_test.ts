@@ -158,6 +158,7 @@ const bad: [string, Parameters<typeof request>[0], RegExp][] = [
   ["two mounts at a path", { mounts: [mount(), mount({ source: "b" })] }, /"\/data" is listed twice/],
   ["a tiny volume", { mounts: [mount({ sizeBytes: 1n })] }, /a volume has a size of 16 MiB/],
   ["four copies", { volumeCopies: 4 }, /a volume has 1 to 3/],
+  ["a minimum above the copies", { volumeCopies: 2, volumeMinCopies: 3 }, /not exceed the number of copies/],
   [
     "too many mounts",
     {

@@ -163,8 +163,15 @@ export function checkFileTarget(target: string): void {
 }
 
 /** Throws `invalid` for a number of copies that no volume can have. Zero stands for none given. */
-export function checkCopies(copies: number): void {
+export function checkCopies(copies: number, minCopies = 0): void {
   if (copies > MAX_COPIES) throw invalid("copies", String(copies), `a volume has 1 to ${MAX_COPIES} copies`);
+  if (minCopies > (copies || MAX_COPIES)) {
+    throw invalid(
+      "min_copies",
+      String(minCopies),
+      `it must not exceed the number of copies, ${copies || MAX_COPIES}`,
+    );
+  }
 }
 
 /** Throws `invalid` for a size that no volume can have. Zero stands for none given. */

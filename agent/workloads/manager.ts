@@ -262,9 +262,9 @@ export class WorkloadManager implements AsyncDisposable {
   }
 
   /** Returns the warning, if any, that a workload does not get the copies of its volumes that it asks for. A replica's is in its deploy's plan. */
-  copyWarnings({ spec: { mounts, volumeCopies, replica } }: Workload): string[] {
-    if (volumeCopies === undefined || replica !== undefined) return [];
-    const warning = this.#context.options.volumes.copyWarning(mounts, volumeCopies);
+  copyWarnings({ spec }: Workload): string[] {
+    if ((spec.volumeCopies ?? spec.volumeMinCopies) === undefined || spec.replica !== undefined) return [];
+    const warning = this.#context.options.volumes.copyWarning(spec.mounts, spec);
     return warning === undefined ? [] : [warning];
   }
 

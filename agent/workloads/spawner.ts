@@ -162,6 +162,7 @@ async function checkMounts(
   await volumes.check(spec.mounts, {
     ...containmentOf({ ...spec, hasHostUsers }),
     volumeCopies: spec.volumeCopies,
+    volumeMinCopies: spec.volumeMinCopies,
   });
 }
 
@@ -237,6 +238,7 @@ async function createContainer(
   const { id, spec, record } = workload;
   const acquired = await volumes.acquire(spec.mounts, {
     volumeCopies: record.request.volumeCopies,
+    volumeMinCopies: record.request.volumeMinCopies,
     takenFrom: record.takenFrom,
     isShared: (name) => ledger.volumeOwner(name, id) !== undefined,
     signal: options.signal,

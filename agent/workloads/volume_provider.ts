@@ -5,7 +5,10 @@ import type { Containment } from "../../runtime/volumes/node_paths.ts";
 /** What workloads need of this node's volumes. `NodeVolumes` in agent/storage/volumes/node_volumes.ts implements it, and names the errors. */
 export interface VolumeProvider {
   /** Throws unless this node can provide these mounts. Creates nothing. */
-  check(mounts: readonly ContainerMount[], options?: Containment & { volumeCopies?: number }): Promise<void>;
+  check(
+    mounts: readonly ContainerMount[],
+    options?: Containment & { volumeCopies?: number; volumeMinCopies?: number },
+  ): Promise<void>;
   /** Returns those of these paths at which this node has files that workloads may mount. */
   findSources(paths: readonly string[]): Promise<string[]>;
   /** Prepares the mounts of a workload that is about to start, and creates missing volumes. */
@@ -13,6 +16,7 @@ export interface VolumeProvider {
     mounts: readonly ContainerMount[],
     options?: {
       volumeCopies?: number;
+      volumeMinCopies?: number;
       takenFrom?: string;
       isShared?: (name: string) => boolean;
       signal?: AbortSignal;
@@ -25,7 +29,10 @@ export interface VolumeProvider {
   /** Returns a message for each of these volumes that went back to a backup. */
   restoreNotices(mounts: readonly ContainerMount[]): string[];
   /** Returns a warning if these volumes do not get the number of copies that their workload asks for. */
-  copyWarning(mounts: readonly ContainerMount[], copies: number): string | undefined;
+  copyWarning(
+    mounts: readonly ContainerMount[],
+    request: { volumeCopies?: number; volumeMinCopies?: number },
+  ): string | undefined;
   /** Returns the names of a workload's volumes, including those that its image declares. */
   of(workload: { id: string; mounts: readonly ContainerMount[] }): Promise<string[]>;
   list(): Promise<ListedVolume[]>;

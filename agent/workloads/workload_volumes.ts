@@ -99,6 +99,7 @@ export class SlotVolumes {
     const acquired = await volumes.acquire(mounts, {
       takenFrom: record.takenFrom,
       volumeCopies: record.request.volumeCopies,
+      volumeMinCopies: record.request.volumeMinCopies,
     });
     this.#undo = acquired.undo;
     const added = mounts.map(({ type, name, target }) => create(MountSchema, { type, source: name, target }));

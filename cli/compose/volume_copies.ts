@@ -10,16 +10,20 @@ export function readVolumeCopies(definition: Value, template: VmSpawnRequest): v
   for (const [key, value] of entriesOf(entryOf(definition, "x-hypercore"))) {
     if (key === "copies") {
       template.volumeCopies = Math.max(template.volumeCopies, parsedBy(value, parseCopies));
+    } else if (key === "min_copies") {
+      template.volumeMinCopies = Math.max(template.volumeMinCopies, parsedBy(value, parseCopies));
     } else if (key === "size") template.mounts.at(-1)!.sizeBytes = parsedBy(value, parseVolumeSize);
-    else throw invalid(value, "a volume has only the settings copies and size");
+    else throw invalid(value, "a volume has only the settings copies, min_copies and size");
   }
 }
 
-/** Gives services that share volumes, and so fail over together, the most copies that one asks for. */
+/** Gives services that share volumes, and so fail over together, the highest copies and min_copies that one asks for. */
 export function shareCopies(templates: readonly VmSpawnRequest[]): void {
   for (const { members } of groupsOf(templates, requestedVolumes)) {
-    const most = Math.max(...members.map(({ volumeCopies }) => volumeCopies));
-    for (const template of members) template.volumeCopies = most;
+    for (const key of ["volumeCopies", "volumeMinCopies"] as const) {
+      const most = Math.max(...members.map((template) => template[key]));
+      for (const template of members) template[key] = most;
+    }
   }
 }
 

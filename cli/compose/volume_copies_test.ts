@@ -11,9 +11,10 @@ services:
 volumes: {files: , pg: {x-hypercore: {${settings}}}}`;
 
 Deno.test("the copies of a volume apply to its group, and --copies to the others", async () => {
-  const { application } = await readFiles({ "compose.yaml": compose("copies: 3, size: 1g") });
+  const { application } = await readFiles({ "compose.yaml": compose("copies: 3, min_copies: 2, size: 1g") });
   settleCopies(application, 2);
   assert.deepEqual(application.services.map(({ template }) => template!.volumeCopies), [3, 3, 2]);
+  assert.deepEqual(application.services.map(({ template }) => template!.volumeMinCopies), [2, 2, 0]);
   assert.deepEqual(application.services[0].template!.mounts.map(({ sizeBytes }) => sizeBytes), [
     1n << 30n,
     0n,
@@ -23,7 +24,8 @@ Deno.test("the copies of a volume apply to its group, and --copies to the others
 Deno.test("impossible copies and sizes are refused", async () => {
   assert.match(await errorOf(compose("copies: 4")), /copies.*1 to 3/);
   assert.match(await errorOf(compose("size: 9t")), /16 MiB to 8 TiB/);
-  assert.match(await errorOf(compose("replicas: 2")), /only the settings copies and size/);
+  assert.match(await errorOf(compose("replicas: 2")), /only the settings copies, min_copies and size/);
   assert.throws(() => parseVolume("pg:/pg:copies=0"), /1 to 3/);
+  assert.throws(() => parseVolume("pg:/pg:copies=3,min_copies=4"), /1 to 3/);
   assert.throws(() => parseVolume("pg:/pg:ro,size=1m"), /16 MiB to 8 TiB/);
 });

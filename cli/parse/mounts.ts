@@ -16,7 +16,7 @@ const IGNORED_OPTIONS = ["", "rw", "z", "Z", "cached", "delegated", "consistent"
 const PROPAGATION = /^r?(private|slave|shared)$/;
 
 /** Parses a value of `--volume`: `NAME:/path[:OPTION,…]`, or the same with a path of the node. */
-export function parseVolume(text: string): MountFields & { copies?: number } {
+export function parseVolume(text: string): MountFields & { copies?: number; minCopies?: number } {
   const [source, target = "", options = "", ...more] = text.replace(/^[^:]+:[^:]+/, storedVolumeName).split(
     ":",
   );
@@ -29,12 +29,16 @@ export function parseVolume(text: string): MountFields & { copies?: number } {
   const bind = source.startsWith("/") && { type: "bind", createSource: true };
   const { own = [], others = [] } = Object.groupBy(
     options.split(","),
-    (each) => !bind && /^(copies|size)=/.test(each) ? "own" : "others",
+    (each) => !bind && /^(copies|min_copies|size)=/.test(each) ? "own" : "others",
   );
-  const { copies, size } = Object.fromEntries(own.map(parsePair));
+  const { copies, min_copies: minCopies, size } = Object.fromEntries(own.map(parsePair));
   const sizeBytes = size === undefined ? 0n : parseVolumeSize(size);
   const mount = checked({ ...NONE, ...bind, source, target, sizeBytes, ...parseVolumeOptions(others) });
-  return copies === undefined ? mount : { ...mount, copies: parseCopies(copies) };
+  return {
+    ...mount,
+    ...(copies !== undefined && { copies: parseCopies(copies) }),
+    ...(minCopies !== undefined && { minCopies: parseCopies(minCopies) }),
+  };
 }
 
 /** Parses a number of copies of a volume. */

@@ -94,10 +94,13 @@ export interface Holder {
   /**
    * Resynchronizes a peer that is not served, until few enough blocks are left for {@linkcode serve}. Uses the dirty bitmap if the
    * peer's stamp is recent enough, otherwise checksums. The peer is marked as incomplete until it is served, and never blocks the
-   * workload. Without a mount it makes the peer equal; one that differed only in unconfirmed writes stays promotable throughout.
-   * Throws {@linkcode PeerError}.
+   * workload. Without a mount it makes the peer equal; one that differed only in unconfirmed writes stays promotable throughout,
+   * and one that `isOutdated` is marked as incomplete meanwhile. Throws {@linkcode PeerError}.
    */
-  catchUp(peer: Peer, options: PassOptions & { distrustsBitmap?: boolean }): Promise<void>;
+  catchUp(
+    peer: Peer,
+    options: PassOptions & { distrustsBitmap?: boolean; isOutdated?: boolean },
+  ): Promise<void>;
   /**
    * Makes the unmounted copy equal to a peer's, which must have a stamp. With `isOutdated` it is marked as incomplete meanwhile; one that
    * differs only in unconfirmed writes stays usable throughout. Throws {@linkcode PeerError}.

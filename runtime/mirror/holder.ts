@@ -134,7 +134,7 @@ export class HolderStack implements Holder {
     return nowMs - (await heartbeatSentMs(this.#context.dir) ?? -Infinity);
   }
 
-  async catchUp(peer: Peer, options: PassOptions & { distrustsBitmap?: boolean }): Promise<void> {
+  async catchUp(...[peer, options]: Parameters<Holder["catchUp"]>): Promise<void> {
     using scope = new AbortScope([options.signal, this.#calls.signal]);
     const { signal } = scope, pass = { ...options, image: this.#image, signal };
     await this.#bitmaps.run(peer.id, async () => {

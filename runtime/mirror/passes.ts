@@ -29,8 +29,11 @@ const PASSES = 20;
 /** Options of a pass, with the holder's file. */
 type Options = PassOptions & { image: BlockImage };
 
-/** Makes a peer equal to the unmounted image. */
-export async function equalize(link: PeerLink, options: Options): Promise<void> {
+/** Makes a peer equal to the unmounted image. One that `isOutdated` is marked as incomplete meanwhile. */
+export async function equalize(link: PeerLink, options: Options & { isOutdated?: boolean }): Promise<void> {
+  if (options.isOutdated && await options.image.stamp() !== undefined) {
+    await sendStamp(link, incompleteStamp(crypto.randomUUID()), options);
+  }
   await sendDifferences(link, options);
   const stamp = await options.image.stamp();
   if (stamp !== undefined) await sendStamp(link, stamp, options);

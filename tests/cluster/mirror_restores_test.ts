@@ -23,7 +23,9 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
   await using stack = new AsyncDisposableStack();
   const target = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
   const { recoveryKey } = await cli(holder, `offsite set ${target}`);
+  await cli(holder, `volume set ${VOLUME} --min-copies 2`);
   await cli(holder, "offsite backup");
+  await cli(holder, `volume set ${VOLUME} --min-copies 1`);
   const network = new Set<MemoryBlockStore>();
   const start = async (name: string, { joins = [] as string[], lacking = "" } = {}) => {
     const blocks = new MemoryBlockStore(network);
@@ -45,7 +47,7 @@ Deno.test("a mirrored database is mirrored again after it went back to a backup"
 
   await t.step("it is recovered on one machine, and a node that joins gets the other copy", async () => {
     const fresh = await start("fresh"), { host, port } = fresh.running.cluster.membership.self.address;
-    assert.match(await recover(fresh), /has only 1 of 2 copies.* add a node$/);
+    assert.match(await recover(fresh), /LOWERED from 2 to 1.* has only 1 of 2 copies.* add a node$/);
     await start("second", { joins: [`${host}:${port}`] });
     await until("it has two copies", () => shop.inSync(fresh).length === 2);
   });

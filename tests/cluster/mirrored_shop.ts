@@ -24,6 +24,8 @@ export class MirroredShop implements AsyncDisposable {
   readonly #stack = new AsyncDisposableStack();
   #optionsOf: (name: string) => TestNodeOptions = () => ({});
   nodes: TestNode[] = [];
+  /** The `min_copies` that a deploy asks for; zero for none. */
+  minCopies = 0;
 
   /** Starts the nodes and deploys. Returns the nodes by their roles for the volume. */
   async start(
@@ -77,6 +79,7 @@ export class MirroredShop implements AsyncDisposable {
       memory: 64,
       mounts,
       volumeCopies: 2,
+      volumeMinCopies: this.minCopies,
       health: { test: ["CMD", "true"], startIntervalMs: 1_000 },
     };
     const application = { name: "shop", services: [{ name: "db", template }] };

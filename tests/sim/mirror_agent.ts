@@ -215,6 +215,9 @@ export class MirrorAgent {
       }
       case "fetch":
         return (yield* this.#fetch(own, effect)) ? {} : { failedId: effect.mirror.id };
+      case "replace":
+        yield* this.#changeCopies(this.#value, effect.ids);
+        return { value: this.#value };
       case "equalize":
         return (yield* this.#equalize(own, effect.mirror)) ? {} : { failedId: effect.mirror.id };
       case "mount":

@@ -174,6 +174,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       ...(hopPort !== undefined && { [TAG.hopPort]: String(hopPort) }),
       ...(config.respawn && { [TAG.respawn]: "1" }),
       [TAG.voter]: voterId,
+      [TAG.minCopies]: "1",
       ...(acme && { [TAG.certificates]: "1" }),
     },
     keys: members.gossipKeys,

@@ -3,7 +3,7 @@ import type { AppState } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { TROUBLES } from "../../scheduling/apps/core/troubles.ts";
 import { lateBackups, lateOffsite } from "../loss/core/findings.ts";
 import type { NodeInfo, Snapshot, VolumeInfo } from "../loss/core/snapshot.ts";
-import { divergence } from "../../storage/volumes/core/mirroring.ts";
+import { copyAlarm, divergence } from "../../storage/volumes/core/mirroring.ts";
 
 /** Something that is wrong now. Its kind and subject identify it. */
 export type Trouble = Omit<TroubleMessage, "$typeName">;
@@ -25,7 +25,7 @@ export function assess(snapshot: Snapshot, applications: readonly AppState[]): A
     troubles: [
       ...applications.flatMap(ofApplication),
       ...snapshot.nodes.values().flatMap(ofNode),
-      ...snapshot.volumes.flatMap(ofVolume),
+      ...snapshot.volumes.flatMap((volume) => ofVolume(volume, snapshot)),
       ...late,
     ],
     undecided: new Set([
@@ -51,11 +51,11 @@ function ofApplication({ name: subject, status, problem, troubles }: AppState): 
   ];
 }
 
-function ofVolume({ register: { name: subject } }: VolumeInfo): Trouble[] {
-  const alarm = divergence(subject);
-  return alarm
-    ? [{ kind: "volume", subject, status: "set aside", text: `${alarm.text}; ${alarm.remedy}` }]
-    : [];
+function ofVolume({ register }: VolumeInfo, { nodes }: Snapshot): Trouble[] {
+  const subject = register.name, diverged = divergence(subject);
+  const alarm = diverged ?? copyAlarm(register, (id) => nodes.get(id)?.life === "live");
+  const status = diverged ? "set aside" : "too few copies";
+  return alarm ? [{ kind: "volume", subject, status, text: `${alarm.text}; ${alarm.remedy}` }] : [];
 }
 
 function ofNode({ name: subject, life }: NodeInfo): Trouble[] {

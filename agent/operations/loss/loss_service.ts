@@ -19,6 +19,7 @@ import { clientName } from "../../rpc/principal.ts";
 import type { ClusterCheck } from "./cluster_check.ts";
 import { isGone, type LossPlan } from "./core/loss_plan.ts";
 import type { NodeLoss } from "./node_loss.ts";
+import { type CopyReportsOptions, listCopies } from "./copy_reports.ts";
 
 /** Returns the service of `hypercore check` and `hypercore node lost`. */
 export function lossService(
@@ -49,7 +50,7 @@ export function lossService(
 
 /** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */
 export function lossPeerService(
-  options: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & {
+  options: ProbeOptions & AbandonedVolumesOptions & ReceivedMovesOptions & CopyReportsOptions & {
     recordSync: Pick<RecordSync, "catchUpAll">;
   },
 ): ServiceImpl<typeof LossPeerService> {
@@ -61,6 +62,7 @@ export function lossPeerService(
       await restoreAbandoned(options, request, context.signal);
       return {};
     },
+    listCopies: () => listCopies(options.copyFiles),
     listMoves: async ({ nodeIds }, { signal }) => ({ moves: await listMoves(options, nodeIds, signal) }),
     async endMove(request, context) {
       await options.recordSync.catchUpAll(callerOf(context).nodeId);
@@ -80,10 +82,10 @@ function planMessage(
     overridesMajority,
     lostBackups,
     warnings,
-    volumes: volumes.map(({ register: { id, name }, atMs = 0, isOffsite, movedTo, mirror }) => ({
+    volumes: volumes.map(({ register: { id, name }, atMs = 0, isOffsite, movedTo, mirror, stamp }) => ({
       id,
       name,
-      restoreAtMs: BigInt(atMs),
+      restoreAtMs: BigInt(stamp?.atMs ?? atMs),
       isOffsite,
       movedTo,
       mirror: mirror?.nodeName,

@@ -32,6 +32,7 @@ import { ClusterCheck } from "./cluster_check.ts";
 import { lossPeerService, lossService } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
+import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 
 export interface LossOptions {
   config: AgentConfig;
@@ -47,6 +48,7 @@ export interface LossOptions {
   images: Images;
   manager: WorkloadManager;
   volumes: NodeVolumes;
+  copyFiles: CopyFiles;
   registers: Registers;
   restic: Restic;
   backups: NodeBackups;
@@ -61,7 +63,7 @@ export interface LossOptions {
 export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots } {
   const { nodeId, network, enrolled, records, requestRecords, imageRecords, apps, engine, images, manager } =
     options;
-  const { volumes, registers, restic, offsite, revocation, tunnel, log } = options;
+  const { volumes, copyFiles, registers, restic, offsite, revocation, tunnel, log } = options;
   const { nodeName, dataDir, diskReserve, cluster: config } = options.config;
   const { membership, core, driver, states, events, recordSync } = options.cluster;
   const { backupRecords, repositoryNodes, restorer } = options.backups;
@@ -118,6 +120,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     events,
     restorer,
     volumes,
+    copyFiles,
     manager,
   });
   return {
@@ -149,6 +152,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
         restorer,
         offsite,
         volumes,
+        copyFiles,
         recordSync,
       }),
       recorded: { restoreAbandoned: { fields: [] }, endMove: { fields: ["id", "isKept"] } },

@@ -19,7 +19,7 @@ import type { RequestRecords } from "../../cluster/state/request_records.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
-import { promote } from "../../storage/mirrors/core/steps.ts";
+import { lowerMinCopies, promote, promoteOutdated } from "../../storage/mirrors/core/steps.ts";
 import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
@@ -28,7 +28,12 @@ import type { Placer } from "../../scheduling/placement/placer.ts";
 import { withoutVolumes } from "../../scheduling/placement/volume_nodes.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import { abandon, remove } from "../../storage/volumes/core/epochs.ts";
-import { isInSyncOn, isMirrored, mirrorsInSync } from "../../storage/volumes/core/mirroring.ts";
+import {
+  isInSyncOn,
+  isMirrored,
+  loweredWarning,
+  mirrorsInSync,
+} from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import { noMajority, type Registers } from "../../storage/volumes/registers.ts";
@@ -44,6 +49,7 @@ import {
 } from "./core/loss_plan.ts";
 import { type ReceivedMove, resourcesOf, type Snapshot, someOf, type WorkloadInfo } from "./core/snapshot.ts";
 import type { Snapshots } from "./snapshots.ts";
+import { addCopyReports, type CopyReportsOptions } from "./copy_reports.ts";
 
 /** Timeout of a call that finds out whether a node is alive, milliseconds. */
 const ANSWER_MS = 4_000;
@@ -58,7 +64,7 @@ const RETRY_MS = 1_000;
 /** Maximum number of registers that begin a new generation, and of nodes that are asked for their moves, at once. */
 const MAX_AT_ONCE = 64;
 
-export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesOptions {
+export interface NodeLossOptions extends AbandonedVolumesOptions, ReceivedMovesOptions, CopyReportsOptions {
   nodeName: string;
   volumes: AbandonedVolumesOptions["volumes"] & ReceivedMovesOptions["volumes"];
   snapshots: Snapshots;
@@ -120,6 +126,7 @@ export class NodeLoss {
       snapshot.volumes.filter(({ register }) => !isLive(register.holder)),
       signal,
     );
+    await addCopyReports(snapshot, { ...this.#options, signal });
     const plan = planLoss(snapshot, names);
     // Nobody was asked for the moves of a node whose failure was detected only meanwhile.
     const wasLive = plan.nodes.some(({ id }) => before.nodes.get(id)?.life === "live");
@@ -130,7 +137,7 @@ export class NodeLoss {
 
   /** Declares nodes lost. Throws before the first change like {@linkcode plan}, and `precondition` if more data would be gone. */
   async declare(names: readonly string[], options: DeclareOptions): Promise<void> {
-    const { locks, nodeName, events } = this.#options;
+    const { locks, nodeName, events, registers } = this.#options;
     const { goneIds, report, signal, by = "an operator" } = options;
     const lock = await locks.take("lost-nodes", nodeName);
     if (lock.kind === "held") {
@@ -156,6 +163,12 @@ export class NodeLoss {
       note(`${by} has declared ${lost} lost`);
       await this.#replaceVoters(plan, options);
       await this.#exclude(plan, options);
+      for (const { register, count } of plan.lowered) {
+        await registers.change(registers.records.get(register.id)!, lowerMinCopies(count));
+        const text = loweredWarning(register, count);
+        note(text);
+        report({ text });
+      }
       const groups = new Semaphore(MAX_GROUPS);
       // Groups without volumes first: they are quick.
       await Promise.all(
@@ -284,8 +297,11 @@ export class NodeLoss {
         if (volumes.length > 0) locks.defer(await this.#lock(`restore/${state.id}`, signal));
       }
       for (const volume of group.volumes) {
-        if (!await this.#takeAway(volume) || !isGone(volume)) continue;
-        const text = `volume "${volume.register.name}" was given up without a backup`;
+        const { register: { name }, mirror, stamp } = volume;
+        if (!await this.#takeAway(volume) || (stamp === undefined && !isGone(volume))) continue;
+        const text = stamp === undefined
+          ? `volume "${name}" was given up without a backup`
+          : `on ${mirror!.nodeName}, ${restoreNotice({ name, restoredAtMs: stamp.atMs })}`;
         note(text);
         report({ text });
       }
@@ -324,12 +340,15 @@ export class NodeLoss {
     }
   }
 
-  /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if another node holds the volume by now. */
+  /** Begins the epoch in which the copy of the lost node no longer counts. Returns false if a failover was faster. */
   async #takeAway(volume: VolumePlan): Promise<boolean> {
     const { registers, nodeId } = this.#options;
-    const { register, mirror } = volume;
+    const { register, mirror, stamp } = volume;
     const update = (current: Register) => {
       if (current.holder !== register.holder) return undefined;
+      if (stamp !== undefined) {
+        return promoteOutdated(register, { copy: mirror!, stamp, nowMs: Date.now() })(current);
+      }
       if (mirror !== undefined) return promote({ from: register.holder, to: mirror.nodeId })(current);
       // The plan was made without knowing of that copy.
       if (mirrorsInSync(current).some((copy) => !isInSyncOn(register, copy.nodeId))) return undefined;
@@ -347,7 +366,7 @@ export class NodeLoss {
         `the copies of volume "${after.name}" have changed; try again`,
       );
     }
-    return after.holder === "" || after.holder === register.holder;
+    return after.holder === "" || after.holder === register.holder || after.restoredAtMs === stamp?.atMs;
   }
 
   /** Has the receiver of a workload's undecided move complete or undo it. Its volumes are abandoned. */

@@ -449,10 +449,16 @@ function copiedVolumes(
 function withMirroring(volume: SavedVolume, records: ClusterSources["volumeRecords"]): SavedVolume {
   const settings = records.get(volume.id)?.mirroring;
   if (settings === undefined) return volume;
-  const { wanted, requested, sizeBytes } = settings;
+  const { wanted, requested, minCopies, requestedMin, sizeBytes } = settings;
   return {
     ...volume,
-    mirroring: create(SavedMirroringSchema, { wanted, requested, sizeBytes: BigInt(sizeBytes) }),
+    mirroring: create(SavedMirroringSchema, {
+      wanted,
+      requested,
+      minCopies,
+      requestedMin,
+      sizeBytes: BigInt(sizeBytes),
+    }),
   };
 }
 

@@ -129,6 +129,7 @@ export class Recovery {
         hasChanged = true;
       });
       const { mirrors } = this.#options.volumes.copies;
+      outcome.warnings.push(...await mirrors?.fitMinCopies(Object.keys(outcome.volumesAtMs)) ?? []);
       await mirrors?.convertRestored(Object.keys(outcome.volumesAtMs), { isReserved: false });
       return { outcome, applications: await this.#complete(run) };
     } catch (cause) {
@@ -160,7 +161,13 @@ export class Recovery {
         : { workload, target, sizeBytes: await repository.sizeOf(snapshot), fill };
       const settings = content && volume.mirroring;
       const mirroring = settings &&
-        { wanted: settings.wanted, requested: settings.requested, sizeBytes: Number(settings.sizeBytes) };
+        {
+          wanted: settings.wanted,
+          requested: settings.requested,
+          minCopies: settings.minCopies,
+          requestedMin: settings.requestedMin,
+          sizeBytes: Number(settings.sizeBytes),
+        };
       volumes.push({ id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring });
     }
     return volumes;

@@ -534,14 +534,14 @@ export class AppChanges {
     return new Set(
       desiredReplicas(revision).flatMap((replica) => {
         const template = replica.release.service!.template!;
-        if (template.volumeCopies === 0) return [];
+        if (template.volumeCopies === 0 && template.volumeMinCopies === 0) return [];
         const names = [
           ...requestedVolumes(template),
           ...volumeRecords.declaredBy(slotIdOf(application, replica)),
         ];
         return overriddenCopies(
           names.flatMap((name) => volumeRecords.registers(name)),
-          template.volumeCopies,
+          template,
         ) ?? [];
       }),
     );

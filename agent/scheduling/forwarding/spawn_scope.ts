@@ -32,7 +32,7 @@ export const SPAWN_FIELDS: FieldRules = [
     ...contained("userns", "seccomp", "apparmor", "newPrivileges", "capAdd", "ulimits", "runtime", "dns"),
     ...contained("privileged", "networkMode", "hostNamespaces", "unconfinedPaths"),
     ...all("nested", "health mounts publish job backup files"),
-    ...all("free", "volumeCopies"),
+    ...all("free", "volumeCopies volumeMinCopies"),
     // Set by nodes, and after builds.
     ...all("refused", "imageDigest workloadId replica"),
     ...all("free", "cores memory milliCpus pidsLimit shmSizeBytes connectionsLimit openFilesLimit"),

@@ -18,6 +18,7 @@ import {
   type NodeAttributes,
   parseConstraints,
 } from "../../cluster/state/constraints.ts";
+import { ignoresMinCopies } from "../../cluster/state/core/tags.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -262,6 +263,9 @@ export class OfferRanking {
       return `the workload is restricted to node "${request.node}"`;
     }
     if (candidate.cordoned) return "it is cordoned";
+    if (request.volumeMinCopies > 1 && ignoresMinCopies(candidate.tags)) {
+      return "it must be upgraded for min_copies";
+    }
     const broken = brokenConstraint(constraints, candidate);
     if (broken !== undefined) return `constraint "${broken}" is not met`;
     const judgement = policy?.judge(request, candidate, undefined);

@@ -14,7 +14,7 @@ import { brokenConstraint, parseConstraints } from "../../cluster/state/constrai
 import type { MirrorCopy, Register } from "../volumes/core/register.ts";
 import type { Candidate } from "./core/copy_plan.ts";
 import { isLossy } from "./core/verdict.ts";
-import { isBeingRemoved } from "../../cluster/state/core/tags.ts";
+import { ignoresMinCopies, isBeingRemoved } from "../../cluster/state/core/tags.ts";
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
@@ -67,6 +67,13 @@ export class CopyNodes {
   /** Reports whether `node remove` is emptying a node. */
   isLeaving(nodeId: string): boolean {
     return this.#options.core.nodes().some((node) => node.id === nodeId && isBeingRemoved(node));
+  }
+
+  /** Returns the members, also unreachable ones, that must be upgraded before a volume can have `min_copies`. */
+  outdated(): { id: string; name: string }[] {
+    return this.#options.core.nodes().filter(({ id, member }) =>
+      ignoresMinCopies(member?.tags) && !this.isRevoked(id)
+    );
   }
 
   client(nodeId: string): Client<typeof CopyService> {

@@ -4,14 +4,14 @@ import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
-import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
 import { amend, isPrimary } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
-import { VolumeMount } from "./volume_mount.ts";
+import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
 /** Intervals of the checks of the data path, of the mirrors, and for due conversions and free space; milliseconds. */
@@ -44,7 +44,7 @@ export class HeldVolume {
 
   constructor(context: MirrorContext, value: Register) {
     this.#context = context;
-    this.mount = new VolumeMount(context, value);
+    this.mount = new VolumeMount(context, { value, replace: (ids) => this.repairs.replace(ids) });
     this.repairs = new Repairs(context, this.mount);
     this.conversions = new Conversions(context, this.mount);
   }
@@ -63,11 +63,14 @@ export class HeldVolume {
   get status(): MirrorStatus {
     const { mount, repairs } = this;
     const unmounted = isMirrored(mount.value) && !mount.isOpen ? "it is not mounted" : undefined;
+    const { filling } = mount;
+    const waiting = filling &&
+      `it waits for its copy on node "${filling.mirror.nodeName}", which min_copies requires`;
     const warnings = [repairs.problem, this.#failures.get("upkeep"), this.#failures.get("compare")];
     return {
-      problem: this.#blocked ?? this.#failures.get("watch") ?? unmounted,
+      problem: this.#blocked ?? waiting ?? this.#failures.get("watch") ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
-      progress: repairs.progress,
+      progress: filling ? new Map([[filling.mirror.id, filling.progress]]) : repairs.progress,
     };
   }
 
@@ -110,6 +113,16 @@ export class HeldVolume {
   async open(): Promise<void> {
     const { mount } = this;
     await this.conversions.settled();
+    // A restore has left a plain directory, which no process may use.
+    const needsMirrors = () => minCopiesOf(mount.value) > 1 && !isMirrored(mount.value);
+    if (needsMirrors()) await this.conversions.convertUnused();
+    if (needsMirrors()) {
+      throw refusal(mount.name, {
+        action: "use",
+        reason: "it is not mirrored yet, which min_copies requires",
+        code: "unavailable",
+      });
+    }
     await this.#makeDirectory();
     await mount.open(() => this.#blocked === undefined && this.isHeld);
     if (this.#blocked === undefined && (mount.isOpen || !await mount.directory.isMarkedAsMirrored())) return;
@@ -193,8 +206,10 @@ export class HeldVolume {
     } catch (cause) {
       const reason = `its writes are blocked: ${reasonOf(cause)}`;
       const hasWaited = this.#failures.has("watch") && performance.now() - this.#servedMs > MAX_WAIT_MS;
+      const isHopeless = cause instanceof CopiesMissingError && this.#hasLostNeededMirror();
       // The supervision can fail while writes go on, for example in a starved agent or without a majority.
-      if (hasWaited && await mount.copy.holder.unansweredMs() > MAX_WAIT_MS && this.isHeld) {
+      const isOver = isHopeless || (hasWaited && await mount.copy.holder.unansweredMs() > MAX_WAIT_MS);
+      if (isOver && this.isHeld) {
         await this.#restart(reason);
       }
       throw new Error(reason, { cause });
@@ -235,6 +250,13 @@ export class HeldVolume {
     } finally {
       this.#blocked = undefined;
     }
+  }
+
+  /** Reports whether `min_copies` needs a new copy, which can be made only without a mount. */
+  #hasLostNeededMirror(): boolean {
+    const { value } = this.mount;
+    return mirrorsInSync(value).filter(({ nodeId }) => this.#context.nodes.isLive(nodeId)).length + 1 <
+      minCopiesOf(value);
   }
 
   #canLeave(): boolean {

@@ -12,10 +12,11 @@ type Methods = ServiceImpl<typeof MirrorService>;
 /** Returns the service for calls from other nodes. It covers only the volumes that this node holds. */
 export function localMirrors(settings: SettingsManager, held: HeldVolumes): Methods {
   return {
-    async set({ name, copies, sizeBytes }, { signal }) {
-      checkCopies(copies);
+    async set({ name, copies, minCopies, sizeBytes }, { signal }) {
+      checkCopies(copies, minCopies);
       checkVolumeSize(sizeBytes);
-      return { names: await settings.set(name, { copies, sizeBytes: Number(sizeBytes), signal }) };
+      const names = await settings.set(name, { copies, minCopies, sizeBytes: Number(sizeBytes), signal });
+      return { names, minCopies };
     },
     compare: async ({ name }, { signal }) => ({
       differingBlocks: await held.require(name).repairs.compare(signal),

@@ -81,7 +81,7 @@ export function openMirrors(options: MirrorsOptions): Mirrors {
     clientApis: [clientApi(MirrorService, {
       methods: clusterMirrors(local, { ...context, network }),
       access: {
-        set: changes("operate", "name", "copies", "sizeBytes"),
+        set: changes("operate", "name", "copies", "minCopies", "sizeBytes"),
         compare: changes("operate", "name"),
         getDefault: READ,
         setDefault: changes("admin", "copies"),
@@ -208,6 +208,7 @@ function mirroredVolumes(
         );
       }
     },
+    fitMinCopies: (names) => settings.fitMinCopies(names),
     async awaitCopies(names, signal) {
       const problems = await Promise.all(names.map((name) => held.find(name)?.awaitCopies(signal)));
       return problems.filter((problem) => problem !== undefined);

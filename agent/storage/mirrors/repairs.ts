@@ -2,7 +2,7 @@ import { setTimeout } from "node:timers/promises";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { PeerError } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, isInSyncOn, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { copiesOf, isInSyncOn, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -98,6 +98,12 @@ export class Repairs {
     this.#failure = { reason, count: count + 1, retryMs };
   }
 
+  /** Adds a copy in place of these, without which the volume cannot be mounted. A failure becomes the {@linkcode problem}. */
+  async replace(ids: string[]): Promise<void> {
+    this.#failure = await this.#changeCopies({ ...this.#placementView(), overdue: ids })
+      .then(() => undefined, (error) => ({ reason: reasonOf(error), count: 0, retryMs: 0 }));
+  }
+
   /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
   async compare(signal?: AbortSignal): Promise<Record<string, number>> {
     const mount = this.#mount, { name, primary } = mount;
@@ -110,22 +116,27 @@ export class Repairs {
       differences.set(mirror.id, await mount.copy.holder.compare(mount.peer(mirror), pass));
     }
     const { outvoted, undecided } = verdictOf(differences);
+    let differingBlocks = undecided;
     for (const { id, nodeName } of mirrors.filter(({ id }) => differences.get(id)!.length > 0)) {
       if (outvoted.includes(id)) await mount.change(removeCopy(primary, id));
+      const isKept = copiesOf(mount.value).some((copy) => copy.id === id);
+      if (isKept && outvoted.includes(id)) differingBlocks += differences.get(id)!.length;
       const outcome = outvoted.includes(id)
-        ? "the others agree, so it is replaced"
+        ? `the others agree, ${
+          isKept ? "but min_copies needs it; lower that, and compare again" : "so it is replaced"
+        }`
         : "it is unknown which one is right";
       this.#context.note(
         `the copy of volume "${name}" on node "${nodeName}" differs from this node's; ${outcome}`,
       );
     }
-    await mount.change(amend(primary, { comparedAtMs: Date.now(), differingBlocks: undecided }));
+    await mount.change(amend(primary, { comparedAtMs: Date.now(), differingBlocks }));
     return Object.fromEntries(mirrors.map(({ id, nodeName }) => [nodeName, differences.get(id)!.length]));
   }
 
-  async #changeCopies(): Promise<void> {
+  async #changeCopies(view = this.#placementView()): Promise<void> {
     const mount = this.#mount;
-    const change = nextChange(mount.value, this.#placementView());
+    const change = nextChange(mount.value, view);
     if (change?.kind === "add") await this.#add(change.candidates);
     if (change?.kind === "remove") {
       await mount.change(removeCopy(mount.primary, change.id));
@@ -145,8 +156,11 @@ export class Repairs {
       record.request.constraints
     );
     const groupNodes = first === name ? [] : copiesOf(groups.own(first)).map(({ nodeId }) => nodeId);
+    const outdated = minCopiesOf(value) > 1 ? nodes.outdated().map(({ id }) => id) : [];
     return {
-      candidates: nodes.candidates(first, { constraints, groupNodes }),
+      candidates: nodes.candidates(first, { constraints, groupNodes }).filter(({ id }) =>
+        !outdated.includes(id)
+      ),
       gone: copiesOf(value).filter(({ id, nodeId }) => this.#missing.has(id) || nodes.isRevoked(nodeId)).map((
         { id },
       ) => id),

@@ -6,14 +6,23 @@ import { volumeSize } from "../../../runtime/volumes/file_tools.ts";
 import { ownerByName } from "../../../runtime/volumes/names.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import { MAX_COPIES, volumeNames } from "../../spec/mounts.ts";
-import { copiesOf, DAMAGE_WARNING, isMirrored } from "../volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  DAMAGE_WARNING,
+  isMirrored,
+  loweredWarning,
+  minCopiesOf,
+  mirrorsInSync,
+} from "../volumes/core/mirroring.ts";
 import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
-import { amend } from "./core/steps.ts";
+import { amend, lowerMinCopies, setCopies, setMinCopies } from "./core/steps.ts";
 import {
+  changedMinimums,
   changedSettings,
   defaultSize,
   mayHaveLostSettings,
+  type Minimum,
   type MirrorSettings,
   recoveredSize,
   sizeProblem,
@@ -62,14 +71,14 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.check`. */
   async check(request: MirrorRequest): Promise<void> {
-    await this.#checked(await this.#changesFor(request), { isStart: true });
+    await this.#changesFor(request);
   }
 
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
     const { manager, groups, log } = this.#context;
     const recovered = volumeNames(request.mounts).filter((name) => mayHaveLostSettings(groups.own(name)));
-    const changes = await this.#checked(await this.#changesFor(request), { isStart: true });
+    const { changes, minimums } = await this.#changesFor(request);
     await this.#apply(changes, async () => {
       for (const name of volumeNames(request.mounts)) {
         await this.#starts.run(name, async () => {
@@ -86,16 +95,26 @@ export class SettingsManager {
           if (isNew && volume.mount.isOpen) await volume.repairs.complete({ signal });
         }, { signal });
       }
+      for (const [name, minimum] of minimums) {
+        // Another workload of the group is just creating that volume, and sets its minimum.
+        if (!volumeNames(request.mounts).includes(name) && await this.#isNew(name)) continue;
+        await this.#starts.run(name, () => this.#setMinimum(name, { ...minimum, signal }), { signal });
+      }
     });
   }
 
   /**
-   * Sets the number of copies of a volume's group, and the size of the volume; zero means unchanged. Resolves with the names of the
+   * Sets the number and minimum of copies of a volume's group, and the size of the volume; zero means unchanged. Resolves with the names of the
    * group's volumes when their copies are in sync. Throws `precondition` and changes nothing if that is not possible.
    */
   async set(
     name: string,
-    { copies, sizeBytes, signal }: { copies: number; sizeBytes: number; signal: AbortSignal },
+    { copies, minCopies, sizeBytes, signal }: {
+      copies: number;
+      minCopies: number;
+      sizeBytes: number;
+      signal: AbortSignal;
+    },
   ): Promise<string[]> {
     const { groups, directories, files, manager } = this.#context;
     // This node may just be completing an earlier attempt.
@@ -133,22 +152,90 @@ export class SettingsManager {
         }];
       })),
     );
-    await this.#apply(changes, async () => {
-      for (const each of names) await this.#held.find(each)?.conversions.convert();
-    });
-    if (wanted > 1) {
-      await Promise.all(names.map((each) => this.#held.require(each).repairs.complete({ signal })));
+    for (const each of names) this.#checkMinimum(each, { minCopies, wanted });
+    const setMinimums = async (some: readonly string[]) => {
+      for (const each of minCopies > 0 ? some : []) {
+        const requestedMin = groups.own(each)?.mirroring?.requestedMin ||
+          Math.max(0, ...manager.usersOf(each).map(({ record }) => record.request.volumeMinCopies));
+        await this.#setMinimum(each, { minCopies, requestedMin, signal });
+      }
+    };
+    // A volume that waits for copies can be mounted only with the lower minimum, and a higher one needs the copies first.
+    await setMinimums(names.filter((each) => minCopies < minCopiesOf(groups.own(each))));
+    if (minCopies === 0 || copies > 0 || sizeBytes > 0) {
+      await this.#apply(changes, async () => {
+        for (const each of names) await this.#held.find(each)?.conversions.convert();
+      });
+      if (wanted > 1) {
+        await Promise.all(names.map((each) => this.#held.require(each).repairs.complete({ signal })));
+      }
     }
+    await setMinimums(names);
     return names;
+  }
+
+  /** See `MirroredVolumes.fitMinCopies`. */
+  async fitMinCopies(names: readonly string[]): Promise<string[]> {
+    const { groups, files, nodes, registers, nodeId } = this.#context;
+    const warnings: string[] = [];
+    for (const name of names) {
+      const known = groups.own(name);
+      if (known === undefined || minCopiesOf(known) === 1) continue;
+      const neededBytes = await this.#dataBytes(name);
+      const others = nodes.candidates(name).filter(({ id }) => id !== nodeId);
+      const fits = (count: number) =>
+        nodes.choose(others, { count, neededBytes }).then(() => true, () => false);
+      const isPossible = nodes.outdated().length === 0 && await files.refusal(neededBytes) === undefined;
+      let count = isPossible ? minCopiesOf(known) : 1;
+      while (!await fits(count - 1)) count--;
+      if (count === minCopiesOf(known)) continue;
+      await registers.change(known, lowerMinCopies(count));
+      warnings.push(loweredWarning(known, count));
+    }
+    return warnings;
+  }
+
+  /** Throws `precondition` if a volume with `wanted` copies cannot get this minimum. */
+  #checkMinimum(name: string, { minCopies, wanted }: { minCopies: number; wanted: number }): void {
+    const { nodes, groups } = this.#context, action = "set min_copies of";
+    if (minCopies > wanted) {
+      throw refusal(name, {
+        action,
+        reason: `${minCopies} exceeds its number of copies, ${wanted}; raise that too`,
+      });
+    }
+    const old = minCopies > minCopiesOf(groups.own(name)) ? nodes.outdated().at(0) : undefined;
+    if (old !== undefined) {
+      throw refusal(name, { action, reason: `node "${old.name}" would ignore it; upgrade all nodes first` });
+    }
+  }
+
+  /** Stores a minimum, once that many copies are in sync. Throws `precondition` if they cannot be. */
+  async #setMinimum(name: string, { signal, ...minimum }: Minimum & { signal?: AbortSignal }): Promise<void> {
+    const volume = this.#held.find(name), { minCopies } = minimum;
+    if (volume === undefined && minCopies === 1) return;
+    const failure = (reason: string) => refusal(name, { action: "set min_copies of", reason });
+    if (
+      volume === undefined || (minCopies > minCopiesOf(volume.mount.value) && !isMirrored(volume.mount.value))
+    ) {
+      throw failure(`it is not mirrored yet; run "hypercore volume set ${name} --copies ${minCopies}" first`);
+    }
+    const { mount, repairs } = volume;
+    if (minCopies > Math.max(minCopiesOf(mount.value), mirrorsInSync(mount.value).length + 1)) {
+      await repairs.complete({ signal });
+    }
+    if (minCopiesOf(await mount.change(setMinCopies(mount.primary, minimum))) !== minCopies) {
+      throw failure("too few of its copies are in sync; try again");
+    }
   }
 
   /** Stores settings, and runs `convert`. If that fails, the volumes that it has not converted get their former settings. */
   async #apply(changes: ReadonlyMap<string, MirrorSettings>, convert: () => Promise<void>): Promise<void> {
     const { groups, registers, log } = this.#context;
     const before = Array.from(changes.keys(), (name) => ({ name, settings: this.#settingsOf(name) }));
-    const store = async (name: string, settings: MirrorSettings) => {
+    const store = async (name: string, settings: MirrorSettings, step = setCopies) => {
       const known = groups.own(name);
-      if (known !== undefined) this.#held.follow(await registers.change(known, amend(known, settings)));
+      if (known !== undefined) this.#held.follow(await registers.change(known, step(known, settings)));
     };
     try {
       for (const [name, settings] of changes) await store(name, settings);
@@ -156,7 +243,7 @@ export class SettingsManager {
     } catch (error) {
       for (const { name, settings } of before) {
         if (isMirrored(groups.own(name)) === changes.get(name)!.wanted > 1) continue;
-        await store(name, settings).catch((cause) =>
+        await store(name, settings, amend).catch((cause) =>
           log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) })
         );
       }
@@ -174,7 +261,10 @@ export class SettingsManager {
     return !isMirrored(groups.own(name)) && !await exists(store.dataPath(name));
   }
 
-  async #changesFor({ mounts, copies }: MirrorRequest): Promise<Map<string, MirrorSettings>> {
+  /** Returns what a request changes, by volume name. Throws `precondition` if that is not possible. */
+  async #changesFor(
+    { mounts, copies, minCopies }: MirrorRequest,
+  ): Promise<{ changes: Map<string, MirrorSettings>; minimums: Map<string, Minimum> }> {
     const { groups } = this.#context;
     const sizes = new Map(
       mounts.flatMap((mount) => mount.type === "volume" ? [[mount.name, mount.sizeBytes]] : []),
@@ -189,7 +279,12 @@ export class SettingsManager {
         sizeBytes: sizes.get(name) ?? 0,
       })),
     );
-    return changedSettings(group, { requested: copies, byDefault: this.byDefault });
+    const changes = changedSettings(group, { requested: copies, byDefault: this.byDefault });
+    const minimums = changedMinimums(group, minCopies);
+    for (const [name, { minCopies }] of minimums) {
+      this.#checkMinimum(name, { minCopies, wanted: (changes.get(name) ?? this.#settingsOf(name)).wanted });
+    }
+    return { changes: await this.#checked(changes, { isStart: true }), minimums };
   }
 
   /** Returns the settings with default sizes filled in. Throws `precondition` if the cluster cannot provide the copies. */

@@ -1,8 +1,8 @@
 import { Mutex } from "async-mutex";
 import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -29,12 +29,20 @@ const STALL_MS = 2_500;
 const EQUALIZE_MS = 5_000;
 /** Amount of data above which that resync is skipped because it would time out, bytes. */
 const EQUALIZE_BYTES = 4 * 2 ** 30;
+/** Delay after a mount for which there were too few copies, milliseconds. */
+const REMOUNT_MS = 3_000;
+
+/** A volume takes no writes until it has other copies than the usable ones. */
+export class CopiesMissingError extends RuntimeError {}
 
 /** Mounts a volume on its primary, and changes its set of mirrors: the driver of `core/protocol.ts`. */
 export class VolumeMount {
   readonly name: string;
   readonly primary: Primary;
   readonly directory: VolumeDirectory;
+  /** The copy for which the mount waits because of `min_copies`, with its progress from 0 to 1. */
+  filling: { mirror: MirrorCopy; progress: number; canceled: AbortController } | undefined;
+  readonly #replace: (ids: string[]) => Promise<void>;
   readonly #context: MirrorContext;
   readonly #first: Register;
   readonly #turn = new Mutex();
@@ -46,11 +54,18 @@ export class VolumeMount {
   #isUninterrupted = false;
   /** Ends the fetch of a mirror's data, for which an unmount would otherwise wait. */
   #fetching: AbortController | undefined;
+  /** The latest mount for which there were too few copies. */
+  #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
   /** Set while the last mirrors in sync do not answer. */
   #suspicion: Suspicion | undefined;
 
-  constructor(context: MirrorContext, value: Register) {
+  /** `replace` performs the effect of that name. */
+  constructor(
+    context: MirrorContext,
+    { value, replace }: { value: Register; replace: (ids: string[]) => Promise<void> },
+  ) {
     this.#context = context;
+    this.#replace = replace;
     this.#first = value;
     this.name = value.name;
     this.primary = { holder: value.holder, copyId: value.copyId };
@@ -145,7 +160,7 @@ export class VolumeMount {
    * cancel.
    */
   close({ check, next }: { check?: () => void; next?: () => Promise<unknown> } = {}): Promise<void> {
-    this.#fetching?.abort(this.#unavailable("it was unmounted"));
+    this.#cancelCopying();
     return this.#turn.runExclusive(async () => {
       // An earlier agent, or an unmount that has failed, leaves a mount that is not open.
       const isMounted = this.isOpen ||
@@ -158,7 +173,7 @@ export class VolumeMount {
 
   /** Ends the mount by force. Processes that have it get I/O errors. */
   abort(): Promise<void> {
-    this.#fetching?.abort(this.#unavailable("it was unmounted"));
+    this.#cancelCopying();
     return this.#turn.runExclusive(async () => {
       this.#endMount();
       await this.#context.files.abortMount(this.primary.copyId);
@@ -183,8 +198,8 @@ export class VolumeMount {
   }
 
   /** Retries the writes that are blocked because this node's disk was full. */
-  retryWrites(): Promise<void> {
-    return this.#turn.runExclusive(() =>
+  async retryWrites(): Promise<void> {
+    await this.#turn.runExclusive(() =>
       this.#run(shrinkInSync(this.primary, mirrorsInSync(this.value).map(({ id }) => id)))
     );
   }
@@ -253,10 +268,17 @@ export class VolumeMount {
 
   async #mount(): Promise<void> {
     const { nodes, note } = this.#context, { restoredAtMs } = this.value;
-    const reason = await this.#run(
+    // Each attempt changes the register, and may compare whole copies.
+    const refused = this.#refused, minCopies = minCopiesOf(this.value);
+    if (refused?.minCopies === minCopies && performance.now() < refused.untilMs) throw refused.error;
+    await this.#run(
       mount(this.primary, { isUsable: ({ nodeId }) => nodes.isLive(nodeId), newId: randomId }),
-    );
-    if (reason !== undefined) throw this.#unavailable(reason);
+    ).catch((error) => {
+      if (error instanceof CopiesMissingError && minCopies > 1) {
+        this.#refused = { error, minCopies, untilMs: performance.now() + REMOUNT_MS };
+      }
+      throw error;
+    });
     if (![0, restoredAtMs].includes(this.value.restoredAtMs)) note(restoreNotice(this.value));
   }
 
@@ -274,12 +296,40 @@ export class VolumeMount {
     this.#isUninterrupted = true;
   }
 
+  /** Makes a mirror equal, however long that takes. A change of `min_copies` ends it. */
+  async #fill(mirror: MirrorCopy): Promise<void> {
+    const minCopies = minCopiesOf(this.value), canceled = new AbortController();
+    const filling = this.filling = { mirror, progress: 0, canceled };
+    using scope = new AbortScope([this.#context.signal, canceled.signal]);
+    try {
+      await this.copy.holder.catchUp(this.peer(mirror), {
+        bytesPerSecond: Infinity,
+        isOutdated: !mirror.isInSync,
+        onProgress: ({ doneBytes, totalBytes }) => {
+          filling.progress = doneBytes / totalBytes;
+          if (minCopiesOf(this.value) !== minCopies) {
+            canceled.abort(this.#unavailable("its min_copies has changed"));
+          }
+        },
+        signal: scope.signal,
+      });
+    } finally {
+      this.filling = undefined;
+    }
+  }
+
+  #cancelCopying(): void {
+    for (const each of [this.#fetching, this.filling?.canceled]) {
+      each?.abort(this.#unavailable("it was unmounted"));
+    }
+  }
+
   async #find(): Promise<HolderState["kind"]> {
     const hasFile = await this.#context.files.has(this.primary.copyId);
     return hasFile ? (await this.copy.holder.check(STALL_MS)).kind : "unmounted";
   }
 
-  /** `isCleared` means that the witnesses have allowed to drop the last mirrors. */
+  /** `isCleared` means that the witnesses have allowed to drop the last mirrors. Throws if the procedure returns a reason to wait. */
   async #run<T>(procedure: Procedure<T>, { isCleared = false } = {}): Promise<T> {
     let step = procedure.next();
     while (!step.done) {
@@ -290,6 +340,9 @@ export class VolumeMount {
         return { failedId: error.peerId };
       });
       step = procedure.next(result ?? {});
+    }
+    if (typeof step.value === "string") {
+      throw new CopiesMissingError("unavailable", this.#unavailable(step.value).message);
     }
     this.#isUnfinished = false;
     this.#suspicion = undefined;
@@ -313,7 +366,11 @@ export class VolumeMount {
       case "close-export":
         this.#isUninterrupted ||= (await this.copy.mirror.inspect()).isUninterrupted;
         return await this.#context.files.closeExport(this.primary.copyId);
+      case "replace":
+        await this.#replace(effect.ids);
+        return { value: this.value };
       case "equalize": {
+        if (effect.isNeeded) return await this.#fill(effect.mirror);
         if ((await this.copy.usage()).allocatedBytes > EQUALIZE_BYTES) return { failedId: effect.mirror.id };
         using scope = new AbortScope([], { timeoutMs: EQUALIZE_MS });
         const { signal } = scope;

@@ -6,6 +6,8 @@ export interface MirrorRequest {
   mounts: readonly ContainerMount[];
   /** Number of copies; zero for no change. */
   copies: number;
+  /** Number of copies below which no write is confirmed; zero for no change. */
+  minCopies: number;
 }
 
 /** What the volumes of a node need from its mirrors, by their names. Implemented by `mirroredVolumes` in agent/storage/mirrors/mod.ts. */
@@ -28,6 +30,8 @@ export interface MirroredVolumes {
    * directory, and is tried again in the background.
    */
   convertRestored(names: readonly string[], options: { isReserved: boolean }): Promise<void>;
+  /** Lowers `min_copies` of recovered volumes to the number of copies that this cluster can keep. Returns a warning for each change. */
+  fitMinCopies(names: readonly string[]): Promise<string[]>;
   /** Waits until the volumes have all their copies in sync. Returns a message for each that cannot get them now. */
   awaitCopies(names: readonly string[], signal: AbortSignal): Promise<string[]>;
   status(name: string): MirrorStatus;

@@ -84,10 +84,13 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    */
   async check(
     mounts: readonly ContainerMount[],
-    { volumeCopies = 0, ...containment }: Containment & { volumeCopies?: number } = {},
+    { volumeCopies = 0, volumeMinCopies = 0, ...containment }: Containment & {
+      volumeCopies?: number;
+      volumeMinCopies?: number;
+    } = {},
   ): Promise<void> {
     for (const name of volumeNames(mounts)) await this.#find(name);
-    await this.copies.mirrors?.check({ mounts, copies: volumeCopies });
+    await this.copies.mirrors?.check({ mounts, copies: volumeCopies, minCopies: volumeMinCopies });
     const binds = (await this.#resolve(mounts)).filter((mount) => mount.type === "bind");
     if (binds.length > 0) {
       await checkContainment(binds, { ...containment, allowed: this.#options.allowlist.paths() });
@@ -104,13 +107,14 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
    * {@linkcode requireCurrent}.
    *
    * - `takenFrom`: source node, if the workload is moving to this node. Volumes copied from there can be used before the handover.
-   * - `volumeCopies`: number of copies that the workload asks for.
+   * - `volumeCopies`, `volumeMinCopies`: numbers of copies that the workload asks for.
    * - `isShared`: reports whether another workload uses a volume too. After a failure, such volumes are kept.
    */
   async acquire(
     mounts: readonly ContainerMount[],
-    { takenFrom, isShared = () => false, volumeCopies = 0, signal }: {
+    { takenFrom, isShared = () => false, volumeCopies = 0, volumeMinCopies = 0, signal }: {
       volumeCopies?: number;
+      volumeMinCopies?: number;
       takenFrom?: string;
       isShared?: (name: string) => boolean;
       signal?: AbortSignal;
@@ -145,7 +149,9 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
         else await this.#leases.forget(name);
       }
       for (const name of await this.#restOfGroup(mounts)) starts.push(await this.#require(name, signal));
-      if (takenFrom === undefined) await copies.mirrors?.configure({ mounts, copies: volumeCopies }, signal);
+      if (takenFrom === undefined) {
+        await copies.mirrors?.configure({ mounts, copies: volumeCopies, minCopies: volumeMinCopies }, signal);
+      }
       // A volume that has just become mirrored needs a lease.
       if (this.areMirrored(mounts) && takenFrom === undefined) await this.requireCurrent(mounts, signal);
       return { mounts: await this.#resolve(mounts), undo };
@@ -172,9 +178,12 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
   }
 
   /** Returns a warning if these volumes do not get the number of copies that their workload asks for. */
-  copyWarning(mounts: readonly ContainerMount[], copies: number): string | undefined {
+  copyWarning(
+    mounts: readonly ContainerMount[],
+    request: { volumeCopies?: number; volumeMinCopies?: number },
+  ): string | undefined {
     const { records } = this.copies.cluster.registers;
-    return overriddenCopies(volumeNames(mounts).flatMap((name) => records.registers(name)), copies);
+    return overriddenCopies(volumeNames(mounts).flatMap((name) => records.registers(name)), request);
   }
 
   /** Reports whether there are named volumes among these mounts, and all are mirrored. */

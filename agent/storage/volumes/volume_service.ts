@@ -21,7 +21,7 @@ import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
 import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
-import { isMirrored, mirrorState, mirrorWarnings } from "./core/mirroring.ts";
+import { isMirrored, minCopiesOf, mirrorState, mirrorWarnings } from "./core/mirroring.ts";
 import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
@@ -216,6 +216,7 @@ function mirrorFields(
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   return {
     wantedCopies: wanted,
+    minCopies: minCopiesOf(register),
     capacityBytes: BigInt(sizeBytes),
     copies: copies.map((copy) => ({
       node: copy.nodeName,

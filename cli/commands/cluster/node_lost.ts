@@ -82,13 +82,14 @@ function planText({ nodes, overridesMajority, volumes, workloads, lostBackups, w
 }
 
 function outcomeOf(volume: LostVolume): string {
-  if (volume.mirror !== "") return `continues with its copy on ${volume.mirror}`;
+  if (volume.mirror !== "" && volume.restoreAtMs === 0n) return `continues with its copy on ${volume.mirror}`;
   if (volume.movedTo !== "") return `continues on ${volume.movedTo}, to which it was moving`;
   if (isGone(volume)) return "is GONE: it has no backup";
   const age = formatAge(Date.now() - Number(volume.restoreAtMs));
-  return `is restored${volume.isOffsite ? " from the offsite target" : ""} as of ${
-    timeOf(volume)
-  } (${age} ago); later changes are lost`;
+  const how = volume.mirror !== ""
+    ? `continues with its OUTDATED copy on ${volume.mirror},`
+    : `is restored${volume.isOffsite ? " from the offsite target" : ""}`;
+  return `${how} as of ${timeOf(volume)} (${age} ago); later changes are lost`;
 }
 
 function planJson({ nodes, overridesMajority, volumes, workloads, lostBackups, warnings }: LossPlan) {

@@ -9,15 +9,27 @@ import { formatLines, printable } from "../../output/mod.ts";
 type Options = ClientOptions & { copies?: number; json?: true };
 
 /** Runs `hypercore volume set NAME`. Prints the volumes of its group when their copies are in sync. */
-export async function volumeSet(name: string, options: Options & { size?: bigint }, io: Io): Promise<number> {
-  const { copies, size: sizeBytes } = options;
-  if (copies === undefined && sizeBytes === undefined) {
-    throw new UsageError("set what? Give --copies or --size");
+export async function volumeSet(
+  name: string,
+  options: Options & { minCopies?: number; size?: bigint },
+  io: Io,
+): Promise<number> {
+  const { copies, minCopies, size: sizeBytes } = options;
+  if (copies === undefined && minCopies === undefined && sizeBytes === undefined) {
+    throw new UsageError("set what? Give --copies, --min-copies or --size");
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
-  const { names } = await api.client(MirrorService).set({ name, copies, sizeBytes }, interrupt.callOptions)
+  const request = { name, copies, minCopies, sizeBytes };
+  const { names, minCopies: applied } = await api.client(MirrorService).set(request, interrupt.callOptions)
     .catch(api.failure(`Cannot change volume "${printable(name)}"`, interrupt));
+  if ((minCopies ?? 1) > (applied || 1)) {
+    throw new Error(
+      `Cannot set min_copies of volume "${
+        printable(name)
+      }": its node has ignored it; upgrade all nodes first`,
+    );
+  }
   await io.out(options.json ? `${JSON.stringify({ names })}\n` : formatLines(names));
   return exitCode.ok;
 }

@@ -97,6 +97,7 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
   clientCommand(volume, "set").description("change a volume's number of copies, or enlarge a mirrored volume")
     .argument("<name>", "volume name", storedVolumeName)
     .addOption(copies())
+    .addOption(onlyFlag(parsed("--min-copies <count>", "confirm no write on fewer copies", parseCopies)))
     .addOption(onlyFlag(parsed("--size <bytes>", "size of a mirrored volume, e.g. 50g", parseVolumeSize)))
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));

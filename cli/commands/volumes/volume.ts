@@ -219,12 +219,13 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
 }
 
 /** Returns the lines about the copies of a mirrored volume. */
-function copyLines({ name, copies, wantedCopies, capacityBytes, warnings }: Volume): string[] {
+function copyLines({ name, copies, wantedCopies, minCopies, capacityBytes, warnings }: Volume): string[] {
   if (wantedCopies === 0) return [];
   const states = copies.map(({ node, state, progress }) =>
     `${node} ${state}${state === "catching up" ? ` (${Math.floor(100 * progress)} %)` : ""}`
   );
-  const head = `${name} (${wantedCopies} copies of ${formatBytes(Number(capacityBytes))})`;
+  const minimum = minCopies > 1 ? `, writes need ${minCopies}` : "";
+  const head = `${name} (${wantedCopies} copies of ${formatBytes(Number(capacityBytes))}${minimum})`;
   return [
     `${head}: ${states.join(", ") || "not mirrored yet"}`,
     ...warnings.map((each) => `${name}: ${each}`),
@@ -251,6 +252,7 @@ function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest
     restoredAt: restoreTime(rest),
     ...(rest.wantedCopies > 0 && {
       wantedCopies: rest.wantedCopies,
+      minCopies: rest.minCopies || 1,
       capacityBytes: Number(rest.capacityBytes),
       copies: rest.copies.map(({ node, state, progress }) => ({
         node,

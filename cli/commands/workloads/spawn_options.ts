@@ -132,6 +132,7 @@ export function spawnRequest(
     dns: options.dns,
     mounts: [...(options.volume ?? []), ...(options.mount ?? []), ...(options.tmpfs ?? [])],
     volumeCopies: Math.max(0, ...(options.volume ?? []).map(({ copies = 0 }) => copies)),
+    volumeMinCopies: Math.max(0, ...(options.volume ?? []).map(({ minCopies = 0 }) => minCopies)),
     userns: options.userns,
     backup: options.backup,
     ...secretFields(options.secret),

@@ -16,6 +16,8 @@ export const TAG = {
   certificates: "acme",
   /** Id of the node's store of votes on volumes. */
   voter: "vt",
+  /** "1" if the agent knows `min_copies`. Version 0.1.0 would ignore that field of a volume, and drop it. */
+  minCopies: "hc.min",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
@@ -54,4 +56,9 @@ export function isBeingRemoved(
   { header }: { header?: { tags?: Readonly<Record<string, string>> } },
 ): boolean {
   return header?.tags?.[TAG.removing] !== undefined;
+}
+
+/** Reports whether a member with these tags runs an agent that does not know `min_copies`. */
+export function ignoresMinCopies(tags: Readonly<Record<string, string>> = {}): boolean {
+  return !isForeign({ tags }) && tags[TAG.minCopies] === undefined;
 }

@@ -2,6 +2,7 @@ import type { Finding as FindingMessage } from "../../../../proto/gen/hypercore/
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
 import {
+  copyAlarm,
   divergence,
   isMirrored,
   mirrorProblem,
@@ -415,13 +416,16 @@ function volumeProblems(snapshot: Snapshot): Finding[] {
         status: "warning",
         topic: "restore",
         subject,
-        text: `it was restored from a backup that is ${durationText(snapshot.nowMs - restoredAtMs)} old now`,
+        text: `it was restored to data that is ${durationText(snapshot.nowMs - restoredAtMs)} old now`,
         remedy: `look at its data, and run "hypercore volume acknowledge ${subject}"`,
       });
     }
     const isLive = snapshot.nodes.get(holder)?.life === "live";
-    const text = mirrorProblem(volume.register, (id) => snapshot.nodes.get(id)?.life === "live");
-    if (text !== undefined) {
+    const isReachable = (id: string) => snapshot.nodes.get(id)?.life === "live";
+    const text = mirrorProblem(volume.register, isReachable),
+      tooFew = copyAlarm(volume.register, isReachable);
+    if (tooFew !== undefined) found.push({ status: "critical", topic: "copies", subject, ...tooFew });
+    else if (text !== undefined) {
       found.push({
         status: "warning",
         topic: "copies",

@@ -166,7 +166,7 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
       "warning port n2: its UDP port 7946 cannot be reached from this node",
       "warning port n4: its TCP port 7947 cannot be reached from n3",
       "warning backup shop/db.1: its newest backup is 31m old, and one is due every 15m",
-      "warning restore pg: it was restored from a backup that is 1h old now",
+      "warning restore pg: it was restored to data that is 1h old now",
       "warning volume old: no workload uses it, and it is lost if n1 dies",
     ],
   );

@@ -5,7 +5,7 @@ import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { howToLeave, namedNode, pinnedFolders } from "../../../spec/folders.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
-import { isInSyncOn, mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
+import { isInSyncOn, loweredWarning, mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf, type MirrorCopy, type Register } from "../../../storage/volumes/core/register.ts";
 import {
   backupTimes,
@@ -19,6 +19,8 @@ import {
   type VolumeInfo,
   type WorkloadInfo,
 } from "./snapshot.ts";
+import { chooseOutdated, minimumsToLower, unusedCopies } from "./lost_copies.ts";
+import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 
 /** What becomes of a volume of a lost node. Without `atMs`, `movedTo` and `mirror`, its data is gone. */
 export interface VolumePlan {
@@ -29,8 +31,10 @@ export interface VolumePlan {
   isOffsite?: boolean;
   /** Name of the node that has received it in a move that the lost node did not complete. */
   movedTo?: string;
-  /** The copy in sync with which it continues. */
+  /** The copy with which it continues. */
   mirror?: MirrorCopy;
+  /** The stamp of that copy, if it is not in sync. */
+  stamp?: Stamp;
 }
 
 /** Volumes that continue on one node, and the workloads that use them. */
@@ -50,6 +54,8 @@ export interface LossPlan {
   groups: GroupPlan[];
   /** Volumes of live and of lost nodes whose voters can never form a majority again. */
   outvoted: Register[];
+  /** Volumes whose `min_copies` is lowered to `count`. */
+  lowered: { register: Register; count: number }[];
   /** Names of the volumes of other nodes that have backups only on the lost ones. */
   lostBackups: string[];
   /** What else the operator should know about the data with which the volumes continue. */
@@ -93,6 +99,11 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
     ...groups.flatMap(({ volumes }) => volumes),
     ...others.filter(({ register }) => isOutvoted(register, loss)),
   ].map(({ register }) => register).filter((register) => needsGeneration(register, loss));
+  const lost = groups.flatMap(({ volumes }) => volumes);
+  const lowered = minimumsToLower(snapshot, ids)
+    .filter(({ register }) =>
+      [...others, ...lost.filter((each) => !isGone(each))].some((each) => each.register === register)
+    );
   return {
     nodes,
     overridesMajority: !isMajority({ alive, known: members.length }) || outvoted.length > 0,
@@ -102,9 +113,16 @@ export function planLoss(snapshot: Snapshot, names: readonly string[]): LossPlan
       places.length > 0 && places.every(({ nodeId }) => ids.has(nodeId))
     )
       .map(({ register }) => register.name),
-    warnings: groups.flatMap(({ volumes }) => volumes).flatMap((volume) =>
-      volume.mirror === undefined ? warningsOf(volume, others) : mirrorWarnings(volume, outvoted)
-    ),
+    lowered,
+    warnings: [
+      ...lost.flatMap((volume) =>
+        volume.mirror === undefined
+          ? [...warningsOf(volume, others), ...unusedCopies(volume.register, loss)]
+          : mirrorWarnings(volume, outvoted)
+      ),
+      ...groups.flatMap(groupWarnings),
+      ...lowered.map(({ register, count }) => loweredWarning(register, count)),
+    ],
   };
 }
 
@@ -152,17 +170,29 @@ function groupPlans(loss: Loss): GroupPlan[] {
       lost.filter((volume) => receiverOf(volume) === undefined && !mirrors.has(volume)),
       loss,
     );
+    const nodeId = moved.at(0)?.nodeId ?? [...mirrors.values()].at(0)?.nodeId ??
+      volumes.map(({ register }) => register.holder).find(isLive);
+    const outdated = chooseOutdated(
+      Array.from(
+        backups,
+        ([{ register }, { atMs }]) => ({
+          register,
+          backupMs: isReplaced(register, atMs ?? 0) ? undefined : atMs,
+        }),
+      ),
+      { snapshot, nodeId },
+    );
     return {
       volumes: lost.map((volume) => {
         const [{ register }, receiver] = [volume, receiverOf(volume)];
         if (mirrors.has(volume)) return { register, mirror: mirrors.get(volume) };
+        if (outdated.has(register)) return { register, ...outdated.get(register) };
         return { register, ...backups.get(volume), movedTo: receiver && nodeName(snapshot, receiver) };
       }),
       workloads: workloads.map((workload) =>
         moved.includes(workload) ? { workload, isMoved: true } : { workload, obstacle: obstacleOf(workload) }
       ),
-      nodeId: moved.at(0)?.nodeId ?? [...mirrors.values()].at(0)?.nodeId ??
-        volumes.map(({ register }) => register.holder).find(isLive),
+      nodeId: nodeId ?? [...outdated.values()].at(0)?.mirror.nodeId,
     };
   };
   const used = new Set(affected.flatMap(({ volumes }) => volumes));
@@ -300,11 +330,20 @@ function warningsOf({ register, atMs = 0, movedTo }: VolumePlan, live: readonly 
 }
 
 /** Warns if the lost nodes were a majority, which could drop a mirror without its knowledge. */
-function mirrorWarnings({ register, mirror }: VolumePlan, outvoted: readonly Register[]): string[] {
-  if (!outvoted.includes(register)) return [];
+function mirrorWarnings({ register, mirror, stamp }: VolumePlan, outvoted: readonly Register[]): string[] {
+  if (stamp !== undefined || !outvoted.includes(register)) return [];
   return [
     `volume ${register.name} lacks the latest writes if the lost nodes kept writing ` +
     `without ${mirror!.nodeName}`,
+  ];
+}
+
+/** Warns of a group with an outdated copy. Each volume drops its mirrors by itself, so that copy is not of one moment with the others. */
+function groupWarnings({ volumes }: GroupPlan): string[] {
+  if (volumes.length < 2 || volumes.every(({ stamp }) => stamp === undefined)) return [];
+  const names = someOf(volumes.map(({ register }) => register.name));
+  return [
+    `volumes ${names} are used together, but their data may be of DIFFERENT moments; if they must match, restore a backup afterwards`,
   ];
 }
 

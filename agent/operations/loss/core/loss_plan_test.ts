@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
 import { nameWithTime } from "../../../../runtime/volumes/names.ts";
-import { addCopy, beginMirroring, markInSync } from "../../../storage/mirrors/core/steps.ts";
+import { addCopy, beginMirroring, beginMount, markInSync } from "../../../storage/mirrors/core/steps.ts";
 import { NO_REWIND, rewind } from "../../../storage/volumes/core/epochs.ts";
 import { isGone, planLoss } from "./loss_plan.ts";
 import { NOW_MS, Scene } from "./testing.ts";
+import { incompleteStamp, type Stamp } from "../../../../runtime/mirror/stamp.ts";
+import { chooseOutdated } from "./lost_copies.ts";
 
 function sceneWithout(size: number, ...dead: string[]): Scene {
   const scene = new Scene(size);
@@ -161,4 +163,27 @@ Deno.test("a copy in sync comes before a backup, and is awaited unless it is los
   scene.set(["n4"], { life: "unreachable" });
   assert.throws(() => planLoss(scene, ["n1"]), /has a copy in sync on n4, which cannot be reached/);
   assert.deepEqual(agesOf(scene, "n1", "n4"), { pg: 5 });
+});
+
+Deno.test("an outdated copy comes before an older backup, if it is provably complete", () => {
+  const scene = sceneWithout(3, "n1");
+  const volume = scene.volume("pg", { n3: [5] }), primary = volume.register;
+  const first = beginMount(primary, { ids: [], from: undefined, mountId: "x" })(
+    beginMirroring(primary, 0)(primary)!,
+  )!;
+  const register = volume.register = addCopy(first, { id: "m", nodeId: "n2", nodeName: "n2" })(first)!;
+  const outcome = (stamp?: Stamp) => {
+    scene.set(["n2"], { stamps: new Map([["m", stamp]]) });
+    const { groups, warnings } = planLoss(scene, ["n1"]);
+    return groups[0].volumes[0].mirror?.nodeId ?? warnings.join();
+  };
+  const aged = (minutes: number) => ({ mountId: "x", epoch: 3, counter: 4, atMs: NOW_MS - minutes * 60_000 });
+  assert.match(outcome(aged(6)), /a backup is newer/);
+  assert.match(outcome(incompleteStamp("y")), /partly overwritten/);
+  assert.match(outcome(undefined), /no stamp.* kept as ext4.img/);
+  assert.equal(outcome(aged(4)), "n2");
+  // In a group whose other volume has no copy, only if there is no backup of both.
+  const chosen = (backupMs?: number) =>
+    chooseOutdated([{ register, backupMs }, { register: primary, backupMs }], { snapshot: scene }).size;
+  assert.deepEqual([chosen(1), chosen(undefined)], [0, 1]);
 });

@@ -13,6 +13,7 @@ import { groupsOf } from "../../../spec/service_groups.ts";
 import { DEFAULT_CORES } from "../../../spec/limits.ts";
 import { allocatedMib } from "../../../spec/memory_limit.ts";
 import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
+import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;
@@ -56,6 +57,10 @@ export interface NodeInfo {
   probeFailure?: string;
   /** Port at which it has not acknowledged a gossip query. */
   silentUdpPort?: number;
+  /** Stamps of its copies of mirrored volumes, by the id of the copy; absent if it was not asked, or cannot tell. */
+  stamps?: ReadonlyMap<string, Stamp | undefined>;
+  /** Whether it has answered that it cannot store a new copy. */
+  refusesCopies?: boolean;
 }
 
 /** CPU and memory. */

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { abandon, failOver, firstValue, remove } from "../../volumes/core/epochs.ts";
-import { copiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
+import { copiesOf, copyAlarm, minCopiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 import { type Candidate, MAX_LISTED_COPIES, nextChange, type PlacementView, verdictOf } from "./copy_plan.ts";
 import { eventsBetween } from "./events.ts";
@@ -9,12 +9,23 @@ import {
   addCopy,
   amend,
   beginMirroring,
+  beginMount,
   keepInSync,
+  keepServing,
   markInSync,
   promote,
+  promoteOutdated,
   removeCopy,
+  setCopies,
+  setMinCopies,
 } from "./steps.ts";
-import { changedSettings, type GroupVolume, recoveredSize, sizeProblem } from "./mirror_settings.ts";
+import {
+  changedMinimums,
+  changedSettings,
+  type GroupVolume,
+  recoveredSize,
+  sizeProblem,
+} from "./mirror_settings.ts";
 
 const A = { holder: "a", copyId: "a" };
 
@@ -150,4 +161,38 @@ Deno.test("a recovered volume gets more than the size that is asked for only if 
     180,
     600,
   ]);
+});
+
+Deno.test("no step lets a volume take writes on fewer than min_copies", () => {
+  const raise = setMinCopies(A, { minCopies: 2 }), value = raise(volume("Bc"))!;
+  const mount = (ids: string[]) => beginMount(A, { ids, from: undefined, mountId: "m" });
+  assert.equal(raise(volume("b")), undefined);
+  for (const step of [keepServing(A, ["c"]), removeCopy(A, "b"), mount([])]) {
+    assert.equal(step(value), undefined);
+  }
+  assert.deepEqual(copiesOf(mount(["c"])(value)).map(({ isInSync }) => isInSync), [true, false, true]);
+  const set = (wanted: number) => setCopies(A, { wanted, requested: 0, sizeBytes: 0 });
+  assert.deepEqual([set(3)(value), set(2)(set(1)(value)!)].map(minCopiesOf), [2, 1]);
+});
+
+Deno.test("min_copies spreads in a group, but not to another application's volume", () => {
+  const settings = { wanted: 3, requested: 3, sizeBytes: 0, minCopies: 2, requestedMin: 3 };
+  const group = [{ name: "set", settings }, { name: "new" }, { name: "foreign", settings, isForeign: true }]
+    .map((each) => ({ isNew: false, sizeBytes: 0, ...each }));
+  const changes = (requested: number) =>
+    Array.from(changedMinimums(group, requested), ([name, { minCopies }]) => `${name} ${minCopies}`).join();
+  assert.deepEqual([0, 3, 1].map(changes), ["new 2", "new 3", "set 1,new 1"]);
+});
+
+Deno.test("one copy left is an alarm, two of three are not", () => {
+  const alarms = ["bc", "Bc"].map((each) => copyAlarm(amend(A, { wanted: 3 })(volume(each))!, () => true));
+  assert.deepEqual(alarms.map(Boolean), [true, false]);
+});
+
+Deno.test("continuing with an outdated copy is announced, and keeps the newer one", () => {
+  const value = { ...volume("b"), leaseMs: 9 }, stamp = { mountId: "m", epoch: 2, counter: 5, atMs: 7 };
+  const step = promoteOutdated(value, { copy: copiesOf(value)[1], stamp, nowMs: 8 }), next = step(value)!;
+  assert.deepEqual([next.holder, next.restoredAtMs, next.priorLeaseMs], ["b", 7, 9]);
+  assert.equal(actionForFile({ id: "a", generation: 0, epoch: 2 }, next), "set-aside");
+  assert.equal(step(markInSync(A, "b")(value)!), undefined);
 });

@@ -15,11 +15,14 @@ const MIB = 2 ** 20;
 /** The configured number of copies and size of a volume. A size of zero means the default. */
 export type MirrorSettings = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
 
+/** The setting `min_copies` of a volume. */
+export type Minimum = Required<Pick<Mirroring, "minCopies" | "requestedMin">>;
+
 /** A volume of a group. */
 export interface GroupVolume {
   name: string;
   /** Absent if nothing was ever set. */
-  settings?: MirrorSettings;
+  settings?: MirrorSettings & Partial<Minimum>;
   /** Whether no workload has mounted it yet. */
   isNew: boolean;
   /** Whether it belongs to another application, and is in the group only because some workload mounts volumes of both. */
@@ -54,6 +57,24 @@ export function changedSettings(
     const isSame = wanted === settings?.wanted && next.requested === settings.requested &&
       next.sizeBytes === settings.sizeBytes;
     if (!isSame) changed.set(name, next);
+  }
+  return changed;
+}
+
+/**
+ * Like {@linkcode changedSettings}, for `min_copies`. A volume gets `requested` if that is a new request for it; one that never had a
+ * minimum gets that of its group. Foreign volumes neither count nor change: a higher minimum could stop another application.
+ */
+export function changedMinimums(group: readonly GroupVolume[], requested: number): Map<string, Minimum> {
+  const own = group.filter(({ isForeign }) => !isForeign);
+  const shared = Math.max(
+    ...own.map(({ settings }) => Math.min(settings?.wanted ?? 1, settings?.minCopies ?? 0)),
+  );
+  const changed = new Map<string, Minimum>();
+  for (const { name, settings } of own) {
+    if (requested > 0 && requested !== settings?.requestedMin) {
+      changed.set(name, { minCopies: requested, requestedMin: requested });
+    } else if (shared > 1 && !settings?.minCopies) changed.set(name, { minCopies: shared, requestedMin: 0 });
   }
   return changed;
 }

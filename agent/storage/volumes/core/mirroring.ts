@@ -91,19 +91,45 @@ export function mirrorProblem(
   return good < wanted ? `it has ${good} of ${wanted} copies in sync${others.join("")}` : undefined;
 }
 
+/** Returns an alert if a volume that should be mirrored has at most one copy reachable and in sync, or too few to take writes. */
+export function copyAlarm(
+  register: Register,
+  isLive: (nodeId: string) => boolean,
+): { text: string; remedy: string } | undefined {
+  const text = mirrorProblem(register, isLive), minCopies = minCopiesOf(register);
+  const count = copiesOf(register).filter(({ isInSync, nodeId }) => isInSync && isLive(nodeId)).length;
+  if (text === undefined || count >= Math.max(2, minCopies)) return undefined;
+  return {
+    text: minCopies > 1 ? `${text}; writes need ${minCopies}` : text,
+    remedy: `unless "hypercore volume list" shows a copy catching up, bring a node back or add one`,
+  };
+}
+
 /**
  * Returns a warning if a workload asks for `copies` of its volumes and will not get them. That happens when `volume set` has changed the number
  * since the same request was applied: the volume's node cannot tell a repeated request from a restart, which must not undo that command.
  */
-export function overriddenCopies(volumes: readonly Register[], copies: number): string | undefined {
+export function overriddenCopies(
+  volumes: readonly Register[],
+  { volumeCopies: copies = 0, volumeMinCopies = 0 }: { volumeCopies?: number; volumeMinCopies?: number },
+): string | undefined {
   const overridden = volumes.find(({ holder, mirroring }) =>
     holder !== "" && copies > 0 && mirroring?.requested === copies && mirroring.wanted !== copies
   );
-  if (overridden === undefined) return undefined;
+  if (overridden === undefined) return overriddenMinimum(volumes, volumeMinCopies);
   const { name } = overridden, { wanted } = overridden.mirroring!;
   const state = wanted === 1 ? "is NOT mirrored" : `keeps ${wanted} copies`;
   return `volume ${name} ${state}, because an earlier "volume set --copies ${wanted}" overrides copies=${copies}; ` +
     `to change that, run "hypercore volume set ${name} --copies ${copies}"`;
+}
+
+function overriddenMinimum(volumes: readonly Register[], minCopies: number): string | undefined {
+  const lowered = volumes.find((each) =>
+    each.holder !== "" && each.mirroring?.requestedMin === minCopies && minCopiesOf(each) < minCopies
+  );
+  return lowered &&
+    `min_copies of volume ${lowered.name} stays ${minCopiesOf(lowered)}, because it was lowered; ` +
+      `to change that, run "hypercore volume set ${lowered.name} --min-copies ${minCopies}"`;
 }
 
 /** Warning about a volume whose file system cannot be repaired unattended. */

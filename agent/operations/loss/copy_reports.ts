@@ -1,0 +1,58 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import { type ListCopiesResponse, LossPeerService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { decodeStamp, encodeStamp } from "../../../runtime/mirror/stamp.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
+import { copiesOf, minCopiesOf } from "../../storage/volumes/core/mirroring.ts";
+import { liveMirrors, type Snapshot } from "./core/snapshot.ts";
+
+/** Number of nodes that are asked at once. */
+const CONCURRENCY = 32;
+
+export interface CopyReportsOptions {
+  nodeId: string;
+  copyFiles: CopyFiles;
+  network: Pick<PeerNetwork, "client">;
+}
+
+/** Describes this node's copies of mirrored volumes. */
+export async function listCopies(files: CopyFiles): Promise<Omit<ListCopiesResponse, "$typeName">> {
+  const stamps: Record<string, string> = {};
+  for (const { id } of files.list()) {
+    const stamp = await files.has(id) ? (await files.get(id).mirror.inspect()).stamp : undefined;
+    if (stamp !== undefined) stamps[id] = encodeStamp(stamp);
+  }
+  return { stamps, refusesCopies: await files.refusal(0) !== undefined };
+}
+
+/**
+ * Adds what the live nodes report about their copies to a snapshot, as far as a plan depends on it. Throws if one does not answer,
+ * because the plan could otherwise pass over the newest data.
+ */
+export async function addCopyReports(
+  snapshot: Snapshot,
+  { nodeId, copyFiles, network, signal }: CopyReportsOptions & { signal: AbortSignal },
+): Promise<void> {
+  const { nodes } = snapshot, registers = snapshot.volumes.map(({ register }) => register);
+  const outdated = registers
+    .filter((each) => nodes.get(each.holder)?.life !== "live" && liveMirrors(snapshot, each).length === 0)
+    .flatMap(copiesOf);
+  const hasMinimum = registers.some((each) => minCopiesOf(each) > 1);
+  const asked = [...nodes.values()].filter(({ id, life }) =>
+    life === "live" && (hasMinimum || outdated.some((copy) => copy.nodeId === id))
+  );
+  const calls = new Semaphore(CONCURRENCY);
+  await Promise.all(asked.map(async (node) => {
+    try {
+      const { stamps, refusesCopies } = node.id === nodeId
+        ? await listCopies(copyFiles)
+        : await calls.run(() => network.client(LossPeerService, node.id).listCopies({}, { signal }), signal);
+      node.stamps = new Map(Object.entries(stamps).map(([id, text]) => [id, decodeStamp(text)]));
+      node.refusesCopies = refusesCopies;
+    } catch (error) {
+      // A node of version 0.1.0 cannot tell.
+      if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) throw error;
+    }
+  }));
+}

@@ -1,0 +1,85 @@
+/**
+ * What `node lost` can do with the copies of mirrored volumes that are left.
+ *
+ * @module
+ */
+import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
+import { ignoresMinCopies } from "../../../cluster/state/core/tags.ts";
+import { hasDiverged } from "../../../storage/mirrors/core/lineage.ts";
+import { copiesOf, KEPT_FILE, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
+import type { MirrorCopy, Register } from "../../../storage/volumes/core/register.ts";
+import type { Snapshot } from "./snapshot.ts";
+
+/** A copy that is not in sync, but holds a file system as after a power cut at the time of `stamp`, or later. */
+export interface OutdatedCopy {
+  mirror: MirrorCopy;
+  stamp: Stamp;
+}
+
+/**
+ * Chooses the outdated copies with which volumes of a group continue: those of one node that are newer than the backups of `backupMs`.
+ * A backup of the whole group comes before copies of only a part. `nodeId` is the node on which the group must continue, if any.
+ */
+export function chooseOutdated(
+  volumes: readonly { register: Register; backupMs?: number }[],
+  { snapshot, nodeId }: { snapshot: Snapshot; nodeId?: string },
+): Map<Register, OutdatedCopy> {
+  const usable = volumes.flatMap(({ register, backupMs = 0 }) =>
+    copiesOf(register).flatMap((mirror) => {
+      const stamp = usableStamp(mirror, { register, snapshot });
+      const isBetter = typeof stamp !== "string" && stamp.atMs > backupMs;
+      return isBetter && mirror.nodeId === (nodeId ?? mirror.nodeId) ? { register, mirror, stamp } : [];
+    })
+  );
+  const oldestMs = (copies: OutdatedCopy[]) => Math.min(...copies.map(({ stamp }) => stamp.atMs));
+  const [best = []] = [...Map.groupBy(usable, ({ mirror }) => mirror.nodeId).values()]
+    .sort((a, b) => b.length - a.length || oldestMs(b) - oldestMs(a));
+  if (best.length < volumes.length && volumes.every(({ backupMs }) => backupMs !== undefined)) {
+    return new Map();
+  }
+  return new Map(best.map(({ register, ...copy }) => [register, copy]));
+}
+
+/** Returns a warning for each copy that outlasts the nodes `ids`, of a volume that continues without any. */
+export function unusedCopies(
+  register: Register,
+  { snapshot, ids }: { snapshot: Snapshot; ids: ReadonlySet<string> },
+): string[] {
+  return copiesOf(register).filter(({ nodeId }) => !ids.has(nodeId)).map((mirror) => {
+    const stamp = usableStamp(mirror, { register, snapshot });
+    const why = typeof stamp === "string" ? stamp : "a backup is newer, or fits the other volumes better";
+    return `the copy of volume ${register.name} on ${mirror.nodeName} is not used, because ${why}; ` +
+      `it is kept as ${KEPT_FILE} in a new volume`;
+  });
+}
+
+/** Returns the volumes whose `min_copies` exceeds the `count` of copies that are possible without the nodes `ids`. */
+export function minimumsToLower(
+  { nodes, volumes }: Snapshot,
+  ids: ReadonlySet<string>,
+): { register: Register; count: number }[] {
+  const left = [...nodes.values()].filter(({ id, life }) => !ids.has(id) && life !== "revoked");
+  return volumes.flatMap(({ register }) => {
+    if (minCopiesOf(register) === 1) return [];
+    const able = left.filter(({ id, tags, refusesCopies }) =>
+      copiesOf(register).some(({ nodeId }) => nodeId === id) ||
+      !(refusesCopies || tags.copies === "no" || ignoresMinCopies(tags))
+    );
+    return able.length < minCopiesOf(register) ? { register, count: Math.max(1, able.length) } : [];
+  });
+}
+
+/** Returns the stamp of a copy with which the volume can continue, or else the reason. */
+function usableStamp(
+  { id, nodeId }: MirrorCopy,
+  { register, snapshot }: { register: Register; snapshot: Snapshot },
+): Stamp | string {
+  const node = snapshot.nodes.get(nodeId), stamp = node?.stamps?.get(id);
+  if (node?.life !== "live") return "that node is unreachable";
+  if (stamp?.isIncomplete) return "a catch-up has partly overwritten it";
+  // Version 0.1.0 drops the lineage, and does not mark the target of a catch-up.
+  if (!stamp?.counter || register.mirroring!.lineage === undefined) {
+    return "no stamp shows that it is complete";
+  }
+  return hasDiverged(stamp, register) ? "it has diverged" : stamp;
+}

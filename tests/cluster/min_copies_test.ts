@@ -1,0 +1,75 @@
+import assert from "node:assert/strict";
+import { TAG } from "../../agent/cluster/state/core/tags.ts";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { until } from "../support/until.ts";
+import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
+import type { TestNode } from "./nodes.ts";
+
+/** Runs a command line, and returns all its output as one line. */
+async function cli({ running }: TestNode, line: string): Promise<string> {
+  const { out, err } = await runCli([...line.split(" "), "--api", `127.0.0.1:${running.apiAddress.port}`]);
+  return (out + err).replace(/\s+/g, " ");
+}
+
+Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
+  await using shop = new MirroredShop();
+  shop.minCopies = 2;
+  const { holder, mirror, voter } = await shop.start();
+  const set = (count: number) => cli(holder, `volume set ${VOLUME} --min-copies ${count}`);
+  await shop.commit(holder, "first");
+
+  await t.step("a restore keeps the minimum", async () => {
+    await cli(holder, "backup shop");
+    await cli(holder, "restore shop");
+    assert.match(await cli(holder, "volume list"), /restored as of.*writes need 2\): n. in sync, n. in sync/);
+  });
+
+  await t.step("it is raised only with enough copies, and without a node of 0.1.0", async () => {
+    assert.match(await set(3), /exceeds its number of copies/);
+    await set(1);
+    assert.match((await shop.deploy()).join(), /stays 1, because it was lowered/);
+    const { core } = holder.running.cluster, nodes = core.nodes;
+    core.nodes = () =>
+      nodes.call(core).map((node) => {
+        const { [TAG.minCopies]: _, ...tags } = node.member!.tags;
+        return node.name === voter.name ? { ...node, member: { ...node.member!, tags } } : node;
+      });
+    assert.match(await set(2), /would ignore it; upgrade all nodes/);
+    core.nodes = nodes;
+    assert.equal(await set(2), `${VOLUME} `);
+  });
+
+  await t.step("without its mirror it confirms nothing, and says why", async () => {
+    shop.blocksOf(voter).lacking = "QEMU is missing";
+    shop.fail(mirror);
+    await assert.rejects(shop.commit(holder, "unconfirmed"), /unmounted/);
+    await until(
+      "it says why",
+      async () =>
+        /only 1 of the 2 copies.*--min-copies 1.*QEMU is missing/.test(await cli(holder, "volume list")),
+    );
+    assert.equal(shop.runsOn(holder), false);
+    const [check, plan] = await Promise.all([
+      cli(holder, "check"),
+      cli(holder, `node lost --dry-run ${mirror.name}`),
+    ]);
+    assert.match(check, /critical copies shop_pg it has 1 of 2 copies/i);
+    assert.match(plan, /LOWERED from 2 to 1/);
+  });
+
+  await t.step("it returns by itself once another node can store a copy", async () => {
+    shop.blocksOf(voter).lacking = undefined;
+    await until("it runs", () => shop.runsOn(holder));
+    assert.deepEqual([shop.inSync(holder), shop.rows(holder)[0]], [[holder.name, voter.name], "first"]);
+  });
+});
+
+Deno.test("after a takeover, min_copies 2 gets its second copy before the start", async () => {
+  await using shop = new MirroredShop();
+  shop.minCopies = 2;
+  const { holder, mirror, voter } = await shop.start();
+  await shop.commit(holder, "first");
+  shop.fail(holder);
+  await until("it fails over", () => shop.runsOn(mirror));
+  assert.deepEqual([shop.inSync(mirror), shop.rows(mirror)], [[mirror.name, voter.name], ["first"]]);
+});
