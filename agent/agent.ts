@@ -2,6 +2,7 @@ import { Allowlist } from "../runtime/allowlist.ts";
 import { Ballast } from "../runtime/ballast.ts";
 import { WatchdogFence } from "../runtime/container/fence.ts";
 import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
+import { TimeSlices } from "../runtime/deno/time_slices.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
 import type { Log } from "../runtime/lib/log.ts";
@@ -64,6 +65,9 @@ export interface AgentOptions {
  * machine shuts down. Throws if the agent cannot start.
  */
 export async function runAgent(config: AgentConfig, options: AgentOptions): Promise<void> {
+  // This thread renews leases, votes and answers probes, so it goes before the programs that it starts.
+  using slices = new TimeSlices();
+  slices.prefer();
   try {
     let { onReady } = options;
     while (await runOnce(config, { ...options, onReady }) === "restart") onReady = undefined;

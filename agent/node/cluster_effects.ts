@@ -161,13 +161,15 @@ export class ClusterEffects {
     const { id, generation, from, request, createdAtMs, restarts } = effect;
     const hasVolumes = requestedVolumes(request).length > 0;
     let error: Error | undefined;
-    // Switching to a mirror or restoring a backup can take longer than the core's timeout for rescheduling. The lock prevents a second,
-    // concurrent attempt after that timeout.
+    // Switching to a mirror or restoring a backup can take longer than the next candidate waits, and than the core's timeout.
+    // The lock prevents a second attempt meanwhile.
     const lock = hasVolumes ? await locks.take(`restore/${id}`, "it is already failing over") : undefined;
+    if (lock?.kind === "held") {
+      return this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, isContended: true }));
+    }
     const key = groupKey(id, request.replica, apps);
     let turn: Lock | undefined;
     try {
-      if (lock?.kind === "held") throw new Error(lock.holder);
       // The first workload of a group takes over all its volumes, and the others follow it.
       if (key !== id) {
         turn = await patiently(() => locks.take(`restore/${key}`, "its volumes are failing over"), signal);
@@ -192,7 +194,7 @@ export class ClusterEffects {
       );
     } finally {
       await turn?.release();
-      if (lock?.kind === "granted") await lock.release();
+      await lock?.release();
     }
     this.#report((nowMs) => core.rescheduled(nowMs, { id, generation, error }));
   }

@@ -1,5 +1,5 @@
 import type { Replica } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Dependency, Service } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { isOfSlot, slotPrefix } from "../../runtime/volumes/names.ts";
 
 /** Services or workloads that share volumes, directly or through others. They run on one node, and leave it together. */
@@ -23,6 +23,11 @@ export interface ServiceGroup {
 /** Looks up the groups of replicas. */
 export interface ServiceGroups {
   groupOf(replica: Pick<Replica, "application" | "service" | "slotId">): ServiceGroup;
+}
+
+/** Looks up the direct and indirect dependencies of replicas. */
+export interface ServiceDependencies {
+  dependenciesOf(replica: Pick<Replica, "application" | "service">): Dependency[];
 }
 
 /** Returns a text that is the same for all workloads of a group, and for no others. */

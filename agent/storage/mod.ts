@@ -10,7 +10,7 @@ import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
-import type { ServiceGroups } from "../spec/service_groups.ts";
+import type { ServiceDependencies, ServiceGroups } from "../spec/service_groups.ts";
 import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { BackupRecords } from "./backups/backup_records.ts";
@@ -120,7 +120,7 @@ export interface StorageOptions extends Pick<ShareImagesOptions, "engine" | "ima
   stored: StorageRecords;
   /** The stored applications and schedules. */
   desired: Pick<ShareImagesOptions, "schedules"> & {
-    apps: ServiceGroups;
+    apps: ServiceGroups & ServiceDependencies;
     requiredImages(core: ClusterCore): RequiredImages;
   };
   later: Pick<NodeBackupsOptions, "scopesOf"> & Pick<MirrorsOptions, "move"> & { onChange(): void };

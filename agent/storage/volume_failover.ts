@@ -21,7 +21,7 @@ export class VolumeFailover {
     options: { lostNodeId: string; signal?: AbortSignal },
   ): Promise<RestoredVolumes> {
     // A mirror has all confirmed writes, so it comes first. The restore skips the volumes that this node holds by then.
-    await this.#mirrors.failOver(request);
+    await this.#mirrors.failOver(request, options.signal);
     return await this.#backups.restore(request, options);
   }
 }

@@ -4,8 +4,11 @@ import { openCLibrary } from "./c_library.ts";
 const SLICE_NS = 200_000n;
 /** Numbers of the system calls sched_setattr and sched_getattr by architecture. */
 const CALLS = { x86_64: [314n, 315n], aarch64: [274n, 275n] } as const;
-/** Size of `struct sched_attr`, and the offsets of its fields `sched_policy` and `sched_runtime`, bytes. */
-const [ATTRIBUTES_BYTES, POLICY, RUNTIME] = [48, 4, 24];
+/** Size of `struct sched_attr`, and the offsets of `sched_policy`, `sched_flags`, `sched_nice` and `sched_runtime`, bytes. */
+const [ATTRIBUTES_BYTES, POLICY, FLAGS, NICE, RUNTIME] = [48, 4, 8, 16, 24];
+/** Nice value with three times the weight of other threads. With more, a busy agent would slow its own proxy too much. */
+const PREFERRED_NICE = -5;
+const SCHED_FLAG_RESET_ON_FORK = 1n;
 /** The default scheduling policy. */
 const SCHED_OTHER = 0;
 
@@ -26,13 +29,29 @@ export class TimeSlices implements Disposable {
    * inherit the setting. Does nothing if the thread has ended or does not use the default scheduling policy.
    */
   shorten(thread = 0): void {
+    this.#change(thread, (attributes) => attributes.setBigUint64(RUNTIME, SLICE_NS, true));
+  }
+
+  /**
+   * Gives the calling thread a larger share of CPU time, which the threads and processes that it starts do not inherit. Does nothing
+   * without CAP_SYS_NICE, or if the operator has chosen a nice value or policy.
+   */
+  prefer(): void {
+    this.#change(0, (attributes) => {
+      if (attributes.getInt32(NICE, true) !== 0) return;
+      attributes.setInt32(NICE, PREFERRED_NICE, true);
+      attributes.setBigUint64(FLAGS, SCHED_FLAG_RESET_ON_FORK, true);
+    });
+  }
+
+  #change(thread: number, edit: (attributes: DataView) => void): void {
     const [set, get] = CALLS[Deno.build.arch];
     const { syscall } = this.#library.symbols;
     const attributes = new DataView(new ArrayBuffer(ATTRIBUTES_BYTES));
     const buffer = new Uint8Array(attributes.buffer);
     if (syscall(get, BigInt(thread), buffer, BigInt(ATTRIBUTES_BYTES), 0n) !== 0n) return;
     if (attributes.getUint32(POLICY, true) !== SCHED_OTHER) return;
-    attributes.setBigUint64(RUNTIME, SLICE_NS, true);
+    edit(attributes);
     syscall(set, BigInt(thread), buffer, 0n, 0n);
   }
 

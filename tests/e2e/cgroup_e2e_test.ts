@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { getPriority } from "node:os";
 import { type CgroupOf, isUnified, readCgroup, readCgroupLimits } from "../support/cgroup.ts";
 import { residueOf } from "./residue.ts";
 import { until } from "../support/until.ts";
@@ -59,6 +60,15 @@ Deno.test({
     assert.equal(hasShortSlice(agent.pid!), false);
     const threads = [...Deno.readDirSync(`/proc/${agent.pid}/task`)].map(({ name }) => Number(name));
     assert.ok(threads.some(hasShortSlice));
+  },
+});
+
+Deno.test({
+  name: "the agent's main thread goes before the programs that it starts",
+  ignore: getPriority() !== 0,
+  async fn() {
+    const agent = await sharedAgent();
+    assert.ok(getPriority(agent.pid!) < getPriority(agent.containerdPid));
   },
 });
 

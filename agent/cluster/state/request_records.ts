@@ -13,7 +13,7 @@ import type { EnrolledNodes } from "../members/enrolled_nodes.ts";
 import { MEMBER_PREFIX, REQUEST_PREFIX, type StoredRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { groupWith, type ServiceGroups } from "../../spec/service_groups.ts";
+import { groupWith, type ServiceDependencies, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { RequestPlan, StoredInstance, StoredNode, StoredRequests } from "./core/contract.ts";
 import { publishedWorkload } from "./core/published_workload.ts";
 
@@ -25,7 +25,7 @@ export interface RequestRecordsOptions {
   nodeName: string;
   records: Pick<RecordStore, "get" | "list" | "put" | "remove" | "open" | "listen" | "table">;
   enrolled: Pick<EnrolledNodes, "isDenied">;
-  apps: Pick<StoredRequests, "templateOf"> & ServiceGroups;
+  apps: Pick<StoredRequests, "templateOf"> & ServiceGroups & ServiceDependencies;
   /** Reports whether the volume with this name has backups. */
   isBackedUp: (volume: string) => boolean;
   /** Returns the complete requests of this node's workloads, by id. */
@@ -89,6 +89,10 @@ export class RequestRecords implements StoredRequests {
 
   templateOf(application: string, id: string): VmSpawnRequest | undefined {
     return this.#options.apps.templateOf(application, id);
+  }
+
+  dependencyCount(service: { application: string; service: string }): number {
+    return this.#options.apps.dependenciesOf(service).length;
   }
 
   sharersOf({ sourceRequest }: WorkloadState): VmSpawnRequest[] {

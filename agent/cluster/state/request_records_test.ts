@@ -20,7 +20,11 @@ async function setUp() {
       nodeName: "n1",
       records,
       enrolled: { isDenied: (id) => denied.has(id) },
-      apps: { templateOf: () => undefined, groupOf: () => ({ services: [], volumes: [], slotIds: [] }) },
+      apps: {
+        templateOf: () => undefined,
+        dependenciesOf: () => [],
+        groupOf: () => ({ services: [], volumes: [], slotIds: [] }),
+      },
       log: { ...silentLog, warn: (message) => void warnings.push(message) },
       isBackedUp: (volume) => volume === "saved",
       ownRequests: () => new Map(Array.from({ length: 20 }, (_, i) => [`w${i}`, request])),

@@ -2,9 +2,11 @@ import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/clu
 import { RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { VolumeStore } from "../../../runtime/volumes/mod.ts";
+import type { ServiceDependencies } from "../../spec/service_groups.ts";
 import type { Registers } from "../volumes/registers.ts";
 import type { VolumeCopies } from "../volumes/volume_copies.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { TakeoverQueue } from "./core/takeover_queue.ts";
 import type { CopyFiles } from "./copy_files.ts";
 import type { CopyNodes } from "./copy_nodes.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
@@ -23,6 +25,8 @@ export interface MirrorContext {
     WorkloadManager,
     "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers"
   >;
+  apps: ServiceDependencies;
+  takeoverQueue: TakeoverQueue;
   /** Moves a workload with its group to another node. */
   moveAway: (id: string) => Promise<void>;
   /** Reschedules those workloads of the node `from` whose requests pass `isWanted`, without that node's help. */

@@ -76,11 +76,11 @@ export class HeldVolume {
 
   /** Works until {@linkcode end}, or the agent's stop. Never throws. */
   async run(): Promise<void> {
-    const { mount, repairs } = this;
+    const { repairs } = this;
     const slow = { everyMs: UPKEEP_MS, retryMs: RETRY_MS };
     await Promise.all([
       this.#repeat("watch", { everyMs: WATCH_MS, work: () => this.#watch() }),
-      this.#repeat("repair", { everyMs: REPAIR_MS, work: () => mount.isOpen ? repairs.run() : undefined }),
+      this.#repeat("repair", { everyMs: REPAIR_MS, work: () => this.#mayRepair ? repairs.run() : undefined }),
       this.#repeat("upkeep", { ...slow, work: () => this.#keepUp() }),
       this.#repeat("compare", { ...slow, work: () => this.#compareIfDue() }),
     ]);
@@ -150,6 +150,10 @@ export class HeldVolume {
       signal.throwIfAborted();
       return problem(repairs.problem ?? reasonOf(error));
     }
+  }
+
+  get #mayRepair(): boolean {
+    return this.mount.isOpen && !this.#context.takeoverQueue.pausesRepairs(performance.now());
   }
 
   async #repeat(
@@ -330,8 +334,8 @@ export class HeldVolume {
   }
 
   async #compareIfDue(): Promise<void> {
-    const { isOpen, value } = this.mount;
-    if (!isOpen || mirrorsInSync(value).length === 0) return;
+    const { value } = this.mount;
+    if (!this.#mayRepair || mirrorsInSync(value).length === 0) return;
     if (Math.abs(Date.now() - value.mirroring!.comparedAtMs) > COMPARE_MS) await this.repairs.compare();
   }
 }

@@ -19,12 +19,13 @@ import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import { compareValues } from "../volumes/core/register.ts";
 import type { MirroredVolumes } from "../volumes/mirrored_volumes.ts";
 import type { NodeVolumes } from "../volumes/node_volumes.ts";
-import type { ServiceGroups } from "../../spec/service_groups.ts";
+import type { ServiceDependencies, ServiceGroups } from "../../spec/service_groups.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { CopyFiles } from "./copy_files.ts";
 import { CopyNodes, type CopyNodesOptions } from "./copy_nodes.ts";
 import { copyService } from "./copy_service.ts";
 import { eventsBetween } from "./core/events.ts";
+import { TakeoverQueue } from "./core/takeover_queue.ts";
 import { keepFiles } from "./file_upkeep.ts";
 import { HeldVolumes } from "./held_volumes.ts";
 import { registerMetrics } from "./metrics.ts";
@@ -51,7 +52,7 @@ export interface MirrorsOptions
   cluster: Cluster;
   records: Pick<Records, "get" | "put">;
   volumes: NodeVolumes;
-  apps: ServiceGroups;
+  apps: ServiceGroups & ServiceDependencies;
   /** Moves a workload with its group to any other node, and yields the steps. */
   move: (id: string, signal: AbortSignal) => AsyncIterable<unknown>;
   registry: Registry;
@@ -147,6 +148,8 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     nodes: new CopyNodes({ core, membership, network, enrolled }),
     groups: new VolumeGroups({ nodeId, records: registers.records, manager, apps }),
     manager,
+    apps,
+    takeoverQueue: new TakeoverQueue(),
     moveAway: async (id) => void await Array.fromAsync(move(id, signal)),
     evacuate(from, isWanted) {
       const ids = core.list()

@@ -1,3 +1,4 @@
+import { setTimeout } from "node:timers/promises";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
@@ -12,6 +13,9 @@ import { isOutdated } from "./core/lineage.ts";
 import { promote } from "./core/steps.ts";
 import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
+
+/** Interval at which a queued takeover asks for its turn, milliseconds. */
+const POLL_MS = 50;
 
 /** The mirrored volumes of a move to this node. */
 export interface Switch {
@@ -34,12 +38,29 @@ export class Takeovers {
 
   /**
    * Takes the volumes of a failed node's workload and of its group, all or none. Does nothing if none is mirrored. Throws `precondition`
-   * if that would lose writes or their holder is reachable, and `unavailable` without a majority.
+   * if that would lose writes or their holder is reachable, and `unavailable` without a majority. `signal` ends only the wait for its turn.
    */
-  async failOver(request: Pick<VmSpawnRequest, "mounts" | "replica">): Promise<void> {
-    const { groups, nodes, nodeId } = this.#context;
+  async failOver(request: Pick<VmSpawnRequest, "mounts" | "replica">, signal?: AbortSignal): Promise<void> {
+    const { groups, apps, takeoverQueue: queue } = this.#context;
     const known = groups.ofWorkload(requestedVolumes(request), request.replica);
     if (!known.some(isMirrored)) return;
+    const takeover = {
+      group: known.map(({ id }) => id).sort()[0],
+      dependencies: request.replica === undefined ? 0 : apps.dependenciesOf(request.replica).length,
+    };
+    let isMounted = false;
+    queue.add(takeover, performance.now());
+    try {
+      while (!queue.tryBegin(takeover, performance.now())) await setTimeout(POLL_MS, undefined, { signal });
+      isMounted = await this.#takeLost(known);
+    } finally {
+      queue.end(takeover, { isMounted, nowMs: performance.now() });
+    }
+  }
+
+  /** Returns false if this node had all the volumes already. */
+  async #takeLost(known: readonly Register[]): Promise<boolean> {
+    const { nodes, nodeId } = this.#context;
     const lost = (await this.#read(known)).filter(({ holder }) => holder !== nodeId);
     const kept = lost.find(({ holder }) => nodes.isLive(holder) && !this.#isBlamed(holder));
     if (kept !== undefined) {
@@ -49,6 +70,7 @@ export class Takeovers {
       });
     }
     await this.take(lost);
+    return lost.length > 0;
   }
 
   /** Begins to take over the workloads of a holder that a witness of their volumes blames, as far as this node has copies in sync. */

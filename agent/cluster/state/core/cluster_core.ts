@@ -165,10 +165,13 @@ export class ClusterCore {
   }
 
   /** Handles the result of the effect `reschedule`; `error` is set if no node accepted the workload. */
-  rescheduled(nowMs: number, result: { id: string; generation: bigint; error?: Error }): ClusterEffect[] {
+  rescheduled(
+    nowMs: number,
+    result: { id: string; generation: bigint; error?: Error; isContended?: boolean },
+  ): ClusterEffect[] {
     return this.#input(nowMs, () => {
-      const { id, generation, error } = result;
-      this.#failover.rescheduled(id, { generation, ok: error === undefined });
+      const { id, generation, error, isContended } = result;
+      this.#failover.rescheduled(id, { generation, ok: error === undefined && !isContended, isContended });
       if (error) this.#context.note(this.#context.selfId, error.message);
     });
   }

@@ -169,6 +169,8 @@ export interface StoredRequests {
   ofNode(nodeId: string): StoredNode | undefined;
   /** Returns the template of a replica in the desired or the serving revision of its application; undefined if it is in neither. */
   templateOf(application: string, id: string): VmSpawnRequest | undefined;
+  /** Returns the number of a service's direct and indirect dependencies. */
+  dependencyCount(service: { application: string; service: string }): number;
   /** Returns the templates of the services that share volumes with a replica, directly or through others. */
   sharersOf(state: WorkloadState): VmSpawnRequest[];
   /** Reports whether a workload's volumes have backups. Its state tells that only some seconds after each start. */

@@ -11,7 +11,13 @@ import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
 import { completeRequest } from "./published_workload.ts";
 import { type Headcount, isMajority } from "./rank.ts";
 import type { Rendezvous } from "./rendezvous.ts";
-import { Evacuations, type LostWorkload, Rescheduler, type RescheduleView } from "./reschedule.ts";
+import {
+  Evacuations,
+  type LostWorkload,
+  Rescheduler,
+  type RescheduleResult,
+  type RescheduleView,
+} from "./reschedule.ts";
 import { Witnesses } from "./witnesses.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
@@ -121,7 +127,7 @@ export class Failover implements RescheduleView {
     });
   }
 
-  rescheduled(id: string, result: { generation: bigint; ok: boolean }): void {
+  rescheduled(id: string, result: RescheduleResult): void {
     this.#evacuations.done(id, result);
     this.#rescheduler.done(id, { ...result, nowMs: this.#context.nowMs });
   }
@@ -187,6 +193,11 @@ export class Failover implements RescheduleView {
 
   canStart(id: string): boolean {
     return this.#requestOf(id) !== undefined;
+  }
+
+  dependencyCount(id: string): number {
+    const replica = this.#best(id)?.state.sourceRequest?.replica;
+    return replica === undefined ? 0 : this.#context.requests.dependencyCount(replica);
   }
 
   ranking(id: string): Rendezvous {

@@ -148,6 +148,8 @@ export const TOMBSTONE_CONFLICT_MS = 5_000;
  * does.
  */
 export const TAKEOVER_MS = 5_000;
+/** Longest time by which the progress of higher-ranked nodes extends that delay, milliseconds. */
+export const MAX_STANDBY_MS = 60_000;
 /** Number of highest-ranked nodes that may reschedule a workload. */
 export const MAX_RESCHEDULERS = 3;
 /** Maximum number of witnesses that are asked per round to confirm failures. */

@@ -6,6 +6,7 @@ import {
   DEATH_SETTLE_MS,
   MAX_RESCHEDULERS,
   MAX_RESCHEDULES,
+  MAX_STANDBY_MS,
   QUORUM_LOOK_MS,
   RESCHEDULE_APPEAR_MS,
   RESCHEDULE_RETRY_MAX_MS,
@@ -35,6 +36,8 @@ export interface RescheduleView {
   lost(id: string): LostWorkload | undefined;
   /** Reports whether this node has the complete spawn request of a workload. */
   canStart(id: string): boolean;
+  /** Returns the number of a lost workload's direct and indirect dependencies. Each of those has fewer. */
+  dependencyCount(id: string): number;
   /** Returns the ranking of the members that reschedule a lost workload. */
   ranking(id: string): Rendezvous;
   /** Reports whether this node may reschedule a workload now: the failure is confirmed and the required quorum is reached. */
@@ -46,6 +49,14 @@ export type RescheduleAction =
   | { kind: "start"; lost: LostWorkload; generation: bigint }
   /** This node is responsible, but does not have the complete spawn request. */
   | { kind: "cannot"; lost: LostWorkload };
+
+/** How an attempt to reschedule a workload has ended. */
+export interface RescheduleResult {
+  generation: bigint;
+  ok: boolean;
+  /** Whether it has not begun, because another attempt is under way. */
+  isContended?: boolean;
+}
 
 interface Case {
   /**
@@ -63,11 +74,15 @@ interface Case {
   isRefused: boolean;
   /** Position of this node in the ranking of the nodes that can reschedule the workload, from 0. */
   position: number;
+  /** See {@linkcode RescheduleView.dependencyCount}. */
+  dependencies: number;
   /** Earliest time of the next attempt. */
   notBeforeMs: number;
   failures: number;
   /** Attempt in progress: its start time, and the generation of the new instance. */
   under?: { sinceMs: number; generation: bigint };
+  /** Whether the latest known attempt is this node's. */
+  isOwn: boolean;
   isReported: boolean;
 }
 
@@ -83,13 +98,15 @@ export interface ReschedulerOptions {
 /**
  * Decides which lost workloads this node reschedules, and when. All nodes rank the candidates for a workload
  * identically. The k-th candidate, counted from 0, starts the workload if there is no live instance after k
- * takeover delays.
+ * takeover delays. These begin anew whenever other nodes make progress, because a slow node has not failed.
  */
 export class Rescheduler {
   readonly #options: ReschedulerOptions;
   readonly #cases = new Map<string, Case>();
   readonly #deadline = new NextDeadline(() => this.#nextMs());
   #underWay = 0;
+  /** When another node was last seen to work on a workload for which this one stands by. */
+  #progressMs = -Infinity;
 
   constructor(options: ReschedulerOptions) {
     this.#options = options;
@@ -112,6 +129,8 @@ export class Rescheduler {
     if (lost === undefined || position < 0) {
       if (known === undefined) return;
       this.#deadline.changed();
+      const isStandingBy = known.position > 0 && known.lostMs !== undefined && !known.isOwn;
+      if (lost === undefined && isStandingBy) this.#progressMs = nowMs;
       known.lostMs = known.allowedMs = undefined;
       known.isRefused = false;
       if (known.under === undefined && known.failures === 0) this.#cases.delete(id);
@@ -143,7 +162,7 @@ export class Rescheduler {
     const actions: RescheduleAction[] = [];
     if (nowMs < this.nextMs()) return actions;
     this.#deadline.changed();
-    for (const [id, each] of this.#cases) {
+    for (const [id, each] of [...this.#cases].sort(byUrgency)) {
       if (each.under !== undefined) {
         if (nowMs - each.under.sinceMs < RESCHEDULE_TIMEOUT_MS) continue;
         this.done(id, { generation: each.under.generation, ok: false, nowMs });
@@ -173,6 +192,7 @@ export class Rescheduler {
       } else if (this.#underWay < MAX_RESCHEDULES) {
         const generation = lost.generation + 1n;
         each.under = { sinceMs: nowMs, generation };
+        each.isOwn = true;
         this.#underWay++;
         actions.push({ kind: "start", lost, generation });
       }
@@ -181,7 +201,7 @@ export class Rescheduler {
   }
 
   /** Handles the end of a rescheduling, successful or not. */
-  done(id: string, result: { generation: bigint; ok: boolean; nowMs: number }): void {
+  done(id: string, result: RescheduleResult & { nowMs: number }): void {
     const each = this.#cases.get(id);
     if (each?.under?.generation !== result.generation) return;
     this.#deadline.changed();
@@ -192,6 +212,10 @@ export class Rescheduler {
       // The new instance's state is in flight; if it does not arrive, the workload is rescheduled again.
       each.failures = 0;
       each.notBeforeMs = nowMs + RESCHEDULE_APPEAR_MS;
+    } else if (result.isContended) {
+      each.isOwn = false;
+      each.notBeforeMs = nowMs + TAKEOVER_MS;
+      this.#progressMs = nowMs;
     } else {
       const pauseMs = backoffMs(each.failures, {
         firstMs: RESCHEDULE_RETRY_MS,
@@ -224,8 +248,10 @@ export class Rescheduler {
    * check. Once it is allowed, this node starts the workload after one takeover delay for each higher-ranked node.
    */
   #dueMs({ settledMs, allowedMs, position, notBeforeMs }: Case): number {
-    const waitMs = allowedMs === undefined ? 0 : position * TAKEOVER_MS;
-    return Math.max(Math.max(settledMs, allowedMs ?? 0) + waitMs, notBeforeMs);
+    const fromMs = Math.max(settledMs, allowedMs ?? 0);
+    if (allowedMs === undefined || position === 0) return Math.max(fromMs, notBeforeMs);
+    const progressMs = Math.min(this.#progressMs, fromMs + MAX_STANDBY_MS);
+    return Math.max(Math.max(fromMs, progressMs) + position * TAKEOVER_MS, notBeforeMs);
   }
 
   /** Returns this node's position among the nodes that can reschedule a workload; -1 if it is not one of them. */
@@ -242,13 +268,20 @@ export class Rescheduler {
       allowedMs: undefined,
       isRefused: false,
       position: 0,
+      dependencies: this.#options.view.dependencyCount(id),
       notBeforeMs: -Infinity,
       failures: 0,
+      isOwn: false,
       isReported: false,
     };
     this.#cases.set(id, each);
     return each;
   }
+}
+
+/** Orders a node's own share first, and dependencies before their dependents. Workloads that keep failing hold up no others. */
+function byUrgency([, a]: [string, Case], [, b]: [string, Case]): number {
+  return a.failures - b.failures || a.position - b.position || a.dependencies - b.dependencies;
 }
 
 /** Time for which a workload is tried while its node still has it, milliseconds. */

@@ -3,6 +3,7 @@ import { seededRandom } from "../../../../gossip/random.ts";
 import {
   DEATH_SETTLE_MS,
   MAX_RESCHEDULES,
+  MAX_STANDBY_MS,
   QUORUM_LOOK_MS,
   RESCHEDULE_APPEAR_MS,
   RESCHEDULE_RETRY_MAX_MS,
@@ -23,6 +24,7 @@ function scene(selfId: string, ids: string[], view: Partial<RescheduleView> = {}
     view: {
       lost: (id) => lost.has(id) ? { id, from: "dead", deadMs: 0, generation: 4n } : undefined,
       canStart: () => true,
+      dependencyCount: () => 0,
       ranking: () => new Rendezvous(NODES),
       isAllowed: () => true,
       ...view,
@@ -130,4 +132,35 @@ Deno.test("rescheduling waits for a quorum, and reports a missing request once",
   const blind = scene(order("w")[0], ["w"], { canStart: () => false }).rescheduler;
   assert.deepEqual(blind.due(DEATH_SETTLE_MS).map(({ kind }) => kind), ["cannot"]);
   assert.deepEqual(blind.due(blind.nextMs()), []);
+});
+
+/** Returns ids of workloads for which node "a" has this position. */
+const rankedAt = (position: number) =>
+  Array.from({ length: 400 }, (_, i) => `w${i}`).filter((id) => order(id)[position] === "a");
+
+Deno.test("a node reschedules its own share before that of others, dependencies first", () => {
+  const [web, api, db] = rankedAt(0), [foreign] = rankedAt(1);
+  const dependencyCount = (id: string) => [foreign, db, api, web].indexOf(id);
+  const { rescheduler } = scene("a", [foreign, web, api, db], { dependencyCount });
+  assert.deepEqual(rescheduler.due(60_000).map(({ lost }) => lost.id), [db, api, web, foreign]);
+});
+
+Deno.test("the next candidate waits while the first makes progress, but not for ever", () => {
+  const ids = rankedAt(1), { lost, rescheduler } = scene("a", ids);
+  let nowMs = 0;
+  for (; rescheduler.due(nowMs).length === 0; nowMs += TAKEOVER_MS - 1) {
+    const id = ids.pop()!;
+    lost.delete(id);
+    rescheduler.check(id, nowMs);
+  }
+  assert.ok(nowMs > MAX_STANDBY_MS && nowMs < MAX_STANDBY_MS + 3 * TAKEOVER_MS, `${nowMs}`);
+});
+
+Deno.test("a workload that another node is trying is looked at again without a backoff", () => {
+  const { rescheduler } = scene(order("w")[0], ["w"]);
+  for (let nowMs = DEATH_SETTLE_MS; nowMs < 10 * TAKEOVER_MS; nowMs += TAKEOVER_MS) {
+    assert.equal(rescheduler.nextMs(), nowMs);
+    rescheduler.due(nowMs);
+    rescheduler.done("w", { generation: 5n, ok: false, isContended: true, nowMs });
+  }
 });

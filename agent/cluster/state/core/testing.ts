@@ -92,6 +92,7 @@ export class SharedRequests implements StoredRequests {
   hasBackups = ({ id }: WorkloadState) => this.backedUp.has(id);
   nodeIds = () => this.nodes.keys();
   ofNode = (nodeId: string) => this.nodes.get(nodeId);
+  dependencyCount = () => 0;
   sharersOf = (): VmSpawnRequest[] => [];
   templateOf = (_application: string, id: string) => this.templates.get(id);
   memberIds = () => this.members;
