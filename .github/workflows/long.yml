@@ -22,7 +22,6 @@ jobs:
           fuzz,
           machine,
           microvms,
-          mirror-faults,
           mirrors,
           newest-deno,
           power-cuts,

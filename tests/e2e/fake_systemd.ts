@@ -11,7 +11,13 @@ export async function fakeSystemd(
 ): Promise<(state: "running" | "stopping") => Promise<void>> {
   stack.defer(() => removeIfEmpty(`${agent.namespace}-shims`));
   const socket = `${agent.dir}/notify`;
-  stack.adopt(Deno.listenDatagram({ transport: "unixpacket", path: socket }), (systemd) => systemd.close());
+  const systemd = Deno.listenDatagram({ transport: "unixpacket", path: socket });
+  // Unread notifications would block an agent that starts many times. The reading fails when the socket is closed.
+  const reading = Promise.allSettled([Array.fromAsync(systemd)]);
+  stack.defer(async () => {
+    systemd.close();
+    await reading;
+  });
   await Deno.mkdir(`${agent.dir}/bin`);
   const setSystemState = (state: string) =>
     Deno.writeTextFile(`${agent.dir}/bin/systemctl`, `#!/bin/sh\necho ${state}\n`, { mode: 0o755 });

@@ -3,10 +3,13 @@ import type { LiveCluster } from "./live_cluster.ts";
 
 /** A volume as the API lists it. */
 export interface ListedVolume {
+  id: string;
   name: string;
   node: string;
   problem?: string;
   copies?: { node: string; state: string }[];
+  wantedCopies?: number;
+  backups?: unknown[];
 }
 
 /** Returns the volumes of the cluster. Starts no process. */

@@ -1,5 +1,4 @@
-import { runFaults } from "./run.ts";
-import type { Round } from "./schedule.ts";
+import { assertRounds, type PlannedRound } from "./run.ts";
 
 const NODES = [0, 1, 2, 3, 4];
 
@@ -9,15 +8,16 @@ function without(...victims: number[]): number[] {
 }
 
 /** The node of a database is cut off while that moves, and the other database is updated. */
-function partition([, victim]: readonly number[]): Round {
+function partition([, victim]: readonly number[]): PlannedRound {
   const [via, other] = without(victim);
   return {
+    name: "partition",
     victims: [victim],
     steps: [
-      { atMs: 0, action: { kind: "move-database", database: 1, via } },
-      { atMs: 0, action: { kind: "deploy", database: 0, via: other, isBroken: false } },
+      { atMs: 0, action: { kind: "move-service", service: "plain", via } },
+      { atMs: 0, action: { kind: "deploy", service: "backed", via: other, isBroken: false } },
       { atMs: 500, action: { kind: "move", workload: "w1", via } },
-      { atMs: 1_000, action: { kind: "cut", nodes: [victim], way: "both", forMs: 10_000 } },
+      { atMs: 1_000, action: { kind: "fault", name: "cut cable", node: victim, forMs: 10_000 } },
       { atMs: 2_000, action: { kind: "spawn", workload: "w11", via: victim, isRetryable: true } },
       { atMs: 3_000, action: { kind: "stop", workload: "w2", via: other } },
       { atMs: 4_000, action: { kind: "kill-shim", workload: "w3" } },
@@ -26,15 +26,16 @@ function partition([, victim]: readonly number[]): Round {
 }
 
 /** The agent of a database is killed and another one stalls, while a third node is drained. */
-function crashes([, killed]: readonly number[]): Round {
+function crashes([, killed]: readonly number[]): PlannedRound {
   const [paused, drained, via] = without(killed);
   return {
+    name: "crashes",
     victims: [killed, paused],
     steps: [
-      { atMs: 0, action: { kind: "restart", database: 1, via } },
+      { atMs: 0, action: { kind: "restart", service: "plain", via } },
       { atMs: 0, action: { kind: "drain", node: drained, via } },
-      { atMs: 1_000, action: { kind: "kill-agent", node: killed, forMs: 8_000 } },
-      { atMs: 2_000, action: { kind: "pause-agent", node: paused, forMs: 6_000 } },
+      { atMs: 1_000, action: { kind: "fault", name: "killed agent", node: killed, forMs: 8_000 } },
+      { atMs: 2_000, action: { kind: "fault", name: "stalled agent", node: paused, forMs: 6_000 } },
       { atMs: 3_000, action: { kind: "kill-workload", workload: "w4" } },
       { atMs: 4_000, action: { kind: "kill-containerd", node: via } },
       { atMs: 5_000, action: { kind: "spawn", workload: "w12", via, isRetryable: false } },
@@ -43,14 +44,19 @@ function crashes([, killed]: readonly number[]): Round {
 }
 
 /** All nodes lose their power at once, and return one after the other. */
-function outage(): Round {
+function outage(): PlannedRound {
   const forMs = [4_000, 0, 3_000, 1_000, 2_000];
-  return { victims: NODES, steps: [{ atMs: 0, action: { kind: "power-off", nodes: NODES, forMs } }] };
+  return {
+    name: "outage",
+    victims: NODES,
+    steps: [],
+    play: (stage) => stage.blackOut((node) => forMs[node]),
+  };
 }
 
 // The rounds are chosen, because a random one can take minutes.
 Deno.test("rules 1 to 8 hold and databases lose no write in a minute of faults", async () => {
   const seed = crypto.getRandomValues(new Uint32Array(1))[0];
-  const size = { nodes: NODES.length, workloads: 10, databases: 2 };
-  await runFaults({ seed, size, rounds: [partition, crashes, outage] });
+  const size = { nodes: NODES.length, workloads: 10, services: ["backed", "plain"] } as const;
+  await assertRounds({ seed, size, rounds: [partition, crashes, outage] });
 });

@@ -1,16 +1,21 @@
 import type { LiveAgent } from "../e2e/live_agent.ts";
-import { killAndWait } from "../e2e/processes.ts";
+import { IMAGE as POSTGRES_IMAGE } from "../e2e/postgres_table.ts";
+import { commandLine, killAndWait } from "../e2e/processes.ts";
 import { residueOf } from "../e2e/residue.ts";
 import { busyboxImage } from "../support/images.ts";
 import { until } from "../support/until.ts";
-import type { LocalResponse } from "../support/local_request.ts";
+import { TestLan } from "../support/lan.ts";
+import { localRequest, type LocalResponse } from "../support/local_request.ts";
+import { postgresImage } from "../support/postgres.ts";
 import { call, page, streamCall } from "./client.ts";
 import { databaseLayers } from "./database_image.ts";
-import { Databases } from "./databases.ts";
-import { allEnded, BOOT_MS, IMAGE, Machines } from "./machines.ts";
+import { IMAGE, Machines } from "./machines.ts";
+import { signalAll } from "./mirrors/copies.ts";
 import type { MixedBuilds } from "./mixed_builds.ts";
 import { type Listed, type Model, nodeName, type NodeView, type Observation, type Page } from "./model.ts";
-import type { Action, Size } from "./schedule.ts";
+import type { Action } from "./schedule.ts";
+import type { ServiceName } from "./service.ts";
+import { Services } from "./services.ts";
 
 const CLUSTER = "cluster.services.api.ClusterService";
 /** Time that a moved workload must run on its new node, milliseconds. Short, so that a round has many moves. */
@@ -21,8 +26,6 @@ const KEY_LABEL = "test-workload";
 const READ_S = 30;
 /** Timeout of calls that change the cluster, seconds: a node that they need may be paused. */
 const CHANGE_S = 60;
-/** Interval at which a full disk is filled again, milliseconds. */
-const REFILL_MS = 2_000;
 
 /**
  * Program of each workload: serves its key and two random values, one that stays with the disk and one per
@@ -34,6 +37,13 @@ until echo "$KEY $(cat /www/disk) $(cat /proc/sys/kernel/random/uuid)" >/www/ind
 exec /bin/start
 `;
 
+/** The numbers of nodes (n1, n2, …) and of workloads of `spawn`, and the services. */
+export interface Size {
+  nodes: number;
+  workloads: number;
+  services: readonly ServiceName[];
+}
+
 export interface LabOptions {
   size: Size;
   builds?: MixedBuilds;
@@ -42,24 +52,25 @@ export interface LabOptions {
   log: (text: string) => void;
 }
 
-/** A cluster with workloads and databases, on which operations and faults are performed. */
+/** A cluster with workloads and services, on which actions are performed. */
 export class Lab implements AsyncDisposable {
-  readonly databases: Databases;
-  readonly #machines: Machines;
-  readonly #builds?: MixedBuilds;
+  readonly services: Services;
+  readonly machines: Machines;
+  readonly builds?: MixedBuilds;
   readonly #log: (text: string) => void;
   /** Failed spawns and stops to retry after the round, by workload key. */
   readonly #open = new Map<string, Action & { kind: "spawn" | "stop" }>();
-  /** Indexes of the nodes whose agent is down or starting. */
-  readonly #down = new Set<number>();
+  /** Indexes of the nodes that may have been cordoned in this round. */
+  readonly cordoned = new Set<number>();
   /** Name of the node that was reinstalled in this round. */
-  #destroyed?: string;
+  destroyed?: string;
 
   private constructor(machines: Machines, readonly model: Model, { size, builds, dir, log }: LabOptions) {
-    this.#machines = machines;
-    this.#builds = builds;
+    this.machines = machines;
+    this.builds = builds;
     this.#log = log;
-    this.databases = new Databases(machines, { count: size.databases, dir, log });
+    const isUpgraded = () => builds?.isUpgraded(machines.indexes) ?? true;
+    this.services = new Services(machines, { names: size.services, dir, isUpgraded, log });
   }
 
   static async start(model: Model, options: LabOptions): Promise<Lab> {
@@ -72,6 +83,14 @@ export class Lab implements AsyncDisposable {
       count: options.size.nodes,
       image,
       logDir: options.dir,
+      // Random rounds need these, and always have PostgreSQL.
+      ...options.size.services.includes("postgres") &&
+        {
+          otherImages: { [POSTGRES_IMAGE]: await postgresImage() },
+          diskBytes: 2 ** 31,
+          spareSlots: 1,
+          hasSystemd: true,
+        },
       agentOptions: (node) => ({ bundle: options.builds?.bundleOf(node) }),
     });
     return new Lab(machines, model, options);
@@ -83,7 +102,7 @@ export class Lab implements AsyncDisposable {
   }
 
   /** Performs an action and waits for its end. Returns the outcome for the timeline. */
-  async perform(action: Action): Promise<string> {
+  async perform(action: Exclude<Action, { kind: "fault" }>): Promise<string> {
     switch (action.kind) {
       case "spawn":
         return await this.#spawn(action);
@@ -96,11 +115,14 @@ export class Lab implements AsyncDisposable {
           minUptimeMs: MIN_UPTIME_MS,
         });
       case "drain":
+        this.cordoned.add(action.node);
+        this.services.draining(action.node);
         return await this.#stream(action.via, "Drain", {
           node: nodeName(action.node),
           minUptimeMs: MIN_UPTIME_MS,
         });
       case "cordon":
+        this.cordoned.add(action.node);
         return await this.#call(action.via, `${ADMIN}/Cordon`, {
           node: nodeName(action.node),
           cordoned: true,
@@ -109,56 +131,53 @@ export class Lab implements AsyncDisposable {
       case "kill-shim":
         return await this.#kill(action);
       case "kill-containerd":
-        return await this.#killContainerd(action.node);
-      case "kill-agent":
-      case "stop-agent":
-      case "pause-agent":
-        return await this.#takeDown(action);
-      case "switch-build":
-        return await this.#switchBuild(action.node);
-      case "fill-disk":
-        return await this.#fillDisk(action);
-      case "power-off":
-        return await this.#powerOff(action);
-      case "reinstall":
-        return await this.#reinstall(action);
-      case "cut":
-        return await this.#cut(action);
+        return this.#killContainerd(action.node);
       default:
-        return await this.databases.perform(action);
+        return await this.services.perform(action);
     }
   }
 
   /** Waits until every agent is ready, and uncordons all nodes. */
   async uncordon(): Promise<void> {
-    await Promise.all(this.#machines.agents.map(async (agent, i) => {
+    await Promise.all(this.machines.agents.map(async (agent, i) => {
       await until(`${agent.name} is ready`, () => agent.isReady());
-      await this.#call(i, `${ADMIN}/Cordon`, { node: agent.name, cordoned: false });
+      await this.#call(this.machines.indexes[i], `${ADMIN}/Cordon`, { node: agent.name, cordoned: false });
     }));
+    this.cordoned.clear();
   }
 
   /** Retries failed spawns and stops, as a client does, and declares a destroyed node lost if a database waits for that. */
   async retry(): Promise<void> {
-    const lost = this.#destroyed;
-    this.#destroyed = undefined;
+    const lost = this.destroyed;
+    this.destroyed = undefined;
     // A failover can be faster. The name then means only the new machine, which is alive.
-    const isNeeded = () => this.databases.needOperator();
-    if (lost !== undefined && await isNeeded()) await this.#declareLost(0, lost, isNeeded);
+    const isNeeded = () => this.services.needOperator();
+    if (lost !== undefined && await isNeeded()) {
+      await this.declareLost(this.machines.indexes[0], lost, isNeeded);
+    }
     for (const [key, action] of this.#open) {
       const outcome = action.kind === "spawn" ? await this.#spawn(action) : await this.#stopAgain(key);
       this.#log(`retry ${action.kind} ${key} → ${outcome}`);
     }
   }
 
+  /** Runs `node lost` until it succeeds or is no longer needed. */
+  async declareLost(via: number, node: string, isNeeded?: () => Promise<boolean>): Promise<void> {
+    this.services.losing();
+    const text = await this.machines.insist(via, ["node", "lost", node, "--yes"], isNeeded);
+    this.#log(text.trim().replaceAll("\n", "; "));
+    await this.machines.insist(via, ["members", "confirm", node]);
+  }
+
   /** Returns each node's view of the cluster, and the running copies of each workload. */
   async observe(): Promise<Observation> {
-    const { agents } = this.#machines;
+    const { agents } = this.machines;
     const ids = [...this.model.wanted.values()].map(({ id }) => id);
     const copies = new Map<string, string[]>();
     for (const agent of agents) {
       for (const id of new Set(agent.shimIds())) copies.set(id, [...copies.get(id) ?? [], agent.name]);
     }
-    const others = this.databases.ids;
+    const others = this.services.ids;
     for (const id of others) copies.delete(id);
     return { copies, views: await Promise.all(agents.map((agent) => view(agent, { ids, others }))) };
   }
@@ -166,7 +185,7 @@ export class Lab implements AsyncDisposable {
   /** Stops every workload. */
   async stopAll(): Promise<void> {
     for (const workload of [...this.model.wanted.keys()]) {
-      await this.#stop({ kind: "stop", workload, via: 0 });
+      await this.#stop({ kind: "stop", workload, via: this.machines.indexes[0] });
     }
     await this.retry();
   }
@@ -177,7 +196,7 @@ export class Lab implements AsyncDisposable {
    */
   async residue(): Promise<Record<string, string>> {
     const ids = [...this.model.stopped.values()];
-    const all = await Promise.all(this.#machines.agents.map(async (agent) => {
+    const all = await Promise.all(this.machines.agents.map(async (agent) => {
       const { agentFds: _, containerdFds: __, snapshots, ...rest } = await residueOf(agent, ids);
       // The disks of replaced copies are kept for a day, by design.
       const others = [snapshots].flat().filter((name) => !String(name).startsWith("hypercore-kept-"));
@@ -190,12 +209,13 @@ export class Lab implements AsyncDisposable {
 
   /** Returns a workload's page through a node's proxy, or the status and body of another response. */
   async page(node: number, id: string): Promise<Page | string> {
-    return pageOf(await this.#machines.ask(node, () => page(id), READ_S));
+    const request = { ...page(id), address: TestLan.address(node), timeoutMs: READ_S * 1_000 };
+    return pageOf(await localRequest(this.machines.outside, request));
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await using _machines = this.#machines;
-    await this.databases[Symbol.asyncDispose]();
+    await using _machines = this.machines;
+    await this.services[Symbol.asyncDispose]();
   }
 
   async #spawn(action: Action & { kind: "spawn" }): Promise<string> {
@@ -211,7 +231,7 @@ export class Lab implements AsyncDisposable {
       requestId: isRetryable ? key : "",
     };
     const spawn = (agent: LiveAgent) => call(agent, `${CLUSTER}/Spawn`, request);
-    const { status, text } = await this.#machines.ask(via, spawn, CHANGE_S);
+    const { status, text } = await this.machines.ask(via, spawn, CHANGE_S);
     if (status === 200) {
       const { id, node } = JSON.parse(text);
       this.model.spawned(key, id);
@@ -236,10 +256,10 @@ export class Lab implements AsyncDisposable {
 
   async #stopAgain(key: string): Promise<string> {
     const id = this.model.stopped.get(key)!;
-    const runs = () => this.#machines.agents.some((agent) => agent.shimPids(id).length > 0);
-    // Right after a partition, n1 may not know the workload yet.
-    const outcome = await until(`n1 knows ${id}, or it has ended`, async () => {
-      const outcome = await this.#call(0, `${CLUSTER}/Stop`, { id });
+    const runs = () => this.machines.agents.some((agent) => agent.shimPids(id).length > 0);
+    // Right after a partition, the node may not know the workload yet.
+    const outcome = await until(`the first node knows ${id}, or it has ended`, async () => {
+      const outcome = await this.#call(this.machines.indexes[0], `${CLUSTER}/Stop`, { id });
       return outcome.startsWith("404") && runs() ? undefined : outcome;
     });
     if (/^(200|404)/.test(outcome)) this.#open.delete(key);
@@ -247,20 +267,22 @@ export class Lab implements AsyncDisposable {
   }
 
   async #call(via: number, method: string, body: unknown): Promise<string> {
-    const { status, text } = await this.#machines.ask(via, (agent) => call(agent, method, body), CHANGE_S);
+    const { status, text } = await this.machines.ask(via, (agent) => call(agent, method, body), CHANGE_S);
     return `${status} ${text}`;
   }
 
   async #stream(via: number, method: string, body: unknown): Promise<string> {
     const request = (agent: LiveAgent) => streamCall(agent, `${ADMIN}/${method}`, body);
-    const { status, text } = await this.#machines.ask(via, request, CHANGE_S);
+    const { status, text } = await this.machines.ask(via, request, CHANGE_S);
     // Returns the end of the stream as text, without the binary frame headers.
     return `${status} ${text.replace(/[^ -~]+/g, " ").slice(-250)}`;
   }
 
   async #kill({ kind, workload }: Action & { workload: string }): Promise<string> {
     const id = this.#id(workload)!;
-    const on = this.#machines.agents.filter((agent) => agent.shimPids(id).length > 0);
+    const service = this.services.find(workload);
+    if (service !== undefined) service.isKilled = true;
+    const on = this.machines.agents.filter((agent) => agent.shimPids(id).length > 0);
     for (const agent of on) {
       for (const pid of kind === "kill-shim" ? agent.shimPids(id) : agent.workloadPids(id)) {
         await killAndWait(pid);
@@ -269,99 +291,20 @@ export class Lab implements AsyncDisposable {
     return `on ${on.map(({ name }) => name).join(", ") || "no node"}`;
   }
 
-  async #killContainerd(node: number): Promise<string> {
-    if (this.#down.has(node)) return "its agent is down";
-    await killAndWait(this.#machines.agent(node)!.containerdPid);
+  #killContainerd(node: number): string {
+    const agent = this.machines.agent(node);
+    if (agent === undefined || !this.machines.hasStarted(node)) return "its agent is down";
+    // Without a wait for its end, which a hanging disk delays.
+    signalAll(
+      [agent.containerdPid].filter((pid) => commandLine(pid).join().includes(agent.dataDir)),
+      "SIGKILL",
+    );
     return "";
   }
 
-  async #takeDown({ kind, node, forMs }: Action & { node: number; forMs: number }): Promise<string> {
-    const agent = this.#machines.agent(node)!;
-    if (kind === "pause-agent") {
-      agent.signal("SIGSTOP");
-      await pause(forMs);
-      agent.signal("SIGCONT");
-      return "resumed";
-    }
-    this.#down.add(node);
-    await agent.end(kind === "kill-agent" ? "SIGKILL" : "SIGTERM");
-    await pause(forMs);
-    await agent.run({ deadlineMs: BOOT_MS });
-    this.#down.delete(node);
-    return "is back";
-  }
-
-  async #switchBuild(node: number): Promise<string> {
-    const agent = this.#machines.agent(node)!;
-    await agent.end("SIGTERM");
-    const build = await this.#builds!.switch(node);
-    await agent.run({ deadlineMs: BOOT_MS });
-    return `runs the ${build} build`;
-  }
-
-  async #fillDisk({ node, forMs }: Action & { node: number; forMs: number }): Promise<string> {
-    const disk = this.#machines.disk(node);
-    // Again and again, because the agent makes room for itself.
-    for (const endMs = performance.now() + forMs; performance.now() < endMs; await pause(REFILL_MS)) {
-      await disk.fill();
-    }
-    await disk.free();
-    return "has space again";
-  }
-
-  async #powerOff({ nodes, forMs }: Action & { kind: "power-off" }): Promise<string> {
-    for (const node of nodes) this.#down.add(node);
-    await this.#machines.powerOff(nodes);
-    await allEnded(nodes.map(async (node, i) => {
-      await pause(forMs[i]);
-      this.#log(`${nodeName(node)} boots`);
-      await this.#machines.powerOn(node);
-      this.#down.delete(node);
-    }));
-    return "is back";
-  }
-
-  async #reinstall(
-    { node, via, isRevokedFirst, isDeclaredLost, forMs }: Action & { kind: "reinstall" },
-  ): Promise<string> {
-    const machines = this.#machines;
-    const revoke = async () => {
-      await machines.insist(via, ["members", "revoke", nodeName(node)]);
-      await machines.insist(via, ["members", "confirm", nodeName(node)]); // it may have loaded the image last
-      this.#log(`${nodeName(node)} is revoked`);
-    };
-    this.#destroyed = nodeName(node);
-    this.#down.add(node);
-    await (isRevokedFirst ? revoke() : machines.powerOff([node]));
-    await pause(forMs);
-    if (isRevokedFirst) await machines.powerOff([node]);
-    if (isDeclaredLost) await this.#declareLost(via, nodeName(node));
-    else if (!isRevokedFirst) await revoke();
-    const { join } = JSON.parse(await machines.insist(via, ["join-token", "create", "--json"]));
-    await machines.install(node, join);
-    this.#down.delete(node);
-    return "has joined";
-  }
-
-  async #declareLost(via: number, node: string, isNeeded?: () => Promise<boolean>): Promise<void> {
-    const text = await this.#machines.insist(via, ["node", "lost", node, "--yes"], isNeeded);
-    this.#log(text.trim().replaceAll("\n", "; "));
-    await this.#machines.insist(via, ["members", "confirm", node]);
-  }
-
-  async #cut({ nodes, way, forMs }: Action & { kind: "cut" }): Promise<string> {
-    const others = this.#machines.indexes.filter((i) => !nodes.includes(i));
-    const { lan } = this.#machines;
-    if (way === "in") await lan.cut(others, nodes, { oneWay: true });
-    else await lan.cut(nodes, others, { oneWay: way === "out" });
-    await pause(forMs);
-    await lan.heal();
-    return "healed";
-  }
-
-  /** Returns the id of a workload by its key, or by the name of its database. */
+  /** Returns the id of a workload by its key, or by the name of its service. */
   #id(key: string): string | undefined {
-    return this.model.wanted.get(key)?.id ?? this.databases.idOf(key);
+    return this.model.wanted.get(key)?.id ?? this.services.find(key)?.ids[0];
   }
 }
 
@@ -407,8 +350,4 @@ function pageOf({ status, text }: LocalResponse): Page | string {
   if (status !== 200 || words.length !== 3) return `${status} ${text.trim()}`;
   const [key, disk, boot] = words;
   return { key, disk, boot };
-}
-
-function pause(ms: number): Promise<void> {
-  return new Promise((resolve) => setTimeout(resolve, ms));
 }

@@ -1,6 +1,9 @@
+import { untilAborted } from "../../runtime/lib/async.ts";
+import { fakeSystemd } from "../e2e/fake_systemd.ts";
 import type { LiveAgent, LiveAgentOptions, Outcome } from "../e2e/live_agent.ts";
 import { isWhole, joinAddress } from "../e2e/live_cluster.ts";
 import { DiskNode } from "../support/disk_node.ts";
+import type { TestHost } from "../support/host.ts";
 import type { TestImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { until } from "../support/until.ts";
@@ -19,6 +22,14 @@ export const BOOT_MS = 180_000;
 export interface MachinesOptions {
   count: number;
   image: TestImage;
+  /** Further images of each machine, by their names. */
+  otherImages?: Record<string, TestImage>;
+  /** Size of each disk; 1 GiB by default. */
+  diskBytes?: number;
+  /** Number of further addresses, for machines that join later. */
+  spareSlots?: number;
+  /** Whether the agents are services of a stand-in for systemd, which {@linkcode Machines.shutDown} needs. */
+  hasSystemd?: boolean;
   /** Directory for the logs of the agents, which continue across reboots. */
   logDir: string;
   /** Returns further options of a machine's agent. */
@@ -31,19 +42,30 @@ export interface MachinesOptions {
  */
 export class Machines implements AsyncDisposable {
   readonly #options: MachinesOptions;
-  readonly #nodes: DiskNode[] = [];
+  readonly #nodes = new Map<number, DiskNode>();
   /** Agents of the machines that have power, by index. */
   readonly #agents = new Map<number, LiveAgent>();
+  /** Machines whose agent has become ready since its latest start. */
+  readonly #started = new Set<number>();
+  readonly #systemStates = new Map<number, (state: "stopping") => Promise<void>>();
+  /** Changes of machines that are under way, for which the disposal waits. */
+  readonly #changes = new Set<Promise<unknown>>();
+  /** What is disposed of after the machines. */
+  readonly #owned = new AsyncDisposableStack();
+  #isClosed = false;
 
   private constructor(readonly lan: TestLan, options: MachinesOptions) {
     this.#options = options;
   }
 
   static async start(options: MachinesOptions): Promise<Machines> {
-    const machines = new Machines(await TestLan.create(options.count + 1), options);
+    const machines = new Machines(
+      await TestLan.create(options.count + (options.spareSlots ?? 0) + 1),
+      options,
+    );
     try {
       await machines.install(0);
-      const others = machines.indexes.slice(1);
+      const others = machines.slots.slice(1, options.count);
       const join = await joinAddress(machines.agent(0)!, { uses: others.length });
       await allEnded(others.map((node) => machines.install(node, join)));
       await isWhole(machines.agents);
@@ -54,8 +76,29 @@ export class Machines implements AsyncDisposable {
     }
   }
 
+  /** Indexes of the machines, with or without power. */
   get indexes(): number[] {
-    return Array.from({ length: this.#options.count }, (_, node) => node);
+    return this.slots.filter((node) => this.#nodes.has(node));
+  }
+
+  /** Indexes that a machine can have. */
+  get slots(): number[] {
+    return [...this.lan.hosts.keys()].slice(0, -1);
+  }
+
+  /** The host of the clients. */
+  get outside(): TestHost {
+    return this.lan.hosts.at(-1)!;
+  }
+
+  /** Whether the disposal has begun. Nothing starts any more. */
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
+  /** Disposes of something after the machines. */
+  own<T extends AsyncDisposable>(resource: T): T {
+    return this.#owned.use(resource);
   }
 
   /** The agents of the machines that have power, in their order. */
@@ -69,7 +112,7 @@ export class Machines implements AsyncDisposable {
   }
 
   disk(node: number): DiskNode["disk"] {
-    return this.#nodes[node].disk;
+    return this.#nodes.get(node)!.disk;
   }
 
   /** Runs the command line on a machine. */
@@ -95,31 +138,99 @@ export class Machines implements AsyncDisposable {
   async powerOff(nodes: readonly number[]): Promise<void> {
     for (const node of nodes) this.#agents.delete(node);
     // First the network, because programs run on for a moment, and see errors of the disk that they must not tell anybody.
-    await this.lan.unplug(nodes);
-    await allEnded(nodes.map((node) => this.#nodes[node].powerCut()));
+    await this.#change(async () => {
+      await this.lan.unplug(nodes);
+      await allEnded(nodes.map((node) => this.#nodes.get(node)!.powerCut()));
+    });
+  }
+
+  /** Shuts a machine down as systemd does: stops the agent, syncs the disk, and turns the power off. */
+  async shutDown(node: number): Promise<void> {
+    await this.#systemStates.get(node)!("stopping");
+    try {
+      await this.endAgent(node, "SIGTERM");
+      await this.disk(node).sync();
+    } finally {
+      await this.powerOff([node]);
+    }
   }
 
   /** Boots a machine; resolves once its agent is ready. */
   async powerOn(node: number): Promise<void> {
-    const agent = await this.#nodes[node].boot(await this.lan.replace(node));
-    this.#agents.set(node, agent);
-    await agent.run({ deadlineMs: BOOT_MS });
+    await this.#change(async () => {
+      const agent = await this.#nodes.get(node)!.boot(await this.lan.replace(node));
+      if (this.#options.hasSystemd) this.#systemStates.set(node, await fakeSystemd(agent, this.#owned));
+      this.#agents.set(node, agent);
+    });
+    await this.startAgent(node);
+  }
+
+  /** Starts the agent of a machine that has power; resolves once it is ready. */
+  async startAgent(node: number): Promise<void> {
+    this.#assertOpen();
+    this.#started.delete(node);
+    await this.agent(node)!.run({ deadlineMs: BOOT_MS });
+    this.#started.add(node);
+  }
+
+  /** Ends an agent. Kills it and throws if it has not ended within the time of a command. */
+  async endAgent(node: number, signal: Deno.Signal): Promise<void> {
+    const agent = this.agent(node)!, { pid } = agent;
+    await untilAborted(agent.end(signal), AbortSignal.timeout(COMMAND_MS)).catch((cause) => {
+      Deno.kill(pid!, "SIGKILL");
+      throw new Error(`the agent of ${agent.name} does not end after ${signal}`, { cause });
+    });
+  }
+
+  /** Reports whether a machine's agent has become ready, and was not ended by the test since. */
+  hasStarted(node: number): boolean {
+    return this.#started.has(node) && this.agent(node)?.pid !== undefined;
+  }
+
+  /** Boots a machine that is off, and restarts an agent that is not ready, as systemd does with one that has given up. */
+  async revive(node: number): Promise<void> {
+    const agent = this.agent(node);
+    if (agent === undefined) return await this.powerOn(node);
+    if (await agent.isReady()) return;
+    await agent.end("SIGKILL");
+    await this.startAgent(node);
   }
 
   /** Gives a machine without power an empty disk, and boots it. `join` is the value of `--join`. */
   async install(node: number, join?: string): Promise<void> {
-    const { image, logDir } = this.#options;
-    await this.#nodes[node]?.[Symbol.asyncDispose]();
+    const { image, otherImages, logDir, diskBytes } = this.#options;
     const address = ["--cluster-bind-addr", `${TestLan.address(node)}:7946`];
-    this.#nodes[node] = await DiskNode.create({
-      name: nodeName(node),
-      flags: [...FLAGS, ...address, ...join === undefined ? [] : ["--join", join]],
-      logFile: `${logDir}/${nodeName(node)}.log`,
-      isUrgent: true,
-      ...this.#options.agentOptions?.(node),
+    await this.#change(async () => {
+      await this.#nodes.get(node)?.[Symbol.asyncDispose]();
+      const machine = await DiskNode.create({
+        name: nodeName(node),
+        flags: [...FLAGS, ...address, ...join === undefined ? [] : ["--join", join]],
+        logFile: `${logDir}/${nodeName(node)}.log`,
+        isUrgent: true,
+        sizeBytes: diskBytes,
+        ...this.#options.agentOptions?.(node),
+      });
+      this.#nodes.set(node, machine);
     });
     await this.powerOn(node);
-    await this.agent(node)!.load(image, IMAGE);
+    for (const [name, each] of Object.entries({ [IMAGE]: image, ...otherImages })) {
+      await this.agent(node)!.load(each, name);
+    }
+  }
+
+  /** Installs a machine with a join token of the node `via`. */
+  async join(node: number, via: number): Promise<void> {
+    await this.install(node, JSON.parse(await this.insist(via, ["join-token", "create", "--json"])).join);
+  }
+
+  /** Destroys a machine with its disk. */
+  async discard(node: number): Promise<void> {
+    await this.#change(async () => {
+      await using _machine = this.#nodes.get(node);
+      this.#agents.delete(node);
+      this.#nodes.delete(node);
+      await this.lan.unplug([node]);
+    });
   }
 
   /** Runs a command on a machine until it succeeds or is no longer needed, as an operator does. Returns its output. */
@@ -138,16 +249,34 @@ export class Machines implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
-    await using owned = new AsyncDisposableStack();
+    this.#isClosed = true;
+    await using owned = this.#owned;
+    // A hanging disk or volume of one machine could block the changes, and the disposal of another.
+    await Promise.allSettled(this.indexes.map((node) => this.disk(node).thaw()));
+    await Promise.allSettled(
+      this.agents.flatMap((agent) => [agent.end("SIGKILL"), agent.host.endStorageDaemons()]),
+    );
+    await Promise.allSettled(this.#changes);
     owned.use(this.lan);
-    for (const node of this.#nodes) owned.use(node);
+    for (const node of this.#nodes.values()) owned.use(node);
     this.#agents.clear();
+  }
+
+  async #change(work: () => Promise<void>): Promise<void> {
+    this.#assertOpen();
+    const change = work();
+    this.#changes.add(change);
+    await change.finally(() => this.#changes.delete(change));
+  }
+
+  #assertOpen(): void {
+    if (this.#isClosed) throw new Error("the machines are disposed of");
   }
 
   /** Returns the result of `work`; undefined if the machine has no power, or loses it meanwhile. */
   async #on<T>(node: number, work: (agent: LiveAgent) => Promise<T>): Promise<T | undefined> {
     const agent = this.agent(node);
-    if (agent === undefined) return undefined;
+    if (agent === undefined || this.#isClosed) return undefined;
     try {
       const result = await work(agent);
       return this.agent(node) === agent ? result : undefined;

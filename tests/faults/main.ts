@@ -1,50 +1,116 @@
+/** The fault test: `deno task faults`, and with `--mixed` `deno task upgrades`. See docs/development/fault-test.md. */
 import { resolve } from "node:path";
 import { parseArgs } from "node:util";
-import { MixedBuilds } from "./mixed_builds.ts";
-import { runFaults } from "./run.ts";
+import { seededRandom } from "../../gossip/random.ts";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { FIRST_RELEASE, MixedBuilds } from "./mixed_builds.ts";
+import { outageTable } from "./outages.ts";
+import { KINDS, ROLLING_UPGRADE, switchBuild } from "./rounds.ts";
+import { FaultRun } from "./run.ts";
+import { deal } from "./schedule.ts";
+import { SERVICE_NAMES } from "./service.ts";
+import { stopSignal } from "./stop_signal.ts";
 
-/** Runs the randomized fault test from the command line; exits with 1 when a rule is violated. */
+/** Longest run whose commits fit into PostgreSQL's volume. */
+const MAX_MINUTES = 300;
+
+type Plan = ReturnType<typeof readPlan>;
+
+/** Returns the exit code: 1 after a violation, and 2 for wrong flags. */
 async function main(): Promise<number> {
+  let plan: Plan;
+  try {
+    plan = readPlan();
+  } catch (error) {
+    console.error(`Cannot run: ${reasonOf(error)}`);
+    return 2;
+  }
+  const { seed, size, kinds, from, isMixed, logs } = plan, signal = stopSignal();
+  const dir = logs === undefined ? await Deno.makeTempDir({ prefix: "hc-faults-" }) : resolve(logs);
+  if (logs !== undefined) await Deno.mkdir(dir);
+  console.log(`seed ${seed}, ${kinds.length} kinds of rounds, logs in ${dir}`);
+  const isEarlier = Array.from(
+    { length: size.nodes },
+    (_, node) => isMixed ? node % 2 === 0 : kinds.includes(ROLLING_UPGRADE),
+  );
+  // The last one is for a machine that joins later.
+  await using builds = await MixedBuilds.create({
+    from,
+    isEarlier: [...isEarlier, false],
+    staysMixed: isMixed,
+  });
+  const run = new FaultRun({ seed, size, builds, dir, signal, goesOn: true, print: console.log });
+  await run.around(() => playRounds(run, plan)).catch((error) => {
+    console.error(error);
+    run.violations.push(`Cannot start or remove the cluster: ${reasonOf(error)}`);
+  });
+  const summary = [...summarize(run, plan), `The logs are in ${dir}`].join("\n");
+  await Deno.writeTextFile(`${dir}/summary.txt`, `${summary}\n`);
+  console.log(`\n${summary}`);
+  return run.violations.length === 0 ? 0 : 1;
+}
+
+function readPlan() {
   const { values } = parseArgs({
     options: {
-      minutes: { type: "string", default: "10" },
+      minutes: { type: "string" },
       seed: { type: "string", default: `${crypto.getRandomValues(new Uint32Array(1))[0]}` },
-      nodes: { type: "string", default: "5" },
-      workloads: { type: "string", default: "10" },
-      databases: { type: "string", default: "4" },
-      mixed: { type: "boolean" },
-      from: { type: "string" },
+      only: { type: "string", default: "" },
+      nodes: { type: "string", default: "3" },
+      workloads: { type: "string", default: "3" },
+      mixed: { type: "boolean", default: false },
+      from: { type: "string", default: FIRST_RELEASE },
       logs: { type: "string" },
     },
   });
-  const [minutes, ...counts] = [values.minutes, values.seed, values.nodes, values.workloads, values.databases]
-    .map(Number);
-  const [seed, nodes, workloads, databases] = counts;
-  if (
-    !(minutes > 0 && nodes >= 3 && databases >= 1) || !counts.every((n) => Number.isSafeInteger(n) && n >= 0)
-  ) {
-    console.error(
-      "Cannot run: --minutes, --seed and the sizes are numbers, with at least 3 nodes and 1 database",
-    );
-    return 2;
+  const counts = [values.seed, values.nodes, values.workloads].map(Number), [seed, nodes, workloads] = counts;
+  if (!counts.every((count) => Number.isSafeInteger(count) && count >= 0) || nodes < 3) {
+    throw new Error("--seed, --nodes and --workloads are whole numbers, with at least 3 nodes");
   }
-  console.log(`seed ${seed}`);
-  try {
-    const size = { nodes, workloads, databases };
-    const dir = values.logs === undefined ? undefined : resolve(values.logs);
-    if (dir !== undefined) await Deno.mkdir(dir);
-    const { from, mixed = from !== undefined } = values;
-    await using builds = mixed ? await MixedBuilds.create({ from, nodes }) : undefined;
-    if (builds !== undefined) console.log(`the earlier build is of ${builds.earlierCommit}`);
-    const totals = await runFaults({ seed, size, builds, dir, forMs: minutes * 60_000, print: console.log });
-    console.log(
-      `ok: ${Object.entries(totals).map(([what, count]) => `${count} ${what}`).join(", ")}; seed ${seed}`,
-    );
-    return 0;
-  } catch (error) {
-    console.error(error instanceof SuppressedError || !(error instanceof Error) ? error : error.message);
-    return 1;
+  const minutes = values.minutes === undefined ? undefined : Number(values.minutes);
+  if (minutes !== undefined && !(minutes > 0 && minutes <= MAX_MINUTES)) {
+    throw new Error(`--minutes is a number above 0, and at most ${MAX_MINUTES}`);
   }
+  const { mixed: isMixed, from, logs } = values;
+  const all = isMixed ? KINDS.filter(({ needsUpgrade }) => !needsUpgrade) : [ROLLING_UPGRADE, ...KINDS];
+  const kinds = all.filter(({ name }) => new RegExp(values.only).test(name));
+  if (kinds.length === 0) {
+    throw new Error(`--only matches none of:\n${all.map(({ name }) => name).join("\n")}`);
+  }
+  const services = SERVICE_NAMES.filter((name) => name !== "backed");
+  return { seed, minutes, kinds, isMixed, from, logs, size: { nodes, workloads, services } };
+}
+
+async function playRounds(run: FaultRun, { seed, minutes, kinds, isMixed, size }: Plan): Promise<void> {
+  const beganMs = performance.now();
+  if (kinds.includes(ROLLING_UPGRADE)) await run.playKind(ROLLING_UPGRADE, seededRandom(seed));
+  let turn = 0;
+  for (const { kind, pass, random } of deal(kinds.filter((kind) => kind !== ROLLING_UPGRADE), seed)) {
+    if (minutes === undefined ? pass > 0 : performance.now() - beganMs > minutes * 60_000) return;
+    await run.playKind(kind, random);
+    if (!isMixed) continue;
+    const node = turn++ % size.nodes;
+    await run.play({
+      name: "change of build",
+      victims: [node],
+      steps: [],
+      play: (stage) => switchBuild(stage, node),
+    });
+  }
+}
+
+function summarize({ rounds, violations, totals }: FaultRun, { kinds, seed }: Plan): string[] {
+  const missing = kinds.map(({ name }) => name).filter((name) =>
+    !rounds.some((round) => round.name === name)
+  );
+  const counts = Object.entries({ rounds: rounds.length, ...totals, violations: violations.length })
+    .map(([what, count]) => `${count} ${what}`);
+  return [
+    ...outageTable(rounds),
+    missing.length === 0 ? "Every kind of round has occurred." : `Did not occur: ${missing.join("; ")}`,
+    ...violations,
+    `${violations.length === 0 ? "ok" : "FAILED"}: ${counts.join(", ")}; seed ${seed}`,
+  ];
 }
 
 Deno.exit(await main());

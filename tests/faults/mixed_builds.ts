@@ -3,26 +3,37 @@ import { runCommand } from "../../runtime/lib/command.ts";
 import { removeAll } from "../../runtime/lib/files.ts";
 
 const ROOT = fileURLToPath(new URL("../../", import.meta.url));
+/** The commit of version 0.1.0. */
+export const FIRST_RELEASE = "7d218cbc";
 const BUILD_TIMEOUT_MS = 15 * 60_000;
 
 /** Bundles of an earlier commit and of the working tree, and which of them each node runs. */
 export class MixedBuilds implements AsyncDisposable {
   readonly #dir = Deno.makeTempDirSync({ prefix: "hc-builds-" });
 
-  private constructor(readonly earlierCommit: string) {}
+  /** `staysMixed`: whether nodes keep changing between the builds, also back. */
+  private constructor(readonly staysMixed: boolean) {}
 
-  /** Builds both. `from` is by default the commit that introduced the versions. Nodes with an even index get the earlier build. */
-  static async create({ from, nodes }: { from?: string; nodes: number }): Promise<MixedBuilds> {
+  /** Builds the working tree, and the commit `from` if a node begins with it. `isEarlier` says that for each node. */
+  static async create(
+    { from, isEarlier, staysMixed }: { from: string; staysMixed: boolean; isEarlier: readonly boolean[] },
+  ): Promise<MixedBuilds> {
     await using undo = new AsyncDisposableStack();
-    const builds = undo.use(new MixedBuilds(from ?? await firstVersionedCommit()));
+    const builds = undo.use(new MixedBuilds(staysMixed));
     const dir = builds.#dir;
-    await Deno.mkdir(`${dir}/source`);
-    await run("git", "archive", "--output", `${dir}/source.tar`, builds.earlierCommit);
-    await run("tar", "-xf", `${dir}/source.tar`, "-C", `${dir}/source`);
-    await run("env", "HYPERCORE_BUILD=bundle", `${dir}/source/tools/build.sh`, `${dir}/earlier`);
+    if (isEarlier.includes(true)) {
+      await Deno.mkdir(`${dir}/source`);
+      await run("git", "archive", "--output", `${dir}/source.tar`, from).catch((cause) => {
+        throw new Error(`Cannot find the commit "${from}"; in a shallow clone, run "git fetch --unshallow"`, {
+          cause,
+        });
+      });
+      await run("tar", "-xf", `${dir}/source.tar`, "-C", `${dir}/source`);
+      await run("env", "HYPERCORE_BUILD=bundle", `${dir}/source/tools/build.sh`, `${dir}/earlier`);
+    }
     await run("env", "HYPERCORE_BUILD=bundle", "tools/build.sh", `${dir}/current`);
-    for (let node = 0; node < nodes; node++) {
-      await Deno.symlink(node % 2 === 0 ? "earlier" : "current", builds.bundleOf(node));
+    for (const node of isEarlier.keys()) {
+      await Deno.symlink(isEarlier[node] ? "earlier" : "current", builds.bundleOf(node));
     }
     undo.move();
     return builds;
@@ -31,6 +42,11 @@ export class MixedBuilds implements AsyncDisposable {
   /** Returns the path of a node's bundle, which stays the same when its build changes. */
   bundleOf(node: number): string {
     return `${this.#dir}/node-${node}`;
+  }
+
+  /** Reports whether these nodes have the working tree's build for good. */
+  isUpgraded(nodes: readonly number[]): boolean {
+    return !this.staysMixed && nodes.every((node) => Deno.readLinkSync(this.bundleOf(node)) === "current");
   }
 
   /** Gives a node whose agent is stopped the other build. Returns which one that is. */
@@ -44,15 +60,6 @@ export class MixedBuilds implements AsyncDisposable {
   [Symbol.asyncDispose](): Promise<void> {
     return removeAll(this.#dir);
   }
-}
-
-async function firstVersionedCommit(): Promise<string> {
-  // There, the oldest commit seems to add every file.
-  if (await run("git", "rev-parse", "--is-shallow-repository") === "true") {
-    throw new Error('Cannot find the earlier build: this clone is shallow; run "git fetch --unshallow"');
-  }
-  const commits = await run("git", "log", "--diff-filter=A", "--format=%h", "--", "runtime/lib/formats.ts");
-  return commits.split("\n").at(-1)!;
 }
 
 async function run(program: string, ...args: string[]): Promise<string> {

@@ -96,6 +96,15 @@ export class Model {
     this.#restarted = new Set(safe.filter((key) => killed.has(key)));
   }
 
+  /** Allows the round to move or restart one more workload, or all of them. */
+  affect(id?: string): void {
+    for (const [key, wanted] of this.wanted) {
+      if (id !== undefined && wanted.id !== id) continue;
+      this.#unaffected.delete(key);
+      this.#restarted.delete(key);
+    }
+  }
+
   /** Returns the workloads that must serve the same page throughout the round. */
   unaffected(): { key: string; id: string; page: Page }[] {
     return [...this.#unaffected].flatMap((key) => {
@@ -189,4 +198,9 @@ export class Model {
 /** Returns the name of a node by its index. */
 export function nodeName(node: number): string {
   return `n${node + 1}`;
+}
+
+/** Returns the index of a node by its name. */
+export function nodeIndex(name: string): number {
+  return Number(name.slice(1)) - 1;
 }

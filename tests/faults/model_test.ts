@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
-import { seededRandom } from "../../gossip/random.ts";
 import { type Listed, Model, type NodeView, type Observation } from "./model.ts";
-import { type Action, type Round, Scheduler } from "./schedule.ts";
+import { type Action, deal, type Round, Scheduler } from "./schedule.ts";
 
 const ID = "aaaaaaaaaaaa";
 const PAGE = { key: "w1", disk: "d1", boot: "b1" };
@@ -26,16 +25,32 @@ function round(action: Action, victims: number[] = []): Round {
 
 const rules = (model: Model, observation: Observation) => model.check(observation).map(({ rule }) => rule);
 
-Deno.test("a seed determines the schedule of faults, which has every kind of action", () => {
-  const rounds = (seed: number) => {
-    const scheduler = new Scheduler(seededRandom(seed), { nodes: 5, workloads: 10, databases: 2 });
-    return [scheduler.first(), ...Array.from({ length: 100 }, () => scheduler.next([0, 3]))];
-  };
-  assert.deepEqual(rounds(7), rounds(7));
-  assert.notDeepEqual(rounds(7), rounds(8));
-  for (const { victims } of rounds(7)) assert.ok(victims.length < 5 / 2 || victims.length === 5);
-  const kinds = new Set(rounds(7).flatMap(({ steps }) => steps.map(({ action }) => action.kind)));
-  assert.equal(kinds.size, 23);
+const KINDS = ["a", "b", "c", "d"].map((name) => ({ name }));
+
+function schedule(seed: number, kinds = KINDS) {
+  const scheduler = new Scheduler(4);
+  return deal(kinds, seed).take(25 * kinds.length).map(({ kind, random }) => {
+    const steps = scheduler.next(random, {
+      nodes: [0, 1, 3],
+      services: ["plain", "postgres", "web"],
+      mix: "all",
+    });
+    return { name: kind.name, actions: steps.map(({ action }) => action), next: random.float() };
+  }).toArray();
+}
+
+Deno.test("a seed determines the schedule, which has every kind of round and action", () => {
+  assert.deepEqual(schedule(7), schedule(7));
+  assert.notDeepEqual(schedule(7), schedule(8));
+  assert.deepEqual(schedule(7).slice(0, 4).map(({ name }) => name).sort(), ["a", "b", "c", "d"]);
+  assert.equal(new Set(schedule(7).flatMap(({ actions }) => actions.map(({ kind }) => kind))).size, 17);
+});
+
+Deno.test("a round has the same operations and faults without the other kinds", () => {
+  const ofKind = (kinds: typeof KINDS) =>
+    schedule(7, kinds).filter(({ name }) => name === "c")
+      .map(({ actions, next }) => [actions.filter((action) => "service" in action), next]);
+  assert.deepEqual(ofKind([{ name: "c" }]), ofKind(KINDS));
 });
 
 Deno.test("the fault test's model reports each violated rule", () => {

@@ -22,7 +22,6 @@ export const LONG_TASKS = [
   "fuzz",
   "machine",
   "microvms",
-  "mirror-faults",
   "mirrors",
   "newest-deno",
   "power-cuts",

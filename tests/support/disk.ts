@@ -140,7 +140,12 @@ export class TestDisk implements AsyncDisposable {
   }
 
   async #mount(): Promise<void> {
-    await run("mount", "-o", "loop,noinit_itable", this.#image, this.path);
+    // `mount -o loop` looks at the files of all loop devices, and so waits for each mirrored volume that hangs. The kernel defers the
+    // detachment until the unmount.
+    const script = `device=$(losetup --find --show "$0") || exit
+      trap 'losetup --detach "$device"' EXIT
+      mount -t ext4 -o noinit_itable "$device" "$1"`;
+    await run("sh", "-c", script, this.#image, this.path);
   }
 }
 

@@ -77,6 +77,16 @@ export class TestLan implements AsyncDisposable {
     if (value === undefined) throw new Error(`cannot make the cable of host ${i} a slow one`);
   }
 
+  /** Undoes {@linkcode slow}. */
+  async restoreSpeed(i: number): Promise<void> {
+    const cable = this.#cables.get(i)!;
+    this.#cables.delete(i);
+    cable.kill("SIGKILL");
+    await cable.status;
+    await this.wire.run("ip", "link", "set", `port${i}`, "master", "br0");
+    await this.wire.run("ip", "link", "delete", `far${i}`);
+  }
+
   /** Drops packets from `ones` to `others` and, unless `oneWay`, also back. Earlier cuts persist. */
   async cut(
     ones: readonly number[],

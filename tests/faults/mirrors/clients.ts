@@ -21,12 +21,15 @@ export class Clients implements AsyncDisposable {
   /** In the order of their confirmation. */
   readonly commits: Write[] = [];
   readonly #host: TestHost;
+  readonly #pauseFactor: number;
   readonly #closing = new AbortController();
   #running: Promise<void>[] = [];
   #count = 0;
   #failure = "";
 
-  constructor(host: TestHost) {
+  /** `pauseFactor` stretches the pauses between commits. */
+  constructor(host: TestHost, { pauseFactor = 1 } = {}) {
+    this.#pauseFactor = pauseFactor;
     this.#host = host;
   }
 
@@ -97,7 +100,7 @@ export class Clients implements AsyncDisposable {
     await using psql = this.#host.spawn("sh", args, { stdin: "piped", stdout: "piped" });
     const [input, output] = [psql.stdin.getWriter(), psql.stdout.getReader()];
     try {
-      for (;; await setTimeout(2 * Math.random() * pauseMs)) {
+      for (;; await setTimeout(2 * Math.random() * pauseMs * this.#pauseFactor)) {
         using scope = new AbortScope([this.#closing.signal], { timeoutMs });
         const [value, sentMs] = [++this.#count, Date.now()];
         await input.write(new TextEncoder().encode(insertion(value)));

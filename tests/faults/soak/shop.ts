@@ -1,7 +1,7 @@
 import { setTimeout } from "node:timers/promises";
 import { until } from "../../support/until.ts";
 import { time } from "../history.ts";
-import { type Scene, WEB_IMAGE } from "../mirrors/scene.ts";
+import { type Scene, WEB_IMAGE } from "./scene.ts";
 import { nodeName } from "../model.ts";
 
 const PORT = 8081;

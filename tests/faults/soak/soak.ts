@@ -3,11 +3,12 @@ import { setTimeout } from "node:timers/promises";
 import { type Random, seededRandom } from "../../../gossip/random.ts";
 import { until } from "../../support/until.ts";
 import { time } from "../history.ts";
-import { type FaultName, FAULTS } from "../mirrors/faults.ts";
-import type { Roles, Scene } from "../mirrors/scene.ts";
+import { type FaultName, FAULTS } from "../faults.ts";
+import { checkCopies, type Roles } from "../mirrors/copies.ts";
 import { nodeName } from "../model.ts";
 import { MIN_SAMPLES, type Sample } from "./flatness.ts";
 import { takeSample } from "./sample.ts";
+import { type Scene, VOLUME } from "./scene.ts";
 import type { Shop } from "./shop.ts";
 
 const DEPLOYS_PER_FAULT = 5;
@@ -85,7 +86,7 @@ export class Soak {
     log(`revision ${revision}; ${role} ${nodeName(node)}: ${name} for ${forMs} ms`);
     const command = await shop.prepare(revision), deployed = scene.machines.cli(SURVIVOR, command);
     await setTimeout(random.int(MAX_DELAY_MS));
-    const heal = await FAULTS[name](scene, node);
+    const heal = await FAULTS[name].begin(scene.machines, node);
     await setTimeout(forMs);
     await heal();
     const { code, err } = await deployed;
@@ -102,7 +103,10 @@ export class Soak {
 
   async #checkData(): Promise<void> {
     const scene = this.#scene;
-    await until("the copies are checked", async () => await scene.checkCopies(await scene.converge()));
+    await until("the copies are checked", async () => {
+      await scene.converge();
+      return await checkCopies(scene.machines, { name: VOLUME, dir: scene.dir });
+    });
     await scene.clients.check(SURVIVOR);
   }
 
