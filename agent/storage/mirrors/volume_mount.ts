@@ -342,6 +342,8 @@ export class VolumeMount {
       step = procedure.next(result ?? {});
     }
     if (typeof step.value === "string") {
+      // Nothing is dropped, but a mirror must take over if this node's own network is the cause.
+      if (!isCleared && this.#needsVerdict) await askWitnesses(this.#context, this.value);
       throw new CopiesMissingError("unavailable", this.#unavailable(step.value).message);
     }
     this.#isUnfinished = false;

@@ -11,7 +11,11 @@ import {
   TAKEOVER_MS,
 } from "./limits.ts";
 import { Rendezvous } from "./rendezvous.ts";
-import { Rescheduler, type RescheduleView } from "./reschedule.ts";
+import { fake } from "../../../../tests/support/fake.ts";
+import type { ClusterEffect } from "./contract.ts";
+import type { Instance, InstanceIndex } from "./instances.ts";
+import { EVACUATION_MS, Evacuations, Rescheduler, type RescheduleView } from "./reschedule.ts";
+import type { Tombstones } from "./tombstones.ts";
 
 const NODES = ["a", "b", "c", "d", "e"];
 
@@ -163,4 +167,30 @@ Deno.test("a workload that another node is trying is looked at again without a b
     rescheduler.due(nowMs);
     rescheduler.done("w", { generation: 5n, ok: false, isContended: true, nowMs });
   }
+});
+
+Deno.test("an evacuation is retried for longer once the old instance is gone", () => {
+  const tried: string[] = [], state = fake<Instance["state"]>({ status: "running" });
+  const context = {
+    nowMs: 0,
+    instances: fake<InstanceIndex>({
+      instanceOf: (id, nodeId) => id === "kept" ? { nodeId, state } : undefined,
+      live: () => [],
+    }),
+    tombstones: fake<Tombstones>({ has: (id) => id === "stopped" }),
+    emit: (effect: ClusterEffect) => effect.kind === "reschedule" && tried.push(effect.id),
+  };
+  const evacuations = new Evacuations(context);
+  for (const id of ["kept", "gone", "stopped", "gone"]) {
+    evacuations.add(
+      fake<ClusterEffect & { kind: "reschedule" }>({ kind: "reschedule", id, from: "n1", generation: 2n }),
+    );
+    evacuations.tick();
+  }
+  assert.deepEqual(tried, ["kept", "gone"]);
+  for (const id of tried.splice(0)) evacuations.done(id, { ok: false });
+  context.nowMs = EVACUATION_MS + 1;
+  evacuations.tick();
+  evacuations.done("gone", { ok: true });
+  assert.deepEqual([tried, evacuations.nextMs()], [["gone"], Infinity]);
 });
