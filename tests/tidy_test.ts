@@ -202,7 +202,7 @@ Deno.test("the policy engine has no side effects", () => {
 
 Deno.test("the cores of the agent are synchronous and have no side effects", () => {
   const cores = code.filter(({ path }) =>
-    /^agent\/\w+\/(apps|state|loss|records|volumes)\/core\//.test(path)
+    /^agent\/\w+\/(apps|state|loss|records|volumes|moves|placement)\/core\//.test(path)
   );
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>

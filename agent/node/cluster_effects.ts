@@ -22,7 +22,7 @@ import { requestedVolumes } from "../spec/mounts.ts";
 import type { NodeTunnel } from "../network/tunnel/mod.ts";
 import { groupKey, type ServiceGroups } from "../spec/service_groups.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
-import type { StopOptions } from "../workloads/stopper.ts";
+import type { Eviction, Evictions } from "../scheduling/placement/eviction.ts";
 
 export interface ClusterEffectsOptions {
   config: Pick<ClusterConfig, "profile">;
@@ -31,6 +31,7 @@ export interface ClusterEffectsOptions {
   states: StateFetcher;
   membership: SerfMember;
   manager: WorkloadManager;
+  evictions: Pick<Evictions, "awaitRoutes" | "evict">;
   placer: Pick<Placer, "place">;
   locks: Pick<Locks, "take">;
   apps: ServiceGroups;
@@ -121,12 +122,15 @@ export class ClusterEffects {
   }
 
   #endDuplicate(effect: ClusterEffect & { kind: "end-duplicate" }): void {
-    const { log, view } = this.#options;
+    const { evictions, signal, log, view } = this.#options;
     const { id, reason } = effect;
     const winner = view.nodeName(effect.winner);
     log.info("ending the local instance of a workload that runs on another node", { id, winner, reason });
-    const options = { replaced: `it runs on node "${winner}": ${reason}` };
-    this.#background(() => this.#end(effect, effect.winner, options));
+    const options = { replaced: `it runs on node "${winner}": ${reason}`, remainingNodeId: effect.winner };
+    this.#background(async () => {
+      await evictions.awaitRoutes(effect.winner, signal);
+      await this.#end(effect, effect.winner, options);
+    });
   }
 
   /**
@@ -136,13 +140,10 @@ export class ClusterEffects {
   async #end(
     { kind, id, generation }: ClusterEffect & { kind: "end-duplicate" | "end-stopped" },
     by: string | undefined,
-    options: StopOptions = {},
+    options: Pick<Eviction, "replaced" | "remainingNodeId"> = { remainingNodeId: "" },
   ): Promise<void> {
-    const { manager, audit } = this.#options;
-    const workload = manager.list().find((each) => each.id === id);
-    if (workload !== undefined && BigInt(workload.record.generation) <= generation) {
-      await manager.stop(id, options);
-      if (by === undefined) return;
+    const { evictions, audit } = this.#options;
+    if (await evictions.evict({ id, generation: generation + 1n, ...options }) && by !== undefined) {
       audit.record({ who: `node/${by}`, from: GOSSIP, call: `state/${kind}`, object: id, result: "ok" });
     }
   }

@@ -42,6 +42,7 @@ export function connectGossip({ config, log }: NodeContext, receivers: GossipRec
     config: config.cluster,
     manager,
     placer: placement.placer,
+    evictions: placement.evictions,
     apps: desired.apps,
     audit,
     beacon: trust.beacons,

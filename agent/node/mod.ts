@@ -148,7 +148,16 @@ export async function startNode(
   const network = openNetwork(node, { ...machine, cluster, manager, ports, discovery });
   const local = { ...machine, localTrust, disk, manager };
   const storage = openStorage(node, { ...local, cluster, stored, desired, audit, later });
-  const scheduling = openScheduling(node, { ...machine, cluster, workloads, trust, storage, desired, audit });
+  const scheduling = openScheduling(node, {
+    ...machine,
+    cluster,
+    workloads,
+    trust,
+    storage,
+    desired,
+    audit,
+    discovery,
+  });
   openOperations(node, { ...machine, cluster, manager, network, storage, scheduling, later });
   const tokens = openAccess(node, { cluster, audit });
   later.opened.wings = { cluster, network, scheduling };

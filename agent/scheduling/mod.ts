@@ -7,6 +7,7 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
+import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import type { RequiredImages } from "../storage/images/image_garbage.ts";
 import type { Images } from "../storage/images/images.ts";
@@ -61,6 +62,7 @@ export interface SchedulingOptions {
   workloads: WorkloadsWing;
   trust: TrustWing;
   storage: StorageWing;
+  discovery: PrivateNetworks;
 }
 
 export interface SchedulingWing {
@@ -178,10 +180,11 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     beacon,
     policies,
     receiver: transfers.receiver,
+    discovery: options.discovery,
     volumeFailover,
     log,
   }));
-  const moves = openMoves({
+  const moves = stack.add(openMoves({
     identity,
     cluster,
     network,
@@ -190,6 +193,7 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     apps,
     otherMembers: (replica) => apps.otherMembers(replica, volumeRecords),
     log,
-  });
+    takeovers,
+  }));
   return { transfers, placement, moves };
 }

@@ -4,7 +4,7 @@ import { volumeNames } from "../spec/mounts.ts";
 import { listedName } from "../spec/replica_name.ts";
 import { isVm } from "../spec/vm.ts";
 import type { WorkloadContext } from "./context.ts";
-import { encodeState, HELD_LABELS } from "./labels.ts";
+import { encodeState, HELD_LABELS, movingLabels } from "./labels.ts";
 import { isExposed } from "./routes.ts";
 import { allocationOf } from "./sleep/sleep_plan.ts";
 import { stopWorkload } from "./stopper.ts";
@@ -145,9 +145,11 @@ export async function endRun(
   const { engine } = context.options;
   const address = isExposed(workload.spec) ? workload.routable.address : undefined;
   workload.setTimer(undefined);
+  const { hold, record } = workload;
+  const isMoving = hold !== undefined || (record.isHeld === true && record.isMoving === true);
   // Stored first, so that the next agent starts the process again if this one is killed.
-  await engine.setLabels(workload.id, HELD_LABELS);
-  workload.record = { ...workload.record, isHeld: true };
+  await engine.setLabels(workload.id, { ...HELD_LABELS, ...movingLabels(isMoving) });
+  workload.record = { ...workload.record, isHeld: true, isMoving };
   workload.enter("backing-off", reason);
   await context.drain(workload, { address, graceMs });
   await engine.end(workload.id, { graceMs, signal: context.closing.signal });

@@ -40,6 +40,8 @@ export interface WorkloadRecord {
   outcome?: Outcome;
   /** Whether the process is stopped only for a restart or a move. If so, it is started again regardless of the restart policy. */
   isHeld?: boolean;
+  /** With `isHeld`: whether the process was stopped for a move. */
+  isMoving?: boolean;
   /** True while an operator keeps the process stopped. */
   isSuspended?: boolean;
   /** True while the workload sleeps until the next request. */
@@ -108,6 +110,11 @@ export function stoppingLabels(notice?: string): Record<string, string> {
 /** Labels that set {@linkcode WorkloadRecord.isHeld}, which marks a workload's process as stopped only for a restart or a move. */
 export const HELD_LABELS: Readonly<Record<string, string>> = { [`${LABEL_PREFIX}held`]: "1" };
 
+/** Returns the labels that set {@linkcode WorkloadRecord.isMoving}. */
+export function movingLabels(isMoving: boolean): Record<string, string> {
+  return { [`${LABEL_PREFIX}moving`]: isMoving ? "1" : "" };
+}
+
 /** Returns the labels for a workload that node `nodeId` has taken over. They also mark the container for removal. */
 export function givenLabels(nodeId: string, groupVolumes: readonly string[]): Record<string, string> {
   return { ...stoppingLabels(), [`${LABEL_PREFIX}given-to`]: nodeId, ...groupLabels(groupVolumes) };
@@ -173,6 +180,7 @@ export function decodeLabels(labels: Readonly<Record<string, string>>): Workload
       ...((health === "healthy" || health === "unhealthy") && { health }),
       ...((outcome === "completed" || outcome === "failed") && { outcome }),
       ...(labels[`${LABEL_PREFIX}held`] === "1" && { isHeld: true }),
+      ...(labels[`${LABEL_PREFIX}moving`] === "1" && { isMoving: true }),
       ...(labels[`${LABEL_PREFIX}asleep`] === "1" && { isAsleep: true }),
       ...(labels[`${LABEL_PREFIX}suspended`] === "1" && { isSuspended: true }),
       ...(givenTo !== "" && { givenTo }),

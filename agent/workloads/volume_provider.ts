@@ -81,8 +81,8 @@ export interface MirrorStatus {
   problem?: string;
   /** Error messages of failing repairs, conversions and comparisons. */
   warnings: string[];
-  /** Progress of the copies that catch up, from 0 to 1, by their id. */
-  progress: ReadonlyMap<string, number>;
+  /** Progress of the copies that catch up, by their id. `ratio` is the share of `totalBytes` that is done. */
+  progress: ReadonlyMap<string, { ratio: number; totalBytes: number }>;
 }
 
 /** A workload of this node that has volumes. */

@@ -157,8 +157,21 @@ export type HolderState =
 export interface PassOptions {
   /** Rate limit of the data that is sent; for a comparison, of the data that is read. */
   bytesPerSecond: number;
-  onProgress?(progress: { doneBytes: number; totalBytes: number }): void;
+  /** Amount of data in the holder's copy without its holes, for the progress; by default, its size. */
+  dataBytes?: number;
+  /** Called by a catch-up after each batch. It pauses until the result resolves. */
+  onProgress?(progress: CatchUpProgress): unknown;
   signal: AbortSignal;
+}
+
+/** Progress of a catch-up. */
+export interface CatchUpProgress {
+  /** Data that was sent or found equal. */
+  doneBytes: number;
+  /** Grows with the workload's writes. */
+  totalBytes: number;
+  /** Estimate of what remains to be sent. */
+  leftBytes: number;
 }
 
 /**

@@ -71,12 +71,34 @@ export async function fetchDifferences(
   await image.setStamp(stamp, sizeBytes);
 }
 
-/** Sends a peer all blocks whose checksums differ. */
-export async function sendDifferences(link: PeerLink, options: Options): Promise<void> {
-  const onSent = pacer(options);
+/** Sends a peer all blocks whose checksums differ. Returns the amount of data that it has reported as done, bytes. */
+export async function sendDifferences(link: PeerLink, options: Options): Promise<number> {
+  const { image, onProgress } = options, pace = pacer(options);
+  let totalBytes = options.dataBytes ?? await image.sizeBytes();
+  let comparedBytes = 0, differingBytes = 0, unsentBytes = 0;
+  const report = () => {
+    totalBytes = Math.max(totalBytes, comparedBytes);
+    // The rest is assumed to differ as much as what has been compared.
+    const leftBytes = unsentBytes + (totalBytes - comparedBytes) * differingBytes / comparedBytes;
+    return onProgress?.({ doneBytes: comparedBytes - unsentBytes, totalBytes, leftBytes });
+  };
+  const onSent = async (bytes: number) => {
+    unsentBytes -= bytes;
+    await report();
+    await pace(bytes);
+  };
   for await (const range of ranges(options)) {
-    await sendBlocks(link, (await compareRange(link.peer, range, options)).blocks, { ...options, onSent });
+    const { blocks, own } = await compareRange(link.peer, range, options);
+    const filled = new Set([...blocks, ...differingBlocks(range, [own, new Uint8Array()])]);
+    if (filled.size === 0) continue;
+    comparedBytes += filled.size * BLOCK_BYTES;
+    unsentBytes = blocks.length * BLOCK_BYTES;
+    differingBytes += unsentBytes;
+    await report();
+    await sendBlocks(link, blocks, { ...options, onSent });
   }
+  await onProgress?.({ doneBytes: totalBytes, totalBytes, leftBytes: 0 });
+  return totalBytes;
 }
 
 /**
@@ -92,18 +114,17 @@ export async function catchUp(
   let { bytesPerSecond } = options, doneBytes = 0, lastCount = Infinity, isShort = false;
   const pass = async (bitmap?: string) => {
     if (bitmap === undefined) {
-      await sendDifferences(link, options);
-      doneBytes = await options.image.sizeBytes();
+      doneBytes = await sendDifferences(link, options);
       return true;
     }
     const blocks = await front.dirtyBlocks(bitmap, signal), startedMs = performance.now();
     if (blocks.length > lastCount / 2) bytesPerSecond *= 2;
     lastCount = blocks.length;
     const pace = pacer({ bytesPerSecond, signal }), totalBytes = doneBytes + blocks.length * BLOCK_BYTES;
-    const onSent = (bytes: number) => {
+    const onSent = async (bytes: number) => {
       doneBytes += bytes;
-      onProgress?.({ doneBytes, totalBytes });
-      return pace(bytes);
+      await onProgress?.({ doneBytes, totalBytes, leftBytes: totalBytes - doneBytes });
+      await pace(bytes);
     };
     await sendBlocks(link, blocks, { ...options, onSent });
     isShort = blocks.length <= MAX_WRITE_BLOCKS || performance.now() - startedMs < SHORT_PASS_MS;
@@ -134,22 +155,25 @@ export async function compare(peer: Peer, front: FrontEnd, options: Options): Pr
   return found;
 }
 
-/** Returns the blocks of a range in which a peer differs, and whether both copies have only a hole there. */
+/** Returns the blocks of a range in which a peer differs, this copy's checksums, and whether both copies have only a hole there. */
 export async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Options) {
   const sums = await allDone([
     image.checksums(range),
     callPeer(peer, (signal) => peer.checksums(range, signal), { signal }),
   ]);
-  return { blocks: differingBlocks(range, sums), isHole: sums.every(({ length }) => length === 0) };
+  return {
+    blocks: differingBlocks(range, sums),
+    own: sums[0],
+    isHole: sums.every(({ length }) => length === 0),
+  };
 }
 
-/** Yields the image without its stamp in ranges, and reports the progress after each. */
-export async function* ranges({ image, onProgress }: Options): AsyncGenerator<BlockRange> {
-  const end = await image.dataBlocks(), totalBytes = end * BLOCK_BYTES;
+/** Yields the image without its stamp in ranges. */
+export async function* ranges({ image }: Options): AsyncGenerator<BlockRange> {
+  const end = await image.dataBlocks();
   for (let first = 0; first < end; first += MAX_CHECKSUM_BLOCKS) {
     const count = Math.min(MAX_CHECKSUM_BLOCKS, end - first);
     yield { first, count };
-    onProgress?.({ doneBytes: (first + count) * BLOCK_BYTES, totalBytes });
   }
 }
 

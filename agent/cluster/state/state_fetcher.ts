@@ -34,12 +34,20 @@ export class StateFetcher {
    * rejects: after a failure or timeout, gossip delivers the state later.
    */
   async catchUp(nodeId: string): Promise<void> {
+    await this.refresh(nodeId);
+  }
+
+  /** Like {@linkcode catchUp}, but reports whether this node now knows a state that the other one had during the call, or a later one. */
+  async refresh(nodeId: string): Promise<boolean> {
     const { core, driver, network, signal } = this.#options;
     const { incarnation, version } = core.root(nodeId) ?? {};
     const request = create(FetchStateRequestSchema, { incarnation, version });
     using scope = new AbortScope([signal], { timeoutMs: CATCH_UP_MS, ignoresStalls: true });
     const answer = await network.peer(nodeId).fetchState(request, { signal: scope.signal }).catch(() => {});
-    if (answer !== undefined) driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
+    if (answer === undefined) return false;
+    driver.input((nowMs) => core.fetched(nowMs, nodeId, answer));
+    const known = core.root(nodeId), { state } = answer;
+    return state !== undefined && known?.incarnation === state.incarnation && known.version >= state.version;
   }
 
   /** Performs the effect `fetch`: fetches a node's state from the node itself. */

@@ -100,6 +100,11 @@ export class PrivateNetworks implements AsyncDisposable {
     if (this.#isStale) this.#updating ??= this.#update();
   }
 
+  /** Resolves once all changes so far are applied. */
+  async settled(): Promise<void> {
+    await this.#updating;
+  }
+
   /**
    * Resolves a name for the container with the IP address `container`. Returns the records if a member of the container's networks has the
    * name, as a rule synchronously; otherwise the name servers to query. Returns undefined if there is no such container.

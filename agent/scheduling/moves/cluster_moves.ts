@@ -16,7 +16,7 @@ import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import { type OnBehalf, onBehalfOf } from "../../rpc/principal.ts";
-import { evictLocal } from "../placement/eviction.ts";
+import type { Evictions } from "../placement/eviction.ts";
 import type { Companion, LocalNode } from "../placement/local_node.ts";
 import type { Lock, LockConflict, Locks } from "../../cluster/state/locks.ts";
 import type { Placer } from "../placement/placer.ts";
@@ -30,11 +30,6 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 const MAX_HEALTH_WAIT_MS = 600_000;
 /** Interval at which the published health of a moved workload is polled, milliseconds. */
 const HEALTH_POLL_MS = 100;
-/**
- * Time for all nodes to learn that a new instance is healthy, milliseconds. The states of two nodes arrive in any order, and a node that
- * learned first that the old instance stops would have no route.
- */
-const SPREAD_MS = 2_000;
 /**
  * Number of attempts to move a workload back, and the delay between them in milliseconds. An attempt fails if the workload is just
  * being restarted.
@@ -55,7 +50,8 @@ export interface ClusterMovesOptions {
   locks: Locks;
   apps: ServiceGroups;
   local: Pick<LocalNode, "setCordoned">;
-  states: Pick<StateFetcher, "catchUp">;
+  states: Pick<StateFetcher, "catchUp" | "refresh">;
+  evictions: Pick<Evictions, "awaitRoutes" | "evict">;
   identity: NodeIdentity;
 }
 
@@ -382,9 +378,21 @@ export class ClusterMoves {
     }
   }
 
-  /** Gives all nodes the time to route to a new instance that has just become healthy. */
-  async awaitRoutes(): Promise<void> {
-    await sleep(SPREAD_MS);
+  /** See {@linkcode Evictions.awaitRoutes}. */
+  awaitRoutes(nodeId: string, signal: AbortSignal): Promise<void> {
+    return this.#options.evictions.awaitRoutes(nodeId, signal);
+  }
+
+  /** Reports whether a workload serves on the node `to`, and its old instance has ended. Asks both nodes. */
+  async hasMoved(workload: Movable, to: string): Promise<boolean> {
+    const { nodeId: selfId, states } = this.#options;
+    const [answers] = await Promise.all([
+      to === selfId || states.refresh(to),
+      this.#catchUp(workload.nodeId),
+    ]);
+    const successor = this.#instance(workload.id, to)?.workload;
+    return answers && successor !== undefined && isServing(successor) &&
+      this.generation(workload) === undefined;
   }
 
   /** Waits until a new instance receives requests. Returns the reason if it is unhealthy or ends before, otherwise undefined. */
@@ -445,7 +453,7 @@ export class ClusterMoves {
   }
 
   /**
-   * Stops a node's instance of a workload, as {@linkcode evictLocal} does there. Returns whether the workload itself was
+   * Stops a node's instance of a workload, as {@linkcode Evictions.evict} does there. Returns whether the workload itself was
    * stopped permanently in the meantime.
    */
   async evict(
@@ -466,7 +474,7 @@ export class ClusterMoves {
       });
       return stopped || core.isStopped(id);
     }
-    await evictLocal(this.#options, request);
+    await this.#options.evictions.evict(request);
     return core.isStopped(id);
   }
 

@@ -22,6 +22,7 @@ import { ClusterMoves } from "./cluster_moves.ts";
 import { handOver } from "./hand_over.ts";
 import { Mover } from "./mover.ts";
 import { SetMoves, type SetMovesOptions } from "./set_moves.ts";
+import { StrandedWorkloads, type StrandedWorkloadsOptions } from "./stranded_workloads.ts";
 import { transferService } from "./transfer_service.ts";
 import { TransferCalls, VolumeReceiver, type VolumeReceiverOptions } from "./volume_receiver.ts";
 
@@ -91,11 +92,12 @@ export interface MovesOptions {
   placement: Placement;
   apps: ServiceGroups & Adopters;
   otherMembers: SetMovesOptions["otherMembers"];
+  takeovers: StrandedWorkloadsOptions["takeovers"];
   log: Log;
 }
 
 /** Moves the workloads of any node. */
-export interface Moves {
+export interface Moves extends Feature {
   operations: ClusterMoves;
   mover: Mover;
   /** Moves workloads to other nodes because this machine shuts down; see {@linkcode handOver}. */
@@ -104,11 +106,11 @@ export interface Moves {
 
 /** Opens moves, drains and the hand-over. */
 export function openMoves(
-  { identity, cluster, network, manager, placement, apps, otherMembers, log }: MovesOptions,
+  { identity, cluster, network, manager, placement, apps, otherMembers, takeovers, log }: MovesOptions,
 ): Moves {
   const { nodeId } = identity;
   const { membership, core, view, states } = cluster;
-  const { local, placer, locks } = placement;
+  const { local, placer, locks, evictions } = placement;
   const operations = new ClusterMoves({
     nodeId,
     manager,
@@ -120,10 +122,24 @@ export function openMoves(
     apps,
     local,
     states,
+    evictions,
     identity,
   });
   const mover = new Mover(operations, new SetMoves({ core, locks, otherMembers }));
+  const stranded = new StrandedWorkloads({
+    nodeId,
+    core,
+    states,
+    manager,
+    takeovers,
+    placer,
+    local,
+    apps,
+    log,
+  });
   return {
+    start: () => stranded.start(),
+    [Symbol.asyncDispose]: () => stranded[Symbol.asyncDispose](),
     operations,
     mover,
     handOver: () => handOver({ nodeId, core, membership, manager, apps, local, mover, log }),

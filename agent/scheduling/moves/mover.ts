@@ -104,21 +104,17 @@ export class Mover {
         (report) => this.#cluster.place(request, { ...placing, ...report }),
       );
       changed = node.id;
-      if (!node.tookVolumes) {
-        yield* this.#awaitHealth(workload, node, options);
-        await this.#cluster.awaitRoutes();
-      }
+      if (!node.tookVolumes) return yield* this.#replace(workload, node, options);
+      // With volumes, the old instance has stopped first, and does not restart.
       yield { id, step: "stopping", node: nodeName };
-      // With volumes, the old instance has stopped first.
-      if (node.tookVolumes) yield { id, step: "started", node: node.name };
-      // The old instance may have restarted during the wait. After a transfer of volumes it does not.
-      const latest = node.tookVolumes ? undefined : this.#cluster.generation(workload);
-      const generation = (latest ?? workload.generation) + 1;
-      const isStopped = await this.#cluster.evict(workload, { generation, signal, by });
+      yield { id, step: "started", node: node.name };
+      const isStopped = await this.#cluster.evict(workload, {
+        generation: workload.generation + 1,
+        signal,
+        by,
+      });
       if (isStopped) throw refusal(id, "not-found", STOPPED);
-      const crash = node.tookVolumes
-        ? await this.#cluster.crash(workload, { nodeId: node.id, minUptimeMs, signal })
-        : undefined;
+      const crash = await this.#cluster.crash(workload, { nodeId: node.id, minUptimeMs, signal });
       if (crash !== undefined) {
         const outcome = await this.#cluster.putBack(request, { workload, signal, by }).then(
           () => {
@@ -157,16 +153,21 @@ export class Mover {
   }
 
   /**
-   * Reports the start of the new instance, and waits until it is healthy. If it does not become healthy or the move is canceled, stops
-   * it and throws the reason; the old instance is kept.
+   * Ends the old instance once the new one is healthy, and all nodes route to it. If the new one fails, or the move is canceled before it
+   * is healthy, stops it and throws the reason; the old instance is kept.
    */
-  async *#awaitHealth(workload: Movable, node: Target, options: MoveOptions): AsyncGenerator<MoveStep> {
+  async *#replace(workload: Movable, node: Target, options: MoveOptions): AsyncGenerator<MoveStep> {
     const { signal, by, minUptimeMs = MIN_UPTIME_MS, keepsNewInstance } = options;
     const { id } = workload;
     let reason: string | undefined = "the move was canceled";
     try {
       yield { id, step: "started", node: node.name };
       reason = await this.#cluster.healthFailure(id, { nodeId: node.id, minUptimeMs, signal });
+      if (reason === undefined) {
+        await this.#cluster.awaitRoutes(node.id, signal);
+        yield { id, step: "stopping", node: workload.nodeName };
+        reason = await this.#endOld(workload, node, options);
+      }
     } finally {
       // Also reached if the caller stops reading the steps.
       const isKept = reason === undefined || (signal.aborted && keepsNewInstance?.());
@@ -184,8 +185,28 @@ export class Mover {
         });
       }
     }
-    if (reason !== undefined) {
+    // The two nodes complete the move by themselves while this one is cut off.
+    if (reason !== undefined && !await this.#cluster.hasMoved(workload, node.id)) {
       throw refusal(id, "precondition", `it is unhealthy on node "${node.name}": ${reason}`);
+    }
+    yield { id, step: "moved", node: node.name };
+  }
+
+  /** Ends the old instance in favor of the one on `node`. Returns the reason if the old node refuses. */
+  async #endOld(workload: Movable, node: Target, { signal, by }: MoveOptions): Promise<string | undefined> {
+    // It may have restarted during the wait.
+    const generation = (this.#cluster.generation(workload) ?? workload.generation) + 1;
+    try {
+      const isStopped = await this.#cluster.evict(workload, {
+        generation,
+        remainingNodeId: node.id,
+        signal,
+        by,
+      });
+      if (isStopped) throw refusal(workload.id, "not-found", STOPPED);
+    } catch (error) {
+      if (!(error instanceof RuntimeError && error.code === "precondition")) throw error;
+      return `node "${workload.nodeName}" keeps its instance: ${reasonOf(error)}`;
     }
   }
 

@@ -53,6 +53,7 @@ function scene(
     putBack: (_request, { workload }) => Promise.resolve(void deeds.push(`put back on ${workload.nodeId}`)),
     healthFailure: () => Promise.resolve(undefined),
     awaitRoutes: () => Promise.resolve(),
+    hasMoved: () => Promise.resolve(false),
     crash: () => Promise.resolve(undefined),
     evict({ nodeId }, { generation }) {
       deeds.push(`evict from ${nodeId} what is older than ${generation}`);
@@ -81,7 +82,7 @@ Deno.test("a move starts the next instance, then ends the old one", async () => 
   assert.deepEqual(deeds, ["place on b", "evict from a what is older than 4"]);
 });
 
-Deno.test("a move ends the old instance only after all nodes had the time to route to the new one", async () => {
+Deno.test("a move ends the old instance only after all nodes route to the new one", async () => {
   const awaitRoutes = (): Promise<void> => Promise.resolve(void deeds.push("await routes"));
   const { deeds, move } = scene(() => ({ id: "b", name: "name-b" }), { awaitRoutes });
   await move();
@@ -96,6 +97,27 @@ Deno.test("a move ends the next instance and keeps the old one if the next one i
   });
   // The next instance gets a higher generation each time it restarts.
   assert.deepEqual(deeds, ["place on b", `evict from b what is older than ${Number.MAX_SAFE_INTEGER}`]);
+});
+
+Deno.test("a move ends the next instance if the old node refuses to end its own", async () => {
+  const evictions: string[] = [];
+  const { move } = scene(() => ({ id: "b", name: "name-b" }), {
+    evict({ nodeId }, { remainingNodeId }) {
+      evictions.push(`${nodeId} for ${remainingNodeId}`);
+      return nodeId === "a" ? Promise.reject(new RuntimeError("precondition", "no")) : Promise.resolve(false);
+    },
+  });
+  await assert.rejects(move(), /node "name-a" keeps its instance: no$/);
+  assert.deepEqual(evictions, ["a for b", "b for a"]);
+});
+
+Deno.test("a move that has completed while its coordinator was cut off is reported as done", async () => {
+  const { move } = scene(() => ({ id: "b", name: "name-b" }), {
+    healthFailure: () => Promise.resolve("the node is unreachable"),
+    evict: () => Promise.reject(new RuntimeError("precondition", "the other instance has ended")),
+    hasMoved: () => Promise.resolve(true),
+  });
+  assert.equal((await move()).at(-1)!.step, "moved");
 });
 
 Deno.test("a move that is canceled before the next instance is healthy keeps only the old one", async () => {

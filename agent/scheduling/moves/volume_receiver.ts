@@ -2,6 +2,7 @@ import { setTimeout } from "node:timers/promises";
 import type { Client } from "@connectrpc/connect";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { type TransferredVolume, TransferService } from "../../../proto/gen/hypercore/v1/transfer_pb.ts";
+import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { PullProgress } from "../../../runtime/image/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
@@ -13,7 +14,7 @@ import type { Restic } from "../../storage/backups/restic.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import { signCommand } from "../../trust/beacon/signed_command.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
+import type { Switch, Takeovers } from "../../storage/mirrors/takeovers.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { Companion, IncomingVolumes, ReceiveOptions, SourceLease } from "../placement/local_node.ts";
 import { withoutVolumes } from "../placement/volume_nodes.ts";
@@ -113,7 +114,7 @@ export class VolumeReceiver implements IncomingVolumes {
     try {
       for (const { id } of volumes) await custody.share(id, signal);
       if (volumes.some(({ isMirrored }) => isMirrored)) {
-        return await takeovers.switchOver({ names, from }, signal);
+        return await takeovers.switchOver({ names, from }, { signal });
       }
       await requireRsync();
       await own.requireRoom(volumes.map(({ name, sizeBytes }) => ({ name, sizeBytes: Number(sizeBytes) })));
@@ -164,7 +165,7 @@ export class VolumeReceiver implements IncomingVolumes {
     for (let pass = 1; pass <= MAX_LIVE_PASSES; pass++) {
       const startMs = performance.now();
       for (const copy of copiers) await copy({ isFinal: false, signal });
-      if (switched) await takeovers.prepare(switched, signal);
+      if (switched) await this.#prepare(switched, options);
       if (performance.now() - startMs < SHORT_PASS_MS) break;
     }
     await check();
@@ -179,7 +180,12 @@ export class VolumeReceiver implements IncomingVolumes {
       await hold.begin();
       for (const copy of copiers) await copy({ isFinal: true, signal: hold.signal });
       await this.#complete(volumes, from);
-      if (switched) await takeovers.switchOver(switched, hold.signal);
+      if (switched) {
+        await takeovers.switchOver(switched, {
+          signal: hold.signal,
+          confirm: () => hold.confirm(),
+        });
+      }
       hold.signal.throwIfAborted();
       return hold;
     } catch (error) {
@@ -195,6 +201,41 @@ export class VolumeReceiver implements IncomingVolumes {
         { name, copy, workload, target, createdAtMs: Date.now() },
         from,
       );
+    }
+  }
+
+  /** Waits until this node has copies in sync, and reports how far they have caught up. */
+  async #prepare(switched: Switch, { signal, onPull }: ReceiveOptions): Promise<void> {
+    const prepared = new AbortController();
+    await Promise.all([
+      this.#options.takeovers.prepare(switched, signal).finally(() => prepared.abort()),
+      ...switched.names.map((name) =>
+        this.#reportCatchUp(name, { from: switched.from, onPull, signal: prepared.signal })
+      ),
+    ]);
+  }
+
+  /** Asks the holder for the progress of this node's copy, until `signal` aborts. Never throws. */
+  async #reportCatchUp(
+    name: string,
+    { from, onPull, signal }: Pick<ReceiveOptions, "from" | "onPull" | "signal">,
+  ): Promise<void> {
+    const { network, identity, log } = this.#options;
+    let last = { bytes: Infinity, atMs: 0 };
+    while (await setTimeout(REPORT_MS, true, { signal }).catch(() => false)) {
+      try {
+        const { volumes } = await network.client(VolumeService, from).list({ name }, { signal });
+        const own = volumes.at(0)?.copies.find(({ nodeId }) => nodeId === identity.nodeId);
+        if (!own?.totalBytes) continue;
+        const totalBytes = Math.round(own.totalBytes),
+          bytes = Math.round(own.progress * totalBytes),
+          atMs = performance.now();
+        const bytesPerSecond = Math.max(0, bytes - last.bytes) / (atMs - last.atMs) * 1_000;
+        last = { bytes, atMs };
+        onPull?.({ digest: name, status: "copying", bytes, totalBytes, bytesPerSecond });
+      } catch (error) {
+        log.debug("cannot learn the progress of a copy", { volume: name, reason: reasonOf(error) });
+      }
     }
   }
 
@@ -278,6 +319,11 @@ class SourceHold implements SourceLease {
     });
     this.generation = Number(held.generation);
     void this.#renew();
+  }
+
+  /** Throws unless the source node still keeps the workload stopped. */
+  async confirm(): Promise<void> {
+    await this.#source.renew(this.#lease(LEASE_MS), { signal: this.signal, timeoutMs: SILENCE_MS });
   }
 
   async [Symbol.asyncDispose](): Promise<void> {

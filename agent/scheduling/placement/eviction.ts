@@ -1,38 +1,179 @@
-import type { EvictRequest } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Code, ConnectError } from "@connectrpc/connect";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { isServing } from "../../cluster/state/core/instances.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import type { PrivateNetworks } from "../../network/discovery/private_networks.ts";
+import { workloadState } from "../../workloads/convert.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { StopOptions } from "../../workloads/stopper.ts";
+import {
+  awaitRoute,
+  Departures,
+  type Dialogue,
+  GOSSIP_MARGIN_MS,
+  type NoAnswer,
+  type Presence,
+  type RouteAnswer,
+} from "./core/eviction.ts";
 
-export interface EvictionOptions {
-  core: ClusterCore;
-  manager: WorkloadManager;
-  states: Pick<StateFetcher, "catchUp">;
+/** Timeout of one question to another node, milliseconds. */
+const ANSWER_MS = 4_000;
+/** Maximum number of nodes that are asked to update their routes. In a larger cluster, the others rely on gossip. */
+export const MAX_ASKED_NODES = 64;
+
+export interface EvictionsOptions {
+  nodeId: string;
+  core: Pick<ClusterCore, "nodes" | "find" | "isStopped" | "unreachable">;
+  manager: Pick<WorkloadManager, "find" | "stop" | "syncRoutes">;
+  discovery: Pick<PrivateNetworks, "settled">;
+  states: Pick<StateFetcher, "refresh">;
+  network: Pick<PeerNetwork, "peer">;
+  /** Aborts when the agent stops. */
+  signal: AbortSignal;
+  log: Log;
 }
 
-/**
- * Stops this node's instance of a workload if its generation is lower than `generation`. Throws `precondition` if `remainingNodeId` names a
- * node that no longer has an instance: a caller that was cut off does not know that this one has replaced it.
- */
-export async function evictLocal(
-  { core, manager, states }: EvictionOptions,
-  { id, generation, graceMs, remainingNodeId }: Pick<
-    EvictRequest,
-    "id" | "generation" | "graceMs" | "remainingNodeId"
-  >,
-): Promise<void> {
-  if (remainingNodeId !== "") await states.catchUp(remainingNodeId);
-  if (!manager.list().some((each) => each.id === id && each.record.generation < generation)) return;
-  if (remainingNodeId !== "" && !core.isStopped(id)) {
-    const found = core.find(id), instances = found.kind === "found" ? found.instances : [];
-    if (
-      !instances.some(({ nodeId, workload }) => nodeId === remainingNodeId && workload.status !== "stopping")
-    ) {
-      throw new RuntimeError(
-        "precondition",
-        `Cannot end this instance of workload "${id}": it has already replaced the earlier one`,
-      );
+/** The instance that must end, as in `EvictRequest`. */
+export interface Eviction extends StopOptions {
+  id: string;
+  generation: bigint;
+  /** Empty if no instance has to remain. */
+  remainingNodeId: string;
+}
+
+/** Ends instances of workloads in favor of those on other nodes: the driver of `core/eviction.ts`. */
+export class Evictions {
+  readonly #options: EvictionsOptions;
+  readonly #departures = new Departures((id) => {
+    const workload = this.#options.manager.find(id);
+    return presenceOf(workload && workloadState(workload, ""));
+  });
+
+  constructor(options: EvictionsOptions) {
+    this.#options = options;
+  }
+
+  /** Resolves once all reachable nodes route to the instances that now serve on the node `to`. Logs those that do not confirm it. */
+  async awaitRoutes(to: string, signal: AbortSignal): Promise<void> {
+    const { core, log } = this.#options;
+    const live = core.nodes().filter(({ life }) => life === "live");
+    const asked = live.filter(({ kind }) => kind === "hypercore").slice(0, MAX_ASKED_NODES);
+    await Promise.all([
+      asked.length < live.length && sleep(GOSSIP_MARGIN_MS, signal),
+      ...asked.map(async ({ id, name }) => {
+        const ask = () => this.#askForRoutes(id, { to, signal });
+        if (await converse(awaitRoute(performance.now()), { ask, signal })) return;
+        log.warn("a node has not confirmed its route to a workload's new instance", { node: name });
+      }),
+    ]);
+  }
+
+  /** Fetches the state of a node, and applies it to this node's proxy and packet rules. Throws `unavailable` without an answer. */
+  async syncRoutes(to: string): Promise<void> {
+    const { nodeId, states, manager, discovery } = this.#options;
+    if (to !== nodeId && !await states.refresh(to)) {
+      throw new RuntimeError("unavailable", `Cannot route to node "${to.slice(0, 64)}": it does not answer`);
+    }
+    await Promise.all([manager.syncRoutes(), discovery.settled()]);
+  }
+
+  /** See {@linkcode Departures.presenceOf}. */
+  presenceOf(id: string): Presence {
+    return this.#departures.presenceOf(id);
+  }
+
+  /**
+   * Stops this node's instance of a workload if its generation is lower than `generation`, and reports whether it was. Throws
+   * `precondition` unless the node `remainingNodeId` confirms that it keeps an instance, which must serve if this one does.
+   */
+  async evict({ id, generation, remainingNodeId, graceMs, replaced }: Eviction): Promise<boolean> {
+    const { core, manager, signal } = this.#options;
+    const workload = manager.find(id);
+    if (workload === undefined || workload.record.generation >= generation) return false;
+    let stopping: Promise<void> | undefined;
+    const stop = () => {
+      if (manager.find(id) === workload) stopping ??= manager.stop(id, { graceMs, replaced });
+    };
+    const endsAnyway = () => remainingNodeId === "" || workload.phase === "stopping" || core.isStopped(id);
+    if (!endsAnyway()) {
+      const refusal = await converse(this.#departures.depart(id, { nowMs: performance.now(), stop }), {
+        ask: () => this.#askForPresence(remainingNodeId, id),
+        signal,
+      });
+      if (refusal !== undefined && !endsAnyway()) {
+        throw new RuntimeError("precondition", `Cannot end this instance of workload "${id}": ${refusal}`);
+      }
+    }
+    stop();
+    await stopping;
+    return true;
+  }
+
+  async #askForRoutes(
+    nodeId: string,
+    { to, signal }: { to: string; signal: AbortSignal },
+  ): Promise<RouteAnswer> {
+    const { nodeId: selfId, network } = this.#options;
+    try {
+      if (nodeId === selfId) await this.syncRoutes(to);
+      else await network.peer(nodeId).syncRoutes({ nodeId: to }, { signal, timeoutMs: ANSWER_MS });
+      return "applied";
+    } catch (error) {
+      return isUnimplemented(error) ? "unsupported" : this.#noAnswer([nodeId, to], error);
     }
   }
-  await manager.stop(id, { graceMs });
+
+  async #askForPresence(nodeId: string, id: string): Promise<Presence | NoAnswer> {
+    const { core, network, states, signal } = this.#options;
+    // The Go original and version 0.1.0 only publish their states.
+    if (!core.nodes().some((node) => node.id === nodeId && node.kind === "foreign")) {
+      try {
+        const { presence } = await network.peer(nodeId).checkInstance({ id }, {
+          signal,
+          timeoutMs: ANSWER_MS,
+        });
+        return (["serving", "idle", "leaving"] as const).find((each) => each === presence) ?? "absent";
+      } catch (error) {
+        if (!isUnimplemented(error) || !await states.refresh(nodeId)) return this.#noAnswer([nodeId], error);
+      }
+    }
+    const found = core.find(id), instances = found.kind === "found" ? found.instances : [];
+    return presenceOf(instances.find((each) => each.nodeId === nodeId && each.isLive)?.workload);
+  }
+
+  #noAnswer(nodeIds: string[], error: unknown): NoAnswer {
+    const { core, log } = this.#options;
+    log.debug("a question before an eviction has failed", { node: nodeIds[0], reason: reasonOf(error) });
+    return core.unreachable(nodeIds).length > 0 ? "down" : "silent";
+  }
+}
+
+function presenceOf(state: WorkloadState | undefined): Presence {
+  if (state === undefined || state.status === "stopping") return "absent";
+  return isServing(state) || state.status === "completed" ? "serving" : "idle";
+}
+
+function isUnimplemented(error: unknown): boolean {
+  return ConnectError.from((error as Error).cause).code === Code.Unimplemented;
+}
+
+async function converse<Answer, T>(
+  dialogue: Dialogue<Answer, T>,
+  { ask, signal }: { ask: () => Promise<Answer>; signal: AbortSignal },
+): Promise<T> {
+  let step = dialogue.next();
+  while (!step.done) {
+    try {
+      const answer = step.value === "ask" ? await ask() : void await sleep(step.value.pauseMs, signal);
+      step = dialogue.next({ answer, nowMs: performance.now() });
+    } catch (error) {
+      step = dialogue.throw(error);
+    }
+  }
+  return step.value;
 }

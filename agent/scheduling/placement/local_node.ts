@@ -135,6 +135,11 @@ export class LocalNode {
     return this.#isClosed || this.#options.durable.isCordoned;
   }
 
+  /** Whether the machine shuts down. */
+  get isClosed(): boolean {
+    return this.#isClosed;
+  }
+
   /** Cordons this node until its agent ends, because the machine shuts down. */
   close(): void {
     this.#isClosed = true;
@@ -184,6 +189,11 @@ export class LocalNode {
    */
   async start(request: VmSpawnRequest, options: LocalStart): Promise<VmSpawnResponse> {
     this.#checkSiblings(options);
+    // That move may be about to give the volumes back.
+    const isMoving = this.#starting.values().some(({ id, dataFrom }) =>
+      id === options.id && dataFrom !== undefined
+    );
+    if (isMoving && options.isReturning) throw movingHere(options.id);
     this.#starting.add(options);
     try {
       return await this.#start(request, options);
@@ -214,10 +224,7 @@ export class LocalNode {
     }
     if (present !== undefined) {
       if (present.record.takenFrom !== undefined && present.record.generation >= generation) {
-        throw new RuntimeError(
-          "precondition",
-          `Cannot start workload "${id}": it is moving to this node already`,
-        );
+        throw movingHere(id);
       }
       if (present.record.generation >= generation && present.phase !== "stopping") return this.#answer(id);
       // An older instance that was replaced while this node was down, or one that is being stopped.
@@ -346,6 +353,10 @@ export class LocalNode {
       ).length,
     });
   }
+}
+
+function movingHere(id: string): RuntimeError {
+  return new RuntimeError("precondition", `Cannot start workload "${id}": it is moving to this node already`);
 }
 
 function startOf(

@@ -30,6 +30,7 @@ import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import { ClusterPolicies } from "./cluster_policies.ts";
+import { Evictions, type EvictionsOptions } from "./eviction.ts";
 import { FolderRecords } from "./folder_records.ts";
 import { type Adopters, LocalNode, type LocalNodeOptions } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
@@ -61,6 +62,7 @@ export interface PlacementOptions {
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
   volumeFailover: VolumeFailover;
+  discovery: EvictionsOptions["discovery"];
   log: Log;
 }
 
@@ -68,6 +70,7 @@ export interface PlacementOptions {
 export interface Placement extends Feature {
   local: LocalNode;
   placer: Placer;
+  evictions: Evictions;
   locks: Locks;
   uniqueness: Uniqueness;
   policies: ClusterPolicies;
@@ -131,9 +134,12 @@ export function openPlacement(options: PlacementOptions): Placement {
     random: systemRandom(),
     newId,
   });
+  const { discovery, cluster: { signal } } = options;
+  const evictions = new Evictions({ nodeId, core, manager, discovery, states, network, signal, log });
   return {
     local,
     placer,
+    evictions,
     locks,
     uniqueness,
     policies,
@@ -143,7 +149,7 @@ export function openPlacement(options: PlacementOptions): Placement {
       methods: peerService({
         core,
         driver: options.cluster.driver,
-        states,
+        evictions,
         local,
         manager,
         images,

@@ -13,7 +13,9 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import { parseImage } from "../../spec/mod.ts";
 import { pullProgress } from "../../workloads/convert.ts";
-import { type EvictionOptions, evictLocal } from "./eviction.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { Evictions } from "./eviction.ts";
 import type { LocalNode } from "./local_node.ts";
 import type { Locks } from "../../cluster/state/locks.ts";
 
@@ -26,7 +28,10 @@ const MAX_LOCK_TEXT = 512;
 /** Maximum lease time of a distributed lock, milliseconds. */
 const MAX_LEASE_MS = 60_000;
 
-export interface PeerServiceOptions extends EvictionOptions {
+export interface PeerServiceOptions {
+  core: ClusterCore;
+  manager: WorkloadManager;
+  evictions: Evictions;
   driver: Pick<CoreDriver, "input">;
   signedCalls: Pick<SignedCalls, "require">;
   local: LocalNode;
@@ -72,8 +77,13 @@ export function peerService(options: PeerServiceOptions): ServiceImpl<typeof Pee
     async evict(request, context) {
       const { id, generation } = request;
       signedCalls.require({ call: "PeerService/Evict", id, generation: Number(generation) }, context);
-      await evictLocal(options, request);
+      await options.evictions.evict(request);
       return { stopped: core.isStopped(id) };
+    },
+    checkInstance: ({ id }) => ({ presence: options.evictions.presenceOf(id) }),
+    async syncRoutes({ nodeId }) {
+      await options.evictions.syncRoutes(nodeId);
+      return {};
     },
     async fetchRequest({ id }) {
       const request = manager.list().find((each) => each.id === id)?.record.request;

@@ -300,20 +300,25 @@ export class Placer {
       : volumes.withData(request, others);
     const choice = pinnedFolders(request).length > 0
       ? chooseByFolders(request, { uses: folders.uses(), candidates: all, to: options.to })
-      : {
-        allowed: all,
-        preferred: options.dataFrom === undefined ? [] : volumes.withCopies(request, all),
-        reason: undefined,
-      };
-    const { reason } = choice;
-    const allowed = await this.#withSources(request, { ...options, nodes: choice.allowed });
-    const preferred = choice.preferred.filter((node) => allowed.includes(node));
+      : undefined;
+    const reason = choice?.reason;
+    const allowed = await this.#withSources(request, { ...options, nodes: choice?.allowed ?? all });
+    const tiers = choice
+      ? [choice.preferred]
+      : options.dataFrom === undefined
+      ? []
+      : volumes.withCopies(request, all);
+    const preferred = tiers.map((tier) => tier.filter((node) => allowed.includes(node))).filter((tier) =>
+      tier.length > 0
+    );
     if (preferred.length === 0 || allowed.length === 1 || options.to !== undefined) {
       return { nodes: allowed, reason };
     }
-    const probe = await this.#round(request, { ...options, nodes: preferred });
-    const hasOffer = await probe.next().then(() => true, () => false);
-    return { nodes: hasOffer ? preferred : allowed };
+    for (const nodes of preferred) {
+      const probe = await this.#round(request, { ...options, nodes });
+      if (await probe.next().then(() => true, () => false)) return { nodes };
+    }
+    return { nodes: allowed };
   }
 
   /** Leaves out the nodes that would create a folder which another eligible one has. */

@@ -5,7 +5,7 @@ import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import { namedNode, nodeSetting } from "../../spec/folders.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
-import { isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
+import { copiesOf, isInSyncOn, isMirrored } from "../../storage/volumes/core/mirroring.ts";
 import type { Register } from "../../storage/volumes/core/register.ts";
 import { dataIsOn } from "../../storage/volumes/node_volumes.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
@@ -74,10 +74,20 @@ export class VolumeNodes {
     throw new RuntimeError("precondition", `Cannot take over volume "${name}": ${reason}`);
   }
 
-  /** Returns the candidates to which a workload's mirrored volumes can be switched without copying; none if it has no such volumes. */
-  withCopies<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): readonly N[] {
+  /**
+   * Returns the candidates that have copies of a workload's mirrored volumes, in tiers by how little a move must copy: those in sync,
+   * then each of the others, oldest copy first, because a later one may never have been complete.
+   */
+  withCopies<N extends { id: string }>(request: VmSpawnRequest, candidates: readonly N[]): N[][] {
     const mirrored = this.#mirrored(request);
-    return mirrored.length === 0 ? [] : inSyncWith(candidates, mirrored);
+    if (mirrored.length === 0) return [];
+    const inSync = inSyncWith(candidates, mirrored);
+    const behind = mirrored.reduce((nodes, register) => having(nodes, copiesOf(register)), candidates).filter(
+      (node) => !inSync.includes(node),
+    );
+    return [inSync, ...copiesOf(mirrored[0]).map((copy) => having(behind, [copy]))].filter((tier) =>
+      tier.length > 0
+    );
   }
 
   #mirrored(request: VmSpawnRequest): Register[] {

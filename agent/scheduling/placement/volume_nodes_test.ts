@@ -37,3 +37,19 @@ Deno.test("a service chooses between two volumes of one name by a constraint, as
   assert.throws(() => volumes.withData(request, nodes), /without the placement constraint/);
   assert.deepEqual(volumes.withData({ ...request, constraints: ["node.name=n2"] }, nodes), [nodes[1]]);
 });
+
+Deno.test("a move prefers a copy in sync, then the oldest one that is behind, to a new one", () => {
+  const copies = ["holder", "returned", "synced", "begun"].map((nodeId) => ({
+    id: nodeId,
+    nodeId,
+    isInSync: ["holder", "synced"].includes(nodeId),
+  }));
+  const volumes = new VolumeNodes(
+    fake<VolumeNodesOptions>({
+      volumeRecords: { registers: () => [{ copyId: "holder", mirroring: { copies } }] },
+    }),
+  );
+  const request = create(VmSpawnRequestSchema, { mounts: [{ type: "volume", source: "pg" }] });
+  const tiers = volumes.withCopies(request, ["empty", "begun", "returned", "synced"].map((id) => ({ id })));
+  assert.deepEqual(tiers, [[{ id: "synced" }], [{ id: "returned" }], [{ id: "begun" }]]);
+});

@@ -9,6 +9,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { TakeoverQueue } from "./core/takeover_queue.ts";
 import type { CopyFiles } from "./copy_files.ts";
 import type { CopyNodes } from "./copy_nodes.ts";
+import type { CatchUpOrder } from "./core/catch_up_order.ts";
 import type { VolumeGroups } from "./volume_groups.ts";
 
 /** What the parts of this folder share. */
@@ -21,6 +22,7 @@ export interface MirrorContext {
   files: CopyFiles;
   nodes: CopyNodes;
   groups: VolumeGroups;
+  catchUps: CatchUpOrder;
   manager: Pick<
     WorkloadManager,
     "list" | "usersOf" | "interrupt" | "suspendUsers" | "resumeUsers"

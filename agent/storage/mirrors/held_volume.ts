@@ -70,7 +70,7 @@ export class HeldVolume {
     return {
       problem: this.#blocked ?? waiting ?? this.#failures.get("watch") ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
-      progress: filling ? new Map([[filling.mirror.id, filling.progress]]) : repairs.progress,
+      progress: filling ? new Map([[filling.mirror.id, filling]]) : repairs.progress,
     };
   }
 
@@ -84,6 +84,7 @@ export class HeldVolume {
       this.#repeat("upkeep", { ...slow, work: () => this.#keepUp() }),
       this.#repeat("compare", { ...slow, work: () => this.#compareIfDue() }),
     ]);
+    await repairs.settled();
   }
 
   /** Ends the supervision. The mount stays as it is. */

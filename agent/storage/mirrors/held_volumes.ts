@@ -2,6 +2,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { FORCED_UNMOUNT, SHUTDOWN_FLUSH_MS } from "../../../runtime/mirror/contract.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
+import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { HeldVolume } from "./held_volume.ts";
 import { VolumeDirectory } from "./volume_directory.ts";
@@ -63,9 +64,11 @@ export class HeldVolumes implements AsyncDisposable {
 
   /** See `MirroredVolumes.vacate`. */
   async vacate(name: string): Promise<void> {
-    const { store, files, directories, note } = this.#context;
+    const { store, files, directories, groups, manager, note } = this.#context;
     const known = this.#volumes.get(name);
-    if (known?.isLeaving && !known.mount.isOpen) {
+    // Such a workload is removed only once it has started elsewhere; see agent/scheduling/moves/stranded_workloads.ts.
+    const isStranded = groups.heldElsewhere([name]).length > 0 && manager.usersOf(name).some(awaitsSuccessor);
+    if ((known?.isLeaving || isStranded) && !known?.mount.isOpen) {
       throw refusal(name, { action: "give up", reason: "its move has not ended", code: "unavailable" });
     }
     await directories.lock.run(name, async () => {

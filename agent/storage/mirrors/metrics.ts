@@ -39,7 +39,10 @@ export function registerMetrics(registry: Registry, held: HeldVolumes): void {
     "hypercore_volume_copy_progress_ratio",
     "Progress of a copy that catches up",
     ({ mount, repairs }) =>
-      copiesOf(mount.value).map(({ id, nodeName }) => ({ copy: nodeName, value: repairs.progress.get(id) })),
+      copiesOf(mount.value).map(({ id, nodeName }) => ({
+        copy: nodeName,
+        value: repairs.progress.get(id)?.ratio,
+      })),
   );
   gauge(
     "hypercore_volume_size_bytes",

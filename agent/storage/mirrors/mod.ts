@@ -24,6 +24,7 @@ import { type MirrorContext, refusal } from "./context.ts";
 import { CopyFiles } from "./copy_files.ts";
 import { CopyNodes, type CopyNodesOptions } from "./copy_nodes.ts";
 import { copyService } from "./copy_service.ts";
+import { CatchUpOrder } from "./core/catch_up_order.ts";
 import { eventsBetween } from "./core/events.ts";
 import { TakeoverQueue } from "./core/takeover_queue.ts";
 import { keepFiles } from "./file_upkeep.ts";
@@ -150,6 +151,7 @@ function contextOf(options: MirrorsOptions, signal: AbortSignal): MirrorContext 
     manager,
     apps,
     takeoverQueue: new TakeoverQueue(),
+    catchUps: new CatchUpOrder(),
     moveAway: async (id) => void await Array.fromAsync(move(id, signal)),
     evacuate(from, isWanted) {
       const ids = core.list()

@@ -21,11 +21,13 @@ const [RETRY_MS, MAX_RETRY_MS] = [1_000, 30_000];
 /** Number of failed repairs after which a caller stops waiting. */
 const MAX_FAILURES = 3;
 const POLL_MS = 100;
+/** Key of the repair that adds and removes copies. */
+const PLACEMENT = "placement";
 
 /** Keeps the wanted number of a mounted volume's copies in sync: adds copies, lets them catch up, compares and removes them. */
 export class Repairs {
-  /** Progress of the copies that catch up, from 0 to 1, by their id. */
-  readonly progress = new Map<string, number>();
+  /** Progress of the copies that catch up, by their id; see `MirrorStatus`. */
+  readonly progress = new Map<string, { ratio: number; totalBytes: number }>();
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
   /** Times since which copies are not in sync, by their id. All times are of a monotonic clock, in milliseconds. */
@@ -33,7 +35,10 @@ export class Repairs {
   /** Ids of the copies whose nodes have lost the file. */
   readonly #missing = new Set<string>();
   #movePeer: { nodeId: string; untilMs: number } | undefined;
-  #failure: { reason: string; count: number; retryMs: number } | undefined;
+  /** Catch-ups in progress, by the id of their copy. */
+  readonly #catchUps = new Map<string, Promise<void>>();
+  /** Repairs whose latest attempt has failed, by the id of their copy or {@linkcode PLACEMENT}. */
+  readonly #failures = new Map<string, { reason: string; count: number; retryMs: number }>();
 
   constructor(context: MirrorContext, mount: VolumeMount) {
     this.#context = context;
@@ -42,7 +47,7 @@ export class Repairs {
 
   /** Why the latest repair has failed; undefined if it has not. */
   get problem(): string | undefined {
-    return this.#failure?.reason;
+    return Array.from(this.#failures.values(), ({ reason }) => reason).join("; ") || undefined;
   }
 
   /** Lets the source or destination of a move have an extra copy for {@linkcode MOVE_PEER_MS}. */
@@ -59,7 +64,7 @@ export class Repairs {
 
   /** Resolves once the node `movePeer` has a copy in sync; by default, once the configured number of copies are. Throws if repairs keep failing. */
   async complete({ movePeer, signal }: { movePeer?: string; signal?: AbortSignal }): Promise<void> {
-    this.#failure &&= { ...this.#failure, count: 0, retryMs: 0 };
+    this.#resetBackoff();
     for (;;) {
       const { value, name } = this.#mount;
       if (movePeer !== undefined) this.keepCopyOn(movePeer);
@@ -69,7 +74,11 @@ export class Repairs {
         return;
       }
       const isAwaiting = movePeer === undefined && copies.length >= wanted && reachable.length < wanted;
-      if (isAwaiting || (this.#failure?.count ?? 0) >= MAX_FAILURES) {
+      const awaited = copies.find(({ nodeId }) => nodeId === movePeer)?.id ?? PLACEMENT;
+      const keepsFailing = this.#failures.entries().some(([key, { count }]) =>
+        count >= MAX_FAILURES && (movePeer === undefined ? this.progress.size === 0 : key === awaited)
+      );
+      if (isAwaiting || keepsFailing) {
         const reason = isAwaiting ? "the node of a copy is unreachable" : this.problem;
         throw refusal(name, {
           action: "synchronize the copies of",
@@ -81,27 +90,30 @@ export class Repairs {
     }
   }
 
-  /** Does the repairs that are due. Calls must not overlap. Never throws. */
+  /** Does the repairs that are due. Catch-ups continue in the background. Calls must not overlap. Never throws. */
   async run(): Promise<void> {
-    const { nodes, log } = this.#context;
-    if (performance.now() < (this.#failure?.retryMs ?? 0)) return;
-    const reasons: string[] = [];
-    await this.#changeCopies().catch((error) => reasons.push(reasonOf(error)));
-    for (const copy of copiesOf(this.#mount.value)) {
-      if (copy.isInSync || !nodes.isLive(copy.nodeId)) continue;
-      await this.#catchUp(copy).catch((error) => reasons.push(`${copy.nodeName}: ${reasonOf(error)}`));
+    await this.#attempt(undefined, () => this.#changeCopies());
+    const behind = copiesOf(this.#mount.value).filter(({ isInSync, nodeId }) =>
+      !isInSync && this.#context.nodes.isLive(nodeId)
+    );
+    for (const key of this.#failures.keys()) {
+      if (key !== PLACEMENT && !behind.some(({ id }) => id === key)) this.#failures.delete(key);
     }
-    if (reasons.length === 0) return this.#failure = undefined;
-    const reason = reasons.join("; "), count = this.#failure?.count ?? 0;
-    if (reason !== this.problem) log.warn("cannot repair a volume yet", { volume: this.#mount.name, reason });
-    const retryMs = performance.now() + backoffMs(count, { firstMs: RETRY_MS, maxMs: MAX_RETRY_MS });
-    this.#failure = { reason, count: count + 1, retryMs };
+    for (const copy of behind.filter(({ id }) => !this.#catchUps.has(id))) {
+      const catchUp = this.#attempt(copy, () => this.#catchUp(copy));
+      this.#catchUps.set(copy.id, catchUp.finally(() => this.#catchUps.delete(copy.id)));
+    }
+  }
+
+  /** Resolves once the catch-ups in progress have ended, as they do at an unmount and when the agent stops. */
+  async settled(): Promise<void> {
+    await Promise.all(this.#catchUps.values());
   }
 
   /** Adds a copy in place of these, without which the volume cannot be mounted. A failure becomes the {@linkcode problem}. */
   async replace(ids: string[]): Promise<void> {
-    this.#failure = await this.#changeCopies({ ...this.#placementView(), overdue: ids })
-      .then(() => undefined, (error) => ({ reason: reasonOf(error), count: 0, retryMs: 0 }));
+    this.#resetBackoff();
+    await this.#attempt(undefined, () => this.#changeCopies({ ...this.#placementView(), overdue: ids }));
   }
 
   /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
@@ -132,6 +144,28 @@ export class Repairs {
     }
     await mount.change(amend(primary, { comparedAtMs: Date.now(), differingBlocks }));
     return Object.fromEntries(mirrors.map(({ id, nodeName }) => [nodeName, differences.get(id)!.length]));
+  }
+
+  #resetBackoff(): void {
+    for (const failure of this.#failures.values()) failure.count = failure.retryMs = 0;
+  }
+
+  /** Runs a repair unless it has failed just before, and records the outcome. Never throws. */
+  async #attempt(copy: MirrorCopy | undefined, repair: () => Promise<void>): Promise<void> {
+    const key = copy?.id ?? PLACEMENT;
+    if (performance.now() < (this.#failures.get(key)?.retryMs ?? 0)) return;
+    try {
+      await repair();
+      this.#failures.delete(key);
+    } catch (error) {
+      const reason = copy === undefined ? reasonOf(error) : `${copy.nodeName}: ${reasonOf(error)}`;
+      const { count = 0, reason: before } = this.#failures.get(key) ?? {};
+      if (reason !== before) {
+        this.#context.log.warn("cannot repair a volume yet", { volume: this.#mount.name, reason });
+      }
+      const retryMs = performance.now() + backoffMs(count, { firstMs: RETRY_MS, maxMs: MAX_RETRY_MS });
+      this.#failures.set(key, { reason, count: count + 1, retryMs });
+    }
   }
 
   async #changeCopies(view = this.#placementView()): Promise<void> {
@@ -165,7 +199,7 @@ export class Repairs {
         { id },
       ) => id),
       leaving: copiesOf(value).filter(({ nodeId }) => nodes.isLeaving(nodeId)).map(({ id }) => id),
-      overdue: behind.filter((id) => nowMs - this.#behindMs.get(id)! > REPLACE_MS),
+      overdue: behind.filter((id) => !this.progress.has(id) && nowMs - this.#behindMs.get(id)! > REPLACE_MS),
       movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),
     };
   }
@@ -202,8 +236,13 @@ export class Repairs {
     try {
       await mount.copy.holder.catchUp(mount.peer(copy), {
         bytesPerSecond: BYTES_PER_SECOND,
-        onProgress: ({ doneBytes, totalBytes }) =>
-          this.progress.set(copy.id, doneBytes / Math.max(1, totalBytes)),
+        dataBytes: (await mount.copy.usage()).allocatedBytes,
+        onProgress: async ({ doneBytes, totalBytes, leftBytes }) => {
+          this.progress.set(copy.id, { ratio: doneBytes / Math.max(1, totalBytes), totalBytes });
+          while (!this.#context.catchUps.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {
+            await setTimeout(POLL_MS, undefined, { signal: scope.signal });
+          }
+        },
         signal: scope.signal,
       });
       await mount.join(copy, scope.signal);
@@ -213,6 +252,7 @@ export class Repairs {
       throw error;
     } finally {
       this.progress.delete(copy.id);
+      this.#context.catchUps.end(copy.id);
     }
   }
 }

@@ -7,10 +7,11 @@ import { EVACUATION_MS } from "../../cluster/state/core/reschedule.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
+import { awaitsSuccessor } from "../../workloads/transfer/hold.ts";
 import { noMajority } from "../volumes/registers.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { isOutdated } from "./core/lineage.ts";
-import { promote } from "./core/steps.ts";
+import { giveBack, promote, promoteUnchanged } from "./core/steps.ts";
 import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
 
@@ -91,13 +92,18 @@ export class Takeovers {
     await this.#context.nodes.client(from).prepare({ names }, { signal, timeoutMs: NO_TIMEOUT });
   }
 
-  /** Takes the volumes from a holder that has stopped their workloads for this node. */
-  async switchOver({ names, from }: Switch, signal: AbortSignal): Promise<void> {
+  /** Takes the volumes from a holder that has stopped their workloads for this node. `confirm` throws unless they are still stopped. */
+  async switchOver(
+    { names, from }: Switch,
+    { signal, confirm }: { signal: AbortSignal; confirm?: () => Promise<void> },
+  ): Promise<void> {
     const { nodes, groups } = this.#context;
     await nodes.client(from).release({ names }, { signal, timeoutMs: NO_TIMEOUT });
     const values = (await this.#read(groups.ofWorkload(names))).filter(({ holder }) => holder === from);
+    // If the holder resumes the workloads after this, its mount changes the epoch.
+    await confirm?.();
     signal.throwIfAborted();
-    await this.take(values);
+    await this.take(values, { isUnchanged: true });
     for (const name of names) this.#held.require(name).repairs.keepCopyOn(from);
   }
 
@@ -119,7 +125,7 @@ export class Takeovers {
         const mounts = names.flatMap((name) => this.#held.find(name)?.mount ?? []);
         await allDone(mounts.map((mount) => mount.flush().then(() => mount.close())));
         await registers.changeAll(
-          mounts.map(({ value }) => ({ known: value, update: promote({ from: nodeId, to: from }) })),
+          mounts.map(({ value }) => ({ known: value, update: giveBack({ from: nodeId, to: from }) })),
         );
       });
     } catch (error) {
@@ -127,8 +133,18 @@ export class Takeovers {
     }
   }
 
+  /** Returns the mirrored volumes of a workload and its group that other nodes hold, as far as this node knows. */
+  heldElsewhere(request: Pick<VmSpawnRequest, "mounts" | "replica">): Register[] {
+    return this.#context.groups.heldElsewhere(requestedVolumes(request), request.replica);
+  }
+
+  /** Takes back the volumes of an interrupted move, unless they have changed since these values. Throws like {@linkcode take}. */
+  takeBack(values: readonly Register[]): Promise<void> {
+    return this.take(values, { isUnchanged: true });
+  }
+
   /** Takes volumes from the holders in these values, all or none, and mounts them. Throws like {@linkcode failOver}. */
-  async take(values: readonly Register[]): Promise<void> {
+  async take(values: readonly Register[], { isUnchanged = false } = {}): Promise<void> {
     const { nodeId, files, registers, directories } = this.#context;
     const lacking = (name: string) =>
       refusal(name, { action: "take over", reason: "this node has no copy in sync" });
@@ -142,10 +158,16 @@ export class Takeovers {
         });
       }
       // This node may still have the directory and the workloads from when it last was the primary.
-      await directories.settle(value.name);
+      // Those that an interrupted move has left behind are the ones to continue.
+      const isAwaited = this.#context.manager.usersOf(value.name).some(awaitsSuccessor) &&
+        (await this.#context.store.get(value.name))?.copy?.id === own!.id;
+      if (!isAwaited) await directories.settle(value.name);
     }
     await registers.changeAll(
-      values.map((known) => ({ known, update: promote({ from: known.holder, to: nodeId }) })),
+      values.map((known) => ({
+        known,
+        update: isUnchanged ? promoteUnchanged(known, nodeId) : promote({ from: known.holder, to: nodeId }),
+      })),
     );
     for (const { id, name } of values) {
       if (registers.records.get(id)?.holder !== nodeId) throw lacking(name);

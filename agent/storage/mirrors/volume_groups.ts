@@ -1,6 +1,7 @@
 import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
+import { isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { isOfGroup, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { VolumeRecords } from "../volumes/volume_records.ts";
@@ -35,6 +36,13 @@ export class VolumeGroups {
       .filter(({ holder }) => holder === nodeId);
     return [...new Set([...names, ...others.map(({ name }) => name)])].filter((name) => !isAnonymous(name))
       .sort();
+  }
+
+  /** Returns those of {@linkcode ofWorkload} that are mirrored, and whose primary is on another node. */
+  heldElsewhere(mounted: readonly string[], replica?: Replica): Register[] {
+    return this.ofWorkload(mounted, replica).filter((value) =>
+      isMirrored(value) && value.copyId !== "" && this.own(value.name) === undefined
+    );
   }
 
   /** Returns the registers of the existing volumes that a workload mounts, and of the others of its group, on any node. */

@@ -41,7 +41,7 @@ export class VolumeMount {
   readonly primary: Primary;
   readonly directory: VolumeDirectory;
   /** The copy for which the mount waits because of `min_copies`, with its progress from 0 to 1. */
-  filling: { mirror: MirrorCopy; progress: number; canceled: AbortController } | undefined;
+  filling: { mirror: MirrorCopy; ratio: number; totalBytes: number; canceled: AbortController } | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
   readonly #context: MirrorContext;
   readonly #first: Register;
@@ -299,14 +299,16 @@ export class VolumeMount {
   /** Makes a mirror equal, however long that takes. A change of `min_copies` ends it. */
   async #fill(mirror: MirrorCopy): Promise<void> {
     const minCopies = minCopiesOf(this.value), canceled = new AbortController();
-    const filling = this.filling = { mirror, progress: 0, canceled };
+    const filling = this.filling = { mirror, ratio: 0, totalBytes: 0, canceled };
     using scope = new AbortScope([this.#context.signal, canceled.signal]);
     try {
       await this.copy.holder.catchUp(this.peer(mirror), {
         bytesPerSecond: Infinity,
         isOutdated: !mirror.isInSync,
+        dataBytes: (await this.copy.usage()).allocatedBytes,
         onProgress: ({ doneBytes, totalBytes }) => {
-          filling.progress = doneBytes / totalBytes;
+          filling.ratio = doneBytes / Math.max(1, totalBytes);
+          filling.totalBytes = totalBytes;
           if (minCopiesOf(this.value) !== minCopies) {
             canceled.abort(this.#unavailable("its min_copies has changed"));
           }

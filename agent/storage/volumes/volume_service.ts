@@ -221,7 +221,9 @@ function mirrorFields(
     copies: copies.map((copy) => ({
       node: copy.nodeName,
       state: mirrorState(copy, live.has(copy.nodeId)),
-      progress: status?.progress.get(copy.id),
+      progress: status?.progress.get(copy.id)?.ratio,
+      totalBytes: status?.progress.get(copy.id)?.totalBytes,
+      nodeId: copy.nodeId,
     })),
     warnings: [...mirrorWarnings(register), ...status?.warnings ?? []],
   };

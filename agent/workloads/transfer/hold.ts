@@ -67,6 +67,11 @@ export async function holdWorkload(
   return successor.generation;
 }
 
+/** Reports whether a workload was stopped for a move, and has neither run since nor begun to be removed. This outlasts the agent. */
+export function awaitsSuccessor({ record, phase }: Workload): boolean {
+  return record.isHeld === true && record.isMoving === true && phase === "backing-off";
+}
+
 /** Renews the lease of a hold. Throws `precondition` if the hold has ended. */
 export function renewHold(
   context: WorkloadContext,

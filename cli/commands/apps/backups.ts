@@ -1,6 +1,7 @@
 import type { CallOptions, Client } from "@connectrpc/connect";
 import { type AppMoment, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { connectApi } from "../../client/mod.ts";
+import { showCopyProgress } from "../../client/copy_progress.ts";
 import { exitCode } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -61,6 +62,7 @@ export async function restore(
 ): Promise<number> {
   const application = await resolveApplication(given, { options, io });
   const request = { application, atMs: BigInt(options.at ?? 0) };
+  await using _progress = showCopyProgress(connectApi(options, io), io);
   const { atMs, unchanged, problems, ...response } = await call((apps, call) => apps.restore(request, call), {
     // The agent's own errors name their action. This one is for a broken connection and Ctrl-C.
     action: `Cannot follow the restore of "${application}", which is done for all volumes or for none`,

@@ -8,6 +8,7 @@ import {
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { intervalText } from "../../../runtime/lib/text.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
+import { showCopyProgress } from "../../client/copy_progress.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
 import { readAll, readHidden } from "../../input.ts";
 import { untilInterrupted } from "../../interrupt.ts";
@@ -147,6 +148,7 @@ export async function recover(
   const request = { target, atMs: BigInt(options.at ?? 0), readOnly: options.readOnly };
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showCopyProgress(api, io);
   let outcome: RecoverOutcome | undefined;
   try {
     for await (const { event } of api.client(OffsiteService).recover(request, interrupt.callOptions)) {

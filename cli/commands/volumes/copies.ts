@@ -1,5 +1,6 @@
 import { MirrorService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { connectApi } from "../../client/mod.ts";
+import { showCopyProgress } from "../../client/copy_progress.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -20,6 +21,7 @@ export async function volumeSet(
   }
   const api = connectApi(options, io);
   using interrupt = untilInterrupted(io);
+  await using _progress = showCopyProgress(api, io);
   const request = { name, copies, minCopies, sizeBytes };
   const { names, minCopies: applied } = await api.client(MirrorService).set(request, interrupt.callOptions)
     .catch(api.failure(`Cannot change volume "${printable(name)}"`, interrupt));

@@ -38,7 +38,7 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     const startedMs = performance.now(), reports: unknown[] = [], bytesPerSecond = 1 << 20;
     await holder.catchUp(b, { bytesPerSecond, signal, onProgress: (progress) => reports.push(progress) });
     assert.ok(performance.now() - startedMs > 900 * b.asked.writtenBytes / bytesPerSecond);
-    assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes });
+    assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes, leftBytes: 0 });
   });
 
   await step("an export refuses a holder with another key", async () => {

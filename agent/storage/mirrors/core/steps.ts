@@ -182,6 +182,16 @@ export function promoteOutdated(
   };
 }
 
+/** Like {@linkcode promote}, but refused if the epoch has changed since `known`, as it does when the holder mounts the volume again. */
+export function promoteUnchanged(known: Register, to: string): Update {
+  return (current) => isSameEpoch(current, known) ? promote({ from: known.holder, to })(current) : undefined;
+}
+
+/** Undoes the promotion of a failed move. Refused after an unclean unmount: `to` may be gone, and `from` could no longer take over. */
+export function giveBack(nodes: { from: string; to: string }): Update {
+  return (current) => current.mirroring?.isClean ? promote(nodes)(current) : undefined;
+}
+
 /** Reports whether the node `caller` may read and write a mirror, by the latest value that the mirror's node knows. */
 export function admits(value: Register, { caller, copyId }: { caller: string; copyId: string }): boolean {
   return value.holder === caller && value.copyId !== copyId &&

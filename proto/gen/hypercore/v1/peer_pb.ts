@@ -18,7 +18,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/peer.proto.
  */
 export const file_hypercore_v1_peer: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxIhIKEENoYWxsZW5nZVJlcXVlc3QiKAoRQ2hhbGxlbmdlUmVzcG9uc2USEwoLaW5zdGFuY2VfaWQYASABKAkicgoOUHJldmlld1JlcXVlc3QSNgoIcmVxdWVzdHMYASADKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIUCgxyZXBsYWNlZF9pZHMYAiADKAkSEgoKZW5kaW5nX2lkcxgDIAMoCSKGAQoPUHJldmlld1Jlc3BvbnNlEicKCHZlcmRpY3RzGAEgAygLMhUuaHlwZXJjb3JlLnYxLlZlcmRpY3QSFwoPZnJlZV9taWxsaV9jcHVzGAIgASgNEhkKEWZyZWVfbWVtb3J5X2J5dGVzGAMgASgEEhYKDmZyZWVfd29ya2xvYWRzGAQgASgNIhwKC1NvdXJjZVBhdGhzEg0KBXBhdGhzGAEgAygJIjAKB1ZlcmRpY3QSDwoHcmVmdXNhbBgBIAEoCRIUCgxwb3J0X3JlZnVzYWwYAiABKAkiZAoSSW5zdGFsbEtleXNSZXF1ZXN0EicKBGtleXMYASABKAsyGS5oeXBlcmNvcmUudjEuQ2x1c3RlcktleXMSJQoHcmVjb3JkcxgCIAMoCzIULmh5cGVyY29yZS52MS5SZWNvcmQiFQoTSW5zdGFsbEtleXNSZXNwb25zZSIlChFDaGVja05vZGVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSIyChJDaGVja05vZGVzUmVzcG9uc2USHAoUdW5yZWFjaGFibGVfbm9kZV9pZHMYASADKAkiOQoRRmV0Y2hTdGF0ZVJlcXVlc3QSEwoLaW5jYXJuYXRpb24YASABKAQSDwoHdmVyc2lvbhgCIAEoBCIUChJGZXRjaFN0YXRlc1JlcXVlc3Qi2wEKC1N0YXRlVXBkYXRlEjYKBXN0YXRlGAEgASgLMicuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2USFAoMYmFzZV92ZXJzaW9uGAIgASgEEg8KB3JlbW92ZWQYAyADKAkSDAoEaGFzaBgEIAEoBhITCgtzYW1lX2hlYWRlchgFIAEoCBI5ChBrbm93bl90b21ic3RvbmVzGAYgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEg8KB3JlY29yZHMYByABKAYiYQoJSGVhcnRiZWF0Eg8KB25vZGVfaWQYASABKAkSEwoLaW5jYXJuYXRpb24YAiABKAQSDwoHdmVyc2lvbhgDIAEoBBIMCgRoYXNoGAQgASgGEg8KB3JlY29yZHMYBSABKAYi/gIKDFBsYWNlUmVxdWVzdBI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSCgoCaWQYAiABKAkSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEhAKCHJlc3RhcnRzGAUgASgNEhEKCWRhdGFfZnJvbRgGIAEoCRIUCgxsb3N0X25vZGVfaWQYByABKAkSLAoHcmVjb3JkcxgIIAMoCzIbLmh5cGVyY29yZS52MS5SZWNvcmRWZXJzaW9uEhUKDW1pbl91cHRpbWVfbXMYFCABKA0SEQoJcmV0dXJuaW5nGBUgASgIEiwKCHNpYmxpbmdzGBYgASgLMhouaHlwZXJjb3JlLnYxLlNpYmxpbmdMaW1pdBIrCgpjb21wYW5pb25zGB4gAygLMhcuaHlwZXJjb3JlLnYxLkNvbXBhbmlvbhISCgpzZXRfbWVtYmVyGB8gASgIIkAKCUNvbXBhbmlvbhIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkSFAoMaW1hZ2VfZGlnZXN0GAMgASgJIigKDFNpYmxpbmdMaW1pdBILCgNpZHMYASADKAkSCwoDbWF4GAIgASgNImIKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCUoECAMQBFIHcmVjb3JkcyIgCg9TdGFuZEJ5UmVzcG9uc2VKBAgBEAJSB2NyZWF0ZWQifQoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAkSGQoRcmVtYWluaW5nX25vZGVfaWQYBSABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIhChNGZXRjaFJlcXVlc3RSZXF1ZXN0EgoKAmlkGAEgASgJIk0KFEZldGNoUmVxdWVzdFJlc3BvbnNlEjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdCKvAQoNUmVxdWVzdFJlY29yZBIKCgJpZBgBIAEoCRI1CgdyZXF1ZXN0GAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEgsKA3VybBgFIAEoCRIRCglub2RlX25hbWUYBiABKAkSEAoIbWlycm9yZWQYFCABKAgiPAoRRmV0Y2hJbWFnZVJlcXVlc3QSEQoJaW1hZ2VfcmVmGAEgASgJEhQKDGltYWdlX2RpZ2VzdBgCIAEoCSIUChJGZXRjaEltYWdlUmVzcG9uc2UiIQoNQ29yZG9uUmVxdWVzdBIQCghjb3Jkb25lZBgBIAEoCCIQCg5Db3Jkb25SZXNwb25zZSJcCgtMb2NrUmVxdWVzdBILCgNrZXkYASABKAkSDQoFdG9rZW4YAiABKAkSDgoGaG9sZGVyGAMgASgJEhAKCGxlYXNlX21zGAQgASgNEg8KB25vZGVfaWQYBSABKAkiQAoMTG9ja1Jlc3BvbnNlEg8KB2dyYW50ZWQYASABKAgSDgoGaG9sZGVyGAIgASgJEg8KB25vZGVfaWQYAyABKAkypAgKC1BlZXJTZXJ2aWNlEkgKCkZldGNoU3RhdGUSHy5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZVJlcXVlc3QaGS5oeXBlcmNvcmUudjEuU3RhdGVVcGRhdGUSTAoLRmV0Y2hTdGF0ZXMSIC5oeXBlcmNvcmUudjEuRmV0Y2hTdGF0ZXNSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlMAESVAoFT2ZmZXISJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJGCgdQcmV2aWV3EhwuaHlwZXJjb3JlLnYxLlByZXZpZXdSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlByZXZpZXdSZXNwb25zZRJDCgtGaW5kU291cmNlcxIZLmh5cGVyY29yZS52MS5Tb3VyY2VQYXRocxoZLmh5cGVyY29yZS52MS5Tb3VyY2VQYXRocxI/CgVQbGFjZRIaLmh5cGVyY29yZS52MS5QbGFjZVJlcXVlc3QaGC5oeXBlcmNvcmUudjEuU3Bhd25FdmVudDABEkYKB1N0YW5kQnkSHC5oeXBlcmNvcmUudjEuU3RhbmRCeVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuU3RhbmRCeVJlc3BvbnNlEk8KCkZldGNoSW1hZ2USHy5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlcXVlc3QaIC5oeXBlcmNvcmUudjEuRmV0Y2hJbWFnZVJlc3BvbnNlEkAKBUV2aWN0EhouaHlwZXJjb3JlLnYxLkV2aWN0UmVxdWVzdBobLmh5cGVyY29yZS52MS5FdmljdFJlc3BvbnNlElUKDEZldGNoUmVxdWVzdBIhLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkZldGNoUmVxdWVzdFJlc3BvbnNlEkMKBkNvcmRvbhIbLmh5cGVyY29yZS52MS5Db3Jkb25SZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLkNvcmRvblJlc3BvbnNlEj0KBExvY2sSGS5oeXBlcmNvcmUudjEuTG9ja1JlcXVlc3QaGi5oeXBlcmNvcmUudjEuTG9ja1Jlc3BvbnNlEk8KCkNoZWNrTm9kZXMSHy5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuQ2hlY2tOb2Rlc1Jlc3BvbnNlElIKC0luc3RhbGxLZXlzEiAuaHlwZXJjb3JlLnYxLkluc3RhbGxLZXlzUmVxdWVzdBohLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1Jlc3BvbnNlMl8KD0luc3RhbmNlU2VydmljZRJMCglDaGFsbGVuZ2USHi5oeXBlcmNvcmUudjEuQ2hhbGxlbmdlUmVxdWVzdBofLmh5cGVyY29yZS52MS5DaGFsbGVuZ2VSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvcGVlci5wcm90bxIMaHlwZXJjb3JlLnYxIhIKEENoYWxsZW5nZVJlcXVlc3QiKAoRQ2hhbGxlbmdlUmVzcG9uc2USEwoLaW5zdGFuY2VfaWQYASABKAkicgoOUHJldmlld1JlcXVlc3QSNgoIcmVxdWVzdHMYASADKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIUCgxyZXBsYWNlZF9pZHMYAiADKAkSEgoKZW5kaW5nX2lkcxgDIAMoCSKGAQoPUHJldmlld1Jlc3BvbnNlEicKCHZlcmRpY3RzGAEgAygLMhUuaHlwZXJjb3JlLnYxLlZlcmRpY3QSFwoPZnJlZV9taWxsaV9jcHVzGAIgASgNEhkKEWZyZWVfbWVtb3J5X2J5dGVzGAMgASgEEhYKDmZyZWVfd29ya2xvYWRzGAQgASgNIhwKC1NvdXJjZVBhdGhzEg0KBXBhdGhzGAEgAygJIjAKB1ZlcmRpY3QSDwoHcmVmdXNhbBgBIAEoCRIUCgxwb3J0X3JlZnVzYWwYAiABKAkiZAoSSW5zdGFsbEtleXNSZXF1ZXN0EicKBGtleXMYASABKAsyGS5oeXBlcmNvcmUudjEuQ2x1c3RlcktleXMSJQoHcmVjb3JkcxgCIAMoCzIULmh5cGVyY29yZS52MS5SZWNvcmQiFQoTSW5zdGFsbEtleXNSZXNwb25zZSIlChFDaGVja05vZGVzUmVxdWVzdBIQCghub2RlX2lkcxgBIAMoCSIyChJDaGVja05vZGVzUmVzcG9uc2USHAoUdW5yZWFjaGFibGVfbm9kZV9pZHMYASADKAkiOQoRRmV0Y2hTdGF0ZVJlcXVlc3QSEwoLaW5jYXJuYXRpb24YASABKAQSDwoHdmVyc2lvbhgCIAEoBCIUChJGZXRjaFN0YXRlc1JlcXVlc3Qi2wEKC1N0YXRlVXBkYXRlEjYKBXN0YXRlGAEgASgLMicuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZVN0YXRlUmVzcG9uc2USFAoMYmFzZV92ZXJzaW9uGAIgASgEEg8KB3JlbW92ZWQYAyADKAkSDAoEaGFzaBgEIAEoBhITCgtzYW1lX2hlYWRlchgFIAEoCBI5ChBrbm93bl90b21ic3RvbmVzGAYgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEg8KB3JlY29yZHMYByABKAYiYQoJSGVhcnRiZWF0Eg8KB25vZGVfaWQYASABKAkSEwoLaW5jYXJuYXRpb24YAiABKAQSDwoHdmVyc2lvbhgDIAEoBBIMCgRoYXNoGAQgASgGEg8KB3JlY29yZHMYBSABKAYi/gIKDFBsYWNlUmVxdWVzdBI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSCgoCaWQYAiABKAkSEgoKZ2VuZXJhdGlvbhgDIAEoBBIVCg1jcmVhdGVkX2F0X21zGAQgASgDEhAKCHJlc3RhcnRzGAUgASgNEhEKCWRhdGFfZnJvbRgGIAEoCRIUCgxsb3N0X25vZGVfaWQYByABKAkSLAoHcmVjb3JkcxgIIAMoCzIbLmh5cGVyY29yZS52MS5SZWNvcmRWZXJzaW9uEhUKDW1pbl91cHRpbWVfbXMYFCABKA0SEQoJcmV0dXJuaW5nGBUgASgIEiwKCHNpYmxpbmdzGBYgASgLMhouaHlwZXJjb3JlLnYxLlNpYmxpbmdMaW1pdBIrCgpjb21wYW5pb25zGB4gAygLMhcuaHlwZXJjb3JlLnYxLkNvbXBhbmlvbhISCgpzZXRfbWVtYmVyGB8gASgIIkAKCUNvbXBhbmlvbhIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkSFAoMaW1hZ2VfZGlnZXN0GAMgASgJIigKDFNpYmxpbmdMaW1pdBILCgNpZHMYASADKAkSCwoDbWF4GAIgASgNImIKDlN0YW5kQnlSZXF1ZXN0EjUKB3JlcXVlc3QYASABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIKCgJpZBgCIAEoCUoECAMQBFIHcmVjb3JkcyIgCg9TdGFuZEJ5UmVzcG9uc2VKBAgBEAJSB2NyZWF0ZWQifQoMRXZpY3RSZXF1ZXN0EgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSFQoIZ3JhY2VfbXMYAyABKA1IAIgBARIOCgZyZWFzb24YBCABKAkSGQoRcmVtYWluaW5nX25vZGVfaWQYBSABKAlCCwoJX2dyYWNlX21zIiAKDUV2aWN0UmVzcG9uc2USDwoHc3RvcHBlZBgBIAEoCCIiChRDaGVja0luc3RhbmNlUmVxdWVzdBIKCgJpZBgBIAEoCSIpChVDaGVja0luc3RhbmNlUmVzcG9uc2USEAoIcHJlc2VuY2UYASABKAkiJAoRU3luY1JvdXRlc1JlcXVlc3QSDwoHbm9kZV9pZBgBIAEoCSIUChJTeW5jUm91dGVzUmVzcG9uc2UiIQoTRmV0Y2hSZXF1ZXN0UmVxdWVzdBIKCgJpZBgBIAEoCSJNChRGZXRjaFJlcXVlc3RSZXNwb25zZRI1CgdyZXF1ZXN0GAEgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QirwEKDVJlcXVlc3RSZWNvcmQSCgoCaWQYASABKAkSNQoHcmVxdWVzdBgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhIKCmdlbmVyYXRpb24YAyABKAQSFQoNY3JlYXRlZF9hdF9tcxgEIAEoAxILCgN1cmwYBSABKAkSEQoJbm9kZV9uYW1lGAYgASgJEhAKCG1pcnJvcmVkGBQgASgIIjwKEUZldGNoSW1hZ2VSZXF1ZXN0EhEKCWltYWdlX3JlZhgBIAEoCRIUCgxpbWFnZV9kaWdlc3QYAiABKAkiFAoSRmV0Y2hJbWFnZVJlc3BvbnNlIiEKDUNvcmRvblJlcXVlc3QSEAoIY29yZG9uZWQYASABKAgiEAoOQ29yZG9uUmVzcG9uc2UiXAoLTG9ja1JlcXVlc3QSCwoDa2V5GAEgASgJEg0KBXRva2VuGAIgASgJEg4KBmhvbGRlchgDIAEoCRIQCghsZWFzZV9tcxgEIAEoDRIPCgdub2RlX2lkGAUgASgJIkAKDExvY2tSZXNwb25zZRIPCgdncmFudGVkGAEgASgIEg4KBmhvbGRlchgCIAEoCRIPCgdub2RlX2lkGAMgASgJMs8JCgtQZWVyU2VydmljZRJICgpGZXRjaFN0YXRlEh8uaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlN0YXRlVXBkYXRlEkwKC0ZldGNoU3RhdGVzEiAuaHlwZXJjb3JlLnYxLkZldGNoU3RhdGVzUmVxdWVzdBoZLmh5cGVyY29yZS52MS5TdGF0ZVVwZGF0ZTABElQKBU9mZmVyEiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QaJS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVzcG9uc2USRgoHUHJldmlldxIcLmh5cGVyY29yZS52MS5QcmV2aWV3UmVxdWVzdBodLmh5cGVyY29yZS52MS5QcmV2aWV3UmVzcG9uc2USQwoLRmluZFNvdXJjZXMSGS5oeXBlcmNvcmUudjEuU291cmNlUGF0aHMaGS5oeXBlcmNvcmUudjEuU291cmNlUGF0aHMSPwoFUGxhY2USGi5oeXBlcmNvcmUudjEuUGxhY2VSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlNwYXduRXZlbnQwARJGCgdTdGFuZEJ5EhwuaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLlN0YW5kQnlSZXNwb25zZRJPCgpGZXRjaEltYWdlEh8uaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkZldGNoSW1hZ2VSZXNwb25zZRJACgVFdmljdBIaLmh5cGVyY29yZS52MS5FdmljdFJlcXVlc3QaGy5oeXBlcmNvcmUudjEuRXZpY3RSZXNwb25zZRJYCg1DaGVja0luc3RhbmNlEiIuaHlwZXJjb3JlLnYxLkNoZWNrSW5zdGFuY2VSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNoZWNrSW5zdGFuY2VSZXNwb25zZRJPCgpTeW5jUm91dGVzEh8uaHlwZXJjb3JlLnYxLlN5bmNSb3V0ZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlN5bmNSb3V0ZXNSZXNwb25zZRJVCgxGZXRjaFJlcXVlc3QSIS5oeXBlcmNvcmUudjEuRmV0Y2hSZXF1ZXN0UmVxdWVzdBoiLmh5cGVyY29yZS52MS5GZXRjaFJlcXVlc3RSZXNwb25zZRJDCgZDb3Jkb24SGy5oeXBlcmNvcmUudjEuQ29yZG9uUmVxdWVzdBocLmh5cGVyY29yZS52MS5Db3Jkb25SZXNwb25zZRI9CgRMb2NrEhkuaHlwZXJjb3JlLnYxLkxvY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLkxvY2tSZXNwb25zZRJPCgpDaGVja05vZGVzEh8uaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkNoZWNrTm9kZXNSZXNwb25zZRJSCgtJbnN0YWxsS2V5cxIgLmh5cGVyY29yZS52MS5JbnN0YWxsS2V5c1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuSW5zdGFsbEtleXNSZXNwb25zZTJfCg9JbnN0YW5jZVNlcnZpY2USTAoJQ2hhbGxlbmdlEh4uaHlwZXJjb3JlLnYxLkNoYWxsZW5nZVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuQ2hhbGxlbmdlUmVzcG9uc2ViBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_member, file_hypercore_v1_record, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.ChallengeRequest
@@ -591,7 +591,7 @@ export type EvictRequest = Message<"hypercore.v1.EvictRequest"> & {
   reason: string;
 
   /**
-   * Node of the remaining instance. If set, the call fails unless that node still has its instance.
+   * Node of the remaining instance. If set, the call fails unless that node confirms that it keeps its instance.
    *
    * @generated from field: string remaining_node_id = 5;
    */
@@ -625,6 +625,72 @@ export const EvictResponseSchema: GenMessage<EvictResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_peer, 20);
 
 /**
+ * @generated from message hypercore.v1.CheckInstanceRequest
+ */
+export type CheckInstanceRequest = Message<"hypercore.v1.CheckInstanceRequest"> & {
+  /**
+   * @generated from field: string id = 1;
+   */
+  id: string;
+};
+
+/**
+ * Describes the message hypercore.v1.CheckInstanceRequest.
+ * Use `create(CheckInstanceRequestSchema)` to create a new message.
+ */
+export const CheckInstanceRequestSchema: GenMessage<CheckInstanceRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 21);
+
+/**
+ * @generated from message hypercore.v1.CheckInstanceResponse
+ */
+export type CheckInstanceResponse = Message<"hypercore.v1.CheckInstanceResponse"> & {
+  /**
+   * "serving", "idle", "leaving" or "absent"; see agent/scheduling/placement/core/eviction.ts.
+   *
+   * @generated from field: string presence = 1;
+   */
+  presence: string;
+};
+
+/**
+ * Describes the message hypercore.v1.CheckInstanceResponse.
+ * Use `create(CheckInstanceResponseSchema)` to create a new message.
+ */
+export const CheckInstanceResponseSchema: GenMessage<CheckInstanceResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 22);
+
+/**
+ * @generated from message hypercore.v1.SyncRoutesRequest
+ */
+export type SyncRoutesRequest = Message<"hypercore.v1.SyncRoutesRequest"> & {
+  /**
+   * @generated from field: string node_id = 1;
+   */
+  nodeId: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SyncRoutesRequest.
+ * Use `create(SyncRoutesRequestSchema)` to create a new message.
+ */
+export const SyncRoutesRequestSchema: GenMessage<SyncRoutesRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 23);
+
+/**
+ * @generated from message hypercore.v1.SyncRoutesResponse
+ */
+export type SyncRoutesResponse = Message<"hypercore.v1.SyncRoutesResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.SyncRoutesResponse.
+ * Use `create(SyncRoutesResponseSchema)` to create a new message.
+ */
+export const SyncRoutesResponseSchema: GenMessage<SyncRoutesResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_peer, 24);
+
+/**
  * @generated from message hypercore.v1.FetchRequestRequest
  */
 export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & {
@@ -639,7 +705,7 @@ export type FetchRequestRequest = Message<"hypercore.v1.FetchRequestRequest"> & 
  * Use `create(FetchRequestRequestSchema)` to create a new message.
  */
 export const FetchRequestRequestSchema: GenMessage<FetchRequestRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 21);
+  messageDesc(file_hypercore_v1_peer, 25);
 
 /**
  * @generated from message hypercore.v1.FetchRequestResponse
@@ -656,7 +722,7 @@ export type FetchRequestResponse = Message<"hypercore.v1.FetchRequestResponse"> 
  * Use `create(FetchRequestResponseSchema)` to create a new message.
  */
 export const FetchRequestResponseSchema: GenMessage<FetchRequestResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 22);
+  messageDesc(file_hypercore_v1_peer, 26);
 
 /**
  * Record "request/NODE/N": a workload of that node that can fail over. Sealed, because the request contains secrets.
@@ -707,7 +773,7 @@ export type RequestRecord = Message<"hypercore.v1.RequestRecord"> & {
  * Use `create(RequestRecordSchema)` to create a new message.
  */
 export const RequestRecordSchema: GenMessage<RequestRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 23);
+  messageDesc(file_hypercore_v1_peer, 27);
 
 /**
  * @generated from message hypercore.v1.FetchImageRequest
@@ -731,7 +797,7 @@ export type FetchImageRequest = Message<"hypercore.v1.FetchImageRequest"> & {
  * Use `create(FetchImageRequestSchema)` to create a new message.
  */
 export const FetchImageRequestSchema: GenMessage<FetchImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 24);
+  messageDesc(file_hypercore_v1_peer, 28);
 
 /**
  * @generated from message hypercore.v1.FetchImageResponse
@@ -744,7 +810,7 @@ export type FetchImageResponse = Message<"hypercore.v1.FetchImageResponse"> & {
  * Use `create(FetchImageResponseSchema)` to create a new message.
  */
 export const FetchImageResponseSchema: GenMessage<FetchImageResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 25);
+  messageDesc(file_hypercore_v1_peer, 29);
 
 /**
  * @generated from message hypercore.v1.CordonRequest
@@ -761,7 +827,7 @@ export type CordonRequest = Message<"hypercore.v1.CordonRequest"> & {
  * Use `create(CordonRequestSchema)` to create a new message.
  */
 export const CordonRequestSchema: GenMessage<CordonRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 26);
+  messageDesc(file_hypercore_v1_peer, 30);
 
 /**
  * @generated from message hypercore.v1.CordonResponse
@@ -774,7 +840,7 @@ export type CordonResponse = Message<"hypercore.v1.CordonResponse"> & {
  * Use `create(CordonResponseSchema)` to create a new message.
  */
 export const CordonResponseSchema: GenMessage<CordonResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 27);
+  messageDesc(file_hypercore_v1_peer, 31);
 
 /**
  * Serializes operations on one name or one workload across the cluster.
@@ -823,7 +889,7 @@ export type LockRequest = Message<"hypercore.v1.LockRequest"> & {
  * Use `create(LockRequestSchema)` to create a new message.
  */
 export const LockRequestSchema: GenMessage<LockRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 28);
+  messageDesc(file_hypercore_v1_peer, 32);
 
 /**
  * @generated from message hypercore.v1.LockResponse
@@ -854,7 +920,7 @@ export type LockResponse = Message<"hypercore.v1.LockResponse"> & {
  * Use `create(LockResponseSchema)` to create a new message.
  */
 export const LockResponseSchema: GenMessage<LockResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_peer, 29);
+  messageDesc(file_hypercore_v1_peer, 33);
 
 /**
  * Calls between nodes, on mutually authenticated connections. Calls are never forwarded to a third node. Nodes also
@@ -954,6 +1020,26 @@ export const PeerService: GenService<{
     methodKind: "unary";
     input: typeof EvictRequestSchema;
     output: typeof EvictResponseSchema;
+  },
+  /**
+   * Returns the state of the callee's instance of a workload, before the caller ends its own. Not in version 0.1.0.
+   *
+   * @generated from rpc hypercore.v1.PeerService.CheckInstance
+   */
+  checkInstance: {
+    methodKind: "unary";
+    input: typeof CheckInstanceRequestSchema;
+    output: typeof CheckInstanceResponseSchema;
+  },
+  /**
+   * Returns once the callee has fetched the state of a node, and routes by it. Not in version 0.1.0.
+   *
+   * @generated from rpc hypercore.v1.PeerService.SyncRoutes
+   */
+  syncRoutes: {
+    methodKind: "unary";
+    input: typeof SyncRoutesRequestSchema;
+    output: typeof SyncRoutesResponseSchema;
   },
   /**
    * Returns the complete spawn request, secrets included, of a workload that the callee runs.

@@ -1,0 +1,39 @@
+/**
+ * What becomes of a stranded workload: one that was stopped for a move which has ended halfway, after its mirrored volumes had gone to
+ * the other node. The old node may be the only one that has its configuration. See docs/decisions/moves.md.
+ *
+ * @module
+ */
+
+/** Time for which the holder may fail to start the workload before the old node takes the volumes back, milliseconds. */
+const TAKE_BACK_MS = 10_000;
+
+/** What the old node knows. */
+export interface Stranding {
+  /** `answers`: it has just sent its state. `silent`: it has not, but counts as live. */
+  holder: "answers" | "silent" | "down";
+  /** The holder's instance, by its latest known state. */
+  successor: "none" | "starting" | "started";
+  /** The other workloads of its group there. They count as starting until their first health check has a result. */
+  group: "none" | "starting" | "started";
+  /** Whether the old node has copies in sync, and does not shut down. */
+  canTakeBack: boolean;
+  /** Time for which the workload has been stranded without a start in progress, milliseconds. */
+  strandedMs: number;
+}
+
+/** `fail-over`: start it on a third node with copies in sync. */
+export type Rescue = "wait" | "remove" | "start-on-holder" | "take-back" | "fail-over";
+
+/** Returns the old node's next step. It removes its instance only once another one has started. */
+export function nextRescue({ holder, successor, group, canTakeBack, strandedMs }: Stranding): Rescue {
+  if (holder === "silent") return "wait";
+  // From then on, the holder's failure is an ordinary one.
+  if (successor === "started") return "remove";
+  // The group fails over without it, and its application then starts it.
+  if (holder === "down" && group === "started") return "remove";
+  const isLate = strandedMs >= TAKE_BACK_MS;
+  if (holder === "down") return !isLate ? "wait" : canTakeBack ? "take-back" : "fail-over";
+  if (successor === "starting" || group === "starting") return "wait";
+  return isLate && canTakeBack && group === "none" ? "take-back" : "start-on-holder";
+}
