@@ -74,7 +74,7 @@ export async function fetchDifferences(
 /** Sends a peer all blocks whose checksums differ. Returns the amount of data that it has reported as done, bytes. */
 export async function sendDifferences(link: PeerLink, options: Options): Promise<number> {
   const { image, onProgress } = options, pace = pacer(options);
-  let totalBytes = options.dataBytes ?? await image.sizeBytes();
+  let totalBytes = options.dataBytes ?? BLOCK_BYTES * await image.dataBlocks();
   let comparedBytes = 0, differingBytes = 0, unsentBytes = 0;
   const report = () => {
     totalBytes = Math.max(totalBytes, comparedBytes);

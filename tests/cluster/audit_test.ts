@@ -97,6 +97,7 @@ Deno.test("a member that ends another node's workload by gossip is recorded ther
   const claimed = local([workload(replaced, { generation: 9n })]);
   const publish = core.localChanged.bind(core);
   core.localChanged = (nowMs) => publish(nowMs, claimed);
+  n2.running.placement.evictions.presenceOf = () => "serving";
   n2.running.placement.local.changed();
   await until("n1 has ended them", async () => (await n1.engine.list()).length === 0);
   const entries = await until("both are recorded", () => {
