@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { abandon, failOver, firstValue, remove } from "../../volumes/core/epochs.ts";
+import { abandon, endWait, failOver, firstValue, remove } from "../../volumes/core/epochs.ts";
 import { copiesOf, copyAlarm, minCopiesOf, mirrorProblem } from "../../volumes/core/mirroring.ts";
 import type { Register } from "../../volumes/core/register.ts";
 import { type Candidate, MAX_LISTED_COPIES, nextChange, type PlacementView, verdictOf } from "./copy_plan.ts";
@@ -195,4 +195,7 @@ Deno.test("continuing with an outdated copy is announced, and keeps the newer on
   assert.deepEqual([next.holder, next.restoredAtMs, next.priorLeaseMs], ["b", 7, 9]);
   assert.equal(actionForFile({ id: "a", generation: 0, epoch: 2 }, next), "set-aside");
   assert.equal(step(markInSync(A, "b")(value)!), undefined);
+  // A mount does not restart the wait for the old lease, but another takeover does.
+  assert.equal(endWait(next)(keepInSync(next, [])(next)!)?.priorLeaseMs, 0);
+  assert.equal(endWait(next)(abandon(next)!), undefined);
 });

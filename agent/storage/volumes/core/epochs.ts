@@ -157,11 +157,16 @@ export function abandon(current: Register): Register | undefined {
 }
 
 /** Notes that the holder of an epoch has waited for the lease of its predecessor. */
-export function endWait({ generation, epoch }: Epoch): Update {
-  return (current) =>
-    current.generation === generation && current.epoch === epoch && current.priorLeaseMs > 0
+export function endWait({ generation, epoch, holder }: Epoch & Pick<Register, "holder">): Update {
+  return (current) => {
+    // Mounts and repairs of a mirrored volume begin epochs too, but only a takeover has another lease to wait for.
+    const isContinued = isMirrored(current) && current.holder === holder &&
+      current.mirroring!.sinceEpoch <= epoch;
+    return current.generation === generation && (current.epoch === epoch || isContinued) &&
+        current.priorLeaseMs > 0
       ? { ...current, priorLeaseMs: 0 }
       : undefined;
+  };
 }
 
 /** Removes a volume. `by` is the id of the proposing node; if that is not the holder, the holder may still have its copy and lease. */
