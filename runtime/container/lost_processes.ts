@@ -224,6 +224,16 @@ export async function readIfThere(path: string): Promise<string> {
   }
 }
 
+/** Like {@linkcode readIfThere}, for counters that the kernel has in memory. It spares frequent callers the way through the thread pool. */
+export function readCounters(path: string): string {
+  try {
+    return Deno.readTextFileSync(path);
+  } catch (error) {
+    if (!hasEnded(error)) throw error;
+    return "";
+  }
+}
+
 /**
  * Reports whether a file in `/proc` or `/sys/fs/cgroup` cannot be read because the process (ENOENT, ESRCH) or cgroup (ENOENT, ENODEV)
  * has ended. Also true for the process list of a threaded cgroup (EOPNOTSUPP), whose processes are in the list of its parent. Any

@@ -2,7 +2,7 @@ import { type ChildProcess, spawn } from "node:child_process";
 import { closeSync, constants, existsSync, openSync, readSync, writeSync } from "node:fs";
 import { readdir } from "node:fs/promises";
 import { setTimeout as delay } from "node:timers/promises";
-import { readIfThere } from "../container/lost_processes.ts";
+import { readCounters, readIfThere } from "../container/lost_processes.ts";
 import { moveToCgroup } from "../containerd/shim_cgroup.ts";
 import { helperEnvironment, signalProcess } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
@@ -120,7 +120,7 @@ export class Daemon {
   async process(): Promise<{ pid: number; isStopped: boolean } | undefined> {
     const [pid, startedAt] = (await readIfThere(this.#pidFile)).split(" ");
     if (startedAt === undefined) return undefined;
-    const stat = parseStat(await readIfThere(`/proc/${pid}/stat`));
+    const stat = parseStat(readCounters(`/proc/${pid}/stat`));
     if (stat.startedAt !== startedAt || (stat.state === "Z" && stat.threads === 1)) return undefined;
     return { pid: Number(pid), isStopped: stat.state === "T" };
   }

@@ -1,7 +1,7 @@
 import { existsSync } from "node:fs";
 import { basename } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
-import { readIfThere } from "../container/lost_processes.ts";
+import { readCounters, readIfThere } from "../container/lost_processes.ts";
 import { type DiskLevel, diskLevelOf } from "../disk_level.ts";
 import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
@@ -151,15 +151,15 @@ export class FileSystem {
 
   /** Reports whether the kernel refuses writes after an error. The mount's flags do not show that on all kernels. */
   async hasFailed(): Promise<boolean> {
-    const errors = Number(await readIfThere(`/sys/fs/ext4/${this.#loopName()}/errors_count`));
+    const errors = Number(readCounters(`/sys/fs/ext4/${this.#loopName()}/errors_count`));
     const hasFailed = errors > 0 && !await this.#isDamaged();
     this.#needsCheck ||= hasFailed;
     return hasFailed;
   }
 
   /** Reports whether the kernel waits for requests to the volume. */
-  async isBusy(): Promise<boolean> {
-    return /[1-9]/.test(await readIfThere(`/sys/block/${this.#loopName()}/inflight`));
+  isBusy(): boolean {
+    return /[1-9]/.test(readCounters(`/sys/block/${this.#loopName()}/inflight`));
   }
 
   /** Returns the number of reads and writes that the loop device has completed; see the kernel's Documentation/block/stat.rst. */
@@ -170,8 +170,8 @@ export class FileSystem {
   }
 
   /** Returns the number of sectors that the loop device has written. */
-  async writtenSectors(): Promise<number> {
-    const stat = await readIfThere(`/sys/block/${this.#loopName()}/stat`);
+  writtenSectors(): number {
+    const stat = readCounters(`/sys/block/${this.#loopName()}/stat`);
     return Number(stat.trim().split(/\s+/)[6] ?? 0);
   }
 

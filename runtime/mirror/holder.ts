@@ -250,12 +250,8 @@ export class HolderStack implements Holder {
 
   async #observe(stallMs: number): Promise<HolderState> {
     if (!this.#front.daemon.wasStarted && !this.#fileSystem.isMounted) return { kind: "unmounted" };
-    const [back, front, isBusy, written] = await allDone([
-      this.#backs.current(),
-      this.#front.daemon.process(),
-      this.#fileSystem.isBusy(),
-      this.#fileSystem.writtenSectors(),
-    ]);
+    const [back, front] = await allDone([this.#backs.current(), this.#front.daemon.process()]);
+    const isBusy = this.#fileSystem.isBusy(), written = this.#fileSystem.writtenSectors();
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
     if (performance.now() >= this.#reviveAtMs) void this.#reviveHeartbeat();
     const state = await this.#backs.check(back, { stallMs, isBusy });
@@ -266,7 +262,7 @@ export class HolderStack implements Holder {
     if (isHealthy && isDue) void this.#checkpoint(back);
     // On a saturated link, a probe waits behind the data. Each completed write was answered by all peers.
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
-      await this.#fileSystem.writtenSectors() > written;
+      this.#fileSystem.writtenSectors() > written;
     return isOnlySlow ? { ...state, stalled: [] } : state;
   }
 

@@ -4,11 +4,13 @@
  * Which node's copy of a volume is current is decided in agent/storage/volumes.
  */
 
+import { readdir } from "node:fs/promises";
 import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import {
   directories,
   exists,
+  ignoreMissing,
   isDirectory,
   makeDirectory,
   readIfExists,
@@ -185,13 +187,13 @@ export class VolumeStore {
 
   /** Reads the description of a volume in the directory `dir`. Replaces damaged values by defaults, so that the data can still be used. */
   async read(name: string, dir = this.path(name)): Promise<StoredVolume> {
-    const [text, takenFrom, isReleased, isLeased, isMirrored] = await Promise.all([
+    const [text, files = []] = await Promise.all([
       readIfExists(`${dir}/volume.json`),
-      readIfExists(`${dir}/${TAKEN_FROM_FILE}`),
-      exists(`${dir}/released`),
-      exists(`${dir}/leased`),
-      exists(`${dir}/mirrored`),
+      readdir(dir).catch(ignoreMissing),
     ]);
+    const [isTaken, isReleased, isLeased, isMirrored] = [TAKEN_FROM_FILE, "released", "leased", "mirrored"]
+      .map((file) => files.includes(file));
+    const takenFrom = isTaken ? await readIfExists(`${dir}/${TAKEN_FROM_FILE}`) : undefined;
     let stored: Partial<StoredVolume> = {};
     try {
       stored = JSON.parse(text ?? "{}") ?? {};

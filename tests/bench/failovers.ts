@@ -136,6 +136,7 @@ async function failOver(
     ["until the first answers, s", Math.min(...seconds)],
     ["until half answer, s", median(seconds)],
     ["**until all answer, s**", Math.max(...seconds)],
+    ["from the first to the last, s", Math.max(...seconds) - Math.min(...seconds)],
     [
       "services on the busier survivor",
       Math.max(...["n1", "n2"].map((name) => nodes.filter(({ node }) => node === name).length)),

@@ -111,7 +111,7 @@ export class HeldVolume {
   }
 
   /** Mounts the volume at its data directory. Throws `unavailable` if that is not possible now. */
-  async open(): Promise<void> {
+  async open(options?: { isPromoted: boolean }): Promise<void> {
     const { mount } = this;
     await this.conversions.settled();
     // A restore has left a plain directory, which no process may use.
@@ -125,7 +125,7 @@ export class HeldVolume {
       });
     }
     await this.#makeDirectory();
-    await mount.open(() => this.#blocked === undefined && this.isHeld);
+    await mount.open(() => this.#blocked === undefined && this.isHeld, options);
     if (this.#blocked === undefined && (mount.isOpen || !await mount.directory.isMarkedAsMirrored())) return;
     throw refusal(mount.name, {
       action: "use",

@@ -172,7 +172,7 @@ export class Takeovers {
     for (const { id, name } of values) {
       if (registers.records.get(id)?.holder !== nodeId) throw lacking(name);
     }
-    await allDone(values.map(({ name }) => this.#held.require(name).open()));
+    await allDone(values.map(({ name }) => this.#held.require(name).open({ isPromoted: true })));
   }
 
   #isBlamed(holder: string): boolean {

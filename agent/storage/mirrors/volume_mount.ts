@@ -105,9 +105,10 @@ export class VolumeMount {
 
   /**
    * Makes the volume's data available in its directory: mounts it, adopts an earlier agent's mount, or completes a conversion to a
-   * plain directory. Does nothing if `isWanted`, which is called under the lock, returns false.
+   * plain directory. Does nothing if `isWanted`, which is called under the lock, returns false. `isPromoted` tells that a majority
+   * has just made this copy the primary.
    */
-  async open(isWanted = () => true): Promise<void> {
+  async open(isWanted = () => true, { isPromoted = false } = {}): Promise<void> {
     const { files } = this.#context;
     const { directory, primary } = this;
     if (this.isOpen) return;
@@ -125,7 +126,7 @@ export class VolumeMount {
       if (found === "unmounted") {
         await directory.dropMountPoint();
         // With an empty change, a majority confirms that this copy is still the primary.
-        if (!isMirrored(await this.change(amend(primary, {})))) {
+        if (!isMirrored(isPromoted ? this.value : await this.change(amend(primary, {})))) {
           await directory.unmark();
           return await files.remove(primary.copyId);
         }

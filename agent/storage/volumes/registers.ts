@@ -11,6 +11,7 @@ import { confirmedStamps } from "./core/lease.ts";
 import {
   changeRegister,
   compareValues,
+  majorityOf,
   nextGeneration,
   type Operation,
   type Outcome,
@@ -274,17 +275,27 @@ export class Registers {
     await Promise.all([learned, this.publish(value.id)]);
   }
 
+  /** Asks voters that seem to be down only if the others do not suffice: a failover has many rounds, and each call costs CPU time. */
   async #poll({ request, conflicts, isEnough }: Poll): Promise<Vote[]> {
     if (conflicts > 0) await setTimeout(Math.random() * conflicts * CONFLICT_MS);
     const votes: Vote[] = [];
     const enough = Promise.withResolvers<void>();
-    const all = request.base.voters.map(async (voter) => {
+    const ask = async (voter: Voter) => {
       const vote = await this.#ask(voter, request);
       if (vote !== undefined) votes.push(vote);
       if (isEnough(votes)) enough.resolve();
-    });
-    await Promise.race([enough.promise, Promise.all(all)]);
+    };
+    const { voters } = request.base;
+    const { up = [], down = [] } = Object.groupBy(voters, (voter) => this.#isUp(voter) ? "up" : "down");
+    for (const asked of up.length >= majorityOf(request.base) ? [up, down] : [voters]) {
+      await Promise.race([enough.promise, Promise.all(asked.map(ask))]);
+      if (isEnough(votes)) break;
+    }
     return [...votes];
+  }
+
+  #isUp(voter: Voter): boolean {
+    return voter.id === this.voter.id || this.#options.isAlive(voter);
   }
 
   /** Returns a voter's answer; undefined if it gives none, or a malformed one. */

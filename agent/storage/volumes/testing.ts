@@ -65,6 +65,8 @@ export async function volumeScene() {
   const nodes = new Map<string, VolumeNode>();
   const disks = new Map<string, MemoryMeasures>();
   const away = new Set<string>();
+  /** Nodes about which gossip is wrong: it lists them as alive exactly while they are away. */
+  const misjudged = new Set<string>();
   const calls: string[] = [];
   /** Methods of the calls that did not reach their node. */
   const lostCalls: string[] = [];
@@ -115,7 +117,7 @@ export async function volumeScene() {
       votes,
       records,
       network: network(nodeId),
-      isAlive: (voter) => reaches(nodeId, voter.nodeId),
+      isAlive: (voter) => reaches(nodeId, voter.nodeId) !== misjudged.has(voter.nodeId),
       hasBackups: () => true,
     });
     const store = new VolumeStore(`${dir}/${disk}`);
@@ -164,6 +166,7 @@ export async function volumeScene() {
     dir,
     disks,
     away,
+    misjudged,
     calls,
     lostCalls,
     messageBytes,

@@ -67,3 +67,14 @@ Deno.test("a recovering voter keeps its own promise, and takes over those of oth
     promised: high,
   });
 });
+
+Deno.test("a voter that seems to be down is asked only if the others do not suffice", async () => {
+  await using at = await scene();
+  const { value } = await at.n3.read(at.base);
+  at.misjudged.add("n2");
+  at.calls.length = 0;
+  assert((await at.n3.read(value)).isCurrent);
+  assert(!at.calls.includes("n3 vote n2"));
+  for (const set of [at.away, at.misjudged]) set.add("n1");
+  assert((await at.n3.read(value)).isCurrent);
+});
