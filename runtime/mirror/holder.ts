@@ -92,6 +92,7 @@ export class HolderStack implements Holder {
         using scope = new AbortScope([signal, watch.signal]);
         const peerIds = peers.map(({ id }) => id);
         await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
+        this.#checkpointAtMs = performance.now();
         await untilAborted(
           this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal),
           scope.signal,

@@ -120,9 +120,13 @@ export class VolumeStore {
 
   /**
    * Creates a volume atomically and durably: `fill` creates the directory `data` in a temporary directory, which is then renamed. Throws
-   * `already-exists`.
+   * `already-exists`. With `isSynced`, `fill` has synced its files, which saves the programs that would list them.
    */
-  async create(volume: StoredVolume, fill: (dir: string) => Promise<void>): Promise<void> {
+  async create(
+    volume: StoredVolume,
+    fill: (dir: string) => Promise<void>,
+    { isSynced = false } = {},
+  ): Promise<void> {
     const path = this.path(volume.name);
     const refusal = new RuntimeError(
       "already-exists",
@@ -134,7 +138,7 @@ export class VolumeStore {
     await makeDirectory(draft, { mode: 0o700 });
     try {
       await fill(draft);
-      await syncTree(draft);
+      if (!isSynced) await syncTree(draft);
       await writeAtomically(`${draft}/volume.json`, JSON.stringify(volume));
       await Deno.rename(draft, path);
     } catch (error) {

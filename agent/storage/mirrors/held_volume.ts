@@ -2,6 +2,7 @@ import { setTimeout } from "node:timers/promises";
 import type { DiskLevel } from "../../../runtime/disk_level.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
 import { isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
@@ -311,7 +312,7 @@ export class HeldVolume {
         target: "",
         copy: { id, volumeId, generation, epoch },
       };
-      await store.create(volume, (dir) => Deno.writeFile(`${dir}/mirrored`, new Uint8Array()));
+      await store.create(volume, (dir) => writeAtomically(`${dir}/mirrored`, ""), { isSynced: true });
     });
   }
 
