@@ -157,6 +157,8 @@ export type HolderState =
 export interface PassOptions {
   /** Rate limit of the data that is sent; for a comparison, of the data that is read. */
   bytesPerSecond: number;
+  /** Asked after each batch of data. The pass waits for as long as it returns true. */
+  isPaused?(): boolean;
   /** Amount of data in the holder's copy without its holes, for the progress; by default, its size. */
   dataBytes?: number;
   /** Called by a catch-up after each batch. It pauses until the result resolves. */

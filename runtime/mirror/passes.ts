@@ -25,6 +25,8 @@ import type { Stamper } from "./stamper.ts";
 const SHORT_PASS_MS = 1_000;
 /** Number of passes after which a catch-up gives up. */
 const PASSES = 20;
+/** Interval at which a paused pass asks whether it may continue, milliseconds. */
+const PAUSE_MS = 100;
 
 /** Options of a pass, with the holder's file. */
 type Options = PassOptions & { image: BlockImage };
@@ -95,6 +97,8 @@ export async function sendDifferences(link: PeerLink, options: Options): Promise
     unsentBytes = blocks.length * BLOCK_BYTES;
     differingBytes += unsentBytes;
     await report();
+    // Equal ranges send nothing, but hashing them takes CPU time too.
+    if (blocks.length === 0) await pace(0);
     await sendBlocks(link, blocks, { ...options, onSent });
   }
   await onProgress?.({ doneBytes: totalBytes, totalBytes, leftBytes: 0 });
@@ -120,7 +124,7 @@ export async function catchUp(
     const blocks = await front.dirtyBlocks(bitmap, signal), startedMs = performance.now();
     if (blocks.length > lastCount / 2) bytesPerSecond *= 2;
     lastCount = blocks.length;
-    const pace = pacer({ bytesPerSecond, signal }), totalBytes = doneBytes + blocks.length * BLOCK_BYTES;
+    const pace = pacer({ ...options, bytesPerSecond }), totalBytes = doneBytes + blocks.length * BLOCK_BYTES;
     const onSent = async (bytes: number) => {
       doneBytes += bytes;
       await onProgress?.({ doneBytes, totalBytes, leftBytes: totalBytes - doneBytes });
@@ -178,11 +182,12 @@ export async function* ranges({ image }: Options): AsyncGenerator<BlockRange> {
 }
 
 /** Returns a rate limiter: a function that sleeps as long as needed after `bytes` were transferred. */
-function pacer({ bytesPerSecond, signal }: PassOptions): (bytes: number) => Promise<void> {
+function pacer({ bytesPerSecond, isPaused, signal }: PassOptions): (bytes: number) => Promise<void> {
   let lastMs = performance.now();
   return async (bytes) => {
     const leftMs = lastMs + 1_000 * bytes / bytesPerSecond - performance.now();
     if (leftMs > 0) await delay(leftMs, undefined, { signal });
+    while (isPaused?.()) await delay(PAUSE_MS, undefined, { signal });
     lastMs = performance.now();
   };
 }

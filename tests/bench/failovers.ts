@@ -126,17 +126,25 @@ async function failOver(
   const before = cpuSeconds(machines);
   // A dead machine is silent, while the kernel of this one would refuse connections.
   await cluster.lan.cut([2], [0, 1]);
+  const deathMs = Date.now();
   const [seconds] = await Promise.all([untilServed(cluster, { hosts, starts }), victim.killMachine()]);
   const after = cpuSeconds(machines);
   await setTimeout(IDLE_MS);
   const idle = cpuSeconds(machines).get("all")! - after.get("all")!;
   for (const machine of machines) machine.limit(Infinity);
   const nodes = (await listOn(cluster.agents[0])).filter(({ url }) => url);
+  const attemptsMs = cluster.agents
+    .flatMap(({ logFile }) => Deno.readTextFileSync(logFile).match(/^\S+(?=.*Starting workload)/gm) ?? [])
+    .map((time) => Date.parse(time)).filter((ms) => ms > deathMs);
+  // It varies by seconds with the phase of the survivors' heartbeats.
+  const detection = (Math.min(...attemptsMs) - deathMs) / 1_000;
   return new Map([
     ["until the first answers, s", Math.min(...seconds)],
     ["until half answer, s", median(seconds)],
     ["**until all answer, s**", Math.max(...seconds)],
-    ["from the first to the last, s", Math.max(...seconds) - Math.min(...seconds)],
+    ["of that, until the first attempt, s", detection],
+    ["from then on, s", Math.max(...seconds) - detection],
+    ["attempts", attemptsMs.length],
     [
       "services on the busier survivor",
       Math.max(...["n1", "n2"].map((name) => nodes.filter(({ node }) => node === name).length)),

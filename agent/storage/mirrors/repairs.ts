@@ -39,6 +39,10 @@ export class Repairs {
   readonly #catchUps = new Map<string, Promise<void>>();
   /** Repairs whose latest attempt has failed, by the id of their copy or {@linkcode PLACEMENT}. */
   readonly #failures = new Map<string, { reason: string; count: number; retryMs: number }>();
+  readonly #pace = {
+    bytesPerSecond: BYTES_PER_SECOND,
+    isPaused: () => this.#context.takeoverQueue.pausesRepairs(performance.now()),
+  };
 
   constructor(context: MirrorContext, mount: VolumeMount) {
     this.#context = context;
@@ -122,7 +126,7 @@ export class Repairs {
     const mirrors = mirrorsInSync(mount.value);
     if (mirrors.length === 0) throw refusal(name, { action: "compare", reason: "no other copy is in sync" });
     using scope = mount.whileOpen(signal);
-    const pass = { bytesPerSecond: BYTES_PER_SECOND, signal: scope.signal };
+    const pass = { ...this.#pace, signal: scope.signal };
     const differences = new Map<string, number[]>();
     for (const mirror of mirrors) {
       differences.set(mirror.id, await mount.copy.holder.compare(mount.peer(mirror), pass));
@@ -235,7 +239,7 @@ export class Repairs {
     await mount.dropFailedMirrors();
     try {
       await mount.copy.holder.catchUp(mount.peer(copy), {
-        bytesPerSecond: BYTES_PER_SECOND,
+        ...this.#pace,
         dataBytes: (await mount.copy.usage()).allocatedBytes,
         onProgress: async ({ doneBytes, totalBytes, leftBytes }) => {
           this.progress.set(copy.id, { ratio: doneBytes / Math.max(1, totalBytes), totalBytes });

@@ -41,6 +41,17 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     assert.deepEqual(reports.at(-1), { doneBytes: sizeBytes, totalBytes: sizeBytes, leftBytes: 0 });
   });
 
+  await step("a catch-up does not continue while it is paused", async () => {
+    const canceled = new AbortController();
+    let questions = 0;
+    const isPaused = () => {
+      if (++questions === 3) canceled.abort();
+      return true;
+    };
+    await assert.rejects(holder.catchUp(b, { bytesPerSecond: Infinity, isPaused, signal: canceled.signal }));
+    assert.equal(questions, 3);
+  });
+
   await step("an export refuses a holder with another key", async () => {
     const stranger: Peer = { ...b, open: (request) => b.open({ ...request, key: "0".repeat(64) }, signal) };
     await assert.rejects(holder.mount([stranger]), { peerId: b.id, message: /TLS/ });
