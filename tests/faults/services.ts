@@ -9,7 +9,7 @@ import { findFalseReport, findSilence, findUnrepaired, type Listed, restoreTimes
 import { checkHistory, type Command, time } from "./history.ts";
 import { allEnded, type Machines } from "./machines.ts";
 import { Clients } from "./mirrors/clients.ts";
-import { checkCopies } from "./mirrors/copies.ts";
+import { checkCopies, hasSurplus } from "./mirrors/copies.ts";
 import { nodeName, type Violation } from "./model.ts";
 import { type Outage, outageMs } from "./outages.ts";
 import type { Operation } from "./schedule.ts";
@@ -119,7 +119,9 @@ export class Services implements AsyncDisposable {
   async arrange(
     { guests, postgresCopies }: { guests: readonly ServiceName[]; postgresCopies: number },
   ): Promise<void> {
-    const { node } = this.get("postgres");
+    const { node, listedVolumes } = this.get("postgres");
+    // Otherwise the mirror of the round could lose its copy.
+    if (listedVolumes.some(hasSurplus)) postgresCopies = 3;
     await allEnded(this.#databases.map(async (service) => {
       const { name, storage } = service, copies = name === "postgres" ? postgresCopies : storage.copies;
       const run = async (...args: string[]) => {
@@ -218,7 +220,8 @@ export class Services implements AsyncDisposable {
     { sinceMs, health, via, mayHaveChanged }: Silence,
   ): Promise<Record<"due" | "excused", string[]>> {
     const silent = this.#all.filter((service) => !service.hasAnswered(sinceMs));
-    const isUncertain = ({ isOperated }: Service) => mayHaveChanged || isOperated || health.cordoned.size > 0;
+    const isUncertain = ({ isOperated, listedVolumes }: Service) =>
+      mayHaveChanged || listedVolumes.some(hasSurplus) || isOperated || health.cordoned.size > 0;
     const listed = silent.some(isUncertain) ? await this.#volumesOn(via) : undefined;
     const found = { due: [] as string[], excused: [] as string[] };
     for (const service of silent.filter((service) => !service.hasAnswered(sinceMs))) {
@@ -338,7 +341,7 @@ export class Services implements AsyncDisposable {
       if (owner.name === "postgres" || name.includes("-diverged-")) found.push({ rule: "of volumes", text });
       await this.#machines.insist(this.#desk, ["volume", "remove", name, "--node", node]);
     }
-    for (const service of this.#all) {
+    await allEnded(this.#all.map(async (service) => {
       const { name, history, node } = service;
       for (const command of [...history.restores, ...history.removals]) command.settledMs ??= Date.now();
       service.mayBeOff = service.isOperated = service.isKilled = false;
@@ -352,13 +355,14 @@ export class Services implements AsyncDisposable {
       if (name !== "postgres" && service.listedVolumes.some(({ backups }) => !backups?.length)) {
         await this.#machines.insist(node, ["backup", name]);
       }
-    }
+    }));
     this.#wasMixed = !this.#isUpgraded();
     return found;
   }
 
-  /** Removes the applications with their volumes. */
+  /** Waits until no volume has too many copies, and removes the applications with their volumes. */
   async removeAll(): Promise<void> {
+    await until("surplus copies are removed", async () => !(await this.#volumes()).some(hasSurplus));
     for (const { name } of this.#all) await this.#machines.insist(this.#desk, ["remove", name, "--volumes"]);
   }
 

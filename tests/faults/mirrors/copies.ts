@@ -30,11 +30,16 @@ export function inSync(volume: ListedVolume | undefined): number[] {
   return volume?.copies?.filter(({ state }) => state === "in sync").map(({ node }) => nodeIndex(node)) ?? [];
 }
 
-/** Reports whether a volume can be used, and has just the copies that it should have, all in sync. */
+/** Reports whether a volume can be used, and has the copies that it should have, all in sync. */
 export function isRepaired(volume: ListedVolume | undefined): volume is ListedVolume {
   if (volume === undefined) return false;
   const { problem, copies = [], wantedCopies = 0 } = volume;
-  return !problem && copies.length === wantedCopies && inSync(volume).length === wantedCopies;
+  return !problem && copies.length >= wantedCopies && inSync(volume).length === copies.length;
+}
+
+/** Reports whether a volume has too many copies, as it does for two minutes after a move to a node without one. */
+export function hasSurplus({ copies = [], wantedCopies = 0 }: ListedVolume): boolean {
+  return copies.length > wantedCopies;
 }
 
 /**

@@ -5,7 +5,7 @@ import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import { IMAGE, type Machines } from "../machines.ts";
 import type { Clients } from "../mirrors/clients.ts";
-import { inSync, isRepaired, type Roles } from "../mirrors/copies.ts";
+import { hasSurplus, inSync, isRepaired, type Roles } from "../mirrors/copies.ts";
 import { nodeIndex } from "../model.ts";
 import { POSTGRES } from "../service.ts";
 
@@ -41,7 +41,8 @@ export class Scene {
       views = await Promise.all(agents.map(volumesOn));
       const all = views.flat();
       if (
-        all.length !== agents.length || !all.every((each) => isRepaired(each) && each.node === all[0].node)
+        all.length !== agents.length ||
+        !all.every((each) => isRepaired(each) && !hasSurplus(each) && each.node === all[0].node)
       ) return undefined;
       const holder = nodeIndex(all[0].node), mirror = inSync(all[0]).find((node) => node !== holder)!;
       return { holder, mirror, voter: indexes.find((each) => each !== holder && each !== mirror)! };
