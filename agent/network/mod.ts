@@ -113,6 +113,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
     routes: (own) => certificates.complete(cluster.routes.table(own)),
     async followAddresses(addresses) {
       stack.use(await subnets.follow(cluster));
+      cluster.driver.input((nowMs) => core.beginServing(nowMs));
       // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
       stack.use(ports);
       for (const source of [addresses, subnets]) {

@@ -21,6 +21,7 @@ import { type Audit, GOSSIP } from "../rpc/audit_entry.ts";
 import { requestedVolumes } from "../spec/mounts.ts";
 import type { NodeTunnel } from "../network/tunnel/mod.ts";
 import { groupKey, type ServiceGroups } from "../spec/service_groups.ts";
+import type { Takeovers } from "../storage/mirrors/takeovers.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import type { Eviction, Evictions } from "../scheduling/placement/eviction.ts";
 
@@ -44,7 +45,8 @@ export interface ClusterEffectsOptions {
   recordSync: Pick<RecordSync, "heard">;
   watcher: Pick<AppWatcher, "replicasChanged">;
   discovery: Pick<PrivateNetworks, "changed">;
-  tunnel?: Pick<NodeTunnel, "suspect">;
+  tunnel?: Pick<NodeTunnel, "suspect" | "pathTo">;
+  takeovers: Pick<Takeovers, "askMirrors" | "relieveOf">;
   signal: AbortSignal;
   log: Log;
 }
@@ -80,6 +82,10 @@ export class ClusterEffects {
         return this.#background(() => this.#probeMachine(effect.nodeId));
       case "ask-witness":
         return this.#background(() => this.#options.states.askWitness(effect));
+      case "ask-mirrors":
+        return this.#background(() => this.#askMirrors(effect));
+      case "relieve":
+        return this.#options.takeovers.relieveOf(effect.nodeId, effect.workload.sourceRequest!);
       case "end-duplicate":
         return this.#endDuplicate(effect);
       case "lose-name":
@@ -119,6 +125,13 @@ export class ClusterEffects {
     const address = config.profile === "wan" ? undefined : membership.locate(nodeId);
     if (address === undefined || !await isMachineSilent(address, signal)) return;
     this.#report((nowMs) => core.machineIsSilent(nowMs, nodeId));
+  }
+
+  async #askMirrors({ nodeId, workloads: asked }: ClusterEffect & { kind: "ask-mirrors" }): Promise<void> {
+    const { core, takeovers, tunnel } = this.#options;
+    const workloads = await takeovers.askMirrors(nodeId, asked);
+    const isCutOff = ["silent", "unusable"].includes(tunnel?.pathTo(nodeId)?.status ?? "");
+    this.#report((nowMs) => core.mirrorsAnswered(nowMs, nodeId, { workloads, isCutOff }));
   }
 
   #endDuplicate(effect: ClusterEffect & { kind: "end-duplicate" }): void {

@@ -10,6 +10,7 @@ import type { Audit } from "../rpc/audit_entry.ts";
 import { lostRevision } from "../scheduling/apps/app_store.ts";
 import type { SchedulingWing } from "../scheduling/mod.ts";
 import type { Placement } from "../scheduling/placement/mod.ts";
+import type { StorageWing } from "../storage/mod.ts";
 import type { TrustWing } from "../trust/mod.ts";
 import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
@@ -22,6 +23,7 @@ export interface GossipReceivers {
   manager: WorkloadManager;
   trust: TrustWing;
   network: NetworkWing;
+  storage: StorageWing;
   scheduling: SchedulingWing;
   addresses: NodeAddresses;
   audit: Audit;
@@ -43,6 +45,7 @@ export function connectGossip({ config, log }: NodeContext, receivers: GossipRec
     manager,
     placer: placement.placer,
     evictions: placement.evictions,
+    takeovers: receivers.storage.takeovers,
     apps: desired.apps,
     audit,
     beacon: trust.beacons,

@@ -164,7 +164,7 @@ export async function startNode(
 
   // 4. Connect the wings with the cluster, and join it.
   servePeers(node, { cluster, audit });
-  connectGossip(node, { cluster, manager, trust, network, scheduling, addresses, audit, stop });
+  connectGossip(node, { cluster, manager, trust, network, storage, scheduling, addresses, audit, stop });
   cluster.membership.keepJoining(config.cluster.joins);
   sayHowToJoin(cluster.membership, { isNew: machine.keys.ring.isNew, log });
   const allowMounts = await storage.prepareJoin();

@@ -4,8 +4,12 @@ import {
   VmSpawnRequestSchema,
   type WorkloadState,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MAX_HEARTBEAT_GAP_MS } from "../../runtime/mirror/contract.ts";
 import { namedNode, pinnedFolders } from "./folders.ts";
 import { requestedVolumes } from "./mounts.ts";
+
+/** Time for which a mirrored workload may run without its agent while a majority is up, milliseconds. */
+export const AGENT_GRACE_MS = 120_000;
 
 /** Whether another node starts a workload by itself after its node has failed: how and when, or why not. */
 export type FailoverDecision =
@@ -13,7 +17,7 @@ export type FailoverDecision =
     failsOver: true;
     /** Where its data comes from. */
     data: "none" | "mirror" | "backup";
-    /** Time for which the failed node is awaited, milliseconds. */
+    /** Time for which its node is awaited, milliseconds. For a mirror, it begins anew whenever no majority is up. */
     afterMs: number;
     /** The node that a placement constraint names. Only a machine that replaces it under this name can take the workload. */
     onlyOn?: string;
@@ -33,7 +37,21 @@ export type FailoverObstacle =
   /** Its volumes are not mirrored, and it has no `restore-after`. `node lost` can restore their backups. */
   | { reason: "manual-restore" }
   /** It belongs to no application, and the agents lack `--respawn-on-node-failure`. */
-  | { reason: "respawn-off" };
+  | { reason: "respawn-off" }
+  /** Its agent was stopped on purpose, and it has no mirror that would keep it from running twice or losing writes. */
+  | { reason: "agent-stopped" };
+
+/** What is known of an unreachable node. */
+export interface Absence {
+  /** `stopped` if it has left gracefully, also at a shutdown of its machine; `failed` if it has crashed, stalls or is cut off. */
+  agent: "stopped" | "failed";
+  /** Whether the node still writes to the workload's mirrors; see {@linkcode judgeWrites}. */
+  writes: "arriving" | "ceased" | "unknown";
+  /** Whether the tunnel to its machine does not work. */
+  isCutOff?: boolean;
+}
+
+const DEAD: Absence = { agent: "failed", writes: "ceased" };
 
 /** What counts besides a workload's request. */
 export interface FailoverFacts {
@@ -44,18 +62,22 @@ export interface FailoverFacts {
   /** Its published status; by default it runs. */
   status?: string;
   /** Requests of the workloads with which it shares volumes. */
-  group?: readonly Pick<VmSpawnRequest, "mounts">[];
+  group?: readonly Pick<VmSpawnRequest, "mounts" | "ports" | "sleepAfterMs">[];
+  /** Whether it depends on other services, whose names only its agent resolves. */
+  hasDependencies?: boolean;
+  /** By default, its machine is dead. */
+  absence?: Absence;
   /** Whether workloads outside applications are rescheduled; true by default. */
   respawns?: boolean;
 }
 
 /**
- * Decides whether a workload fails over. The rescheduler, the controller of applications, leases, shutdowns, spare images and `check`
+ * Decides whether and when a workload fails over. The rescheduler, the controller of applications, leases, shutdowns, spare images and `check`
  * all ask here. Whether the failover then succeeds depends on the cluster: it takes a majority, a node with room, and a mirror in sync
  * or a backup. See docs/decisions/one-failover-rule.md.
  */
 export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): FailoverDecision {
-  const { isMirrored, status = "running", group = [], respawns = true } = facts;
+  const { isMirrored, status = "running", group = [], respawns = true, absence = DEAD } = facts;
   const { hasVolumes = requestedVolumes(request).length > 0 } = facts;
   const [folder] = [request, ...group].flatMap(pinnedFolders);
   if (folder !== undefined) return { failsOver: false, reason: "pinned-folder", folder };
@@ -65,11 +87,35 @@ export function decideFailover(request: VmSpawnRequest, facts: FailoverFacts): F
   if (request.node !== "") return { failsOver: false, reason: "named-node", node: request.node };
   if (request.restart === "no") return { failsOver: false, reason: "restart-no" };
   const data = !hasVolumes ? "none" : isMirrored ? "mirror" : "backup";
-  const afterMs = data === "backup" ? (request.backup?.restoreAfterSeconds ?? 0) * 1000 : 0;
-  if (data === "backup" && afterMs === 0) return { failsOver: false, reason: "manual-restore" };
+  const restoreMs = data === "backup" ? (request.backup?.restoreAfterSeconds ?? 0) * 1000 : 0;
+  if (data === "backup" && restoreMs === 0) return { failsOver: false, reason: "manual-restore" };
   if (request.replica === undefined && !respawns) return { failsOver: false, reason: "respawn-off" };
+  if (data !== "mirror" && absence.agent === "stopped") return { failsOver: false, reason: "agent-stopped" };
+  const afterMs = data === "mirror" && isAwaited(request, facts) ? AGENT_GRACE_MS : restoreMs;
   const onlyOn = namedNode(request);
   return { failsOver: true, data, afterMs, ...onlyOn !== undefined && { onlyOn } };
+}
+
+/** Reports whether a mirrored workload is better off if it waits for its agent than if it fails over now. */
+function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
+  const { status = "running", group = [], hasDependencies, absence: { agent, writes, isCutOff } = DEAD } =
+    facts;
+  if (agent === "stopped") return writes !== "ceased";
+  // The agent is the HTTP proxy, and starts and wakes workloads.
+  const needsAgent = status !== "running" || hasDependencies ||
+    [request, ...group].some(({ ports, sleepAfterMs }) => Object.keys(ports).length > 0 || sleepAfterMs > 0);
+  return writes === "arriving" && !needsAgent && !isCutOff;
+}
+
+/**
+ * Judges by the time since the latest write to a mirror (`idleMs`) whether its holder still works. `awayMs` is the time since that node's
+ * agent became unreachable. A machine that has written since then may just be overloaded, and can be twice as late.
+ */
+export function judgeWrites(
+  { idleMs, awayMs }: { idleMs: number | "unknown"; awayMs: number },
+): Absence["writes"] {
+  if (idleMs === "unknown") return idleMs;
+  return idleMs > (idleMs < awayMs ? 2 : 1) * MAX_HEARTBEAT_GAP_MS ? "ceased" : "arriving";
 }
 
 /**

@@ -2,6 +2,8 @@ import assert from "node:assert/strict";
 import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
+  type Absence,
+  AGENT_GRACE_MS,
   decideFailover,
   type FailoverDecision,
   type FailoverFacts,
@@ -18,9 +20,28 @@ const yes = (
 ) => ({ failsOver: true, data, afterMs } as const);
 const no = (obstacle: FailoverObstacle): FailoverDecision => ({ failsOver: false, ...obstacle });
 const PINNED = no({ reason: "pinned-folder", folder: "/srv" });
+const away = (agent: Absence["agent"], writes: Absence["writes"], isCutOff = false) => (
+  { ...MIRRORED, hasVolumes: true, absence: { agent, writes, isCutOff } }
+);
+const CRASHED = away("failed", "arriving"),
+  LATER = yes("mirror", AGENT_GRACE_MS),
+  HTTP = { ports: { 80: 80 } };
 
 const ROWS: [MessageInitShape<typeof VmSpawnRequestSchema>, Partial<FailoverFacts>, FailoverDecision][] = [
   [{}, {}, yes("none")],
+  [{}, { ...away("stopped", "ceased"), hasVolumes: false }, no({ reason: "agent-stopped" })],
+  [RESTORED, { ...away("stopped", "ceased"), isMirrored: false }, no({ reason: "agent-stopped" })],
+  [{}, away("stopped", "ceased"), yes("mirror")],
+  [{}, away("stopped", "unknown"), LATER],
+  [HTTP, away("stopped", "arriving"), LATER],
+  [{}, away("failed", "unknown"), yes("mirror")],
+  [{}, away("failed", "arriving", true), yes("mirror")],
+  [{}, CRASHED, LATER],
+  [HTTP, CRASHED, yes("mirror")],
+  [{}, { ...CRASHED, group: [create(VmSpawnRequestSchema, HTTP)] }, yes("mirror")],
+  [{ sleepAfterMs: 1 }, CRASHED, yes("mirror")],
+  [{}, { ...CRASHED, status: "backing-off" }, yes("mirror")],
+  [{}, { ...CRASHED, hasDependencies: true }, yes("mirror")],
   [{ backup: RESTORED.backup }, {}, yes("none")],
   [{ backup: RESTORED.backup }, { hasVolumes: true }, yes("backup", 60_000)],
   [RESTORED, {}, yes("backup", 60_000)],

@@ -60,6 +60,7 @@ export async function openLocalStorage(
     evict: (name, reason) => later.manager.evict(name, reason),
     log,
   });
+  await volumes.copies.findMirrored();
   const copyFiles = await openCopyFiles(config, { blocks, volumes });
   return { volumes, copyFiles, ...await openBackupStorage(config) };
 }

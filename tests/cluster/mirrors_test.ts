@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import type { Mirrors } from "../../agent/storage/mirrors/mod.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
@@ -143,4 +144,16 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     await workloads.spawn(request);
     assert.equal(voter.running.volumeRecords.registers("single")[0].mirroring?.wanted, 2);
   });
+});
+
+Deno.test("a database that a shutdown has not handed over fails over with all its files", async () => {
+  await using shop = new MirroredShop();
+  const { holder, mirror } = await shop.start();
+  const mirrors = holder.running.features.find((feature) => "takeovers" in feature) as Mirrors;
+  await holder.running.endWorkloads();
+  Deno.writeTextFileSync(`${holder.dataDir}/volumes/${VOLUME}/data/unsynced`, "unsynced");
+  await mirrors.shutDown();
+  await holder.running[Symbol.asyncDispose]();
+  await until("the mirror takes over", () => shop.runsOn(mirror));
+  assert.deepEqual(shop.rows(mirror), ["unsynced"]);
 });

@@ -226,7 +226,8 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
   scene.via = holder;
   await scene.step(t, "a damaged file system is reported until its files are copied", async () => {
     await scene.sh("rm /data/early /data/late; sync -f /data");
-    await holder.end("SIGTERM");
+    // All agents, because the others would take over.
+    await Promise.all(cluster.agents.map((agent) => agent.end("SIGTERM")));
     await holder.host.endStorageDaemons();
     for (const image of cluster.agents.flatMap(filesOf)) {
       await holder.host.run("e2fsck", "-p", "-E", "journal_only", image);
@@ -234,7 +235,7 @@ Deno.test("a volume outlasts an interrupted growth, errors, and a slow move", as
         await holder.host.run("debugfs", "-w", "-R", request, image);
       }
     }
-    await holder.run();
+    await Promise.all(cluster.agents.map((agent) => agent.run()));
     await cluster.until("check warns", async () => /mounted read-only/.test((await n1.cli(["check"])).out));
     await assert.rejects(scene.set("--size", "1g"), /is damaged/);
     for (const copies of ["1", "2"]) await scene.set("--copies", copies);

@@ -13,6 +13,7 @@ import {
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { domainsOverlap, publishedDomains } from "../../spec/domain.ts";
+import { failoverOf } from "../../spec/failover.ts";
 import { isPinned } from "../../spec/folders.ts";
 import { parseIdOrName } from "../../spec/mod.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
@@ -208,11 +209,16 @@ export class ClusterView {
 }
 
 /**
- * Returns a workload's state with the status {@linkcode UNREACHABLE}. If the workload has volumes or pinned folders, it cannot run
+ * Returns a workload's state with the status {@linkcode UNREACHABLE}. If the workload has plain volumes or pinned folders, it cannot run
  * on another node, so the reason says that it waits for the unreachable node.
  */
 function unreachable(workload: WorkloadState, nodeName: string): WorkloadState {
   const { sourceRequest, reason } = workload;
+  if (workload.mirrored && failoverOf(workload).failsOver) {
+    const reason =
+      `node "${nodeName}" does not answer, but may still run it; "hypercore events" says whether a mirror takes over`;
+    return create(WorkloadStateSchema, { ...workload, status: UNREACHABLE, reason });
+  }
   const isWaiting = sourceRequest !== undefined &&
     (requestedVolumes(sourceRequest).length > 0 || sourceRequest.mounts.some(isPinned));
   return create(WorkloadStateSchema, {

@@ -207,6 +207,7 @@ export class RequestRecords implements StoredRequests {
         url,
         mirrored,
         nodeName,
+        address: mirrored ? state.address : "",
       });
       // Each restart and each wake-up has a new generation, which is not worth a write on all members.
       if (known && equals(RequestRecordSchema, next, { ...known, generation })) {
@@ -248,7 +249,7 @@ export class RequestRecords implements StoredRequests {
       this.#unreadable.add(stored);
       return undefined;
     }
-    const { id, request, generation, createdAtMs, url, mirrored } = record;
+    const { id, request, generation, createdAtMs, url, mirrored, address } = record;
     if (request === undefined) return undefined;
     const sourceRequest = redactRequest(request);
     const { state } = publishedWorkload(
@@ -260,6 +261,7 @@ export class RequestRecords implements StoredRequests {
         createdAtMs,
         url,
         mirrored,
+        address,
       }),
     );
     const decoded = { record, state, request };

@@ -20,7 +20,7 @@ export function stillUnknown(
   });
 }
 
-/** Adds remembered instances to the current members. They replace those that are known from stored requests, which have no address. */
+/** Adds remembered instances to the current members. They replace those that are known from stored requests, which may have no address. */
 export function withRemembered(
   current: readonly NetworkMember[],
   remembered: readonly NetworkMember[],

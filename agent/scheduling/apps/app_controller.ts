@@ -16,6 +16,7 @@ import type { Replacement } from "../placement/replacement_check.ts";
 import type { RecordSync } from "../../cluster/records/record_sync.ts";
 import type { OnBehalf } from "../../rpc/principal.ts";
 import { isMirrored } from "../../storage/volumes/core/mirroring.ts";
+import { hasLiveMajority } from "../../storage/volumes/core/register.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import type { AppChanges } from "./app_changes.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
@@ -293,10 +294,12 @@ export class LiveAppsView implements AppsView {
     );
     if (nodeId === undefined) return undefined;
     const life = core.nodes().find(({ id }) => id === nodeId)?.life;
-    const hasMirrors = volumes.flatMap((name) => volumeRecords.registers(name)).some(isMirrored);
+    const mirrored = volumes.flatMap((name) => volumeRecords.registers(name)).filter(isMirrored);
     return {
       nodeId,
-      hasMirrors,
+      hasMirrors: mirrored.length > 0,
+      hasUnmounted: mirrored.some(({ mirroring }) => mirroring!.isClean),
+      lacksMajority: mirrored.some((value) => !hasLiveMajority(value, this.isLive)),
       hasFailed: life === "failed" || life === "stale" || enrolled.isDenied(nodeId),
     };
   }

@@ -33,7 +33,7 @@ export interface HandOverOptions {
 /**
  * Moves the workloads that can run elsewhere to other nodes, because this machine shuts down. From now on this node accepts no
  * workloads. Ends at the time limit, or as soon as no other node accepts workloads, as in a shutdown of all machines. Never throws:
- * workloads that have not moved stop with the machine.
+ * workloads that have not moved stop with the machine. Mirrored ones fail over once it has unmounted their volumes and left.
  */
 export async function handOver(options: HandOverOptions): Promise<void> {
   const { local, log, maxMs = MAX_HAND_OVER_MS } = options;

@@ -14,6 +14,7 @@ import { missingFile } from "./copy_files.ts";
 import { hasDiverged } from "./core/lineage.ts";
 import { admits } from "./core/steps.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
+import { idleTimes } from "./holder_writes.ts";
 import type { Takeovers } from "./takeovers.ts";
 import type { Witness } from "./witness.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
@@ -107,6 +108,7 @@ export function copyService(
       if (value.holder !== callerOf(call).nodeId) throw outdated(value);
       return { verdict: await witness.judge(value) };
     },
+    getIdleTimes: async ({ ids }) => ({ idleMs: await idleTimes({ files }, ids) }),
     relieve({ holder }, call) {
       takeovers.relieve({ holder, witness: callerOf(call).nodeId });
       return {};

@@ -1,8 +1,9 @@
 import { setTimeout } from "node:timers/promises";
-import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { VmSpawnRequest, WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import type { MirrorReport } from "../../cluster/state/core/contract.ts";
 import { EVACUATION_MS } from "../../cluster/state/core/reschedule.ts";
 import { requestedVolumes } from "../../spec/mounts.ts";
 import { copiesOf, isInSyncOn, isMirrored } from "../volumes/core/mirroring.ts";
@@ -14,6 +15,7 @@ import { isOutdated } from "./core/lineage.ts";
 import { giveBack, promote, promoteUnchanged } from "./core/steps.ts";
 import { witnessesOf } from "./core/verdict.ts";
 import type { HeldVolumes } from "./held_volumes.ts";
+import { askMirrors } from "./holder_writes.ts";
 
 /** Interval at which a queued takeover asks for its turn, milliseconds. */
 const POLL_MS = 50;
@@ -76,9 +78,24 @@ export class Takeovers {
 
   /** Begins to take over the workloads of a holder that a witness of their volumes blames, as far as this node has copies in sync. */
   relieve({ holder, witness }: { holder: string; witness: string }): void {
+    this.#relieve(holder, (value) => witnessesOf(value).includes(witness));
+  }
+
+  /** Like {@linkcode relieve}, for one workload and its group, because the holder's agent keeps restarting. */
+  relieveOf(holder: string, request: VmSpawnRequest): void {
+    const group = this.#context.groups.ofWorkload(requestedVolumes(request), request.replica);
+    this.#relieve(holder, (value) => group.some(({ id }) => id === value.id));
+  }
+
+  /** See {@linkcode askMirrors}. */
+  askMirrors(holder: string, workloads: readonly WorkloadState[]): Promise<MirrorReport[]> {
+    return askMirrors(this.#context, { holder, workloads });
+  }
+
+  #relieve(holder: string, isWanted: (value: Register) => boolean): void {
     const { groups, registers, evacuate, nodeId } = this.#context;
     const canTake = (value: Register) =>
-      value.holder === holder && isInSyncOn(value, nodeId) && witnessesOf(value).includes(witness);
+      value.holder === holder && isInSyncOn(value, nodeId) && isWanted(value);
     if (holder === nodeId || !registers.records.registers().some(canTake)) return;
     this.#blamedUntilMs.set(holder, performance.now() + EVACUATION_MS);
     evacuate(

@@ -118,6 +118,15 @@ export class VolumeCopies implements AsyncDisposable {
     throw new RuntimeError("unavailable", "Cannot use volumes: this node is joining the cluster");
   }
 
+  /**
+   * Lets {@linkcode isMirrored} answer from the disk until the join. This node publishes its workloads before that, and they must fail
+   * over if it dies just then.
+   */
+  async findMirrored(): Promise<void> {
+    const volumes = await this.#options.store.list();
+    this.#mirrored = new Set(volumes.filter(({ isMirrored }) => isMirrored).map(({ name }) => name));
+  }
+
   /** Begins to follow the registers. */
   async join(cluster: VolumeCluster): Promise<void> {
     const { store, nodeId, nowMs, log } = this.#options;
@@ -125,6 +134,7 @@ export class VolumeCopies implements AsyncDisposable {
     const upkeep = new RegisterUpkeep({ nodeId, cluster, nowMs, log });
     const volumes = await store.list();
     this.#member = { cluster, upkeep };
+    this.#mirrored = undefined;
     // The store of votes may be new.
     for (const value of records.registers()) if (value.holder === nodeId) void votes.learn(value);
     votes.onChosen = ({ id, name, holder }) => {
@@ -161,7 +171,7 @@ export class VolumeCopies implements AsyncDisposable {
 
   /** Reports whether the volume with this name is mirrored, if this node holds it or did. */
   isMirrored(name: string): boolean {
-    if (this.#member === undefined) return false;
+    if (this.#member === undefined) return this.#mirrored?.has(name) ?? false;
     this.#mirrored ??= new Set(
       this.cluster.registers.records.registers().filter(isMirrored).map(({ name }) => name),
     );

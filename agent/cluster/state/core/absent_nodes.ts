@@ -1,5 +1,5 @@
 import type { ClusterEffect, StoredNode, StoredRequests } from "./contract.ts";
-import type { InstanceIndex } from "./instances.ts";
+import type { Instance, InstanceIndex } from "./instances.ts";
 import type { NodeView, StateTable } from "./state_table.ts";
 import type { Tombstones } from "./tombstones.ts";
 
@@ -35,6 +35,8 @@ export interface AbsentNode extends StoredNode {
 export class AbsentNodes {
   readonly #context: Context;
   readonly #nodes = new Map<string, AbsentNode>();
+  /** Node ids by workload id; see {@linkcode presume}. */
+  readonly #presumed = new Map<string, string>();
   #unseen = 0;
 
   constructor(context: Context) {
@@ -61,9 +63,40 @@ export class AbsentNodes {
     return [...new Set([...awaited, ...live.map(({ id }) => id)])];
   }
 
+  /**
+   * Presumes that mirrored workloads run at their stored addresses until the states of their nodes arrive, so that their published ports
+   * stay open. That includes the moments in which such a node is not absent: before the first sweep, and just after its return.
+   */
+  presume(): void {
+    const { requests, selfId, table, touched } = this.#context;
+    for (const nodeId of [...requests.nodeIds()]) {
+      if (nodeId === selfId || table.get(nodeId)?.state !== undefined) continue;
+      for (const [id, { state }] of requests.ofNode(nodeId)?.instances ?? []) {
+        if (!state.mirrored) continue;
+        this.#presumed.set(id, nodeId);
+        touched.add(id);
+      }
+    }
+  }
+
+  /** Returns the instance of a workload that is still presumed to run, if any. */
+  presumed(id: string): Instance | undefined {
+    const { requests, table, tombstones } = this.#context, nodeId = this.#presumed.get(id);
+    if (nodeId === undefined || table.get(nodeId)?.state !== undefined || tombstones.has(id)) {
+      return undefined;
+    }
+    const state = requests.ofNode(nodeId)?.instances.get(id)?.state;
+    return state && { nodeId, state };
+  }
+
   /** Re-evaluates all nodes. */
   sweep(): void {
-    const { requests } = this.#context;
+    const { requests, touched } = this.#context;
+    for (const id of this.#presumed.keys()) {
+      if (this.presumed(id) !== undefined) continue;
+      this.#presumed.delete(id);
+      touched.add(id);
+    }
     for (const nodeId of new Set([...this.#nodes.keys(), ...requests.nodeIds()])) this.#update(nodeId);
     this.#countUnseen();
   }

@@ -11,6 +11,7 @@ import {
   type ClusterMember,
   type Derive,
   deriveAgain,
+  type HolderReport,
   type LocalState,
   type StateVersion,
 } from "./contract.ts";
@@ -72,7 +73,12 @@ export class ClusterCore {
     this.#duplicates = new DuplicateWatch({ selfId, instances });
     this.#names = new NameWatch({ selfId, instances });
     this.#failover = new Failover(context, options.respawnQuorum);
-    this.#routes = new RoutePlan({ selfId, instances, serving: this.#serving });
+    this.#routes = new RoutePlan({
+      selfId,
+      instances,
+      serving: this.#serving,
+      presumed: (id) => context.absent.presumed(id),
+    });
     this.#networks = new NetworkPlan({ selfId, instances, serving: this.#serving });
     this.#originals = new OriginalStates(context, node.name);
     this.#reads = new Reads(context, node);
@@ -179,6 +185,16 @@ export class ClusterCore {
   /** Reschedules mirrored workloads of the node `from`, which may still be reachable. */
   evacuate(nowMs: number, { ids, from }: { ids: readonly string[]; from: string }): ClusterEffect[] {
     return this.#input(nowMs, () => ids.forEach((id) => this.#failover.evacuate(id, from)));
+  }
+
+  /** Handles the result of the effect `ask-mirrors`. */
+  mirrorsAnswered(nowMs: number, nodeId: string, report: HolderReport): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#failover.unattended.answered(nodeId, report));
+  }
+
+  /** Must be called before this node first applies its published ports; see `AbsentNodes.presume`. */
+  beginServing(nowMs: number): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#context.absent.presume());
   }
 
   /** Handles the result of the effect `ask-witness`. */

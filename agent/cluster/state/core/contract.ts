@@ -77,6 +77,10 @@ export type ClusterEffect =
   }
   /** Asks the witness `nodeId` which of the nodes in `about` it cannot reach. Result: `witnessed`. */
   | { kind: "ask-witness"; nodeId: string; about: readonly string[] }
+  /** Asks the mirrors of an unreachable node's workloads whether it still writes to them. Result, always: `mirrorsAnswered`. */
+  | { kind: "ask-mirrors"; nodeId: string; workloads: readonly WorkloadState[] }
+  /** Takes a mirrored workload and its group from a reachable node, if this one has copies in sync. */
+  | { kind: "relieve"; nodeId: string; workload: WorkloadState }
   /** Updates the records with the requests of this node's workloads. Repeated periodically, so a failure needs no result. */
   | { kind: "store-requests" } & RequestPlan
   /** Removes the stored requests of an unreachable node's workloads that were stopped or run elsewhere. Repeated likewise. */
@@ -100,6 +104,25 @@ export type ClusterEffect =
   | { kind: "refused"; nodeId: string; via: "event" | "owner" | "relay" }
   /** Emits a message to the event stream and the log. */
   | { kind: "note"; nodeId: string; text: string };
+
+/** Result of the effect `ask-mirrors`. */
+export interface HolderReport {
+  workloads: readonly MirrorReport[];
+  /** Whether the tunnel to the node does not work. */
+  isCutOff?: boolean;
+}
+
+/** What is known of the mirrored volumes of the workload `id` and its group. */
+export interface MirrorReport {
+  id: string;
+  /**
+   * Longest time for which a mirror in sync has received no write, milliseconds; infinity if the node has unmounted or lost a volume.
+   * `unknown` if no reachable node can tell, and `unanswered` if one that could has not this time.
+   */
+  idleMs: number | "unknown" | "unanswered";
+  /** Whether a majority of each volume's voters is reachable. Unlike a `Headcount`, this counts stopped agents as missing. */
+  hasMajority: boolean;
+}
 
 /** Signs the published state of this node. `StateUpdate` in peer.proto defines the signed bytes. */
 export interface StateSigner {

@@ -4,7 +4,7 @@ import {
   VmSpawnRequestSchema,
   type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
+import { type Absence, type FailoverDecision, failoverOf } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
 import { hasEnded, type Instance } from "./instances.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS } from "./limits.ts";
@@ -18,6 +18,7 @@ import {
   type RescheduleResult,
   type RescheduleView,
 } from "./reschedule.ts";
+import { UnattendedWorkloads } from "./unattended.ts";
 import { Witnesses } from "./witnesses.ts";
 
 /** Minimum interval between updates of the failover plan (see {@linkcode Failover.replan}), in milliseconds. */
@@ -36,6 +37,7 @@ export class Failover implements RescheduleView {
   readonly #rescheduler: Rescheduler;
   readonly #evacuations: Evacuations;
   readonly witnesses: Witnesses;
+  readonly unattended: UnattendedWorkloads;
   #isRankingStale = false;
   #replanMs = 0;
   #requestSweepMs = REQUEST_SWEEP_MS;
@@ -50,6 +52,7 @@ export class Failover implements RescheduleView {
     this.#quorum = quorum;
     this.#evacuations = new Evacuations(context);
     const { selfId, random } = context;
+    this.unattended = new UnattendedWorkloads(context);
     this.witnesses = new Witnesses(random);
     this.#rescheduler = new Rescheduler({ selfId, random, view: this });
   }
@@ -63,6 +66,7 @@ export class Failover implements RescheduleView {
 
   /** Checks whether a workload must be rescheduled. If so, a later {@linkcode tick} emits the effect `reschedule`. */
   check(id: string): void {
+    this.unattended.check(id, this.#context.instances.live(id)[0] ?? this.#best(id));
     this.#rescheduler.check(id, this.#context.nowMs);
   }
 
@@ -148,6 +152,7 @@ export class Failover implements RescheduleView {
       }
     }
     this.#evacuations.tick();
+    this.unattended.tick();
     const others = () => this.#context.liveNodes().filter((id) => id !== this.#context.selfId);
     for (const question of this.witnesses.due(nowMs, others)) {
       this.#context.emit({ kind: "ask-witness", ...question });
@@ -166,6 +171,7 @@ export class Failover implements RescheduleView {
       this.#pairSweepMs,
       this.#rescheduler.nextMs(),
       this.#evacuations.nextMs(),
+      this.unattended.nextMs(),
     );
   }
 
@@ -174,16 +180,20 @@ export class Failover implements RescheduleView {
   lost(id: string): LostWorkload | undefined {
     const best = this.#best(id);
     if (best === undefined) return undefined;
-    const failover = this.#decide(best.state);
-    if (!failover.failsOver) return undefined;
     // The workloads of an absent node are known only from the records. It is awaited if it may just have shut down.
     const absent = this.#context.absent.get(best.nodeId);
+    const view = this.#context.table.get(best.nodeId), failedMs = (absent ?? view)?.deadMs;
+    // The earliest possible failover. While a node still writes to its mirrors, `isAllowed` holds it back.
+    const failover = this.#decide(best.state, {
+      agent: failedMs === undefined ? "stopped" : "failed",
+      writes: "ceased",
+    });
+    if (!failover.failsOver) return undefined;
     const hasBackup = best.state.backupAtMs > 0n || this.#context.requests.hasBackups(best.state);
     if (failover.data === "backup" && !hasBackup) return undefined;
     // A clean shutdown must not cause a restore, which would lose writes.
-    if (failover.data !== "none" && absent?.isAwaited) return undefined;
-    const deadMs = (absent ?? this.#context.table.get(best.nodeId))?.deadMs;
-    if (deadMs === undefined) return undefined;
+    if (failover.data === "backup" && absent?.isAwaited) return undefined;
+    const deadMs = failedMs ?? view?.heardMs ?? 0;
     // Nobody may have seen an absent node fail: it can be the last one to start.
     const waitMs = Math.max(failover.afterMs, absent === undefined ? 0 : QUORUM_REGAINED_MS);
     const generations = this.#context.instances.of(id).map(({ state }) => state.generation);
@@ -204,6 +214,12 @@ export class Failover implements RescheduleView {
     return this.#context.ranking(this.#best(id)!.state);
   }
 
+  isAllowed(lost: LostWorkload): boolean {
+    // Both are evaluated, so that mirrors and witnesses are asked at the same time.
+    const isDue = this.unattended.isDue(this.#best(lost.id)!);
+    return this.#isConfirmed(lost) && isDue;
+  }
+
   /**
    * Reports whether this node may reschedule a workload of a failed node. {@linkcode Witnesses} must confirm the failure. With the
    * quorum `majority`, this node must also reach a majority of the members.
@@ -211,7 +227,7 @@ export class Failover implements RescheduleView {
    * Only members heard from after the failure count as reachable. A partition is detected member by member, so a minority may
    * briefly look like a majority.
    */
-  isAllowed({ from, deadMs }: LostWorkload): boolean {
+  #isConfirmed({ from, deadMs }: LostWorkload): boolean {
     const { nowMs, rank, absent } = this.#context;
     const isAbsent = absent.get(from) !== undefined;
     // A live node whose state is still unknown may have the workload.
@@ -240,8 +256,8 @@ export class Failover implements RescheduleView {
     return isEnough;
   }
 
-  #decide(state: WorkloadState): FailoverDecision {
-    return failoverOf(state, { group: this.#context.requests.sharersOf(state) });
+  #decide(state: WorkloadState, absence?: Absence): FailoverDecision {
+    return failoverOf(state, { group: this.#context.requests.sharersOf(state), absence });
   }
 
   /** Returns the highest-ranked instance of a workload on failed nodes; undefined if a reachable node has an instance in any state. */
@@ -300,7 +316,7 @@ export class Failover implements RescheduleView {
     this.#isRankingStale = false;
     this.#replanMs = nowMs + REPLAN_MS;
     for (const view of table.nodes.values()) {
-      if (view.deadMs === undefined) continue;
+      if (view.life === "live") continue;
       for (const id of view.state?.workloads.keys() ?? []) this.check(id);
     }
     absent.touch();

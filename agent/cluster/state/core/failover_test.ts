@@ -4,8 +4,11 @@ import {
   BackupPolicySchema,
   MountSchema,
   ReplicaSchema,
+  VmSpawnRequestSchema,
   type WorkloadState,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { MAX_HEARTBEAT_GAP_MS } from "../../../../runtime/mirror/contract.ts";
+import { AGENT_GRACE_MS } from "../../../spec/failover.ts";
 import { QUORUM_REGAINED_MS, REQUEST_SWEEP_MS, TAKEOVER_MS } from "./limits.ts";
 import { Bench, local, member, spawnRequest, workload } from "./testing.ts";
 
@@ -270,5 +273,90 @@ Deno.test("a failed node's request is removed once its workload is stopped or st
     bench.advance(3 * REQUEST_SWEEP_MS);
     assert.deepEqual([stored(bench, "a"), stored(bench, "b")], [[], isStopped ? [] : [ID]]);
     assert.equal(bench.cores.get("c")!.sizes.absentNodes, 0);
+  }
+});
+
+const ADDRESS = "10.48.1.2";
+const mirrored = (status = "running") => {
+  const publish = [{ hostPort: 5432, port: 5432, protocol: "tcp" }];
+  const sourceRequest = create(VmSpawnRequestSchema, { replica, mounts, publish });
+  return workload(ID, { sourceRequest, mirrored: true, status, address: ADDRESS });
+};
+const targets = (bench: Bench, id: string) =>
+  bench.cores.get(id)!.routePlan.published().flatMap(({ targets }) => targets.map(({ address }) => address));
+
+/** Returns a cluster in which a mirrored database has just lost its agent, and still writes. */
+function unattended(status: "left" | "failed"): Bench {
+  const bench = cluster([mirrored()]);
+  bench.mirrors.idleMs = 0;
+  bench.cut.add("a");
+  bench.setStatus("a", status);
+  return bench;
+}
+
+function assertWaitsForGrace(bench: Bench): void {
+  bench.advance(AGENT_GRACE_MS - 2_000);
+  assert.deepEqual([started(bench), targets(bench, "b")], [[], [ADDRESS]]);
+  bench.advance(4_000);
+  assert.equal(started(bench).length, 1);
+}
+
+Deno.test("a mirrored workload keeps its ports without its agent, and fails over after two minutes", () => {
+  for (const status of ["left", "failed"] as const) {
+    const bench = unattended(status);
+    assertWaitsForGrace(bench);
+    assert.equal(notes(bench, "b").match(/stays on its node/g)?.length, 1);
+  }
+});
+
+Deno.test("a mirror takes over as soon as the writes of a node without an agent cease", () => {
+  for (const status of ["left", "failed"] as const) {
+    const bench = unattended(status);
+    for (const idleMs of [0, "unanswered", MAX_HEARTBEAT_GAP_MS + 1] as const) {
+      bench.mirrors.idleMs = idleMs;
+      bench.advance(10_000);
+    }
+    assert.deepEqual(started(bench), []);
+    bench.mirrors.idleMs = 2 * MAX_HEARTBEAT_GAP_MS + 1;
+    bench.advance(1_500);
+    assert.equal(started(bench).length, 1);
+  }
+});
+
+Deno.test("the wait for an agent begins anew when a majority returns", () => {
+  const bench = unattended("left");
+  bench.advance(AGENT_GRACE_MS - 10_000);
+  bench.mirrors.hasMajority = false;
+  bench.advance(AGENT_GRACE_MS);
+  bench.mirrors.hasMajority = true;
+  assertWaitsForGrace(bench);
+});
+
+Deno.test("a restarted agent forwards to a mirrored workload until it has the state of its node", () => {
+  const bench = cluster([mirrored()]);
+  outage(bench, ["b"]);
+  bench.feed("b", bench.cores.get("b")!.beginServing(bench.nowMs));
+  assert.deepEqual(targets(bench, "b"), [ADDRESS]);
+  bench.advance(2 * REQUEST_SWEEP_MS);
+  bench.members.set("a", member("a"));
+  bench.shareMembers();
+  assert.deepEqual(targets(bench, "b"), [ADDRESS]);
+  start(bench, "a");
+  bench.advance(2 * REQUEST_SWEEP_MS);
+  assert.deepEqual(targets(bench, "b"), []);
+});
+
+Deno.test("a crash-looping agent loses a mirrored workload only if that is down", () => {
+  for (const status of ["running", "backing-off"]) {
+    const bench = cluster([mirrored()]);
+    bench.mirrors.idleMs = 0;
+    for (let ms = 0; ms < AGENT_GRACE_MS + 20_000; ms += 10_000) {
+      if (ms <= AGENT_GRACE_MS) assert.deepEqual(bench.seen("b", "relieve"), []);
+      if (status === "running") fail(bench, "a");
+      bench.advance(5_000);
+      start(bench, "a", [mirrored(status)]);
+      bench.advance(5_000);
+    }
+    assert.deepEqual([started(bench), bench.seen("b", "relieve").length], [[], Number(status !== "running")]);
   }
 });

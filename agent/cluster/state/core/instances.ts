@@ -1,7 +1,7 @@
 import { Rank, type WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { compareTexts } from "../../../../runtime/lib/text.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
-import { NextDeadline } from "./next_deadline.ts";
+import { NextDeadline } from "../../../../runtime/lib/next_deadline.ts";
 
 /** A node's instance of a workload. */
 export interface Instance {

@@ -156,6 +156,12 @@ export const MAX_RESCHEDULERS = 3;
 export const MAX_WITNESSES = 6;
 /** Retry delay if too few witnesses confirm a failure, in milliseconds. */
 export const WITNESS_RETRY_MS = 1_000;
+/** Interval at which mirrors are asked whether an unreachable node still writes to them, milliseconds. */
+export const MIRROR_POLL_MS = 500;
+/** Time for which an agent must stay up before its earlier absences are forgotten, milliseconds. */
+export const STEADY_AGENT_MS = 30_000;
+/** Number of starts of an agent that does not stay up from which it counts as crash-looping. */
+export const CRASH_LOOP_STARTS = 3;
 /** Polling interval while a rescheduling waits for a quorum, milliseconds. */
 export const QUORUM_LOOK_MS = 500;
 /**

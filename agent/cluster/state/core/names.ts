@@ -1,5 +1,5 @@
 import type { InstanceIndex } from "./instances.ts";
-import { NextDeadline } from "./next_deadline.ts";
+import { NextDeadline } from "../../../../runtime/lib/next_deadline.ts";
 import { DUPLICATE_HOLD_MS, END_AGAIN_MS } from "./limits.ts";
 
 interface LostName {

@@ -14,7 +14,7 @@ import {
   RESCHEDULE_TIMEOUT_MS,
   TAKEOVER_MS,
 } from "./limits.ts";
-import { NextDeadline } from "./next_deadline.ts";
+import { NextDeadline } from "../../../../runtime/lib/next_deadline.ts";
 import type { Rendezvous } from "./rendezvous.ts";
 
 /** A workload that has no live instance because its node failed. */

@@ -96,6 +96,7 @@ export class RoutePlan {
   readonly #selfId: string;
   readonly #instances: InstanceIndex;
   readonly #serving: Serving;
+  readonly #presumed?: (id: string) => Instance | undefined;
   readonly #plans = new Map<string, Plan>();
   /** Ids of the workloads with published ports. */
   readonly #publishers = new Set<string>();
@@ -108,7 +109,16 @@ export class RoutePlan {
   #published: readonly ServedPort[] | undefined;
   #services: ServicePlan | undefined;
 
-  constructor(options: { selfId: string; instances: InstanceIndex; serving: Serving }) {
+  /** `presumed` returns the instance that counts while the index has none. */
+  constructor(
+    options: {
+      selfId: string;
+      instances: InstanceIndex;
+      serving: Serving;
+      presumed?: (id: string) => Instance | undefined;
+    },
+  ) {
+    this.#presumed = options.presumed;
     this.#selfId = options.selfId;
     this.#instances = options.instances;
     this.#serving = options.serving;
@@ -209,7 +219,8 @@ export class RoutePlan {
     const running = serving.length > 0 ? serving : live.filter(({ state }) => servesUnchecked(state));
     if (running.length > 0) return this.#route(id, running);
     const best = live[0] ??
-      this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0];
+      this.#instances.ranked(this.#instances.of(id).filter(({ state }) => state.status !== "stopping"))[0] ??
+      this.#presumed?.(id);
     if (best?.state.sourceRequest === undefined) return NOTHING;
     const { sourceRequest, createdAtMs, status, health, exitCode, restartAtMs } = best.state;
     const outages = destinations(id, sourceRequest, createdAtMs).map((destination) => ({

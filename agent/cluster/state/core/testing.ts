@@ -13,6 +13,7 @@ import type {
   ClusterEffect,
   ClusterMember,
   LocalState,
+  MirrorReport,
   RequestPlan,
   StoredInstance,
   StoredNode,
@@ -146,6 +147,8 @@ export class Bench {
    * power.
    */
   refuses = true;
+  /** What mirrors answer about any workload. */
+  mirrors: Omit<MirrorReport, "id"> = { idleMs: Infinity, hasMajority: true };
   /** Total size of all events, bytes. */
   eventBytes = 0;
   readonly #queue: (() => void)[] = [];
@@ -235,6 +238,10 @@ export class Bench {
         if (this.cut.has(effect.nodeId)) return;
         const answer = this.cores.get(effect.nodeId)!.unreachable(effect.about);
         return this.feed(nodeId, self.witnessed(this.nowMs, effect, answer));
+      }
+      case "ask-mirrors": {
+        const workloads = effect.workloads.map(({ id }) => ({ id, ...this.mirrors }));
+        return this.feed(nodeId, self.mirrorsAnswered(this.nowMs, effect.nodeId, { workloads }));
       }
       case "fetch-all": {
         this.log.push({ nodeId, effect });

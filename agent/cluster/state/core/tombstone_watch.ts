@@ -1,7 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import { type Tombstone, TombstoneSchema } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { CoreContext } from "./context.ts";
-import { NextDeadline } from "./next_deadline.ts";
+import { NextDeadline } from "../../../../runtime/lib/next_deadline.ts";
 import { END_AGAIN_MS, TOMBSTONE_CONFLICT_MS, TOMBSTONE_MS } from "./limits.ts";
 import { Rendezvous } from "./rendezvous.ts";
 import type { Tombstones } from "./tombstones.ts";

@@ -287,6 +287,8 @@ function ownObstacle({ request }: WorkloadInfo, failover: FailoverDecision): Obs
     case "ended":
     case "stopped":
       return { reason: "it is stopped", remedy: `run "hypercore start"` };
+    case "agent-stopped":
+      return { reason: "its agent is stopped", remedy: "start the agent" };
     case "global-service":
       return { reason: "its service is global", remedy: "give the service a number of replicas" };
     case "named-node":

@@ -45,6 +45,10 @@ export interface AbsentHolder {
   hasFailed: boolean;
   /** Whether the volumes are mirrored, so that another node can continue with them at once. */
   hasMirrors?: boolean;
+  /** Whether it has unmounted them, as at a shutdown of its machine. */
+  hasUnmounted?: boolean;
+  /** Whether too few of their voters are reachable for a takeover. */
+  lacksMajority?: boolean;
 }
 
 /** A step of a rollout or removal. */

@@ -109,6 +109,10 @@ export class StartPlan {
     const failover = decideFailover(template, {
       hasVolumes: true,
       isMirrored: holder.hasMirrors === true,
+      absence: {
+        agent: holder.hasFailed ? "failed" : "stopped",
+        writes: holder.hasUnmounted ? "ceased" : "unknown",
+      },
       group,
     });
     const isRescheduled = instances.values().some(({ nodeId, workload }) =>
@@ -116,7 +120,7 @@ export class StartPlan {
       (shareData(template, this.#templates.get(workload.id) ?? workload.sourceRequest!) ||
         requestedVolumes(workload.sourceRequest!).some((name) => declared.includes(name)))
     );
-    if (!holder.hasFailed || !failover.failsOver || isRescheduled) return;
+    if (holder.lacksMajority || !failover.failsOver || isRescheduled) return;
     if (memory.hasHeld(`lost ${replica.id} ${holder.nodeId}`, MISSING_MS + failover.afterMs, nowMs)) {
       this.start(replica, holder.nodeId);
     }

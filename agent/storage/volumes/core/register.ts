@@ -312,3 +312,8 @@ function* poll(
   };
   return count(yield { request, conflicts, isEnough });
 }
+
+/** Reports whether a majority of a register's voters is on nodes for which `isLive` holds. */
+export function hasLiveMajority(value: Register, isLive: (nodeId: string) => boolean): boolean {
+  return value.voters.filter(({ nodeId }) => isLive(nodeId)).length >= majorityOf(value);
+}

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/mirror.proto.
  */
 export const file_hypercore_v1_mirror: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiWAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0iNgoRU2V0Vm9sdW1lUmVzcG9uc2USDQoFbmFtZXMYASADKAkSEgoKbWluX2NvcGllcxgCIAEoDSIkChRDb21wYXJlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIqMBChVDb21wYXJlVm9sdW1lUmVzcG9uc2USUgoQZGlmZmVyaW5nX2Jsb2NrcxgBIAMoCzI4Lmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2UuRGlmZmVyaW5nQmxvY2tzRW50cnkaNgoURGlmZmVyaW5nQmxvY2tzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASIZChdHZXREZWZhdWx0Q29waWVzUmVxdWVzdCIfCg1EZWZhdWx0Q29waWVzEg4KBmNvcGllcxgBIAEoDSJKCg1Db3B5UmVmZXJlbmNlEi0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSCgoCaWQYAiABKAkiCgoIQ29weURvbmUiPQoMSnVkZ2VSZXF1ZXN0Ei0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiIAoNSnVkZ2VSZXNwb25zZRIPCgd2ZXJkaWN0GAEgASgJIiAKDlJlbGlldmVSZXF1ZXN0Eg4KBmhvbGRlchgBIAEoCSIoChBQcm9iZUNvcHlSZXF1ZXN0EhQKDG5lZWRlZF9ieXRlcxgBIAEoASIkChFQcm9iZUNvcHlSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJIogBCg9PcGVuQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRISCgpzaXplX2J5dGVzGAMgASgBEhQKDGlzX2NvbnRpbnVlZBgEIAEoCBITCgtoYXNfdHJhaWxlchgFIAEoCCIgChBPcGVuQ29weVJlc3BvbnNlEgwKBHBvcnQYASABKA0iXwoUQ29weUNoZWNrc3Vtc1JlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEg0KBWZpcnN0GAIgASgNEg0KBWNvdW50GAMgASgNIioKFUNvcHlDaGVja3N1bXNSZXNwb25zZRIRCgljaGVja3N1bXMYASABKAwiUgoTSW5zcGVjdENvcHlSZXNwb25zZRINCgVzdGFtcBgBIAEoCRIYChBpc191bmludGVycnVwdGVkGAIgASgIEhIKCnNpemVfYnl0ZXMYAyABKAEiWQoPUmVhZENvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNIiAKEFJlYWRDb3B5UmVzcG9uc2USDAoEZGF0YRgBIAEoDCJoChBXcml0ZUNvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNEgwKBGRhdGEYBCABKAwiHgoNU3dpdGNoUmVxdWVzdBINCgVuYW1lcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMyiQYKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEkkKB0luc3BlY3QSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRohLmh5cGVyY29yZS52MS5JbnNwZWN0Q29weVJlc3BvbnNlEkUKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRDb3B5UmVzcG9uc2USPwoFV3JpdGUSHi5oeXBlcmNvcmUudjEuV3JpdGVDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdQcmVwYXJlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUmVsZWFzZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEkAKBUp1ZGdlEhouaHlwZXJjb3JlLnYxLkp1ZGdlUmVxdWVzdBobLmh5cGVyY29yZS52MS5KdWRnZVJlc3BvbnNlEj8KB1JlbGlldmUSHC5oeXBlcmNvcmUudjEuUmVsaWV2ZVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmViBnByb3RvMw", [file_hypercore_v1_register]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiWAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0iNgoRU2V0Vm9sdW1lUmVzcG9uc2USDQoFbmFtZXMYASADKAkSEgoKbWluX2NvcGllcxgCIAEoDSIkChRDb21wYXJlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIqMBChVDb21wYXJlVm9sdW1lUmVzcG9uc2USUgoQZGlmZmVyaW5nX2Jsb2NrcxgBIAMoCzI4Lmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2UuRGlmZmVyaW5nQmxvY2tzRW50cnkaNgoURGlmZmVyaW5nQmxvY2tzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASIZChdHZXREZWZhdWx0Q29waWVzUmVxdWVzdCIfCg1EZWZhdWx0Q29waWVzEg4KBmNvcGllcxgBIAEoDSJKCg1Db3B5UmVmZXJlbmNlEi0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSCgoCaWQYAiABKAkiCgoIQ29weURvbmUiPQoMSnVkZ2VSZXF1ZXN0Ei0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiIAoNSnVkZ2VSZXNwb25zZRIPCgd2ZXJkaWN0GAEgASgJIh8KEElkbGVUaW1lc1JlcXVlc3QSCwoDaWRzGAEgAygJIiQKEUlkbGVUaW1lc1Jlc3BvbnNlEg8KB2lkbGVfbXMYASADKAEiIAoOUmVsaWV2ZVJlcXVlc3QSDgoGaG9sZGVyGAEgASgJIigKEFByb2JlQ29weVJlcXVlc3QSFAoMbmVlZGVkX2J5dGVzGAEgASgBIiQKEVByb2JlQ29weVJlc3BvbnNlEg8KB3JlZnVzYWwYASABKAkiiAEKD09wZW5Db3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAESFAoMaXNfY29udGludWVkGAQgASgIEhMKC2hhc190cmFpbGVyGAUgASgIIiAKEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDSJfChRDb3B5Q2hlY2tzdW1zUmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USDQoFZmlyc3QYAiABKA0SDQoFY291bnQYAyABKA0iKgoVQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEhEKCWNoZWNrc3VtcxgBIAEoDCJSChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoASJZCg9SZWFkQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0iIAoQUmVhZENvcHlSZXNwb25zZRIMCgRkYXRhGAEgASgMImgKEFdyaXRlQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0SDAoEZGF0YRgEIAEoDCIeCg1Td2l0Y2hSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJMsUCCg1NaXJyb3JTZXJ2aWNlEkYKA1NldBIeLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNldFZvbHVtZVJlc3BvbnNlElIKB0NvbXBhcmUSIi5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlc3BvbnNlElAKCkdldERlZmF1bHQSJS5oeXBlcmNvcmUudjEuR2V0RGVmYXVsdENvcGllc1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllcxJGCgpTZXREZWZhdWx0EhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllczLaBgoLQ29weVNlcnZpY2USSAoFUHJvYmUSHi5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVxdWVzdBofLmh5cGVyY29yZS52MS5Qcm9iZUNvcHlSZXNwb25zZRI9CgZDcmVhdGUSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJFCgRPcGVuEh0uaHlwZXJjb3JlLnYxLk9wZW5Db3B5UmVxdWVzdBoeLmh5cGVyY29yZS52MS5PcGVuQ29weVJlc3BvbnNlElQKCUNoZWNrc3VtcxIiLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVxdWVzdBojLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVzcG9uc2USSQoHSW5zcGVjdBIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlGiEuaHlwZXJjb3JlLnYxLkluc3BlY3RDb3B5UmVzcG9uc2USRQoEUmVhZBIdLmh5cGVyY29yZS52MS5SZWFkQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXNwb25zZRI/CgVXcml0ZRIeLmh5cGVyY29yZS52MS5Xcml0ZUNvcHlSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1ByZXBhcmUSGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdSZWxlYXNlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSQAoFSnVkZ2USGi5oeXBlcmNvcmUudjEuSnVkZ2VSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkp1ZGdlUmVzcG9uc2USPwoHUmVsaWV2ZRIcLmh5cGVyY29yZS52MS5SZWxpZXZlUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJPCgxHZXRJZGxlVGltZXMSHi5oeXBlcmNvcmUudjEuSWRsZVRpbWVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5JZGxlVGltZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.SetVolumeRequest
@@ -222,6 +222,44 @@ export const JudgeResponseSchema: GenMessage<JudgeResponse> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_mirror, 9);
 
 /**
+ * @generated from message hypercore.v1.IdleTimesRequest
+ */
+export type IdleTimesRequest = Message<"hypercore.v1.IdleTimesRequest"> & {
+  /**
+   * Ids of the callee's copies.
+   *
+   * @generated from field: repeated string ids = 1;
+   */
+  ids: string[];
+};
+
+/**
+ * Describes the message hypercore.v1.IdleTimesRequest.
+ * Use `create(IdleTimesRequestSchema)` to create a new message.
+ */
+export const IdleTimesRequestSchema: GenMessage<IdleTimesRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 10);
+
+/**
+ * @generated from message hypercore.v1.IdleTimesResponse
+ */
+export type IdleTimesResponse = Message<"hypercore.v1.IdleTimesResponse"> & {
+  /**
+   * Time since the latest write to each copy; infinity if it is not exported.
+   *
+   * @generated from field: repeated double idle_ms = 1;
+   */
+  idleMs: number[];
+};
+
+/**
+ * Describes the message hypercore.v1.IdleTimesResponse.
+ * Use `create(IdleTimesResponseSchema)` to create a new message.
+ */
+export const IdleTimesResponseSchema: GenMessage<IdleTimesResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 11);
+
+/**
  * @generated from message hypercore.v1.RelieveRequest
  */
 export type RelieveRequest = Message<"hypercore.v1.RelieveRequest"> & {
@@ -238,7 +276,7 @@ export type RelieveRequest = Message<"hypercore.v1.RelieveRequest"> & {
  * Use `create(RelieveRequestSchema)` to create a new message.
  */
 export const RelieveRequestSchema: GenMessage<RelieveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 10);
+  messageDesc(file_hypercore_v1_mirror, 12);
 
 /**
  * @generated from message hypercore.v1.ProbeCopyRequest
@@ -255,7 +293,7 @@ export type ProbeCopyRequest = Message<"hypercore.v1.ProbeCopyRequest"> & {
  * Use `create(ProbeCopyRequestSchema)` to create a new message.
  */
 export const ProbeCopyRequestSchema: GenMessage<ProbeCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 11);
+  messageDesc(file_hypercore_v1_mirror, 13);
 
 /**
  * @generated from message hypercore.v1.ProbeCopyResponse
@@ -274,7 +312,7 @@ export type ProbeCopyResponse = Message<"hypercore.v1.ProbeCopyResponse"> & {
  * Use `create(ProbeCopyResponseSchema)` to create a new message.
  */
 export const ProbeCopyResponseSchema: GenMessage<ProbeCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 12);
+  messageDesc(file_hypercore_v1_mirror, 14);
 
 /**
  * @generated from message hypercore.v1.OpenCopyRequest
@@ -311,7 +349,7 @@ export type OpenCopyRequest = Message<"hypercore.v1.OpenCopyRequest"> & {
  * Use `create(OpenCopyRequestSchema)` to create a new message.
  */
 export const OpenCopyRequestSchema: GenMessage<OpenCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 13);
+  messageDesc(file_hypercore_v1_mirror, 15);
 
 /**
  * @generated from message hypercore.v1.OpenCopyResponse
@@ -328,7 +366,7 @@ export type OpenCopyResponse = Message<"hypercore.v1.OpenCopyResponse"> & {
  * Use `create(OpenCopyResponseSchema)` to create a new message.
  */
 export const OpenCopyResponseSchema: GenMessage<OpenCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 14);
+  messageDesc(file_hypercore_v1_mirror, 16);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsRequest
@@ -355,7 +393,7 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
  * Use `create(CopyChecksumsRequestSchema)` to create a new message.
  */
 export const CopyChecksumsRequestSchema: GenMessage<CopyChecksumsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 15);
+  messageDesc(file_hypercore_v1_mirror, 17);
 
 /**
  * @generated from message hypercore.v1.CopyChecksumsResponse
@@ -372,7 +410,7 @@ export type CopyChecksumsResponse = Message<"hypercore.v1.CopyChecksumsResponse"
  * Use `create(CopyChecksumsResponseSchema)` to create a new message.
  */
 export const CopyChecksumsResponseSchema: GenMessage<CopyChecksumsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 16);
+  messageDesc(file_hypercore_v1_mirror, 18);
 
 /**
  * @generated from message hypercore.v1.InspectCopyResponse
@@ -401,7 +439,7 @@ export type InspectCopyResponse = Message<"hypercore.v1.InspectCopyResponse"> & 
  * Use `create(InspectCopyResponseSchema)` to create a new message.
  */
 export const InspectCopyResponseSchema: GenMessage<InspectCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 17);
+  messageDesc(file_hypercore_v1_mirror, 19);
 
 /**
  * @generated from message hypercore.v1.ReadCopyRequest
@@ -428,7 +466,7 @@ export type ReadCopyRequest = Message<"hypercore.v1.ReadCopyRequest"> & {
  * Use `create(ReadCopyRequestSchema)` to create a new message.
  */
 export const ReadCopyRequestSchema: GenMessage<ReadCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 18);
+  messageDesc(file_hypercore_v1_mirror, 20);
 
 /**
  * @generated from message hypercore.v1.ReadCopyResponse
@@ -445,7 +483,7 @@ export type ReadCopyResponse = Message<"hypercore.v1.ReadCopyResponse"> & {
  * Use `create(ReadCopyResponseSchema)` to create a new message.
  */
 export const ReadCopyResponseSchema: GenMessage<ReadCopyResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 19);
+  messageDesc(file_hypercore_v1_mirror, 21);
 
 /**
  * @generated from message hypercore.v1.WriteCopyRequest
@@ -477,7 +515,7 @@ export type WriteCopyRequest = Message<"hypercore.v1.WriteCopyRequest"> & {
  * Use `create(WriteCopyRequestSchema)` to create a new message.
  */
 export const WriteCopyRequestSchema: GenMessage<WriteCopyRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 20);
+  messageDesc(file_hypercore_v1_mirror, 22);
 
 /**
  * @generated from message hypercore.v1.SwitchRequest
@@ -494,7 +532,7 @@ export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
  * Use `create(SwitchRequestSchema)` to create a new message.
  */
 export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 21);
+  messageDesc(file_hypercore_v1_mirror, 23);
 
 /**
  * Settings of mirrored volumes. Implemented in agent/storage/mirrors/mirror_service.ts.
@@ -647,6 +685,16 @@ export const CopyService: GenService<{
     methodKind: "unary";
     input: typeof RelieveRequestSchema;
     output: typeof CopyDoneSchema;
+  },
+  /**
+   * From a node that cannot reach a holder's agent: asks whether its writes still arrive. Version 0.1.0 lacks it.
+   *
+   * @generated from rpc hypercore.v1.CopyService.GetIdleTimes
+   */
+  getIdleTimes: {
+    methodKind: "unary";
+    input: typeof IdleTimesRequestSchema;
+    output: typeof IdleTimesResponseSchema;
   },
 }> = /*@__PURE__*/
   serviceDesc(file_hypercore_v1_mirror, 1);

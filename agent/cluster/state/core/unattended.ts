@@ -1,0 +1,138 @@
+import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { type Absence, AGENT_GRACE_MS, failoverOf, judgeWrites } from "../../../spec/failover.ts";
+import type { CoreContext } from "./context.ts";
+import type { HolderReport } from "./contract.ts";
+import { type Instance, isRunning } from "./instances.ts";
+import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "./limits.ts";
+
+/** A mirrored workload whose agent is away, or has not shown yet that it is back for good. Times are monotonic milliseconds. */
+interface Case {
+  nodeId: string;
+  /** Start of the time that counts towards {@linkcode AGENT_GRACE_MS}. */
+  countedMs: number;
+  /** Whether the agent is reachable, and the time at which that has changed or the agent has started. */
+  isLive: boolean;
+  changedMs: number;
+  /** Number of the agent's starts. */
+  starts: number;
+  /** What is known of the present absence. Set only on the nodes that would reschedule the workload. */
+  evidence?: Pick<Absence, "writes" | "isCutOff">;
+  isReported?: boolean;
+}
+
+/**
+ * Gathers the facts by which `decideFailover` times the failover of mirrored workloads, which run on without their agent.
+ * See docs/decisions/absent-agents.md.
+ */
+export class UnattendedWorkloads {
+  readonly #context: CoreContext;
+  readonly #cases = new Map<string, Case>();
+  /** Node and agent that each mirrored workload of another node last had. */
+  readonly #agents = new Map<string, { nodeId: string; incarnation: bigint | undefined }>();
+  /** Ids of the nodes about which a question is in flight. */
+  readonly #asked = new Set<string>();
+  #pollMs = 0;
+
+  constructor(context: CoreContext) {
+    this.#context = context;
+  }
+
+  /** Re-evaluates a workload. `instance` is its best one, if there is any. */
+  check(id: string, instance: Instance | undefined): void {
+    const { nowMs, selfId, table, instances } = this.#context;
+    const before = this.#agents.get(id);
+    if (before !== undefined && before.nodeId !== instance?.nodeId) {
+      this.#agents.delete(id);
+      this.#cases.delete(id);
+    }
+    if (!instance?.state.mirrored || instance.nodeId === selfId) return;
+    const { nodeId } = instance, incarnation = table.get(nodeId)?.state?.incarnation;
+    const isLive = instances.isLive(nodeId);
+    const hasStarted = isLive && before?.nodeId === nodeId && before.incarnation !== incarnation;
+    this.#agents.set(id, { nodeId, incarnation });
+    const known = this.#cases.get(id);
+    if (!hasStarted && isLive === (known?.isLive ?? true)) return;
+    const { countedMs = nowMs, starts = 0 } = known ?? {};
+    this.#cases.set(id, { nodeId, countedMs, isLive, changedMs: nowMs, starts: starts + Number(hasStarted) });
+  }
+
+  /** Reports whether the time has come for an instance on an unreachable node. From the first call on, its mirrors are asked. */
+  isDue(instance: Instance): boolean {
+    const { nodeId, state } = instance;
+    if (!state.mirrored) return true;
+    this.check(state.id, instance);
+    const each = this.#cases.get(state.id)!;
+    each.evidence ??= { writes: "arriving" };
+    const waitMs = this.#waitMs(state, { agent: this.#fateOf(nodeId), ...each.evidence });
+    return this.#context.nowMs >= each.countedMs + waitMs;
+  }
+
+  /** Handles the result of the effect `ask-mirrors`. */
+  answered(nodeId: string, { workloads, isCutOff }: HolderReport): void {
+    const { nowMs, instances } = this.#context;
+    this.#asked.delete(nodeId);
+    for (const { id, idleMs, hasMajority } of workloads) {
+      const each = this.#cases.get(id), instance = instances.instanceOf(id, nodeId);
+      if (each?.nodeId !== nodeId || each.evidence === undefined || instance === undefined) continue;
+      if (!hasMajority) each.countedMs = nowMs;
+      if (idleMs === "unanswered") continue;
+      const awayMs = nowMs - each.changedMs;
+      each.evidence = { writes: judgeWrites({ idleMs, awayMs }), isCutOff };
+      if (each.isReported || idleMs === "unknown" || idleMs >= awayMs || this.isDue(instance)) continue;
+      const text = `Workload "${id}" stays on its node, which still writes to its mirror; that takes over ` +
+        `once the agent has been away for ${AGENT_GRACE_MS / 1000} s while a majority is up`;
+      each.isReported = true;
+      this.#context.note(nodeId, text);
+    }
+  }
+
+  /** Emits the effects that are due: questions to mirrors, and the end of crash loops. */
+  tick(): void {
+    const { nowMs, instances, rank } = this.#context;
+    if (nowMs < this.nextMs()) return;
+    this.#pollMs = nowMs + MIRROR_POLL_MS;
+    const wanted: Instance[] = [];
+    for (const [id, each] of this.#cases) {
+      const instance = instances.instanceOf(id, each.nodeId);
+      if (!rank.hasMajority) each.countedMs = nowMs;
+      if (instance === undefined) this.#cases.delete(id);
+      else if (each.isLive) this.#watchReturn(instance, each);
+      else if (each.evidence !== undefined && !this.#asked.has(each.nodeId)) wanted.push(instance);
+    }
+    for (const [nodeId, group] of Map.groupBy(wanted, (instance) => instance.nodeId)) {
+      this.#asked.add(nodeId);
+      this.#context.emit({ kind: "ask-mirrors", nodeId, workloads: group.map(({ state }) => state) });
+    }
+  }
+
+  nextMs(): number {
+    return this.#cases.size === 0 ? Infinity : this.#pollMs;
+  }
+
+  /**
+   * Closes a case once the agent stays, or reports a workload that does well without it. An agent that restarts faster than gossip
+   * detects failures is always reachable, so its other workloads are evacuated.
+   */
+  #watchReturn({ nodeId, state }: Instance, { countedMs, changedMs, starts }: Case): void {
+    const { nowMs, instances } = this.#context;
+    const isWell = instances.isCurrent(nodeId, changedMs) && isRunning(state) &&
+      this.#waitMs(state, { agent: "failed", writes: "arriving" }) > 0;
+    if (isWell || nowMs - changedMs >= STEADY_AGENT_MS) return void this.#cases.delete(state.id);
+    if (starts < CRASH_LOOP_STARTS || changedMs - countedMs < AGENT_GRACE_MS) return;
+    this.#cases.delete(state.id);
+    this.#context.note(nodeId, `Workload "${state.id}" needs the agent of its node, which keeps restarting`);
+    this.#context.emit({ kind: "relieve", nodeId, workload: state });
+  }
+
+  #fateOf(nodeId: string): Absence["agent"] {
+    const { absent, table } = this.#context, node = absent.get(nodeId);
+    return node?.isAwaited || (node ?? table.get(nodeId))?.deadMs === undefined ? "stopped" : "failed";
+  }
+
+  #waitMs(state: WorkloadState, absence: Absence): number {
+    const { requests } = this.#context, replica = state.sourceRequest?.replica;
+    const hasDependencies = replica !== undefined && requests.dependencyCount(replica) > 0;
+    const failover = failoverOf(state, { group: requests.sharersOf(state), hasDependencies, absence });
+    return failover.failsOver ? failover.afterMs : Infinity;
+  }
+}

@@ -1,0 +1,79 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { MirrorReport } from "../../cluster/state/core/contract.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { isMirrored, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { hasLiveMajority, type Register } from "../volumes/core/register.ts";
+import type { MirrorContext } from "./context.ts";
+
+/** Timeout of the question to a mirror's node, milliseconds. */
+const ASK_MS = 2_000;
+
+type IdleTime = MirrorReport["idleMs"];
+
+/** Asks the mirrors of these workloads when the unreachable node `holder` last wrote to them, with one call per node. Never throws. */
+export async function askMirrors(
+  context: MirrorContext,
+  { holder, workloads }: { holder: string; workloads: readonly WorkloadState[] },
+): Promise<MirrorReport[]> {
+  const { groups, nodes } = context;
+  const isLive = (nodeId: string) => nodes.isLive(nodeId);
+  const volumes = workloads.map(({ sourceRequest: request }) =>
+    request === undefined
+      ? []
+      : groups.ofWorkload(requestedVolumes(request), request.replica).filter(isMirrored)
+  );
+  const isGivenUp = (value: Register) =>
+    value.holder !== holder || value.mirroring!.isClean || nodes.isRevoked(holder);
+  const mirrors = [...new Set(volumes.flat())].filter((value) => !isGivenUp(value)).flatMap(mirrorsInSync);
+  const times = new Map<string, IdleTime>();
+  await Promise.all(Array.from(Map.groupBy(mirrors, ({ nodeId }) => nodeId), async ([nodeId, copies]) => {
+    if (!isLive(nodeId)) return;
+    const ids = copies.map(({ id }) => id), answers = await askNode(context, { nodeId, ids });
+    ids.forEach((id, index) => times.set(id, answers[index]));
+  }));
+  const idleTimesOf = (value: Register): IdleTime[] => {
+    if (isGivenUp(value)) return [Infinity];
+    // A mount of version 0.1.0 may have no heartbeat, so its silence proves nothing.
+    if (!value.mirroring!.lineage?.mountId) return [];
+    return mirrorsInSync(value).flatMap(({ id }) => times.get(id) ?? []);
+  };
+  return workloads.map(({ id }, index) => ({
+    id,
+    idleMs: longest(volumes[index].flatMap(idleTimesOf)),
+    hasMajority: volumes[index].every((value) => hasLiveMajority(value, isLive)),
+  }));
+}
+
+/** Returns `Mirror.idleMs` of each of this node's copies with these ids; infinity for one that it lacks. */
+export function idleTimes(
+  { files }: Pick<MirrorContext, "files">,
+  ids: readonly string[],
+): Promise<number[]> {
+  return Promise.all(
+    ids.map(async (id) => await files.has(id) ? await files.get(id).mirror.idleMs() : Infinity),
+  );
+}
+
+async function askNode(
+  context: MirrorContext,
+  { nodeId, ids }: { nodeId: string; ids: string[] },
+): Promise<IdleTime[]> {
+  const { nodes, signal, log } = context;
+  try {
+    if (nodeId === context.nodeId) return await idleTimes(context, ids);
+    return (await nodes.client(nodeId).getIdleTimes({ ids }, { signal, timeoutMs: ASK_MS })).idleMs;
+  } catch (error) {
+    log.debug("a mirror does not tell when it was last written", { node: nodeId, reason: reasonOf(error) });
+    const isOld = ConnectError.from((error as Error).cause).code === Code.Unimplemented;
+    return ids.map(() => isOld ? "unknown" : "unanswered");
+  }
+}
+
+/** One silent copy is enough, because writes wait for all. */
+function longest(times: readonly IdleTime[]): IdleTime {
+  const known = times.filter((time) => typeof time === "number");
+  if (known.length > 0) return Math.max(...known);
+  return times.includes("unanswered") ? "unanswered" : "unknown";
+}
