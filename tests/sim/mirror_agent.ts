@@ -58,7 +58,20 @@ export type MirrorCanary =
   | "any-open-export-wins"
   | "no-stamp-at-unmount"
   | "no-stamp-before-catch-up"
-  | "diverged-overwritten";
+  | "diverged-overwritten"
+  | "min-copies-forgotten";
+
+/** When an agent acts. No confirmed write may depend on it, only the time for which clients wait. */
+export interface MirrorPolicy {
+  /** Whether this node tries to take the volume from its holder. */
+  wantsVolume(value: Register): boolean;
+  isUsable(mirror: MirrorCopy): boolean;
+  hasFailed(mounted: SimMount, link: Link): boolean;
+  /** By default it may. */
+  mayDropLastMirrors?(value: Register): Task<boolean>;
+  /** Whether the holder ends a mount that lacks `min_copies`, so that the next one can make copies. */
+  endsShortMount(mounted: SimMount): boolean;
+}
 
 /** What the agents of a run share. */
 export interface MirrorRun {
@@ -69,16 +82,26 @@ export interface MirrorRun {
   isStormy: boolean;
   /** Whether the holder keeps the volume unmounted, as during a shutdown. */
   isStopped?: boolean;
-  /** A machine that takes over if it can. */
-  successor?: Machine;
+  /** Returns the policy of an agent that has just started. */
+  policyOf(machine: Machine): MirrorPolicy;
+}
+
+/** Returns true with this probability during a storm. */
+export function chance({ isStormy, world }: MirrorRun, probability: number): boolean {
+  return isStormy && world.random.float() < probability;
 }
 
 /** An agent that drives the real procedures and steps. */
 export class MirrorAgent {
   /** Ids of the copies that this process has seen in a data path. */
   readonly #uninterrupted = new Set<string>();
+  readonly #policy: MirrorPolicy;
 
-  constructor(readonly run: MirrorRun, readonly machine: Machine) {}
+  /** Becomes the agent of a machine. */
+  constructor(readonly run: MirrorRun, readonly machine: Machine) {
+    machine.agent = this;
+    this.#policy = run.policyOf(machine);
+  }
 
   get #value(): Register {
     return this.machine.vote!.chosen;
@@ -94,7 +117,7 @@ export class MirrorAgent {
       if (disks.mounts.get(machine)?.own.id !== value.copyId) disks.mounts.delete(machine);
       for (const file of disks.files.values()) if (file.machine === machine) this.#settle(file, value);
       if (value.holder === machine.nodeId) yield* this.#hold(value);
-      else if (this.#chance(0.03) || this.run.successor === machine) {
+      else if (this.#policy.wantsVolume(value)) {
         yield* this.#change(this.#promotion(value));
       }
     }
@@ -133,9 +156,13 @@ export class MirrorAgent {
     const { world, disks, canary, isStopped } = this.run;
     const mounted = disks.mounts.get(this.machine);
     // As a voter of version 0.1.0 does.
-    if (this.#chance(0.005)) return yield* this.#change(amend(value, { lineage: undefined }));
+    if (chance(this.run, 0.005)) return yield* this.#change(amend(value, { lineage: undefined }));
+    if (canary === "min-copies-forgotten") yield* this.#change(amend(value, { minCopies: 0 }));
     if (mounted === undefined) {
-      const options = { isUsable: () => !this.#chance(0.1), newId: () => world.newId() };
+      const options = {
+        isUsable: (mirror: MirrorCopy) => this.#policy.isUsable(mirror),
+        newId: () => world.newId(),
+      };
       return isStopped || (yield* this.#drive(value, mount(value, options)));
     }
     this.#uninterrupted.add(value.copyId);
@@ -146,15 +173,15 @@ export class MirrorAgent {
       );
     }
     const ids = (links: Link[]) => links.map(({ file }) => file.id);
-    const failed = mounted.links.filter((link) => !disks.reaches(mounted, link) || this.#chance(0.02));
+    const failed = mounted.links.filter((link) => this.#policy.hasFailed(mounted, link));
     const kept = mirrorsToKeep(value, { served: ids(mounted.links), failed: ids(failed) });
     if (canary === "dropped-before-vote") {
       mounted.links = mounted.links.filter((link) => !failed.includes(link));
     }
     if (kept !== undefined) return yield* this.#drive(value, shrinkInSync(value, kept));
-    if (isStopped || this.#chance(0.05)) return yield* this.#drive(value, unmount(value));
+    if (isStopped || chance(this.run, 0.05)) return yield* this.#drive(value, unmount(value));
     const behind = copiesOf(value).filter(({ isInSync }) => !isInSync);
-    yield* this.#changeCopies(value, behind.filter(() => this.#chance(0.2)).map(({ id }) => id));
+    yield* this.#changeCopies(value, behind.filter(() => chance(this.run, 0.2)).map(({ id }) => id));
     if (behind.length === 0 || !(yield* this.#catchUp(mounted, behind[0]))) return;
     if (canary === "in-sync-before-served") yield* this.#change(markInSync(value, behind[0].id));
     yield* this.#drive(value, join(value, behind[0]));
@@ -181,10 +208,15 @@ export class MirrorAgent {
   }
 
   *#drive(primary: Primary, procedure: Procedure<unknown>): Task {
-    for (let step = procedure.next(); !step.done;) {
+    let step = procedure.next();
+    while (!step.done) {
       const result = yield* this.#perform(step.value, primary);
       if (result === undefined) return;
       step = procedure.next(result);
+    }
+    const { mounts } = this.run.disks, mounted = mounts.get(this.machine);
+    if (typeof step.value === "string" && mounted !== undefined && this.#policy.endsShortMount(mounted)) {
+      mounts.delete(this.machine);
     }
   }
 
@@ -194,6 +226,11 @@ export class MirrorAgent {
     const own = disks.files.get(primary.copyId)!, mounted = disks.mounts.get(this.machine)!;
     switch (effect.kind) {
       case "change": {
+        const known = this.#value, next = effect.update(known) ?? known;
+        const dropsLast = mirrorsInSync(known).length > 0 && mirrorsInSync(next).length === 0;
+        if (
+          dropsLast && this.#policy.mayDropLastMirrors && !(yield* this.#policy.mayDropLastMirrors(known))
+        ) return undefined;
         const value = yield* this.#change(effect.update);
         return isPrimary(primary, value) ? { value } : undefined;
       }
@@ -223,10 +260,12 @@ export class MirrorAgent {
       case "mount":
         return yield* this.#mount(own, effect);
       case "serve":
-        return yield* this.#serve(mounted, effect.mirrors);
+        // The watchdog may have ended the mount.
+        return mounted && (yield* this.#serve(mounted, effect.mirrors));
       case "unmount": {
         disks.mounts.delete(this.machine);
-        const isClean = mounted.links!.every((link) => disks.reaches(mounted, link)) && !this.#chance(0.2);
+        const isClean = mounted.links!.every((link) => disks.reaches(mounted, link)) &&
+          !chance(this.run, 0.2);
         const stamp = canary === "no-stamp-at-unmount" ? own.stamp : nextStamp(mounted);
         const copies = isClean ? [own, ...mounted.links!.map(({ file }) => file)] : [];
         for (const file of copies) store(file, { cached: own.cached, stamp });
@@ -258,6 +297,7 @@ export class MirrorAgent {
       links,
       bitmaps: new Map(),
       dueStamps: 2,
+      answeredMs: this.run.world.nowMs,
     });
     return {};
   }
@@ -281,6 +321,7 @@ export class MirrorAgent {
   *#equalize({ cached, stamp }: SimFile, mirror: MirrorCopy): Task<boolean> {
     const link = yield* this.#open(mirror, { isContinued: false });
     if (link === undefined) return false;
+    if (!mirror.isInSync) store(link.file, { stamp: incompleteStamp(this.run.world.newId()) });
     const isSent = this.run.canary === "no-comparison" ||
       (yield* this.#use(link, (file) => store(file, { cached })));
     return isSent && (yield* this.#use(link, (file) => store(file, { stamp })));
@@ -379,9 +420,5 @@ export class MirrorAgent {
     const operation = changeRegister(this.#value, { proposer: world.newId(), update });
     const { value, isCurrent } = yield* world.operate(this.machine, operation);
     return isCurrent ? value : undefined;
-  }
-
-  #chance(probability: number): boolean {
-    return this.run.isStormy && this.run.world.random.float() < probability;
   }
 }

@@ -1,11 +1,10 @@
 import assert from "node:assert/strict";
-import { amend, beginMirroring } from "../../agent/storage/mirrors/core/steps.ts";
-import { firstValue, nextCopy } from "../../agent/storage/volumes/core/epochs.ts";
 import { copiesOf, mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
 import type { Register } from "../../agent/storage/volumes/core/register.ts";
 import { seededRandom } from "../../gossip/random.ts";
-import { MirrorAgent, type MirrorCanary, type MirrorRun } from "./mirror_agent.ts";
+import { chance, type MirrorCanary, type MirrorPolicy, type MirrorRun } from "./mirror_agent.ts";
 import { MirrorDisks } from "./mirror_disks.ts";
+import { createVolume, cutPower, startAgent } from "./mirror_machines.ts";
 import { MirrorSnapshots } from "./mirror_snapshots.ts";
 import { type Machine, RegisterWorld } from "./register_world.ts";
 
@@ -19,10 +18,19 @@ const ROLLBACKS = 8;
  * while mirrors take over at any time. Then machines return from snapshots: one at a time, and at last while the other copies are away.
  * Throws if a rule is broken, or if the volume is not whole after each of these.
  */
-export function runMirrorScenario({ seed, canary }: { seed: number; canary?: MirrorCanary }) {
+export function runMirrorScenario(
+  { seed, minCopies, canary }: { seed: number; minCopies?: number; canary?: MirrorCanary },
+) {
   const world = new RegisterWorld(seededRandom(seed), { nodes: 3 + seed % 3 });
-  const disks = new MirrorDisks(world);
-  const scenario = new Scenario({ world, disks, canary, isStormy: true }, 2 + seed % 2);
+  const disks = new MirrorDisks(world, minCopies);
+  const run: StormRun = {
+    world,
+    disks,
+    canary,
+    isStormy: true,
+    policyOf: (machine) => recklessPolicy(run, machine),
+  };
+  const scenario = new Scenario(run, 2 + seed % 2);
   scenario.storm();
   for (let count = 0; count < ROLLBACKS; count++) scenario.rollBackOne();
   scenario.rollBackUnseen();
@@ -34,7 +42,7 @@ class Scenario {
   readonly #snapshots: MirrorSnapshots;
   #latest: Register;
 
-  constructor(readonly run: MirrorRun, readonly wanted: number) {
+  constructor(readonly run: StormRun, readonly wanted: number) {
     createVolume(run, wanted);
     this.#latest = run.world.chosen.get(1)!;
     this.#snapshots = new MirrorSnapshots(run.disks);
@@ -132,42 +140,17 @@ class Scenario {
   }
 }
 
-function createVolume(run: MirrorRun, wanted: number): void {
-  const { world, world: { machines }, disks } = run;
-  const primary = { holder: machines[0].nodeId, copyId: world.newId() };
-  const voters = machines.slice(0, 3).map(({ voterId: id, nodeId }) => ({ id, nodeId }));
-  const first = firstValue(
-    { id: "volume", name: "volume", createdAtMs: 0, holderName: "", ...primary },
-    voters,
-  );
-  const value = beginMirroring(primary, 0)(amend(primary, { wanted })(first)!)!;
-  disks.files.set(primary.copyId, {
-    ...nextCopy(first, primary.copyId),
-    machine: machines[0],
-    flushed: 0n,
-    cached: 0n,
-  });
-  for (const machine of machines) {
-    world.learn(machine, value);
-    startAgent(run, machine);
-  }
-}
+/** A run in which a machine can be told to take over. */
+type StormRun = MirrorRun & { successor?: Machine };
 
-function startAgent(run: MirrorRun, machine: Machine): void {
-  if (machine.agent !== undefined) return;
-  const agent = machine.agent = new MirrorAgent(run, machine);
-  run.world.start(machine, agent.main());
-}
-
-function cutPower({ disks, canary }: MirrorRun, machine: Machine): void {
-  machine.agent = undefined;
-  disks.mounts.delete(machine);
-  for (const file of disks.files.values()) {
-    if (file.machine !== machine) continue;
-    if (canary !== "export-reopened") file.key = undefined;
-    file.cached = file.flushed;
-    file.stamp = file.flushedStamp;
-  }
+/** Returns a policy that acts on any suspicion, and during a storm also without one. */
+function recklessPolicy(run: StormRun, machine: Machine): MirrorPolicy {
+  return {
+    wantsVolume: () => chance(run, 0.03) || run.successor === machine,
+    isUsable: () => !chance(run, 0.1),
+    hasFailed: (mounted, link) => !run.disks.reaches(mounted, link) || chance(run, 0.02),
+    endsShortMount: () => !chance(run, 0.5),
+  };
 }
 
 function injectFault(run: MirrorRun): void {

@@ -5,7 +5,7 @@ import { runMirrorScenario } from "./mirror_scenario.ts";
 const SEEDS = Number(Deno.env.get("HYPERCORE_MIRROR_SEEDS") ?? 60);
 
 /** For each deliberate bug, a seed that detects it, and the violation. */
-const DETECTED: Record<MirrorCanary, [number, RegExp]> = {
+const DETECTED: Record<MirrorCanary, [seed: number, violation: RegExp, minCopies?: number]> = {
   "dropped-before-vote": [1, /a confirmed write is missing/],
   "in-sync-before-served": [1, /a confirmed write is missing/],
   "any-copy-promoted": [1, /a confirmed write is missing/],
@@ -20,6 +20,7 @@ const DETECTED: Record<MirrorCanary, [number, RegExp]> = {
   "no-stamp-at-unmount": [18, /a confirmed write is missing/],
   "no-stamp-before-catch-up": [22, /a confirmed write is missing/],
   "diverged-overwritten": [28, /a newer copy was overwritten/],
+  "min-copies-forgotten": [1, /fewer than min_copies/, 2],
 };
 
 Deno.test("a simulated mirrored volume loses no confirmed write, and repairs itself", () => {
@@ -34,8 +35,18 @@ Deno.test("a simulated mirrored volume loses no confirmed write, and repairs its
   assert(reports.some(({ setAside }) => setAside > 0));
 });
 
+Deno.test("a simulated volume confirms no write on fewer than min_copies, and repairs itself", () => {
+  for (let seed = 1; seed <= SEEDS / 5; seed++) {
+    assert.doesNotThrow(() => runMirrorScenario({ seed, minCopies: 2 }), `seed ${seed}`);
+  }
+});
+
 Deno.test("the simulation of mirrors detects deliberate bugs", () => {
-  for (const [canary, [seed, violation]] of Object.entries(DETECTED)) {
-    assert.throws(() => runMirrorScenario({ seed, canary: canary as MirrorCanary }), violation, canary);
+  for (const [canary, [seed, violation, minCopies]] of Object.entries(DETECTED)) {
+    assert.throws(
+      () => runMirrorScenario({ seed, minCopies, canary: canary as MirrorCanary }),
+      violation,
+      canary,
+    );
   }
 });
