@@ -66,9 +66,13 @@ export interface MirrorPolicy {
   /** Whether this node tries to take the volume from its holder. */
   wantsVolume(value: Register): boolean;
   isUsable(mirror: MirrorCopy): boolean;
+  /** Whether a node is considered for a new copy; by default all are. */
+  isLive?(nodeId: string): boolean;
   hasFailed(mounted: SimMount, link: Link): boolean;
   /** By default it may. */
   mayDropLastMirrors?(value: Register): Task<boolean>;
+  /** Called when the holder lacks `min_copies`, which may be its own fault. */
+  askWitnesses?(value: Register): Task<unknown>;
   /** Whether the holder ends a mount that lacks `min_copies`, so that the next one can make copies. */
   endsShortMount(mounted: SimMount): boolean;
 }
@@ -189,7 +193,9 @@ export class MirrorAgent {
 
   *#changeCopies(value: Register, overdue: string[]): Task {
     const { world, disks } = this.run;
-    const candidates = world.machines.map(({ nodeId: id }) => ({
+    const candidates = world.machines.filter(({ nodeId }) => this.#policy.isLive?.(nodeId) ?? true).map((
+      { nodeId: id },
+    ) => ({
       id,
       name: id,
       isEligible: true,
@@ -214,8 +220,10 @@ export class MirrorAgent {
       if (result === undefined) return;
       step = procedure.next(result);
     }
+    if (typeof step.value !== "string") return;
+    yield* this.#policy.askWitnesses?.(this.#value) ?? [];
     const { mounts } = this.run.disks, mounted = mounts.get(this.machine);
-    if (typeof step.value === "string" && mounted !== undefined && this.#policy.endsShortMount(mounted)) {
+    if (mounted !== undefined && this.#policy.endsShortMount(mounted)) {
       mounts.delete(this.machine);
     }
   }
