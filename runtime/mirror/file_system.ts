@@ -15,10 +15,13 @@ import type { FileSystemState } from "./contract.ts";
 import { readSuperblock } from "./superblock.ts";
 
 /**
- * With `loop`, the kernel frees the device after the last unmount. Zeroing the inode tables would only fill the sparse files.
+ * Mounts the file $0 at $1. `mount -o loop` would ask each loop device for its file, and so wait for any other volume that hangs. The
+ * kernel defers the detachment until the last unmount. Zeroing the inode tables would only fill the sparse files.
  * The device must not use direct I/O: see findings/qemu-fuse-parallel-writes.sh.
  */
-const MOUNT_OPTIONS = "loop,nosuid,nodev,noinit_itable,errors=remount-ro";
+const MOUNT_SCRIPT = `loop=$(losetup --find --show -- "$0") || exit
+trap 'losetup --detach "$loop"' EXIT
+mount -t ext4 -o nosuid,nodev,noinit_itable,errors=remount-ro -- "$loop" "$1"`;
 /** Time for which an unmount waits for the last user of the file system, milliseconds. */
 const RELEASE_MS = 3_000;
 const POLL_MS = 10;
@@ -65,7 +68,9 @@ export class FileSystem {
   async mount(capacityBytes: number, signal: AbortSignal): Promise<void> {
     const mount = async () => {
       await Deno.mkdir(this.#root, { recursive: true });
-      await run(["mount", "-t", "ext4", "-o", MOUNT_OPTIONS, "--", this.#device, this.#root], { signal });
+      signal.throwIfAborted();
+      // A killed script would leave its device attached. It ends with the front end at the latest.
+      await untilAborted(run(["sh", "-c", MOUNT_SCRIPT, this.#device, this.#root]), signal);
       return await untilAborted(readSuperblock(this.#loopDevice), signal);
     };
     const tolerate = (error: unknown) => {

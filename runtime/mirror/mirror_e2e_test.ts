@@ -3,6 +3,7 @@ import { existsSync } from "node:fs";
 import { setTimeout as delay } from "node:timers/promises";
 import { loopDevices } from "../../tests/support/disk.ts";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
+import { untilAborted } from "../lib/async.ts";
 import { writeAll } from "../lib/streams.ts";
 import { MountCalls } from "../userns/mount_calls.ts";
 import { run } from "./context.ts";
@@ -313,6 +314,19 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
     await b.mount([]);
     await writer.assertIn(`${b.data}/second-log`);
   });
+});
+
+Deno.test("a volume is mounted while another one hangs", async () => {
+  await using nodes = await copyNodes(2, { hasOwnDisks: false });
+  const [hanging, other] = nodes;
+  for (const node of nodes) await node.copy.create({ sizeBytes, isBlank: false });
+  await hanging.mount([]);
+  await hanging.kill("front", "SIGSTOP");
+  await until(
+    "the kernel no longer has the file's attributes in its cache",
+    () => run(["stat", hanging.device], { signal: AbortSignal.timeout(1_000) }).then(() => false, () => true),
+  );
+  await untilAborted(other.mount([]), AbortSignal.timeout(DEADLINE_MS));
 });
 
 Deno.test("a mount completes a growth, and keeps a damaged file system read-only", async () => {

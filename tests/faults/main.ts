@@ -39,6 +39,7 @@ async function main(): Promise<number> {
     isEarlier: [...isEarlier, false],
     staysMixed: isMixed,
   });
+  if (signal.aborted) return 1;
   const run = new FaultRun({ seed, size, builds, dir, signal, goesOn: true, print: console.log });
   await run.around(() => playRounds(run, plan)).catch((error) => {
     console.error(error);
