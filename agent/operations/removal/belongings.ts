@@ -12,6 +12,7 @@ import { versionName } from "../../storage/images/image_records.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { exchangeRecords, type RemovalContext } from "./context.ts";
 import type { Belongings, User } from "./core/removal_plan.ts";
+import { isSuspended, observe } from "../../scheduling/apps/core/troubles.ts";
 
 /** Returns what this node has, after it has caught up with the live members. Throws if one of them does not answer. */
 export async function belongingsOf(context: RemovalContext, signal: AbortSignal): Promise<Belongings> {
@@ -34,6 +35,7 @@ export async function belongingsOf(context: RemovalContext, signal: AbortSignal)
       request,
       isActive,
       folder,
+      stoppedMember: isActive ? stoppedMemberOf(context, request) : undefined,
       volumes: used.map(({ name }) => name),
       judge: await judgeOf(request, id),
     };
@@ -78,6 +80,19 @@ interface Named {
   id: string;
   name: string;
   request: VmSpawnRequest;
+}
+
+/** Returns the name of a stopped member of a replica's stateful set. One that is only unhealthy may recover while the move waits. */
+function stoppedMemberOf(
+  { cluster: { core }, storage, scheduling: { desired: { apps } } }: RemovalContext,
+  { replica }: VmSpawnRequest,
+): string | undefined {
+  if (replica === undefined) return undefined;
+  const observed = observe(core.replicas(replica.application), apps.rollout(replica.application)?.value);
+  const member = apps.otherMembers(replica, storage.registers.records).find(({ id }) =>
+    isSuspended(id, observed)
+  );
+  return member && replicaName({ ...replica, service: member.release.service!.name, slot: member.slot });
 }
 
 /** Returns the schedules, and the replicas that run nowhere. */

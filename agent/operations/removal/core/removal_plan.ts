@@ -30,6 +30,8 @@ export interface User extends Pick<WorkloadInfo, "name" | "request" | "judge"> {
   volumes: readonly string[];
   /** A pinned folder that it has on the node. */
   folder?: string;
+  /** Name of a stopped member of its stateful set, beside which it does not move. */
+  stoppedMember?: string;
 }
 
 /** What a node has. */
@@ -194,9 +196,18 @@ function groupsOn({ users, volumes }: Belongings, self: NodeInfo): { members: Us
   ].sort((a, b) => resourcesOf(b.members).memoryMib - resourcesOf(a.members).memoryMib);
 }
 
-function tieOf({ folder, request, isActive }: User, self: NodeInfo): Obstacle | undefined {
+function tieOf(
+  { name, stoppedMember, folder, request, isActive }: User,
+  self: NodeInfo,
+): Obstacle | undefined {
   if (folder !== undefined) {
     return { reason: `its data is in the folder ${folder} of ${self.name}`, remedy: howToLeave(request) };
+  }
+  if (stoppedMember !== undefined) {
+    return {
+      reason: `${stoppedMember}, another member of its stateful set, is stopped`,
+      remedy: `start that, or run "hypercore move ${name}" if both may be down at once`,
+    };
   }
   // A move overrides `--node`, but nothing changes a schedule.
   if (!isActive && [self.id, self.name].includes(request.node)) {

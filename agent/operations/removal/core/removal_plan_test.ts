@@ -22,6 +22,7 @@ Deno.test("a removal is refused for a workload that no other node can run", () =
   const obstacle = (...users: User[]) => plan(new Scene(2), { users }).obstacles.join();
   assert.match(obstacle(user({}, { folder: "/srv/db" })), /folder \/srv\/db of n1; .*copy the data/);
   assert.match(obstacle(user({ constraints: ["node.name=n1"] })), /constraint .* is not met/);
+  assert.match(obstacle(user({}, { stoppedMember: "db2" })), /db2, another member .* is stopped; start/);
   assert.match(obstacle(user({ memory: 600 }), user({ memory: 600 })), /600 MiB left/);
   assert.match(obstacle(user({ node: "n1" }, { isActive: false })), /only on n1/);
   assert.equal(
