@@ -8,7 +8,7 @@ Deno.test("a command that waits for copies shows those that catch up", async () 
   using time = new FakeTime();
   const copies = [{ node: "n1", totalBytes: 0 }, { node: "n2", progress: 0.25, totalBytes: 400 << 20 }];
   const api = fake<Api>({
-    client: () => ({ list: () => Promise.resolve({ volumes: [{ name: "pg", copies }] }) }),
+    client: () => ({ list: () => Promise.resolve({ volumes: [{ name: "pg", copies }] }) }) as never,
   });
   const printed = Promise.withResolvers<unknown>();
   await using _progress = showCopyProgress(api, {
