@@ -1,4 +1,5 @@
 import { setTimeout } from "node:timers/promises";
+import type { WorkloadState } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -6,6 +7,7 @@ import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { hasEnded } from "../../cluster/state/core/instances.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
 import { groupKey, type ServiceGroups } from "../../spec/service_groups.ts";
 import type { Takeovers } from "../../storage/mirrors/takeovers.ts";
 import { isInSyncOn } from "../../storage/volumes/core/mirroring.ts";
@@ -121,7 +123,7 @@ export class StrandedWorkloads implements AsyncDisposable {
     log.info("a workload starts after its interrupted move", { id, step });
   }
 
-  /** Returns the states of the holder's instance of a workload, and of the other members of its group there. */
+  /** Returns the states of the holder's instance of a workload, and of the other users of its volumes there. */
   #progressOn(holder: string, { id, record }: Workload): Pick<Stranding, "successor" | "group"> {
     const { core, apps } = this.#options;
     const key = groupKey(id, record.request.replica, apps), found = core.find(id);
@@ -132,8 +134,13 @@ export class StrandedWorkloads implements AsyncDisposable {
     const own = there(found.kind === "found" ? found.instances : []).find(({ generation }) =>
       generation > record.generation
     );
+    const names = requestedVolumes(record.request);
+    // Any workload can mount the volumes there meanwhile, and would be removed if they were taken back.
+    const sharesVolumes = ({ id, sourceRequest }: WorkloadState) =>
+      groupKey(id, sourceRequest?.replica, apps) === key ||
+      requestedVolumes(sourceRequest ?? { mounts: [] }).some((name) => names.includes(name));
     const others = there(core.list()).filter((each) =>
-      each.id !== id && !hasEnded(each) && groupKey(each.id, each.sourceRequest?.replica, apps) === key
+      each.id !== id && !hasEnded(each) && sharesVolumes(each)
     );
     const isStarting = others.some(({ status, health }) =>
       status === "starting" || (status === "running" && health === "starting")

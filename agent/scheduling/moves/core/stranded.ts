@@ -14,7 +14,7 @@ export interface Stranding {
   holder: "answers" | "silent" | "down";
   /** The holder's instance, by its latest known state. */
   successor: "none" | "starting" | "started";
-  /** The other workloads of its group there. They count as starting until their first health check has a result. */
+  /** The other workloads there that are of its group or mount its volumes. They count as starting until their first health check has a result. */
   group: "none" | "starting" | "started";
   /** Whether the old node has copies in sync, and does not shut down. */
   canTakeBack: boolean;
