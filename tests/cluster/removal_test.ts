@@ -1,13 +1,17 @@
 import assert from "node:assert/strict";
+import { create } from "@bufbuild/protobuf";
 import { refuseRemoved } from "../../agent/cluster/members/removal_mark.ts";
+import { ImageRecords } from "../../agent/storage/images/image_records.ts";
+import type { Images } from "../../agent/storage/images/images.ts";
+import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { BackupService } from "../../proto/gen/hypercore/v1/backup_pb.ts";
 import { ClusterAdminService } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
-import { RemovalService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
+import { RemovalService, SuccessorService } from "../../proto/gen/hypercore/v1/removal_pb.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
-import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, NO_IMAGES, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 const HOUR_MS = 3_600_000;
 
@@ -80,6 +84,15 @@ Deno.test("node remove replaces all three nodes in turn, and nothing is lost", a
     assert.equal(voter.running.placement.local.isCordoned, false);
   });
 
+  await t.step("no member ends the membership of a node that still has data", async () => {
+    for (const { running: { network } } of [holder, mirror]) {
+      await assert.rejects(
+        network.client(SuccessorService, voter.identity.nodeId).endMembership({}),
+        /still has data of volume .*shop_pg/,
+      );
+    }
+  });
+
   await t.step("uncordon ends a removal, and a second run completes it", async () => {
     watch(await shop.join("n4"));
     await assert.rejects(async () => {
@@ -138,4 +151,32 @@ Deno.test("node remove works without enrolment, but not on the last node", async
   await n1.running[Symbol.asyncDispose]();
   await untilMembers([n2]);
   await assert.rejects(remove(n2, "n2"), /n2 is the only node/);
+});
+
+Deno.test("node remove leaves no workload or image behind that arrives while it moves data", async () => {
+  const loaded: { name: string; digest: string }[] = [], kept = new Set<string>();
+  let meanwhile: (() => Promise<unknown>) | undefined;
+  const ensure = async (name: string) => {
+    if (!loaded.some((each) => each.name === name)) return;
+    kept.add(name);
+    const work = meanwhile;
+    meanwhile = undefined;
+    await work?.();
+  };
+  const images: Images = { ...NO_IMAGES, names: () => Promise.resolve(loaded), ensure };
+  await using cluster = await startNodes(["n1", "n2"], () => ({ parts: { images } }));
+  const [n1, n2] = cluster.nodes, { records, placement: { local } } = n1.running;
+  const load = (name: string) => {
+    const image = { name, digest: `sha256:${String(loaded.length).repeat(64)}` };
+    loaded.push(image);
+    return new ImageRecords(records).put({ ...image, nodeId: n1.identity.nodeId, nodeName: "n1" });
+  };
+  await load("early:1");
+  const id = crypto.randomUUID(), request = create(VmSpawnRequestSchema, { imageRef: "web:1", memory: 64 });
+  meanwhile = () => local.start(request, { id, isReturning: true });
+  await assert.rejects(remove(n2, "n1"), /has started on it meanwhile/);
+  await n1.call("cluster.services.api.ClusterService/Stop", { id });
+  meanwhile = () => load("late:1");
+  await remove(n2, "n1");
+  assert.deepEqual([...kept], ["early:1", "late:1"]);
 });

@@ -55,7 +55,10 @@ export interface Revoked {
 
 /** How the revocation of a healthy node, which has asked for it, differs. What that node wrote stays in force. */
 export interface Retirement {
-  /** Resolves once the other members have this node's records. They would otherwise suspend those of the node for a moment. */
+  /**
+   * Resolves once the other members have this node's records. They would otherwise suspend those of the node for a moment. If it throws,
+   * the node stays a member.
+   */
   spreadRecords(): Promise<void>;
   /** Gives the node time to leave gossip, which it cannot do after the keys have changed. */
   awaitLeave(): Promise<void>;

@@ -8,6 +8,7 @@ import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import { onBehalfOf } from "../../rpc/principal.ts";
 import { sendUnused } from "../../scheduling/moves/unused_volumes.ts";
+import { versionName } from "../../storage/images/image_records.ts";
 import { actionForFile } from "../../storage/mirrors/core/steps.ts";
 import { copiesOf } from "../../storage/volumes/core/mirroring.ts";
 import { someOf } from "../loss/core/snapshot.ts";
@@ -120,13 +121,23 @@ export class NodeRemoval {
 
   async *#moveData(): AsyncGenerator<string> {
     const { manager, cluster: { network, recordSync }, storage: { volumes } } = this.#context;
+    const keptImages = new Set<string>();
     for (let round = 1;; round++) {
       const { transfers, own } = await this.#requirePlan();
-      const left = [...own.volumes, ...own.backups].map(({ name }) => name);
+      // The cordon does not keep out a workload that returns after a failed move or update.
+      const arrived = manager.list().map(nameOf);
+      if (arrived.length > 0) throw this.#refusal(`${someOf(arrived)} has started on it meanwhile`);
+      const images = own.images.filter(({ imageRef, digest }) =>
+        !keptImages.has(versionName(imageRef, digest))
+      );
+      const left = [
+        ...[...own.volumes, ...own.backups].map(({ name }) => `volume ${name}`),
+        ...images.map(({ imageRef }) => `image ${imageRef}`),
+      ];
       if (round > 1 && left.length === 0 && (await this.#pendingRegisters()).length === 0) return;
       if (round > MAX_ROUNDS) {
         throw this.#refusal(
-          `it keeps getting new data${left.length > 0 ? `, of volume ${someOf(left)}` : ""}`,
+          `it keeps getting new data${left.length > 0 ? `, of ${someOf(left)}` : ""}`,
         );
       }
       for (const { names, to } of transfers) {
@@ -140,8 +151,9 @@ export class NodeRemoval {
         yield `moving the backups of volume ${name}`;
         await this.#moveBackups(id);
       }
-      for (const image of own.images) {
+      for (const image of images) {
         yield `image ${image.imageRef} is on ${await this.#keepElsewhere(image)}`;
+        keptImages.add(versionName(image.imageRef, image.digest));
       }
       yield* this.#await(() => this.#pendingRegisters());
     }

@@ -5,6 +5,8 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { clientOfCall } from "../../rpc/principal.ts";
 import { acceptDecided } from "../../scheduling/moves/unused_volumes.ts";
+import { copiesOf } from "../../storage/volumes/core/mirroring.ts";
+import { someOf } from "../loss/core/snapshot.ts";
 import { exchangeRecords, POLL_MS, refusal, type RemovalContext } from "./context.ts";
 
 /** Maximum wait for a removed node to leave gossip, milliseconds. */
@@ -65,6 +67,19 @@ export class Successor implements AsyncDisposable {
     await this.#settled;
   }
 
+  /** Throws `precondition` if a node has volumes, copies or backups. They can arrive after its own last check, as by an import. */
+  #requireNoData(nodeId: string): void {
+    const { cluster: { view }, storage: { registers, backupRecords } } = this.#context;
+    const isThere = (each: { nodeId: string }) => each.nodeId === nodeId;
+    const backedUp = new Set(backupRecords.places().filter(isThere).map(({ volume }) => volume));
+    const names = registers.records.registers().filter((each) =>
+      each.holder === nodeId || backedUp.has(each.id) || (each.holder !== "" && copiesOf(each).some(isThere))
+    ).map(({ name }) => name);
+    if (names.length > 0) {
+      throw refusal(view.nodeName(nodeId), `it still has data of volume ${someOf(names)}`);
+    }
+  }
+
   async #endMembership(nodeId: string, by = "an operator"): Promise<void> {
     const { config, revocation, cluster: { members, membership, records, recordSync, view, events }, log } =
       this.#context;
@@ -81,7 +96,10 @@ export class Successor implements AsyncDisposable {
         records.writers.treatmentOf(record) === "suspended"
       ).map(({ key }) => key);
       log.info("keeping the records of a node that asks for its removal", { node: name, keys });
-      const spreadRecords = async () => void await exchangeRecords(this.#context, signal);
+      const spreadRecords = async () => {
+        await exchangeRecords(this.#context, signal);
+        this.#requireNoData(nodeId);
+      };
       await revocation.revoke(nodeId, { retirement: { spreadRecords, awaitLeave } });
     } else {
       await awaitLeave();
