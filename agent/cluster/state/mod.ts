@@ -184,6 +184,10 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
     knownAddresses: members.knownAddresses,
     // The original proves no id, so that of a member must not admit it.
     isMember: (each) => isForeign(each) ? enrolled.isOpen : enrolled.isMember(each.id),
+    memberIds: () =>
+      enrolled.isOpen
+        ? undefined
+        : enrolled.everyone.map(({ id }) => id).filter((id) => enrolled.isMember(id)),
     mayShareName: () => enrolled.mayShareName({ id: nodeId, name }),
     transport: network.transport,
     metrics: polledMetrics(registry),

@@ -54,6 +54,8 @@ export interface SerfMemberOptions {
    * {@linkcode NAME_DISPUTE_MS}, because everyone with the gossip key can forge it.
    */
   mayShareName: () => boolean;
+  /** Returns the ids of all members; undefined if nodes can take part without enrolment. */
+  memberIds?: () => string[] | undefined;
   /** Transport for gossip packets and streams; by default UDP and TCP sockets on `bind`. */
   transport?: Transport;
   metrics?: MetricsRegistry;
@@ -76,6 +78,8 @@ export interface SerfMemberListener {
 export const AGENTS: QueryFilter = { kind: "tag", tag: TAG.protocol, expr: `^${PROTOCOL_VERSION}$` };
 /** Timeout of a query that expects no responses, milliseconds. */
 const NOTIFY_MS = 1_000;
+/** Interval at which a join that keeps failing checks whether it is still needed, milliseconds. */
+const JOIN_CHECK_MS = 10_000;
 
 const EVENT_NAMES = {
   "member-join": "joined",
@@ -204,18 +208,27 @@ export class SerfMember implements AsyncDisposable {
     }
   }
 
-  /** Joins the cluster in the background. Retries with exponential backoff and jitter until one of the addresses responds. */
+  /**
+   * Joins the cluster in the background. Retries with exponential backoff and jitter until one of the addresses responds, or all members
+   * were found otherwise: the addresses may be those of removed nodes.
+   */
   keepJoining(addresses: readonly string[]): void {
     if (addresses.length > 0) this.#joining = this.#keepJoining(addresses);
   }
 
   async #keepJoining(addresses: readonly string[]): Promise<void> {
-    const { log } = this.#options;
+    const { memberIds, log } = this.#options;
+    const found = new AbortController(), signal = AbortSignal.any([this.#closing.signal, found.signal]);
+    const timer = setInterval(() => {
+      if (memberIds?.()?.every((id) => this.members().get(id)?.status === "alive")) found.abort();
+    }, JOIN_CHECK_MS);
     try {
-      const joined = await this.#serf.retryJoin(addresses, { signal: this.#closing.signal });
+      const joined = await this.#serf.retryJoin(addresses, { signal });
       log.info("joined the cluster", { answered: joined, members: this.members().size });
     } catch (error) {
-      if (!this.#closing.signal.aborted) log.error("cannot join", { reason: reasonOf(error) });
+      if (!signal.aborted) log.error("cannot join", { reason: reasonOf(error) });
+    } finally {
+      clearInterval(timer);
     }
   }
 
