@@ -276,7 +276,7 @@ export class Failover implements RescheduleView {
   /** `ClusterEffects` (agent/node/cluster_effects.ts) performs the effect, and reports the result. */
   #start(lost: LostWorkload, generation: bigint): void {
     const { state } = this.#best(lost.id)!;
-    this.#context.emit({
+    const effect = {
       kind: "reschedule",
       id: lost.id,
       generation,
@@ -284,7 +284,10 @@ export class Failover implements RescheduleView {
       request: this.#requestOf(lost.id)!,
       createdAtMs: state.createdAtMs,
       restarts: state.restarts,
-    });
+    } as const;
+    // The controller of its application starts a replica that no node has.
+    if (state.mirrored && effect.request.replica === undefined) this.#evacuations.standBy(effect);
+    this.#context.emit(effect);
     this.#context.note(lost.from, `Starting workload "${lost.id}" elsewhere, generation ${generation}`);
   }
 

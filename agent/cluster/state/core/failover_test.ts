@@ -75,6 +75,26 @@ Deno.test("rule 4e: a workload with secrets is rescheduled with its stored reque
   assert.deepEqual([request.env, request.imageDigest], [["KEY=value"], DIGEST]);
 });
 
+Deno.test("a failed takeover is repeated if the old node returns and gives the workload up", () => {
+  for (const keepsIt of [false, true]) {
+    const spawned = { ...withSecret({ mounts }), mirrored: true }, bench = cluster([spawned]);
+    fail(bench, "a");
+    bench.advance(8_000);
+    const [{ nodeId }] = bench.log.filter(({ effect }) => effect.kind === "reschedule");
+    const result = { id: ID, generation: 2n, error: new Error("too few copies") };
+    bench.feed(nodeId, bench.cores.get(nodeId)!.rescheduled(bench.nowMs, result));
+    start(bench, "a", [spawned]);
+    bench.advance(keepsIt ? 120_000 : 10_000);
+    assert.equal(started(bench).length, 1);
+    run(bench, "a", []);
+    bench.advance(10_000);
+    assert.deepEqual(
+      started(bench).slice(1).map(({ request }) => request.env),
+      keepsIt ? [] : [["KEY=value"]],
+    );
+  }
+});
+
 Deno.test("a mirrored replica stays if a service of its group has a pinned folder", () => {
   for (const pinned of [true, false]) {
     const bench = cluster([{ ...database(), mirrored: true }]);

@@ -295,6 +295,8 @@ interface Evacuation {
   /** Time of the next attempt; infinity during one. */
   dueMs: number;
   failures: number;
+  /** Whether it is emitted only once the old node has given up its instance. */
+  isStandingBy: boolean;
 }
 
 /**
@@ -318,7 +320,18 @@ export class Evacuations {
       ...this.#pending.get(effect.id),
       effect,
       askedMs: nowMs,
+      isStandingBy: false,
     });
+  }
+
+  /**
+   * Keeps the effect of an ordinary failover that has just been emitted. It can take the volumes and then fail, as it does while
+   * `min_copies` needs the failed node. That node removes its instance when it returns, so the workload no longer counts as lost.
+   */
+  standBy(effect: Reschedule): void {
+    if (this.#pending.get(effect.id)?.isStandingBy === false) return;
+    const askedMs = this.#context.nowMs;
+    this.#pending.set(effect.id, { effect, askedMs, dueMs: Infinity, failures: 0, isStandingBy: true });
   }
 
   /** Handles the result of an effect. */
@@ -331,10 +344,14 @@ export class Evacuations {
 
   /** Emits the effects that are due. */
   tick(): void {
+    const { nowMs, instances } = this.#context;
     for (const [id, each] of this.#pending) {
-      if (each.dueMs > this.#context.nowMs || this.#isFull) continue;
+      if (each.dueMs > nowMs || this.#isFull) continue;
       each.dueMs = Infinity;
+      const waits = each.isStandingBy && instances.of(id).length > 0;
+      if (waits && instances.live(id).length === 0) each.askedMs = nowMs;
       if (this.#isObsolete(each)) this.#pending.delete(id);
+      else if (waits) each.dueMs = nowMs + RESCHEDULE_RETRY_MS;
       else this.#context.emit(each.effect);
     }
   }
