@@ -3,12 +3,18 @@ import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import { brokenConstraint, parseConstraints } from "../../../cluster/state/constraints.ts";
 import { isVm, providerOf } from "../../../spec/vm.ts";
-import { majorityOf } from "../../../storage/volumes/core/register.ts";
+import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
 import { namedNode, writtenFolders } from "../../../spec/folders.ts";
-import { isInSyncOn, isMirrored } from "../../../storage/volumes/core/mirroring.ts";
+import {
+  isInSyncOn,
+  isMirrored,
+  minCopiesOf,
+  mirrorsInSync,
+} from "../../../storage/volumes/core/mirroring.ts";
 import { decideFailover, type FailoverDecision } from "../../../spec/failover.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
+import { canHaveCopy } from "./lost_copies.ts";
 import {
   backupCommand,
   backupTimes,
@@ -62,7 +68,7 @@ export class Forecast {
   readonly #byNode: ReadonlyMap<string | undefined, WorkloadInfo[]>;
   /** Ids of the live nodes on which a service has a replica that receives requests. */
   readonly #serving = new Map<string, Set<string>>();
-  /** Fates of workloads whose lease needs the vote of another node, by the id of that node. */
+  /** Fates of workloads that need the vote or the copy of another node, by the id of that node. */
   readonly #dependents: ReadonlyMap<string, Fate[]>;
 
   constructor(snapshot: Snapshot) {
@@ -78,7 +84,10 @@ export class Forecast {
       if (service === undefined || !isServing(workload.state)) continue;
       this.#serving.set(service, (this.#serving.get(service) ?? new Set<string>()).add(workload.nodeId!));
     }
-    this.#dependents = Map.groupBy(running.flatMap((each) => this.#leaseFates(each)), ({ nodeId }) => nodeId);
+    this.#dependents = Map.groupBy(
+      running.flatMap((each) => this.#dependentFates(each)),
+      ({ nodeId }) => nodeId,
+    );
   }
 
   /** Returns the fates of all workloads that the death of a live node affects. */
@@ -207,6 +216,8 @@ export class Forecast {
       };
     }
     for (const { register } of workload.volumes) {
+      const shortage = this.#shortageWithout(nodeId, register);
+      if (shortage !== undefined) return shortage;
       const left = register.voters.filter((voter) =>
         voter.nodeId !== nodeId && isLiveVoter(this.#snapshot, voter)
       );
@@ -253,10 +264,27 @@ export class Forecast {
     taken.set(best.node, best.left);
   }
 
-  /** Returns a fate for each other node without which the voters of a workload's leased volume are no majority. */
-  #leaseFates(workload: WorkloadInfo): Fate[] {
+  /** Returns an obstacle if the other live nodes cannot have the copies that a volume's `min_copies` requires. */
+  #shortageWithout(nodeId: string, register: Register): Obstacle | undefined {
+    const count = minCopiesOf(register), { name } = register;
+    if (count === 1) return undefined;
+    const able = this.#live.filter((node) => node.id !== nodeId && canHaveCopy(node, register));
+    return able.length >= count ? undefined : {
+      reason: `too few nodes are left for the ${count} copies that min_copies of volume ${name} requires`,
+      remedy: `add a node that can store a copy, or run "hypercore volume set ${name} --min-copies ${
+        count - 1
+      }"`,
+    };
+  }
+
+  /** Returns a fate for each other node without which a workload's volume lacks `min_copies`, or a majority for its lease. */
+  #dependentFates(workload: WorkloadInfo): Fate[] {
     const fates = new Map<string, Fate>();
     for (const { register } of workload.volumes) {
+      for (const { nodeId } of mirrorsInSync(register)) {
+        const shortage = this.#shortageWithout(nodeId, register);
+        if (shortage !== undefined) fates.set(nodeId, { workload, nodeId, outcome: "waits", ...shortage });
+      }
       const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
       if (register.leaseMs === 0 || live.length !== majorityOf(register)) continue;
       const reason = `too few nodes are left to confirm which node may use volume ${register.name}`;

@@ -138,6 +138,20 @@ Deno.test("a mirrored database that runs needs its mirror or a majority", () => 
   assert.match(linesOf(scene)[0], /^down/);
 });
 
+Deno.test("a database waits after a death that leaves too few nodes for its min_copies", () => {
+  const scene = new Scene(3);
+  const { state, volumes: [{ register }] } = database(scene);
+  const copies = [[register.copyId, "n1"], ["mirror", "n2"]]
+    .map(([id, nodeId]) => ({ id, nodeId, nodeName: nodeId, isInSync: true }));
+  register.mirroring = { ...PLAIN, wanted: 2, minCopies: 2, copies };
+  state.mirrored = true;
+  const outcomes = () => ["n1", ...OTHERS].map((id) => new Forecast(scene).ofNode(id)[0]?.outcome);
+  assert.deepEqual(outcomes(), ["returns", undefined, undefined]);
+  scene.set(["n3"], { tags: { ...scene.nodes.get("n3")!.tags, copies: "no" } });
+  assert.deepEqual(outcomes(), ["waits", "waits", undefined]);
+  assert.match(linesOf(scene)[0], /^waits: .* min_copies of volume pg/);
+});
+
 Deno.test("check reports disks, clocks, versions, ports, late backups and restores", () => {
   const scene = new Scene(5);
   const { state, volumes: [{ register }] } = database(scene);

@@ -8,7 +8,7 @@ import { ignoresMinCopies } from "../../../cluster/state/core/tags.ts";
 import { hasDiverged } from "../../../storage/mirrors/core/lineage.ts";
 import { copiesOf, KEPT_FILE, minCopiesOf } from "../../../storage/volumes/core/mirroring.ts";
 import type { MirrorCopy, Register } from "../../../storage/volumes/core/register.ts";
-import type { Snapshot } from "./snapshot.ts";
+import type { NodeInfo, Snapshot } from "./snapshot.ts";
 
 /** A copy that is not in sync, but holds a file system as after a power cut at the time of `stamp`, or later. */
 export interface OutdatedCopy {
@@ -61,12 +61,15 @@ export function minimumsToLower(
   const left = [...nodes.values()].filter(({ id, life }) => !ids.has(id) && life !== "revoked");
   return volumes.flatMap(({ register }) => {
     if (minCopiesOf(register) === 1) return [];
-    const able = left.filter(({ id, tags, refusesCopies }) =>
-      copiesOf(register).some(({ nodeId }) => nodeId === id) ||
-      !(refusesCopies || tags.copies === "no" || ignoresMinCopies(tags))
-    );
+    const able = left.filter((node) => canHaveCopy(node, register));
     return able.length < minCopiesOf(register) ? { register, count: Math.max(1, able.length) } : [];
   });
+}
+
+/** Reports whether a node has a copy of a volume with `min_copies`, or could get one, as far as the snapshot tells. */
+export function canHaveCopy({ id, tags, refusesCopies }: NodeInfo, register: Register): boolean {
+  return copiesOf(register).some(({ nodeId }) => nodeId === id) ||
+    !(refusesCopies || tags.copies === "no" || ignoresMinCopies(tags));
 }
 
 /** Returns the stamp of a copy with which the volume can continue, or else the reason. */
