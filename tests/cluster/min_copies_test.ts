@@ -73,3 +73,29 @@ Deno.test("after a takeover, min_copies 2 gets its second copy before the start"
   await until("it fails over", () => shop.runsOn(mirror));
   assert.deepEqual([shop.inSync(mirror), shop.rows(mirror)], [[mirror.name, voter.name], ["first"]]);
 });
+
+Deno.test("node lost continues with an outdated copy, and announces the loss", async () => {
+  await using shop = new MirroredShop();
+  const { holder, mirror, voter } = await shop.start();
+  await shop.commit(holder, "first");
+  // The mirror is dropped, and no catch-up touches it.
+  const { registers, volumeRecords } = voter.running, [{ id }] = volumeRecords.registers(VOLUME);
+  const calls = holder.running.cluster.membership, { locate } = calls;
+  calls.locate = (id) => id === mirror.identity.nodeId ? undefined : locate.call(calls, id);
+  shop.blocksOf(mirror).isCutOff = true;
+  await shop.commit(holder, "on one copy");
+  shop.fail(holder);
+  shop.blocksOf(mirror).isCutOff = false;
+  // Shortens the wait for the lease of the lost node.
+  await registers.change(
+    volumeRecords.get(id)!,
+    (current) => ({ ...current, leaseMs: 0, priorLeaseMs: 500 }),
+  );
+
+  const output = await cli(voter, `node lost --yes ${holder.name}`);
+  assert.match(output, new RegExp(`OUTDATED copy on ${mirror.name}.*later changes are missing.*started`));
+  await until("it runs with two copies", () => shop.runsOn(mirror) && shop.inSync(mirror).length === 2);
+  await shop.commit(mirror, "later");
+  assert.deepEqual(shop.rows(mirror), ["first", "later"]);
+  assert.match(await cli(mirror, "volume list"), /restored as of/);
+});
