@@ -157,3 +157,23 @@ Deno.test("a database that a shutdown has not handed over fails over with all it
   await until("the mirror takes over", () => shop.runsOn(mirror));
   assert.deepEqual(shop.rows(mirror), ["unsynced"]);
 });
+
+Deno.test("a mirror that cannot run a database leaves its volume to the node where it runs", async () => {
+  await using shop = new MirroredShop();
+  let isBroken = false, hasRefused = false;
+  const runtimeCheck = {
+    hasResult: true,
+    get failure() {
+      hasRefused = isBroken;
+      return isBroken ? "runc is out of order" : undefined;
+    },
+  };
+  const { holder, mirror } = await shop.start(undefined, () => ({ runtimeCheck }));
+  const { features, cluster, volumeRecords } = mirror.running;
+  const { takeovers } = features.find((feature) => "takeovers" in feature) as Mirrors;
+  isBroken = true;
+  takeovers.relieveOf(holder.identity.nodeId, cluster.core.list()[0].workload.sourceRequest!);
+  await until("the mirror's node refuses the database", () => hasRefused);
+  assert.equal(volumeRecords.registers(VOLUME)[0].holderName, holder.name);
+  await shop.commit(holder, "row");
+});

@@ -65,8 +65,8 @@ export class Round {
   readonly #ranking: OfferRanking;
   readonly #names: ReadonlyMap<string, string>;
   /**
-   * Whether the workload will be started on the selected node; false for a dry run. If this node is the only candidate, an offer is
-   * requested only for a dry run.
+   * Whether the workload will be started on the selected node; false for a dry run and for a takeover of volumes. If this node is the
+   * only candidate, an offer is requested only for those.
    */
   readonly #isSure: boolean;
   /** Error with which this node refused the workload; thrown unchanged if there is no other candidate. */
@@ -83,7 +83,8 @@ export class Round {
     const { candidates, isAlone, to, previousNodeId } = options;
     const { request, policy } = judged;
     this.isAlone = isAlone;
-    this.#isSure = options.isSure ?? false;
+    // A takeover comes before the admission, cannot be undone, and ends an instance that may still serve.
+    this.#isSure = options.isSure === true && options.lostNodeId === undefined;
     this.#context = context;
     this.#spread = options.spread;
     this.#judged = judged;
