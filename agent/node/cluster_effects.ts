@@ -45,7 +45,7 @@ export interface ClusterEffectsOptions {
   recordSync: Pick<RecordSync, "heard">;
   watcher: Pick<AppWatcher, "replicasChanged">;
   discovery: Pick<PrivateNetworks, "changed">;
-  tunnel?: Pick<NodeTunnel, "suspect" | "pathTo">;
+  tunnel?: Pick<NodeTunnel, "suspect" | "isCutOff">;
   takeovers: Pick<Takeovers, "askMirrors" | "relieveOf">;
   signal: AbortSignal;
   log: Log;
@@ -130,7 +130,7 @@ export class ClusterEffects {
   async #askMirrors({ nodeId, workloads: asked }: ClusterEffect & { kind: "ask-mirrors" }): Promise<void> {
     const { core, takeovers, tunnel } = this.#options;
     const workloads = await takeovers.askMirrors(nodeId, asked);
-    const isCutOff = ["silent", "unusable"].includes(tunnel?.pathTo(nodeId)?.status ?? "");
+    const isCutOff = tunnel?.isCutOff(nodeId);
     this.#report((nowMs) => core.mirrorsAnswered(nowMs, nodeId, { workloads, isCutOff }));
   }
 

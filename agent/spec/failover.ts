@@ -109,13 +109,19 @@ function isAwaited(request: VmSpawnRequest, facts: FailoverFacts): boolean {
 
 /**
  * Judges by the time since the latest write to a mirror (`idleMs`) whether its holder still works. `awayMs` is the time since that node's
- * agent became unreachable. A machine that has written since then may just be overloaded, and can be twice as late.
+ * agent became unreachable. A machine that has written since then may just be overloaded, and can be twice as late. One whose
+ * `agent` was stopped was alive then, so only the silence since then counts.
  */
 export function judgeWrites(
-  { idleMs, awayMs }: { idleMs: number | "unknown"; awayMs: number },
+  { idleMs, awayMs, agent }: { idleMs: number | "unknown"; awayMs: number; agent?: Absence["agent"] },
 ): Absence["writes"] {
   if (idleMs === "unknown") return idleMs;
-  return idleMs > (idleMs < awayMs ? 2 : 1) * MAX_HEARTBEAT_GAP_MS ? "ceased" : "arriving";
+  if (idleMs === Infinity) return "ceased";
+  const hasOutlivedAgent = agent === "stopped" || idleMs < awayMs;
+  const hasCeased = hasOutlivedAgent
+    ? Math.min(idleMs, awayMs) > 2 * MAX_HEARTBEAT_GAP_MS
+    : idleMs > MAX_HEARTBEAT_GAP_MS;
+  return hasCeased ? "ceased" : "arriving";
 }
 
 /**

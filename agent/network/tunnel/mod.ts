@@ -112,6 +112,11 @@ export class NodeTunnel implements Feature {
     return create(TunnelPathSchema, { nodeId, kind, port, ...state });
   }
 
+  /** Reports whether no packets reach the machine of an unreachable node. Once that has answered without its agent, one lost probe is not enough. */
+  isCutOff(nodeId: string): boolean {
+    return this.#obstacles.has(nodeId) || this.#paths.isDead(nodeId);
+  }
+
   /** Probes and returns up to {@linkcode MAX_CHECKED_PATHS} paths to live members: those to `first`, then the faulty, then others. */
   async check(first: readonly string[]): Promise<TunnelPath[]> {
     const live = [...this.#ends.keys()].filter((id) => this.#options.core.lifeOf(id) === "live");

@@ -343,6 +343,17 @@ Deno.test("a mirror takes over as soon as the writes of a node without an agent 
   }
 });
 
+Deno.test("a slow flush during the restart of an agent causes no failover", () => {
+  const bench = unattended("left");
+  for (let awayMs = 0; awayMs < 6_000; awayMs += 500) {
+    bench.mirrors.idleMs = MAX_HEARTBEAT_GAP_MS + awayMs;
+    bench.advance(500);
+  }
+  assert.deepEqual(started(bench), []);
+  bench.advance(3_000);
+  assert.equal(started(bench).length, 1);
+});
+
 Deno.test("the wait for an agent begins anew when a majority returns", () => {
   const bench = unattended("left");
   bench.advance(AGENT_GRACE_MS - 10_000);
@@ -367,7 +378,7 @@ Deno.test("a restarted agent forwards to a mirrored workload until it has the st
 });
 
 Deno.test("a crash-looping agent loses a mirrored workload only if that is down", () => {
-  for (const status of ["running", "backing-off"]) {
+  for (const status of ["running", "backing-off", "completed"]) {
     const bench = cluster([mirrored()]);
     bench.mirrors.idleMs = 0;
     for (let ms = 0; ms < AGENT_GRACE_MS + 20_000; ms += 10_000) {
@@ -377,6 +388,9 @@ Deno.test("a crash-looping agent loses a mirrored workload only if that is down"
       start(bench, "a", [mirrored(status)]);
       bench.advance(5_000);
     }
-    assert.deepEqual([started(bench), bench.seen("b", "relieve").length], [[], Number(status !== "running")]);
+    assert.deepEqual([started(bench), bench.seen("b", "relieve").length], [
+      [],
+      Number(status === "backing-off"),
+    ]);
   }
 });

@@ -2,7 +2,7 @@ import type { WorkloadState } from "../../../../proto/gen/cluster/services/api/c
 import { type Absence, AGENT_GRACE_MS, failoverOf, judgeWrites } from "../../../spec/failover.ts";
 import type { CoreContext } from "./context.ts";
 import type { HolderReport } from "./contract.ts";
-import { type Instance, isRunning } from "./instances.ts";
+import type { Instance } from "./instances.ts";
 import { CRASH_LOOP_STARTS, MIRROR_POLL_MS, STEADY_AGENT_MS } from "./limits.ts";
 
 /** A mirrored workload whose agent is away, or has not shown yet that it is back for good. Times are monotonic milliseconds. */
@@ -77,7 +77,7 @@ export class UnattendedWorkloads {
       if (!hasMajority) each.countedMs = nowMs;
       if (idleMs === "unanswered") continue;
       const awayMs = nowMs - each.changedMs;
-      each.evidence = { writes: judgeWrites({ idleMs, awayMs }), isCutOff };
+      each.evidence = { writes: judgeWrites({ idleMs, awayMs, agent: this.#fateOf(nodeId) }), isCutOff };
       if (each.isReported || idleMs === "unknown" || idleMs >= awayMs || this.isDue(instance)) continue;
       const text = `Workload "${id}" stays on its node, which still writes to its mirror; that takes over ` +
         `once the agent has been away for ${AGENT_GRACE_MS / 1000} s while a majority is up`;
@@ -110,12 +110,12 @@ export class UnattendedWorkloads {
   }
 
   /**
-   * Closes a case once the agent stays, or reports a workload that does well without it. An agent that restarts faster than gossip
+   * Closes a case once the agent stays, or reports a workload that does well without it or never fails over. An agent that restarts faster than gossip
    * detects failures is always reachable, so its other workloads are evacuated.
    */
   #watchReturn({ nodeId, state }: Instance, { countedMs, changedMs, starts }: Case): void {
     const { nowMs, instances } = this.#context;
-    const isWell = instances.isCurrent(nodeId, changedMs) && isRunning(state) &&
+    const isWell = instances.isCurrent(nodeId, changedMs) &&
       this.#waitMs(state, { agent: "failed", writes: "arriving" }) > 0;
     if (isWell || nowMs - changedMs >= STEADY_AGENT_MS) return void this.#cases.delete(state.id);
     if (starts < CRASH_LOOP_STARTS || changedMs - countedMs < AGENT_GRACE_MS) return;
