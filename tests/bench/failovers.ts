@@ -22,8 +22,8 @@ const SERVE = "mkdir -p /data; echo started >>/data/index.html; sync /data/index
   "exec httpd -f -p 8080 -h /data";
 /** Rows of the profile by the name of a process: for itself, and for its children that have ended. */
 const KINDS: Record<string, [string, string]> = {
-  "deno": ["agents", "commands of the agents"],
-  "qemu-storage-da": ["storage daemons", "storage daemons"],
+  "deno": ["agents", "storage daemons and commands"],
+  "qemu-storage-da": ["storage daemons and commands", "storage daemons and commands"],
   "containerd": ["containerd, shims, runc", "containerd, shims, runc"],
   "containerd-shim": ["containerd, shims, runc", "containerd, shims, runc"],
 };
