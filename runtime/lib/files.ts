@@ -202,5 +202,8 @@ export async function removeAll(path: string): Promise<void> {
 
 /** Error handler for file operations: returns undefined if the file does not exist, and throws any other error again. */
 export function ignoreMissing(error: unknown): undefined {
-  if (!(error instanceof Deno.errors.NotFound)) throw error;
+  // The errors of `node:fs` are no instances of Deno's classes.
+  if (!(error instanceof Deno.errors.NotFound) && (error as NodeJS.ErrnoException)?.code !== "ENOENT") {
+    throw error;
+  }
 }

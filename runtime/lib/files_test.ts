@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
-import { writeAtomically } from "./files.ts";
+import { readdir } from "node:fs/promises";
+import { ignoreMissing, writeAtomically } from "./files.ts";
 
 Deno.test("an atomic write replaces a file, or creates it once", async () => {
   const dir = await Deno.makeTempDir();
@@ -18,4 +19,10 @@ Deno.test("an atomic write replaces a file, or creates it once", async () => {
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
+});
+
+Deno.test("a missing file is ignored in the errors of both Deno and node:fs", async () => {
+  await Deno.stat("/no/such/file").catch(ignoreMissing);
+  await readdir("/no/such/file").catch(ignoreMissing);
+  await assert.rejects(readdir("/dev/null").catch(ignoreMissing), /ENOTDIR/);
 });
