@@ -24,6 +24,8 @@ import { switchBackEnd } from "./switch.ts";
 const CHECKPOINT_MS = 30_000;
 /** Default of {@linkcode CopyContext.idleMs}. Much longer than it takes to drop a mirror. */
 const IDLE_MS = 30_000;
+/** Progress during a probe that shows a saturated link, in sectors of 512 bytes. Less also trickles through one that loses packets. */
+const SATURATED_SECTORS = 512;
 /** Interval at which a missing heartbeat process is started, milliseconds. */
 const REVIVE_MS = 5_000;
 
@@ -263,7 +265,7 @@ export class HolderStack implements Holder {
     if (isHealthy && isDue) void this.#checkpoint(back);
     // On a saturated link, a probe waits behind the data. Each completed write was answered by all peers.
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
-      this.#fileSystem.writtenSectors() > written;
+      this.#fileSystem.writtenSectors() - written >= SATURATED_SECTORS;
     return isOnlySlow ? { ...state, stalled: [] } : state;
   }
 

@@ -70,7 +70,7 @@ export interface MirrorPolicy {
   isLive?(nodeId: string): boolean;
   hasFailed(mounted: SimMount, link: Link): boolean;
   /** By default it may. */
-  mayDropLastMirrors?(value: Register): Task<boolean>;
+  mayDropMirrors?(value: Register, isLast: boolean): Task<boolean>;
   /** Called when the holder lacks `min_copies`, which may be its own fault. */
   askWitnesses?(value: Register): Task<unknown>;
   /** Whether the holder ends a mount that lacks `min_copies`, so that the next one can make copies. */
@@ -235,9 +235,10 @@ export class MirrorAgent {
     switch (effect.kind) {
       case "change": {
         const known = this.#value, next = effect.update(known) ?? known;
-        const dropsLast = mirrorsInSync(known).length > 0 && mirrorsInSync(next).length === 0;
+        const left = mirrorsInSync(next).length, isLast = left === 0;
+        const needsVerdict = left < mirrorsInSync(known).length && (isLast || mounted?.links !== undefined);
         if (
-          dropsLast && this.#policy.mayDropLastMirrors && !(yield* this.#policy.mayDropLastMirrors(known))
+          needsVerdict && this.#policy.mayDropMirrors && !(yield* this.#policy.mayDropMirrors(known, isLast))
         ) return undefined;
         const value = yield* this.#change(effect.update);
         return isPrimary(primary, value) ? { value } : undefined;

@@ -98,7 +98,7 @@ export class TimedPolicy implements MirrorPolicy {
       (isHopeless || this.run.world.nowMs - answeredMs > LEASE_MS);
   }
 
-  *mayDropLastMirrors(value: Register): Task<boolean> {
+  *mayDropMirrors(value: Register, isLast: boolean): Task<boolean> {
     const { world, disks, bug } = this.run, mounted = disks.mounts.get(this.machine);
     if (bug === "no-witness") return true;
     if (this.#stall === undefined || this.#stall.afterMs !== mounted?.answeredMs) {
@@ -108,7 +108,7 @@ export class TimedPolicy implements MirrorPolicy {
     return verdict !== undefined &&
       this.#stall.suspicion.allowsDrop(verdict, {
         nowMs: world.nowMs,
-        hasFailed: mounted?.links === undefined,
+        needsGrace: isLast && mounted?.links !== undefined,
       });
   }
 

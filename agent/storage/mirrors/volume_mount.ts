@@ -56,7 +56,7 @@ export class VolumeMount {
   #fetching: AbortController | undefined;
   /** The latest mount for which there were too few copies. */
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
-  /** Set while the last mirrors in sync do not answer. */
+  /** Set while mirrors in sync do not answer. */
   #suspicion: Suspicion | undefined;
 
   /** `replace` performs the effect of that name. */
@@ -187,12 +187,12 @@ export class VolumeMount {
    * volume is not open. Throws if writes still wait, unless a witness has said that they should.
    */
   async dropFailedMirrors(): Promise<HolderState | undefined> {
-    const { state, suspected } = await this.#turn.runExclusive(() => this.#checkMirrors());
+    const { state, drop } = await this.#turn.runExclusive(() => this.#checkMirrors());
     // Without the lock, for which an unmount would wait.
-    if (suspected !== undefined && await this.#mayDropLastMirrors({ hasFailed: false })) {
+    if (drop !== undefined && await this.#mayDropMirrors({ needsGrace: drop.kept.length === 0 })) {
       await this.#turn.runExclusive(async () => {
-        if (!this.isOpen || this.value.epoch !== suspected.epoch) return;
-        await this.#run(shrinkInSync(this.primary, []), { isCleared: true });
+        if (!this.isOpen || this.value.epoch !== drop.epoch) return;
+        await this.#run(shrinkInSync(this.primary, drop.kept), { isCleared: drop.kept.length === 0 });
       });
     }
     return state;
@@ -224,8 +224,8 @@ export class VolumeMount {
     });
   }
 
-  /** Drops the mirrors that have failed, unless no other is in sync. Then it returns the register's value as `suspected`. */
-  async #checkMirrors(): Promise<{ state?: HolderState; suspected?: Register }> {
+  /** Makes the data path agree with the register. Silent mirrors stay; it returns their `drop`, which needs a verdict. */
+  async #checkMirrors(): Promise<{ state?: HolderState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};
     const state = await this.copy.holder.check(STALL_MS);
     if (state.kind !== "serving" && state.kind !== "no-back-end") return { state };
@@ -233,11 +233,13 @@ export class VolumeMount {
     const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
     const kept = mirrorsToKeep(this.value, { served: state.peers, failed });
     const needsBackEnd = state.kind === "no-back-end" || this.#isUnfinished;
-    const isLast = kept?.length === 0 && this.#needsVerdict;
-    if (isLast && !needsBackEnd) return { state, suspected: this.value };
+    if (kept !== undefined && failed.length > revoked.length && this.#needsVerdict && !needsBackEnd) {
+      return { state, drop: { epoch: this.value.epoch, kept } };
+    }
+    const retriesAll = needsBackEnd && kept?.length === 0 && this.#needsVerdict;
     // An unfinished procedure may have closed the exports, so their silence says nothing about the last mirrors.
     if (kept !== undefined || needsBackEnd) {
-      await this.#run(shrinkInSync(this.primary, isLast ? state.peers : kept ?? state.peers));
+      await this.#run(shrinkInSync(this.primary, retriesAll ? state.peers : kept ?? state.peers));
     }
     this.#suspicion = undefined;
     return { state };
@@ -250,20 +252,20 @@ export class VolumeMount {
   }
 
   /** Asks the witnesses. Throws `unavailable` if none answers. */
-  async #mayDropLastMirrors({ hasFailed }: { hasFailed: boolean }): Promise<boolean> {
+  async #mayDropMirrors({ needsGrace }: { needsGrace: boolean }): Promise<boolean> {
     const suspicion = this.#suspicion ??= new Suspicion();
     const verdict = await askWitnesses(this.#context, this.value);
     if (verdict === undefined) {
       throw this.#unavailable("its mirror does not answer, and no majority is reachable");
     }
-    this.#context.log.info("the last mirror of a volume does not answer", { volume: this.name, verdict });
-    return suspicion.allowsDrop(verdict, { nowMs: performance.now(), hasFailed });
+    this.#context.log.info("a mirror of a volume does not answer", { volume: this.name, verdict });
+    return suspicion.allowsDrop(verdict, { nowMs: performance.now(), needsGrace });
   }
 
   /** Throws `unavailable` if an update would drop the last mirrors, and the witnesses do not allow that. */
   async #requireCleared(update: Update): Promise<void> {
     if (!this.#needsVerdict || mirrorsInSync(update(this.value) ?? this.value).length > 0) return;
-    if (await this.#mayDropLastMirrors({ hasFailed: true })) return;
+    if (await this.#mayDropMirrors({ needsGrace: false })) return;
     throw this.#unavailable("its mirror does not answer, and this node's own network may be the cause");
   }
 

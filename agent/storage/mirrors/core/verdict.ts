@@ -1,5 +1,5 @@
 /**
- * Whose fault it is that a holder gets no answer from its last mirrors, and what the holder does about it. Another node, the witness,
+ * Whose fault it is that a holder gets no answer from its mirrors, and what the holder does about it. Another node, the witness,
  * probes both sides. This is a heuristic, on which no confirmed write depends; see docs/decisions/ailing-holders.md.
  *
  * @module
@@ -68,7 +68,7 @@ export function judgeBriefly(evidence: Evidence): Verdict | undefined {
   return evidence.holder.loss === 0 && verdict !== "unsure" ? verdict : undefined;
 }
 
-/** Returns the ids of the nodes that a holder asks before it drops its last mirrors; none if no mirror could take over anyway. */
+/** Returns the ids of the nodes that a holder asks before it drops its mirrors; none if no mirror could take over anyway. */
 export function witnessesOf(value: Register): string[] {
   const mirrors = mirrorsInSync(value);
   if (!canFailOver(value) || mirrors.length === 0) return [];
@@ -76,20 +76,20 @@ export function witnessesOf(value: Register): string[] {
     .filter((nodeId) => nodeId !== value.holder);
 }
 
-/** A holder's reaction to the verdicts during one stall of its last mirrors. Without a verdict it drops nothing. */
+/** A holder's reaction to the verdicts during one stall of its mirrors. Without a verdict it drops nothing. */
 export class Suspicion {
   #firstMs: number | undefined;
   /** Time since which all verdicts were `neither`. */
   #clearedMs: number | undefined;
 
   /**
-   * Records a verdict, and reports whether the mirrors may be dropped. `hasFailed` means that an operation on them has failed, so that
-   * no answer is pending. `nowMs` is monotonic time.
+   * Records a verdict, and reports whether the mirrors may be dropped. `needsGrace` means that they are the last ones, and that
+   * an answer of theirs may still come. `nowMs` is monotonic time.
    */
-  allowsDrop(verdict: Verdict, { nowMs, hasFailed }: { nowMs: number; hasFailed: boolean }): boolean {
+  allowsDrop(verdict: Verdict, { nowMs, needsGrace }: { nowMs: number; needsGrace: boolean }): boolean {
     this.#firstMs ??= nowMs;
     this.#clearedMs = verdict === "neither" ? this.#clearedMs ?? nowMs : undefined;
     if (verdict === "mirror" || nowMs - this.#firstMs >= PATIENCE_MS) return true;
-    return this.#clearedMs !== undefined && (hasFailed || nowMs - this.#clearedMs >= GRACE_MS);
+    return this.#clearedMs !== undefined && (!needsGrace || nowMs - this.#clearedMs >= GRACE_MS);
   }
 }

@@ -36,18 +36,18 @@ Deno.test("a witness blames a holder only if it reaches a mirror well", () => {
 });
 
 Deno.test("a holder drops its last mirror once it is cleared, or none takes over", () => {
-  const firstDropMs = (verdicts: Record<number, Verdict>, hasFailed = false) => {
+  const firstDropMs = (verdicts: Record<number, Verdict>, needsGrace = true) => {
     const suspicion = new Suspicion();
     return Object.keys(verdicts).map(Number).find((nowMs) =>
-      suspicion.allowsDrop(verdicts[nowMs], { nowMs, hasFailed })
+      suspicion.allowsDrop(verdicts[nowMs], { nowMs, needsGrace })
     );
   };
   assert.equal(firstDropMs({ 0: "mirror" }), 0);
-  assert.equal(firstDropMs({ 0: "neither" }, true), 0);
+  assert.equal(firstDropMs({ 0: "neither" }, false), 0);
   assert.equal(firstDropMs({ 0: "neither", 1: "neither", [GRACE_MS]: "neither" }), GRACE_MS);
   assert.equal(firstDropMs({ 0: "neither", 1: "unsure", [GRACE_MS]: "neither" }), undefined);
   assert.equal(
-    firstDropMs({ 0: "holder", [PATIENCE_MS - 1]: "unsure", [PATIENCE_MS]: "holder" }, true),
+    firstDropMs({ 0: "holder", [PATIENCE_MS - 1]: "unsure", [PATIENCE_MS]: "holder" }, false),
     PATIENCE_MS,
   );
 });

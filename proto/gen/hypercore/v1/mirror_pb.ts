@@ -667,7 +667,7 @@ export const CopyService: GenService<{
     output: typeof CopyDoneSchema;
   },
   /**
-   * From the holder, before it drops its last mirrors: asks whose fault their silence is. Version 0.1.0 has neither Judge nor Relieve.
+   * From the holder, before it drops mirrors: asks whose fault their silence is. Version 0.1.0 has neither Judge nor Relieve.
    *
    * @generated from rpc hypercore.v1.CopyService.Judge
    */
