@@ -41,8 +41,6 @@ export class BackEnds {
   readonly #record: string;
   /** Probes without an answer, by daemon and export, with the times of their start. Further ones would pile up in the daemon. */
   readonly #probes = new Map<string, { answer: Promise<void>; sinceMs: number }>();
-  /** The daemon of the latest check. It is kept because it remembers its process. */
-  #checked: Daemon | undefined;
 
   constructor(context: CopyContext, image: Image) {
     this.#context = context;
@@ -94,9 +92,7 @@ export class BackEnds {
 
   /** Returns the state of a back end, after probing its peers. */
   async check(back: BackEnd, options: ProbeOptions): Promise<HolderState> {
-    const { name, peers } = back;
-    if (this.#checked?.name !== name) this.#checked = new Daemon(this.#context, name);
-    const daemon = this.#checked;
+    const { name, peers } = back, daemon = new Daemon(this.#context, name);
     const isRunning = async () => (await daemon.process())?.isStopped === false;
     if (await isRunning()) {
       const stalled = await this.#stalled(daemon, peers, options);

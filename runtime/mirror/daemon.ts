@@ -65,8 +65,6 @@ export class Daemon {
   readonly dir: string;
   readonly #context: DaemonContext;
   readonly #pidFile: string;
-  /** Last content of the pid file, which does not change while that process lives. */
-  #identity = "";
 
   constructor(context: DaemonContext, readonly name: string) {
     this.#context = context;
@@ -120,10 +118,11 @@ export class Daemon {
 
   /** Returns the process; undefined once its last thread has ended, so that it writes nothing more. */
   async process(): Promise<{ pid: number; isStopped: boolean } | undefined> {
-    const known = findProcess(this.#identity);
-    if (known !== undefined) return known;
-    this.#identity = await readIfThere(this.#pidFile);
-    return findProcess(this.#identity);
+    const [pid, startedAt] = (await readIfThere(this.#pidFile)).split(" ");
+    if (startedAt === undefined) return undefined;
+    const stat = parseStat(readCounters(`/proc/${pid}/stat`));
+    if (stat.startedAt !== startedAt || (stat.state === "Z" && stat.threads === 1)) return undefined;
+    return { pid: Number(pid), isStopped: stat.state === "T" };
   }
 
   /** Returns the name of the error, such as `ENOSPC`, at which the daemon has stopped; undefined if there was none. */
@@ -253,20 +252,9 @@ export function faultReason(fault: string): string {
   return fault === "ENOSPC" ? "its disk is full" : `its disk fails (${fault})`;
 }
 
-let cachedBootId: string | undefined;
-
 /** Returns the random id of this boot of the machine. */
 export function bootId(): string {
-  return cachedBootId ??= Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
-}
-
-/** Returns the process that the content of a pid file names; undefined if it has ended. */
-function findProcess(identity: string): { pid: number; isStopped: boolean } | undefined {
-  const [pid, startedAt] = identity.split(" ");
-  if (startedAt === undefined) return undefined;
-  const stat = parseStat(readCounters(`/proc/${pid}/stat`));
-  if (stat.startedAt !== startedAt || (stat.state === "Z" && stat.threads === 1)) return undefined;
-  return { pid: Number(pid), isStopped: stat.state === "T" };
+  return Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
 }
 
 /** Parses proc_pid_stat(5). */

@@ -190,10 +190,9 @@ export class Repairs {
     for (const id of this.#behindMs.keys()) if (!behind.includes(id)) this.#behindMs.delete(id);
     for (const id of behind) if (!this.#behindMs.has(id)) this.#behindMs.set(id, nowMs);
     const group = groups.around([name]), [first] = group;
-    const users = group.flatMap((each) => manager.usersOf(each));
-    const constraints = users.flatMap(({ record }) => record.request.constraints);
-    // The destination of an outgoing move, or the source of an incoming move that can still be rolled back.
-    const otherNodeOfMove = users.flatMap(({ hold, record }) => hold?.nodeId ?? record.takenFrom ?? []).at(0);
+    const constraints = group.flatMap((each) => manager.usersOf(each)).flatMap(({ record }) =>
+      record.request.constraints
+    );
     const groupNodes = first === name ? [] : copiesOf(groups.own(first)).map(({ nodeId }) => nodeId);
     const outdated = minCopiesOf(value) > 1 ? nodes.outdated().map(({ id }) => id) : [];
     return {
@@ -205,8 +204,15 @@ export class Repairs {
       ) => id),
       leaving: copiesOf(value).filter(({ nodeId }) => nodes.isLeaving(nodeId)).map(({ id }) => id),
       overdue: behind.filter((id) => !this.progress.has(id) && nowMs - this.#behindMs.get(id)! > REPLACE_MS),
-      movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : otherNodeOfMove,
+      movePeer: nowMs < (this.#movePeer?.untilMs ?? 0) ? this.#movePeer!.nodeId : this.#otherNodeOfMove(),
     };
+  }
+
+  /** Returns the id of the destination of an outgoing move, or of the source of an incoming move that can still be rolled back. */
+  #otherNodeOfMove(): string | undefined {
+    const { groups, manager } = this.#context;
+    return groups.around([this.#mount.name]).flatMap((name) => manager.usersOf(name))
+      .flatMap(({ hold, record }) => hold?.nodeId ?? record.takenFrom ?? []).at(0);
   }
 
   async #add(candidates: readonly Candidate[]): Promise<void> {

@@ -1,5 +1,5 @@
 import type { Replica } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import { isAnonymous, isOfSlot, slotPrefix } from "../../../runtime/volumes/names.ts";
+import { isAnonymous } from "../../../runtime/volumes/names.ts";
 import { volumeNames } from "../../spec/mounts.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
@@ -9,7 +9,7 @@ import type { WorkloadManager } from "../../workloads/manager.ts";
 
 export interface VolumeGroupsOptions {
   nodeId: string;
-  records: Pick<VolumeRecords, "registers">;
+  records: Pick<VolumeRecords, "registers" | "declaredBy">;
   manager: Pick<WorkloadManager, "usersOf">;
   apps: ServiceGroups;
 }
@@ -52,11 +52,9 @@ export class VolumeGroups {
   ): Register[] {
     const { records, apps } = this.#options;
     const group = replica && apps.groupOf(replica);
-    const isOwn = (name: string) =>
-      mounted.includes(name) ||
-      (replica !== undefined && isOfSlot(name) && name.startsWith(slotPrefix(replica.slotId)));
+    const own = [...mounted, ...replica ? records.declaredBy(replica.slotId) : []];
     return records.registers().filter(({ name, holder }) =>
-      holder !== "" && (isOwn(name) || (group !== undefined && isOfGroup(name, group)))
+      holder !== "" && (own.includes(name) || (group !== undefined && isOfGroup(name, group)))
     );
   }
 }
