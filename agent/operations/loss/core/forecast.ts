@@ -33,7 +33,7 @@ import {
  * What becomes of a workload when a node dies, from the best to the worst:
  *
  * - `serves`: replicas on other nodes answer in its place
- * - `returns`: another node starts it, with the backups of its volumes
+ * - `returns`: another node starts it, with the backups of its volumes; or its own does, once they have `min_copies` again
  * - `waits`: it is down until the node returns or an operator acts
  * - `lost`: no other node has its data
  */
@@ -281,9 +281,13 @@ export class Forecast {
   #dependentFates(workload: WorkloadInfo): Fate[] {
     const fates = new Map<string, Fate>();
     for (const { register } of workload.volumes) {
-      for (const { nodeId } of mirrorsInSync(register)) {
+      const mirrors = mirrorsInSync(register);
+      for (const { nodeId } of mirrors) {
         const shortage = this.#shortageWithout(nodeId, register);
         if (shortage !== undefined) fates.set(nodeId, { workload, nodeId, outcome: "waits", ...shortage });
+        else if (mirrors.length < minCopiesOf(register) && !fates.has(nodeId)) {
+          fates.set(nodeId, { workload, nodeId, outcome: "returns" });
+        }
       }
       const live = register.voters.filter((voter) => isLiveVoter(this.#snapshot, voter));
       if (register.leaseMs === 0 || live.length !== majorityOf(register)) continue;

@@ -146,7 +146,7 @@ Deno.test("a database waits after a death that leaves too few nodes for its min_
   register.mirroring = { ...PLAIN, wanted: 2, minCopies: 2, copies };
   state.mirrored = true;
   const outcomes = () => ["n1", ...OTHERS].map((id) => new Forecast(scene).ofNode(id)[0]?.outcome);
-  assert.deepEqual(outcomes(), ["returns", undefined, undefined]);
+  assert.deepEqual(outcomes(), ["returns", "returns", undefined]);
   scene.set(["n3"], { tags: { ...scene.nodes.get("n3")!.tags, copies: "no" } });
   assert.deepEqual(outcomes(), ["waits", "waits", undefined]);
   assert.match(linesOf(scene)[0], /^waits: .* min_copies of volume pg/);
