@@ -169,7 +169,7 @@ export function checkCopies(copies: number, minCopies = 0): void {
     throw invalid(
       "min_copies",
       String(minCopies),
-      `it must not exceed the number of copies, ${copies || MAX_COPIES}`,
+      `min_copies must not exceed the number of copies, ${copies || MAX_COPIES}`,
     );
   }
 }

@@ -23,6 +23,7 @@ Deno.test("the copies of a volume apply to its group, and --copies to the others
 
 Deno.test("impossible copies and sizes are refused", async () => {
   assert.match(await errorOf(compose("copies: 4")), /copies.*1 to 3/);
+  assert.match(await errorOf(compose("copies: 2, min_copies: 3")), /min_copies must not exceed .* 2/);
   assert.match(await errorOf(compose("size: 9t")), /16 MiB to 8 TiB/);
   assert.match(await errorOf(compose("replicas: 2")), /only the settings copies, min_copies and size/);
   assert.throws(() => parseVolume("pg:/pg:copies=0"), /1 to 3/);

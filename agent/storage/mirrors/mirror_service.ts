@@ -39,7 +39,8 @@ export function clusterMirrors(
   const holderOf = (name: string, action: string) => {
     const [holder, other] = registers.records.holders(name);
     if (holder === undefined) {
-      throw refusal(name, { action, reason: "no named volume has this name", code: "not-found" });
+      const reason = `no named volume has this name; see "hypercore volume list"`;
+      throw refusal(name, { action, reason, code: "not-found" });
     }
     if (other !== undefined) {
       throw refusal(name, {
