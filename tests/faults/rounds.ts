@@ -67,12 +67,13 @@ export const KINDS: readonly Kind[] = [
   ...survived("holder", [
     "killed processes",
     "cut cable",
-    "lost answers",
     "killed front end",
     "killed back end",
     "full disk",
     "hanging disk",
   ]),
+  // With `min_copies`, the holder cannot go on alone.
+  { ...survived("holder", ["lost answers"])[0], guest: "three" },
   ...survived("mirror", [
     "power cut",
     "killed processes",

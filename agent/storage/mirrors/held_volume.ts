@@ -5,7 +5,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
-import { isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
@@ -23,6 +23,8 @@ const RETRY_MS = 60_000;
 const COMPARE_MS = 7 * 86_400_000;
 /** Time after which waiting writes fail, milliseconds. Until then their processes cannot be killed, nor the machine shut down. */
 const MAX_WAIT_MS = LEASE_MS;
+/** Time for which a mount may lack `min_copies` although enough nodes with copies are reachable, milliseconds. */
+const MAX_SHORT_MS = 10_000;
 /** Free share of a volume below which it is reported as nearly full. */
 const LOW_SHARE = 0.1;
 
@@ -42,6 +44,8 @@ export class HeldVolume {
   /** Times of a monotonic clock, milliseconds. */
   #servedMs = performance.now();
   #nextMoveMs = 0;
+  /** Set while {@linkcode MAX_SHORT_MS} is running. */
+  #shortSinceMs: number | undefined;
 
   constructor(context: MirrorContext, value: Register) {
     this.#context = context;
@@ -190,6 +194,7 @@ export class HeldVolume {
   async #watch(): Promise<void> {
     const { mount } = this;
     if (!mount.isOpen) return await this.#reopen();
+    this.#shortSinceMs = undefined;
     try {
       const state = await mount.dropFailedMirrors();
       if (state?.kind === "broken" || state?.kind === "unmounted") {
@@ -232,10 +237,23 @@ export class HeldVolume {
     } catch (error) {
       const isUnusable = !await files.has(mount.primary.copyId) || await files.refusal(0) !== undefined;
       if (isUnusable && this.#canLeave()) await this.#leave();
+      await this.#leaveIfShort(error);
       throw error;
     } finally {
       this.#servedMs = performance.now();
     }
+  }
+
+  /** Lets a mirror try if this node keeps failing to get `min_copies`, and the others have that many without it. */
+  async #leaveIfShort(error: unknown): Promise<void> {
+    const { value } = this.mount, minCopies = minCopiesOf(value), nowMs = performance.now();
+    const others = copiesOf(value).filter(({ id, nodeId }) =>
+      id !== value.copyId && this.#context.nodes.isLive(nodeId)
+    );
+    const isShort = error instanceof CopiesMissingError && minCopies > 1 && others.length >= minCopies;
+    this.#shortSinceMs = isShort ? this.#shortSinceMs ?? nowMs : undefined;
+    if (nowMs - (this.#shortSinceMs ?? nowMs) < MAX_SHORT_MS || !this.#canLeave()) return;
+    await this.#restart("its node cannot write to its mirrors", () => this.#leave());
   }
 
   /** Force-unmounts the volume and kills its workloads. They restart after `meanwhile`, once the volume can be mounted. */
@@ -272,7 +290,7 @@ export class HeldVolume {
       mirrorsInSync(value).some(({ nodeId }) => nodes.isLive(nodeId));
   }
 
-  /** Lets a mirror take over, because this node cannot use its copy. */
+  /** Lets a mirror take over, because this node cannot serve the volume. */
   async #leave(): Promise<void> {
     const { manager, moveAway } = this.#context;
     this.#nextMoveMs = performance.now() + RETRY_MS;
