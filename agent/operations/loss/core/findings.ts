@@ -114,10 +114,16 @@ function downOf(
   ).concat(down.flatMap((workload) => missingVoters(snapshot, workload)))
     .filter((id) => snapshot.nodes.get(id)?.life !== "live").map((id) => nodeName(snapshot, id));
   const [home] = homes;
+  // A mirrored workload runs on without its agent.
+  const verdict = down.every(({ state }) => state.mirrored && state.status === "running")
+    ? "may be down"
+    : "down now";
   return {
     status: "critical",
     outcome: "down",
-    text: `down now: ${someOf(down.map(shortName))}${home === undefined ? "" : `, without ${someOf(homes)}`}`,
+    text: `${verdict}: ${someOf(down.map(shortName))}${
+      home === undefined ? "" : `, without ${someOf(homes)}`
+    }`,
     remedy: home === undefined
       ? `see "hypercore events"`
       : `bring ${home} back; if it does not return, run "hypercore node lost ${home}"`,

@@ -37,8 +37,10 @@ export function troublesOf(services: readonly ServiceRelease[], observed: Observ
     if (absent.length > 0) {
       const instance = observed.instances.get(absent[0]), node = nodes.at(replicaIds.indexOf(absent[0]));
       const reason = node && !instance ? `node "${node.name}" has not started it` : absenceOf(instance);
+      // A mirrored workload runs on without its agent.
+      const verb = instance?.isLive === false && instance.workload.mirrored ? "may be" : "is";
       return absent.length === replicaIds.length
-        ? { status: "down", text: `"${name}" is down: ${reason}` }
+        ? { status: "down", text: `"${name}" ${verb} down: ${reason}` }
         : {
           status: "degraded",
           text: `"${name}" lacks ${absent.length} of ${replicaIds.length} replicas: ${reason}`,
