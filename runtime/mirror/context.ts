@@ -14,6 +14,8 @@ export interface CopyContext {
   sockets: ExportSockets;
   trees: ForeignTrees;
   log: Log;
+  /** Path of qemu-storage-daemon; by default it is taken from the PATH. */
+  daemonProgram?: string;
   /** Top-level cgroup for the daemons; by default they stay in the agent's. */
   cgroup?: string;
   /** Calls a function that creates a daemon or a socket, in the network namespace that it is for. */

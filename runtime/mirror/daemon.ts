@@ -43,7 +43,7 @@ const GREET_WHEN_READY = ["--chardev", "file,id=ready,path=ready", "--monitor", 
 /** An option of the daemon and its value; an object is passed as JSON. */
 export type DaemonOption = readonly [name: string, value: string | object];
 
-type DaemonContext = Pick<CopyContext, "dir" | "calls" | "inNetwork" | "cgroup" | "log">;
+type DaemonContext = Pick<CopyContext, "dir" | "calls" | "inNetwork" | "daemonProgram" | "cgroup" | "log">;
 
 /** How a daemon runs. */
 interface StartOptions {
@@ -80,7 +80,7 @@ export class Daemon {
   /** Starts the daemon, and resolves when its options have taken effect. Removes it after a failure. */
   start(options: readonly DaemonOption[], how: StartOptions): Promise<void> {
     return this.startProgram([
-      DAEMON_PROGRAM,
+      this.#context.daemonProgram ?? DAEMON_PROGRAM,
       ...how.stopsOnError ? ["--trace", `enable=${ERROR_EVENTS},file=errors`] : [],
       ...options.flatMap((
         [name, value],

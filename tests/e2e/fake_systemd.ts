@@ -22,6 +22,6 @@ export async function fakeSystemd(
   const setSystemState = (state: string) =>
     Deno.writeTextFile(`${agent.dir}/bin/systemctl`, `#!/bin/sh\necho ${state}\n`, { mode: 0o755 });
   await setSystemState("running");
-  agent.wrapper = ["env", `NOTIFY_SOCKET=${socket}`, `PATH=${agent.dir}/bin:${Deno.env.get("PATH")}`];
+  agent.wrapper = ["env", `NOTIFY_SOCKET=${socket}`, `PATH=${agent.dir}/bin:${agent.searchPath}`];
   return setSystemState;
 }

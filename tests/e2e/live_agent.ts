@@ -52,6 +52,8 @@ export interface LiveAgentOptions {
   inspector?: boolean;
   /** Directory with containerd and its shims; those on the PATH by default. */
   containerdDir?: string;
+  /** Directory with qemu-storage-daemon, from `storageDaemonDir`; that on the PATH by default. */
+  qemuDir?: string;
   /** Directory with the bundle of another build; see {@linkcode invocation}. */
   bundle?: string;
 }
@@ -79,6 +81,8 @@ export class LiveAgent implements AsyncDisposable {
   flags: readonly string[];
   /** Directory with another containerd; changes apply from the next start. */
   containerdDir?: string;
+  /** Directory with another qemu-storage-daemon; changes apply from the next start. */
+  qemuDir?: string;
   /** Command that runs the agent; changes apply from the next start. */
   wrapper: readonly string[];
   readonly #ownsHost: boolean;
@@ -98,6 +102,7 @@ export class LiveAgent implements AsyncDisposable {
     this.logFile = options.logFile ?? `${dir}/agent.log`;
     this.flags = options.flags ?? [];
     this.containerdDir = options.containerdDir;
+    this.qemuDir = options.qemuDir;
     this.#isUrgent = options.isUrgent ?? false;
     this.#bundle = options.bundle;
     this.#umask = options.umask ?? "077";
@@ -135,6 +140,11 @@ export class LiveAgent implements AsyncDisposable {
     ];
   }
 
+  /** The agent's PATH. */
+  get searchPath(): string {
+    return [this.containerdDir, this.qemuDir, Deno.env.get("PATH")].filter(Boolean).join(":");
+  }
+
   /** Starts or restarts the agent; resolves once it is ready. */
   async run({ deadlineMs = DEADLINE_MS } = {}): Promise<void> {
     // The shell writes the log, because with a pipe the test would have to read it.
@@ -149,10 +159,7 @@ export class LiveAgent implements AsyncDisposable {
       ...invocation(this.agentArgs, this.#engineFlags, this.#bundle).flat(),
     ], {
       stdin: "null",
-      env: {
-        ...LAUNCHER_ENV,
-        ...this.containerdDir !== undefined && { PATH: `${this.containerdDir}:${Deno.env.get("PATH")}` },
-      },
+      env: { ...LAUNCHER_ENV, PATH: this.searchPath },
     });
     let ended = false;
     void this.#process.status.then(() => ended = true);

@@ -9,6 +9,8 @@ export interface LiveClusterOptions {
   flags?: readonly string[];
   /** Additional flags per agent, by index. */
   flagsOf?: (i: number) => readonly string[];
+  /** Returns the directory with the qemu-storage-daemon of a node, from `storageDaemonDir`. */
+  qemuDirOf?: (index: number) => string;
   /** Whether all agents have a higher priority. */
   isUrgent?: LiveAgentOptions["isUrgent"];
   /** Command that runs each agent; none by default. */
@@ -52,6 +54,7 @@ export class LiveCluster implements AsyncDisposable {
           isUrgent: options.isUrgent,
           wrapper: options.wrapper,
           bundle: options.bundle,
+          qemuDir: options.qemuDirOf?.(i),
           flags: [
             ...["--cluster-bind-addr", `${TestLan.address(i)}:7946`, ...join],
             ...options.flags ?? [],

@@ -3,17 +3,22 @@ import { loopDevices, TestDisk } from "../../../tests/support/disk.ts";
 import { TestHost } from "../../../tests/support/host.ts";
 import { inNetwork } from "../../../tests/support/local_request.ts";
 import { makeStateDir } from "../../../tests/support/state_dir.ts";
+import { type PathName, storageDaemonDir } from "../../../tests/support/storage_daemon.ts";
 import { DEADLINE_MS } from "../../../tests/support/until.ts";
 import { directories } from "../../lib/files.ts";
 import { silentLog } from "../../lib/log.ts";
 import { run } from "../context.ts";
+import { DAEMON_PROGRAM } from "../daemon.ts";
 import { type BlockStoreOptions, QemuBlockStore } from "../mod.ts";
 import { StoreNode } from "./store_node.ts";
 
-/** Nodes with one copy each. The first is connected to all others. Needs root. */
+/**
+ * Nodes with one copy each. The first is connected to all others. `paths` selects the QEMU of each node; by default it is the machine's.
+ * Needs root.
+ */
 export async function copyNodes(
   count: number,
-  { hasOwnDisks }: { hasOwnDisks: boolean },
+  { hasOwnDisks, paths }: { hasOwnDisks: boolean; paths?: readonly PathName[] },
 ): Promise<CopyNode[] & AsyncDisposable> {
   await using stack = new AsyncDisposableStack();
   const nodes: CopyNode[] = [];
@@ -25,7 +30,9 @@ export async function copyNodes(
     const link = index === 0
       ? undefined
       : await host.connect(nodes[0].host, { address, peerAddress: `10.9.${index}.1` });
-    nodes.push(stack.use(new CopyNode(`copy${index}`, { dir, disk, host, address, cable: link?.interface })));
+    const daemonProgram = paths && `${await storageDaemonDir(paths[index])}/${DAEMON_PROGRAM}`;
+    const site = { dir, disk, host, address, cable: link?.interface, daemonProgram };
+    nodes.push(stack.use(new CopyNode(`copy${index}`, site)));
   }
   const kept = stack.move();
   return Object.assign(nodes, { [Symbol.asyncDispose]: () => kept.disposeAsync() });
@@ -42,6 +49,7 @@ interface Site {
   host: TestHost;
   address: string;
   cable?: string;
+  daemonProgram?: string;
 }
 
 /** A node whose daemons run in a network namespace. */
@@ -100,6 +108,7 @@ export class CopyNode extends StoreNode implements AsyncDisposable {
     return new QemuBlockStore({
       stateDir: this.site.dir,
       log: silentLog,
+      daemonProgram: this.site.daemonProgram,
       inNetwork: (create) => inNetwork(this.host, create),
       checkpointMs: 1_000,
       heartbeatMs: 200,
