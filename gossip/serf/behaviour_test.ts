@@ -215,6 +215,20 @@ Deno.test("a member that is pruned before its failure is detected is removed aft
   for (const observer of ["a", "b"]) assert.equal(status(bench, observer, "c"), undefined);
 });
 
+Deno.test("a member that has left is pruned everywhere, also after a push/pull between other nodes", () => {
+  const bench = cluster(["a", "b", "c", "d"]);
+  bench.cut("d");
+  bench.advance(60_000);
+  bench.cores.get("a")!.forceLeave(bench.nowMs, "d", { prune: false }, () => {});
+  bench.advance(5_000);
+  bench.cut("a");
+  bench.join("b", "c");
+  bench.cut("a", false);
+  bench.cores.get("a")!.forceLeave(bench.nowMs, "d", { prune: true }, () => {});
+  bench.advance(5_000);
+  for (const observer of ["a", "b", "c"]) assert.equal(status(bench, observer, "d"), undefined);
+});
+
 Deno.test("a member refutes an old leave intent after it has come back", () => {
   const bench = cluster(["a", "b"]);
   const { nowMs } = bench;

@@ -149,7 +149,9 @@ export class Members {
     if (!this.clock.witness(intent.ltime)) return false;
     const member = this.get(intent.node);
     if (member === undefined) return this.#remember(intent.prune ? "prune" : "leave", intent, nowMs);
-    if (intent.ltime <= member.statusLTime) return false;
+    // Each push/pull raises the Lamport time of a member that has left, so a new prune can look old.
+    const prunesLeft = intent.prune && member.status === MemberStatus.left;
+    if (intent.ltime <= member.statusLTime && !prunesLeft) return false;
     if (this.#concernsThisNode(intent)) {
       this.#options.contradict();
       return false;

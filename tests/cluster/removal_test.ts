@@ -21,12 +21,13 @@ async function remove(via: TestNode, node: string): Promise<void> {
 }
 
 function untilMembers(nodes: readonly TestNode[]): Promise<unknown> {
+  const views = () =>
+    nodes.map(({ name, running: { cluster: { membership, core } } }) => (
+      { name, listed: membership.participants().size, counted: core.headcount.known }
+    ));
   return until(
-    "only these nodes are listed and counted",
-    () =>
-      nodes.every(({ running: { cluster: { membership, core } } }) =>
-        membership.participants().size === nodes.length && core.headcount.known === nodes.length
-      ),
+    () => `only these nodes are listed and counted: ${JSON.stringify(views())}`,
+    () => views().every(({ listed, counted }) => listed === nodes.length && counted === nodes.length),
   );
 }
 
