@@ -12,8 +12,12 @@ import type { CopyAge, MountIdentity } from "./stamp.ts";
 export const BLOCK_BYTES = 64 << 10;
 /** Maximum number of blocks in a {@linkcode BlockWrite}. */
 export const MAX_WRITE_BLOCKS = 16;
-/** Maximum number of blocks in a {@linkcode BlockRange}. */
+/** Maximum number of blocks in a call for checksums. */
 export const MAX_CHECKSUM_BLOCKS = 1_024;
+/** Number of blocks at which {@linkcode Mirror.listData} stops. Part of the protocol, because a shorter list counts as complete. */
+export const MAX_LISTED_BLOCKS = 16_384;
+/** Maximum number of ranges in a {@linkcode BlockPunch}. */
+export const MAX_PUNCH_RANGES = 64;
 /** Size of the part of an image behind its file system, which ends with the stamp; bytes. */
 export const TRAILER_BYTES = 1 << 20;
 /** Smallest size of a copy, bytes. Sizes are multiples of 1 MiB. */
@@ -186,14 +190,18 @@ export interface Mirror {
    * Throws `precondition` if the copy is mounted, or if `isContinued` and the former export has ended.
    */
   open(request: ExportRequest, addresses: ExportAddresses): Promise<number>;
-  /** Returns the SHA-256 of each block, concatenated; nothing if the whole range is a hole. */
-  checksums(range: BlockRange): Promise<Uint8Array>;
+  /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of a range that are not holes, in order. */
+  listData(range: BlockRange): Promise<number[]>;
+  /** Returns the SHA-256 of each block, concatenated; nothing if all are holes. */
+  checksums(blocks: readonly number[]): Promise<Uint8Array>;
   /** Returns the copy's stamp and size. `isUninterrupted` is set if it has received a new stamp while its export stayed open. */
   inspect(): Promise<CopyReport>;
   /** Returns the contents of blocks, concatenated. Throws like {@linkcode write}. */
   read(request: BlockRead): Promise<Uint8Array>;
   /** Writes blocks durably. Throws `precondition` unless the export with that key is open. */
   write(request: BlockWrite): Promise<void>;
+  /** Turns blocks into holes, durably. Throws like {@linkcode write}. */
+  punch(request: BlockPunch): Promise<void>;
   /** Ends the export and syncs the file. Afterwards no write of the holder is confirmed. Idempotent. */
   close(): Promise<void>;
   /** Returns the time since the primary's last write arrived, milliseconds; infinity if that is unknown, or the export is not open. */
@@ -207,10 +215,15 @@ export interface Peer {
   /** Id of that copy, `[\w-]{1,64}`. */
   id: string;
   open(request: ExportRequest, signal: AbortSignal): Promise<{ host: string; port: number }>;
-  checksums(range: BlockRange, signal: AbortSignal): Promise<Uint8Array>;
+  /** Returns undefined if that node has version 0.1.0. */
+  listData(range: BlockRange, signal: AbortSignal): Promise<number[] | undefined>;
+  /** Version 0.1.0 refuses blocks that are not consecutive. */
+  checksums(blocks: number[], signal: AbortSignal): Promise<Uint8Array>;
   inspect(signal: AbortSignal): Promise<CopyReport>;
   read(request: BlockRead, signal: AbortSignal): Promise<Uint8Array>;
   write(request: BlockWrite, signal: AbortSignal): Promise<void>;
+  /** Returns false, and changes nothing, if that node has version 0.1.0. */
+  punch(request: BlockPunch, signal: AbortSignal): Promise<boolean>;
 }
 
 export interface CopyReport extends CopyAge {
@@ -249,6 +262,12 @@ export interface BlockWrite {
   key: string;
   blocks: number[];
   data: Uint8Array;
+}
+
+/** Holes for a copy that catches up. */
+export interface BlockPunch {
+  key: string;
+  ranges: BlockRange[];
 }
 
 /** Request for the contents of blocks. */

@@ -4,9 +4,11 @@ import { Mutex } from "async-mutex";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, ignoreMissing, readIfExists, removeAll, syncFile, writeAtomically } from "../lib/files.ts";
 import { LAST_HOST_ID } from "../userns/id_ranges.ts";
+import { rangesOf } from "./resync/block_ranges.ts";
 import type { CopyContext } from "./context.ts";
 import {
   BLOCK_BYTES,
+  type BlockPunch,
   type BlockRange,
   type BlockRead,
   type BlockWrite,
@@ -14,6 +16,7 @@ import {
   type ExportAddresses,
   type ExportRequest,
   MAX_CHECKSUM_BLOCKS,
+  MAX_PUNCH_RANGES,
   MAX_WRITE_BLOCKS,
   type Mirror,
 } from "./contract.ts";
@@ -74,12 +77,17 @@ export class MirrorExport implements Mirror {
     });
   }
 
-  async checksums({ first, count }: BlockRange): Promise<Uint8Array> {
-    if (!(count >= 1 && count <= MAX_CHECKSUM_BLOCKS)) {
+  async listData(range: BlockRange): Promise<number[]> {
+    await this.#requireRanges([range]);
+    return await this.#image.listData([range]);
+  }
+
+  async checksums(blocks: readonly number[]): Promise<Uint8Array> {
+    if (blocks.length === 0 || blocks.length > MAX_CHECKSUM_BLOCKS) {
       throw refusal("invalid", "the number of blocks is invalid");
     }
-    await this.#requireBlocks([first, first + count - 1]);
-    return await this.#image.checksums({ first, count });
+    await this.#requireRanges(rangesOf(blocks));
+    return await this.#image.checksums(blocks);
   }
 
   async inspect(): Promise<CopyReport> {
@@ -103,6 +111,15 @@ export class MirrorExport implements Mirror {
       }
       await this.#requireAccess({ key, blocks });
       await this.#image.write(blocks, data);
+    });
+  }
+
+  punch({ key, ranges }: BlockPunch): Promise<void> {
+    return this.#turn.runExclusive(async () => {
+      if (ranges.length > MAX_PUNCH_RANGES) throw refusal("invalid", "the number of ranges is invalid");
+      await this.#requireRanges(ranges);
+      await this.#requireAccess({ key, blocks: [] });
+      await this.#image.punch(ranges);
     });
   }
 
@@ -178,7 +195,7 @@ export class MirrorExport implements Mirror {
 
   async #requireAccess({ key, blocks }: BlockRead): Promise<void> {
     if (blocks.length > MAX_WRITE_BLOCKS) throw refusal("invalid", "the number of blocks is invalid");
-    await this.#requireBlocks(blocks);
+    await this.#requireRanges(rangesOf(blocks));
     await this.#requireOpen();
     if (!await this.#daemon.hasKey("tls", key)) throw refusal("precondition", "its export has another key");
   }
@@ -190,10 +207,12 @@ export class MirrorExport implements Mirror {
     }
   }
 
-  async #requireBlocks(blocks: readonly number[]): Promise<void> {
-    const count = await this.#image.sizeBytes() / BLOCK_BYTES;
-    if (!blocks.every((block) => Number.isInteger(block) && block >= 0 && block < count)) {
-      throw refusal("invalid", "a block is out of range");
+  async #requireRanges(ranges: readonly BlockRange[]): Promise<void> {
+    const end = await this.#image.sizeBytes() / BLOCK_BYTES;
+    const isValid = ({ first, count }: BlockRange, at: number) =>
+      Number.isInteger(first) && first >= 0 && count > 0 && first + count <= (ranges[at + 1]?.first ?? end);
+    if (!ranges.every(isValid)) {
+      throw refusal("invalid", "a block is out of range or out of order");
     }
   }
 }

@@ -6,7 +6,7 @@ import { readIfExists, removeAll, writeAtomically } from "../lib/files.ts";
 import { Semaphore } from "../lib/locks.ts";
 import { BACK_END_SOCKET, RECONNECTING_CLIENT } from "./back_end.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
-import { BLOCK_BYTES, MAX_COPY_BYTES, TRAILER_BYTES } from "./contract.ts";
+import { BLOCK_BYTES, type BlockRange, MAX_COPY_BYTES, TRAILER_BYTES } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
@@ -24,7 +24,7 @@ const PROBE_MS = 10_000;
 const HANG_MS = 60_000;
 
 /** Returns the dirty blocks of a bitmap at the time of the call. */
-export type ReadBitmap = () => Promise<number[]>;
+export type ReadBitmap = () => Promise<BlockRange[]>;
 
 /**
  * The daemon that exposes the volume as a FUSE file, and resends unanswered requests when the back end is replaced. It lives as long
@@ -179,14 +179,14 @@ export class FrontEnd {
           bitmaps: [name],
         });
         const client = clients.use(await NbdClient.open(this.daemon, { name, hasBitmap: true, signal }));
-        readers.push(() => untilAborted(client.dirtyBlocks(sizeBytes), signal));
+        readers.push(() => untilAborted(client.dirtyRanges(sizeBytes), signal));
       }
       return await work(readers);
     }, signal);
   }
 
   /** Returns the dirty blocks of a bitmap. */
-  dirtyBlocks(name: string, signal: AbortSignal): Promise<number[]> {
+  dirtyRanges(name: string, signal: AbortSignal): Promise<BlockRange[]> {
     return this.withBitmaps([name], ([read]) => read(), signal);
   }
 

@@ -14,7 +14,7 @@ import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatSentMs, uptimeMs } from "./heartbeat.ts";
 import type { Image } from "./image.ts";
 import { localReceiver } from "./local_files.ts";
-import { catchUp, compare, equalize, fetchDifferences } from "./passes.ts";
+import { catchUp, compare, equalize, fetchDifferences } from "./resync/passes.ts";
 import { openLink } from "./peer_link.ts";
 import type { MountIdentity } from "./stamp.ts";
 import { Stamper } from "./stamper.ts";

@@ -3,15 +3,20 @@ import { createHash } from "node:crypto";
 import { constants } from "node:fs";
 import { type FileHandle, open } from "node:fs/promises";
 import { dirname } from "node:path";
+import { setImmediate } from "node:timers/promises";
 import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
+import { allDone } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { exists, removeAll, syncDirectory, syncFile } from "../lib/files.ts";
+import { Semaphore } from "../lib/locks.ts";
 import { writeAll } from "../lib/streams.ts";
+import { endOf, rangesOf } from "./resync/block_ranges.ts";
 import { run } from "./context.ts";
 import {
   BLOCK_BYTES,
   type BlockRange,
   MAX_COPY_BYTES,
+  MAX_LISTED_BLOCKS,
   MAX_WRITE_BLOCKS,
   MIN_COPY_BYTES,
   TRAILER_BYTES,
@@ -23,21 +28,31 @@ import type { SystemCalls } from "./system_calls.ts";
 const FORMAT =
   `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -E lazy_itable_init=1,lazy_journal_init=1`;
 const CHECKSUM_BYTES = 32;
+const ZEROS = new Uint8Array(BLOCK_BYTES);
+/** Number of requests that one call gives the disk at once. */
+const QUEUE_DEPTH = 4;
+/** Time after which a search for data yields to the event loop, milliseconds. */
+const SLICE_MS = 2;
 /** Position of `s_blocks_count_lo` in an image; see the kernel's Documentation/filesystems/ext4/super.rst. */
 const BLOCK_COUNT_OFFSET = 1_028;
 
 /** What a catch-up or a comparison needs of an image. */
 export type BlockImage = Pick<
   Image,
-  "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "read" | "write" | "checksums"
+  "sizeBytes" | "dataBlocks" | "stamp" | "setStamp" | "read" | "write" | "punch" | "listData" | "checksums"
 >;
 
 /** The sparse file of a copy. The agent and the daemons see each other's writes through the page cache. */
 export class Image {
   readonly #calls: SystemCalls;
+  readonly #hashing: Semaphore;
 
-  /** `path` changes when the volume's directory is renamed. */
-  constructor(public path: string, calls: SystemCalls) {
+  /**
+   * `path` changes when the volume's directory is renamed. The images of a node share `hashing`, so that many comparisons take no more
+   * threads, memory and seeks than one.
+   */
+  constructor(public path: string, calls: SystemCalls, hashing = new Semaphore(1)) {
+    this.#hashing = hashing;
     this.#calls = calls;
   }
 
@@ -127,14 +142,13 @@ export class Image {
 
   /** Returns the contents of blocks, concatenated. */
   async read(blocks: readonly number[]): Promise<Uint8Array> {
-    using file = await Deno.open(this.path);
+    await using file = await open(this.path);
     const data = new Uint8Array(blocks.length * BLOCK_BYTES);
-    for (const [index, block] of blocks.entries()) {
-      file.seekSync(block * BLOCK_BYTES, Deno.SeekMode.Start);
-      if (await file.read(blockOf(data, index)) !== BLOCK_BYTES) {
-        throw new RuntimeError("failed", `Cannot read "${this.path}": block ${block} is incomplete`);
+    await inParallel(rangesOf(blocks), async (runs) => {
+      for (const run of runs) {
+        await this.#readAt(file, { first: run.first, data: partOf(data, { blocks, run }) });
       }
-    }
+    });
     return data;
   }
 
@@ -144,35 +158,103 @@ export class Image {
     await this.#calls.write(file.fd, new Uint8Array(1));
   }
 
-  /** Writes blocks durably. */
+  /** Writes blocks durably. Those with only zeros become holes. */
   async write(blocks: readonly number[], data: Uint8Array): Promise<void> {
     using file = await Deno.open(this.path, { write: true });
-    for (const [index, block] of blocks.entries()) {
-      file.seekSync(block * BLOCK_BYTES, Deno.SeekMode.Start);
-      await writeAll(file, blockOf(data, index));
-    }
+    const { zeros = [], filled = [] } = Object.groupBy(
+      blocks,
+      (_, at) => isZero(blockOf(data, at)) ? "zeros" : "filled",
+    );
+    if (zeros.length > 0) await this.#punch(rangesOf(zeros));
+    // In a synchronous file each write waits for the disk, but concurrent ones share a flush.
+    await inParallel(rangesOf(filled), async (runs) => {
+      for (const run of runs) await this.#writeAt(run.first, partOf(data, { blocks, run }));
+    });
     await file.syncData();
   }
 
-  /** Returns the checksums of blocks, concatenated; nothing for a hole. Reads the disk, whose faults the page cache would hide. */
-  async checksums({ first, count }: BlockRange): Promise<Uint8Array> {
+  /** Turns blocks into holes, durably. On a file system that cannot, their data is overwritten with zeros. */
+  async punch(ranges: readonly BlockRange[]): Promise<void> {
+    using file = await Deno.open(this.path, { write: true });
+    await this.#punch(ranges);
+    await file.sync();
+  }
+
+  /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of the ranges that are not holes. */
+  async listData(ranges: readonly BlockRange[]): Promise<number[]> {
     await using file = await open(this.path);
-    const part = { offset: first * BLOCK_BYTES, bytes: count * BLOCK_BYTES };
-    const nextData = (block: number) =>
-      Math.floor(this.#calls.nextData(file.fd, block * BLOCK_BYTES) / BLOCK_BYTES);
-    const end = first + count;
-    if (nextData(first) >= end) return new Uint8Array();
-    const sums = holeChecksums(count);
-    await this.#calls.uncache(file.fd, part);
-    for (let block = nextData(first); block < end; block = nextData(block + MAX_WRITE_BLOCKS)) {
-      const blocks = blocksOf({ first: block, count: Math.min(MAX_WRITE_BLOCKS, end - block) });
-      const data = await this.read(blocks);
-      blocks.forEach((each, index) =>
-        sums.set(checksum(blockOf(data, index)), (each - first) * CHECKSUM_BYTES)
-      );
+    const blocks: number[] = [];
+    let yieldAtMs = performance.now() + SLICE_MS;
+    for (const range of ranges) {
+      // SEEK_HOLE would need fewer calls, but has no bound: it locks the file until it has passed all extents before the next hole.
+      for (let block = range.first; block < endOf(range); block++) {
+        block = this.#nextData(file, block);
+        if (block < endOf(range) && blocks.push(block) === MAX_LISTED_BLOCKS) return blocks;
+        if (performance.now() < yieldAtMs) continue;
+        await setImmediate();
+        yieldAtMs = performance.now() + SLICE_MS;
+      }
     }
-    await this.#calls.uncache(file.fd, part);
+    return blocks;
+  }
+
+  /**
+   * Returns the checksums of blocks, concatenated; nothing if all are holes. Reads the disk, whose faults the page cache would hide.
+   * Other threads do the reading and hashing.
+   */
+  async checksums(blocks: readonly number[], signal?: AbortSignal): Promise<Uint8Array> {
+    const filled = rangesOf(await this.listData(rangesOf(blocks)), MAX_WRITE_BLOCKS);
+    if (filled.length === 0) return new Uint8Array();
+    await using file = await open(this.path);
+    this.#calls.preferDirectIo(file.fd);
+    const sums = holeChecksums(blocks.length);
+    await this.#hashing.run(() =>
+      inParallel(filled, async (runs) => {
+        const buffer = alignedBlocks(MAX_WRITE_BLOCKS);
+        for (const { first, count } of runs) {
+          signal?.throwIfAborted();
+          await this.#readAt(file, { first, data: buffer.subarray(0, count * BLOCK_BYTES) });
+          const start = blocks.indexOf(first);
+          await Promise.all(Array.from({ length: count }, async (_, at) => {
+            const sum = await crypto.subtle.digest("SHA-256", blockOf(buffer, at));
+            sums.set(new Uint8Array(sum), (start + at) * CHECKSUM_BYTES);
+          }));
+        }
+      }), signal);
     return sums;
+  }
+
+  async #punch(ranges: readonly BlockRange[]): Promise<void> {
+    await using file = await open(this.path, "r+");
+    for (const range of ranges) {
+      let block = this.#nextData(file, range.first);
+      const part = { offset: range.first * BLOCK_BYTES, bytes: range.count * BLOCK_BYTES };
+      if (block >= endOf(range) || await this.#calls.punchHole(file.fd, part)) continue;
+      for (; block < endOf(range); block = this.#nextData(file, block + 1)) {
+        if (!isZero(await this.read([block]))) await this.#writeAt(block, ZEROS);
+      }
+    }
+  }
+
+  #nextData(file: FileHandle, block: number): number {
+    return Math.floor(this.#calls.nextData(file.fd, block * BLOCK_BYTES) / BLOCK_BYTES);
+  }
+
+  async #readAt(
+    file: FileHandle,
+    { first, data }: { first: number; data: Uint8Array<ArrayBuffer> },
+  ): Promise<void> {
+    if (await this.#calls.read(file.fd, { data, offset: first * BLOCK_BYTES })) return;
+    throw new RuntimeError(
+      "failed",
+      `Cannot read "${this.path}" from block ${first}: the disk fails, or the file is too short`,
+    );
+  }
+
+  async #writeAt(first: number, data: Uint8Array): Promise<void> {
+    using file = await Deno.open(this.path, { write: true });
+    file.seekSync(first * BLOCK_BYTES, Deno.SeekMode.Start);
+    await writeAll(file, data);
   }
 
   async #readEnd(): Promise<{ sizeBytes: number; stamp?: Stamp }> {
@@ -193,13 +275,16 @@ async function superblockSize(file: FileHandle): Promise<number> {
   return 4_096 * count.readUInt32LE();
 }
 
-/** Returns the blocks of a range in which two results of {@linkcode Image.checksums} differ. */
-export function differingBlocks(range: BlockRange, results: readonly [Uint8Array, Uint8Array]): number[] {
+/** Returns the blocks in which two results of {@linkcode Image.checksums} differ. */
+export function differingBlocks(
+  blocks: readonly number[],
+  results: readonly [Uint8Array, Uint8Array],
+): number[] {
   if (Buffer.compare(...results) === 0) return [];
-  const [ours, theirs] = results.map((sums) => sums.length === 0 ? holeChecksums(range.count) : sums);
+  const [ours, theirs] = results.map((sums) => sums.length === 0 ? holeChecksums(blocks.length) : sums);
   const at = (sums: Uint8Array, index: number) =>
     sums.subarray(index * CHECKSUM_BYTES, (index + 1) * CHECKSUM_BYTES);
-  return blocksOf(range).filter((_, index) => Buffer.compare(at(ours, index), at(theirs, index)) !== 0);
+  return blocks.filter((_, index) => Buffer.compare(at(ours, index), at(theirs, index)) !== 0);
 }
 
 /** Throws `invalid` unless a copy can have this size. */
@@ -215,22 +300,50 @@ export function checkSize(sizeBytes: number): void {
   );
 }
 
-/** Returns the numbers of the blocks in a range. */
-export function blocksOf({ first, count }: BlockRange): number[] {
-  return Array.from({ length: count }, (_, index) => first + index);
+/** Reports whether concatenated blocks have only zeros. */
+export function isZero(data: Uint8Array): boolean {
+  for (let at = 0; at < data.length / BLOCK_BYTES; at++) {
+    if (Buffer.compare(blockOf(data, at), ZEROS) !== 0) return false;
+  }
+  return true;
 }
 
 /** Returns a view of one of several concatenated blocks. */
-export function blockOf(data: Uint8Array, index: number): Uint8Array {
+export function blockOf<T extends ArrayBufferLike>(data: Uint8Array<T>, index: number): Uint8Array<T> {
   return data.subarray(index * BLOCK_BYTES, (index + 1) * BLOCK_BYTES);
 }
 
 /** Returns the concatenated checksums of `count` blocks of zeros. */
 export function holeChecksums(count: number): Uint8Array {
-  return Buffer.alloc(count * CHECKSUM_BYTES, checksum(new Uint8Array(BLOCK_BYTES)));
+  return Buffer.alloc(count * CHECKSUM_BYTES, checksum(ZEROS));
 }
 
 /** Returns the SHA-256 of a block. */
 export function checksum(block: Uint8Array): Uint8Array {
   return createHash("sha256").update(block).digest();
+}
+
+/** Returns a view of a run in the concatenated contents of `blocks`, which are in order. */
+function partOf<T extends ArrayBufferLike>(
+  data: Uint8Array<T>,
+  { blocks, run }: { blocks: readonly number[]; run: BlockRange },
+): Uint8Array<T> {
+  const start = blocks.indexOf(run.first);
+  return data.subarray(start * BLOCK_BYTES, (start + run.count) * BLOCK_BYTES);
+}
+
+/** Runs up to {@linkcode QUEUE_DEPTH} workers, which share one iterator over the runs. */
+async function inParallel(
+  runs: readonly BlockRange[],
+  work: (runs: Iterable<BlockRange>) => Promise<void>,
+): Promise<void> {
+  const shared = runs.values();
+  await allDone(runs.slice(0, QUEUE_DEPTH).map(() => work(shared)));
+}
+
+/** Returns a buffer for direct I/O. */
+function alignedBlocks(count: number): Uint8Array<ArrayBuffer> {
+  const buffer = new ArrayBuffer((count + 1) * BLOCK_BYTES);
+  const excess = Deno.UnsafePointer.value(Deno.UnsafePointer.of(buffer)) % BigInt(BLOCK_BYTES);
+  return new Uint8Array(buffer, BLOCK_BYTES - Number(excess), count * BLOCK_BYTES);
 }

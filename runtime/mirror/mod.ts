@@ -13,6 +13,7 @@ import { ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
 import { reasonOf } from "../lib/errors.ts";
 import { directories, exists } from "../lib/files.ts";
+import { Semaphore } from "../lib/locks.ts";
 import { checkedId, type CopyContext, run } from "./context.ts";
 import { type BlockCopy, type BlockStore, type CopyUsage, FORCED_UNMOUNT } from "./contract.ts";
 import { MirrorExport } from "./export.ts";
@@ -36,6 +37,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #calls = new SystemCalls();
   readonly #sockets = new ExportSockets();
   readonly #trees = new ForeignTrees();
+  readonly #hashing = new Semaphore(1);
   readonly #copies = new Map<string, QemuCopy>();
 
   constructor(options: BlockStoreOptions) {
@@ -94,7 +96,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
           calls: this.#calls,
           sockets: this.#sockets,
           trees: this.#trees,
-        }),
+        }, this.#hashing),
       );
     }
     return this.#copies.get(id)!;
@@ -107,9 +109,9 @@ class QemuCopy implements BlockCopy {
   readonly holder: HolderStack;
   readonly mirror: MirrorExport;
 
-  constructor(context: CopyContext) {
+  constructor(context: CopyContext, hashing: Semaphore) {
     this.dir = context.dir;
-    const image = this.image = new Image("", context.calls);
+    const image = this.image = new Image("", context.calls, hashing);
     this.mirror = new MirrorExport(context, { image, isHeld: () => this.holder.isActive });
     this.holder = new HolderStack(context, { image, mirror: this.mirror });
   }

@@ -2,7 +2,8 @@ import { Buffer } from "node:buffer";
 import { untilAborted } from "../lib/async.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { writeAll } from "../lib/streams.ts";
-import { BLOCK_BYTES } from "./contract.ts";
+import { endOf } from "./resync/block_ranges.ts";
+import { BLOCK_BYTES, type BlockRange } from "./contract.ts";
 import type { Daemon, DaemonOption } from "./daemon.ts";
 
 const OPTION = { exportName: 1, structuredReply: 8, setMetaContext: 10 };
@@ -14,8 +15,9 @@ const [FIXED_NEWSTYLE_NO_ZEROES, REPLY_ACK, REQUEST_MAGIC, SIMPLE_REPLY_MAGIC] =
   0x67446698,
 ];
 const SECTOR_BYTES = 512;
-/** Length for which one request asks for the status, bytes. */
-const STATUS_BYTES = 1 << 30;
+/** Length for which one request asks for the status, bytes. It has fewer blocks than QEMU's reply can have extents. */
+const STATUS_BYTES = 2 ** 32 - BLOCK_BYTES;
+const RECEIVE_BYTES = 16 << 10;
 
 /** Option with which a daemon accepts {@linkcode NbdClient} on its socket `nbd`. */
 export const LOCAL_SERVER: DaemonOption = ["nbd-server", { addr: { type: "unix", path: "nbd" } }];
@@ -26,6 +28,8 @@ export const LOCAL_SERVER: DaemonOption = ["nbd-server", { addr: { type: "unix",
  */
 export class NbdClient implements Disposable {
   readonly #connection: Deno.Conn;
+  /** Received, but not yet parsed. */
+  #unread = Buffer.alloc(0);
 
   private constructor(connection: Deno.Conn) {
     this.#connection = connection;
@@ -61,19 +65,34 @@ export class NbdClient implements Disposable {
     await this.#request(COMMAND.flush, { bytes: 0 });
   }
 
-  /** Returns the numbers of the bitmap's dirty blocks, in order; `sizeBytes` is the size of its disk. */
-  async dirtyBlocks(sizeBytes: number): Promise<number[]> {
-    const blocks: number[] = [];
-    for (let offset = 0; offset < sizeBytes;) {
-      const bytes = Math.min(STATUS_BYTES, sizeBytes - offset);
-      const extents = await this.#request(COMMAND.blockStatus, { offset, bytes });
+  /** Returns the bitmap's dirty blocks, in order; `sizeBytes` is the size of its disk. Sends all requests at once, because writes may wait. */
+  async dirtyRanges(sizeBytes: number): Promise<BlockRange[]> {
+    const parts = Array.from({ length: Math.ceil(sizeBytes / STATUS_BYTES) }, (_, cookie) => {
+      const offset = cookie * STATUS_BYTES;
+      return { cookie, offset, bytes: Math.min(STATUS_BYTES, sizeBytes - offset) };
+    });
+    const replies = new Map<number, Buffer>(), ranges: BlockRange[] = [];
+    const receive = async () => {
+      while (replies.size < parts.length) replies.set(...await this.#reply(0));
+    };
+    await Promise.all([
+      this.#send(...parts.map((part) => encodeRequest(COMMAND.blockStatus, part))),
+      receive(),
+    ]);
+    for (const part of parts) {
+      const extents = replies.get(part.cookie)!;
+      let { offset } = part;
       for (let at = 4; at < extents.length; at += 8) {
-        const end = offset + extents.readUInt32BE(at), isDirty = extents.readUInt32BE(at + 4) !== 0;
-        if (isDirty) { for (; offset < end; offset += BLOCK_BYTES) blocks.push(offset / BLOCK_BYTES); }
-        offset = end;
+        const first = Math.floor(offset / BLOCK_BYTES), last = ranges.at(-1);
+        offset += extents.readUInt32BE(at);
+        if (extents.readUInt32BE(at + 4) === 0) continue;
+        const end = Math.ceil(offset / BLOCK_BYTES);
+        if (last !== undefined && endOf(last) >= first) last.count = end - last.first;
+        else ranges.push({ first, count: end - first });
       }
+      if (offset !== part.offset + part.bytes) throw failure("its dirty bitmap is incomplete");
     }
-    return blocks;
+    return ranges;
   }
 
   [Symbol.dispose](): void {
@@ -107,29 +126,22 @@ export class NbdClient implements Disposable {
     }
   }
 
-  /** Sends a request, and returns the payload of its reply. */
-  async #request(
-    command: number,
-    { offset = 0, bytes }: { offset?: number; bytes: number },
-  ): Promise<Buffer> {
-    const request = words(
-      REQUEST_MAGIC,
-      command,
-      0,
-      0,
-      Math.floor(offset / 2 ** 32),
-      offset % 2 ** 32,
-      bytes,
-    );
-    await this.#send(request, Buffer.alloc(command === COMMAND.write ? bytes : 0));
-    const header = await this.#read(16);
+  /** Sends a request for the beginning of the disk, and waits for its reply. */
+  async #request(command: number, { bytes }: { bytes: number }): Promise<void> {
+    await this.#send(encodeRequest(command, { bytes }), Buffer.alloc(command === COMMAND.write ? bytes : 0));
+    await this.#reply(command === COMMAND.read ? bytes : 0);
+  }
+
+  /** Returns the next reply. A simple one does not state the length of its payload, which is `simpleBytes`. */
+  async #reply(simpleBytes: number): Promise<[cookie: number, payload: Buffer]> {
+    const header = await this.#read(16), cookie = header.readUInt32BE(12);
     if (header.readUInt32BE() === SIMPLE_REPLY_MAGIC) {
       if (header.readUInt32BE(4) !== 0) throw failure(`error ${header.readUInt32BE(4)}`);
-      return await this.#read(command === COMMAND.read ? bytes : 0);
+      return [cookie, await this.#read(simpleBytes)];
     }
     const payload = await this.#read((await this.#read(4)).readUInt32BE());
     if (header.readInt16BE(6) < 0) throw failure(`error ${payload.readUInt32BE()}`);
-    return payload;
+    return [cookie, payload];
   }
 
   #send(...parts: Buffer[]): Promise<void> {
@@ -137,14 +149,20 @@ export class NbdClient implements Disposable {
   }
 
   async #read(bytes: number): Promise<Buffer> {
-    const buffer = Buffer.alloc(bytes);
-    for (let done = 0; done < bytes;) {
-      const length = await this.#connection.read(buffer.subarray(done));
+    while (this.#unread.length < bytes) {
+      const buffer = Buffer.alloc(Math.max(bytes, RECEIVE_BYTES));
+      const length = await this.#connection.read(buffer);
       if (length === null) throw failure("it has closed the connection");
-      done += length;
+      this.#unread = Buffer.concat([this.#unread, buffer.subarray(0, length)]);
     }
-    return buffer;
+    const data = this.#unread.subarray(0, bytes);
+    this.#unread = this.#unread.subarray(bytes);
+    return data;
   }
+}
+
+function encodeRequest(command: number, { cookie = 0, offset = 0, bytes = 0 }): Buffer {
+  return words(REQUEST_MAGIC, command, 0, cookie, Math.floor(offset / 2 ** 32), offset % 2 ** 32, bytes);
 }
 
 /** Encodes numbers with 32 bits each. */

@@ -3,7 +3,7 @@ import { randomBytes } from "node:crypto";
 import { isIP } from "node:net";
 import { AbortScope, untilAborted } from "../lib/async.ts";
 import { checkedId } from "./context.ts";
-import { BLOCK_BYTES, type ExportRequest, MAX_WRITE_BLOCKS, type Peer, PeerError } from "./contract.ts";
+import { BLOCK_BYTES, type ExportRequest, type Peer, PeerError } from "./contract.ts";
 import type { BlockImage } from "./image.ts";
 import { encodeStamp, type Stamp } from "./stamp.ts";
 
@@ -64,23 +64,4 @@ export async function sendStamp(
   const blocks = [await image.dataBlocks()],
     data = Buffer.from(encodeStamp(stamp).padStart(BLOCK_BYTES, "\0"));
   await callPeer(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
-}
-
-/** Copies blocks of the image to a peer, except the one with the stamp. Waits for `onSent` after each batch. */
-export async function sendBlocks(
-  { peer, key }: PeerLink,
-  wanted: readonly number[],
-  { image, signal, onSent }: {
-    image: BlockImage;
-    signal: AbortSignal;
-    onSent?: (bytes: number) => Promise<void>;
-  },
-): Promise<void> {
-  if (wanted.length === 0) return;
-  const end = await image.dataBlocks(), all = wanted.filter((block) => block < end);
-  for (let at = 0; at < all.length; at += MAX_WRITE_BLOCKS) {
-    const blocks = all.slice(at, at + MAX_WRITE_BLOCKS), data = await image.read(blocks);
-    await callPeer(peer, (signal) => peer.write({ key, blocks, data }, signal), { signal });
-    await onSent?.(data.length);
-  }
 }

@@ -1,10 +1,12 @@
 import { AbortScope, allDone } from "../lib/async.ts";
 import type { BackEnds } from "./back_end.ts";
-import { type Peer, PeerError } from "./contract.ts";
+import { subtract } from "./resync/block_ranges.ts";
+import { type BlockRange, type Peer, PeerError } from "./contract.ts";
 import type { FrontEnd, ReadBitmap } from "./front_end.ts";
 import type { Image } from "./image.ts";
-import { type CallLimits, callPeer, openLink, type PeerLink, sendBlocks } from "./peer_link.ts";
+import { type CallLimits, callPeer, openLink, type PeerLink } from "./peer_link.ts";
 import type { Stamper } from "./stamper.ts";
+import { extentsOf, send, transfersOf } from "./resync/transfer.ts";
 
 /** The parts of a mounted volume, and the limits of each step of a peer. */
 interface Parts extends Required<CallLimits> {
@@ -59,10 +61,10 @@ function sendRest(
   { image, stamper, signal, timeoutMs }: Parts,
 ): Promise<void> {
   return callPeer(link.peer, async (signal) => {
-    for (let sent = new Set<number>(), isFirst = true;; isFirst = false) {
-      const dirty = new Set(await read());
-      if (!isFirst && dirty.size === sent.size) return await stamper.endCatchUp(link, signal);
-      await sendBlocks(link, [...dirty.difference(sent)], { image, signal });
+    for (let sent: BlockRange[] = [], isFirst = true;; isFirst = false) {
+      const dirty = await read(), added = subtract(dirty, sent);
+      if (!isFirst && added.length === 0) return await stamper.endCatchUp(link, signal);
+      await send(link, transfersOf(await extentsOf(image, added)), { image, signal });
       sent = dirty;
     }
   }, { signal, timeoutMs });

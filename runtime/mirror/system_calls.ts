@@ -4,16 +4,18 @@ import { RuntimeError } from "../lib/errors.ts";
 
 const SYMBOLS = {
   __errno_location: { parameters: [], result: "pointer" },
+  fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32", nonblocking: true },
   fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
   lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
   mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
-  posix_fadvise: { parameters: ["i32", "i64", "i64", "i32"], result: "i32", nonblocking: true },
   prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
+  pread: { parameters: ["i32", "buffer", "usize", "i64"], result: "isize", nonblocking: true },
   write: { parameters: ["i32", "buffer", "usize"], result: "isize", nonblocking: true },
 } as const;
 
 const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
-const [SEEK_DATA, ENXIO, POSIX_FADV_DONTNEED, PR_SET_IO_FLUSHER] = [3, 6, 4, 57];
+const [SEEK_DATA, ENXIO, PUNCH_HOLE_KEEP_SIZE, PR_SET_IO_FLUSHER] = [3, 6, 3, 57];
+const O_DIRECT = Deno.build.arch === "aarch64" ? 0o200000 : 0o40000;
 
 /** The system calls of the data path for which Deno has no API. Opens the C library at the first call. */
 export class SystemCalls implements Disposable {
@@ -52,9 +54,23 @@ export class SystemCalls implements Disposable {
     return found < 0 && errnoOf(this.#library) === ENXIO ? Infinity : this.#check("lseek", found);
   }
 
-  /** Advises the kernel to drop a part of a file from the page cache. */
-  async uncache(fd: number, { offset, bytes }: { offset: number; bytes: number }): Promise<void> {
-    await this.#library.symbols.posix_fadvise(fd, BigInt(offset), BigInt(bytes), POSIX_FADV_DONTNEED);
+  /** Frees a part of a file, which then reads as zeros. Returns false if the file system cannot. */
+  async punchHole(fd: number, { offset, bytes }: { offset: number; bytes: number }): Promise<boolean> {
+    return await this.#library.symbols.fallocate(fd, PUNCH_HOLE_KEEP_SIZE, BigInt(offset), BigInt(bytes)) ===
+      0;
+  }
+
+  /** Makes reads bypass the page cache, if the file system has direct I/O. Their buffers must be aligned. */
+  preferDirectIo(fd: number): void {
+    this.#library.symbols.fcntl(fd, F_SETFL, O_DIRECT);
+  }
+
+  /** Fills `data` from a file, in another thread. Returns false if the disk fails, or the file is too short. */
+  async read(
+    fd: number,
+    { data, offset }: { data: Uint8Array<ArrayBuffer>; offset: number },
+  ): Promise<boolean> {
+    return await this.#library.symbols.pread(fd, data, BigInt(data.length), BigInt(offset)) >= data.length;
   }
 
   /** Writes to a file in another thread, which Deno's `node:fs` does not. */

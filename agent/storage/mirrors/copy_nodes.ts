@@ -2,6 +2,7 @@ import { type Client, Code, ConnectError } from "@connectrpc/connect";
 import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { SingleFlight } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { rangesOf } from "../../../runtime/mirror/resync/block_ranges.ts";
 import type { Peer } from "../../../runtime/mirror/contract.ts";
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -133,15 +134,21 @@ export class CopyNodes {
           `Cannot reach node "${nodeName}": it is not a member of the cluster`,
         );
       },
-      checksums: async (range, signal) =>
-        (await client().checksums({ copy, ...range }, { signal })).checksums,
+      listData: async (range, signal) =>
+        (await client().listData({ copy, ...range }, { signal }).catch(ignoreUnimplemented))?.blocks,
+      checksums: async (blocks, signal) => {
+        const ranges = rangesOf(blocks), request = ranges.length === 1 ? ranges[0] : { blocks };
+        return (await client().checksums({ copy, ...request }, { signal })).checksums;
+      },
+      punch: async (request, signal) =>
+        await client().punch({ copy, ...request }, { signal }).catch(ignoreUnimplemented) !== undefined,
       inspect: async (signal) => {
         try {
           const { stamp, isUninterrupted, sizeBytes } = await client().inspect(copy, { signal });
           return { stamp: decodeStamp(stamp), isUninterrupted, sizeBytes };
         } catch (error) {
           // A node of version 0.1.0 cannot tell its stamp.
-          if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) throw error;
+          ignoreUnimplemented(error);
           return { isUninterrupted: false, sizeBytes: 0 };
         }
       },
@@ -157,4 +164,9 @@ export class CopyNodes {
       life === "live" && kind === "hypercore" && !this.isRevoked(id)
     );
   }
+}
+
+/** Throws the error of a call, unless the callee's version lacks that call. */
+function ignoreUnimplemented(error: unknown): undefined {
+  if (ConnectError.from((error as Error).cause).code !== Code.Unimplemented) throw error;
 }

@@ -2,7 +2,8 @@ import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { CopyReference, CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
-import type { Mirror } from "../../../runtime/mirror/contract.ts";
+import { blocksOf } from "../../../runtime/mirror/resync/block_ranges.ts";
+import { MAX_CHECKSUM_BLOCKS, type Mirror } from "../../../runtime/mirror/contract.ts";
 import { encodeStamp } from "../../../runtime/mirror/stamp.ts";
 import { callerOf } from "../../cluster/peer/mod.ts";
 import { nextCopy } from "../volumes/core/epochs.ts";
@@ -83,9 +84,19 @@ export function copyService(
         return await mirror.open(request, { host: host(), holderHost: callerOf(call).host });
       }),
     }),
-    checksums: async ({ copy, ...range }, call) => ({
-      checksums: await withMirror(copy, call, (mirror) => mirror.checksums(range)) as Uint8Array<ArrayBuffer>,
+    listData: async ({ copy, ...range }, call) => ({
+      blocks: await withMirror(copy, call, (mirror) => mirror.listData(range)),
     }),
+    async checksums({ copy, first, count, blocks }, call) {
+      // The mirror refuses the empty list that an excessive count leaves.
+      if (count > 0 && count <= MAX_CHECKSUM_BLOCKS) blocks = blocksOf({ first, count });
+      const checksums = await withMirror(copy, call, (mirror) => mirror.checksums(blocks));
+      return { checksums: checksums as Uint8Array<ArrayBuffer> };
+    },
+    async punch({ copy, ...request }, call) {
+      await withMirror(copy, call, (mirror) => mirror.punch(request));
+      return {};
+    },
     async inspect(copy, call) {
       const { stamp, ...report } = await withMirror(copy, call, (mirror) => mirror.inspect());
       return { ...report, stamp: stamp && encodeStamp(stamp) };

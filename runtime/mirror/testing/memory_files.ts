@@ -6,8 +6,8 @@
  */
 import { Buffer } from "node:buffer";
 import { mkdirSync, readdirSync, readFileSync, rmSync, statSync, writeFileSync } from "node:fs";
+import { blocksOf } from "../resync/block_ranges.ts";
 import { BLOCK_BYTES } from "../contract.ts";
-import { blocksOf } from "../image.ts";
 import type { MemoryImage } from "./memory_image.ts";
 
 const LENGTH_BYTES = 4;

@@ -14,7 +14,8 @@ import {
   PeerError,
   TRAILER_BYTES,
 } from "../contract.ts";
-import { compareRange, equalize, fetchDifferences, ranges, sendDifferences } from "../passes.ts";
+import { compareParts } from "../resync/comparison.ts";
+import { equalize, fetchDifferences, sendDifferences } from "../resync/passes.ts";
 import { callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
 import { incompleteStamp, isSameStamp, type MountIdentity } from "../stamp.ts";
 import { packDirectory, unpackImage } from "./memory_files.ts";
@@ -158,7 +159,7 @@ export class MemoryHolder implements Holder {
     if (!this.#serves(peer)) throw refusal("the mirror is not in sync");
     const pass = { ...options, image: this.#copy.image }, found: number[] = [];
     await this.#writes.run(async () => {
-      for await (const range of ranges(pass)) found.push(...(await compareRange(peer, range, pass)).blocks);
+      for await (const { differing } of compareParts(peer, pass)) found.push(...differing);
     }, options.signal);
     return found;
   }

@@ -1,6 +1,6 @@
 import { Buffer } from "node:buffer";
-import { BLOCK_BYTES, type BlockRange, TRAILER_BYTES } from "../contract.ts";
-import { type BlockImage, blockOf, checkSize, checksum, holeChecksums } from "../image.ts";
+import { BLOCK_BYTES, type BlockRange, MAX_LISTED_BLOCKS, TRAILER_BYTES } from "../contract.ts";
+import { type BlockImage, blockOf, checkSize, checksum, holeChecksums, isZero } from "../image.ts";
 import { decodeStamp, encodeStamp, type Stamp, STAMP_BYTES } from "../stamp.ts";
 
 const HOLE = new Uint8Array(BLOCK_BYTES);
@@ -60,15 +60,34 @@ export class MemoryImage implements BlockImage {
   }
 
   write(blocks: readonly number[], data: Uint8Array): Promise<void> {
-    blocks.forEach((block, index) => this.#blocks.set(block, new Uint8Array(blockOf(data, index))));
+    for (const [index, block] of blocks.entries()) {
+      if (isZero(blockOf(data, index))) this.#blocks.delete(block);
+      else this.#blocks.set(block, new Uint8Array(blockOf(data, index)));
+    }
     return Promise.resolve();
   }
 
-  checksums({ first, count }: BlockRange): Promise<Uint8Array> {
-    const written = [...this.#blocks].filter(([block]) => block >= first && block < first + count);
-    const sums = holeChecksums(written.length === 0 ? 0 : count);
-    for (const [block, data] of written) sums.set(checksum(data), (block - first) * sums.length / count);
+  punch(ranges: readonly BlockRange[]): Promise<void> {
+    for (const block of this.#dataIn(ranges)) this.#blocks.delete(block);
+    return Promise.resolve();
+  }
+
+  listData(ranges: readonly BlockRange[]): Promise<number[]> {
+    return Promise.resolve(this.#dataIn(ranges).slice(0, MAX_LISTED_BLOCKS));
+  }
+
+  checksums(blocks: readonly number[]): Promise<Uint8Array> {
+    const sums = holeChecksums(blocks.some((block) => this.#blocks.has(block)) ? blocks.length : 0);
+    for (const [index, block] of blocks.entries()) {
+      const data = this.#blocks.get(block);
+      if (data !== undefined) sums.set(checksum(data), index * sums.length / blocks.length);
+    }
     return Promise.resolve(sums);
+  }
+
+  #dataIn(ranges: readonly BlockRange[]): number[] {
+    return [...this.#blocks.keys()].sort((a, b) => a - b)
+      .filter((block) => ranges.some(({ first, count }) => block >= first && block < first + count));
   }
 
   get #lastBlock(): number {

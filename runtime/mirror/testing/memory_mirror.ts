@@ -1,16 +1,17 @@
 import { RuntimeError } from "../../lib/errors.ts";
 import {
   BLOCK_BYTES,
+  type BlockPunch,
   type BlockRange,
   type BlockRead,
   type BlockWrite,
   type CopyReport,
   type ExportRequest,
   MAX_CHECKSUM_BLOCKS,
+  MAX_PUNCH_RANGES,
   MAX_WRITE_BLOCKS,
   type Mirror,
 } from "../contract.ts";
-import { blocksOf } from "../image.ts";
 import { MIRROR_PORTS } from "../requirements.ts";
 import { isSameStamp, type Stamp } from "../stamp.ts";
 import type { MemoryImage } from "./memory_image.ts";
@@ -46,9 +47,13 @@ export class MemoryMirror implements Mirror {
     return MIRROR_PORTS.first;
   }
 
-  async checksums(range: BlockRange): Promise<Uint8Array> {
-    this.#requireBlocks(blocksOf(range), MAX_CHECKSUM_BLOCKS);
-    return await this.#copy.image.checksums(range);
+  listData(range: BlockRange): Promise<number[]> {
+    return this.#copy.image.listData([range]);
+  }
+
+  async checksums(blocks: readonly number[]): Promise<Uint8Array> {
+    this.#requireBlocks(blocks, MAX_CHECKSUM_BLOCKS);
+    return await this.#copy.image.checksums(blocks);
   }
 
   async inspect(): Promise<CopyReport> {
@@ -65,6 +70,12 @@ export class MemoryMirror implements Mirror {
   async write(request: BlockWrite): Promise<void> {
     this.#requireAccess(request);
     await this.#copy.image.write(request.blocks, request.data);
+  }
+
+  async punch({ key, ranges }: BlockPunch): Promise<void> {
+    this.#requireBlocks(ranges.map(({ first, count }) => first + count - 1), MAX_PUNCH_RANGES);
+    this.#requireAccess({ key, blocks: [] });
+    await this.#copy.image.punch(ranges);
   }
 
   close(): Promise<void> {

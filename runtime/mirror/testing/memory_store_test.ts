@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { blocksOf } from "../resync/block_ranges.ts";
 import { BLOCK_BYTES } from "../contract.ts";
 import { MemoryBlockStore } from "./memory_store.ts";
 import { storeContract } from "./store_contract.ts";
@@ -31,7 +32,7 @@ class MemoryNode extends StoreNode implements AsyncDisposable {
 
   async assertEqualTo(other: this): Promise<void> {
     const sums = async ({ copy: { mirror } }: this) =>
-      mirror.checksums({ first: 0, count: (await mirror.inspect()).sizeBytes / BLOCK_BYTES });
+      mirror.checksums(blocksOf({ first: 0, count: (await mirror.inspect()).sizeBytes / BLOCK_BYTES }));
     assert.deepEqual(await sums(this), await sums(other));
   }
 

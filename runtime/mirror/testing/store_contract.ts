@@ -4,6 +4,7 @@ import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
 import {
   BLOCK_BYTES,
   MAX_CHECKSUM_BLOCKS,
+  MAX_PUNCH_RANGES,
   MAX_WRITE_BLOCKS,
   MIN_COPY_BYTES,
   type Peer,
@@ -78,7 +79,12 @@ export async function storeContract(t: Deno.TestContext, [a, b]: readonly StoreN
     await assert.rejects(mirror.read({ key, blocks: [0] }), /another key/);
     await assert.rejects(write([(sizeBytes + TRAILER_BYTES) / BLOCK_BYTES]), /out of range/);
     await assert.rejects(write(Array(MAX_WRITE_BLOCKS + 1).fill(0)), /number of blocks/);
-    await assert.rejects(mirror.checksums({ first: 0, count: MAX_CHECKSUM_BLOCKS + 1 }), /number of blocks/);
+    await assert.rejects(mirror.checksums(Array(MAX_CHECKSUM_BLOCKS + 1).fill(0)), /number of blocks/);
+    const punch = (count: number, times = 1) =>
+      mirror.punch({ key, ranges: Array(times).fill({ first: 0, count }) });
+    await assert.rejects(punch(1), /another key/);
+    await assert.rejects(punch(2 * sizeBytes / BLOCK_BYTES), /out of range/);
+    await assert.rejects(punch(1, MAX_PUNCH_RANGES + 1), /the number of/);
     await assert.rejects(b.open({ key: "x", sizeBytes, isContinued: false }, signal), { code: "invalid" });
     await assert.rejects(a.open({ key, sizeBytes, isContinued: false }, signal), /it is mounted/);
     await assert.rejects(holder.grow(sizeBytes / 2, [b]), /can only grow/);

@@ -45,10 +45,14 @@ export abstract class StoreNode implements Peer {
     return { host, port: await this.copy.mirror.open(request, { host, holderHost: this.holderHost }) };
   };
 
-  checksums: Peer["checksums"] = (range) => {
+  checksums: Peer["checksums"] = (blocks) => {
     this.asked.checksums++;
-    return this.copy.mirror.checksums(range);
+    return this.copy.mirror.checksums(blocks);
   };
+
+  listData: Peer["listData"] = (range) => this.copy.mirror.listData(range);
+
+  punch: Peer["punch"] = (request) => this.copy.mirror.punch(request).then(() => true);
 
   inspect: Peer["inspect"] = () => this.copy.mirror.inspect();
 

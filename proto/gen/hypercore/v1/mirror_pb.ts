@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/mirror.proto.
  */
 export const file_hypercore_v1_mirror: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiWAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0iNgoRU2V0Vm9sdW1lUmVzcG9uc2USDQoFbmFtZXMYASADKAkSEgoKbWluX2NvcGllcxgCIAEoDSIkChRDb21wYXJlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIqMBChVDb21wYXJlVm9sdW1lUmVzcG9uc2USUgoQZGlmZmVyaW5nX2Jsb2NrcxgBIAMoCzI4Lmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2UuRGlmZmVyaW5nQmxvY2tzRW50cnkaNgoURGlmZmVyaW5nQmxvY2tzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASIZChdHZXREZWZhdWx0Q29waWVzUmVxdWVzdCIfCg1EZWZhdWx0Q29waWVzEg4KBmNvcGllcxgBIAEoDSJKCg1Db3B5UmVmZXJlbmNlEi0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSCgoCaWQYAiABKAkiCgoIQ29weURvbmUiPQoMSnVkZ2VSZXF1ZXN0Ei0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiIAoNSnVkZ2VSZXNwb25zZRIPCgd2ZXJkaWN0GAEgASgJIh8KEElkbGVUaW1lc1JlcXVlc3QSCwoDaWRzGAEgAygJIiQKEUlkbGVUaW1lc1Jlc3BvbnNlEg8KB2lkbGVfbXMYASADKAEiIAoOUmVsaWV2ZVJlcXVlc3QSDgoGaG9sZGVyGAEgASgJIigKEFByb2JlQ29weVJlcXVlc3QSFAoMbmVlZGVkX2J5dGVzGAEgASgBIiQKEVByb2JlQ29weVJlc3BvbnNlEg8KB3JlZnVzYWwYASABKAkiiAEKD09wZW5Db3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAESFAoMaXNfY29udGludWVkGAQgASgIEhMKC2hhc190cmFpbGVyGAUgASgIIiAKEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDSJfChRDb3B5Q2hlY2tzdW1zUmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USDQoFZmlyc3QYAiABKA0SDQoFY291bnQYAyABKA0iKgoVQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEhEKCWNoZWNrc3VtcxgBIAEoDCJSChNJbnNwZWN0Q29weVJlc3BvbnNlEg0KBXN0YW1wGAEgASgJEhgKEGlzX3VuaW50ZXJydXB0ZWQYAiABKAgSEgoKc2l6ZV9ieXRlcxgDIAEoASJZCg9SZWFkQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0iIAoQUmVhZENvcHlSZXNwb25zZRIMCgRkYXRhGAEgASgMImgKEFdyaXRlQ29weVJlcXVlc3QSKQoEY29weRgBIAEoCzIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlEgsKA2tleRgCIAEoCRIOCgZibG9ja3MYAyADKA0SDAoEZGF0YRgEIAEoDCIeCg1Td2l0Y2hSZXF1ZXN0Eg0KBW5hbWVzGAEgAygJMsUCCg1NaXJyb3JTZXJ2aWNlEkYKA1NldBIeLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLlNldFZvbHVtZVJlc3BvbnNlElIKB0NvbXBhcmUSIi5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29tcGFyZVZvbHVtZVJlc3BvbnNlElAKCkdldERlZmF1bHQSJS5oeXBlcmNvcmUudjEuR2V0RGVmYXVsdENvcGllc1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllcxJGCgpTZXREZWZhdWx0EhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMaGy5oeXBlcmNvcmUudjEuRGVmYXVsdENvcGllczLaBgoLQ29weVNlcnZpY2USSAoFUHJvYmUSHi5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVxdWVzdBofLmh5cGVyY29yZS52MS5Qcm9iZUNvcHlSZXNwb25zZRI9CgZDcmVhdGUSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJFCgRPcGVuEh0uaHlwZXJjb3JlLnYxLk9wZW5Db3B5UmVxdWVzdBoeLmh5cGVyY29yZS52MS5PcGVuQ29weVJlc3BvbnNlElQKCUNoZWNrc3VtcxIiLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVxdWVzdBojLmh5cGVyY29yZS52MS5Db3B5Q2hlY2tzdW1zUmVzcG9uc2USSQoHSW5zcGVjdBIbLmh5cGVyY29yZS52MS5Db3B5UmVmZXJlbmNlGiEuaHlwZXJjb3JlLnYxLkluc3BlY3RDb3B5UmVzcG9uc2USRQoEUmVhZBIdLmh5cGVyY29yZS52MS5SZWFkQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXNwb25zZRI/CgVXcml0ZRIeLmh5cGVyY29yZS52MS5Xcml0ZUNvcHlSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1ByZXBhcmUSGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRI+CgdSZWxlYXNlEhsuaHlwZXJjb3JlLnYxLlN3aXRjaFJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSQAoFSnVkZ2USGi5oeXBlcmNvcmUudjEuSnVkZ2VSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkp1ZGdlUmVzcG9uc2USPwoHUmVsaWV2ZRIcLmh5cGVyY29yZS52MS5SZWxpZXZlUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJPCgxHZXRJZGxlVGltZXMSHi5oeXBlcmNvcmUudjEuSWRsZVRpbWVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5JZGxlVGltZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_register]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWlycm9yLnByb3RvEgxoeXBlcmNvcmUudjEiWAoQU2V0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEg4KBmNvcGllcxgCIAEoDRISCgpzaXplX2J5dGVzGAMgASgEEhIKCm1pbl9jb3BpZXMYBCABKA0iNgoRU2V0Vm9sdW1lUmVzcG9uc2USDQoFbmFtZXMYASADKAkSEgoKbWluX2NvcGllcxgCIAEoDSIkChRDb21wYXJlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIqMBChVDb21wYXJlVm9sdW1lUmVzcG9uc2USUgoQZGlmZmVyaW5nX2Jsb2NrcxgBIAMoCzI4Lmh5cGVyY29yZS52MS5Db21wYXJlVm9sdW1lUmVzcG9uc2UuRGlmZmVyaW5nQmxvY2tzRW50cnkaNgoURGlmZmVyaW5nQmxvY2tzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgNOgI4ASIZChdHZXREZWZhdWx0Q29waWVzUmVxdWVzdCIfCg1EZWZhdWx0Q29waWVzEg4KBmNvcGllcxgBIAEoDSJKCg1Db3B5UmVmZXJlbmNlEi0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUSCgoCaWQYAiABKAkiCgoIQ29weURvbmUiPQoMSnVkZ2VSZXF1ZXN0Ei0KCHJlZ2lzdGVyGAEgASgLMhsuaHlwZXJjb3JlLnYxLlJlZ2lzdGVyVmFsdWUiIAoNSnVkZ2VSZXNwb25zZRIPCgd2ZXJkaWN0GAEgASgJIh8KEElkbGVUaW1lc1JlcXVlc3QSCwoDaWRzGAEgAygJIiQKEUlkbGVUaW1lc1Jlc3BvbnNlEg8KB2lkbGVfbXMYASADKAEiIAoOUmVsaWV2ZVJlcXVlc3QSDgoGaG9sZGVyGAEgASgJIigKEFByb2JlQ29weVJlcXVlc3QSFAoMbmVlZGVkX2J5dGVzGAEgASgBIiQKEVByb2JlQ29weVJlc3BvbnNlEg8KB3JlZnVzYWwYASABKAkiiAEKD09wZW5Db3B5UmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USCwoDa2V5GAIgASgJEhIKCnNpemVfYnl0ZXMYAyABKAESFAoMaXNfY29udGludWVkGAQgASgIEhMKC2hhc190cmFpbGVyGAUgASgIIiAKEE9wZW5Db3B5UmVzcG9uc2USDAoEcG9ydBgBIAEoDSJvChRDb3B5Q2hlY2tzdW1zUmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USDQoFZmlyc3QYAiABKA0SDQoFY291bnQYAyABKA0SDgoGYmxvY2tzGAQgAygNIioKFUNvcHlDaGVja3N1bXNSZXNwb25zZRIRCgljaGVja3N1bXMYASABKAwiUgoTSW5zcGVjdENvcHlSZXNwb25zZRINCgVzdGFtcBgBIAEoCRIYChBpc191bmludGVycnVwdGVkGAIgASgIEhIKCnNpemVfYnl0ZXMYAyABKAEiWQoPUmVhZENvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNIiAKEFJlYWRDb3B5UmVzcG9uc2USDAoEZGF0YRgBIAEoDCJoChBXcml0ZUNvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSDgoGYmxvY2tzGAMgAygNEgwKBGRhdGEYBCABKAwiXgoTTGlzdENvcHlEYXRhUmVxdWVzdBIpCgRjb3B5GAEgASgLMhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2USDQoFZmlyc3QYAiABKA0SDQoFY291bnQYAyABKA0iJgoUTGlzdENvcHlEYXRhUmVzcG9uc2USDgoGYmxvY2tzGAEgAygNIqcBChBQdW5jaENvcHlSZXF1ZXN0EikKBGNvcHkYASABKAsyGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRILCgNrZXkYAiABKAkSNAoGcmFuZ2VzGAMgAygLMiQuaHlwZXJjb3JlLnYxLlB1bmNoQ29weVJlcXVlc3QuUmFuZ2UaJQoFUmFuZ2USDQoFZmlyc3QYASABKA0SDQoFY291bnQYAiABKA0iHgoNU3dpdGNoUmVxdWVzdBINCgVuYW1lcxgBIAMoCTLFAgoNTWlycm9yU2VydmljZRJGCgNTZXQSHi5oeXBlcmNvcmUudjEuU2V0Vm9sdW1lUmVxdWVzdBofLmh5cGVyY29yZS52MS5TZXRWb2x1bWVSZXNwb25zZRJSCgdDb21wYXJlEiIuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXF1ZXN0GiMuaHlwZXJjb3JlLnYxLkNvbXBhcmVWb2x1bWVSZXNwb25zZRJQCgpHZXREZWZhdWx0EiUuaHlwZXJjb3JlLnYxLkdldERlZmF1bHRDb3BpZXNSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMSRgoKU2V0RGVmYXVsdBIbLmh5cGVyY29yZS52MS5EZWZhdWx0Q29waWVzGhsuaHlwZXJjb3JlLnYxLkRlZmF1bHRDb3BpZXMy7gcKC0NvcHlTZXJ2aWNlEkgKBVByb2JlEh4uaHlwZXJjb3JlLnYxLlByb2JlQ29weVJlcXVlc3QaHy5oeXBlcmNvcmUudjEuUHJvYmVDb3B5UmVzcG9uc2USPQoGQ3JlYXRlEhsuaHlwZXJjb3JlLnYxLkNvcHlSZWZlcmVuY2UaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSRQoET3BlbhIdLmh5cGVyY29yZS52MS5PcGVuQ29weVJlcXVlc3QaHi5oeXBlcmNvcmUudjEuT3BlbkNvcHlSZXNwb25zZRJUCglDaGVja3N1bXMSIi5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1JlcXVlc3QaIy5oeXBlcmNvcmUudjEuQ29weUNoZWNrc3Vtc1Jlc3BvbnNlEkkKB0luc3BlY3QSGy5oeXBlcmNvcmUudjEuQ29weVJlZmVyZW5jZRohLmh5cGVyY29yZS52MS5JbnNwZWN0Q29weVJlc3BvbnNlEkUKBFJlYWQSHS5oeXBlcmNvcmUudjEuUmVhZENvcHlSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLlJlYWRDb3B5UmVzcG9uc2USPwoFV3JpdGUSHi5oeXBlcmNvcmUudjEuV3JpdGVDb3B5UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJRCghMaXN0RGF0YRIhLmh5cGVyY29yZS52MS5MaXN0Q29weURhdGFSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkxpc3RDb3B5RGF0YVJlc3BvbnNlEj8KBVB1bmNoEh4uaHlwZXJjb3JlLnYxLlB1bmNoQ29weVJlcXVlc3QaFi5oeXBlcmNvcmUudjEuQ29weURvbmUSPgoHUHJlcGFyZRIbLmh5cGVyY29yZS52MS5Td2l0Y2hSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEj4KB1JlbGVhc2USGy5oeXBlcmNvcmUudjEuU3dpdGNoUmVxdWVzdBoWLmh5cGVyY29yZS52MS5Db3B5RG9uZRJACgVKdWRnZRIaLmh5cGVyY29yZS52MS5KdWRnZVJlcXVlc3QaGy5oeXBlcmNvcmUudjEuSnVkZ2VSZXNwb25zZRI/CgdSZWxpZXZlEhwuaHlwZXJjb3JlLnYxLlJlbGlldmVSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkNvcHlEb25lEk8KDEdldElkbGVUaW1lcxIeLmh5cGVyY29yZS52MS5JZGxlVGltZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLklkbGVUaW1lc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_register]);
 
 /**
  * @generated from message hypercore.v1.SetVolumeRequest
@@ -386,6 +386,13 @@ export type CopyChecksumsRequest = Message<"hypercore.v1.CopyChecksumsRequest"> 
    * @generated from field: uint32 count = 3;
    */
   count: number;
+
+  /**
+   * Blocks that are not consecutive. `count` is then zero, which version 0.1.0 refuses.
+   *
+   * @generated from field: repeated uint32 blocks = 4;
+   */
+  blocks: number[];
 };
 
 /**
@@ -518,6 +525,99 @@ export const WriteCopyRequestSchema: GenMessage<WriteCopyRequest> = /*@__PURE__*
   messageDesc(file_hypercore_v1_mirror, 22);
 
 /**
+ * @generated from message hypercore.v1.ListCopyDataRequest
+ */
+export type ListCopyDataRequest = Message<"hypercore.v1.ListCopyDataRequest"> & {
+  /**
+   * @generated from field: hypercore.v1.CopyReference copy = 1;
+   */
+  copy?: CopyReference | undefined;
+
+  /**
+   * @generated from field: uint32 first = 2;
+   */
+  first: number;
+
+  /**
+   * @generated from field: uint32 count = 3;
+   */
+  count: number;
+};
+
+/**
+ * Describes the message hypercore.v1.ListCopyDataRequest.
+ * Use `create(ListCopyDataRequestSchema)` to create a new message.
+ */
+export const ListCopyDataRequestSchema: GenMessage<ListCopyDataRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 23);
+
+/**
+ * @generated from message hypercore.v1.ListCopyDataResponse
+ */
+export type ListCopyDataResponse = Message<"hypercore.v1.ListCopyDataResponse"> & {
+  /**
+   * @generated from field: repeated uint32 blocks = 1;
+   */
+  blocks: number[];
+};
+
+/**
+ * Describes the message hypercore.v1.ListCopyDataResponse.
+ * Use `create(ListCopyDataResponseSchema)` to create a new message.
+ */
+export const ListCopyDataResponseSchema: GenMessage<ListCopyDataResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 24);
+
+/**
+ * @generated from message hypercore.v1.PunchCopyRequest
+ */
+export type PunchCopyRequest = Message<"hypercore.v1.PunchCopyRequest"> & {
+  /**
+   * @generated from field: hypercore.v1.CopyReference copy = 1;
+   */
+  copy?: CopyReference | undefined;
+
+  /**
+   * @generated from field: string key = 2;
+   */
+  key: string;
+
+  /**
+   * @generated from field: repeated hypercore.v1.PunchCopyRequest.Range ranges = 3;
+   */
+  ranges: PunchCopyRequest_Range[];
+};
+
+/**
+ * Describes the message hypercore.v1.PunchCopyRequest.
+ * Use `create(PunchCopyRequestSchema)` to create a new message.
+ */
+export const PunchCopyRequestSchema: GenMessage<PunchCopyRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 25);
+
+/**
+ * @generated from message hypercore.v1.PunchCopyRequest.Range
+ */
+export type PunchCopyRequest_Range = Message<"hypercore.v1.PunchCopyRequest.Range"> & {
+  /**
+   * @generated from field: uint32 first = 1;
+   */
+  first: number;
+
+  /**
+   * @generated from field: uint32 count = 2;
+   */
+  count: number;
+};
+
+/**
+ * Describes the message hypercore.v1.PunchCopyRequest.Range.
+ * Use `create(PunchCopyRequest_RangeSchema)` to create a new message.
+ */
+export const PunchCopyRequest_RangeSchema: GenMessage<PunchCopyRequest_Range> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_mirror, 25, 0);
+
+/**
  * @generated from message hypercore.v1.SwitchRequest
  */
 export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
@@ -532,7 +632,7 @@ export type SwitchRequest = Message<"hypercore.v1.SwitchRequest"> & {
  * Use `create(SwitchRequestSchema)` to create a new message.
  */
 export const SwitchRequestSchema: GenMessage<SwitchRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_mirror, 23);
+  messageDesc(file_hypercore_v1_mirror, 26);
 
 /**
  * Settings of mirrored volumes. Implemented in agent/storage/mirrors/mirror_service.ts.
@@ -644,6 +744,24 @@ export const CopyService: GenService<{
   write: {
     methodKind: "unary";
     input: typeof WriteCopyRequestSchema;
+    output: typeof CopyDoneSchema;
+  },
+  /**
+   * Version 0.1.0 has neither ListData nor Punch.
+   *
+   * @generated from rpc hypercore.v1.CopyService.ListData
+   */
+  listData: {
+    methodKind: "unary";
+    input: typeof ListCopyDataRequestSchema;
+    output: typeof ListCopyDataResponseSchema;
+  },
+  /**
+   * @generated from rpc hypercore.v1.CopyService.Punch
+   */
+  punch: {
+    methodKind: "unary";
+    input: typeof PunchCopyRequestSchema;
     output: typeof CopyDoneSchema;
   },
   /**

@@ -5,21 +5,16 @@
  * @module
  */
 import { setTimeout as delay } from "node:timers/promises";
-import { allDone } from "../lib/async.ts";
-import {
-  BLOCK_BYTES,
-  type BlockRange,
-  MAX_CHECKSUM_BLOCKS,
-  MAX_WRITE_BLOCKS,
-  type PassOptions,
-  type Peer,
-  PeerError,
-} from "./contract.ts";
-import type { FrontEnd } from "./front_end.ts";
-import { type BlockImage, differingBlocks } from "./image.ts";
-import { callPeer, openLink, type PeerLink, sendBlocks, sendStamp } from "./peer_link.ts";
-import { incompleteStamp } from "./stamp.ts";
-import type { Stamper } from "./stamper.ts";
+import { blocksOf, countBlocks, rangesOf, subtract } from "./block_ranges.ts";
+import { compareBlocks, compareParts } from "./comparison.ts";
+import { BLOCK_BYTES, MAX_WRITE_BLOCKS, type PassOptions, type Peer, PeerError } from "../contract.ts";
+import type { FrontEnd } from "../front_end.ts";
+import type { BlockImage } from "../image.ts";
+import { callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
+import { pipeline, TransferWindow } from "./pipeline.ts";
+import { incompleteStamp } from "../stamp.ts";
+import type { Stamper } from "../stamper.ts";
+import { extentsOf, send, type Transfer, transfersOf } from "./transfer.ts";
 
 /** A pass shorter than this leaves so few dirty blocks that writes can be paused for the final one, milliseconds. */
 const SHORT_PASS_MS = 1_000;
@@ -46,7 +41,7 @@ export async function fetchDifferences(
   peer: Peer,
   { isOutdated, image, signal }: { isOutdated: boolean; image: BlockImage; signal: AbortSignal },
 ): Promise<void> {
-  const options = { image, signal, bytesPerSecond: Infinity };
+  const options = { image, signal };
   const inspect = () => callPeer(peer, (signal) => peer.inspect(signal), options);
   const { sizeBytes } = await inspect();
   // With a new key, no former holder changes that copy any more.
@@ -57,19 +52,31 @@ export async function fetchDifferences(
   }
   const meanwhile = isOutdated ? incompleteStamp(crypto.randomUUID()) : await image.stamp();
   await image.setStamp(meanwhile ?? { ...stamp, counter: 0 }, sizeBytes);
-  const read = (blocks: number[]) => callPeer(peer, (signal) => peer.read({ key, blocks }, signal), options);
-  for await (const range of ranges(options)) {
-    const differing = (await compareRange(peer, range, options)).blocks;
-    for (let at = 0; at < differing.length; at += MAX_WRITE_BLOCKS) {
-      const blocks = differing.slice(at, at + MAX_WRITE_BLOCKS), data = await read(blocks);
-      if (data.length !== blocks.length * BLOCK_BYTES) {
-        throw new PeerError(peer.id, "its answer is incomplete");
-      }
-      await image.write(blocks, data);
+  const window = new TransferWindow();
+  const read = async (blocks: number[], signal: AbortSignal) => {
+    const startedMs = performance.now();
+    const data = await callPeer(peer, (signal) => peer.read({ key, blocks }, signal), { signal });
+    if (data.length !== blocks.length * BLOCK_BYTES) throw new PeerError(peer.id, "its answer is incomplete");
+    window.record(blocks.length, performance.now() - startedMs);
+    return data;
+  };
+  async function* transfers(): AsyncGenerator<Transfer> {
+    for await (const { differing, peerHoles } of compareParts(peer, options)) {
+      const holes = rangesOf(peerHoles);
+      yield* transfersOf({ data: subtract(rangesOf(differing), holes), holes });
     }
   }
+  // Also before a hole is punched, a read shows that the peer has not returned from a snapshot since it was opened.
+  const received = pipeline(
+    transfers(),
+    async (transfer, signal) => ({ ...transfer, data: await read(transfer.blocks, signal) }),
+    { hasRoom: window.hasRoom, signal },
+  );
+  for await (const { blocks, data, holes } of received) {
+    await (holes.length > 0 ? image.punch(holes) : image.write(blocks, data));
+  }
   // Fails if the peer has restarted meanwhile, which its checksums would not show.
-  await read([]);
+  await read([], signal);
   await image.setStamp(stamp, sizeBytes);
 }
 
@@ -89,18 +96,20 @@ export async function sendDifferences(link: PeerLink, options: Options): Promise
     await report();
     await pace(bytes);
   };
-  for await (const range of ranges(options)) {
-    const { blocks, own } = await compareRange(link.peer, range, options);
-    const filled = new Set([...blocks, ...differingBlocks(range, [own, new Uint8Array()])]);
-    if (filled.size === 0) continue;
-    comparedBytes += filled.size * BLOCK_BYTES;
-    unsentBytes = blocks.length * BLOCK_BYTES;
-    differingBytes += unsentBytes;
-    await report();
-    // Equal ranges send nothing, but hashing them takes CPU time too.
-    if (blocks.length === 0) await pace(0);
-    await sendBlocks(link, blocks, { ...options, onSent });
+  async function* transfers(): AsyncGenerator<Transfer> {
+    for await (const { differing, ownHoles, readCount } of compareParts(link.peer, options)) {
+      if (readCount === 0) continue;
+      const holes = rangesOf(ownHoles), data = subtract(rangesOf(differing), holes);
+      comparedBytes += readCount * BLOCK_BYTES;
+      unsentBytes += countBlocks(data) * BLOCK_BYTES;
+      differingBytes += countBlocks(data) * BLOCK_BYTES;
+      await report();
+      // Equal parts send nothing, but hashing them takes CPU time too.
+      if (data.length === 0) await pace(0);
+      yield* transfersOf({ data, holes });
+    }
   }
+  await send(link, transfers(), { ...options, onSent });
   await onProgress?.({ doneBytes: totalBytes, totalBytes, leftBytes: 0 });
   return totalBytes;
 }
@@ -121,17 +130,18 @@ export async function catchUp(
       doneBytes = await sendDifferences(link, options);
       return true;
     }
-    const blocks = await front.dirtyBlocks(bitmap, signal), startedMs = performance.now();
-    if (blocks.length > lastCount / 2) bytesPerSecond *= 2;
-    lastCount = blocks.length;
-    const pace = pacer({ ...options, bytesPerSecond }), totalBytes = doneBytes + blocks.length * BLOCK_BYTES;
+    const dirty = await front.dirtyRanges(bitmap, signal), startedMs = performance.now();
+    const extents = await extentsOf(options.image, dirty), count = countBlocks(extents.data);
+    if (count > lastCount / 2) bytesPerSecond *= 2;
+    lastCount = count;
+    const pace = pacer({ ...options, bytesPerSecond }), totalBytes = doneBytes + count * BLOCK_BYTES;
     const onSent = async (bytes: number) => {
       doneBytes += bytes;
       await onProgress?.({ doneBytes, totalBytes, leftBytes: totalBytes - doneBytes });
       await pace(bytes);
     };
-    await sendBlocks(link, blocks, { ...options, onSent });
-    isShort = blocks.length <= MAX_WRITE_BLOCKS || performance.now() - startedMs < SHORT_PASS_MS;
+    await send(link, transfersOf(extents), { ...options, onSent });
+    isShort = countBlocks(dirty) <= MAX_WRITE_BLOCKS || performance.now() - startedMs < SHORT_PASS_MS;
     return true;
   };
   for (let count = 0; !isShort; count++) {
@@ -144,41 +154,18 @@ export async function catchUp(
 /** Returns the blocks in which a served peer differs. A block that is written just while it is compared does not count. */
 export async function compare(peer: Peer, front: FrontEnd, options: Options): Promise<number[]> {
   const { signal } = options, pace = pacer(options), found: number[] = [];
-  for await (const range of ranges(options)) {
-    const { blocks, isHole } = await compareRange(peer, range, options);
-    if (!isHole) await pace(range.count * BLOCK_BYTES);
-    if (blocks.length === 0) continue;
+  for await (const { blocks, differing, readCount } of compareParts(peer, options)) {
+    if (readCount > 0) await pace(readCount * BLOCK_BYTES);
+    if (differing.length === 0) continue;
     const bitmap = await front.addBitmap(`compare-${peer.id}`, { signal });
-    const suspect = { first: blocks[0], count: blocks.at(-1)! - blocks[0] + 1 };
-    const again = await compareRange(peer, suspect, options);
+    const suspect = blocks.filter((block) => block >= differing[0] && block <= differing.at(-1)!);
+    const again = await compareBlocks(peer, suspect, options);
     await front.flush(signal);
-    const written = new Set(await front.dirtyBlocks(bitmap, signal));
-    found.push(...again.blocks.filter((block) => !written.has(block)));
-    await pace(suspect.count * BLOCK_BYTES);
+    const written = await front.dirtyRanges(bitmap, signal);
+    found.push(...subtract(rangesOf(again.differing), written).flatMap(blocksOf));
+    await pace(suspect.length * BLOCK_BYTES);
   }
   return found;
-}
-
-/** Returns the blocks of a range in which a peer differs, this copy's checksums, and whether both copies have only a hole there. */
-export async function compareRange(peer: Peer, range: BlockRange, { image, signal }: Options) {
-  const sums = await allDone([
-    image.checksums(range),
-    callPeer(peer, (signal) => peer.checksums(range, signal), { signal }),
-  ]);
-  return {
-    blocks: differingBlocks(range, sums),
-    own: sums[0],
-    isHole: sums.every(({ length }) => length === 0),
-  };
-}
-
-/** Yields the image without its stamp in ranges. */
-export async function* ranges({ image }: Options): AsyncGenerator<BlockRange> {
-  const end = await image.dataBlocks();
-  for (let first = 0; first < end; first += MAX_CHECKSUM_BLOCKS) {
-    const count = Math.min(MAX_CHECKSUM_BLOCKS, end - first);
-    yield { first, count };
-  }
 }
 
 /** Returns a rate limiter: a function that sleeps as long as needed after `bytes` were transferred. */

@@ -1,0 +1,57 @@
+/**
+ * Sets of blocks as lists of ranges, whose length does not depend on the size of an image. Ranges are in order, and do not overlap.
+ *
+ * @module
+ */
+import type { BlockRange } from "../contract.ts";
+
+/** Returns the numbers of the blocks in a range. */
+export function blocksOf({ first, count }: BlockRange): number[] {
+  return Array.from({ length: count }, (_, index) => first + index);
+}
+
+/** Returns the runs of consecutive numbers, each of at most `maxCount`. */
+export function rangesOf(blocks: readonly number[], maxCount = Infinity): BlockRange[] {
+  const ranges: BlockRange[] = [];
+  for (const block of blocks) {
+    const last = ranges.at(-1);
+    if (last !== undefined && endOf(last) === block && last.count < maxCount) last.count++;
+    else ranges.push({ first: block, count: 1 });
+  }
+  return ranges;
+}
+
+/** Returns the number of the first block behind a range. */
+export function endOf({ first, count }: BlockRange): number {
+  return first + count;
+}
+
+export function countBlocks(ranges: readonly BlockRange[]): number {
+  return ranges.reduce((sum, { count }) => sum + count, 0);
+}
+
+/** Returns the parts of `ranges` that are not in `removed`. */
+export function subtract(ranges: readonly BlockRange[], removed: readonly BlockRange[]): BlockRange[] {
+  const left: BlockRange[] = [];
+  let at = 0;
+  for (const range of ranges) {
+    for (let { first } = range; first < endOf(range);) {
+      while (at < removed.length && endOf(removed[at]) <= first) at++;
+      const gap = removed.at(at) ?? { first: Infinity, count: 0 };
+      if (gap.first > first) left.push({ first, count: Math.min(gap.first, endOf(range)) - first });
+      first = endOf(gap);
+    }
+  }
+  return left;
+}
+
+/** Yields the numbers of the blocks in lists of at most `maxCount`. */
+export function* batchesOf(ranges: readonly BlockRange[], maxCount: number): Generator<number[]> {
+  const batch: number[] = [];
+  for (const range of ranges) {
+    for (let block = range.first; block < endOf(range); block++) {
+      if (batch.push(block) === maxCount) yield batch.splice(0);
+    }
+  }
+  if (batch.length > 0) yield batch;
+}

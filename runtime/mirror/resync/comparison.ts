@@ -1,0 +1,87 @@
+/**
+ * Finds the blocks in which two copies differ. Its cost depends on their data, not on their size. See docs/decisions/mirror-resync.md.
+ *
+ * @module
+ */
+import { allDone } from "../../lib/async.ts";
+import { blocksOf } from "./block_ranges.ts";
+import { MAX_CHECKSUM_BLOCKS, MAX_LISTED_BLOCKS, type Peer, PeerError } from "../contract.ts";
+import { type BlockImage, differingBlocks } from "../image.ts";
+import { callPeer } from "../peer_link.ts";
+import { pipeline } from "./pipeline.ts";
+
+/** Number of pending calls for checksums. The peer answers one at a time; the others keep its disk busy during the round trip. */
+const PENDING_CALLS = 3;
+
+interface Options {
+  image: BlockImage;
+  signal: AbortSignal;
+}
+
+/** Blocks that have data in at least one copy, and those of them that are holes in each. */
+interface Part {
+  blocks: number[];
+  ownHoles: number[];
+  peerHoles: number[];
+}
+
+interface Outcome {
+  differing: number[];
+  /** Number of the blocks; zero if both copies have only holes there. */
+  readCount: number;
+}
+
+/** Compares all blocks but the one with the stamp, and yields the outcome part by part. Throws {@linkcode PeerError}. */
+export function compareParts(peer: Peer, { image, signal }: Options): AsyncGenerator<Part & Outcome> {
+  return pipeline(
+    listParts(peer, { image, signal }),
+    async (part, signal) => ({ ...part, ...await compareBlocks(peer, part.blocks, { image, signal }) }),
+    { hasRoom: ({ length }) => length < PENDING_CALLS, signal },
+  );
+}
+
+/** Compares the blocks of one part. Throws {@linkcode PeerError}. */
+export async function compareBlocks(
+  peer: Peer,
+  blocks: number[],
+  { image, signal }: Options,
+): Promise<Outcome> {
+  const sums = await allDone([
+    image.checksums(blocks, signal),
+    callPeer(peer, (signal) => peer.checksums(blocks, signal), { signal }),
+  ]);
+  const isHole = sums.every(({ length }) => length === 0);
+  return { differing: differingBlocks(blocks, sums), readCount: isHole ? 0 : blocks.length };
+}
+
+async function* listParts(peer: Peer, { image, signal }: Options): AsyncGenerator<Part> {
+  const end = await image.dataBlocks();
+  let first = 0;
+  while (first < end) {
+    const rest = { first, count: end - first };
+    const [own, theirs] = await allDone([
+      image.listData([rest]),
+      callPeer(peer, (signal) => peer.listData(rest, signal), { signal }),
+    ]);
+    if (theirs === undefined) break;
+    if (!theirs.every((block, at) => block > (theirs[at - 1] ?? first - 1) && block < end)) {
+      throw new PeerError(peer.id, "its list of blocks is invalid");
+    }
+    // A full list says nothing about the blocks behind it.
+    first = Math.min(
+      ...[own, theirs].map((list) => list.length < MAX_LISTED_BLOCKS ? end : list.at(-1)! + 1),
+    );
+    const sets = [new Set(own), new Set(theirs)];
+    const all = [...sets[0].union(sets[1])].filter((block) => block < first).sort((a, b) => a - b);
+    while (all.length > 0) {
+      const blocks = all.splice(0, MAX_CHECKSUM_BLOCKS);
+      const [ownHoles, peerHoles] = sets.map((set) => blocks.filter((block) => !set.has(block)));
+      yield { blocks, ownHoles, peerHoles };
+    }
+  }
+  // A peer of version 0.1.0 may have data anywhere.
+  for (; first < end; first += MAX_CHECKSUM_BLOCKS) {
+    const count = Math.min(MAX_CHECKSUM_BLOCKS, end - first);
+    yield { blocks: blocksOf({ first, count }), ownHoles: [], peerHoles: [] };
+  }
+}
