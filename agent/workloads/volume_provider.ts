@@ -83,6 +83,8 @@ export interface MirrorStatus {
   warnings: string[];
   /** Progress of the copies that catch up, by their id. `ratio` is the share of `totalBytes` that is done. */
   progress: ReadonlyMap<string, { ratio: number; totalBytes: number }>;
+  /** How its writes reach the copies, and why; absent without a mount. */
+  dataPath?: { kind: string; reason: string };
 }
 
 /** A workload of this node that has volumes. */

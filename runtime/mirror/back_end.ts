@@ -11,7 +11,7 @@ import { type CallLimits, callPeer, type PeerLink } from "./peer_link.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
 /** Options of an NBD client that blocks requests while it reconnects, with QEMU's longest timeout. */
-export const RECONNECTING_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1 };
+export const RECONNECTING_CLIENT = { driver: "nbd", "reconnect-delay": 2 ** 32 - 1, discard: "unmap" };
 /** Name of the link to the current back end's socket, in the copy's directory. */
 export const BACK_END_SOCKET = "socket";
 const PREFIX = "back-";
@@ -24,6 +24,8 @@ const HANG_MS = 20_000;
 export interface BackEnd {
   name: string;
   peers: string[];
+  /** Those of them whose exports are not fast. Version 0.1.0 does not record it. */
+  slowPeers?: string[];
   /** Whether the fsync after its exit has failed. Stored, because the kernel reports such an error only once. */
   hasLostWrites?: boolean;
 }
@@ -82,7 +84,11 @@ export class BackEnds {
       });
       await untilAborted(synced, limits.signal);
       await whilePaused?.();
-      await this.#store({ name: next.name, peers: links.map(({ peer }) => peer.id) });
+      await this.#store({
+        name: next.name,
+        peers: links.map(({ peer }) => peer.id),
+        slowPeers: links.filter(({ isFast }) => !isFast).map(({ peer }) => peer.id),
+      });
       await next.signal("SIGCONT");
     } catch (error) {
       await next.remove();
@@ -160,6 +166,7 @@ export class BackEnds {
     const local = {
       driver: "blkdebug",
       image: "disk",
+      discard: "unmap",
       "inject-error": [{ event: "none", iotype: "block-status" }],
     };
     const children = [local, ...links.map((_, index) => peerNode(index))];
@@ -168,6 +175,10 @@ export class BackEnds {
       children,
       "vote-threshold": children.length,
       "read-pattern": "fifo",
+      discard: "unmap",
+      // The quorum turns FUA into a flush of all children. This option drops that for writes of data; flushes still pass.
+      // Only the fast path's front end sends FUA, and the local image is then synchronous.
+      cache: { "no-flush": links.every(({ isFast }) => isFast) },
     });
   }
 

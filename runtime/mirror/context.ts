@@ -4,6 +4,7 @@ import { runCommand } from "../lib/command.ts";
 import { isDiskFull, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import type { ExportSockets } from "./export_socket.ts";
+import type { Obstacle } from "./path/choice.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
 /** What the parts of one copy share. */
@@ -14,6 +15,8 @@ export interface CopyContext {
   sockets: ExportSockets;
   trees: ForeignTrees;
   log: Log;
+  /** Results of `checkDaemon`, by the inode and change time of the program. */
+  checkedDaemons: Map<string, Obstacle | undefined>;
   /** Path of qemu-storage-daemon; by default it is taken from the PATH. */
   daemonProgram?: string;
   /** Top-level cgroup for the daemons; by default they stay in the agent's. */

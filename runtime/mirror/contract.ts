@@ -73,6 +73,16 @@ export interface FileSystemState {
   isDamaged: boolean;
 }
 
+/** How the writes of a mounted volume reach its copies. All paths give the same guarantee; see docs/decisions/mirror-paths.md. */
+export interface DataPath {
+  /** With one mirror, a commit takes one round trip if `fast`, and two if `short`. `buffered` lacks direct I/O, and can take one per page. */
+  kind: "fast" | "short" | "buffered";
+  /** Why the volume has this path, for users. */
+  reason: string;
+  /** The peer that the reason is about. */
+  peerId?: string;
+}
+
 /** Operations on the primary's copy. A peer is "served" while it gets each write synchronously. Implemented by `HolderStack` in holder.ts. */
 export interface Holder {
   /**
@@ -83,6 +93,8 @@ export interface Holder {
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void>;
   /** Returns the state of the file system; undefined without a mount. Does not wait for a stalled volume. */
   fileSystem(): Promise<FileSystemState | undefined>;
+  /** Returns the path, which {@linkcode mount} chooses and {@linkcode serve} can change; undefined without a mount. Does not wait. */
+  dataPath(): Promise<DataPath | undefined>;
   /** Bind-mounts the volume's files at the directory `target`, which is created, until the unmount. Idempotent. */
   bind(target: string): Promise<void>;
   /**
@@ -186,10 +198,10 @@ export interface CatchUpProgress {
  */
 export interface Mirror {
   /**
-   * Replaces the export by one for `request.key`, and returns its TCP port. Nothing else starts an export.
+   * Replaces the export by one for `request.key`. Nothing else starts an export.
    * Throws `precondition` if the copy is mounted, or if `isContinued` and the former export has ended.
    */
-  open(request: ExportRequest, addresses: ExportAddresses): Promise<number>;
+  open(request: ExportRequest, addresses: ExportAddresses): Promise<OpenExport>;
   /** Returns the first {@linkcode MAX_LISTED_BLOCKS} blocks of a range that are not holes, in order. */
   listData(range: BlockRange): Promise<number[]>;
   /** Returns the SHA-256 of each block, concatenated; nothing if all are holes. */
@@ -214,7 +226,7 @@ export interface Mirror {
 export interface Peer {
   /** Id of that copy, `[\w-]{1,64}`. */
   id: string;
-  open(request: ExportRequest, signal: AbortSignal): Promise<{ host: string; port: number }>;
+  open(request: ExportRequest, signal: AbortSignal): Promise<OpenExport & { host: string }>;
   /** Returns undefined if that node has version 0.1.0. */
   listData(range: BlockRange, signal: AbortSignal): Promise<number[] | undefined>;
   /** Version 0.1.0 refuses blocks that are not consecutive. */
@@ -241,6 +253,16 @@ export interface ExportRequest {
   hasTrailer?: boolean;
   /** Whether the primary relies on unflushed writes to the previous export, so that the request must fail if that export has ended. */
   isContinued: boolean;
+  /** Asks for {@linkcode OpenExport.isFast}. */
+  wantsFastPath?: boolean;
+}
+
+/** Answer to an {@linkcode ExportRequest}. */
+export interface OpenExport {
+  /** Its TCP port. */
+  port: number;
+  /** Whether each write is durable when this export answers it, and it can punch holes. Version 0.1.0 never says so. */
+  isFast?: boolean;
 }
 
 /** IP addresses of an export. */

@@ -19,6 +19,7 @@ import {
   MAX_PUNCH_RANGES,
   MAX_WRITE_BLOCKS,
   type Mirror,
+  type OpenExport,
 } from "./contract.ts";
 import { Daemon, faultReason, FIRST_INHERITED_FD } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
@@ -51,9 +52,9 @@ export class MirrorExport implements Mirror {
   }
 
   open(
-    { key, sizeBytes, hasTrailer, isContinued }: ExportRequest,
+    { key, sizeBytes, hasTrailer, isContinued, wantsFastPath = false }: ExportRequest,
     addresses: ExportAddresses,
-  ): Promise<number> {
+  ): Promise<OpenExport> {
     return this.#turn.runExclusive(async () => {
       checkSize(sizeBytes);
       if (!/^[0-9a-f]{64}$/.test(key) || isIP(addresses.host) === 0 || isIP(addresses.holderHost) === 0) {
@@ -67,10 +68,11 @@ export class MirrorExport implements Mirror {
       this.#isOpening = true;
       try {
         await this.#daemon.remove();
+        const isFast = await this.#image.setFast(wantsFastPath);
         // QEMU ignores a flush until it has written something itself.
         await file.sync();
         if (sizeBytes !== (await file.stat()).size) await this.#image.resize(sizeBytes, { hasTrailer });
-        return await this.#listen(key, addresses);
+        return { port: await this.#listen(key, addresses), isFast };
       } finally {
         this.#isOpening = false;
       }

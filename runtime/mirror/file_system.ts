@@ -6,20 +6,22 @@ import { type DiskLevel, diskLevelOf } from "../disk_level.ts";
 import type { ForeignFile, ForeignTrees } from "../files/foreign_trees.ts";
 import { untilAborted } from "../lib/async.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { ignoreMissing, readIfExists, removeAll } from "../lib/files.ts";
+import { ignoreMissing, readIfExists } from "../lib/files.ts";
 import type { Log } from "../lib/log.ts";
 import { readMounts } from "../lib/mounts.ts";
 import { sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
 import type { FileSystemState } from "./contract.ts";
+import { detach, removeFuseFile } from "./path/fuse_file.ts";
 import { readSuperblock } from "./superblock.ts";
 
 /**
  * Mounts the file $0 at $1. `mount -o loop` would ask each loop device for its file, and so wait for any other volume that hangs. The
  * kernel defers the detachment until the last unmount. Zeroing the inode tables would only fill the sparse files.
- * The device must not use direct I/O: see findings/qemu-fuse-parallel-writes.sh.
+ * If $2 is `true`, the device uses direct I/O, unless the kernel refuses that.
  */
-const MOUNT_SCRIPT = `loop=$(losetup --find --show -- "$0") || exit
+const MOUNT_SCRIPT = `[ "$2" = true ] && loop=$(losetup --find --show --direct-io=on -- "$0")
+[ -n "$loop" ] || loop=$(losetup --find --show -- "$0") || exit
 trap 'losetup --detach "$loop"' EXIT
 mount -t ext4 -o nosuid,nodev,noinit_itable,errors=remount-ro -- "$loop" "$1"`;
 /** Time for which an unmount waits for the last user of the file system, milliseconds. */
@@ -65,12 +67,15 @@ export class FileSystem {
    * Mounts the file system. Checks it if it has errors, and grows it if it does not fill `capacityBytes`. One that cannot
    * grow keeps its size, and one that cannot be repaired is mounted read-only.
    */
-  async mount(capacityBytes: number, signal: AbortSignal): Promise<void> {
+  async mount(capacityBytes: number, signal: AbortSignal, { allowsDirectIo = false } = {}): Promise<void> {
     const mount = async () => {
       await Deno.mkdir(this.#root, { recursive: true });
       signal.throwIfAborted();
       // A killed script would leave its device attached. It ends with the front end at the latest.
-      await untilAborted(run(["sh", "-c", MOUNT_SCRIPT, this.#device, this.#root]), signal);
+      await untilAborted(
+        run(["sh", "-c", MOUNT_SCRIPT, this.#device, this.#root, String(allowsDirectIo)]),
+        signal,
+      );
       return await untilAborted(readSuperblock(this.#loopDevice), signal);
     };
     const tolerate = (error: unknown) => {
@@ -180,6 +185,21 @@ export class FileSystem {
     return Number(stat.trim().split(/\s+/)[6] ?? 0);
   }
 
+  /** Reports whether the loop device bypasses the page cache of its file. */
+  hasDirectIo(): boolean {
+    return Number(readCounters(`/sys/block/${this.#loopName()}/loop/dio`)) === 1;
+  }
+
+  /** Discards the free extents of at least `minBytes` between two offsets. Does nothing if the file system is damaged. */
+  async trim(
+    { start, end, minBytes }: { start: number; end: number; minBytes: number },
+    signal: AbortSignal,
+  ): Promise<void> {
+    if (!this.isMounted || await this.#isDamaged()) return;
+    const range = [`--offset=${start}`, `--length=${end - start}`, `--minimum=${minBytes}`];
+    await run(["fstrim", ...range, "--", this.#root], { signal });
+  }
+
   /** Flushes the file system's dirty pages. */
   sync(signal: AbortSignal): Promise<void> {
     return run(["sync", "--file-system", "--", this.#root], { signal });
@@ -202,8 +222,7 @@ export class FileSystem {
   /** Removes all mounts, also that of the device. The front end must have ended, so that nothing waits. */
   async remove(): Promise<void> {
     await this.#detach();
-    if (readMounts().some(({ path }) => path === this.#device)) await detach(this.#device);
-    await removeAll(this.#device);
+    await removeFuseFile(this.#device);
   }
 
   get #loopDevice(): string {
@@ -262,8 +281,4 @@ async function requireFiles(root: ForeignFile): Promise<void> {
     "precondition",
     `Cannot mount a mirrored volume: "${FILES}" in its file system is not a directory, so the copy is damaged or forged; restore a backup`,
   );
-}
-
-function detach(path: string, signal?: AbortSignal): Promise<void> {
-  return run(["umount", "--lazy", "--no-canonicalize", "--internal-only", "--", path], { signal });
 }

@@ -9,12 +9,23 @@ import { checkedId, type CopyContext, run } from "./context.ts";
 import { BLOCK_BYTES, type BlockRange, MAX_COPY_BYTES, TRAILER_BYTES } from "./contract.ts";
 import { Daemon } from "./daemon.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { type FrontMode, NO_FUSE_CONTROL, type Obstacle } from "./path/choice.ts";
+import { createFuseFile, limitRequests, removeFuseFile, sideFile } from "./path/fuse_file.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
 /** QEMU's block nodes: the NBD client with the bitmaps, the filter that is exported through FUSE, and the overlay that exports the bitmaps. */
 const [NODE, FILTER, OVERLAY] = ["volume", "filter", "overlay"];
 /** The error by which FUSE learns that an operation is unsupported. QEMU would ignore EOPNOTSUPP. */
 const ENOSYS = 38;
+/** The loop device zeroes blocks by punching holes, which QEMU 7.2 would confirm and drop. After a refusal the kernel writes zeros. */
+const SHORT_REFUSALS = [{ iotype: "discard" }, { iotype: "write-zeroes" }];
+/**
+ * After one refused flush, the kernel confirms all others by itself. Holes arrive as `write-zeroes`; only
+ * {@linkcode FrontEnd.refuseDiscards} asks for one in the first sector.
+ */
+const FAST_REFUSALS = [{ iotype: "discard" }, { iotype: "flush" }, { iotype: "write-zeroes", sector: 0 }];
+/** Number of requests that QEMU's NBD client sends at a time. */
+const PARALLEL_REQUESTS = 16;
 /** Timeout of a session with the daemon, milliseconds. */
 const TIMEOUT_MS = 60_000;
 const POLL_MS = 5;
@@ -22,6 +33,10 @@ const POLL_MS = 5;
 const PROBE_MS = 10_000;
 /** Default of {@linkcode CopyContext.frontHangMs}. Long, because a false alarm restarts the workloads. */
 const HANG_MS = 60_000;
+/** Asks for the size of the file $0 until the kernel has cached $1. It ignores an answer if a write has completed meanwhile. */
+const REFRESH_SIZE = `until [ "$(stat --cached=always --format=%s -- "$0")" = "$1" ]; do
+  stat --cached=never -- "$0" >/dev/null || exit
+done`;
 
 /** Returns the dirty blocks of a bitmap at the time of the call. */
 export type ReadBitmap = () => Promise<BlockRange[]>;
@@ -33,7 +48,10 @@ export type ReadBitmap = () => Promise<BlockRange[]>;
  */
 export class FrontEnd {
   readonly daemon: Daemon;
-  /** Path of the FUSE file. */
+  /**
+   * Path of the loop device's FUSE file. Nothing else may write to it or change its attributes: QEMU 7.2 has one buffer per file, and
+   * these requests are long enough to overwrite the data of a pending write. Use {@linkcode side}.
+   */
   readonly device: string;
   readonly #context: CopyContext;
   readonly #turn = new Semaphore(1);
@@ -46,21 +64,24 @@ export class FrontEnd {
     this.device = `${context.dir}/device`;
   }
 
-  /** Starts the daemon. A back end must run. */
-  async start(signal: AbortSignal): Promise<void> {
-    await Deno.writeFile(this.device, new Uint8Array(), { mode: 0o600 });
+  /**
+   * Starts the daemon, on the fast path unless there is an `obstacle`. A back end must run. `isParallel` tells whether QEMU may get
+   * several writes at a time. Returns whether the loop device may use direct I/O.
+   */
+  async start(
+    { obstacle, isParallel }: { obstacle?: Obstacle; isParallel: boolean },
+    signal: AbortSignal,
+  ): Promise<boolean> {
+    const { dir, log } = this.#context, isFast = obstacle === undefined;
     const image = {
       ...RECONNECTING_CLIENT,
       "node-name": NODE,
       export: "all",
       server: { type: "unix", path: `../${BACK_END_SOCKET}` },
+      cache: { "no-flush": false },
     };
-    // The loop device zeroes blocks by punching holes, which the quorum would confirm and drop. After a refusal the kernel writes zeros.
-    const refusals = ["discard", "write-zeroes"].map((iotype) => ({
-      event: "none",
-      iotype,
-      errno: ENOSYS,
-    }));
+    const refusals = isFast ? FAST_REFUSALS : SHORT_REFUSALS;
+    const exported = { node: FILTER, writethrough: isFast };
     await this.daemon.start([
       ...MONITOR_OPTIONS,
       LOCAL_SERVER,
@@ -68,19 +89,59 @@ export class FrontEnd {
         driver: "blkdebug",
         "node-name": FILTER,
         discard: "unmap",
+        // Without it, the filter passes each flush on twice. With it, FUA would be dropped.
+        cache: { "no-flush": !isFast },
         image,
-        "inject-error": refusals,
+        "inject-error": refusals.map((rule) => ({ ...rule, event: "none", errno: ENOSYS })),
       }],
-      ["export", {
-        type: "fuse",
-        id: "device",
-        "node-name": FILTER,
-        mountpoint: this.device,
-        writable: true,
-        "allow-other": "off",
-      }],
+      await createFuseFile(this.device, exported),
+      await createFuseFile(sideFile(dir), exported),
     ], { signal });
     await this.#session((monitor) => this.#addOverlay(monitor), signal);
+    const count = isParallel ? PARALLEL_REQUESTS : 1;
+    const isSafe = await limitRequests(this.device, { count, signal }).then(() => true, (error) => {
+      signal.throwIfAborted();
+      log.info("cannot set the number of parallel requests of a volume", { dir, reason: reasonOf(error) });
+      return isParallel;
+    });
+    await this.#setMode({ obstacle: isSafe ? obstacle : NO_FUSE_CONTROL, canTrim: isFast });
+    return isSafe;
+  }
+
+  /** Ends the daemon, and removes its second file. */
+  async remove(): Promise<void> {
+    await this.daemon.remove();
+    await removeFuseFile(sideFile(this.#context.dir));
+  }
+
+  /** Returns how the daemon was set up; undefined if version 0.1.0 has started it. */
+  async mode(): Promise<FrontMode | undefined> {
+    const text = await readIfExists(`${this.daemon.dir}/mode.json`);
+    return text === undefined ? undefined : JSON.parse(text);
+  }
+
+  /** Reports whether it was started on the fast path. */
+  async isFast(): Promise<boolean> {
+    const mode = await this.mode();
+    return mode !== undefined && mode.obstacle === undefined;
+  }
+
+  /**
+   * Returns the FUSE file for all I/O beside the loop device's. Writes to it must be buffered, so that they take turns. A mount of version
+   * 0.1.0 has only one file, which is safe because its loop device is buffered too.
+   */
+  async side(): Promise<string> {
+    return await this.mode() === undefined ? this.device : sideFile(this.#context.dir);
+  }
+
+  /** Makes the kernel send no more discards during this mount. Waits for those that are under way. */
+  async refuseDiscards(signal: AbortSignal): Promise<void> {
+    const mode = await this.mode();
+    if (!mode?.canTrim) return;
+    await run(["fallocate", "--punch-hole", "--length=512", "--", this.device], { signal }).catch((error) => {
+      if (!/supported/.test(reasonOf(error))) throw error;
+    });
+    await this.#setMode({ ...mode, canTrim: false });
   }
 
   /** Probes the daemon if that is due, and kills it if it is stopped or hangs. Never throws. */
@@ -102,14 +163,19 @@ export class FrontEnd {
   }
 
   /** Resolves when all writes that have begun are on the disks of the back end's copies. */
-  flush(signal: AbortSignal): Promise<void> {
-    return run(["sync", "--", this.device], { signal });
+  async flush(signal: AbortSignal): Promise<void> {
+    // A flush does not wait for direct writes that are under way. An empty transaction does.
+    await this.#session((monitor) => monitor.execute("transaction", { actions: [] }), signal);
+    await run(["sync", "--", await this.side()], { signal });
   }
 
-  /** Writes ASCII text to the end of a device of `sizeBytes`, durably. The write is buffered, so it takes turns with the loop device's. */
-  writeEnd(text: string, { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal }): Promise<void> {
+  /** Writes ASCII text to the end of a device of `sizeBytes`, durably. */
+  async writeEnd(
+    text: string,
+    { sizeBytes, signal }: { sizeBytes: number; signal: AbortSignal },
+  ): Promise<void> {
     const position = [`seek=${sizeBytes - text.length}`, "oflag=seek_bytes"];
-    return run(["dd", `of=${this.device}`, ...position, "conv=nocreat,notrunc,fsync", "status=none"], {
+    await run(["dd", `of=${await this.side()}`, ...position, "conv=nocreat,notrunc,fsync", "status=none"], {
       stdin: text,
       signal,
     });
@@ -119,7 +185,7 @@ export class FrontEnd {
   async requireSize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     const request = {
       program: "stat",
-      args: ["--format=%s", "--", this.device],
+      args: ["--format=%s", "--", await this.side()],
       timeoutMs: TIMEOUT_MS,
       signal,
     };
@@ -134,12 +200,16 @@ export class FrontEnd {
   /** Adopts the size of a new, larger back end. */
   async resize(sizeBytes: number, signal: AbortSignal): Promise<void> {
     // Only a request makes the daemon reconnect.
-    await run(["dd", `if=${this.device}`, "of=/dev/null", "count=1"], { signal });
+    await run(["dd", `if=${await this.side()}`, "of=/dev/null", "count=1"], { signal });
     await this.#session(
       (monitor) => monitor.execute("block_resize", { "node-name": FILTER, size: sizeBytes }),
       signal,
     );
-    await run(["stat", "--cached=never", "--", this.device], { signal });
+    for (const file of new Set([await this.side(), this.device])) {
+      await run(["timeout", String(TIMEOUT_MS / 1_000), "sh", "-c", REFRESH_SIZE, file, String(sizeBytes)], {
+        signal,
+      });
+    }
   }
 
   /** Starts a bitmap, and returns its name. Removes all others of the same `owner` except `keeps`. */
@@ -238,6 +308,10 @@ export class FrontEnd {
       await delay(POLL_MS);
     }
     await monitor.execute("blockdev-add", { driver: "qcow2", "node-name": OVERLAY, file, backing: NODE });
+  }
+
+  #setMode(mode: FrontMode): Promise<void> {
+    return writeAtomically(`${this.daemon.dir}/mode.json`, JSON.stringify(mode), { isVolatile: true });
   }
 
   #bitmapRecord(peerId: string): string {

@@ -7,7 +7,7 @@ import { bootId, Daemon } from "./daemon.ts";
  * Its arguments are the front end's FUSE file, the record, and the pause in seconds. It has only builtins, so it starts no process.
  *
  * - The write is a zero to the first byte, which ext4 leaves empty for a boot loader. FUSE returns from it when all served copies have
- *   answered, and flushes them when the file is closed.
+ *   answered. It is durable once the file is closed.
  * - Descriptor 3 ties it to this front end. After an unmount the path is an empty file, which would accept any write.
  * - The record is overwritten in place, which needs no free space.
  * - Nothing writes to the pipe `errors`, so reading it is a sleep.
@@ -28,20 +28,18 @@ done`;
 export class Heartbeat {
   readonly #daemon: Daemon;
   readonly #context: CopyContext;
-  readonly #device: string;
 
-  constructor(context: CopyContext, device: string) {
+  constructor(context: CopyContext) {
     this.#context = context;
-    this.#device = device;
     // In the front end's directory, which an agent of version 0.1.0 removes too.
     this.#daemon = new Daemon(context, "front/heartbeat");
   }
 
-  /** Starts the process, unless it runs. Does not wait for a write. Throws `failed`. */
-  async start(): Promise<void> {
+  /** Starts the process on a FUSE file, unless it runs. Does not wait for a write. Throws `failed`. */
+  async start(file: string): Promise<void> {
     if (await this.#daemon.process() !== undefined) return;
     const { dir, heartbeatMs = HEARTBEAT_MS } = this.#context;
-    const args = [this.#device, `${dir}/${heartbeatRecord()}`, String(heartbeatMs / 1_000)];
+    const args = [file, `${dir}/${heartbeatRecord()}`, String(heartbeatMs / 1_000)];
     await this.#daemon.remove();
     await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-heartbeat", ...args]);
   }

@@ -8,13 +8,24 @@ import { whileProgressing } from "../lib/progress.ts";
 import type { FileReceiver } from "../volumes/rsync.ts";
 import { type BackEnd, BackEnds } from "./back_end.ts";
 import type { CopyContext } from "./context.ts";
-import type { FileSystemState, Holder, HolderState, Mirror, PassOptions, Peer } from "./contract.ts";
+import type {
+  DataPath,
+  FileSystemState,
+  Holder,
+  HolderState,
+  Mirror,
+  PassOptions,
+  Peer,
+} from "./contract.ts";
 import { FileSystem } from "./file_system.ts";
 import { FrontEnd } from "./front_end.ts";
 import { Heartbeat, heartbeatSentMs, uptimeMs } from "./heartbeat.ts";
 import type { Image } from "./image.ts";
 import { localReceiver } from "./local_files.ts";
 import { catchUp, compare, equalize, fetchDifferences } from "./resync/passes.ts";
+import { describePath, SLOW_IMAGE, slowPeer } from "./path/choice.ts";
+import { checkDaemon } from "./path/daemon_check.ts";
+import { Trimmer } from "./path/trimmer.ts";
 import { openLink } from "./peer_link.ts";
 import type { MountIdentity } from "./stamp.ts";
 import { Stamper } from "./stamper.ts";
@@ -39,6 +50,7 @@ export class HolderStack implements Holder {
   readonly #heartbeat: Heartbeat;
   readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
+  readonly #trimmer: Trimmer;
   readonly #turn = new Mutex();
   /** Keeps two calls from advancing the bitmap of one peer. */
   readonly #bitmaps = new KeyedLock();
@@ -57,10 +69,11 @@ export class HolderStack implements Holder {
     this.#image = image;
     this.#mirror = mirror;
     this.#front = new FrontEnd(context);
-    this.#heartbeat = new Heartbeat(context, this.#front.device);
+    this.#heartbeat = new Heartbeat(context);
     this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
+    this.#trimmer = new Trimmer({ image, fileSystem: this.#fileSystem, calls: context.calls });
   }
 
   /** Whether the copy is mounted, or that is changing. */
@@ -77,6 +90,12 @@ export class HolderStack implements Holder {
     return this.#fileSystem.state();
   }
 
+  async dataPath(): Promise<DataPath | undefined> {
+    const [mode, back] = await allDone([this.#front.mode(), this.#backs.current()]);
+    if (!this.#fileSystem.isMounted) return undefined;
+    return describePath({ mode, hasDirectIo: this.#fileSystem.hasDirectIo(), slowPeers: back?.slowPeers });
+  }
+
   mount(peers: readonly Peer[], identity?: MountIdentity): Promise<void> {
     return this.#change(async (signal) => {
       if (this.#fileSystem.isMounted) throw this.#refusal("mount", "it is mounted already");
@@ -84,22 +103,17 @@ export class HolderStack implements Holder {
       await this.#remove();
       try {
         if (identity !== undefined) await this.#image.addTrailer(identity);
-        const request = { ...await this.#image.layout(), isContinued: false };
-        const limits = { signal, timeoutMs: this.#context.stepMs };
-        const links = await allDone(peers.map((peer) => openLink(peer, request, limits)));
-        await allDone(links.map((link) => this.#stamper.requireEqual(link, limits)));
-        await this.#backs.replace(links, limits);
-        await this.#front.start(signal);
+        const allowsDirectIo = await this.#startDaemons(peers, signal);
         using watch = this.#backs.watch();
         using scope = new AbortScope([signal, watch.signal]);
         const peerIds = peers.map(({ id }) => id);
         await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
         this.#checkpointAtMs = performance.now();
         await untilAborted(
-          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal),
+          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { allowsDirectIo }),
           scope.signal,
         );
-        if (identity !== undefined) await this.#heartbeat.start();
+        if (identity !== undefined) await this.#heartbeat.start(await this.#front.side());
       } catch (error) {
         await this.#remove();
         throw error;
@@ -158,6 +172,7 @@ export class HolderStack implements Holder {
       if (this.#fileSystem.isMounted) throw this.#refusal("overwrite", "it is mounted");
       using scope = new AbortScope([signal, calls]);
       await this.#mirror.close();
+      await this.#image.setFast(false);
       await fetchDifferences(peer, { isOutdated, image: this.#image, signal: scope.signal });
     });
   }
@@ -239,6 +254,25 @@ export class HolderStack implements Holder {
     return this.#change(() => this.#remove());
   }
 
+  /** Chooses the path, and starts the exports, the back end and the front end. Returns whether direct I/O is safe. */
+  async #startDaemons(peers: readonly Peer[], signal: AbortSignal): Promise<boolean> {
+    const request = { ...await this.#image.layout(), isContinued: false };
+    const limits = { signal, timeoutMs: this.#context.stepMs };
+    const prepare = async (isWanted: boolean) => {
+      const wantsFastPath = await this.#image.setFast(isWanted);
+      const links = await allDone(peers.map((peer) => openLink(peer, { ...request, wantsFastPath }, limits)));
+      const slow = links.find(({ isFast }) => !isFast);
+      return { links, obstacle: wantsFastPath ? slow && slowPeer(slow.peer.id) : SLOW_IMAGE };
+    };
+    const unsafe = await checkDaemon(this.#context, signal), isParallel = unsafe === undefined;
+    const first = await prepare(isParallel), obstacle = unsafe ?? first.obstacle;
+    // Synchronous images would only slow the short path down.
+    const { links } = obstacle?.peerId === undefined ? first : await prepare(false);
+    await allDone(links.map((link) => this.#stamper.requireEqual(link, limits)));
+    await this.#backs.replace(links, limits);
+    return await this.#front.start({ obstacle, isParallel }, signal);
+  }
+
   #cancelCalls(): void {
     this.#calls.abort(
       new RuntimeError("canceled", `Cannot use "${this.#image.path}": it is being unmounted`),
@@ -262,7 +296,7 @@ export class HolderStack implements Holder {
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
     if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
-    if (isHealthy && isDue) void this.#checkpoint(back);
+    if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     // On a saturated link, a probe waits behind the data. Each completed write was answered by all peers.
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
       this.#fileSystem.writtenSectors() - written >= SATURATED_SECTORS;
@@ -274,7 +308,7 @@ export class HolderStack implements Holder {
     this.#reviveAtMs = Infinity;
     const { dir, log } = this.#context;
     await this.#turn.runExclusive(async () => {
-      if (this.#fileSystem.isMounted) await this.#heartbeat.start();
+      if (this.#fileSystem.isMounted) await this.#heartbeat.start(await this.#front.side());
     }).catch((error) => log.warn("cannot start the heartbeat of a volume", { dir, reason: reasonOf(error) }));
     this.#reviveAtMs = performance.now() + REVIVE_MS;
   }
@@ -297,12 +331,25 @@ export class HolderStack implements Holder {
     this.#checkpointAtMs = performance.now();
   }
 
+  /** Gives the space of deleted files back, if all served copies can do that. Never throws. */
+  async #trim({ slowPeers }: BackEnd): Promise<void> {
+    const { signal } = this.#calls;
+    try {
+      // A node can go back to version 0.1.0 while its copy stays in sync.
+      if (slowPeers?.length !== 0) await this.#front.refuseDiscards(signal);
+      else if ((await this.#front.mode())?.canTrim) await this.#trimmer.trimIfDue(signal);
+    } catch (error) {
+      const { dir, log } = this.#context;
+      if (!signal.aborted) log.warn("cannot trim a volume", { dir, reason: reasonOf(error) });
+    }
+  }
+
   /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
   async #remove(): Promise<void> {
     this.#receivers.clear();
     await this.#front.daemon.signal("SIGKILL");
     await this.#heartbeat.remove();
-    await this.#front.daemon.remove();
+    await this.#front.remove();
     await allDone([this.#backs.remove(), this.#fileSystem.remove()]);
   }
 

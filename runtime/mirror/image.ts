@@ -58,7 +58,18 @@ export class Image {
 
   /** QEMU's description of the file, as the node `disk`. Without a lock, because a back end starts before its predecessor ends. */
   get blockdev(): object {
-    return { driver: "file", "node-name": "disk", filename: this.path, locking: "off" };
+    return { driver: "file", "node-name": "disk", filename: this.path, locking: "off", discard: "unmap" };
+  }
+
+  /**
+   * Prepares the file for the fast path, or undoes that. Returns whether each write is now durable when it returns, and holes can be
+   * punched. No daemon may be using the file.
+   */
+  async setFast(isWanted: boolean): Promise<boolean> {
+    await using file = await open(this.path, "r+");
+    const behindEnd = { offset: (await file.stat()).size, bytes: BLOCK_BYTES };
+    const isPossible = isWanted && await this.#calls.punchHole(file.fd, behindEnd);
+    return await this.#calls.setSynchronous(file.fd, isPossible) && isPossible;
   }
 
   /** Creates the file atomically and durably. Throws `invalid` and `already-exists`. */

@@ -27,7 +27,7 @@ import { SystemCalls } from "./system_calls.ts";
 const STEP_MS = 4_000;
 
 export type BlockStoreOptions =
-  & Partial<Omit<CopyContext, "dir" | "calls" | "sockets" | "trees">>
+  & Partial<Omit<CopyContext, "dir" | "calls" | "sockets" | "trees" | "checkedDaemons">>
   & Pick<CopyContext, "log">
   & { stateDir: string };
 
@@ -38,6 +38,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
   readonly #sockets = new ExportSockets();
   readonly #trees = new ForeignTrees();
   readonly #hashing = new Semaphore(1);
+  readonly #checkedDaemons: CopyContext["checkedDaemons"] = new Map();
   readonly #copies = new Map<string, QemuCopy>();
 
   constructor(options: BlockStoreOptions) {
@@ -96,6 +97,7 @@ export class QemuBlockStore implements BlockStore, Disposable {
           calls: this.#calls,
           sockets: this.#sockets,
           trees: this.#trees,
+          checkedDaemons: this.#checkedDaemons,
         }, this.#hashing),
       );
     }

@@ -16,6 +16,8 @@ export interface PeerLink {
   key: string;
   host: string;
   port: number;
+  /** See `OpenExport.isFast`. */
+  isFast: boolean;
 }
 
 /** Limits of a call to a peer. */
@@ -49,9 +51,9 @@ export function openLink(
   const key = randomBytes(32).toString("hex");
   return callPeer(peer, async (signal) => {
     checkedId(peer.id);
-    const { host, port } = await peer.open({ ...request, key }, signal);
+    const { host, port, isFast = false } = await peer.open({ ...request, key }, signal);
     if (isIP(host) === 0 || !Number.isInteger(port)) throw new Error("its address is invalid");
-    return { peer, key, host, port };
+    return { peer, key, host, port, isFast };
   }, limits);
 }
 

@@ -23,9 +23,10 @@ interface Parts extends Required<CallLimits> {
 export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promise<void> {
   const { image, front, backs, signal, timeoutMs } = parts, limits = { signal, timeoutMs };
   const layout = await image.layout(), served = (await backs.current())?.peers ?? [];
+  const wantsFastPath = await front.isFast();
   // A joining peer must still have the export of its catch-up. If it has restarted, a snapshot may have rolled its disk back.
   const open = (some: readonly Peer[]) =>
-    allDone(some.map((peer) => openLink(peer, { ...layout, isContinued: true }, limits)));
+    allDone(some.map((peer) => openLink(peer, { ...layout, isContinued: true, wantsFastPath }, limits)));
   const { staying = [], added = [] } = Object.groupBy(
     peers,
     ({ id }) => served.includes(id) ? "staying" : "added",
@@ -42,6 +43,7 @@ export async function switchBackEnd(peers: readonly Peer[], parts: Parts): Promi
   using watch = backs.watch();
   using scope = new AbortScope([signal, watch.signal]);
   try {
+    if (joining.some(({ isFast }) => !isFast)) await front.refuseDiscards(scope.signal);
     await front.withBitmaps(bitmaps, async (readers) => {
       watch[Symbol.dispose]();
       const whilePaused = () => allDone(joining.map((link, index) => sendRest(link, readers[index], parts)));

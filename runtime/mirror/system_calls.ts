@@ -6,6 +6,7 @@ const SYMBOLS = {
   __errno_location: { parameters: [], result: "pointer" },
   fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32", nonblocking: true },
   fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32", nonblocking: true },
   lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
   mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
   prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
@@ -16,6 +17,7 @@ const SYMBOLS = {
 const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
 const [SEEK_DATA, ENXIO, PUNCH_HOLE_KEEP_SIZE, PR_SET_IO_FLUSHER] = [3, 6, 3, 57];
 const O_DIRECT = Deno.build.arch === "aarch64" ? 0o200000 : 0o40000;
+const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_SYNC_FL] = [0x8008_6601n, 0x4008_6602n, 8];
 
 /** The system calls of the data path for which Deno has no API. Opens the C library at the first call. */
 export class SystemCalls implements Disposable {
@@ -52,6 +54,17 @@ export class SystemCalls implements Disposable {
   nextData(fd: number, offset: number): number {
     const found = Number(this.#library.symbols.lseek(fd, BigInt(offset), SEEK_DATA));
     return found < 0 && errnoOf(this.#library) === ENXIO ? Infinity : this.#check("lseek", found);
+  }
+
+  /** Tries to set or clear the attribute of `chattr +S`. Returns whether the file has it afterwards. */
+  async setSynchronous(fd: number, isWanted: boolean): Promise<boolean> {
+    const { ioctl } = this.#library.symbols, flags = new Uint32Array(2);
+    const isSet = () => (flags[0] & FS_SYNC_FL) !== 0;
+    if (await ioctl(fd, FS_IOC_GETFLAGS, flags) < 0) return false;
+    if (isSet() === isWanted) return isWanted;
+    flags[0] ^= FS_SYNC_FL;
+    await ioctl(fd, FS_IOC_SETFLAGS, flags);
+    return await ioctl(fd, FS_IOC_GETFLAGS, flags) === 0 && isSet();
   }
 
   /** Frees a part of a file, which then reads as zeros. Returns false if the file system cannot. */

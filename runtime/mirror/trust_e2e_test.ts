@@ -93,7 +93,7 @@ Deno.test("an export runs without privileges, and answers only its holder", asyn
   ];
   for (const { target, stranger, ...addresses } of cases) {
     await t.step(`on ${addresses.host}, ${stranger} gets no connection`, async () => {
-      const port = await b.copy.mirror.open(
+      const { port } = await b.copy.mirror.open(
         { key: "0".repeat(64), sizeBytes, isContinued: false },
         addresses,
       );

@@ -126,9 +126,9 @@ export class CopyNodes {
     return {
       id,
       open: async (request, signal) => {
-        const { port } = await client().open({ copy, ...request }, { signal });
+        const { port, isFast } = await client().open({ copy, ...request }, { signal });
         const host = this.#options.membership.locate(nodeId)?.host;
-        if (host !== undefined) return { host, port };
+        if (host !== undefined) return { host, port, isFast };
         throw new RuntimeError(
           "unavailable",
           `Cannot reach node "${nodeName}": it is not a member of the cluster`,

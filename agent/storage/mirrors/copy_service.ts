@@ -78,12 +78,11 @@ export function copyService(
       await files.create(nextCopy(value, copy.id), { sizeBytes: value.mirroring!.sizeBytes, isBlank: true });
       return {};
     },
-    open: async ({ copy, ...request }, call) => ({
-      port: await withMirror(copy, call, async (mirror, value) => {
+    open: ({ copy, ...request }, call) =>
+      withMirror(copy, call, async (mirror, value) => {
         if (!request.isContinued) await refuseDiverged(mirror, value);
         return await mirror.open(request, { host: host(), holderHost: callerOf(call).host });
       }),
-    }),
     listData: async ({ copy, ...range }, call) => ({
       blocks: await withMirror(copy, call, (mirror) => mirror.listData(range)),
     }),

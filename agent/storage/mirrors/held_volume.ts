@@ -76,6 +76,7 @@ export class HeldVolume {
       problem: this.#blocked ?? waiting ?? this.#failures.get("watch") ?? unmounted,
       warnings: warnings.filter((each) => each !== undefined),
       progress: filling ? new Map([[filling.mirror.id, filling]]) : repairs.progress,
+      dataPath: mount.dataPath,
     };
   }
 

@@ -1,7 +1,13 @@
 import { Mutex } from "async-mutex";
 import { AbortScope, allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { type BlockCopy, type HolderState, type Peer, PeerError } from "../../../runtime/mirror/contract.ts";
+import {
+  type BlockCopy,
+  type DataPath,
+  type HolderState,
+  type Peer,
+  PeerError,
+} from "../../../runtime/mirror/contract.ts";
 import { copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
@@ -42,6 +48,8 @@ export class VolumeMount {
   readonly directory: VolumeDirectory;
   /** The copy for which the mount waits because of `min_copies`, with its progress from 0 to 1. */
   filling: { mirror: MirrorCopy; ratio: number; totalBytes: number; canceled: AbortController } | undefined;
+  /** Set while the volume is mounted. Its reason names the node of the mirror that it is about. */
+  dataPath: DataPath | undefined;
   readonly #replace: (ids: string[]) => Promise<void>;
   readonly #context: MirrorContext;
   readonly #first: Register;
@@ -135,6 +143,7 @@ export class VolumeMount {
       }
       this.#isUninterrupted = true;
       await this.copy.holder.bind(directory.data);
+      await this.#readDataPath();
       this.#mounted = new AbortController();
     });
   }
@@ -391,7 +400,8 @@ export class VolumeMount {
         return await this.copy.holder.mount(effect.mirrors.map((each) => this.peer(each)), effect.identity);
       case "serve":
         this.#isUnfinished = true;
-        return await this.copy.holder.serve(effect.mirrors.map((each) => this.peer(each)));
+        await this.copy.holder.serve(effect.mirrors.map((each) => this.peer(each)));
+        return await this.#readDataPath();
       case "unmount": {
         this.#endMount();
         const isClean = await this.copy.holder.unmount();
@@ -401,9 +411,20 @@ export class VolumeMount {
     }
   }
 
+  async #readDataPath(): Promise<void> {
+    const found = await this.copy.holder.dataPath();
+    if (found === undefined) return;
+    const node = copiesOf(this.value).find(({ id }) => id === found.peerId)?.nodeName;
+    const { kind } = found, reason = node === undefined ? found.reason : `${found.reason}: node "${node}"`;
+    if (reason !== this.dataPath?.reason) {
+      this.#context.log.info("the data path of a volume is chosen", { volume: this.name, kind, reason });
+    }
+    this.dataPath = { kind, reason };
+  }
+
   #endMount(): void {
     this.#mounted?.abort(this.#unavailable("it was unmounted"));
-    this.#mounted = undefined;
+    this.#mounted = this.dataPath = undefined;
   }
 
   #unavailable(reason: string): Error {

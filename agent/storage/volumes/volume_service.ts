@@ -226,6 +226,8 @@ function mirrorFields(
       nodeId: copy.nodeId,
     })),
     warnings: [...mirrorWarnings(register), ...status?.warnings ?? []],
+    dataPath: status?.dataPath?.kind,
+    dataPathReason: status?.dataPath?.reason,
   };
 }
 

@@ -219,7 +219,9 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
 }
 
 /** Returns the lines about the copies of a mirrored volume. */
-function copyLines({ name, copies, wantedCopies, minCopies, capacityBytes, warnings }: Volume): string[] {
+function copyLines(
+  { name, copies, wantedCopies, minCopies, capacityBytes, warnings, ...rest }: Volume,
+): string[] {
   if (wantedCopies === 0) return [];
   const states = copies.map(({ node, state, progress }) =>
     `${node} ${state}${state === "catching up" ? ` (${Math.floor(100 * progress)} %)` : ""}`
@@ -228,6 +230,7 @@ function copyLines({ name, copies, wantedCopies, minCopies, capacityBytes, warni
   const head = `${name} (${wantedCopies} copies of ${formatBytes(Number(capacityBytes))}${minimum})`;
   return [
     `${head}: ${states.join(", ") || "not mirrored yet"}`,
+    ...rest.dataPath === "" ? [] : [`${name} has the ${rest.dataPath} path: ${rest.dataPathReason}`],
     ...warnings.map((each) => `${name}: ${each}`),
   ];
 }
@@ -259,6 +262,8 @@ function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest
         state,
         ...(state === "catching up" && { progress }),
       })),
+      dataPath: rest.dataPath || undefined,
+      dataPathReason: rest.dataPathReason || undefined,
       warnings: rest.warnings,
     }),
     backups: rest.backups.map(({ atMs, nodes }) => ({ at: formatTime(atMs), nodes })),

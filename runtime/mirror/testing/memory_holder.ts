@@ -100,6 +100,10 @@ export class MemoryHolder implements Holder {
     return Promise.resolve(this.#mount && { filledBytes: this.#mount.filledBytes, isDamaged: false });
   }
 
+  dataPath(): ReturnType<Holder["dataPath"]> {
+    return Promise.resolve(this.#mount && { kind: "short", reason: "its copies are in memory" });
+  }
+
   async bind(target: string): Promise<void> {
     const mount = this.#requireMount();
     if (mount.dir === target) return;

@@ -11,6 +11,7 @@ import {
   MAX_PUNCH_RANGES,
   MAX_WRITE_BLOCKS,
   type Mirror,
+  type OpenExport,
 } from "../contract.ts";
 import { MIRROR_PORTS } from "../requirements.ts";
 import { isSameStamp, type Stamp } from "../stamp.ts";
@@ -36,7 +37,7 @@ export class MemoryMirror implements Mirror {
     this.#copy = copy;
   }
 
-  async open({ key, sizeBytes, hasTrailer, isContinued }: ExportRequest): Promise<number> {
+  async open({ key, sizeBytes, hasTrailer, isContinued }: ExportRequest): Promise<OpenExport> {
     const { image, holder } = this.#copy, stamp = await image.stamp();
     if (!/^[0-9a-f]{64}$/.test(key)) throw refusal("invalid", "the key is invalid");
     if (holder.isActive) throw refusal("precondition", "it is mounted");
@@ -44,7 +45,7 @@ export class MemoryMirror implements Mirror {
     image.resize(sizeBytes, { hasTrailer });
     if (this.key === undefined) this.#firstStamp = stamp;
     this.key = key;
-    return MIRROR_PORTS.first;
+    return { port: MIRROR_PORTS.first };
   }
 
   listData(range: BlockRange): Promise<number[]> {

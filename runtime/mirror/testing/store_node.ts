@@ -42,7 +42,7 @@ export abstract class StoreNode implements Peer {
 
   open: Peer["open"] = async (request) => {
     const host = this.#address;
-    return { host, port: await this.copy.mirror.open(request, { host, holderHost: this.holderHost }) };
+    return { host, ...await this.copy.mirror.open(request, { host, holderHost: this.holderHost }) };
   };
 
   checksums: Peer["checksums"] = (blocks) => {

@@ -1,0 +1,66 @@
+/**
+ * Which data path a mounted volume has, and why. See docs/decisions/mirror-paths.md.
+ *
+ * @module
+ */
+import type { DataPath } from "../contract.ts";
+
+/** What keeps a volume from the fast path. */
+export type Obstacle = Omit<DataPath, "kind">;
+
+/** How a front end was set up. */
+export interface FrontMode {
+  /** Absent on the fast path, where it asks for each write to be durable (FUA), and passes no flush on. */
+  obstacle?: Obstacle;
+  /** Whether it passes discards on. */
+  canTrim: boolean;
+}
+
+/** What is known about a mount. */
+interface MountFacts {
+  /** Absent if an earlier version has made the mount. */
+  mode?: FrontMode;
+  hasDirectIo: boolean;
+  /** Ids of the served peers that need flushes; absent if an earlier version has started the back end. */
+  slowPeers?: readonly string[];
+}
+
+const REFUSES_FLAG = "refuses synchronous files (chattr +S) or holes";
+
+/** The holder's own image cannot be prepared for the fast path. */
+export const SLOW_IMAGE: Obstacle = { reason: `the file system of its node ${REFUSES_FLAG}` };
+/** FUSE cannot be limited to one write at a time. */
+export const NO_FUSE_CONTROL: Obstacle = {
+  reason: "its node's QEMU needs one write at a time, and the file system fusectl refuses that limit",
+};
+
+/** Returns the obstacle that a peer is if it has declined the fast path. */
+export function slowPeer(peerId: string): Obstacle {
+  return { peerId, reason: `a mirror has Hypercore 0.1.0, or a file system that ${REFUSES_FLAG}` };
+}
+
+/** Returns why the daemon that prints this for `--version` must get one write at a time; undefined if its version is safe. */
+export function versionObstacle(output: string): Obstacle | undefined {
+  const [version = "of an unknown version", ...parts] = /(\d+)\.(\d+)\.(\d+)/.exec(output) ?? [];
+  const [major, minor, patch] = parts.map(Number);
+  // 10.1 and 10.2 were first released before the fix that 10.0.10 has.
+  if (major > 10 || (major === 10 && minor === 0 && patch >= 10)) return undefined;
+  return {
+    reason: `its node has QEMU ${version}, and parallel writes need 10.0.x from 10.0.10 (Debian 13), or 11`,
+  };
+}
+
+/** Returns the path of a mount. */
+export function describePath({ mode, hasDirectIo, slowPeers }: MountFacts): DataPath {
+  const earlier = "an earlier version of Hypercore has set it up; that changes at its next mount";
+  if (mode === undefined) return { kind: "buffered", reason: earlier };
+  if (!hasDirectIo) {
+    if (mode.obstacle?.reason === NO_FUSE_CONTROL.reason) return { kind: "buffered", ...mode.obstacle };
+    return { kind: "buffered", reason: "the kernel of its node refuses direct I/O for the loop device" };
+  }
+  if (mode.obstacle !== undefined) return { kind: "short", ...mode.obstacle };
+  if (slowPeers === undefined) return { kind: "short", reason: earlier };
+  if (slowPeers.length > 0) return { kind: "short", ...slowPeer(slowPeers[0]) };
+  const note = mode.canTrim ? "" : ", but deleted files keep their space until its next mount";
+  return { kind: "fast", reason: `QEMU handles parallel writes, and all copies write synchronously${note}` };
+}

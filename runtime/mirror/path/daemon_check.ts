@@ -1,0 +1,66 @@
+import { randomBytes } from "node:crypto";
+import { AbortScope } from "../../lib/async.ts";
+import { helperEnvironment, runCommand } from "../../lib/command.ts";
+import { reasonOf } from "../../lib/errors.ts";
+import { findProgram } from "../../lib/programs.ts";
+import { type CopyContext, run } from "../context.ts";
+import { Daemon, DAEMON_PROGRAM } from "../daemon.ts";
+import { type Obstacle, versionObstacle } from "./choice.ts";
+import { createFuseFile, removeFuseFile, sideFile } from "./fuse_file.ts";
+
+/** Size of the test's write, which FUSE splits into parallel requests of at most 1 MiB; bytes. */
+const TEST_BYTES = 4 << 20;
+/** Rate at which some of these requests still wait when the next one arrives. */
+const TEST_BYTES_PER_SECOND = 16 << 20;
+const TIMEOUT_MS = 30_000;
+
+/**
+ * Returns why this node's QEMU must get one write at a time; undefined if both its version and a test allow parallel ones. Runs once
+ * for each installed program. The copy must have no front end: the test takes its place, so that it is removed like one after a crash.
+ */
+export async function checkDaemon(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
+  const { checkedDaemons, daemonProgram } = context;
+  const program = daemonProgram ?? findProgram(DAEMON_PROGRAM, helperEnvironment().PATH.split(":")) ??
+    DAEMON_PROGRAM;
+  using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
+  try {
+    const { ino, ctime } = await Deno.stat(program), key = `${ino} ${ctime?.getTime()}`;
+    if (checkedDaemons.has(key)) return checkedDaemons.get(key);
+    const { stdout } = await runCommand({ program, args: ["--version"], timeoutMs: TIMEOUT_MS, signal });
+    const obstacle = versionObstacle(stdout) ?? await testParallelWrites(context, scope.signal);
+    checkedDaemons.set(key, obstacle);
+    return obstacle;
+  } catch (error) {
+    signal.throwIfAborted();
+    return { reason: `its node's QEMU could not be tested for parallel writes: ${reasonOf(error)}` };
+  }
+}
+
+async function testParallelWrites(context: CopyContext, signal: AbortSignal): Promise<Obstacle | undefined> {
+  const daemon = new Daemon(context, "front"), target = sideFile(context.dir), data = randomBytes(TEST_BYTES);
+  const [source, image] = [`${daemon.dir}/source`, `${daemon.dir}/sample`];
+  try {
+    await Deno.mkdir(daemon.dir, { recursive: true, mode: 0o700 });
+    await Deno.writeFile(source, data);
+    await Deno.writeFile(image, new Uint8Array());
+    await Deno.truncate(image, TEST_BYTES);
+    const file = { driver: "file", filename: image, cache: { "no-flush": true } };
+    await daemon.start([
+      ["object", {
+        "qom-type": "throttle-group",
+        id: "slow",
+        limits: { "bps-write": TEST_BYTES_PER_SECOND },
+      }],
+      ["blockdev", { driver: "throttle", "node-name": "sample", "throttle-group": "slow", file }],
+      await createFuseFile(target, { node: "sample" }),
+    ], { signal });
+    await run(["dd", `if=${source}`, `of=${target}`, `bs=${TEST_BYTES}`, "oflag=direct", "conv=notrunc"], {
+      signal,
+    });
+    if (data.equals(await Deno.readFile(image))) return undefined;
+    return { reason: "its node's QEMU has stored wrong data in a test of parallel writes; upgrade it" };
+  } finally {
+    await daemon.remove();
+    await removeFuseFile(target);
+  }
+}

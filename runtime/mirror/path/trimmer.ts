@@ -1,0 +1,70 @@
+import { open } from "node:fs/promises";
+import { setImmediate } from "node:timers/promises";
+import type { FileSystem } from "../file_system.ts";
+import type { Image } from "../image.ts";
+import type { SystemCalls } from "../system_calls.ts";
+
+/** Amount of deleted data that starts a trim, bytes. */
+const TRIGGER_BYTES = 16 << 20;
+/** Size of the smallest extent that is given back, bytes. Each one blocks the workload's writes for some round trips. */
+const MIN_EXTENT_BYTES = 1 << 20;
+/** Distance at which the image is sampled for data, bytes. Smaller holes are trimmed along with the data around them. */
+const STEP_BYTES = 8 << 20;
+
+interface Parts {
+  image: Image;
+  fileSystem: FileSystem;
+  calls: SystemCalls;
+}
+
+/** Gives the space of deleted files back. It skips the holes of the image, because all that is trimmed becomes dirty in the bitmaps. */
+export class Trimmer {
+  readonly #parts: Parts;
+  /** Lowest excess since the last trim: the journal, inode tables and small free extents. */
+  #floorBytes = 0;
+  /** ext4 frees blocks only with the next commit of its journal, so each trim is repeated once. */
+  #needsRepeat = false;
+  #isRunning = false;
+
+  constructor(parts: Parts) {
+    this.#parts = parts;
+  }
+
+  /** Trims the mounted file system if enough was deleted, unless an earlier call is still doing so. */
+  async trimIfDue(signal: AbortSignal): Promise<void> {
+    if (this.#isRunning) return;
+    this.#isRunning = true;
+    try {
+      const excessBytes = await this.#excessBytes(), isDue = excessBytes - this.#floorBytes >= TRIGGER_BYTES;
+      this.#floorBytes = Math.min(this.#floorBytes, excessBytes);
+      if (!isDue && !this.#needsRepeat) return;
+      for await (const range of this.#dataRanges()) {
+        await this.#parts.fileSystem.trim({ ...range, minBytes: MIN_EXTENT_BYTES }, signal);
+      }
+      this.#floorBytes = Math.min(excessBytes, await this.#excessBytes());
+      this.#needsRepeat = isDue;
+    } finally {
+      this.#isRunning = false;
+    }
+  }
+
+  /** Returns how much more space the image takes than the files in it. */
+  async #excessBytes(): Promise<number> {
+    const { image, fileSystem } = this.#parts, level = await fileSystem.level();
+    if (level === undefined) return 0;
+    return 512 * (await Deno.stat(image.path)).blocks! - (level.total.bytes - level.free.bytes);
+  }
+
+  async *#dataRanges(): AsyncGenerator<{ start: number; end: number }> {
+    const { image, calls } = this.#parts;
+    await using file = await open(image.path);
+    const hasData = (offset: number, bytes: number) => calls.nextData(file.fd, offset) < offset + bytes;
+    for (let start, end = 0; (start = calls.nextData(file.fd, end)) < Infinity; await setImmediate()) {
+      end = start + MIN_EXTENT_BYTES;
+      // This skips the scattered metadata of empty block groups.
+      if (!hasData(end - MIN_EXTENT_BYTES / 2, MIN_EXTENT_BYTES / 2)) continue;
+      for (; hasData(end, STEP_BYTES); await setImmediate()) end += STEP_BYTES;
+      yield { start, end };
+    }
+  }
+}
