@@ -1,0 +1,165 @@
+import assert from "node:assert/strict";
+import { randomBytes } from "node:crypto";
+import { DelayRelay } from "../../../tests/support/delay_relay.ts";
+import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
+import { allDone } from "../../lib/async.ts";
+import { writeAll } from "../../lib/streams.ts";
+import { run } from "../context.ts";
+import type { DataPath, Peer } from "../contract.ts";
+import { type CopyNode, copyNodes } from "../testing/qemu_nodes.ts";
+import { FULL_SPEED } from "../testing/store_node.ts";
+
+const sizeBytes = 64 << 20;
+/** Without traffic that would raise a count of round trips. */
+const QUIET = { heartbeatMs: 3_600_000, checkpointMs: 0 };
+
+for (const [path, roundTrips] of [["short", 2], ["fast", 1]] as const) {
+  Deno.test(`the ${path} path keeps copies equal with few round trips`, async (t) => {
+    const step = async (name: string, fn: () => Promise<void>) => assert.ok(await t.step(name, fn));
+    // The mirror has the other QEMU.
+    await using nodes = await copyNodes(2, {
+      hasOwnDisks: true,
+      paths: [path, path === "fast" ? "short" : "fast"],
+    });
+    const [a, b] = nodes;
+    await using relay = await DelayRelay.start(b.host, { client: b.holderHost });
+    await createCopies(a, b);
+    a.restartAgent(QUIET);
+    await a.mount([b]);
+    const count = async (bytes: number, expected: number) => {
+      using file = await Deno.open(`${a.data}/log-${bytes}`, { write: true, create: true });
+      const commit = async () => {
+        file.seekSync(0, Deno.SeekMode.Start);
+        await writeAll(file, randomBytes(bytes));
+        await file.syncData();
+      };
+      return await relay.countRoundTrips(commit, { expected, prepare: commit });
+    };
+
+    await step(`a commit takes ${roundTrips}, and 256 KiB at most 3`, async () => {
+      await assertPath(a, path, path === "fast" ? /synchronously$/ : /QEMU 7\.2/);
+      assert.equal(await count(8 << 10, roundTrips), roundTrips);
+      assert.ok(await count(256 << 10, 3) <= 3);
+    });
+
+    if (path === "fast") {
+      await step("a deleted file gives its space back on both copies", async () => {
+        await Deno.writeFile(`${a.data}/deleted`, randomBytes(20 << 20));
+        await a.copy.holder.flush();
+        await Deno.remove(`${a.data}/deleted`);
+        await a.copy.holder.flush();
+        await until("both images shrink", async () => {
+          await a.copy.holder.check(DEADLINE_MS);
+          const usages = await allDone(nodes.map(({ copy }) => copy.usage()));
+          return usages.every(({ allocatedBytes }) => allocatedBytes < 8 << 20);
+        });
+      });
+
+      await step("a mirror of version 0.1.0 that joins gets flushes, and no discards", async () => {
+        await a.copy.holder.serve([]);
+        await a.copy.holder.catchUp(outdated(b), FULL_SPEED);
+        await a.copy.holder.serve([outdated(b)]);
+        await assertPath(a, "short", /a mirror has Hypercore 0\.1\.0/);
+        assert.equal(await count(8 << 10, 2), 2);
+        await assert.rejects(
+          run(["fallocate", "--punch-hole", "-o", "512", "-l", "512", a.device]),
+          /supported/,
+        );
+        await a.copy.holder.serve([b]);
+        await assertPath(a, "fast", /deleted files keep their space/);
+        assert.equal(await count(8 << 10, 1), 1);
+      });
+    }
+
+    await step("heartbeats, stamps and new back ends damage no pending write", async () => {
+      assert.ok(await a.copy.holder.unmount());
+      a.restartAgent({ heartbeatMs: 1, checkpointMs: 0 });
+      await a.mount([b]);
+      const { holder } = a.copy, source = `${a.site.dir}/source`;
+      await Deno.writeFile(source, randomBytes(3 << 20));
+      const write = async (size: string) => {
+        await run(["dd", `if=${source}`, `of=${a.data}/${size}`, `bs=${size}`, "oflag=direct"]);
+        await run(["cmp", source, `${a.data}/${size}`]);
+      };
+      const disturb = async () => {
+        await holder.check(DEADLINE_MS);
+        await a.kill("back", "SIGSTOP");
+        await holder.serve([b]);
+      };
+      for (let round = 0; round < 2; round++) await allDone([...["64K", "512K", "3M"].map(write), disturb()]);
+      assert.ok(await holder.unmount());
+      await a.assertEqualTo(b);
+    });
+  });
+}
+
+Deno.test("whatever rules out a path is named, and the volume takes a safe one", async (t) => {
+  await using nodes = await copyNodes(2, { hasOwnDisks: false, paths: ["fast", "short"] });
+  const [a, b] = nodes;
+  await createCopies(a, b);
+  const mountsWith = async (holder: CopyNode, kind: DataPath["kind"], reason: RegExp) => {
+    await using stack = new AsyncDisposableStack();
+    stack.defer(() => holder.copy.holder.abort());
+    await holder.mount(nodes.filter((node) => node !== holder));
+    await assertPath(holder, kind, reason);
+    await Deno.writeFile(`${holder.data}/file`, randomBytes(256 << 10));
+    assert.ok(await holder.copy.holder.unmount());
+    await a.assertEqualTo(b);
+  };
+
+  await t.step("a QEMU that fails the test", async () => {
+    using _ = intercept(a, "dd", "*oflag=direct*) exit 0");
+    await mountsWith(a, "short", /wrong data in a test of parallel writes/);
+    a.restartAgent();
+  });
+
+  await t.step("a file system that refuses synchronous files", async () => {
+    for (const [node, reason] of [[a, /of its node refuses/], [b, /a mirror has .* refuses/]] as const) {
+      await using _ = await moveToTmpfs(node);
+      await mountsWith(a, "short", reason);
+    }
+  });
+
+  await t.step("a kernel without fusectl", async () => {
+    using _ = intercept(b, "sh", "*max_background*) exit 1");
+    await mountsWith(b, "buffered", /fusectl/);
+  });
+
+  await t.step("a kernel that refuses direct I/O", async () => {
+    using _ = intercept(a, "losetup", "*--direct-io*) exit 1");
+    await mountsWith(a, "buffered", /refuses direct I\/O/);
+  });
+});
+
+async function createCopies(holder: CopyNode, mirror: CopyNode): Promise<void> {
+  for (const node of [holder, mirror]) await node.copy.create({ sizeBytes, isBlank: node === mirror });
+  await holder.copy.holder.catchUp(mirror, FULL_SPEED);
+}
+
+async function assertPath(node: CopyNode, kind: DataPath["kind"], reason: RegExp): Promise<void> {
+  const found = (await node.copy.holder.dataPath())!;
+  assert.match(found.reason, reason);
+  assert.equal(found.kind, kind);
+}
+
+/** Returns a peer that ignores the wish for the fast path. */
+function outdated(node: CopyNode): Peer {
+  return { ...node, open: (request, signal) => node.open({ ...request, wantsFastPath: undefined }, signal) };
+}
+
+/** Until the disposal, a branch of the shell's `case` handles the calls of a program whose arguments it matches. */
+function intercept({ site }: CopyNode, program: string, branch: string): Disposable {
+  const dir = Deno.makeTempDirSync({ dir: site.dir }), former = Deno.env.get("PATH")!;
+  const script = `#!/bin/sh\ncase "$*" in ${branch} ;; esac\nPATH=\${PATH#*:}\nexec ${program} "$@"\n`;
+  Deno.writeTextFileSync(`${dir}/${program}`, script, { mode: 0o755 });
+  Deno.env.set("PATH", `${dir}:${former}`);
+  return { [Symbol.dispose]: () => Deno.env.set("PATH", former) };
+}
+
+/** Keeps a node's image on tmpfs, which has no synchronous files, until the disposal. */
+async function moveToTmpfs({ image }: CopyNode): Promise<AsyncDisposable> {
+  const moved = await Deno.makeTempFile({ dir: "/dev/shm" });
+  await run(["mv", image, moved]);
+  await Deno.symlink(moved, image);
+  return { [Symbol.asyncDispose]: () => run(["mv", moved, image]) };
+}
