@@ -3,8 +3,18 @@ import { existsSync } from "node:fs";
 import { parseArgs } from "node:util";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 import { DiskNode } from "../support/disk_node.ts";
+import type { PathName } from "../support/storage_daemon.ts";
 import { until } from "../support/until.ts";
 import { expectVersion, identityFiles, loadBaseImage, WRITES } from "./confirmed_writes.ts";
+import { cutPower, plainPlan, randomPlan } from "./mirrors/power_cut.ts";
+import { stopSignal } from "./stop_signal.ts";
+
+/** A number of cuts. `signal` ends them after the current one. */
+interface Series {
+  cuts: number;
+  seed: number;
+  signal: AbortSignal;
+}
 
 type WriteName = keyof typeof WRITES;
 
@@ -17,27 +27,65 @@ const LATEST = 1.3;
 const LOG_CHARACTERS = 10_000;
 
 /**
- * `deno task power-cuts [--cuts 50] [--seed N]` cuts the power at random moments of a first start, `image load`, `secret set` and
- * `deploy`, in turns. Exits with 1 if the agent does not start again, or if anything confirmed is missing or damaged. Needs root.
+ * `deno task power-cuts [--path short|fast] [--cuts 50] [--seed N]` cuts the power of a mirrored volume's disks. Without `--path`, it does so on
+ * both paths, after cutting that of an agent. Exits with 1 if anything confirmed is missing or damaged. Needs root.
  */
 async function main(): Promise<void> {
-  const { values } = parseArgs({ options: { cuts: { type: "string" }, seed: { type: "string" } } });
+  const { values } = parseArgs({
+    options: { path: { type: "string" }, cuts: { type: "string" }, seed: { type: "string" } },
+  });
   const cuts = Number(values.cuts ?? 50);
   const seed = Number(values.seed ?? crypto.getRandomValues(new Uint32Array(1))[0]);
-  if (!(cuts > 0) || !Number.isSafeInteger(seed)) {
-    console.error("Cannot run: --cuts and --seed are numbers");
+  const paths = (["short", "fast"] as const).filter((path) => path === (values.path ?? path));
+  if (!(cuts > 0) || !Number.isSafeInteger(seed) || paths.length === 0) {
+    console.error("Cannot run: --cuts and --seed are numbers, and --path is short or fast");
     Deno.exit(2);
   }
   console.log(`seed ${seed}`);
+  const series = { cuts, seed, signal: stopSignal() };
+  if (values.path === undefined) await cutAgent(series);
+  for (const path of paths) await cutMirrors(path, series);
+  series.signal.throwIfAborted();
+}
+
+/** Runs the control, and then random plans until enough cuts were on this path. Each has the next seed. */
+async function cutMirrors(path: PathName, { cuts, seed, signal }: Series): Promise<void> {
+  const control = await cutPower({ ...plainPlan(path, seed), isControl: true });
+  const losses = control.lost.map(({ length }) => length);
+  console.log(
+    `control without flushes: the copies lack ${
+      losses.join(" and ")
+    } of ${control.confirmed} confirmed records`,
+  );
+  assert.ok(!losses.includes(0), "a copy of the control has lost nothing, so the cuts would prove nothing");
+  const totals = { all: 0, onPath: 0, confirmed: 0 };
+  while (totals.onPath < cuts) {
+    signal.throwIfAborted();
+    const plan = randomPlan(path, seed + totals.all++);
+    console.log(`cut ${totals.all}: ${JSON.stringify(plan)}`);
+    const result = await cutPower(plan);
+    console.log(`  ${result.path} path, ${result.confirmed} confirmed records, ${result.trims} trims`);
+    totals.confirmed += result.confirmed;
+    if (result.path === path) totals.onPath++;
+  }
+  const others = totals.all > cuts ? ` and ${totals.all - cuts} with a mirror that needs flushes` : "";
+  console.log(
+    `ok: ${cuts} power cuts on the ${path} path${others}, none of ${totals.confirmed} records lost, seed ${seed}`,
+  );
+}
+
+/** Cuts the power at random moments of a first start, `image load`, `secret set` and `deploy`, in turns. The agent must start again. */
+async function cutAgent({ cuts, seed, signal }: Series): Promise<void> {
   await using node = await DiskNode.create({ flags: FLAGS });
   const lab = new PowerCuts(node, seededRandom(seed));
   await withLog(node, () => lab.setUp());
   for (let cut = 0; cut < cuts; cut++) {
+    signal.throwIfAborted();
     const action = ACTIONS[cut % ACTIONS.length];
     if (action === "first start") await lab.cutFirstStart();
     else await withLog(node, () => lab.cutWrite(action));
   }
-  console.log(`ok: ${cuts} power cuts, seed ${seed}`);
+  console.log(`ok: ${cuts} power cuts of an agent, seed ${seed}`);
 }
 
 class PowerCuts {
@@ -127,4 +175,8 @@ async function withLog(node: DiskNode, work: () => Promise<void>): Promise<void>
   }
 }
 
-await main();
+// The stop signal would take a rejection for a request to stop.
+await main().catch((error) => {
+  console.error(error);
+  Deno.exit(1);
+});
