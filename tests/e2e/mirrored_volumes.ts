@@ -9,6 +9,11 @@ export interface ListedVolume {
   problem?: string;
   copies?: { node: string; state: string }[];
   wantedCopies?: number;
+  /** Decimal. */
+  capacityBytes?: string;
+  grows?: boolean;
+  dataPath?: string;
+  dataPathReason?: string;
   backups?: unknown[];
 }
 

@@ -7,10 +7,12 @@ import { until } from "../support/until.ts";
 import { TestLan } from "../support/lan.ts";
 import { localRequest, type LocalResponse } from "../support/local_request.ts";
 import { postgresImage } from "../support/postgres.ts";
+import { storageDaemonDir } from "../support/storage_daemon.ts";
 import { call, page, streamCall } from "./client.ts";
 import { databaseLayers } from "./database_image.ts";
 import { IMAGE, Machines } from "./machines.ts";
 import { signalAll } from "./mirrors/copies.ts";
+import { type PathChoice, pathOf } from "./mirrors/paths.ts";
 import type { MixedBuilds } from "./mixed_builds.ts";
 import { type Listed, type Model, nodeName, type NodeView, type Observation, type Page } from "./model.ts";
 import type { Action } from "./schedule.ts";
@@ -47,6 +49,8 @@ export interface Size {
 export interface LabOptions {
   size: Size;
   builds?: MixedBuilds;
+  /** The data path of mirrored volumes. By default the nodes have the machine's QEMU, and the path is not checked. */
+  path?: PathChoice;
   /** Directory for logs and histories. */
   dir: string;
   log: (text: string) => void;
@@ -65,12 +69,16 @@ export class Lab implements AsyncDisposable {
   /** Name of the node that was reinstalled in this round. */
   destroyed?: string;
 
-  private constructor(machines: Machines, readonly model: Model, { size, builds, dir, log }: LabOptions) {
+  private constructor(
+    machines: Machines,
+    readonly model: Model,
+    { size, builds, path, dir, log }: LabOptions,
+  ) {
     this.machines = machines;
     this.builds = builds;
     this.#log = log;
     const isUpgraded = () => builds?.isUpgraded(machines.indexes) ?? true;
-    this.services = new Services(machines, { names: size.services, dir, isUpgraded, log });
+    this.services = new Services(machines, { names: size.services, path, dir, isUpgraded, log });
   }
 
   static async start(model: Model, options: LabOptions): Promise<Lab> {
@@ -79,6 +87,12 @@ export class Lab implements AsyncDisposable {
       config: { Cmd: ["/bin/serve"] },
       compression: "none",
     });
+    const { path } = options;
+    const qemuDirs = path &&
+      await Array.fromAsync(
+        { length: options.size.nodes + 1 },
+        (_, node) => storageDaemonDir(pathOf(node, path)),
+      );
     const machines = await Machines.start({
       count: options.size.nodes,
       image,
@@ -91,7 +105,7 @@ export class Lab implements AsyncDisposable {
           spareSlots: 1,
           hasSystemd: true,
         },
-      agentOptions: (node) => ({ bundle: options.builds?.bundleOf(node) }),
+      agentOptions: (node) => ({ bundle: options.builds?.bundleOf(node), qemuDir: qemuDirs?.[node] }),
     });
     return new Lab(machines, model, options);
   }

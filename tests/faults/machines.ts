@@ -33,7 +33,7 @@ export interface MachinesOptions {
   /** Directory for the logs of the agents, which continue across reboots. */
   logDir: string;
   /** Returns further options of a machine's agent. */
-  agentOptions?: (node: number) => Pick<LiveAgentOptions, "bundle" | "inspector">;
+  agentOptions?: (node: number) => Pick<LiveAgentOptions, "bundle" | "inspector" | "qemuDir">;
 }
 
 /**

@@ -3,6 +3,7 @@ import { resolve } from "node:path";
 import { parseArgs } from "node:util";
 import { seededRandom } from "../../gossip/random.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { PATH_CHOICES } from "./mirrors/paths.ts";
 import { FIRST_RELEASE, MixedBuilds } from "./mixed_builds.ts";
 import { outageTable } from "./outages.ts";
 import { KINDS, ROLLING_UPGRADE, switchBuild } from "./rounds.ts";
@@ -25,7 +26,7 @@ async function main(): Promise<number> {
     console.error(`Cannot run: ${reasonOf(error)}`);
     return 2;
   }
-  const { seed, size, kinds, from, isMixed, logs } = plan, signal = stopSignal();
+  const { seed, size, kinds, from, isMixed, path, logs } = plan, signal = stopSignal();
   const dir = logs === undefined ? await Deno.makeTempDir({ prefix: "hc-faults-" }) : resolve(logs);
   if (logs !== undefined) await Deno.mkdir(dir);
   console.log(`seed ${seed}, ${kinds.length} kinds of rounds, logs in ${dir}`);
@@ -40,7 +41,7 @@ async function main(): Promise<number> {
     staysMixed: isMixed,
   });
   if (signal.aborted) return 1;
-  const run = new FaultRun({ seed, size, builds, dir, signal, goesOn: true, print: console.log });
+  const run = new FaultRun({ seed, size, builds, path, dir, signal, goesOn: true, print: console.log });
   await run.around(() => playRounds(run, plan)).catch((error) => {
     console.error(error);
     run.violations.push(`Cannot start or remove the cluster: ${reasonOf(error)}`);
@@ -59,6 +60,7 @@ function readPlan() {
       only: { type: "string", default: "" },
       nodes: { type: "string", default: "3" },
       workloads: { type: "string", default: "3" },
+      path: { type: "string", default: "both" },
       mixed: { type: "boolean", default: false },
       from: { type: "string", default: FIRST_RELEASE },
       logs: { type: "string" },
@@ -72,6 +74,8 @@ function readPlan() {
   if (minutes !== undefined && !(minutes > 0 && minutes <= MAX_MINUTES)) {
     throw new Error(`--minutes is a number above 0, and at most ${MAX_MINUTES}`);
   }
+  const path = PATH_CHOICES.find((each) => each === values.path);
+  if (path === undefined) throw new Error(`--path is one of ${PATH_CHOICES.join(", ")}`);
   const { mixed: isMixed, from, logs } = values;
   const all = isMixed ? KINDS.filter(({ needsUpgrade }) => !needsUpgrade) : [ROLLING_UPGRADE, ...KINDS];
   const kinds = all.filter(({ name }) => new RegExp(values.only).test(name));
@@ -79,12 +83,22 @@ function readPlan() {
     throw new Error(`--only matches none of:\n${all.map(({ name }) => name).join("\n")}`);
   }
   const services = SERVICE_NAMES.filter((name) => name !== "backed");
-  return { seed, minutes, kinds, isMixed, from, logs, size: { nodes, workloads, services } };
+  return { seed, minutes, kinds, isMixed, path, from, logs, size: { nodes, workloads, services } };
 }
 
 async function playRounds(run: FaultRun, { seed, minutes, kinds, isMixed, size }: Plan): Promise<void> {
   const beganMs = performance.now();
-  if (kinds.includes(ROLLING_UPGRADE)) await run.playKind(ROLLING_UPGRADE, seededRandom(seed));
+  if (kinds.includes(ROLLING_UPGRADE)) {
+    await run.playKind(ROLLING_UPGRADE, seededRandom(seed));
+    // Volumes keep their former data path until their next mount.
+    const victims = [...Array(size.nodes).keys()];
+    await run.play({
+      name: "power cut after the upgrade",
+      victims,
+      steps: [],
+      play: (stage) => stage.blackOut(() => 0),
+    });
+  }
   let turn = 0;
   for (const { kind, pass, random } of deal(kinds.filter((kind) => kind !== ROLLING_UPGRADE), seed)) {
     if (minutes === undefined ? pass > 0 : performance.now() - beganMs > minutes * 60_000) return;
@@ -100,7 +114,7 @@ async function playRounds(run: FaultRun, { seed, minutes, kinds, isMixed, size }
   }
 }
 
-function summarize({ rounds, violations, totals }: FaultRun, { kinds, seed }: Plan): string[] {
+function summarize({ rounds, violations, totals }: FaultRun, { kinds, path, seed }: Plan): string[] {
   const missing = kinds.map(({ name }) => name).filter((name) =>
     !rounds.some((round) => round.name === name)
   );
@@ -110,7 +124,7 @@ function summarize({ rounds, violations, totals }: FaultRun, { kinds, seed }: Pl
     ...outageTable(rounds),
     missing.length === 0 ? "Every kind of round has occurred." : `Did not occur: ${missing.join("; ")}`,
     ...violations,
-    `${violations.length === 0 ? "ok" : "FAILED"}: ${counts.join(", ")}; seed ${seed}`,
+    `${violations.length === 0 ? "ok" : "FAILED"}: ${counts.join(", ")}; path ${path}, seed ${seed}`,
   ];
 }
 

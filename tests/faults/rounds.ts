@@ -9,6 +9,7 @@ import { DEADLINE_MS, until } from "../support/until.ts";
 import type { FaultName } from "./faults.ts";
 import { allEnded } from "./machines.ts";
 import { daemonsOf, findVolume, imagesOf, inSync, type Roles } from "./mirrors/copies.ts";
+import { givesSpaceBack, growsByCommand, growsByItself } from "./mirrors/space.ts";
 import { nodeName } from "./model.ts";
 import { everyOperation, type Mix, oneOf, shuffled } from "./schedule.ts";
 import type { ServiceName } from "./service.ts";
@@ -35,6 +36,10 @@ export interface Kind {
   guest?: ServiceName;
   /** Whether version 0.1.0 cannot pass it, so that a mixed cluster leaves it out. */
   needsUpgrade?: true;
+  /** Whether it comes before the other kinds, so that a short run has it too. */
+  isEarly?: true;
+  /** Number of PostgreSQL's copies; a random one by default. */
+  postgresCopies?: number;
 }
 
 /** Longest duration of a fault that ends at a random time, milliseconds. It may end before, during or after a failover. */
@@ -55,12 +60,16 @@ const DURING_CATCH_UP: Record<keyof Roles, readonly FaultName[]> = {
   mirror: [...OF_ANY_NODE, "killed export", "full disk"],
   voter: OF_ANY_NODE,
 };
+const OF_SPACE = { victims: "all", mix: "none", needsUpgrade: true, isEarly: true } as const;
 
 /** The first round of a cluster that has begun with the earlier build. */
 export const ROLLING_UPGRADE: Kind = { name: "rolling upgrade", victims: "all", play: rollingUpgrade };
 
 /** The kinds that can follow each other in any order. */
 export const KINDS: readonly Kind[] = [
+  { name: "space: growth by itself", play: growsByItself, ...OF_SPACE },
+  { name: "space: growth by a command", play: growsByCommand, postgresCopies: 3, ...OF_SPACE },
+  { name: "space: deleted file", play: givesSpaceBack, ...OF_SPACE },
   { name: "no fault, every operation", victims: "none", play: operate, mix: "none" },
   { name: "planned switch", victims: "none", play: plannedSwitch, mix: "gentle" },
   { name: "holder: power cut", victims: "holder", play: holderDies, mix: "gentle" },

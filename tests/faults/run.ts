@@ -6,6 +6,7 @@ import { commandLine } from "../e2e/processes.ts";
 import { time } from "./history.ts";
 import { Lab, type LabOptions } from "./lab.ts";
 import { allEnded } from "./machines.ts";
+import { leaveDeletedFile } from "./mirrors/space.ts";
 import { Model, nodeName, type Violation } from "./model.ts";
 import { type Outage, outageLine } from "./outages.ts";
 import type { Cast, Kind } from "./rounds.ts";
@@ -19,6 +20,8 @@ const POLL_MS = 1_000;
 const REQUEST_PAUSE_MS = 250;
 /** Share of the rounds in which PostgreSQL has three copies instead of two. */
 const THREE_COPIES_SHARE = 0.15;
+/** Number of rounds of which one follows the deletion of a large file. */
+const DELETE_EVERY = 3;
 /** Lines of the timeline in the message of a failure. */
 const TIMELINE = 150;
 /** Characters of each agent's log in the message of a failure. */
@@ -109,12 +112,15 @@ export class FaultRun {
     this.#enter(`the preparation of round ${this.rounds.length + 1}`);
     // The plain volume suffers what PostgreSQL does, so that their outages can be compared.
     const guests = ["plain", kind.guest ?? oneOf(random, ["three", "group"] as const)] as const;
-    const postgresCopies = random.float() < THREE_COPIES_SHARE ? 3 : 2;
+    const postgresCopies = kind.postgresCopies ?? (random.float() < THREE_COPIES_SHARE ? 3 : 2);
     await this.#perform({
       name,
       victims: [],
       steps: [],
-      play: () => services.arrange({ guests, postgresCopies }),
+      play: async (stage) => {
+        await services.arrange({ guests, postgresCopies });
+        if (!kind.isEarly && this.rounds.length % DELETE_EVERY === 0) await leaveDeletedFile(stage);
+      },
     });
     const cast = this.#cast(random);
     await this.play({

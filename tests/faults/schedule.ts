@@ -71,16 +71,16 @@ interface Targets {
 }
 
 /**
- * Yields each kind once per pass, in a random order, for ever. A round's random numbers depend only on the seed, its kind and the pass, so
- * they are the same in a run without the other kinds.
+ * Yields each kind once per pass, in a random order but the early ones first, for ever. A round's random numbers depend only on the
+ * seed, its kind and the pass, so they are the same in a run without the other kinds.
  */
-export function* deal<T extends { name: string }>(
+export function* deal<T extends { name: string; isEarly?: true }>(
   kinds: readonly T[],
   seed: number,
 ): Generator<{ kind: T; pass: number; random: Random }> {
   const order = seededRandom(seed);
   for (let pass = 0; kinds.length > 0; pass++) {
-    for (const kind of shuffled(order, kinds)) {
+    for (const kind of shuffled(order, kinds).sort((a, b) => Number(!a.isEarly) - Number(!b.isEarly))) {
       const hash = createHash("sha256").update(`${seed} ${pass} ${kind.name}`).digest();
       yield { kind, pass, random: seededRandom(hash.readUInt32BE()) };
     }

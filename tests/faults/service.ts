@@ -14,6 +14,8 @@ export interface Storage {
   folders: readonly string[];
   copies: number;
   minCopies?: number;
+  /** Whether its volume has no size, once all nodes are upgraded. */
+  grows?: boolean;
   /** Whether another node continues with its backup when its own has failed. */
   isRestored?: boolean;
 }
@@ -24,7 +26,7 @@ const STORAGE = {
   "backed": { folders: ONE, copies: 1, isRestored: true },
   "backed-group": { folders: TWO, copies: 1, isRestored: true },
   "postgres": { folders: ONE, copies: 2 },
-  "three": { folders: ONE, copies: 3, minCopies: 2 },
+  "three": { folders: ONE, copies: 3, minCopies: 2, grows: true },
   "group": { folders: TWO, copies: 2 },
   "web": { folders: [], copies: 1 },
 } satisfies Record<string, Storage>;
@@ -129,7 +131,7 @@ export class Service {
 
   /** Writes the Compose file of a new version, and returns the command that deploys it. Only with `isUpgraded` it has keys that 0.1.0 lacks. */
   deploy(dir: string, { isBroken = false, isUpgraded = true }): string[] {
-    const { folders, copies, minCopies } = this.storage;
+    const { folders, copies, minCopies, grows } = this.storage;
     const db = {
       ...this.#definition(isUpgraded),
       ...isBroken && { entrypoint: ["false"] },
@@ -144,7 +146,11 @@ export class Service {
     };
     const services = { db, ...folders.length > 1 && { reader } };
     const mirrored = {
-      "x-hypercore": { copies, size: this.size, ...isUpgraded && { min_copies: minCopies } },
+      "x-hypercore": {
+        copies,
+        size: grows && isUpgraded ? undefined : this.size,
+        ...isUpgraded && { min_copies: minCopies },
+      },
     };
     const volumes = Object.fromEntries(folders.map((folder) => [folder, copies > 1 ? mirrored : {}]));
     const file = `${dir}/${this.name}-${this.#version}.yaml`;

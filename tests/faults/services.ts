@@ -9,7 +9,8 @@ import { findFalseReport, findSilence, findUnrepaired, type Listed, restoreTimes
 import { checkHistory, type Command, time } from "./history.ts";
 import { allEnded, type Machines } from "./machines.ts";
 import { Clients } from "./mirrors/clients.ts";
-import { checkCopies, hasSurplus } from "./mirrors/copies.ts";
+import { checkCopies, hasSurplus, isRepaired } from "./mirrors/copies.ts";
+import { findWrongPath, type PathChoice } from "./mirrors/paths.ts";
 import { nodeName, type Violation } from "./model.ts";
 import { type Outage, outageMs } from "./outages.ts";
 import type { Operation } from "./schedule.ts";
@@ -24,6 +25,8 @@ const READ_S = 10;
 
 export interface ServicesOptions {
   names: readonly ServiceName[];
+  /** The data path that mirrored volumes must have, once all nodes are upgraded. */
+  path?: PathChoice;
   /** Directory for Compose files and histories. */
   dir: string;
   /** Reports whether all nodes run the working tree's build. */
@@ -45,6 +48,7 @@ interface Silence {
 export class Services implements AsyncDisposable {
   readonly names: readonly ServiceName[];
   readonly #machines: Machines;
+  readonly #path?: PathChoice;
   readonly #dir: string;
   readonly #log: (text: string) => void;
   readonly #isUpgraded: () => boolean;
@@ -59,9 +63,10 @@ export class Services implements AsyncDisposable {
   #archivedWrites = 0;
 
   /** Starts the clients of the small databases. */
-  constructor(machines: Machines, { names, dir, isUpgraded, log }: ServicesOptions) {
+  constructor(machines: Machines, { names, path, dir, isUpgraded, log }: ServicesOptions) {
     this.names = names;
     this.#machines = machines;
+    this.#path = path;
     this.#dir = dir;
     this.#log = log;
     this.#isUpgraded = isUpgraded;
@@ -331,10 +336,10 @@ export class Services implements AsyncDisposable {
   /**
    * Ends a round after {@linkcode check} has passed. Acknowledges restores, removes the copies that were set aside, and makes sure that
    * each small database has a backup, because the next round may destroy its disk. Returns a violation for each copy that has
-   * diverged, or is of PostgreSQL, which is never restored.
+   * diverged, or is of PostgreSQL, which is never restored, and for each volume with a wrong data path.
    */
   async settle(): Promise<Violation[]> {
-    const listed = await this.#volumes(), found: Violation[] = [];
+    const listed = await this.#volumes(), found = this.#checkPaths(listed);
     for (const { name, node } of listed.filter(({ name, node }) => node && /-\d{8}-\d{6}$/.test(name))) {
       const text = `${node} has set ${name} aside`, owner = this.find(name.split("_")[0])!;
       this.#log(text);
@@ -388,6 +393,19 @@ export class Services implements AsyncDisposable {
     this.#closing.abort();
     this.#writers.kill("SIGKILL");
     await Promise.all([this.#running, this.#postgresClients[Symbol.asyncDispose]()]);
+  }
+
+  #checkPaths(listed: readonly ListedVolume[]): Violation[] {
+    const path = this.#path;
+    if (path === undefined || this.#wasMixed || !this.#isUpgraded()) return [];
+    const mirrored = this.#all.flatMap((service) => service.select(listed)).filter((each) =>
+      each.copies && isRepaired(each)
+    );
+    this.#log(`paths: ${mirrored.map(({ name, dataPath }) => `${name} ${dataPath}`).join(", ")}`);
+    return mirrored.flatMap((volume) => findWrongPath(volume, path) ?? []).map((text) => ({
+      rule: "of volumes",
+      text,
+    }));
   }
 
   #deploy(service: Service, isBroken = false): string[] {

@@ -8,6 +8,7 @@ import { commandLine } from "../../e2e/processes.ts";
 import { until } from "../../support/until.ts";
 import type { Machines } from "../machines.ts";
 import { nodeIndex } from "../model.ts";
+import { firstDifference } from "./sparse_files.ts";
 
 /** Time in which the requests of a stopped front end reach all copies, milliseconds. */
 const SETTLE_MS = 10_000;
@@ -67,16 +68,18 @@ export async function checkCopies(
     signalAll(fronts, "SIGSTOP");
     resume.defer(() => signalAll(fronts, "SIGCONT"));
     for (const node of mirrors) {
-      const request = { program: "cmp", args: [image(holder), image(node)], timeoutMs: 60_000 };
-      let last = { code: 1, stdout: "" };
+      const paths = [image(holder), image(node)] as const;
+      let offset: number | undefined;
+      // The file of a copy that leaves the set may disappear.
+      const compare = () => firstDifference(paths).catch((error) => ignoreMissing(error) ?? 0);
       await until(
-        () => `the copies of ${name} are equal: ${last.stdout}`,
+        () => `the copies of ${name} are equal at byte ${offset}`,
         async () =>
-          (last = await host.runCommand(request)).code === 0 ||
+          (offset = await compare()) === undefined ||
           !isDeepStrictEqual(inSync(await findVolume(machines, { name, via: holder })), nodes),
         SETTLE_MS,
       );
-      if (last.code !== 0) return false;
+      if (offset !== undefined) return false;
     }
     await host.run("cp", "--sparse=always", image(mirrors[0]), snapshot);
   }
