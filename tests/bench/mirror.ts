@@ -1,110 +1,250 @@
-import { ForeignTrees } from "../../runtime/files/foreign_trees.ts";
-import { silentLog } from "../../runtime/lib/log.ts";
-import { run } from "../../runtime/mirror/context.ts";
-import { Daemon } from "../../runtime/mirror/daemon.ts";
-import { FileSystem } from "../../runtime/mirror/file_system.ts";
-import { Image } from "../../runtime/mirror/image.ts";
-import { SystemCalls } from "../../runtime/mirror/system_calls.ts";
-import { copyNodes } from "../../runtime/mirror/testing/qemu_nodes.ts";
-import { FULL_SPEED } from "../../runtime/mirror/testing/store_node.ts";
-import { pgbench, startPostgres } from "./support/postgres_server.ts";
+import { randomBytes } from "node:crypto";
+import { setTimeout as delay } from "node:timers/promises";
+import { allDone } from "../../runtime/lib/async.ts";
+import { writeAll } from "../../runtime/lib/streams.ts";
+import { FIRST_RELEASE, MixedBuilds } from "../faults/mixed_builds.ts";
+import { COMMITS } from "../support/commits.ts";
+import { postgresImage } from "../support/postgres.ts";
+import { machineFacts } from "./support/agent.ts";
+import { Place, type PlaceKind } from "./support/mirror_place.ts";
 import { median } from "./support/stats.ts";
 
-const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 7);
-const FILE_MIB = 256;
-const SIZE_BYTES = 2 ** 31;
+const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 3);
+const [WRITE_MIB, READ_MIB, IMPORT_MIB] = [64, 256, 200];
+const [PAGES, PAGE_BYTES] = [128, 8_192];
+/** Pause between the commits during an import, milliseconds. */
+const PAUSE_MS = 50;
 
-interface Place {
-  dir: string;
-  /** The files below the directory in whose page cache its data can also be. */
-  cached: string[];
-}
+const COLUMNS: Record<PlaceKind, string> = {
+  directory: "directory",
+  standby: "synchronous standby",
+  before: "version 0.1.0",
+  short: "short path",
+  fast: "fast path",
+};
 
-type Measure = (server: Place & { port: number }) => Promise<number>;
+const RATES = {
+  pg1: { title: "`pgbench -N`, 1 client, per s", measure: transactions(1) },
+  pg8: { title: "`pgbench -N`, 8 clients, per s", measure: transactions(8) },
+  scattered: { title: "scattered pages, per s", measure: scatteredPages },
+  write: { title: "sequential writes, MiB/s", measure: sequentialWrites },
+  read: { title: "sequential reads from the disk, MiB/s", measure: sequentialReads },
+};
 
-const MEASURES: Record<string, Measure> = {
-  "`pgbench -N`, 1 client, per s": transactions("-N", 1),
-  "`pgbench -N`, 8 clients, per s": transactions("-N", 8),
-  "`pgbench -S` (cached reads), 8 clients, per s": transactions("-S", 8),
-  "sequential writes, MiB/s": ({ dir }) => dd("if=/dev/zero", `of=${dir}/file`, "conv=fsync"),
-  "sequential reads from the disk, MiB/s": async ({ dir, cached }) => {
-    for (const path of [`${dir}/file`, ...cached]) {
-      await run(["dd", `if=${path}`, "iflag=nocache", "count=0"]);
-    }
-    return await dd(`if=${dir}/file`, "of=/dev/null");
+/** Scripts that send about {@linkcode IMPORT_MIB} to a mirror. PostgreSQL writes its rows twice. */
+const IMPORTS = {
+  import: {
+    title: `a file of ${IMPORT_MIB} MiB`,
+    script: `dd if=/dev/urandom of=import bs=1M count=${IMPORT_MIB} conv=fsync`,
+  },
+  pgimport: {
+    title: `a table of ${IMPORT_MIB / 2} MiB`,
+    script: `psql -c "create table import as select repeat('x', 990) from generate_series(1, ${
+      IMPORT_MIB << 9
+    })" -c checkpoint`,
   },
 };
 
 /**
- * Measures PostgreSQL in a directory, on a volume with two copies, and on two controls that have only the volume's upper layers, in turns.
- * Both copies share this machine. Returns Markdown.
+ * Measures PostgreSQL and files through real agents, in turns: in a directory, with a synchronous standby, and on mirrored volumes.
+ * $HYPERCORE_ROWS, $HYPERCORE_COLUMNS and $HYPERCORE_DELAYS select a part, as lists with commas. Returns Markdown.
  */
 export async function mirrorBench(): Promise<string> {
+  const rows = selected("HYPERCORE_ROWS", [...Object.keys(RATES), ...Object.keys(IMPORTS)]);
+  const kinds = selected("HYPERCORE_COLUMNS", Object.keys(COLUMNS) as PlaceKind[]);
+  const delays = selected("HYPERCORE_DELAYS", [20, 5, 1, 0]);
+  const isEarlier = kinds.map((kind) => kind === "before");
+  await using builds = await MixedBuilds.create({ from: FIRST_RELEASE, isEarlier, staysMixed: false });
   await using stack = new AsyncDisposableStack();
-  const nodes = stack.use(await copyNodes(2, { hasOwnDisks: false })), [holder, mirror] = nodes;
-  for (const node of nodes) await node.copy.create({ sizeBytes: SIZE_BYTES, isBlank: node === mirror });
-  await holder.copy.holder.catchUp(mirror, FULL_SPEED);
-  await holder.mount([mirror]);
-  const newDir = () => Deno.makeTempDir({ dir: holder.site.dir });
-  const places: Record<string, Place> = {
-    "directory": { dir: await newDir(), cached: [] },
-    "loop device": await mountControl(stack, { dir: await newDir(), hasFuse: false }),
-    "loop device and FUSE": await mountControl(stack, { dir: await newDir(), hasFuse: true }),
-    "two copies": { dir: holder.data, cached: [holder.device, holder.image] },
-  };
-  const servers = [];
-  for (const place of Object.values(places)) {
-    const { port } = stack.use(await startPostgres(place.dir));
-    await pgbench(port, ["-i", "-s", "5"]);
-    await run(["sync", "--file-system", place.dir]);
-    servers.push({ ...place, port });
+  const image = await postgresImage(["pg_basebackup"]), places: Place[] = [];
+  for (const [index, kind] of kinds.entries()) {
+    places.push(stack.use(await Place.start(kind, { bundle: builds.bundleOf(index), image })));
   }
-  const rows = [`| | ${Object.keys(places).join(" | ")} |`, `|---|${"---|".repeat(servers.length)}`];
-  for (const [name, measure] of Object.entries(MEASURES)) {
-    const results = servers.map((): number[] => []);
-    for (let round = 0; round < ROUNDS; round++) {
-      for (const [index, server] of servers.entries()) results[index].push(await measure(server));
+  const rates = await rateTable(places, { rows, delays }), facts = machineFacts();
+  const imports = await importTable(places.filter(({ kind }) => kind !== "directory"), rows);
+  return [`${facts}; medians of ${ROUNDS} in turns, and of their ratios`, rates, imports].filter(Boolean)
+    .join("\n\n");
+}
+
+async function rateTable(
+  places: Place[],
+  { rows, delays }: { rows: string[]; delays: number[] },
+): Promise<string> {
+  const ratios = ([["short", "before"], ["fast", "before"], ["fast", "standby"]] as const)
+    .filter((pair) => pair.every((kind) => places.some((place) => place.kind === kind)));
+  const lines = new Map(rows.map((row): [string, string[]] => [row, []]));
+  for (const ms of delays) {
+    for (const place of places) await place.delay(ms);
+    for (const [row, { title, measure }] of Object.entries(RATES)) {
+      if (!rows.includes(row) || (row === "read" && ms > 0)) continue;
+      const results = await inTurns(
+        places.filter((place) => hasRow(place, row) && (place.kind !== "directory" || ms === 0)),
+        measure,
+      );
+      const ratioCells = ratios.map((pair) => {
+        const [own, other] = pair.map((kind) => results.get(kind));
+        return own && other ? median(own.map((rate, round) => rate / other[round])).toFixed(2) : "";
+      });
+      const cells = places.map(({ kind }) => results.has(kind) ? median(results.get(kind)!).toFixed(0) : "");
+      lines.get(row)!.unshift(reported([title, String(ms), ...cells, ...ratioCells]));
     }
-    const [plain, ...others] = results;
-    const cells = others.map((values) => {
-      const ratio = median(values.map((value, round) => value / plain[round]));
-      return `${median(values).toFixed(0)} (${ratio.toFixed(2)})`;
+  }
+  const heads = [
+    ...places.map(({ kind }) => COLUMNS[kind]),
+    ...ratios.map((pair) => pair.join(" ÷ ").replace("before", "0.1.0")),
+  ];
+  return table(["", "round trip, ms", ...heads], [...lines.values()].flat());
+}
+
+/** Returns the rate of each round. Leaves out a place whose mirror was dropped, which would raise it. */
+async function inTurns(
+  places: Place[],
+  measure: (place: Place) => Promise<number>,
+): Promise<Map<PlaceKind, number[]>> {
+  const results = new Map(places.map(({ kind }): [PlaceKind, number[]] => [kind, []]));
+  for (const place of places) await place.untilInSync();
+  const backEnds = places.map((place) => place.backEnds());
+  for (let round = 0; round < ROUNDS; round++) {
+    for (const place of places) results.get(place.kind)!.push(await measure(place));
+  }
+  for (const [index, place] of places.entries()) {
+    if (place.backEnds() === backEnds[index]) continue;
+    console.error(`A result of "${place.kind}" is left out, because its mirror was dropped.`);
+    results.delete(place.kind);
+  }
+  return results;
+}
+
+async function importTable(places: Place[], rows: string[]): Promise<string> {
+  const lines = [];
+  for (const [row, { title, script }] of Object.entries(IMPORTS)) {
+    if (!rows.includes(row)) continue;
+    const results: Record<string, string>[] = [];
+    for (const place of places) results.push(hasRow(place, row) ? await commitsDuring(place, script) : {});
+    for (const name of new Set(results.flatMap(Object.keys))) {
+      lines.push(reported([title, name, ...results.map((result) => result[name] ?? "")]));
+    }
+  }
+  return table(["import at 100 Mbit/s", "seconds", ...places.map(({ kind }) => COLUMNS[kind])], lines);
+}
+
+/** Returns the seconds that an import takes, and those of the longest commit of each kind meanwhile. */
+async function commitsDuring(place: Place, script: string): Promise<Record<string, string>> {
+  await place.delay(0);
+  await place.untilInSync();
+  using files = new DisposableStack();
+  const writers = [];
+  for (const [name, commit] of place.isMirrored ? Object.entries(COMMITS) : []) {
+    const file = files.use(await place.open(`log${writers.length}`));
+    await commit(file);
+    writers.push({ name, commit: () => commit(file) });
+  }
+  await place.sh("psql -c checkpoint; touch /tmp/importing");
+  await place.limit("100mbit");
+  const backEnds = place.backEnds();
+  let isOver = false;
+  const longest = async (commit: () => Promise<void>) => {
+    let longest = 0;
+    for (; !isOver; await delay(PAUSE_MS)) longest = Math.max(longest, await secondsOf(commit));
+    return longest;
+  };
+  const [whole, ...commits] = await allDone([
+    secondsOf(() => place.sh(`trap 'rm /tmp/importing' EXIT; ${script}`)).finally(() => isOver = true),
+    longestInsert(place),
+    ...writers.map(({ commit }) => longest(commit)),
+  ]);
+  const names = ["commit of PostgreSQL", ...writers.map(({ name }) => name)];
+  return Object.fromEntries([
+    ["the import", `${whole.toFixed(1)}${place.backEnds() === backEnds ? "" : " (mirror dropped)"}`],
+    ...names.map((name, index) => [`longest ${name}`, commits[index].toFixed(1)]),
+  ]);
+}
+
+/** Commits rows until the import ends, and returns the longest time, seconds. */
+async function longestInsert(place: Place): Promise<number> {
+  const output = await place.sh(`while [ -e /tmp/importing ]; do
+    echo 'insert into pgbench_history default values;'; usleep ${1_000 * PAUSE_MS}
+  done | psql -v ON_ERROR_STOP=1 -c '\\timing' -f -`);
+  return Math.max(...output.matchAll(/^Time: ([\d.]+)/gm).map(([, ms]) => Number(ms))) / 1_000;
+}
+
+function transactions(clients: number): (place: Place) => Promise<number> {
+  return async (place) =>
+    Number(/^tps = (\S+)/m.exec(await place.sh(`pgbench -n -N -c ${clients} -T 2`))?.[1]);
+}
+
+/** Overwrites every fourth page of a file and syncs it, as a checkpoint does. */
+async function scatteredPages(place: Place): Promise<number> {
+  using file = await place.open("table");
+  const page = randomBytes(PAGE_BYTES);
+  // In small writes, so that the page cache has small folios, as with a database.
+  while (file.statSync().size < 4 * PAGES * PAGE_BYTES) file.writeSync(page);
+  await file.sync();
+  let [pages, seconds] = [0, 0];
+  for (; seconds < 0.5; pages += PAGES) {
+    seconds += await secondsOf(() => {
+      for (let index = 0; index < PAGES; index++) {
+        file.seekSync(4 * index * PAGE_BYTES, Deno.SeekMode.Start);
+        file.writeSync(page);
+      }
+      return file.syncData();
     });
-    rows.push(`| ${name} | ${median(plain).toFixed(0)} | ${cells.join(" | ")} |`);
   }
-  return rows.join("\n");
+  return pages / seconds;
 }
 
-/** Mounts a local image in `dir` until the stack's disposal; with `hasFuse`, through a daemon that only exports it. */
-async function mountControl(
-  stack: AsyncDisposableStack,
-  { dir, hasFuse }: { dir: string; hasFuse: boolean },
-): Promise<Place> {
-  const calls = stack.use(new SystemCalls()), image = new Image(`${dir}/image`, calls);
-  const device = hasFuse ? `${dir}/device` : image.path;
-  const fileSystem = new FileSystem({ dir, trees: stack.use(new ForeignTrees()), log: silentLog }, device);
-  await Deno.chmod(dir, 0o711);
-  await image.create({ sizeBytes: SIZE_BYTES });
-  stack.defer(() => fileSystem.remove());
-  if (hasFuse) {
-    const daemon = new Daemon({ dir, calls, log: silentLog, inNetwork: (create) => create() }, "front");
-    stack.defer(() => daemon.remove());
-    await Deno.writeFile(device, new Uint8Array());
-    await daemon.start([
-      ["blockdev", image.blockdev],
-      ["export", { type: "fuse", id: "device", "node-name": "disk", mountpoint: device, writable: true }],
-    ], {});
-  }
-  await fileSystem.mount(SIZE_BYTES, FULL_SPEED.signal);
-  return { dir: await fileSystem.files(FULL_SPEED.signal), cached: [device, image.path] };
+async function sequentialWrites(place: Place): Promise<number> {
+  using file = await place.open("written");
+  await file.truncate();
+  await file.sync();
+  return WRITE_MIB / await secondsOf(() => fill(file, WRITE_MIB));
 }
 
-function transactions(script: string, clients: number): Measure {
-  return ({ port }) => pgbench(port, ["-n", script, "-c", String(clients), "-T", "2"]);
+async function sequentialReads(place: Place): Promise<number> {
+  using file = await place.open("read");
+  if (file.statSync().size === 0) await fill(file, READ_MIB);
+  await place.uncache("read");
+  file.seekSync(0, Deno.SeekMode.Start);
+  const buffer = new Uint8Array(1 << 20);
+  return READ_MIB / await secondsOf(() => {
+    while (file.readSync(buffer) !== null);
+  });
 }
 
-async function dd(...args: string[]): Promise<number> {
-  const startedMs = performance.now();
-  await run(["dd", "bs=1M", `count=${FILE_MIB}`, ...args]);
-  return 1_000 * FILE_MIB / (performance.now() - startedMs);
+async function fill(file: Deno.FsFile, mib: number): Promise<void> {
+  const block = randomBytes(1 << 20);
+  for (let done = 0; done < mib; done++) await writeAll(file, block);
+  await file.sync();
+}
+
+async function secondsOf(work: () => unknown): Promise<number> {
+  const startMs = performance.now();
+  await work();
+  return (performance.now() - startMs) / 1_000;
+}
+
+/** A standby gets only what PostgreSQL writes. */
+function hasRow({ kind }: Place, row: string): boolean {
+  return kind !== "standby" || row.startsWith("pg");
+}
+
+/** Returns those of `all` that a variable lists; all without it. */
+function selected<T>(variable: string, all: T[]): T[] {
+  const known = all.map(String), wanted = Deno.env.get(variable)?.split(",") ?? known;
+  const unknown = wanted.find((name) => !known.includes(name));
+  if (unknown === undefined) return all.filter((each) => wanted.includes(String(each)));
+  throw new Error(`Cannot measure "${unknown}": ${variable} takes ${known.join(", ")}`);
+}
+
+/** Returns a row of a table, and shows it as progress. */
+function reported(cells: string[]): string {
+  const line = `| ${cells.join(" | ")} |`;
+  console.error(line);
+  return line;
+}
+
+function table(heads: string[], lines: string[]): string {
+  return lines.length === 0
+    ? ""
+    : [`| ${heads.join(" | ")} |`, `|${"---|".repeat(heads.length)}`, ...lines].join("\n");
 }

@@ -28,15 +28,15 @@ as_postgres postgres -D ${DATA} -c listen_addresses='*' -c unix_socket_directori
 
 /**
  * Returns an image of PostgreSQL from this machine's package `postgresql`. Like the official image it
- * runs as user postgres, stores the database in a declared volume, and is stopped with SIGINT.
+ * runs as user postgres, stores the database in a declared volume, and is stopped with SIGINT. `programs` are further ones of PostgreSQL.
  */
-export async function postgresImage(): Promise<TestImage> {
+export async function postgresImage(programs: readonly string[] = []): Promise<TestImage> {
   const objects = ["amcheck", "dict_snowball", "plpgsql", "libpqwalreceiver"].map((name) =>
     `${LIBRARIES}/${name}.so`
   );
   const layer = await debianLayer({
     programs: [
-      ...["postgres", "initdb", "psql", "pgbench"].map((name) => `${PROGRAMS}/${name}`),
+      ...["postgres", "initdb", "psql", "pgbench", ...programs].map((name) => `${PROGRAMS}/${name}`),
       ...objects,
       "/usr/bin/setpriv",
     ],

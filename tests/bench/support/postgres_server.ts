@@ -59,21 +59,6 @@ export async function selectMs({ hostname, port, netns }: DatabaseAddress, dir: 
   return median(times);
 }
 
-/** Runs pgbench against a local server, and returns the transactions per second; NaN for `-i`. */
-export async function pgbench(port: number, args: readonly string[]): Promise<number> {
-  const output = await run("pgbench", [
-    "-h",
-    "127.0.0.1",
-    "-p",
-    String(port),
-    "-U",
-    "postgres",
-    ...args,
-    "postgres",
-  ]);
-  return Number(/^tps = (\S+)/m.exec(output)?.[1]);
-}
-
 function entering(netns: string | undefined): string[] {
   return netns === undefined ? [] : [`--net=/run/netns/${netns}`];
 }

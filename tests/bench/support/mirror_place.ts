@@ -1,0 +1,171 @@
+import { existsSync, readdirSync } from "node:fs";
+import { LiveCluster } from "../../e2e/live_cluster.ts";
+import { untilInSync } from "../../e2e/mirrored_volumes.ts";
+import { DATA, IMAGE } from "../../e2e/postgres_table.ts";
+import { DelayRelay } from "../../support/delay_relay.ts";
+import type { TestImage } from "../../support/images.ts";
+import { TestLan } from "../../support/lan.ts";
+import { storageDaemonDir } from "../../support/storage_daemon.ts";
+
+/** Where a database has its files: in a directory, in one with a synchronous standby, or on two copies of an earlier build or a data path. */
+export type PlaceKind = "directory" | "standby" | "before" | "short" | "fast";
+
+const PORT = 5432;
+const SCRIPT_TIMEOUT_MS = 600_000;
+/** No background work may fall into the turn of another place. */
+const SETTINGS = ["-c", "autovacuum=off", "-c", "checkpoint_timeout=1d"];
+
+/** PostgreSQL on the first node of a cluster of its own. The second node has its mirror or standby, behind a relay. A third only votes. */
+export class Place implements AsyncDisposable {
+  readonly #cluster: LiveCluster;
+  #relay: DelayRelay | undefined;
+  #id = "";
+
+  private constructor(readonly kind: PlaceKind, cluster: LiveCluster) {
+    this.#cluster = cluster;
+  }
+
+  /** Starts the agents of a bundle, and a database with the tables of pgbench. `image` must have pg_basebackup. */
+  static async start(
+    kind: PlaceKind,
+    { bundle, image }: { bundle: string; image: TestImage },
+  ): Promise<Place> {
+    await using undo = new AsyncDisposableStack();
+    const qemuDir = await storageDaemonDir(kind === "fast" ? "fast" : "short");
+    const cluster = await LiveCluster.start(kind === "directory" ? 1 : kind === "standby" ? 2 : 3, {
+      flagsOf: (index) => index === 2 ? ["--tag", "copies=no"] : [],
+      bundle,
+      qemuDirOf: () => qemuDir,
+    });
+    const place = undo.use(new Place(kind, cluster));
+    for (const agent of cluster.agents.slice(0, 2)) await agent.load(image, IMAGE);
+    await place.#startDatabase();
+    if (kind === "standby") await place.#startStandby();
+    await place.untilInSync();
+    // The first change of each page logs all of it, which would dominate a short run.
+    await place.sh(`psql -c checkpoint -c 'update pgbench_accounts set abalance = 1 where aid % 30 = 0'`);
+    undo.move();
+    return place;
+  }
+
+  get isMirrored(): boolean {
+    return this.kind !== "directory" && this.kind !== "standby";
+  }
+
+  /** Runs a script in the database's container and directory, and returns its output. Throws if it fails. */
+  async sh(script: string): Promise<string> {
+    const args = ["exec", this.#id, "sh", "-ec", `cd ${DATA}; ${script}`];
+    const { code, out, err } = await this.#first.cli(args, { deadlineMs: SCRIPT_TIMEOUT_MS });
+    if (code !== 0) throw new Error(`Cannot run "${script}" on "${this.kind}": ${err}`);
+    return out;
+  }
+
+  /** Opens a file in the database's directory. The container creates it, because the machine's root has no id there. */
+  async open(name: string): Promise<Deno.FsFile> {
+    if (!existsSync(this.#pathOf(name))) await this.sh(`touch ${name}`);
+    return await Deno.open(this.#pathOf(name), { read: true, write: true });
+  }
+
+  /** Drops a synced file from the page cache, in all layers. */
+  async uncache(name: string): Promise<void> {
+    const { dataDir, stateDir, host } = this.#first;
+    const layers = this.isMirrored ? `${stateDir}/mirrors/*/device ${dataDir}/volumes/.mirrors/*` : "";
+    await host.run(
+      "sh",
+      "-ec",
+      `for f in ${this.#pathOf(name)} ${layers}; do dd if=$f iflag=nocache count=0; done`,
+    );
+  }
+
+  /** Sets the round-trip time to the second node. Zero removes the relay, and its cost, for good. */
+  async delay(roundTripMs: number): Promise<void> {
+    if (roundTripMs > 0) return await this.#relay?.delay(roundTripMs);
+    await this.#removeRelay();
+    // This commit waits for the new connection.
+    await this.sh("psql -c 'create table t (); drop table t'");
+  }
+
+  /** Limits what the first node sends to a rate of tc(8). */
+  async limit(rate: string): Promise<void> {
+    await this.#first.host.run(
+      "tc",
+      ...`qdisc replace dev lan0 root tbf rate ${rate} burst 256k latency 20ms`.split(" "),
+    );
+  }
+
+  /** Waits until commits need the second node. Throws if the volume has another data path than its kind. */
+  async untilInSync(): Promise<void> {
+    if (this.kind === "standby") {
+      const query = "psql -Atc 'select sync_state from pg_stat_replication'";
+      await this.#cluster.until(
+        "the standby is synchronous",
+        async () => /^sync$/m.test(await this.sh(query)),
+      );
+    }
+    if (!this.isMirrored) return;
+    await untilInSync(this.#cluster, { name: "pg", count: 2 });
+    if (this.kind === "before") return;
+    const [{ dataPath, dataPathReason }] = JSON.parse(await this.#first.ok("volume", "list", "--json"));
+    if (dataPath !== this.kind) throw new Error(`Cannot measure the path "${this.kind}": ${dataPathReason}`);
+  }
+
+  /** Returns a text that changes when a mirror is dropped, even if it has returned. */
+  backEnds(): string {
+    if (!this.isMirrored) return "";
+    const dir = `${this.#first.stateDir}/mirrors`;
+    return readdirSync(dir).map((id) => `${dir}/${id}/current.json`).filter((path) => existsSync(path))
+      .map((path) => Deno.readTextFileSync(path)).join();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await using _cluster = this.#cluster;
+    // The cluster ends its second node first, for which the volume would wait.
+    if (this.#id !== "") await this.#first.cli(["stop", this.#id, "--grace", "0"]);
+    await this.#removeRelay();
+  }
+
+  get #first() {
+    return this.#cluster.agents[0];
+  }
+
+  #pathOf(name: string): string {
+    return `/proc/${this.#first.workloadPids(this.#id)[0]}/root${DATA}/${name}`;
+  }
+
+  async #removeRelay(): Promise<void> {
+    await using _relay = this.#relay;
+    this.#relay = undefined;
+  }
+
+  async #startDatabase(): Promise<void> {
+    const { agents } = this.#cluster;
+    if (this.isMirrored) this.#relay = await DelayRelay.start(agents[1].host, { client: TestLan.address(0) });
+    const volume = `pg:${DATA}${this.isMirrored ? ":copies=2,size=3g" : ""}`;
+    this.#id = await this.#spawn("n1", [
+      "--volume",
+      volume,
+      "--publish",
+      `${PORT}:${PORT}`,
+      "--",
+      ...SETTINGS,
+    ]);
+    const answers = async () =>
+      (await this.#first.cli(["exec", this.#id, "psql", "-c", "select"])).code === 0;
+    await this.#cluster.until("the database answers", answers);
+    await this.sh("pgbench --initialize --quiet --scale 2");
+  }
+
+  async #startStandby(): Promise<void> {
+    const ports = { first: PORT, last: PORT };
+    this.#relay = await DelayRelay.start(this.#first.host, { client: TestLan.address(1), ports });
+    await this.sh(`echo 'host replication all all trust' >>pg_hba.conf
+      psql -c "alter system set synchronous_standby_names = walreceiver" -c 'select pg_reload_conf()'`);
+    const script = `pg_basebackup -h ${TestLan.address(0)} -D ${DATA} --write-recovery-conf --checkpoint fast
+      chown -R postgres:postgres ${DATA}; exec start-postgres ${SETTINGS.join(" ")}`;
+    await this.#spawn("n2", ["--volume", `standby:${DATA}`, "--entrypoint", "sh", "--", "-ec", script]);
+  }
+
+  #spawn(node: string, args: string[]): Promise<string> {
+    return this.#first.spawn("--image-ref", IMAGE, "--cpu", "2", "--mem", "1g", "--node", node, ...args);
+  }
+}
