@@ -7,6 +7,7 @@ import { type HolderState, PeerError } from "./contract.ts";
 import { Daemon, faultReason } from "./daemon.ts";
 import type { Image } from "./image.ts";
 import { LOCAL_SERVER, NbdClient } from "./nbd.ts";
+import { SaturationWatch } from "./path/saturation.ts";
 import { type CallLimits, callPeer, type PeerLink } from "./peer_link.ts";
 import { Monitor, MONITOR_OPTIONS } from "./qmp.ts";
 
@@ -26,6 +27,8 @@ export interface BackEnd {
   peers: string[];
   /** Those of them whose exports are not fast. Version 0.1.0 does not record it. */
   slowPeers?: string[];
+  /** Their exports, as `[host]:port`. Version 0.1.0 does not record them. */
+  addresses?: string[];
   /** Whether the fsync after its exit has failed. Stored, because the kernel reports such an error only once. */
   hasLostWrites?: boolean;
 }
@@ -87,6 +90,7 @@ export class BackEnds {
       await this.#store({
         name: next.name,
         peers: links.map(({ peer }) => peer.id),
+        addresses: links.map(({ host, port }) => `[${host}]:${port}`),
         slowPeers: links.filter(({ isFast }) => !isFast).map(({ peer }) => peer.id),
       });
       await next.signal("SIGCONT");
@@ -98,10 +102,12 @@ export class BackEnds {
 
   /** Returns the state of a back end, after probing its peers. */
   async check(back: BackEnd, options: ProbeOptions): Promise<HolderState> {
-    const { name, peers } = back, daemon = new Daemon(this.#context, name);
+    const { name, peers, addresses = [] } = back, daemon = new Daemon(this.#context, name);
     const isRunning = async () => (await daemon.process())?.isStopped === false;
     if (await isRunning()) {
-      const stalled = await this.#stalled(daemon, peers, options);
+      using link = new SaturationWatch(this.#context, { addresses, probeMs: options.stallMs });
+      const late = await this.#stalled(daemon, peers, options);
+      const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
       if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled };

@@ -13,20 +13,14 @@ import { sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
 import type { FileSystemState } from "./contract.ts";
 import { detach, removeFuseFile } from "./path/fuse_file.ts";
+import { deleteUnusedLoops, type LoopMode, mountOnLoop, shortenQueue } from "./path/loop_device.ts";
 import { readSuperblock } from "./superblock.ts";
+import type { SystemCalls } from "./system_calls.ts";
 
-/**
- * Mounts the file $0 at $1. `mount -o loop` would ask each loop device for its file, and so wait for any other volume that hangs. The
- * kernel defers the detachment until the last unmount. Zeroing the inode tables would only fill the sparse files.
- * If $2 is `true`, the device uses direct I/O, unless the kernel refuses that.
- */
-const MOUNT_SCRIPT = `[ "$2" = true ] && loop=$(losetup --find --show --direct-io=on -- "$0")
-[ -n "$loop" ] || loop=$(losetup --find --show -- "$0") || exit
-trap 'losetup --detach "$loop"' EXIT
-mount -t ext4 -o nosuid,nodev,noinit_itable,errors=remount-ro -- "$loop" "$1"`;
 /** Time for which an unmount waits for the last user of the file system, milliseconds. */
 const RELEASE_MS = 3_000;
 const POLL_MS = 10;
+const SECTOR_BYTES = 512;
 /** Name of the directory with the volume's files. They are not in the root, whose `lost+found` databases refuse. */
 const FILES = "data";
 /** Mount option that tells a file system that could not be repaired from one that the kernel has made read-only. */
@@ -38,6 +32,7 @@ const DAMAGED = "errors=continue";
  */
 export class FileSystem {
   readonly #trees: ForeignTrees;
+  readonly #calls: SystemCalls;
   readonly #log: Log;
   readonly #device: string;
   /** Mount points of the whole file system, and of the volume's files. */
@@ -50,7 +45,11 @@ export class FileSystem {
   /** Whether the next mount begins with a check, even if the kernel could not record its error. */
   #needsCheck = false;
 
-  constructor({ dir, trees, log }: Pick<CopyContext, "dir" | "trees" | "log">, device: string) {
+  constructor(
+    { dir, calls, trees, log }: Pick<CopyContext, "dir" | "calls" | "trees" | "log">,
+    device: string,
+  ) {
+    this.#calls = calls;
     this.#log = log;
     this.#trees = trees;
     this.#device = device;
@@ -67,15 +66,16 @@ export class FileSystem {
    * Mounts the file system. Checks it if it has errors, and grows it if it does not fill `capacityBytes`. One that cannot
    * grow keeps its size, and one that cannot be repaired is mounted read-only.
    */
-  async mount(capacityBytes: number, signal: AbortSignal, { allowsDirectIo = false } = {}): Promise<void> {
+  async mount(
+    capacityBytes: number,
+    signal: AbortSignal,
+    { loopMode }: { loopMode: LoopMode },
+  ): Promise<void> {
     const mount = async () => {
       await Deno.mkdir(this.#root, { recursive: true });
       signal.throwIfAborted();
-      // A killed script would leave its device attached. It ends with the front end at the latest.
-      await untilAborted(
-        run(["sh", "-c", MOUNT_SCRIPT, this.#device, this.#root, String(allowsDirectIo)]),
-        signal,
-      );
+      await untilAborted(mountOnLoop(this.#device, { at: this.#root, mode: loopMode }), signal);
+      await untilAborted(this.#shortenQueue(loopMode), signal);
       return await untilAborted(readSuperblock(this.#loopDevice), signal);
     };
     const tolerate = (error: unknown) => {
@@ -179,10 +179,10 @@ export class FileSystem {
     return reads + writes;
   }
 
-  /** Returns the number of sectors that the loop device has written. */
-  writtenSectors(): number {
+  /** Returns the number of bytes that the loop device has written. */
+  writtenBytes(): number {
     const stat = readCounters(`/sys/block/${this.#loopName()}/stat`);
-    return Number(stat.trim().split(/\s+/)[6] ?? 0);
+    return SECTOR_BYTES * Number(stat.trim().split(/\s+/)[6] ?? 0);
   }
 
   /** Reports whether the loop device bypasses the page cache of its file. */
@@ -223,10 +223,20 @@ export class FileSystem {
   async remove(): Promise<void> {
     await this.#detach();
     await removeFuseFile(this.#device);
+    await deleteUnusedLoops(this.#calls);
   }
 
   get #loopDevice(): string {
     return `/dev/${this.#loopName()}`;
+  }
+
+  #shortenQueue(mode: LoopMode): Promise<void> {
+    return shortenQueue(this.#loopName()!, mode).catch((error) =>
+      this.#log.warn("cannot shorten the queue of a volume, so bulk writes can delay its commits", {
+        device: this.#device,
+        reason: reasonOf(error),
+      })
+    );
   }
 
   async #isDamaged(): Promise<boolean> {

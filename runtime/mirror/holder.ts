@@ -25,6 +25,8 @@ import { localReceiver } from "./local_files.ts";
 import { catchUp, compare, equalize, fetchDifferences } from "./resync/passes.ts";
 import { describePath, SLOW_IMAGE, slowPeer } from "./path/choice.ts";
 import { checkDaemon } from "./path/daemon_check.ts";
+import type { LoopMode } from "./path/loop_device.ts";
+import { SATURATED_BYTES } from "./path/saturation.ts";
 import { Trimmer } from "./path/trimmer.ts";
 import { openLink } from "./peer_link.ts";
 import type { MountIdentity } from "./stamp.ts";
@@ -35,8 +37,6 @@ import { switchBackEnd } from "./switch.ts";
 const CHECKPOINT_MS = 30_000;
 /** Default of {@linkcode CopyContext.idleMs}. Much longer than it takes to drop a mirror. */
 const IDLE_MS = 30_000;
-/** Progress during a probe that shows a saturated link, in sectors of 512 bytes. Less also trickles through one that loses packets. */
-const SATURATED_SECTORS = 512;
 /** Interval at which a missing heartbeat process is started, milliseconds. */
 const REVIVE_MS = 5_000;
 
@@ -103,14 +103,14 @@ export class HolderStack implements Holder {
       await this.#remove();
       try {
         if (identity !== undefined) await this.#image.addTrailer(identity);
-        const allowsDirectIo = await this.#startDaemons(peers, signal);
+        const loopMode = await this.#startDaemons(peers, signal);
         using watch = this.#backs.watch();
         using scope = new AbortScope([signal, watch.signal]);
         const peerIds = peers.map(({ id }) => id);
         await untilAborted(this.#stamper.begin(identity, { peerIds, signal: scope.signal }), scope.signal);
         this.#checkpointAtMs = performance.now();
         await untilAborted(
-          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { allowsDirectIo }),
+          this.#fileSystem.mount(await this.#image.capacityBytes(), scope.signal, { loopMode }),
           scope.signal,
         );
         if (identity !== undefined) await this.#heartbeat.start(await this.#front.side());
@@ -254,8 +254,8 @@ export class HolderStack implements Holder {
     return this.#change(() => this.#remove());
   }
 
-  /** Chooses the path, and starts the exports, the back end and the front end. Returns whether direct I/O is safe. */
-  async #startDaemons(peers: readonly Peer[], signal: AbortSignal): Promise<boolean> {
+  /** Chooses the path, and starts the exports, the back end and the front end. Returns the safe mode of the loop device. */
+  async #startDaemons(peers: readonly Peer[], signal: AbortSignal): Promise<LoopMode> {
     const request = { ...await this.#image.layout(), isContinued: false };
     const limits = { signal, timeoutMs: this.#context.stepMs };
     const prepare = async (isWanted: boolean) => {
@@ -270,7 +270,8 @@ export class HolderStack implements Holder {
     const { links } = obstacle?.peerId === undefined ? first : await prepare(false);
     await allDone(links.map((link) => this.#stamper.requireEqual(link, limits)));
     await this.#backs.replace(links, limits);
-    return await this.#front.start({ obstacle, isParallel }, signal);
+    const allowsDirectIo = await this.#front.start({ obstacle, isParallel }, signal);
+    return isParallel ? "parallel" : allowsDirectIo ? "serial" : "buffered";
   }
 
   #cancelCalls(): void {
@@ -288,7 +289,7 @@ export class HolderStack implements Holder {
   async #observe(stallMs: number): Promise<HolderState> {
     if (!this.#front.daemon.wasStarted && !this.#fileSystem.isMounted) return { kind: "unmounted" };
     const [back, front] = await allDone([this.#backs.current(), this.#front.daemon.process()]);
-    const isBusy = this.#fileSystem.isBusy(), written = this.#fileSystem.writtenSectors();
+    const isBusy = this.#fileSystem.isBusy(), written = this.#fileSystem.writtenBytes();
     if (back === undefined || front === undefined || !this.#fileSystem.isMounted) return { kind: "broken" };
     if (performance.now() >= this.#reviveAtMs) void this.#reviveHeartbeat();
     const state = await this.#backs.check(back, { stallMs, isBusy });
@@ -297,9 +298,9 @@ export class HolderStack implements Holder {
     if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
-    // On a saturated link, a probe waits behind the data. Each completed write was answered by all peers.
+    // On a saturated disk, a probe waits behind the data. Each completed write was answered by all peers.
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
-      this.#fileSystem.writtenSectors() - written >= SATURATED_SECTORS;
+      this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
     return isOnlySlow ? { ...state, stalled: [] } : state;
   }
 

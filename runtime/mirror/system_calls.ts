@@ -7,6 +7,7 @@ const SYMBOLS = {
   fallocate: { parameters: ["i32", "i32", "i64", "i64"], result: "i32", nonblocking: true },
   fcntl: { parameters: ["i32", "i32", "i32"], result: "i32" },
   ioctl: { parameters: ["i32", "u64", "buffer"], result: "i32", nonblocking: true },
+  ioctlWithNumber: { name: "ioctl", parameters: ["i32", "u64", "u64"], result: "i32", nonblocking: true },
   lseek: { parameters: ["i32", "i64", "i32"], result: "i64" },
   mkfifo: { parameters: ["buffer", "u32"], result: "i32" },
   prctl: { parameters: ["i32", "u64", "u64", "u64", "u64"], result: "i32" },
@@ -18,6 +19,7 @@ const [F_SETFL, F_SETOWN, F_SETSIG, O_ASYNC, SIGSTOP] = [4, 8, 10, 0o20000, 19];
 const [SEEK_DATA, ENXIO, PUNCH_HOLE_KEEP_SIZE, PR_SET_IO_FLUSHER] = [3, 6, 3, 57];
 const O_DIRECT = Deno.build.arch === "aarch64" ? 0o200000 : 0o40000;
 const [FS_IOC_GETFLAGS, FS_IOC_SETFLAGS, FS_SYNC_FL] = [0x8008_6601n, 0x4008_6602n, 8];
+const LOOP_CTL_REMOVE = 0x4c81n;
 
 /** The system calls of the data path for which Deno has no API. Opens the C library at the first call. */
 export class SystemCalls implements Disposable {
@@ -92,6 +94,11 @@ export class SystemCalls implements Disposable {
     if (written < data.length) {
       throw new RuntimeError("failed", 'Cannot call "write": the disk is full or fails');
     }
+  }
+
+  /** Deletes a loop device through /dev/loop-control, which `fd` has open. Does nothing if the device is in use or gone. */
+  async deleteLoop(fd: number, number: number): Promise<void> {
+    await this.#library.symbols.ioctlWithNumber(fd, LOOP_CTL_REMOVE, BigInt(number));
   }
 
   [Symbol.dispose](): void {

@@ -1,0 +1,81 @@
+/**
+ * The loop devices of mirrored volumes, whose queues are short so that commits do not wait behind bulk writes. Such settings outlive
+ * the use of a device, so each mount gets one of its own. See docs/decisions/mirror-queue.md.
+ *
+ * @module
+ */
+import { randomInt } from "node:crypto";
+import { existsSync } from "node:fs";
+import { open, readdir } from "node:fs/promises";
+import { allDone } from "../../lib/async.ts";
+import { run } from "../context.ts";
+import type { SystemCalls } from "../system_calls.ts";
+
+/** How a loop device passes requests to its file: through the page cache, or with direct I/O, one or several at a time. */
+export type LoopMode = "buffered" | "serial" | "parallel";
+
+/** Maximum data in the requests that a loop device has accepted and not completed. */
+const MAX_QUEUED_BYTES = 4 << 20;
+/** Number of requests that share {@linkcode MAX_QUEUED_BYTES}. Where each takes a round trip, it is the kernel's minimum. */
+const QUEUED_REQUESTS: Record<LoopMode, number> = { buffered: 4, serial: 4, parallel: 16 };
+/** Range of the devices' numbers. Other programs get the lowest free one, and higher ones are invalid with the module's `max_part=63`. */
+const [FIRST_NUMBER, END_NUMBER] = [8_192, 16_384];
+/** Number of random devices that a mount tries. */
+const CANDIDATES = 4;
+
+/**
+ * Mounts the file $0 at $1 in the mode $2, on the first usable one of the remaining arguments, which losetup creates. `mount -o loop`
+ * would ask each loop device for its file, and so wait for any other volume that hangs. The kernel defers the detachment until the
+ * last unmount. Zeroing the inode tables would only fill the sparse files.
+ */
+const MOUNT_SCRIPT = `at=$1 mode=$2 loop=; shift 2
+for wanted; do
+  [ -n "$loop" ] || [ "$mode" = buffered ] || loop=$(losetup --show --direct-io=on "$wanted" -- "$0" 2>/dev/null)
+done
+for wanted; do [ -n "$loop" ] || loop=$(losetup --show "$wanted" -- "$0"); done
+[ -n "$loop" ] || exit
+trap 'losetup --detach "$loop"' EXIT
+mount -t ext4 -o nosuid,nodev,noinit_itable,errors=remount-ro -- "$loop" "$at"`;
+
+/**
+ * Mounts the ext4 file system in `file`. Takes a shared device if new ones do not appear in /dev, and buffers if the kernel refuses direct
+ * I/O. It cannot be canceled, which would leave the device attached, but ends with the front end. Throws `failed`.
+ */
+export function mountOnLoop(file: string, { at, mode }: { at: string; mode: LoopMode }): Promise<void> {
+  const own = Array.from({ length: CANDIDATES }, () => `/dev/loop${randomInt(FIRST_NUMBER, END_NUMBER)}`);
+  return run(["sh", "-c", MOUNT_SCRIPT, file, at, mode, ...own, "--find"]);
+}
+
+/** Shortens the queue of a device such as `loop8192`. Waits for its pending requests. Throws if the device is shared, or sysfs refuses. */
+export async function shortenQueue(name: string, mode: LoopMode): Promise<void> {
+  if (!isOwn(name)) throw new Error("new loop devices do not appear in /dev");
+  const settings = {
+    scheduler: "none",
+    nr_requests: QUEUED_REQUESTS[mode],
+    max_sectors_kb: MAX_QUEUED_BYTES / QUEUED_REQUESTS[mode] / 1_024,
+    // Writeback throttling would take the network's latency for congestion, and leave a single write in flight.
+    wbt_lat_usec: 0,
+  };
+  for (const [setting, value] of Object.entries(settings)) {
+    const path = `/sys/block/${name}/queue/${setting}`;
+    if (existsSync(path)) await Deno.writeTextFile(path, String(value));
+  }
+}
+
+/** Deletes the unused devices of all volumes, also those that a crash or a lazy unmount has left. */
+export async function deleteUnusedLoops(calls: SystemCalls): Promise<void> {
+  const unused = (await readdir("/sys/block")).filter((name) =>
+    isOwn(name) && !existsSync(`/sys/block/${name}/loop`)
+  );
+  if (unused.length === 0) return;
+  await using control = await open("/dev/loop-control");
+  await allDone(unused.map((name) => calls.deleteLoop(control.fd, numberOf(name))));
+}
+
+function isOwn(name: string): boolean {
+  return numberOf(name) >= FIRST_NUMBER && numberOf(name) < END_NUMBER;
+}
+
+function numberOf(name: string): number {
+  return Number(/^loop(\d+)$/.exec(name)?.[1]);
+}
