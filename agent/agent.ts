@@ -174,7 +174,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         runtimeCheck,
         images,
         fence,
-        blocks: stack.use(new QemuBlockStore({ stateDir, cgroup, log })),
+        blocks: stack.use(new QemuBlockStore({ stateDir, cgroup, diskReserve: config.diskReserve, log })),
         proxy,
         networks,
         tunnel,

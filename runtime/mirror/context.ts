@@ -21,6 +21,8 @@ export interface CopyContext {
   daemonProgram?: string;
   /** Top-level cgroup for the daemons; by default they stay in the agent's. */
   cgroup?: string;
+  /** Fraction of the disk that the node keeps free; by default none. See `MIRROR_FLOOR`. */
+  diskReserve?: number;
   /** Calls a function that creates a daemon or a socket, in the network namespace that it is for. */
   inNetwork<T>(create: () => T): T;
   /** Interval of checkpoints (a new stamp and dirty bitmap), milliseconds. A returning peer is sent all blocks written since its last one. */

@@ -24,6 +24,8 @@ export const TRAILER_BYTES = 1 << 20;
 export const MIN_COPY_BYTES = 16 << 20;
 /** Largest size of a copy, bytes. */
 export const MAX_COPY_BYTES = 2 ** 43;
+/** Share of its disk's reserve that a mirror leaves free. If it would take that, it fails as on a full disk. */
+export const MIRROR_FLOOR = 0.5;
 /** Time for which a shutdown of the machine waits for a flush that makes progress, milliseconds. */
 export const SHUTDOWN_FLUSH_MS = 600_000;
 /** Pause between the heartbeats of a mounted volume: writes to all served copies that need no agent. Milliseconds. */
@@ -71,6 +73,8 @@ export interface FileSystemState {
   filledBytes: number;
   /** Whether it is mounted read-only, because `e2fsck` does not repair its errors unattended. */
   isDamaged: boolean;
+  /** Whether this node may grow it while it is mounted. */
+  growsMounted: boolean;
 }
 
 /** How the writes of a mounted volume reach its copies. All paths give the same guarantee; see docs/decisions/mirror-paths.md. */
@@ -129,6 +133,8 @@ export interface Holder {
    * grows at the next mount. Repeat it after a failure. Throws `invalid` for a smaller size.
    */
   grow(sizeBytes: number, peers: readonly Peer[]): Promise<boolean>;
+  /** Lets the files take at most this much of a larger file system, until the unmount. Writes nothing to the volume. */
+  limit(limitBytes: number): Promise<void>;
   /**
    * Makes the mounted volume's files equal to a directory's (`in`), or the reverse (`out`), durably. Call it while the workload runs,
    * and with `isFinal` after its stop, which copies only the changes. Throws `exhausted` if they do not fit.
@@ -210,7 +216,7 @@ export interface Mirror {
   inspect(): Promise<CopyReport>;
   /** Returns the contents of blocks, concatenated. Throws like {@linkcode write}. */
   read(request: BlockRead): Promise<Uint8Array>;
-  /** Writes blocks durably. Throws `precondition` unless the export with that key is open. */
+  /** Writes blocks durably. Throws `precondition` unless the export with that key is open, and `exhausted` if the disk is too full. */
   write(request: BlockWrite): Promise<void>;
   /** Turns blocks into holes, durably. Throws like {@linkcode write}. */
   punch(request: BlockPunch): Promise<void>;

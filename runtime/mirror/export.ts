@@ -24,6 +24,7 @@ import {
 import { Daemon, faultReason, FIRST_INHERITED_FD } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
 import { MIRROR_PORTS } from "./requirements.ts";
+import { SpaceGuard } from "./space_guard.ts";
 import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
 
 /**
@@ -35,6 +36,7 @@ export class MirrorExport implements Mirror {
   readonly #context: CopyContext;
   readonly #image: Image;
   readonly #daemon: Daemon;
+  readonly #guard: SpaceGuard;
   readonly #isHeld: () => boolean;
   /** File with the stamp that the copy had when its export was last closed, or had failed. */
   readonly #firstStamp: string;
@@ -49,6 +51,7 @@ export class MirrorExport implements Mirror {
     this.#isHeld = isHeld;
     this.#firstStamp = `${context.dir}/first-stamp`;
     this.#daemon = new Daemon(context, "export");
+    this.#guard = new SpaceGuard(context, image);
   }
 
   open(
@@ -67,6 +70,7 @@ export class MirrorExport implements Mirror {
       await this.#recordFirstStamp();
       this.#isOpening = true;
       try {
+        await this.#guard.remove();
         await this.#daemon.remove();
         const isFast = await this.#image.setFast(wantsFastPath);
         // QEMU ignores a flush until it has written something itself.
@@ -112,6 +116,7 @@ export class MirrorExport implements Mirror {
         throw refusal("invalid", "the number of blocks is invalid");
       }
       await this.#requireAccess({ key, blocks });
+      if (!await this.#guard.admits(blocks)) throw refusal("exhausted", faultReason("ENOSPC"));
       await this.#image.write(blocks, data);
     });
   }
@@ -133,6 +138,7 @@ export class MirrorExport implements Mirror {
   /** Ends the export without a sync. */
   abort(): Promise<void> {
     return this.#turn.runExclusive(async () => {
+      await this.#guard.remove();
       await this.#daemon.remove();
       await removeAll(this.#firstStamp);
     });
@@ -179,6 +185,7 @@ export class MirrorExport implements Mirror {
         }],
         ["export", { type: "nbd", id: "disk", "node-name": "disk", writable: true }],
       ], { stopsOnError: true, user, inherited: [socket.fd, image.fd] });
+      await this.#guard.watch(this.#daemon);
       return socket.port;
     } finally {
       await Deno.chmod(this.#image.path, 0o600);

@@ -25,6 +25,13 @@ const SECTOR_BYTES = 512;
 const FILES = "data";
 /** Mount option that tells a file system that could not be repaired from one that the kernel has made read-only. */
 const DAMAGED = "errors=continue";
+/** Size of a block of the file system, bytes, and the most blocks that ext4 reserves for itself. */
+const [EXT4_BLOCK_BYTES, RESERVED_BLOCKS] = [4_096, 4_096];
+/** Mount option during a growth. With `noinit_itable` the kernel would zero all new inode tables at once; the number slows its lazy zeroing. */
+const LAZY_TABLES = "init_itable=100000";
+/** Environment of e2fsprogs in a sandbox, where it sees neither the mounts nor that the kernel accepts inode tables that are not zeroed. */
+const OFFLINE = ["EXT2FS_NO_MTAB_OK=1", "RESIZE2FS_FORCE_LAZY_ITABLE_INIT=1"];
+const CAP_SYS_RESOURCE = 24n;
 
 /**
  * The ext4 file system on the front end's FUSE file. Another node may have written any of its bytes, so its content is untrusted. No
@@ -76,6 +83,7 @@ export class FileSystem {
       signal.throwIfAborted();
       await untilAborted(mountOnLoop(this.#device, { at: this.#root, mode: loopMode }), signal);
       await untilAborted(this.#shortenQueue(loopMode), signal);
+      await this.#reuseFreedBlocks();
       return await untilAborted(readSuperblock(this.#loopDevice), signal);
     };
     const tolerate = (error: unknown) => {
@@ -135,13 +143,29 @@ export class FileSystem {
   async grow(capacityBytes: number, signal: AbortSignal): Promise<boolean> {
     const loop = this.#loopDevice;
     await run(["losetup", "--set-capacity", loop], { signal });
+    const remount = (option: string) =>
+      run(["mount", "-o", `remount,${option}`, "--", this.#root], { signal });
+    await remount(LAZY_TABLES);
     try {
       await run(["resize2fs", loop, `${capacityBytes / 1_024}K`], { signal });
       return true;
     } catch (error) {
       if (!/Permission denied/.test(reasonOf(error))) throw error;
       return false;
+    } finally {
+      await remount("noinit_itable");
     }
+  }
+
+  /** Withholds the space beyond `limitBytes` from all users, root included. */
+  async limit(limitBytes: number): Promise<void> {
+    const setting = `/sys/fs/ext4/${this.#loopName()}/reserved_clusters`;
+    const { total } = await diskLevelOf(this.#root), reserved = Number(await Deno.readTextFile(setting));
+    const wanted = Math.max(
+      (total.bytes - limitBytes) / EXT4_BLOCK_BYTES,
+      Math.min(reserved, RESERVED_BLOCKS),
+    );
+    if (wanted !== reserved) await Deno.writeTextFile(setting, String(wanted));
   }
 
   /** Returns the free and total space and inodes; undefined without a mount. */
@@ -156,7 +180,7 @@ export class FileSystem {
       readSuperblock(this.#loopDevice),
       this.#isDamaged(),
     ]);
-    return { filledBytes, isDamaged };
+    return { filledBytes, isDamaged, growsMounted: mayGrowMounted() };
   }
 
   /** Reports whether the kernel refuses writes after an error. The mount's flags do not show that on all kernels. */
@@ -239,6 +263,17 @@ export class FileSystem {
     );
   }
 
+  /** Turns off the stream allocator, which puts each large file behind the previous one, and so would fill the sparse copies with deleted data. */
+  async #reuseFreedBlocks(): Promise<void> {
+    const setting = `/sys/fs/ext4/${this.#loopName()}/mb_stream_req`;
+    await Deno.writeTextFile(setting, String(2 ** 31 - 1)).catch((error) =>
+      this.#log.warn("cannot make a volume reuse the space of deleted files first", {
+        device: this.#device,
+        reason: reasonOf(error),
+      })
+    );
+  }
+
   async #isDamaged(): Promise<boolean> {
     return (await readIfThere(`/proc/fs/ext4/${this.#loopName()}/options`)).includes(DAMAGED);
   }
@@ -255,7 +290,7 @@ export class FileSystem {
   /** Returns the command that runs a program of e2fsprogs on the unmounted device, which is all that it sees of the node. */
   #offline(...command: string[]): string[] {
     const { program, args } = sandboxed(
-      { program: "env", args: ["EXT2FS_NO_MTAB_OK=1", ...command, this.#device] },
+      { program: "env", args: [...OFFLINE, ...command, this.#device] },
       { writable: [this.#device] },
     );
     return [program, ...args];
@@ -291,4 +326,9 @@ async function requireFiles(root: ForeignFile): Promise<void> {
     "precondition",
     `Cannot mount a mirrored volume: "${FILES}" in its file system is not a directory, so the copy is damaged or forged; restore a backup`,
   );
+}
+
+function mayGrowMounted(): boolean {
+  const [, effective = "0"] = /^CapEff:\s*(\w+)$/m.exec(Deno.readTextFileSync("/proc/self/status")) ?? [];
+  return (BigInt(`0x${effective}`) >> CAP_SYS_RESOURCE & 1n) === 1n;
 }

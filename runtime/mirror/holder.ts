@@ -205,6 +205,11 @@ export class HolderStack implements Holder {
     return await this.#fileSystem.grow(sizeBytes, scope.signal);
   }
 
+  async limit(limitBytes: number): Promise<void> {
+    this.#requireMount("limit");
+    await this.#fileSystem.limit(limitBytes);
+  }
+
   async copyFiles(...[direction, { dir, isFinal, signal }]: Parameters<Holder["copyFiles"]>): Promise<void> {
     this.#requireMount("copy the files of");
     using scope = new AbortScope([signal, this.#calls.signal]);

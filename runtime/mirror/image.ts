@@ -27,6 +27,9 @@ import type { SystemCalls } from "./system_calls.ts";
 /** A new image reads as zeros, so mke2fs need not write the inode tables and the journal. */
 const FORMAT =
   `-q -F -t ext4 -b 4096 -I 256 -i ${BYTES_PER_INODE} -m 0 -E lazy_itable_init=1,lazy_journal_init=1`;
+/** Further options from {@linkcode LARGE_BYTES} on. By default the journal would take up to 1 GiB, and each 2 GiB a block to copy. */
+const LARGE_FORMAT = "-J size=64 -G 256";
+const LARGE_BYTES = 16 * 2 ** 30;
 const CHECKSUM_BYTES = 32;
 const ZEROS = new Uint8Array(BLOCK_BYTES);
 /** Number of requests that one call gives the disk at once. */
@@ -82,7 +85,8 @@ export class Image {
     try {
       await Deno.writeFile(draft, new Uint8Array(), { mode: 0o600 });
       await Deno.truncate(draft, sizeBytes);
-      if (!isBlank) await run(["mke2fs", ...FORMAT.split(" "), draft]);
+      const format = sizeBytes < LARGE_BYTES ? FORMAT : `${FORMAT} ${LARGE_FORMAT}`;
+      if (!isBlank) await run(["mke2fs", ...format.split(" "), draft]);
       await syncFile(draft);
       await Deno.rename(draft, this.path);
     } finally {
@@ -161,6 +165,14 @@ export class Image {
       }
     });
     return data;
+  }
+
+  /** Reports whether none of these blocks is a hole. */
+  async hasData(blocks: readonly number[]): Promise<boolean> {
+    await using file = await open(this.path);
+    return blocks.every((block) =>
+      this.#calls.nextData(file.fd, block * BLOCK_BYTES) < (block + 1) * BLOCK_BYTES
+    );
   }
 
   /** Writes a zero to the first sector, which ext4 leaves empty for a boot loader. Waits for the disk, but syncs no other page. */

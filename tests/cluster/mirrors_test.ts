@@ -139,10 +139,19 @@ Deno.test("a mirrored database outlasts a partition, a move and conversions", as
     const mounts = [{ type: "volume", source: "single", target: "/data" }];
     const request = { imageRef: "db:1", memory: 64, node: voter.name, mounts, volumeCopies: 1 };
     const { id } = await workloads.spawn(request);
-    await mirrors.set({ name: "single", copies: 2, sizeBytes });
+    await mirrors.set({ name: "single", copies: 2 });
     await workloads.stop({ id });
     await workloads.spawn(request);
     assert.equal(voter.running.volumeRecords.registers("single")[0].mirroring?.wanted, 2);
+  });
+
+  await step("a volume grows by itself until it is given a size", async () => {
+    const listed = async () =>
+      (await clientOf(voter, VolumeService).list({})).volumes.find(({ name }) => name === "single")!;
+    assert.ok((await listed()).grows);
+    await mirrors.set({ name: "single", sizeBytes });
+    const { grows, capacityBytes } = await listed();
+    assert.deepEqual([grows, capacityBytes], [false, sizeBytes]);
   });
 });
 

@@ -384,6 +384,72 @@ Deno.test("operators see what a mirrored volume lacks, and a shutdown is a switc
   });
 });
 
+Deno.test("a volume without a size follows the room on its disks, and fills none", async (t) => {
+  await using cluster = await Scene.start(["--disk-reserve", "25"]);
+  const scene = new Scene(cluster, { workload: "notes", volume: "notes" }), [n1] = cluster.agents;
+  const onDisk = async ({ host, dataDir }: LiveAgent, script: string) =>
+    (await host.run("sh", "-c", script, `${dataDir}/volumes`)).stdout;
+  /** Gives a node's disk 1 GiB, of which this much is free. The reserve is 256 MiB. */
+  const leave = (agent: LiveAgent, mib: number) =>
+    onDisk(
+      agent,
+      `cd "$0"; rm -f .filler; fallocate -l $(($(stat -f -c "%a * %S" .) - (${mib} << 20))) .filler`,
+    );
+  const freeMib = async (agent: LiveAgent) => Number(await onDisk(agent, 'stat -f -c %a "$0"')) / 256;
+  const write = (name: string, mib: number) =>
+    scene.sh(`yes | head -c ${mib << 20} >/data/${name} && sync /data/${name}`);
+  const lists = (text: RegExp) =>
+    cluster.until(`volume list prints ${text}`, async () => text.test(await scene.via.ok("volume", "list")));
+  for (const agent of cluster.agents) {
+    await onDisk(agent, 'mount --mkdir -t tmpfs -o size=1g tmpfs "$0"');
+    await leave(agent, agent === n1 ? 900 : 320);
+  }
+  await scene.step(t, "it is full before the disk of its mirror, and files can be deleted", async () => {
+    await n1.spawn(
+      "--image-ref",
+      IMAGE,
+      "--mem",
+      "256",
+      "--name",
+      "notes",
+      "--node",
+      "n1",
+      "--volume",
+      "notes:/data:copies=2",
+    );
+    await write("small", 1);
+    await assert.rejects(scene.sh("yes | dd of=/data/big bs=64k"), /No space/);
+    await scene.sh("rm /data/small; sync -f /data");
+    await lists(/grows by itself[^]*it is nearly full; it grows when/);
+    assert.ok(await freeMib((await scene.inSync(2))[1]) >= 256);
+  });
+  const [, mirror] = await scene.inSync(2);
+  await scene.step(t, "it grows when that disk has room", async () => {
+    await leave(mirror, 900);
+    await lists(/^(?![^]*nearly full)NAME/);
+  });
+  await scene.step(t, "a mirror without an agent stops before its disk is full, and stays out", async () => {
+    await leave(mirror, 160);
+    await mirror.end("SIGTERM");
+    await write("more", 200);
+    assert.ok(await freeMib(mirror) > 0);
+    await mirror.run();
+    await lists(/its disk is too full for its copy/);
+  });
+  await scene.step(t, "it returns when its data fits", async () => {
+    await leave(mirror, 600);
+    await scene.inSync(2);
+    await n1.ok("volume", "compare", "notes");
+  });
+  await scene.step(t, "a size becomes its limit", async () => {
+    await assert.rejects(scene.set("--size", "100m"), /do not fit/);
+    await scene.sh("rm /data/more; sync -f /data");
+    await scene.set("--size", "100m");
+    await assert.rejects(scene.sh("dd if=/dev/zero of=/data/more bs=1M count=60"), /No space/);
+    await scene.sh("rm /data/more");
+  });
+});
+
 Deno.test("copies go to different zones, and are compared after a week", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await makeStateDir("hc-copies-"), (dir) => Deno.remove(dir, { recursive: true }));

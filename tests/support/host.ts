@@ -151,7 +151,7 @@ export class TestHost implements AsyncDisposable {
   async endStorageDaemons(): Promise<void> {
     const script = `for pid in $(ip netns pids "$0"); do
       read -r name </proc/$pid/comm || continue
-      case $name in qemu-storage-da) ;; bash) grep -qzx hypercore-heartbeat /proc/$pid/cmdline ;; *) false ;; esac &&
+      case $name in qemu-storage-da) ;; bash) grep -qzxE 'hypercore-(heartbeat|space-guard)' /proc/$pid/cmdline ;; *) false ;; esac &&
         kill -9 $pid && killed="$killed $pid"
     done
     for pid in $killed; do while [ -n "$(readlink /proc/$pid/task/*/ns/mnt)" ]; do sleep 0.01; done; done`;

@@ -449,7 +449,7 @@ function copiedVolumes(
 function withMirroring(volume: SavedVolume, records: ClusterSources["volumeRecords"]): SavedVolume {
   const settings = records.get(volume.id)?.mirroring;
   if (settings === undefined) return volume;
-  const { wanted, requested, minCopies, requestedMin, sizeBytes } = settings;
+  const { wanted, requested, minCopies, requestedMin, sizeBytes, limitBytes = 0 } = settings;
   return {
     ...volume,
     mirroring: create(SavedMirroringSchema, {
@@ -458,6 +458,7 @@ function withMirroring(volume: SavedVolume, records: ClusterSources["volumeRecor
       minCopies,
       requestedMin,
       sizeBytes: BigInt(sizeBytes),
+      limitBytes: BigInt(limitBytes),
     }),
   };
 }

@@ -167,6 +167,7 @@ export class Recovery {
           minCopies: settings.minCopies,
           requestedMin: settings.requestedMin,
           sizeBytes: Number(settings.sizeBytes),
+          limitBytes: Number(settings.limitBytes),
         };
       volumes.push({ id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring });
     }

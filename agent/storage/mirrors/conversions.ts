@@ -6,6 +6,7 @@ import { nextCopy } from "../volumes/core/epochs.ts";
 import { isMirrored } from "../volumes/core/mirroring.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { beginMirroring, endMirroring } from "./core/steps.ts";
+import type { Sizing } from "./sizing.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /** Runs `work` while the volume's workloads are stopped. */
@@ -20,12 +21,14 @@ export class Conversions {
   problem: string | undefined;
   readonly #context: MirrorContext;
   readonly #mount: VolumeMount;
+  readonly #sizing: Sizing;
   readonly #turn = new Semaphore(1);
   /** Number of running {@linkcode convert} calls. They wait for starting workloads, so a start must not wait for them. */
   #interrupting = 0;
   #failedGrowth: Error | undefined;
 
-  constructor(context: MirrorContext, mount: VolumeMount) {
+  constructor(context: MirrorContext, { mount, sizing }: { mount: VolumeMount; sizing: Sizing }) {
+    this.#sizing = sizing;
     this.#context = context;
     this.#mount = mount;
   }
@@ -133,12 +136,14 @@ export class Conversions {
     };
     // Remove the leftovers of an interrupted conversion.
     await files.remove(primary.copyId);
-    const reason = await files.refusal(0) ??
-      await files.refusal(await exists(dir) ? await volumeSize(dir, signal) : 0);
+    const lack = await files.refusal(0);
+    const dataBytes = lack === undefined && await exists(dir) ? await volumeSize(dir, signal) : 0;
+    const reason = lack ?? await files.refusal(dataBytes);
     if (reason !== undefined) {
       throw refusal(name, { action: "convert", reason: `its node cannot store a copy: ${reason}` });
     }
-    await files.create(nextCopy(register, primary.copyId), { sizeBytes: register.mirroring!.sizeBytes });
+    const sizeBytes = await this.#sizing.firstSize(register, dataBytes);
+    await files.create(nextCopy(register, primary.copyId), { sizeBytes });
     let isProposed = false;
     try {
       await copyFiles(false);
@@ -151,7 +156,7 @@ export class Conversions {
           }
           isProposed = true;
           await directory.mark();
-          await mount.change(beginMirroring(primary, Date.now()));
+          await mount.change(beginMirroring(primary, Date.now(), sizeBytes));
         });
       });
     } finally {

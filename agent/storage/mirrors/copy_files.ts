@@ -78,10 +78,16 @@ export class CopyFiles {
 
   /** Returns the free space of the disk beyond its reserve. */
   async freeBytes(): Promise<number> {
+    return Math.max(0, (await this.room()).roomBytes);
+  }
+
+  /** Returns the disk's reserve, and the space that a copy can take besides that, with what it has. That is negative if others use the reserve. */
+  async room(id = ""): Promise<{ roomBytes: number; reserveBytes: number }> {
     const { store, diskReserve } = this.#options;
     await makeDirectory(store.dir, { mode: 0o700 });
-    const { free, total } = await diskLevelOf(store.dir);
-    return Math.max(0, free.bytes - diskReserve * total.bytes);
+    const takenBytes = await this.has(id) ? (await this.get(id).usage()).allocatedBytes : 0;
+    const { free, total } = await diskLevelOf(store.dir), reserveBytes = diskReserve * total.bytes;
+    return { roomBytes: takenBytes + free.bytes - reserveBytes, reserveBytes };
   }
 
   /** Creates a copy. Throws `already-exists`. */

@@ -3,7 +3,7 @@ import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
 import { SingleFlight } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { rangesOf } from "../../../runtime/mirror/resync/block_ranges.ts";
-import type { Peer } from "../../../runtime/mirror/contract.ts";
+import { MIRROR_FLOOR, type Peer } from "../../../runtime/mirror/contract.ts";
 import { decodeStamp } from "../../../runtime/mirror/stamp.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
@@ -19,6 +19,8 @@ import { ignoresMinCopies, isBeingRemoved } from "../../cluster/state/core/tags.
 
 /** Maximum number of nodes whose refusals a message names. */
 const MAX_REASONS = 3;
+/** Share of its disk's reserve that a catch-up may plan to take: half of what a mirror may, so that it does not fail again at once. */
+const CATCH_UP_SHARE = (1 - MIRROR_FLOOR) / 2;
 
 export interface CopyNodesOptions {
   core: Pick<ClusterCore, "nodes">;
@@ -114,6 +116,26 @@ export class CopyNodes {
     if (chosen.length >= count) return chosen;
     const why = reasons.length === 0 ? "; add a node" : ` (${reasons.slice(0, MAX_REASONS).join("; ")})`;
     throw new RuntimeError("precondition", `too few other nodes can store a copy${why}`);
+  }
+
+  /** Returns the space that a copy can take on its node, or a new one without `id`; bytes. Undefined for version 0.1.0. */
+  async room(
+    { id, nodeId }: { id?: string; nodeId: string },
+    signal: AbortSignal,
+  ): Promise<number | undefined> {
+    return (await this.client(nodeId).probe({ copyId: id }, { signal })).roomBytes;
+  }
+
+  /** Throws `exhausted` unless a copy's disk has room for a catch-up to this much data. */
+  async requireRoom(
+    { id, nodeId }: MirrorCopy,
+    { dataBytes, signal }: { dataBytes: number; signal: AbortSignal },
+  ): Promise<void> {
+    const { roomBytes = Infinity, reserveBytes } = await this.client(nodeId).probe({ copyId: id }, {
+      signal,
+    });
+    if (dataBytes <= roomBytes + CATCH_UP_SHARE * reserveBytes) return;
+    throw new RuntimeError("exhausted", "its disk is too full for its copy; free space there, or add a node");
   }
 
   /** Returns the client through which the data path calls a mirror. `register` must be a chosen value that names this node as the holder. */

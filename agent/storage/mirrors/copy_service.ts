@@ -69,7 +69,10 @@ export function copyService(
     }
   };
   return {
-    probe: async ({ neededBytes }) => ({ refusal: await files.refusal(neededBytes) }),
+    probe: async ({ neededBytes, copyId }) => ({
+      refusal: copyId === "" ? await files.refusal(neededBytes) : "",
+      ...await files.room(copyId),
+    }),
     async create(copy, call) {
       const value = await learn(copy);
       if (value.holder !== callerOf(call).nodeId || !isMirrored(value)) throw outdated(value);

@@ -1,17 +1,18 @@
 import { setTimeout } from "node:timers/promises";
-import type { DiskLevel } from "../../../runtime/disk_level.ts";
 import { allDone } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { writeAtomically } from "../../../runtime/lib/files.ts";
 import { type CopyUsage, FORCED_UNMOUNT } from "../../../runtime/mirror/contract.ts";
 import type { MirrorStatus } from "../../workloads/volume_provider.ts";
-import { copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { capacityOf, copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
 import type { Register } from "../volumes/core/register.ts";
 import { LEASE_MS } from "../volumes/leases.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { Conversions } from "./conversions.ts";
+import { isNearlyFull } from "./core/growth.ts";
 import { amend, isPrimary } from "./core/steps.ts";
 import { Repairs } from "./repairs.ts";
+import { Sizing } from "./sizing.ts";
 import { CopiesMissingError, VolumeMount } from "./volume_mount.ts";
 import { BEING_SENT } from "../volumes/volume_copies.ts";
 
@@ -25,13 +26,12 @@ const COMPARE_MS = 7 * 86_400_000;
 const MAX_WAIT_MS = LEASE_MS;
 /** Time for which a mount may lack `min_copies` although enough nodes with copies are reachable, milliseconds. */
 const MAX_SHORT_MS = 10_000;
-/** Free share of a volume below which it is reported as nearly full. */
-const LOW_SHARE = 0.1;
 
 /** Supervises a volume with mirror settings for as long as this node is its primary. It stays mounted, also without a workload. */
 export class HeldVolume {
   readonly mount: VolumeMount;
   readonly repairs: Repairs;
+  readonly sizing: Sizing;
   readonly conversions: Conversions;
   /** Result of the latest measurement. */
   usage: CopyUsage | undefined;
@@ -51,7 +51,8 @@ export class HeldVolume {
     this.#context = context;
     this.mount = new VolumeMount(context, { value, replace: (ids) => this.repairs.replace(ids) });
     this.repairs = new Repairs(context, this.mount);
-    this.conversions = new Conversions(context, this.mount);
+    this.sizing = new Sizing(context, this);
+    this.conversions = new Conversions(context, this);
   }
 
   /** Whether this node is still the primary, as far as it knows. */
@@ -209,7 +210,9 @@ export class HeldVolume {
         throw new Error("the disk of its node hangs");
       }
       if (state?.kind === "disk-failed") {
-        const reason = `the disk of its node fails: ${state.reason}`;
+        const reason = state.isFull
+          ? "the disk of its node is full; free space there"
+          : `the disk of its node fails: ${state.reason}`;
         if (this.#canLeave()) return await this.#restart(reason, () => this.#leave());
         if (state.isFull) await mount.retryWrites();
         throw new Error(reason);
@@ -339,14 +342,15 @@ export class HeldVolume {
     const { directories, manager } = this.#context;
     const { mount, mount: { name }, conversions } = this;
     this.usage = mount.isOpen ? await mount.copy.usage() : undefined;
-    const isNearlyFull = this.usage?.level && isLow(this.usage.level);
-    if (isNearlyFull !== undefined && isNearlyFull !== mount.value.mirroring!.isNearlyFull) {
-      await mount.change(amend(mount.primary, { isNearlyFull }));
+    const isLow = this.usage?.level && isNearlyFull(this.usage.level, capacityOf(mount.value.mirroring!));
+    if (isLow !== undefined && isLow !== mount.value.mirroring!.isNearlyFull) {
+      await mount.change(amend(mount.primary, { isNearlyFull: isLow }));
     }
     const isDamaged = mount.isOpen ? (await mount.copy.holder.fileSystem())?.isDamaged : undefined;
     if (isDamaged !== undefined && isDamaged !== mount.value.mirroring!.isDamaged) {
       await mount.change(amend(mount.primary, { isDamaged }));
     }
+    if (this.usage !== undefined && this.#mayRepair && !this.isLeaving) await this.sizing.review(this.usage);
     const isBusy = this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
       manager.usersOf(name).some(({ phase, record }) =>
         phase === "starting" || record.takenFrom !== undefined
@@ -359,8 +363,4 @@ export class HeldVolume {
     if (!this.#mayRepair || mirrorsInSync(value).length === 0) return;
     if (Math.abs(Date.now() - value.mirroring!.comparedAtMs) > COMPARE_MS) await this.repairs.compare();
   }
-}
-
-function isLow({ free, total }: DiskLevel): boolean {
-  return free.bytes < LOW_SHARE * total.bytes || free.inodes < LOW_SHARE * total.inodes;
 }

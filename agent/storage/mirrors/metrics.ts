@@ -47,7 +47,9 @@ export function registerMetrics(registry: Registry, held: HeldVolumes): void {
   gauge(
     "hypercore_volume_size_bytes",
     "Size of a mirrored volume",
-    ({ usage }) => [{ value: usage?.sizeBytes }],
+    (
+      { usage, mount },
+    ) => [{ value: usage && Math.min(usage.sizeBytes, mount.value.mirroring!.limitBytes || Infinity) }],
   );
   gauge(
     "hypercore_volume_free_bytes",

@@ -7,7 +7,7 @@ import type { MirrorCopy } from "../volumes/core/register.ts";
 import { randomId } from "../volumes/vote_store.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { type Candidate, nextChange, type PlacementView, verdictOf } from "./core/copy_plan.ts";
-import { addCopy, amend, removeCopy } from "./core/steps.ts";
+import { addCopy, amend, beginMirroring, removeCopy } from "./core/steps.ts";
 import type { VolumeMount } from "./volume_mount.ts";
 
 /** Rate limit of the data that a catch-up sends, and that a comparison reads. */
@@ -118,6 +118,22 @@ export class Repairs {
   async replace(ids: string[]): Promise<void> {
     this.#resetBackoff();
     await this.#attempt(undefined, () => this.#changeCopies({ ...this.#placementView(), overdue: ids }));
+  }
+
+  /** Returns the nodes that would get the mirrors of a volume that is still plain; none if there are too few. */
+  async plannedNodes(neededBytes: number): Promise<Candidate[]> {
+    const { primary, value, name } = this.#mount, { nodes, log } = this.#context;
+    const change = nextChange(beginMirroring(primary, 0)(value) ?? value, this.#placementView());
+    if (change?.kind !== "add") return [];
+    return await nodes.choose(change.candidates, { count: value.mirroring!.wanted - 1, neededBytes }).catch(
+      (error) => {
+        log.info("only this node's disk decides the size of a volume", {
+          volume: name,
+          reason: reasonOf(error),
+        });
+        return [];
+      },
+    );
   }
 
   /** Compares the mirrors in sync with this copy, and replaces those that are outvoted. Returns the numbers of differing blocks by node name. */
@@ -235,12 +251,14 @@ export class Repairs {
     if (copy.nodeId !== this.#placementView().movePeer) {
       await this.#context.nodes.requireGoodLink(copy.nodeId, scope.signal);
     }
+    const { allocatedBytes: dataBytes } = await mount.copy.usage();
+    await this.#context.nodes.requireRoom(copy, { dataBytes, signal: scope.signal });
     // The data path may still have the copy, after a change of the register that was interrupted.
     await mount.dropFailedMirrors();
     try {
       await mount.copy.holder.catchUp(mount.peer(copy), {
         ...this.#pace,
-        dataBytes: (await mount.copy.usage()).allocatedBytes,
+        dataBytes,
         onProgress: async ({ doneBytes, totalBytes, leftBytes }) => {
           this.progress.set(copy.id, { ratio: doneBytes / Math.max(1, totalBytes), totalBytes });
           while (!this.#context.catchUps.maySend(copy.id, { leftBytes, nowMs: performance.now() })) {

@@ -9,18 +9,21 @@ import { MAX_COPIES, volumeNames } from "../../spec/mounts.ts";
 import {
   copiesOf,
   DAMAGE_WARNING,
+  growsByItself,
   isMirrored,
   loweredWarning,
   minCopiesOf,
   mirrorsInSync,
+  PLAIN,
 } from "../volumes/core/mirroring.ts";
+import type { Register, Update } from "../volumes/core/register.ts";
 import type { MirrorRequest } from "../volumes/mirrored_volumes.ts";
 import { type MirrorContext, refusal } from "./context.ts";
 import { amend, lowerMinCopies, setCopies, setMinCopies } from "./core/steps.ts";
 import {
   changedMinimums,
   changedSettings,
-  defaultSize,
+  givenSize,
   mayHaveLostSettings,
   type Minimum,
   type MirrorSettings,
@@ -124,10 +127,9 @@ export class SettingsManager {
     if (sizeBytes > 0 && wanted === 1) {
       throw refusal(name, { action: "resize", reason: "only a mirrored volume has a size; add --copies 2" });
     }
-    if (sizeBytes > 0 && isMirrored(register) && wholeSize(sizeBytes) < register.mirroring!.sizeBytes) {
-      const reason = `it has ${
-        formatSize(register.mirroring!.sizeBytes)
-      } and can only grow; to shrink it, set --copies 1 first`;
+    const givenBytes = givenSize(register.mirroring ?? PLAIN);
+    if (sizeBytes > 0 && isMirrored(register) && wholeSize(sizeBytes) < givenBytes) {
+      const reason = `it has ${formatSize(givenBytes)} and can only grow; to shrink it, set --copies 1 first`;
       throw refusal(name, { action: "resize", reason });
     }
     if (
@@ -232,28 +234,31 @@ export class SettingsManager {
   /** Stores settings, and runs `convert`. If that fails, the volumes that it has not converted get their former settings. */
   async #apply(changes: ReadonlyMap<string, MirrorSettings>, convert: () => Promise<void>): Promise<void> {
     const { groups, registers, log } = this.#context;
-    const before = Array.from(changes.keys(), (name) => ({ name, settings: this.#settingsOf(name) }));
-    const store = async (name: string, settings: MirrorSettings, step = setCopies) => {
+    const before = Array.from(changes.keys(), (name) => ({ name, ...groups.own(name)?.mirroring ?? PLAIN }));
+    const store = async (name: string, step: (known: Register) => Update) => {
       const known = groups.own(name);
-      if (known !== undefined) this.#held.follow(await registers.change(known, step(known, settings)));
+      if (known !== undefined) this.#held.follow(await registers.change(known, step(known)));
     };
     try {
-      for (const [name, settings] of changes) await store(name, settings);
+      for (const [name, settings] of changes) {
+        await store(name, (known) => setCopies(known, settings));
+        await this.#held.find(name)?.mount.applyLimit();
+      }
       await convert();
     } catch (error) {
-      for (const { name, settings } of before) {
+      for (const { name, wanted, requested, sizeBytes, limitBytes = 0 } of before) {
         if (isMirrored(groups.own(name)) === changes.get(name)!.wanted > 1) continue;
-        await store(name, settings, amend).catch((cause) =>
-          log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) })
-        );
+        await store(name, (known) => amend(known, { wanted, requested, sizeBytes, limitBytes })).catch((
+          cause,
+        ) => log.warn("cannot undo the settings of a volume", { name, reason: reasonOf(cause) }));
       }
       throw error;
     }
   }
 
-  #settingsOf(name: string): MirrorSettings {
-    const { wanted = 1, requested = 0, sizeBytes = 0 } = this.#context.groups.own(name)?.mirroring ?? {};
-    return { wanted, requested, sizeBytes };
+  #settingsOf(name: string): MirrorSettings & Partial<Minimum> {
+    const mirroring = this.#context.groups.own(name)?.mirroring ?? PLAIN;
+    return { ...mirroring, sizeBytes: givenSize(mirroring) };
   }
 
   async #isNew(name: string): Promise<boolean> {
@@ -273,7 +278,7 @@ export class SettingsManager {
     const group = await Promise.all(
       groups.around([...sizes.keys()]).map(async (name) => ({
         name,
-        settings: groups.own(name)?.mirroring,
+        settings: groups.own(name)?.mirroring && this.#settingsOf(name),
         isNew: await this.#isNew(name),
         isForeign: !owners.includes(ownerByName(name)),
         sizeBytes: sizes.get(name) ?? 0,
@@ -287,7 +292,7 @@ export class SettingsManager {
     return { changes: await this.#checked(changes, { isStart: true }), minimums };
   }
 
-  /** Returns the settings with default sizes filled in. Throws `precondition` if the cluster cannot provide the copies. */
+  /** Returns the settings with sizes into which the data fits. Throws `precondition` if the cluster cannot provide the copies. */
   async #checked(
     changes: ReadonlyMap<string, MirrorSettings>,
     { isStart = false } = {},
@@ -295,18 +300,31 @@ export class SettingsManager {
     const checked = new Map<string, MirrorSettings>();
     for (const [name, settings] of changes) {
       const neededBytes = await this.#dataBytes(name);
-      const sized = {
-        ...settings,
-        sizeBytes: settings.wanted === 1 ? 0 : settings.sizeBytes || defaultSize(neededBytes),
-      };
+      const sized = { ...settings, sizeBytes: await this.#checkedSize(name, { ...settings, isStart }) };
       const isRecovered = isStart && mayHaveLostSettings(this.#context.groups.own(name));
-      if (isRecovered && sized.wanted > 1) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
+      if (isRecovered && sized.sizeBytes > 0) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
       const reason = isRecovered ? undefined : await this.#obstacle(name, { ...sized, neededBytes });
       const action = settings.wanted === 1 ? "convert" : `keep ${settings.wanted} copies of`;
       if (reason !== undefined) throw refusal(name, { action, reason });
       checked.set(name, sized);
     }
     return checked;
+  }
+
+  /** Throws `precondition` if a volume has outgrown the first size that it is given. A start gets a larger one instead. */
+  async #checkedSize(
+    name: string,
+    { wanted, sizeBytes, isStart }: MirrorSettings & { isStart: boolean },
+  ): Promise<number> {
+    const { groups, files } = this.#context, value = groups.own(name);
+    if (wanted === 1 || sizeBytes === 0) return 0;
+    if (!isMirrored(value) || !growsByItself(value!)) return sizeBytes;
+    const { level, allocatedBytes } = await files.get(value!.copyId).usage();
+    const dataBytes = level === undefined ? allocatedBytes : level.total.bytes - level.free.bytes;
+    if (isStart) return recoveredSize(sizeBytes, dataBytes);
+    const reason = sizeProblem(sizeBytes, dataBytes);
+    if (reason !== undefined) throw refusal(name, { action: "resize", reason });
+    return sizeBytes;
   }
 
   async #dataBytes(name: string): Promise<number> {
@@ -325,7 +343,7 @@ export class SettingsManager {
     if (having.length > 0 !== wanted > 1) {
       const own = await files.refusal(neededBytes);
       if (own !== undefined) return `its node cannot store a copy: ${own}`;
-      const problem = wanted > 1 ? sizeProblem(sizeBytes, neededBytes) : undefined;
+      const problem = sizeBytes > 0 ? sizeProblem(sizeBytes, neededBytes) : undefined;
       if (problem !== undefined) return problem;
     }
     if (wanted <= this.#settingsOf(name).wanted) return undefined;

@@ -8,7 +8,14 @@ import {
   type Peer,
   PeerError,
 } from "../../../runtime/mirror/contract.ts";
-import { copiesOf, isMirrored, minCopiesOf, mirrorsInSync } from "../volumes/core/mirroring.ts";
+import { callPeer } from "../../../runtime/mirror/peer_link.ts";
+import {
+  copiesOf,
+  growsByItself,
+  isMirrored,
+  minCopiesOf,
+  mirrorsInSync,
+} from "../volumes/core/mirroring.ts";
 import type { MirrorCopy, Register, Update } from "../volumes/core/register.ts";
 import { restoreNotice } from "../volumes/restores.ts";
 import { randomId } from "../volumes/vote_store.ts";
@@ -145,6 +152,7 @@ export class VolumeMount {
       await this.copy.holder.bind(directory.data);
       await this.#readDataPath();
       this.#mounted = new AbortController();
+      await this.applyLimit();
     });
   }
 
@@ -233,6 +241,17 @@ export class VolumeMount {
     });
   }
 
+  /** Enforces the size in the register on a mounted file system that had grown beyond it. Never throws. */
+  async applyLimit(): Promise<void> {
+    const { limitBytes } = this.value.mirroring!;
+    if (!this.isOpen || !limitBytes || growsByItself(this.value)) return;
+    try {
+      await this.copy.holder.limit(limitBytes);
+    } catch (error) {
+      this.#context.note(`volume "${this.name}" can exceed its size: ${reasonOf(error)}`);
+    }
+  }
+
   /** Makes the data path agree with the register. Silent mirrors stay; it returns their `drop`, which needs a verdict. */
   async #checkMirrors(): Promise<{ state?: HolderState; drop?: { epoch: number; kept: string[] } }> {
     if (!this.isOpen) return {};
@@ -314,10 +333,16 @@ export class VolumeMount {
     const filling = this.filling = { mirror, ratio: 0, totalBytes: 0, canceled };
     using scope = new AbortScope([this.#context.signal, canceled.signal]);
     try {
+      const { allocatedBytes: dataBytes } = await this.copy.usage();
+      await callPeer(
+        this.peer(mirror),
+        (signal) => this.#context.nodes.requireRoom(mirror, { dataBytes, signal }),
+        scope,
+      );
       await this.copy.holder.catchUp(this.peer(mirror), {
         bytesPerSecond: Infinity,
         isOutdated: !mirror.isInSync,
-        dataBytes: (await this.copy.usage()).allocatedBytes,
+        dataBytes,
         onProgress: ({ doneBytes, totalBytes }) => {
           filling.ratio = doneBytes / Math.max(1, totalBytes);
           filling.totalBytes = totalBytes;

@@ -34,7 +34,10 @@ export interface RecoveredVolume extends Epoch {
   /** Absent if the data is lost. Nothing can use the name then, until an operator gives the volume up. */
   content?: VolumeContent;
   /** Its mirror settings, which apply even if this cluster has too few nodes for them. */
-  mirroring?: Pick<Mirroring, "wanted" | "requested" | "minCopies" | "requestedMin" | "sizeBytes">;
+  mirroring?: Pick<
+    Mirroring,
+    "wanted" | "requested" | "minCopies" | "requestedMin" | "sizeBytes" | "limitBytes"
+  >;
 }
 
 export interface RestoresOptions {

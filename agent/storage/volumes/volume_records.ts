@@ -106,7 +106,8 @@ export class VolumeRecords {
 export function isRegister(value: Register | undefined): value is Register {
   return value !== undefined && ID.test(value.id) && isVolumeName(value.name) &&
     value.voters.length > 0 && new Set(value.voters.map(({ id }) => id)).size === value.voters.length &&
-    Number.isSafeInteger(value.mirroring?.sizeBytes ?? 0) && copiesOf(value).every(({ id }) => ID.test(id)) &&
+    [value.mirroring?.sizeBytes ?? 0, value.mirroring?.limitBytes ?? 0].every(Number.isSafeInteger) &&
+    copiesOf(value).every(({ id }) => ID.test(id)) &&
     (value.joint === undefined || isJointStep(value.joint, value.id));
 }
 

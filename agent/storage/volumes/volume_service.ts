@@ -21,7 +21,14 @@ import { askNodes, type KnownNode } from "../../rpc/ask_nodes.ts";
 import { withFirst } from "../../rpc/first_message.ts";
 import { forwarded, slotHolder } from "../../rpc/principal.ts";
 import type { ListedVolume, MirrorStatus } from "../../workloads/volume_provider.ts";
-import { isMirrored, minCopiesOf, mirrorState, mirrorWarnings } from "./core/mirroring.ts";
+import {
+  capacityOf,
+  growsByItself,
+  isMirrored,
+  minCopiesOf,
+  mirrorState,
+  mirrorWarnings,
+} from "./core/mirroring.ts";
 import type { Register } from "./core/register.ts";
 import type { NodeVolumes } from "./node_volumes.ts";
 import type { VolumeRecords } from "./volume_records.ts";
@@ -212,12 +219,13 @@ function mirrorFields(
   if (register?.mirroring === undefined || (register.mirroring.wanted === 1 && !isMirrored(register))) {
     return {};
   }
-  const { wanted, sizeBytes, copies } = register.mirroring;
+  const { wanted, copies } = register.mirroring;
   const live = new Set(core.nodes().filter(({ life }) => life === "live").map(({ id }) => id));
   return {
     wantedCopies: wanted,
     minCopies: minCopiesOf(register),
-    capacityBytes: BigInt(sizeBytes),
+    capacityBytes: BigInt(capacityOf(register.mirroring)),
+    grows: growsByItself(register),
     copies: copies.map((copy) => ({
       node: copy.nodeName,
       state: mirrorState(copy, live.has(copy.nodeId)),

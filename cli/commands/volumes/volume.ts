@@ -220,14 +220,15 @@ function statusOf(volume: Pick<Volume, "id" | "node" | "usedBy" | "problem" | "r
 
 /** Returns the lines about the copies of a mirrored volume. */
 function copyLines(
-  { name, copies, wantedCopies, minCopies, capacityBytes, warnings, ...rest }: Volume,
+  { name, copies, wantedCopies, minCopies, capacityBytes, grows, warnings, ...rest }: Volume,
 ): string[] {
   if (wantedCopies === 0) return [];
   const states = copies.map(({ node, state, progress }) =>
     `${node} ${state}${state === "catching up" ? ` (${Math.floor(100 * progress)} %)` : ""}`
   );
   const minimum = minCopies > 1 ? `, writes need ${minCopies}` : "";
-  const head = `${name} (${wantedCopies} copies of ${formatBytes(Number(capacityBytes))}${minimum})`;
+  const size = grows ? ", grows by itself" : ` of ${formatBytes(Number(capacityBytes))}`;
+  const head = `${name} (${wantedCopies} copies${size}${minimum})`;
   return [
     `${head}: ${states.join(", ") || "not mirrored yet"}`,
     ...rest.dataPath === "" ? [] : [`${name} has the ${rest.dataPath} path: ${rest.dataPathReason}`],
@@ -257,6 +258,7 @@ function volumeJson({ id, name, node, anonymous, createdAtMs, sizeBytes, ...rest
       wantedCopies: rest.wantedCopies,
       minCopies: rest.minCopies || 1,
       capacityBytes: Number(rest.capacityBytes),
+      grows: rest.grows,
       copies: rest.copies.map(({ node, state, progress }) => ({
         node,
         state,

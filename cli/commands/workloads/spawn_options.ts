@@ -418,7 +418,7 @@ function addResourceOptions(command: Command) {
     .addOption(
       collected(
         "-v, --volume <name:path[:ro]>",
-        "mount a persistent volume; append :copies=2,size=10g to mirror it",
+        "mount a persistent volume; append :copies=2 to mirror it",
         parseVolume,
       ),
     )

@@ -24,18 +24,18 @@ const [FIRST_NUMBER, END_NUMBER] = [8_192, 16_384];
 const CANDIDATES = 4;
 
 /**
- * Mounts the file $0 at $1 in the mode $2, on the first usable one of the remaining arguments, which losetup creates. `mount -o loop`
+ * Mounts the file $0 at $1 in the mode $2 with the options $3, on the first usable one of the remaining arguments, which losetup creates. `mount -o loop`
  * would ask each loop device for its file, and so wait for any other volume that hangs. The kernel defers the detachment until the
  * last unmount. Zeroing the inode tables would only fill the sparse files.
  */
-const MOUNT_SCRIPT = `at=$1 mode=$2 loop=; shift 2
+const MOUNT_SCRIPT = `at=$1 mode=$2 options=$3 loop=; shift 3
 for wanted; do
   [ -n "$loop" ] || [ "$mode" = buffered ] || loop=$(losetup --show --direct-io=on "$wanted" -- "$0" 2>/dev/null)
 done
 for wanted; do [ -n "$loop" ] || loop=$(losetup --show "$wanted" -- "$0"); done
 [ -n "$loop" ] || exit
 trap 'losetup --detach "$loop"' EXIT
-mount -t ext4 -o nosuid,nodev,noinit_itable,errors=remount-ro -- "$loop" "$at"`;
+mount -t ext4 -o "nosuid,nodev,noinit_itable,errors=remount-ro$options" -- "$loop" "$at"`;
 
 /**
  * Mounts the ext4 file system in `file`. Takes a shared device if new ones do not appear in /dev, and buffers if the kernel refuses direct
@@ -43,7 +43,7 @@ mount -t ext4 -o nosuid,nodev,noinit_itable,errors=remount-ro -- "$loop" "$at"`;
  */
 export function mountOnLoop(file: string, { at, mode }: { at: string; mode: LoopMode }): Promise<void> {
   const own = Array.from({ length: CANDIDATES }, () => `/dev/loop${randomInt(FIRST_NUMBER, END_NUMBER)}`);
-  return run(["sh", "-c", MOUNT_SCRIPT, file, at, mode, ...own, "--find"]);
+  return run(["sh", "-c", MOUNT_SCRIPT, file, at, mode, firstFitOptions(), ...own, "--find"]);
 }
 
 /** Shortens the queue of a device such as `loop8192`. Waits for its pending requests. Throws if the device is shared, or sysfs refuses. */
@@ -70,6 +70,12 @@ export async function deleteUnusedLoops(calls: SystemCalls): Promise<void> {
   if (unused.length === 0) return;
   await using control = await open("/dev/loop-control");
   await allDone(unused.map((name) => calls.deleteLoop(control.fd, numberOf(name))));
+}
+
+/** Returns mount options, each after a comma, with which ext4 takes the first free blocks and loads no others. Before Linux 5.13 it always does. */
+function firstFitOptions(): string {
+  const [major, minor] = Deno.osRelease().split(".").map((part) => parseInt(part));
+  return (major - 5 || minor - 13) >= 0 ? ",mb_optimize_scan=0,no_prefetch_block_bitmaps" : "";
 }
 
 function isOwn(name: string): boolean {

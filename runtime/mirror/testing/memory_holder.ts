@@ -34,6 +34,7 @@ interface Mount {
   /** Ids of the peers that may join. */
   caughtUp: Set<string>;
   filledBytes: number;
+  limitBytes?: number;
   /** The directory of `bind`. */
   dir?: string;
   ended: AbortController;
@@ -97,7 +98,9 @@ export class MemoryHolder implements Holder {
   }
 
   fileSystem(): Promise<FileSystemState | undefined> {
-    return Promise.resolve(this.#mount && { filledBytes: this.#mount.filledBytes, isDamaged: false });
+    return Promise.resolve(
+      this.#mount && { filledBytes: this.#mount.filledBytes, isDamaged: false, growsMounted: true },
+    );
   }
 
   dataPath(): ReturnType<Holder["dataPath"]> {
@@ -178,6 +181,10 @@ export class MemoryHolder implements Holder {
     return true;
   }
 
+  limit(limitBytes: number): Promise<void> {
+    return Promise.try(() => void (this.#requireMount().limitBytes = limitBytes));
+  }
+
   async copyFiles(direction: "in" | "out", { dir }: { dir: string }): Promise<void> {
     const bound = this.#requireMount().dir;
     const [from, to] = direction === "in" ? [dir, bound] : [bound, dir];
@@ -209,7 +216,8 @@ export class MemoryHolder implements Holder {
 
   async #writeFiles(dir: string): Promise<void> {
     const { blocks, data } = packDirectory(dir);
-    if (data.length > this.#requireMount().filledBytes) throw refusal("it is full", "exhausted");
+    const { filledBytes, limitBytes = Infinity } = this.#requireMount();
+    if (data.length > Math.min(filledBytes, limitBytes)) throw refusal("it is full", "exhausted");
     await this.#write((image) => image.write(blocks, data));
   }
 

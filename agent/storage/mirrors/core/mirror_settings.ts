@@ -4,15 +4,16 @@
  * @module
  */
 import { formatSize } from "../../../../runtime/disk_level.ts";
+import { capacityOf, growsByItself } from "../../volumes/core/mirroring.ts";
 import type { Mirroring, Register } from "../../volumes/core/register.ts";
 
-/** Size of a mirrored volume for which none is given, unless its data needs more. */
-export const DEFAULT_SIZE_BYTES = 10 * 2 ** 30;
+/** Size that version 0.1.0 gives a mirrored volume by default, unless its data needs more. */
+export const FORMER_DEFAULT_BYTES = 10 * 2 ** 30;
 /** Share of a new file system that files can take. The rest is for its journal and its tables. */
 const USABLE_SHARE = 0.85;
 const MIB = 2 ** 20;
 
-/** The configured number of copies and size of a volume. A size of zero means the default. */
+/** The configured number of copies and size of a volume. With a size of zero it grows by itself. */
 export type MirrorSettings = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
 
 /** The setting `min_copies` of a volume. */
@@ -93,12 +94,17 @@ export function wholeSize(bytes: number): number {
   return Math.ceil(bytes / MIB) * MIB;
 }
 
-/** Returns the size of a volume with this much data for which none is given. */
-export function defaultSize(dataBytes: number): number {
-  return Math.max(DEFAULT_SIZE_BYTES, wholeSize(2 * dataBytes));
+/** Returns the size that a volume was given, bytes; zero for none. */
+export function givenSize(mirroring: Mirroring): number {
+  return growsByItself({ mirroring }) ? 0 : capacityOf(mirroring);
 }
 
-/** Returns the size of a volume that has lost its settings. After a `volume set --size`, its data can exceed what its workload asks for. */
+/** Returns the size of the smallest new volume into which this much data fits. */
+export function leastSize(dataBytes: number): number {
+  return wholeSize(dataBytes / USABLE_SHARE);
+}
+
+/** Returns the size of a volume that has lost its settings, or had no size. Its data can exceed what its workload asks for. */
 export function recoveredSize(askedBytes: number, dataBytes: number): number {
   return sizeProblem(askedBytes, dataBytes) === undefined ? askedBytes : wholeSize(2 * dataBytes);
 }
@@ -106,7 +112,7 @@ export function recoveredSize(askedBytes: number, dataBytes: number): number {
 /** Returns why files do not fit into a new volume of this size; undefined if they do. */
 export function sizeProblem(sizeBytes: number, dataBytes: number): string | undefined {
   if (dataBytes <= sizeBytes * USABLE_SHARE) return undefined;
-  const least = wholeSize(dataBytes / USABLE_SHARE) / MIB;
+  const least = leastSize(dataBytes) / MIB;
   return `its ${formatSize(dataBytes)} of data do not fit into ${
     formatSize(sizeBytes)
   }; give it a size of at least ${least}m`;

@@ -6,9 +6,19 @@
  */
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
 import { type Epoch, rewind, takeOver } from "../../volumes/core/epochs.ts";
-import { copiesOf, hasMinCopies, minCopiesOf, mirrorsInSync, PLAIN } from "../../volumes/core/mirroring.ts";
+import {
+  copiesOf,
+  growsByItself,
+  hasMinCopies,
+  isMirrored,
+  minCopiesOf,
+  mirrorsInSync,
+  NO_LIMIT,
+  PLAIN,
+} from "../../volumes/core/mirroring.ts";
 import type { MirrorCopy, Mirroring, Register, Update } from "../../volumes/core/register.ts";
 import { continueLineage, isOutdated } from "./lineage.ts";
+import { FORMER_DEFAULT_BYTES, type MirrorSettings } from "./mirror_settings.ts";
 
 /** The primary of a mirrored volume: the node that mounts it (the register's `holder`), and that node's copy. */
 export type Primary = Pick<Register, "holder" | "copyId">;
@@ -29,12 +39,22 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
 /** Stores the number of copies and the size. More copies do not bring back a `minCopies` that fewer had lowered. */
 export function setCopies(
   primary: Primary,
-  settings: Pick<Mirroring, "wanted" | "requested" | "sizeBytes">,
+  { wanted, requested, sizeBytes: given }: MirrorSettings,
 ): Update {
-  return (current) =>
-    amend(primary, { ...settings, minCopies: current.mirroring?.minCopies ? minCopiesOf(current) : 0 })(
-      current,
-    );
+  return (current) => {
+    const present = isMirrored(current) ? current.mirroring!.sizeBytes : 0;
+    // The conversion replaces that default, unless version 0.1.0 performs it.
+    const sizes = wanted === 1
+      ? { sizeBytes: 0, limitBytes: 0 }
+      : { sizeBytes: Math.max(present, given) || FORMER_DEFAULT_BYTES, limitBytes: given || NO_LIMIT };
+    const minCopies = current.mirroring?.minCopies ? minCopiesOf(current) : 0;
+    return amend(primary, { wanted, requested, ...sizes, minCopies })(current);
+  };
+}
+
+/** Stores the size of a volume that grows by itself. Refused if it was given one meanwhile. */
+export function setOwnSize(primary: Primary, sizeBytes: number): Update {
+  return (current) => growsByItself(current) ? amend(primary, { sizeBytes })(current) : undefined;
 }
 
 /** Sets `minCopies`. A raise is refused unless that many copies are in sync, so it holds from the moment at which it is stored. */
@@ -54,14 +74,15 @@ export function lowerMinCopies(count: number): Update {
     minCopiesOf(current) > count ? amend(current, { minCopies: count })(current) : undefined;
 }
 
-/** Commits the conversion from a plain directory to a disk image, which is the only copy at first. */
-export function beginMirroring(primary: Primary, nowMs: number): Update {
+/** Commits the conversion from a plain directory to a disk image, which is the only copy at first, and has `imageBytes` for its file system. */
+export function beginMirroring(primary: Primary, nowMs: number, imageBytes = 0): Update {
   return (current) => {
     const own = { id: primary.copyId, nodeId: primary.holder, nodeName: current.holderName, isInSync: true };
     const next = withCopies(primary, () => [own])(current);
     // The record must outlast the volume, so that a mirror that is away learns of the removal.
     return next &&
       amend(primary, {
+        sizeBytes: Math.max(imageBytes, growsByItself(current) ? 0 : current.mirroring?.sizeBytes ?? 0),
         comparedAtMs: nowMs,
         differingBlocks: 0,
         isNearlyFull: false,

@@ -9,6 +9,9 @@ import type { MirrorCopy, Mirroring, Register } from "./register.ts";
 /** Name of the disk image in a volume that preserves an outdated or diverged mirror. */
 export const KEPT_FILE = "ext4.img";
 
+/** The `limitBytes` of a volume that was given no size. */
+export const NO_LIMIT = Number.MAX_SAFE_INTEGER;
+
 /** The mirror state of a plain directory. */
 export const PLAIN: Mirroring = {
   wanted: 1,
@@ -31,6 +34,16 @@ export function copiesOf(register: Register | undefined): MirrorCopy[] {
 /** Reports whether a volume's data is in mirrored copies, of which there may be only one at the moment. */
 export function isMirrored(register: Register | undefined): boolean {
   return copiesOf(register).length > 0;
+}
+
+/** Reports whether a volume was given no size, and grows while the disks of its copies have room. */
+export function growsByItself({ mirroring }: Pick<Register, "mirroring">): boolean {
+  return mirroring?.limitBytes === NO_LIMIT;
+}
+
+/** Returns the present size of a volume for its users, bytes. */
+export function capacityOf({ sizeBytes, limitBytes }: Pick<Mirroring, "sizeBytes" | "limitBytes">): number {
+  return Math.min(sizeBytes, limitBytes || sizeBytes);
 }
 
 /** Returns the copies in sync besides the holder's. */
@@ -140,12 +153,15 @@ export const DAMAGE_WARNING =
 export function mirrorWarnings(register: Register): string[] {
   if (!isMirrored(register)) return [];
   const { differingBlocks, isNearlyFull, isDamaged } = register.mirroring!;
+  const remedy = growsByItself(register)
+    ? "it grows when all its copies are in sync and their disks have more room"
+    : `run "hypercore volume set ${register.name} --size SIZE"`;
   return [
     ...isDamaged ? [DAMAGE_WARNING] : [],
     ...differingBlocks > 0
       ? [`its copies differ in ${differingBlocks} blocks; docs/mirrors.md has the repair`]
       : [],
-    ...isNearlyFull ? [`it is nearly full; run "hypercore volume set ${register.name} --size SIZE"`] : [],
+    ...isNearlyFull ? [`it is nearly full; ${remedy}`] : [],
   ];
 }
 

@@ -81,6 +81,11 @@ export interface Mirroring {
   requestedMin?: number;
   /** Size that its file system should have. */
   sizeBytes: number;
+  /**
+   * Size that it was given, or `NO_LIMIT`. Less than `sizeBytes` if it had grown before. Zero or absent after version 0.1.0 has stored
+   * the value; the limit is then `sizeBytes`.
+   */
+  limitBytes?: number;
   /** All copies; the holder's has the register's `copyId`. Empty while the data is a plain directory. */
   copies: MirrorCopy[];
   /** Whether it is unmounted, and the copies in sync are equal. Otherwise they can differ in writes that were never confirmed. */

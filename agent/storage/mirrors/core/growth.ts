@@ -1,0 +1,58 @@
+/**
+ * How large a volume without a size is. Its file system is sparse, and as large as the disks of its copies allow. See
+ * docs/decisions/mirror-size.md.
+ *
+ * @module
+ */
+import type { DiskLevel } from "../../../../runtime/disk_level.ts";
+import { MAX_COPY_BYTES, MIN_COPY_BYTES } from "../../../../runtime/mirror/contract.ts";
+import type { Mirroring } from "../../volumes/core/register.ts";
+import { FORMER_DEFAULT_BYTES, leastSize, wholeSize } from "./mirror_settings.ts";
+
+/** Free share of a volume below which it is nearly full. */
+const LOW_SHARE = 0.1;
+/** A volume is at most this large, or {@linkcode AHEAD_FACTOR} times its data, because the tables of an empty one take space and time too. */
+const [AHEAD_BYTES, AHEAD_FACTOR] = [2 ** 40, 4];
+/** Smallest growth as a share of the size: in general, and of a volume that is nearly full. */
+const [STEP, URGENT_STEP] = [0.25, 0.05];
+
+/** Returns the size of a new volume. `rooms` has the space that each copy can take, bytes; undefined for a node that does not tell. */
+export function firstSize(dataBytes: number, rooms: readonly (number | undefined)[]): number {
+  const assumed = rooms.map((room) => room ?? Math.max(FORMER_DEFAULT_BYTES, 2 * dataBytes));
+  return Math.max(MIN_COPY_BYTES, leastSize(dataBytes), possibleSize(dataBytes, assumed));
+}
+
+/** Returns the size to which a volume should grow now; undefined if it should not. */
+export function nextSize(
+  { sizeBytes, level }: { sizeBytes: number; level: DiskLevel },
+  rooms: readonly number[],
+): number | undefined {
+  const dataBytes = level.total.bytes - level.free.bytes, possible = possibleSize(dataBytes, rooms);
+  if (possible >= sizeBytes * (1 + (isNearlyFull(level) ? URGENT_STEP : STEP))) return possible;
+  // ext4 gets inodes only with blocks, so a volume of tiny files becomes larger than its disks.
+  const larger = wholeSize(sizeBytes * (1 + STEP));
+  const hasRoom = Math.min(...rooms) - dataBytes >= STEP * sizeBytes && larger <= MAX_COPY_BYTES;
+  return isLow(level, "inodes") && hasRoom ? larger : undefined;
+}
+
+/** Reports whether a file system has few inodes left, or little space of the `capacityBytes` that files may take. */
+export function isNearlyFull({ free, total }: DiskLevel, capacityBytes = Infinity): boolean {
+  const level = { free, total: { ...total, bytes: Math.min(total.bytes, capacityBytes) } };
+  return isLow(level, "bytes") || isLow(level, "inodes");
+}
+
+/**
+ * Reports whether a volume has the size that version 0.1.0 gave by default. That version did not record whether a size was asked for.
+ * `asked` has the size that each mount of a workload gives; zero for none.
+ */
+export function hasFormerDefault({ sizeBytes, limitBytes }: Mirroring, asked: readonly number[]): boolean {
+  return !limitBytes && sizeBytes === FORMER_DEFAULT_BYTES && Math.max(...asked) === 0;
+}
+
+function possibleSize(dataBytes: number, rooms: readonly number[]): number {
+  return wholeSize(Math.min(...rooms, Math.max(AHEAD_BYTES, AHEAD_FACTOR * dataBytes), MAX_COPY_BYTES));
+}
+
+function isLow({ free, total }: DiskLevel, resource: "bytes" | "inodes"): boolean {
+  return free[resource] < LOW_SHARE * total[resource];
+}

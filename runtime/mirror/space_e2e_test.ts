@@ -1,0 +1,65 @@
+import assert from "node:assert/strict";
+import { until } from "../../tests/support/until.ts";
+import { diskLevelOf } from "../disk_level.ts";
+import { run } from "./context.ts";
+import { copyNodes } from "./testing/qemu_nodes.ts";
+import { FULL_SPEED } from "./testing/store_node.ts";
+
+const [MIB, GIB] = [2 ** 20, 2 ** 30];
+
+Deno.test("a volume that is larger than its disks takes only the space of its data", async (t) => {
+  await using nodes = await copyNodes(2, { hasOwnDisks: true });
+  const [a, b] = nodes, { holder } = a.copy, disk = b.site.disk!.path;
+  const taken = async () => (await a.copy.usage()).allocatedBytes;
+  const write = (name: string, mib: number) =>
+    run(["dd", "if=/dev/urandom", `of=${a.data}/${name}`, "bs=1M", `count=${mib}`, "conv=fsync"]);
+  for (const node of nodes) await node.copy.create({ sizeBytes: 16 * GIB, isBlank: node !== a });
+  await a.mount([]);
+
+  await t.step("a growth writes no inode tables", async () => {
+    if (!await holder.grow(18 * GIB, [])) {
+      await holder.unmount();
+      await a.mount([]);
+    }
+    assert.ok((await holder.fileSystem())!.filledBytes >= 18 * GIB);
+    assert.ok(await taken() < 16 * MIB);
+  });
+
+  await t.step("new files take the place of deleted ones", async () => {
+    const before = await taken();
+    for (let file = 0; file < 6; file++) {
+      await write(`${file}`, 2);
+      await Deno.remove(`${a.data}/${file}`);
+    }
+    assert.ok(await taken() - before < 8 * MIB);
+  });
+
+  await t.step("a limit holds for root too, and can be raised", async () => {
+    const allocate = () => run(["fallocate", "-l", "100M", `${a.data}/allocated`]);
+    await holder.limit(64 * MIB);
+    await assert.rejects(allocate(), { code: "exhausted" });
+    await holder.limit(GIB);
+    await allocate();
+  });
+
+  await t.step("a mirror leaves half of the reserve, without an agent and in a catch-up", async () => {
+    b.restartAgent({ diskReserve: 0.8 });
+    await holder.catchUp(b, FULL_SPEED);
+    await holder.serve([b]);
+    const { free, total } = await diskLevelOf(disk);
+    await run(["fallocate", "-l", String(Math.floor(free.bytes - 0.4 * total.bytes) - MIB), `${disk}/other`]);
+    await Promise.all([
+      write("first", 10),
+      until("the export stops", async () => (await b.copy.mirror.state()).kind === "failed")
+        .finally(() => holder.serve([])),
+    ]);
+    assert.deepEqual(await b.copy.mirror.state(), { kind: "failed", reason: "its disk is full" });
+    await write("second", 1);
+    await assert.rejects(holder.catchUp(b, FULL_SPEED), /its disk is full/);
+    await Deno.remove(`${disk}/other`);
+    await b.site.disk!.sync();
+    await holder.catchUp(b, FULL_SPEED);
+    await holder.serve([b]);
+    assert.deepEqual(await holder.compare(b, FULL_SPEED), []);
+  });
+});

@@ -1,0 +1,59 @@
+import { diskLevelOf } from "../disk_level.ts";
+import type { CopyContext } from "./context.ts";
+import { MIRROR_FLOOR } from "./contract.ts";
+import { Daemon } from "./daemon.ts";
+import type { Image } from "./image.ts";
+
+/**
+ * Its arguments are the image, the export's pid, and the share of the disk that must stay free, in millionths.
+ *
+ * - A line in the export's pipe `errors` stops that daemon, exactly as its own ENOSPC would.
+ * - A copy that takes no further space is left alone, however full the disk is.
+ * - The pause is what a writer of 1 GB/s needs to reach the floor, from 0.1 to 5 s; below the floor it is 0.2 s.
+ */
+const SCRIPT = `
+exec 2>/dev/null 3<>../errors 4<>errors
+before=$(stat -c %b -- "$1")
+echo $$ >ready
+while [ -e ready ] && kill -0 "$2"; do
+  tenths=2
+  if taken=$(stat -c %b -- "$1") && room=$(stat -f -c "(%a - %b * $3 / 1000000) * %S" -- "$1"); then
+    if ((room < 0 && taken > before)); then echo '(ENOSPC)' >&3; exit; fi
+    before=$taken
+    ((room < 0 || (tenths = room < 4900000000 ? room / 100000000 + 1 : 50)))
+  fi
+  read -r -t $((tenths / 10)).$((tenths % 10)) -u 4
+done`;
+
+/** Keeps a mirror from filling its node's disk. Its process needs no agent. See docs/decisions/mirror-size.md. */
+export class SpaceGuard {
+  readonly #daemon: Daemon;
+  readonly #image: Image;
+  /** Share of the disk that must stay free. */
+  readonly #floor: number;
+
+  constructor(context: CopyContext, image: Image) {
+    // In the export's directory, which an agent of version 0.1.0 removes too.
+    this.#daemon = new Daemon(context, "export/guard");
+    this.#image = image;
+    this.#floor = MIRROR_FLOOR * (context.diskReserve ?? 0);
+  }
+
+  /** Starts a process that stops an export as soon as its image grows on a disk that is too full. Throws `failed`. */
+  async watch(exported: Daemon): Promise<void> {
+    const running = await exported.process();
+    if (this.#floor === 0 || running === undefined) return;
+    const args = [this.#image.path, String(running.pid), String(Math.round(1e6 * this.#floor))];
+    await this.#daemon.startProgram(["bash", "-c", SCRIPT, "hypercore-space-guard", ...args]);
+  }
+
+  /** Reports whether a catch-up may write these blocks: the disk has room, or they take space already. */
+  async admits(blocks: readonly number[]): Promise<boolean> {
+    const { free, total } = await diskLevelOf(this.#image.path);
+    return free.bytes >= this.#floor * total.bytes || await this.#image.hasData(blocks);
+  }
+
+  remove(): Promise<void> {
+    return this.#daemon.remove();
+  }
+}
