@@ -22,6 +22,7 @@ Deno.test("a database with min_copies 2 never runs on one copy", async (t) => {
     await cli(holder, "backup shop");
     await cli(holder, "restore shop");
     assert.match(await cli(holder, "volume list"), /restored as of.*writes need 2\): n. in sync, n. in sync/);
+    assert.match(await cli(holder, "volume list"), /has the short path: its copies are in memory/);
   });
 
   await t.step("it is raised only with enough copies, and without a node of 0.1.0", async () => {

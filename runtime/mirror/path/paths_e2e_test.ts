@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
 import { DelayRelay } from "../../../tests/support/delay_relay.ts";
+import { loopDevices } from "../../../tests/support/disk.ts";
 import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
 import { allDone } from "../../lib/async.ts";
 import { writeAll } from "../../lib/streams.ts";
@@ -10,7 +11,7 @@ import { type CopyNode, copyNodes } from "../testing/qemu_nodes.ts";
 import { FULL_SPEED } from "../testing/store_node.ts";
 
 const sizeBytes = 64 << 20;
-/** Without traffic that would raise a count of round trips. */
+/** No heartbeat raises a count of round trips, and each `check` starts a checkpoint. */
 const QUIET = { heartbeatMs: 3_600_000, checkpointMs: 0 };
 
 for (const [path, roundTrips] of [["short", 2], ["fast", 1]] as const) {
@@ -42,6 +43,26 @@ for (const [path, roundTrips] of [["short", 2], ["fast", 1]] as const) {
       assert.ok(await count(256 << 10, 3) <= 3);
     });
 
+    await step("a heartbeat leaves the data of a waiting write alone", async () => {
+      const [source, target] = [`${a.site.dir}/page`, `${a.data}/page`];
+      for (const file of [source, target]) await Deno.writeTextFile(file, "x".repeat(4_096));
+      await a.copy.holder.flush();
+      // The script itself would meet a waiting write only by chance, so the test writes to its file.
+      const pid = parseInt(await Deno.readTextFile(`${a.site.dir}/mirrors/${a.id}/front/heartbeat/ready`));
+      const beat = `import os; os.write(os.open("/proc/${pid}/fd/3", os.O_WRONLY), bytes(1))`;
+      await a.kill("back", "SIGSTOP");
+      const resume = async () => {
+        const pending = `/sys/block/${loopDevices(a.site.dir)[0]}/inflight`;
+        await until("the write waits", () => /[1-9]/.test(Deno.readTextFileSync(pending)));
+        await Promise.all([run(["python3", "-Sc", beat]), a.copy.holder.serve([b])]);
+      };
+      await Promise.all([
+        run(["dd", `if=${source}`, `of=${target}`, "bs=4K", "oflag=direct", "conv=notrunc"]),
+        resume(),
+      ]);
+      await run(["cmp", source, target]);
+    });
+
     if (path === "fast") {
       await step("a deleted file gives its space back on both copies", async () => {
         await Deno.writeFile(`${a.data}/deleted`, randomBytes(20 << 20));
@@ -71,9 +92,9 @@ for (const [path, roundTrips] of [["short", 2], ["fast", 1]] as const) {
       });
     }
 
-    await step("heartbeats, stamps and new back ends damage no pending write", async () => {
+    await step("parallel writes stay whole beside stamps and a new back end", async () => {
       assert.ok(await a.copy.holder.unmount());
-      a.restartAgent({ heartbeatMs: 1, checkpointMs: 0 });
+      a.restartAgent({ heartbeatMs: 10, checkpointMs: 0 });
       await a.mount([b]);
       const { holder } = a.copy, source = `${a.site.dir}/source`;
       await Deno.writeFile(source, randomBytes(3 << 20));
