@@ -1,4 +1,5 @@
 import { existsSync } from "node:fs";
+import { statfs } from "node:fs/promises";
 import { basename } from "node:path";
 import { setTimeout as delay } from "node:timers/promises";
 import { readCounters, readIfThere } from "../container/lost_processes.ts";
@@ -171,6 +172,12 @@ export class FileSystem {
   /** Returns the free and total space and inodes; undefined without a mount. */
   async level(): Promise<DiskLevel | undefined> {
     return this.isMounted ? await diskLevelOf(this.#root) : undefined;
+  }
+
+  /** Returns the space that the files take, which unlike {@linkcode level} does not depend on a {@linkcode limit}. Needs a mount. */
+  async usedBytes(): Promise<number> {
+    const { blocks, bfree, bsize } = await statfs(this.#root);
+    return (blocks - bfree) * bsize;
   }
 
   /** Returns the state; undefined without a mount. */

@@ -50,7 +50,8 @@ export class HolderStack implements Holder {
   readonly #heartbeat: Heartbeat;
   readonly #stamper: Stamper;
   readonly #fileSystem: FileSystem;
-  readonly #trimmer: Trimmer;
+  /** Belongs to one mount. */
+  #trimmer: Trimmer | undefined;
   readonly #turn = new Mutex();
   /** Keeps two calls from advancing the bitmap of one peer. */
   readonly #bitmaps = new KeyedLock();
@@ -73,7 +74,6 @@ export class HolderStack implements Holder {
     this.#stamper = new Stamper(image, this.#front);
     this.#backs = new BackEnds(context, image);
     this.#fileSystem = new FileSystem(context, this.#front.device);
-    this.#trimmer = new Trimmer({ image, fileSystem: this.#fileSystem, calls: context.calls });
   }
 
   /** Whether the copy is mounted, or that is changing. */
@@ -340,10 +340,15 @@ export class HolderStack implements Holder {
   /** Gives the space of deleted files back, if all served copies can do that. Never throws. */
   async #trim({ slowPeers }: BackEnd): Promise<void> {
     const { signal } = this.#calls;
+    const trimmer = this.#trimmer ??= new Trimmer({
+      image: this.#image,
+      fileSystem: this.#fileSystem,
+      calls: this.#context.calls,
+    });
     try {
       // A node can go back to version 0.1.0 while its copy stays in sync.
       if (slowPeers?.length !== 0) await this.#front.refuseDiscards(signal);
-      else if ((await this.#front.mode())?.canTrim) await this.#trimmer.trimIfDue(signal);
+      else if ((await this.#front.mode())?.canTrim) await trimmer.trimIfDue(signal);
     } catch (error) {
       const { dir, log } = this.#context;
       if (!signal.aborted) log.warn("cannot trim a volume", { dir, reason: reasonOf(error) });
@@ -353,6 +358,7 @@ export class HolderStack implements Holder {
   /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
   async #remove(): Promise<void> {
     this.#receivers.clear();
+    this.#trimmer = undefined;
     await this.#front.daemon.signal("SIGKILL");
     await this.#heartbeat.remove();
     await this.#front.remove();

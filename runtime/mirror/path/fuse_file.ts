@@ -37,8 +37,9 @@ export async function limitRequests(
 ): Promise<void> {
   const [, minor] = readMounts().findLast((mount) => mount.path === path)!.device.split(":");
   const setting = `${CONNECTIONS}/${minor}/max_background`;
-  // Opening the file waits for the handshake, in which the daemon could set a limit of its own.
-  const script = 'exec <"$0" && echo "$2" >"$1" && read -r found <"$1" && [ "$found" = "$2" ]';
+  // statfs waits for the handshake, in which the daemon could set a limit of its own, but never for a mirror.
+  const script =
+    'stat --file-system -- "$0" && echo "$2" >"$1" && read -r found <"$1" && [ "$found" = "$2" ]';
   const command = existsSync(setting)
     ? ["sh", "-c", script]
     : ["unshare", "--mount", "sh", "-c", `mount -t fusectl none ${CONNECTIONS} && ${script}`];

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { randomBytes } from "node:crypto";
+import { existsSync } from "node:fs";
 import { DelayRelay } from "../../../tests/support/delay_relay.ts";
 import { loopDevices } from "../../../tests/support/disk.ts";
 import { DEADLINE_MS, until } from "../../../tests/support/until.ts";
@@ -49,12 +50,17 @@ for (const [path, roundTrips] of [["short", 2], ["fast", 1]] as const) {
       await a.copy.holder.flush();
       // The script itself would meet a waiting write only by chance, so the test writes to its file.
       const pid = parseInt(await Deno.readTextFile(`${a.site.dir}/mirrors/${a.id}/front/heartbeat/ready`));
-      const beat = `import os; os.write(os.open("/proc/${pid}/fd/3", os.O_WRONLY), bytes(1))`;
+      const begun = `${a.site.dir}/begun`;
+      const beat =
+        `import os; fd = os.open("/proc/${pid}/fd/3", os.O_WRONLY); os.mkdir("${begun}"); os.write(fd, bytes(1))`;
       await a.kill("back", "SIGSTOP");
       const resume = async () => {
         const pending = `/sys/block/${loopDevices(a.site.dir)[0]}/inflight`;
         await until("the write waits", () => /[1-9]/.test(Deno.readTextFileSync(pending)));
-        await Promise.all([run(["python3", "-Sc", beat]), a.copy.holder.serve([b])]);
+        await Promise.all([
+          run(["python3", "-Sc", beat]),
+          until("the heartbeat begins", () => existsSync(begun)).then(() => a.copy.holder.serve([b])),
+        ]);
       };
       await Promise.all([
         run(["dd", `if=${source}`, `of=${target}`, "bs=4K", "oflag=direct", "conv=notrunc"]),

@@ -50,9 +50,8 @@ export class Trimmer {
 
   /** Returns how much more space the image takes than the files in it. */
   async #excessBytes(): Promise<number> {
-    const { image, fileSystem } = this.#parts, level = await fileSystem.level();
-    if (level === undefined) return 0;
-    return 512 * (await Deno.stat(image.path)).blocks! - (level.total.bytes - level.free.bytes);
+    const { image, fileSystem } = this.#parts;
+    return 512 * (await Deno.stat(image.path)).blocks! - await fileSystem.usedBytes();
   }
 
   async *#dataRanges(): AsyncGenerator<{ start: number; end: number }> {
