@@ -18,11 +18,12 @@ import { peersBench } from "./peers/mod.ts";
 import { honoBench, proxyBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
+import { resyncBench } from "./failover/resync.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
-import { failoversBench } from "./failovers.ts";
+import { failoversBench } from "./failover/failovers.ts";
 import { gapsBench } from "./gaps.ts";
-import { takeoverBench } from "./takeover.ts";
+import { takeoverBench } from "./failover/takeover.ts";
 import { vmBench } from "./vm.ts";
 import { volumesBench } from "./volumes.ts";
 import { wakeBench } from "./wake.ts";
@@ -47,6 +48,7 @@ const BENCHES = {
   move: { title: "Move of a database", run: () => moveBench() },
   mirror: { title: "A database on a mirrored volume", run: mirrorBench },
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
+  resync: { title: "Return of a copy", run: resyncBench },
   failovers: { title: "Many failovers on weak machines", run: failoversBench },
   gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },
   image: { title: "Images between nodes", run: () => imageBench() },

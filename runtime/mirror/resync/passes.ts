@@ -11,7 +11,6 @@ import { BLOCK_BYTES, MAX_WRITE_BLOCKS, type PassOptions, type Peer, PeerError }
 import type { FrontEnd } from "../front_end.ts";
 import type { BlockImage } from "../image.ts";
 import { callPeer, openLink, type PeerLink, sendStamp } from "../peer_link.ts";
-import { pipeline, TransferWindow } from "./pipeline.ts";
 import { incompleteStamp } from "../stamp.ts";
 import type { Stamper } from "../stamper.ts";
 import { extentsOf, send, type Transfer, transfersOf } from "./transfer.ts";
@@ -52,31 +51,22 @@ export async function fetchDifferences(
   }
   const meanwhile = isOutdated ? incompleteStamp(crypto.randomUUID()) : await image.stamp();
   await image.setStamp(meanwhile ?? { ...stamp, counter: 0 }, sizeBytes);
-  const window = new TransferWindow();
-  const read = async (blocks: number[], signal: AbortSignal) => {
-    const startedMs = performance.now();
-    const data = await callPeer(peer, (signal) => peer.read({ key, blocks }, signal), { signal });
-    if (data.length !== blocks.length * BLOCK_BYTES) throw new PeerError(peer.id, "its answer is incomplete");
-    window.record(blocks.length, performance.now() - startedMs);
-    return data;
-  };
-  async function* transfers(): AsyncGenerator<Transfer> {
-    for await (const { differing, peerHoles } of compareParts(peer, options)) {
-      const holes = rangesOf(peerHoles);
-      yield* transfersOf({ data: subtract(rangesOf(differing), holes), holes });
+  const read = (blocks: number[]) => callPeer(peer, (signal) => peer.read({ key, blocks }, signal), options);
+  for await (const { differing, peerHoles } of compareParts(peer, options)) {
+    const freed = rangesOf(peerHoles);
+    for (
+      const { blocks, holes } of transfersOf({ data: subtract(rangesOf(differing), freed), holes: freed })
+    ) {
+      // Also before holes are punched, the read shows that the peer has not returned from a snapshot since it was opened.
+      const data = await read(blocks);
+      if (data.length !== blocks.length * BLOCK_BYTES) {
+        throw new PeerError(peer.id, "its answer is incomplete");
+      }
+      await (holes.length > 0 ? image.punch(holes) : image.write(blocks, data));
     }
   }
-  // Also before a hole is punched, a read shows that the peer has not returned from a snapshot since it was opened.
-  const received = pipeline(
-    transfers(),
-    async (transfer, signal) => ({ ...transfer, data: await read(transfer.blocks, signal) }),
-    { hasRoom: window.hasRoom, signal },
-  );
-  for await (const { blocks, data, holes } of received) {
-    await (holes.length > 0 ? image.punch(holes) : image.write(blocks, data));
-  }
   // Fails if the peer has restarted meanwhile, which its checksums would not show.
-  await read([], signal);
+  await read([]);
   await image.setStamp(stamp, sizeBytes);
 }
 

@@ -34,7 +34,7 @@ export async function* pipeline<T, R>(
 }
 
 /**
- * Limits the blocks that are on their way to or from a peer. As in TCP Vegas, the window grows only while transfers take no longer for
+ * Limits the blocks that are on their way to a peer. As in TCP Vegas, the window grows only while transfers take no longer for
  * it. So it hides a link's latency, but builds no queue in which commits and votes would wait.
  */
 export class TransferWindow {

@@ -1,14 +1,14 @@
 import { setTimeout } from "node:timers/promises";
-import type { LiveAgent } from "../e2e/live_agent.ts";
-import { listOn, LiveCluster } from "../e2e/live_cluster.ts";
-import { volumesOn } from "../e2e/mirrored_volumes.ts";
-import { childrenOf } from "../e2e/processes.ts";
-import { busyboxImage } from "../support/images.ts";
-import { TestLan } from "../support/lan.ts";
-import { localRequest } from "../support/local_request.ts";
-import { WeakMachine } from "../support/weak_machine.ts";
-import { BENCH_IMAGE, machineFacts } from "./support/agent.ts";
-import { median } from "./support/stats.ts";
+import type { LiveAgent } from "../../e2e/live_agent.ts";
+import { listOn, LiveCluster } from "../../e2e/live_cluster.ts";
+import { volumesOn } from "../../e2e/mirrored_volumes.ts";
+import { childrenOf } from "../../e2e/processes.ts";
+import { busyboxImage } from "../../support/images.ts";
+import { TestLan } from "../../support/lan.ts";
+import { localRequest } from "../../support/local_request.ts";
+import { WeakMachine } from "../../support/weak_machine.ts";
+import { BENCH_IMAGE, machineFacts } from "../support/agent.ts";
+import { median } from "../support/stats.ts";
 
 const SERVICES = 20;
 const CORES = Number(Deno.env.get("HYPERCORE_CORES") ?? 0.5);

@@ -1,8 +1,8 @@
-import { LiveCluster } from "../e2e/live_cluster.ts";
-import { untilInSync } from "../e2e/mirrored_volumes.ts";
-import { DATA, IMAGE, SPAWN } from "../e2e/postgres_table.ts";
-import { postgresImage } from "../support/postgres.ts";
-import { median } from "./support/stats.ts";
+import { LiveCluster } from "../../e2e/live_cluster.ts";
+import { untilInSync } from "../../e2e/mirrored_volumes.ts";
+import { DATA, IMAGE, SPAWN } from "../../e2e/postgres_table.ts";
+import { postgresImage } from "../../support/postgres.ts";
+import { median } from "../support/stats.ts";
 
 const ROUNDS = Number(Deno.env.get("HYPERCORE_ROUNDS") ?? 3);
 const DATA_MIB = 1_024;
