@@ -29,7 +29,10 @@ Deno.test("a volume that is larger than its disks takes only the space of its da
     const before = await taken();
     for (let file = 0; file < 6; file++) {
       await write(`${file}`, 2);
+      // Beyond a block group, without the cost of writing it.
+      await run(["fallocate", "-l", "200M", `${a.data}/${file}`]);
       await Deno.remove(`${a.data}/${file}`);
+      await holder.flush();
     }
     assert.ok(await taken() - before < 8 * MIB);
   });
