@@ -11,7 +11,7 @@ import { FULL_SPEED } from "../testing/store_node.ts";
 import { sideFile } from "./fuse_file.ts";
 
 const IMPORT_MIB = 48;
-/** What may pass before commits that begin after the first MiB: the queue's 4 MiB for each of their steps. */
+/** What may pass until the commits end: the queue's 4 MiB before they begin, and up to twice that for each of their steps. */
 const AHEAD_MIB = 32;
 /** A busy machine can only let more pass, so the best attempt counts. */
 const ATTEMPTS = 8;

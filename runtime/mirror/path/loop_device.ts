@@ -14,10 +14,9 @@ import type { SystemCalls } from "../system_calls.ts";
 /** How a loop device passes requests to its file: through the page cache, or with direct I/O, one or several at a time. */
 export type LoopMode = "buffered" | "serial" | "parallel";
 
-/** Maximum data in the requests that a loop device has accepted and not completed. */
-const MAX_QUEUED_BYTES = 4 << 20;
-/** Number of requests that share {@linkcode MAX_QUEUED_BYTES}. Where each takes a round trip, it is the kernel's minimum. */
-const QUEUED_REQUESTS: Record<LoopMode, number> = { buffered: 4, serial: 4, parallel: 16 };
+/** Queues of 4 MiB, as settings of sysfs. Where each request takes a round trip, they are as few as the kernel allows. */
+const SERIAL_QUEUE = { nr_requests: 4, max_sectors_kb: 1_024 };
+const PARALLEL_QUEUE = { nr_requests: 16, max_sectors_kb: 256 };
 /** Range of the devices' numbers. Other programs get the lowest free one, and higher ones are invalid with the module's `max_part=63`. */
 const [FIRST_NUMBER, END_NUMBER] = [8_192, 16_384];
 /** Number of random devices that a mount tries. */
@@ -51,8 +50,7 @@ export async function shortenQueue(name: string, mode: LoopMode): Promise<void> 
   if (!isOwn(name)) throw new Error("new loop devices do not appear in /dev");
   const settings = {
     scheduler: "none",
-    nr_requests: QUEUED_REQUESTS[mode],
-    max_sectors_kb: MAX_QUEUED_BYTES / QUEUED_REQUESTS[mode] / 1_024,
+    ...mode === "parallel" ? PARALLEL_QUEUE : SERIAL_QUEUE,
     // Writeback throttling would take the network's latency for congestion, and leave a single write in flight.
     wbt_lat_usec: 0,
   };
