@@ -23,6 +23,8 @@ const PROBE_MS = 150;
 const MAX_WAIT_MS = 300;
 /** Most records between the last event and the cut. Few, so that later writes do not make up for what the event has left unflushed. */
 const MAX_LAST_RECORDS = 20;
+/** Time after which the writers wait for a catch-up, which they could outrun on a busy machine; milliseconds. */
+const CATCH_UP_MS = 2_000;
 const EVENTS = ["new back end", "killed back end", "stall", "rejoin"] as const;
 const SOLOISTS = [
   "overwrite",
@@ -174,7 +176,7 @@ class WrittenVolume implements AsyncDisposable {
       await holder.serve(this.#peers.slice(0, -1));
       await reboot(node);
       await this.records.eachConfirms(1);
-      await holder.catchUp(this.#peers.at(-1)!, FULL_SPEED);
+      await this.records.yieldTo(holder.catchUp(this.#peers.at(-1)!, FULL_SPEED), { afterMs: CATCH_UP_MS });
     }
     await holder.serve(this.#peers);
   }

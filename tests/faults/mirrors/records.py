@@ -11,7 +11,7 @@ SECTOR, PAGE = 512, 4096
 FIBMAP, FITRIM, BLKZEROOUT = 1, 0xC0185879, 0x127F
 PUNCH_HOLE, ZERO_RANGE = 0x03, 0x11
 # Mean pause between the records of a writer, seconds.
-PAUSE = 0.01
+PAUSE = 0.02
 libc = ctypes.CDLL(None, use_errno=True)
 
 

@@ -45,6 +45,13 @@ export class Records {
     await this.#until(() => this.total >= before + count);
   }
 
+  /** Waits for `work`, and pauses the writers if that takes longer than `afterMs`. */
+  async yieldTo(work: Promise<void>, { afterMs }: { afterMs: number }): Promise<void> {
+    const timer = setTimeout(() => this.#signal("SIGSTOP"), afterMs);
+    await work.finally(() => clearTimeout(timer));
+    this.#signal("SIGCONT");
+  }
+
   /** Ends all writers but one, and waits for that. */
   async keepOnly(name: string): Promise<void> {
     await new Blob([`${name}\n`]).stream().pipeTo(this.#process.stdin);
@@ -53,12 +60,7 @@ export class Records {
 
   /** Lets no further record be confirmed. Resolves with the error of a writer or with "", once the volume has released them. */
   async kill(): Promise<string> {
-    try {
-      this.#process.kill("SIGKILL");
-    } catch (error) {
-      // The process has already ended.
-      if (!(error instanceof TypeError)) throw error;
-    }
+    this.#signal("SIGKILL");
     await this.#ended;
     return this.#failure!;
   }
@@ -69,6 +71,15 @@ export class Records {
     const { code, stdout, stderr } = await runCommand({ program: "python3", args, timeoutMs: DEADLINE_MS });
     assert.equal(code, 0, stderr);
     return stdout.split("\n").filter(Boolean);
+  }
+
+  #signal(signal: Deno.Signal): void {
+    try {
+      this.#process.kill(signal);
+    } catch (error) {
+      // The process has already ended.
+      if (!(error instanceof TypeError)) throw error;
+    }
   }
 
   async #until(isDone: () => boolean): Promise<void> {
