@@ -81,6 +81,11 @@ export function nameWithTime(name: string, atMs: number): string {
   return `${name.slice(0, MAX_STEM_LENGTH)}-${time}`;
 }
 
+/** Reports whether a name has the form of {@linkcode nameWithTime}. */
+export function endsWithTime(name: string): boolean {
+  return /-\d{8}-\d{6}$/.test(name);
+}
+
 /** Reports whether `other` is `nameWithTime(name, time)` for a time at or after `sinceMs`, to the second. */
 export function isNameWithTime(other: string, { name, sinceMs }: { name: string; sinceMs: number }): boolean {
   return other.match(/^(.+)-\d{8}-\d{6}$/)?.[1] === name.slice(0, MAX_STEM_LENGTH) &&

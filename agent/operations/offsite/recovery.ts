@@ -10,7 +10,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/offsite_pb.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
-import { nameWithTime } from "../../../runtime/volumes/names.ts";
+import { endsWithTime, nameWithTime } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { AppUrls } from "../../scheduling/apps/app_states.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -141,7 +141,7 @@ export class Recovery {
   /** Returns the volumes that are still to be recovered. */
   async #volumes({ saved, repository, outcome, onStep }: Run): Promise<RecoveredVolume[]> {
     const present = new Set(this.#options.volumeRecords.holders().map(({ id }) => id));
-    const volumes: RecoveredVolume[] = [];
+    const volumes: RecoveredVolume[] = [], setAside: RecoveredVolume[] = [];
     for (
       const { id, name, snapshot, generation, epoch, workload, target, ...volume } of withUniqueNames(
         saved.volumes,
@@ -169,9 +169,18 @@ export class Recovery {
           sizeBytes: Number(settings.sizeBytes),
           limitBytes: Number(settings.limitBytes),
         };
-      volumes.push({ id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring });
+      const recovered = { id, name, generation, epoch, atMs: Number(volume.atMs), content, mirroring };
+      const onNoRoom = (reason: string) => {
+        delete outcome.volumesAtMs[name];
+        outcome.problems.push(
+          `${reason}; no workload uses it, and restic can read it until this backup expires`,
+        );
+      };
+      // The image of a mirror that was set aside can be as large as its former disk, because a restore fills its holes.
+      if (!volume.isUsed && workload === "" && endsWithTime(name)) setAside.push({ ...recovered, onNoRoom });
+      else volumes.push(recovered);
     }
-    return volumes;
+    return [...volumes, ...setAside];
   }
 
   /** Recovers all that is no volume. Returns the names of the applications. */

@@ -1,4 +1,4 @@
-import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { StoredVolume, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import { type Epoch, failOver, firstValue, nextCopy, rewind, takeOver } from "./core/epochs.ts";
 import { PLAIN } from "./core/mirroring.ts";
@@ -33,6 +33,8 @@ export interface RecoveredVolume extends Epoch {
   atMs: number;
   /** Absent if the data is lost. Nothing can use the name then, until an operator gives the volume up. */
   content?: VolumeContent;
+  /** If set, the recovery goes on without a volume that does not fit, and calls this with the reason. */
+  onNoRoom?: (reason: string) => void;
   /** Its mirror settings, which apply even if this cluster has too few nodes for them. */
   mirroring?: Pick<
     Mirroring,
@@ -106,7 +108,13 @@ export class Restores {
       if (content === undefined) await this.recover(others, whenCopied);
       else {
         const { sizeBytes = 0, fill, ...description } = content;
-        await requireFree(sizeBytes, `recover volume "${name}"`);
+        try {
+          await requireFree(sizeBytes, `recover volume "${name}"`);
+        } catch (error) {
+          if (first.onNoRoom === undefined) throw error;
+          first.onNoRoom(reasonOf(error));
+          return await this.recover(others, whenCopied);
+        }
         // Nested, so that each directory stays a draft until all are complete.
         await store.create({ ...description, name, copy, createdAtMs }, async (dir) => {
           await fill(dir);
