@@ -10,18 +10,23 @@ import type { Image } from "./image.ts";
  * - A line in the export's pipe `errors` stops that daemon, exactly as its own ENOSPC would.
  * - A copy that takes no further space is left alone, however full the disk is.
  * - The pause is what a writer of 1 GB/s needs to reach the floor, from 0.1 to 5 s; below the floor it is 0.2 s.
+ * - A measurement takes two processes, so it is made only every 5 s while the export writes less than 1 MiB.
  */
 const SCRIPT = `
 exec 2>/dev/null 3<>../errors 4<>errors
 before=$(stat -c %b -- "$1")
+measure() {
+  tenths=2 waited=0 measured=$written
+  taken=$(stat -c %b -- "$1") && room=$(stat -f -c "(%a - %b * $3 / 1000000) * %S" -- "$1") || return
+  if ((room < 0 && taken > before)); then echo '(ENOSPC)' >&3; exit; fi
+  before=$taken
+  ((room < 0 || (tenths = room < 4900000000 ? room / 100000000 + 1 : 50)))
+}
+waited=50
 echo $$ >ready
 while [ -e ready ] && kill -0 "$2"; do
-  tenths=2
-  if taken=$(stat -c %b -- "$1") && room=$(stat -f -c "(%a - %b * $3 / 1000000) * %S" -- "$1"); then
-    if ((room < 0 && taken > before)); then echo '(ENOSPC)' >&3; exit; fi
-    before=$taken
-    ((room < 0 || (tenths = room < 4900000000 ? room / 100000000 + 1 : 50)))
-  fi
+  { read -r && read -r _ written; } <"/proc/$2/io" && ((waited < 50 && written - measured < 1048576)) || measure "$@"
+  ((waited += tenths))
   read -r -t $((tenths / 10)).$((tenths % 10)) -u 4
 done`;
 

@@ -126,15 +126,15 @@ export class CopyNodes {
     return (await this.client(nodeId).probe({ copyId: id }, { signal })).roomBytes;
   }
 
-  /** Throws `exhausted` unless a copy's disk has room for a catch-up to this much data. */
+  /** Throws `exhausted` unless a copy's disk has room for a catch-up to this much data. One in sync needs only the room with which it stays so. */
   async requireRoom(
-    { id, nodeId }: MirrorCopy,
+    { id, nodeId, isInSync }: MirrorCopy,
     { dataBytes, signal }: { dataBytes: number; signal: AbortSignal },
   ): Promise<void> {
     const { roomBytes = Infinity, reserveBytes } = await this.client(nodeId).probe({ copyId: id }, {
       signal,
     });
-    if (dataBytes <= roomBytes + CATCH_UP_SHARE * reserveBytes) return;
+    if (dataBytes <= roomBytes + (isInSync ? 1 - MIRROR_FLOOR : CATCH_UP_SHARE) * reserveBytes) return;
     throw new RuntimeError("exhausted", "its disk is too full for its copy; free space there, or add a node");
   }
 

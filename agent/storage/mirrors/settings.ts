@@ -299,7 +299,7 @@ export class SettingsManager {
   ): Promise<Map<string, MirrorSettings>> {
     const checked = new Map<string, MirrorSettings>();
     for (const [name, settings] of changes) {
-      const neededBytes = await this.#dataBytes(name);
+      const neededBytes = await this.#dataBytes(name, { isForDirectory: settings.wanted === 1 });
       const sized = { ...settings, sizeBytes: await this.#checkedSize(name, { ...settings, isStart }) };
       const isRecovered = isStart && mayHaveLostSettings(this.#context.groups.own(name));
       if (isRecovered && sized.sizeBytes > 0) sized.sizeBytes = recoveredSize(sized.sizeBytes, neededBytes);
@@ -327,10 +327,12 @@ export class SettingsManager {
     return sizeBytes;
   }
 
-  async #dataBytes(name: string): Promise<number> {
+  /** Returns the space that a copy needs. Unlike an image, a directory needs none for deleted files. */
+  async #dataBytes(name: string, { isForDirectory = false } = {}): Promise<number> {
     const { groups, files, store, signal } = this.#context;
     const value = groups.own(name);
-    if (isMirrored(value)) return (await files.get(value!.copyId).usage()).allocatedBytes;
+    const countsFiles = isForDirectory && this.#held.find(name)?.mount.isOpen;
+    if (isMirrored(value) && !countsFiles) return (await files.get(value!.copyId).usage()).allocatedBytes;
     return await this.#isNew(name) ? 0 : await volumeSize(store.dataPath(name), signal);
   }
 

@@ -5,6 +5,7 @@
  * @module
  */
 import { setTimeout as delay } from "node:timers/promises";
+import { RuntimeError } from "../../lib/errors.ts";
 import { blocksOf, countBlocks, rangesOf, subtract } from "./block_ranges.ts";
 import { compareBlocks, compareParts } from "./comparison.ts";
 import { BLOCK_BYTES, MAX_WRITE_BLOCKS, type PassOptions, type Peer, PeerError } from "../contract.ts";
@@ -99,7 +100,18 @@ export async function sendDifferences(link: PeerLink, options: Options): Promise
       yield* transfersOf({ data, holes });
     }
   }
-  await send(link, transfers(), { ...options, onSent });
+  try {
+    await send(link, transfers(), { ...options, onSent });
+  } catch (error) {
+    if (
+      error instanceof PeerError && error.cause instanceof RuntimeError && error.cause.code === "exhausted"
+    ) {
+      // Otherwise each attempt would fail before it reaches the holes that make room.
+      const { holes } = await extentsOf(image, [{ first: 0, count: await image.dataBlocks() }]);
+      await send(link, transfersOf({ data: [], holes }), options);
+    }
+    throw error;
+  }
   await onProgress?.({ doneBytes: totalBytes, totalBytes, leftBytes: 0 });
   return totalBytes;
 }

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { Buffer } from "node:buffer";
 import { fake } from "../../../tests/support/fake.ts";
+import { RuntimeError } from "../../lib/errors.ts";
 import {
   BLOCK_BYTES,
   type BlockRange,
@@ -33,6 +34,15 @@ Deno.test("a catch-up of the largest image takes a few calls, and leaves holes",
   await equalize(pair.link, { ...FULL_SPEED, image: pair.image });
   assert.deepEqual(await contentsOf(pair.other), RESULT);
   assert.deepEqual(pair.asked, ["list", "checksums", "punch", "write 4", "write 1"]);
+});
+
+Deno.test("a catch-up that finds a full disk frees the holes that it has not reached", async () => {
+  using pair = await imagePair([{ 1: 1 }, { 100_000: 9 }]);
+  const { peer } = pair.link;
+  peer.listData = () => Promise.resolve([...blocksOf({ first: 0, count: 8_192 }), 100_000]);
+  peer.write = () => Promise.reject(new RuntimeError("exhausted", "its disk is full"));
+  await assert.rejects(equalize(pair.link, { ...FULL_SPEED, image: pair.image }), /is full/);
+  assert.deepEqual(await contentsOf(pair.other), {});
 });
 
 Deno.test("a fetch frees the blocks that are holes in the peer's copy", async () => {
