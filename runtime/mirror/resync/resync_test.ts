@@ -37,7 +37,8 @@ Deno.test("a catch-up of the largest image takes a few calls, and leaves holes",
 });
 
 Deno.test("a catch-up that finds a full disk frees the holes that it has not reached", async () => {
-  using pair = await imagePair([{ 1: 1 }, { 100_000: 9 }]);
+  const fullTransfer = blocksOf({ first: 1, count: MAX_WRITE_BLOCKS }).map((block) => [block, 1]);
+  using pair = await imagePair([Object.fromEntries(fullTransfer), { 100_000: 9 }]);
   const { peer } = pair.link;
   peer.listData = () => Promise.resolve([...blocksOf({ first: 0, count: 8_192 }), 100_000]);
   peer.write = () => Promise.reject(new RuntimeError("exhausted", "its disk is full"));
