@@ -1,7 +1,7 @@
 import { Buffer } from "node:buffer";
 import { createHash } from "node:crypto";
 import { constants } from "node:fs";
-import { type FileHandle, open } from "node:fs/promises";
+import { type FileHandle, open, statfs } from "node:fs/promises";
 import { dirname } from "node:path";
 import { setImmediate } from "node:timers/promises";
 import { BYTES_PER_INODE, formatSize } from "../disk_level.ts";
@@ -38,6 +38,8 @@ const QUEUE_DEPTH = 4;
 const SLICE_MS = 2;
 /** Position of `s_blocks_count_lo` in an image; see the kernel's Documentation/filesystems/ext4/super.rst. */
 const BLOCK_COUNT_OFFSET = 1_028;
+/** Type of FUSE in statfs(2). Its daemon can accept `chattr +S` while the kernel goes on caching writes. */
+const FUSE_SUPER_MAGIC = 0x6573_5546;
 
 /** What a catch-up or a comparison needs of an image. */
 export type BlockImage = Pick<
@@ -71,7 +73,8 @@ export class Image {
   async setFast(isWanted: boolean): Promise<boolean> {
     await using file = await open(this.path, "r+");
     const behindEnd = { offset: (await file.stat()).size, bytes: BLOCK_BYTES };
-    const isPossible = isWanted && await this.#calls.punchHole(file.fd, behindEnd);
+    const isPossible = isWanted && (await statfs(this.path)).type !== FUSE_SUPER_MAGIC &&
+      await this.#calls.punchHole(file.fd, behindEnd);
     return await this.#calls.setSynchronous(file.fd, isPossible) && isPossible;
   }
 
