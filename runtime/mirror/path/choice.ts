@@ -43,10 +43,10 @@ export function slowPeer(peerId: string): Obstacle {
 export function versionObstacle(output: string): Obstacle | undefined {
   const [version = "of an unknown version", ...parts] = /(\d+)\.(\d+)\.(\d+)/.exec(output) ?? [];
   const [major, minor, patch] = parts.map(Number);
-  // 10.1 and 10.2 were first released before the fix that 10.0.10 has.
-  if (major > 10 || (major === 10 && minor === 0 && patch >= 10)) return undefined;
+  // 10.1 and 10.2 were first released before the fix that 10.0.10 has. For 11, see findings/qemu-11-fuse-small-serial-writes.sh.
+  if (major === 10 && minor === 0 && patch >= 10) return undefined;
   return {
-    reason: `its node has QEMU ${version}, and parallel writes need 10.0.x from 10.0.10 (Debian 13), or 11`,
+    reason: `its node has QEMU ${version}, and parallel writes need 10.0.x from 10.0.10 (Debian 13)`,
   };
 }
 
