@@ -14,7 +14,13 @@ import { sandboxed } from "../volumes/sandbox.ts";
 import { type CopyContext, run } from "./context.ts";
 import type { FileSystemState } from "./contract.ts";
 import { detach, removeFuseFile } from "./path/fuse_file.ts";
-import { deleteUnusedLoops, type LoopMode, mountOnLoop, shortenQueue } from "./path/loop_device.ts";
+import {
+  deleteUnusedLoops,
+  type LoopMode,
+  mountOnLoop,
+  resizeQueue,
+  shortenQueue,
+} from "./path/loop_device.ts";
 import { readSuperblock } from "./superblock.ts";
 import type { SystemCalls } from "./system_calls.ts";
 
@@ -229,6 +235,11 @@ export class FileSystem {
     if (!this.isMounted || await this.#isDamaged()) return;
     const range = [`--offset=${start}`, `--length=${end - start}`, `--minimum=${minBytes}`];
     await run(["fstrim", ...range, "--", this.#root], { signal });
+  }
+
+  /** Gives the device of a mount on the fast path the long or the short queue. */
+  async resizeQueue(isLong: boolean, signal: AbortSignal): Promise<void> {
+    if (this.isMounted) await resizeQueue(this.#loopName()!, isLong, signal);
   }
 
   /** Flushes the file system's dirty pages. */

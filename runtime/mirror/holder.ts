@@ -28,6 +28,7 @@ import { checkDaemon } from "./path/daemon_check.ts";
 import type { LoopMode } from "./path/loop_device.ts";
 import { SATURATED_BYTES } from "./path/saturation.ts";
 import { Trimmer } from "./path/trimmer.ts";
+import { WriteRate } from "./path/write_rate.ts";
 import { openLink } from "./peer_link.ts";
 import type { MountIdentity } from "./stamp.ts";
 import { Stamper } from "./stamper.ts";
@@ -64,6 +65,8 @@ export class HolderStack implements Holder {
   #checkpointAtMs = performance.now();
   /** When the heartbeat process is looked for next; infinity meanwhile. */
   #reviveAtMs = 0;
+  /** Whether this mount's device has the long queue; unknown until this agent has set it. */
+  #queue: { rate: WriteRate; isLong?: boolean } = { rate: new WriteRate() };
 
   constructor(context: CopyContext, { image, mirror }: { image: Image; mirror: Mirror }) {
     this.#context = context;
@@ -302,11 +305,30 @@ export class HolderStack implements Holder {
     const isDue = performance.now() - this.#checkpointAtMs > (this.#context.checkpointMs ?? CHECKPOINT_MS);
     if (isHealthy && await this.#fileSystem.hasFailed()) return { kind: "read-only" };
     if (isHealthy) void this.#front.supervise(this.#calls.signal);
+    if (isHealthy) void this.#fitQueue();
     if (isHealthy && isDue) void Promise.all([this.#checkpoint(back), this.#trim(back)]);
     // On a saturated disk, a probe waits behind the data. Each completed write was answered by all peers.
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
       this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
     return isOnlySlow ? { ...state, stalled: [] } : state;
+  }
+
+  /** Lengthens the queue of the fast path while the copies keep up with it; see docs/decisions/mirror-queue.md. Never throws. */
+  async #fitQueue(): Promise<void> {
+    const { signal } = this.#calls, queue = this.#queue;
+    try {
+      const isLong = queue.rate.isHigh({
+        nowMs: performance.now(),
+        writtenBytes: this.#fileSystem.writtenBytes(),
+      });
+      if (isLong === queue.isLong) return;
+      queue.isLong = isLong;
+      if (await this.#front.isFast()) await this.#fileSystem.resizeQueue(isLong, signal);
+    } catch (error) {
+      if (!signal.aborted) {
+        this.#context.log.warn("cannot resize the queue of a volume", { reason: reasonOf(error) });
+      }
+    }
   }
 
   /** Starts the heartbeat if it was killed, or if version 0.1.0 has made the mount. Never throws. */
@@ -358,6 +380,7 @@ export class HolderStack implements Holder {
   /** Ends the front end first: that fails all waiting requests, for which an unmount would wait. */
   async #remove(): Promise<void> {
     this.#receivers.clear();
+    this.#queue = { rate: new WriteRate(), isLong: false };
     this.#trimmer = undefined;
     await this.#front.daemon.signal("SIGKILL");
     await this.#heartbeat.remove();

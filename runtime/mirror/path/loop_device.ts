@@ -17,6 +17,8 @@ export type LoopMode = "buffered" | "serial" | "parallel";
 /** Queues of 4 MiB, as settings of sysfs. Where each request takes a round trip, they are as few as the kernel allows. */
 const SERIAL_QUEUE = { nr_requests: 4, max_sectors_kb: 1_024 };
 const PARALLEL_QUEUE = { nr_requests: 16, max_sectors_kb: 256 };
+/** Size of a request in the long queue of 16 MiB. */
+const LONG_REQUEST_KB = 1_024;
 /** Range of the devices' numbers. Other programs get the lowest free one, and higher ones are invalid with the module's `max_part=63`. */
 const [FIRST_NUMBER, END_NUMBER] = [8_192, 16_384];
 /** Number of random devices that a mount tries. */
@@ -58,6 +60,13 @@ export async function shortenQueue(name: string, mode: LoopMode): Promise<void> 
     const path = `/sys/block/${name}/queue/${setting}`;
     if (existsSync(path)) await Deno.writeTextFile(path, String(value));
   }
+}
+
+/** Gives a parallel device the long or the short queue. A child process does that, because it waits for the pending requests. Throws `failed`. */
+export async function resizeQueue(name: string, isLong: boolean, signal: AbortSignal): Promise<void> {
+  if (!isOwn(name)) return;
+  const kb = String(isLong ? LONG_REQUEST_KB : PARALLEL_QUEUE.max_sectors_kb);
+  await run(["sh", "-c", 'echo "$0" >"$1"', kb, `/sys/block/${name}/queue/max_sectors_kb`], { signal });
 }
 
 /** Deletes the unused devices of all volumes, also those that a crash or a lazy unmount has left. */
