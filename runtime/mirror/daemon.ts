@@ -15,7 +15,8 @@ export const DAEMON_PROGRAM = "qemu-storage-daemon";
 export const FIRST_INHERITED_FD = 3;
 /** Time that a daemon has to start or to end, milliseconds. */
 const TIMEOUT_MS = 30_000;
-const POLL_MS = 5;
+/** Bounds of the pause between two looks at a daemon, milliseconds, and its share of the wait so far. */
+const [MIN_POLL_MS, MAX_POLL_MS, POLL_SHARE] = [5, 250, 1 / 5];
 /** Priority string of GnuTLS, which would choose ChaCha20 for a pre-shared key, although processors accelerate AES. */
 const CIPHERS = "NORMAL:-CIPHER-ALL:+AES-128-GCM";
 /** The group ffdhe2048 of RFC 7919. Without one, a server searches for a prime at each start, while writes wait. */
@@ -100,10 +101,10 @@ export class Daemon {
       child = this.#spawn(command, how);
       child.stderr!.on("data", (text) => message += text);
       child.once("close", () => hasEnded = true);
-      for (const endMs = performance.now() + TIMEOUT_MS; Deno.statSync(`${this.dir}/ready`).size === 0;) {
+      for (const beganMs = performance.now(); Deno.statSync(`${this.dir}/ready`).size === 0;) {
         if (hasEnded) throw new Error(message.trim().split("\n")[0].replace(/^.*}: /, "") || "it has ended");
-        if (performance.now() > endMs) throw new Error("it did not become ready in time");
-        await delay(POLL_MS, undefined, { signal });
+        if (performance.now() - beganMs > TIMEOUT_MS) throw new Error("it did not become ready in time");
+        await delay(pollPauseMs(beganMs), undefined, { signal });
       }
       await this.#protect(child.pid!);
     } catch (cause) {
@@ -239,8 +240,8 @@ export class Daemon {
   }
 
   async #until(isDone: () => Promise<boolean>): Promise<void> {
-    for (const endMs = performance.now() + TIMEOUT_MS; !await isDone(); await delay(POLL_MS)) {
-      if (performance.now() > endMs) {
+    for (const beganMs = performance.now(); !await isDone(); await delay(pollPauseMs(beganMs))) {
+      if (performance.now() - beganMs > TIMEOUT_MS) {
         throw new RuntimeError("timeout", `Cannot stop "${this.dir}": its disk hangs`);
       }
     }
@@ -255,6 +256,11 @@ export function faultReason(fault: string): string {
 /** Returns the random id of this boot of the machine. */
 export function bootId(): string {
   return Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
+}
+
+/** Returns a pause that grows with the wait. The agent has the higher priority, so on a slow machine frequent polls would starve the daemon. */
+function pollPauseMs(beganMs: number): number {
+  return Math.min(MAX_POLL_MS, Math.max(MIN_POLL_MS, POLL_SHARE * (performance.now() - beganMs)));
 }
 
 /** Parses proc_pid_stat(5). */
