@@ -2,9 +2,12 @@ import assert from "node:assert/strict";
 import { setTimeout } from "node:timers/promises";
 import { LiveAgent } from "../e2e/live_agent.ts";
 import { volumesOn } from "../e2e/mirrored_volumes.ts";
+import { DelayRelay } from "../support/delay_relay.ts";
 import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
+import { storageDaemonDir } from "../support/storage_daemon.ts";
 import type { Machine } from "./machine.ts";
+import { assertPath, assertRoundTrips, pathOf } from "./mirror_path.ts";
 
 /** Packages that {@linkcode MIRROR_STEPS} install. */
 export const MIRROR_PACKAGES = ["qemu-system-common", "qemu-utils"];
@@ -14,19 +17,52 @@ const COMPOSE = `
 services:
   db: { image: "${IMAGE}", mem_limit: 32m, stop_grace_period: 2s, volumes: ["data:/data"] }
 volumes:
-  data: { x-hypercore: { copies: 2, size: 64m } }
+  data: { x-hypercore: { copies: 2 } }
 `;
+/** A file that takes a third of the free space of the machine while the volume is created. */
+const BALLAST = "/var/ballast";
 /** What systemd and the kernel print when a shutdown waits in vain. */
 const HANG =
   /.*(hypercore.*timed out|Syncing .* timed out|Waiting for process|blocked for more than|Failed unmounting .*hypercore).*/gi;
 
 /** Each begins with the machine as the holder. Afterwards the copies must get in sync, and have all confirmed lines. */
-const CASES: Record<string, (machine: Machine, notes: Notes) => Promise<void>> = {
-  async "it grows while its workload runs"(machine, notes) {
+const CASES: Record<string, (machine: Machine, notes: Notes, relay: DelayRelay) => Promise<void>> = {
+  async "it has the data path of its QEMU, with that path's round trips"(machine, notes, relay) {
+    await assertPath(machine, notes.mirror);
+    await assertRoundTrips(machine, relay);
+    await notes.addFiles();
+  },
+
+  async "it grows while its workload runs, by itself and on request"(machine, notes) {
     const startedAt = () => notes.sh("cut -d ' ' -f 22 /proc/1/stat"), before = await startedAt();
-    await machine.run(`hypercore volume set ${VOLUME} --size 256m`);
-    assert.ok(Number(await notes.sh("echo $(($(stat -f -c '%b * %S' /data)))")) > 200 << 20);
+    const size = async () => {
+      const [blocks, blockBytes, inodes] = (await notes.sh("stat -f -c '%b %S %c' /data")).split(" ").map(
+        Number,
+      );
+      return { bytes: blocks * blockBytes, inodes };
+    };
+    const first = await size();
+    await machine.run(`rm ${BALLAST}`);
+    await machine.until("the volume has grown", async () => {
+      const { bytes, inodes } = await size();
+      return bytes > 1.2 * first.bytes && inodes > first.inodes;
+    });
+    await notes.mirror.ok("volume", "set", VOLUME, "--size", "8g");
+    assert.ok((await size()).bytes > 7.5 * 2 ** 30);
     assert.equal(await startedAt(), before);
+    // Zeroed inode tables alone would take more.
+    for (const mib of await notes.copySizesMib()) assert.ok(mib < 100, `a copy takes ${mib} MiB`);
+  },
+
+  async "a deleted file gives its space back on the fast path"(machine, notes) {
+    await notes.sh("dd if=/dev/urandom of=/data/large bs=1M count=32 conv=fsync");
+    const before = await notes.copySizesMib();
+    await notes.sh("rm /data/large; sync /data");
+    if (pathOf(machine) !== "fast") return;
+    await machine.until(
+      "both copies have shrunk",
+      async () => (await notes.copySizesMib()).every((mib, index) => mib < before[index] - 24),
+    );
   },
 
   async "the holder reboots"(machine, notes) {
@@ -54,37 +90,71 @@ const CASES: Record<string, (machine: Machine, notes: Notes) => Promise<void>> =
     await shutDown(machine);
     await machine.control("boot");
   },
+
+  async "it has its path again, and a move leaves no loop device"(machine, notes) {
+    await assertPath(machine, notes.mirror);
+    await notes.mirror.ok("move", SERVICE, "--to", "mirror");
+    // The kernel's module creates the first eight devices itself.
+    const left = "losetup --list; find /sys/block /dev -maxdepth 1 -name 'loop[0-9][0-9]*'";
+    await machine.until("no loop device is left", async () => await machine.run(left) === "");
+  },
 };
 
-/** Steps with a mirrored volume. The other two nodes run outside of the machine, and end with them, so no step can follow. */
+/**
+ * Steps with a mirrored volume. The other two nodes run outside of the machine, and end with them, so no step can follow. Commands run
+ * there too, because each takes many seconds of the emulated CPU.
+ */
 export const MIRROR_STEPS = {
   async "a mirrored volume survives its machine"(machine: Machine, _book: unknown, t: Deno.TestContext) {
     await machine.run(`apt-get install --no-install-recommends ${MIRROR_PACKAGES.join(" ")}
-      /opt/hypercore/hypercore install; systemctl start hypercore`);
+      /opt/hypercore/hypercore install; systemctl start hypercore
+      fallocate --length $(($(stat -f -c '%a * %S' /var) / 3)) ${BALLAST}`);
     await using nodes = new AsyncDisposableStack();
     const mirror = await join(machine, nodes, { name: "mirror", net: 1, flags: [] });
     await join(machine, nodes, { name: "voter", net: 2, flags: ["--tag", "copies=no"] });
+    const relay = nodes.use(await DelayRelay.start(mirror.host, { client: machine.address }));
     const notes = new Notes(machine, mirror);
     await notes.deploy();
     for (const [name, run] of Object.entries(CASES)) {
       const hasPassed = await t.step(name, async () => {
-        if (await notes.holder() !== "vm") await machine.run(`hypercore move ${SERVICE} --to vm`);
+        if (await notes.holder() !== "vm") await mirror.ok("move", SERVICE, "--to", "vm");
         assert.equal(await notes.holder(), "vm");
         await notes.check();
-        await run(machine, notes);
+        await run(machine, notes, relay);
         await notes.holder();
         await notes.check();
         assert.match(await mirror.ok("volume", "compare", VOLUME), /is equal/);
       });
-      if (!hasPassed) break;
+      if (!hasPassed) return;
     }
+    await t.step("a large volume stays sparse when it grows", () => growLargeVolume(notes));
   },
 };
 
-/** A service with a mirrored volume, and the lines that it has synced to it. */
+/** Creates a volume of the size from which file systems get another layout, and grows it on the machine. */
+async function growLargeVolume(notes: Notes): Promise<void> {
+  const { machine, mirror } = notes, volume = "large:/data:copies=2,size=16g";
+  await mirror.spawn(IMAGE, "--name", "large", "--cpu", "0.5", "--mem", "32", "--volume", volume);
+  if (await notes.holder("large") !== "vm") await mirror.ok("move", "large", "--to", "vm");
+  assert.equal(await notes.holder("large"), "vm");
+  const before = await notes.copySizesMib();
+  await mirror.ok("volume", "set", "large", "--size", "100g");
+  const bytes = await mirror.ok("exec", "large", "sh", "-c", "echo $(($(stat -f -c '%b * %S' /data)))");
+  assert.ok(Number(bytes) > 95 * 2 ** 30);
+  assert.match(await machine.run("cat /proc/fs/ext4/loop*/options"), /noinit_itable/);
+  // The new inode tables have 2,688 MiB.
+  for (const [index, mib] of (await notes.copySizesMib()).entries()) {
+    assert.ok(mib < before[index] + 100, `a copy has grown from ${before[index]} to ${mib} MiB`);
+  }
+  assert.match(await mirror.ok("volume", "compare", "large"), /is equal/);
+}
+
+/** A service with a mirrored volume, and the lines and files that it has synced to it. */
 class Notes {
   readonly #confirmed: string[] = [];
   #sent = 0;
+  /** Checksums of the files, taken before their data reached the volume. */
+  #checksums: string[] = [];
 
   constructor(readonly machine: Machine, readonly mirror: LiveAgent) {}
 
@@ -100,13 +170,31 @@ class Notes {
   }
 
   /** Waits until both copies are in sync, and returns the name of the holder. */
-  holder(): Promise<string> {
+  holder(volume = VOLUME): Promise<string> {
     return this.machine.until("both copies are in sync", async () => {
       const { node, problem, copies = [] } = (await volumesOn(this.mirror)).find(({ name }) =>
-        name === VOLUME
+        name === volume
       ) ?? {};
       return !problem && copies.filter(({ state }) => state === "in sync").length === 2 ? node : undefined;
     });
+  }
+
+  /** Returns the space that the machine's copy and the other one take. */
+  async copySizesMib(): Promise<number[]> {
+    const outputs = [
+      await this.machine.run("du -sm /var/lib/hypercore/volumes/.mirrors"),
+      await this.machine.onHost("du", ["-sm", `${this.mirror.dataDir}/volumes/.mirrors`]),
+    ];
+    return outputs.map((output) => parseInt(output));
+  }
+
+  /** Writes several files of random data at the same time, and syncs them. */
+  async addFiles(): Promise<void> {
+    const output = await this.sh(`for n in 1 2 3 4; do
+      (head -c 2000000 /dev/urandom | tee /data/file-$n | md5sum; sync /data/file-$n) &
+    done; wait`);
+    this.#checksums = checksumsIn(output);
+    assert.equal(this.#checksums.length, 4);
   }
 
   /** Adds lines before and during a fault. */
@@ -118,11 +206,15 @@ class Notes {
     await Promise.all([keepWriting(), this.check().then(fault).finally(() => isOver = true)]);
   }
 
-  /** Waits until another line is confirmed, and asserts that none is missing. */
+  /** Waits until another line is confirmed, and asserts that none is missing and the files are intact. */
   async check(): Promise<void> {
     await this.machine.until("a line is confirmed", () => this.#write());
     const confirmed = [...this.#confirmed], stored = await this.sh("cat /data/lines");
     assert.deepEqual(confirmed.filter((line) => !stored.includes(`${line}\n`)), []);
+    assert.deepEqual(
+      checksumsIn(await this.sh("find /data -name 'file-*' -exec md5sum {} +")),
+      this.#checksums,
+    );
   }
 
   async #write(): Promise<boolean> {
@@ -133,7 +225,11 @@ class Notes {
   }
 }
 
-/** Starts a node in the network 10.79.`net`.0/24 behind the machine's router. `nodes` owns it. */
+function checksumsIn(output: string): string[] {
+  return output.match(/^\w{32}/gm)?.sort() ?? [];
+}
+
+/** Starts a node with the machine's version of QEMU in the network 10.79.`net`.0/24 behind the machine's router. `nodes` owns it. */
 async function join(
   machine: Machine,
   nodes: AsyncDisposableStack,
@@ -155,7 +251,8 @@ async function join(
   );
   const token = JSON.parse(await machine.run("hypercore join-token create --json"));
   const joining = ["--cluster-bind-addr", `${address}:7946`, "--join", token.join];
-  return nodes.use(await LiveAgent.start({ host, name, flags: [...flags, ...joining] }));
+  const qemuDir = await storageDaemonDir(pathOf(machine));
+  return nodes.use(await LiveAgent.start({ host, name, qemuDir, flags: [...flags, ...joining] }));
 }
 
 /** Shuts the machine down, and asserts that this has not needed a timeout. */
