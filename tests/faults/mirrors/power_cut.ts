@@ -201,7 +201,7 @@ class WrittenVolume implements AsyncDisposable {
   async checkedPath(): Promise<PathName> {
     const { path, mirrors } = this.plan, expected = mirrors.includes("needs flushes") ? "short" : path;
     const reported = await this.#primary.copy.holder.dataPath();
-    assert.equal(reported?.kind, expected, reported?.reason);
+    assert.equal(reported?.kind, expected, `The holder reports ${JSON.stringify(reported)}`);
     const [loop] = loopDevices(this.#primary.site.dir);
     assert.equal(await Deno.readTextFile(`/sys/block/${loop}/loop/dio`), "1\n");
     const { stdout } = await this.#primary.host.run("lsattr", "-l", ...this.nodes.map(({ image }) => image));
