@@ -150,7 +150,7 @@ export class SettingsManager {
           wanted,
           // A request for one copy is not stored for a plain volume. The next start would take it for a new one, and undo this change.
           requested: before.requested || (asksForOne ? 1 : 0),
-          ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes) }),
+          ...(each === name && sizeBytes > 0 && { sizeBytes: wholeSize(sizeBytes), isSizeNamed: true }),
         }];
       })),
     );

@@ -231,13 +231,23 @@ export class VolumeMount {
   }
 
   /** Enlarges the copies to the size in the register. Returns false if the file system follows only at the next mount. */
-  grow(): Promise<boolean> {
-    return this.#turn.runExclusive(() => {
-      const { value } = this;
-      return this.copy.holder.grow(
-        value.mirroring!.sizeBytes,
-        mirrorsInSync(value).map((each) => this.peer(each)),
-      );
+  async grow(): Promise<boolean> {
+    // Each mirror gets a new export. If only some have got theirs, writes wait until the rest has one too, or is dropped.
+    const { nodes, signal } = this.#context, asked = mirrorsInSync(this.value);
+    if (asked.length > 1) await allDone(asked.map((each) => nodes.room(each, signal)));
+    return await this.#turn.runExclusive(async () => {
+      const { value } = this, mirrors = mirrorsInSync(value);
+      try {
+        return await this.copy.holder.grow(
+          value.mirroring!.sizeBytes,
+          mirrors.map((each) => this.peer(each)),
+        );
+      } catch (error) {
+        if (error instanceof PeerError && mirrors.length > 1) {
+          await this.#run(shrinkInSync(this.primary, mirrors.map(({ id }) => id)));
+        }
+        throw error;
+      }
     });
   }
 

@@ -94,11 +94,13 @@ function addCopyCommands(volume: Command, io: Io, finish: Finish): void {
   const load = () => import("./copies.ts");
   const copies = () =>
     onlyFlag(parsed("--copies <count>", "number of nodes that keep a live copy, 1 to 3", parseCopies));
-  clientCommand(volume, "set").description("change a volume's number of copies, or enlarge a mirrored volume")
+  clientCommand(volume, "set").description("change a volume's number of copies, or its size limit")
     .argument("<name>", "volume name", storedVolumeName)
     .addOption(copies())
     .addOption(onlyFlag(parsed("--min-copies <count>", "confirm no write on fewer copies", parseCopies)))
-    .addOption(onlyFlag(parsed("--size <bytes>", "size of a mirrored volume, e.g. 50g", parseVolumeSize)))
+    .addOption(
+      onlyFlag(parsed("--size <bytes>", "size limit of a mirrored volume, e.g. 50g", parseVolumeSize)),
+    )
     .addOption(jsonOption())
     .action(async (name, options) => finish(await (await load()).volumeSet(name, options, io)));
   clientCommand(volume, "compare").description("compare the copies of a mirrored volume now")

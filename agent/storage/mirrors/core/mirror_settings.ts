@@ -14,7 +14,10 @@ const USABLE_SHARE = 0.85;
 const MIB = 2 ** 20;
 
 /** The configured number of copies and size of a volume. With a size of zero it grows by itself. */
-export type MirrorSettings = Pick<Mirroring, "wanted" | "requested" | "sizeBytes">;
+export interface MirrorSettings extends Pick<Mirroring, "wanted" | "requested" | "sizeBytes"> {
+  /** Whether an operator names the size, which may be the present one. */
+  isSizeNamed?: boolean;
+}
 
 /** The setting `min_copies` of a volume. */
 export type Minimum = Required<Pick<Mirroring, "minCopies" | "requestedMin">>;

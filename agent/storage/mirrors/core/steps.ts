@@ -39,14 +39,17 @@ export function amend(primary: Primary, fields: Partial<Omit<Mirroring, "copies"
 /** Stores the number of copies and the size. More copies do not bring back a `minCopies` that fewer had lowered. */
 export function setCopies(
   primary: Primary,
-  { wanted, requested, sizeBytes: given }: MirrorSettings,
+  { wanted, requested, sizeBytes: given, isSizeNamed }: MirrorSettings,
 ): Update {
   return (current) => {
     const present = isMirrored(current) ? current.mirroring!.sizeBytes : 0;
-    // The conversion replaces that default, unless version 0.1.0 performs it.
+    // Version 0.1.0 did not record whether a size was asked for. That stays open, so that `hasFormerDefault` can decide it.
+    const isUndecided = given > 0 && given === present && !current.mirroring!.limitBytes && !isSizeNamed;
+    const limitBytes = isUndecided ? 0 : given || NO_LIMIT;
+    // The conversion replaces the former default, unless version 0.1.0 performs it.
     const sizes = wanted === 1
       ? { sizeBytes: 0, limitBytes: 0 }
-      : { sizeBytes: Math.max(present, given) || FORMER_DEFAULT_BYTES, limitBytes: given || NO_LIMIT };
+      : { sizeBytes: Math.max(present, given) || FORMER_DEFAULT_BYTES, limitBytes };
     const minCopies = current.mirroring?.minCopies ? minCopiesOf(current) : 0;
     return amend(primary, { wanted, requested, ...sizes, minCopies })(current);
   };
