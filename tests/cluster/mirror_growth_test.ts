@@ -4,6 +4,7 @@ import { amend } from "../../agent/storage/mirrors/core/steps.ts";
 import { copiesOf, growsByItself } from "../../agent/storage/volumes/core/mirroring.ts";
 import { ClusterService } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { MirrorService } from "../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop, VOLUME } from "./mirrored_shop.ts";
 import { clientOf } from "./nodes.ts";
@@ -31,7 +32,7 @@ Deno.test("a growth drops no healthy mirror, and volumes of 0.1.0 begin to grow"
   await step("a mirror that fails during a growth is the only one to be dropped", async () => {
     const { id } = copiesOf(valueOf(VOLUME)).find(({ nodeName }) => nodeName === voter.name)!;
     const blocks = shop.blocksOf(voter), failing = blocks.copy(id, "").mirror, { open } = failing;
-    failing.open = () => Promise.reject(new Error("its disk has failed"));
+    failing.open = () => Promise.reject(new RuntimeError("failed", "its disk has failed"));
     await assert.rejects(grow(48n), /its disk has failed/);
     await shop.commit(holder, "on two copies");
     assert.deepEqual(shop.inSync(holder), [holder.name, mirror.name]);
