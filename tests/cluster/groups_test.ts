@@ -217,6 +217,23 @@ Deno.test("services that share volumes are placed, moved and drained together", 
     );
   });
 
+  await t.step("a failed update is taken back on a node that was cordoned meanwhile", async () => {
+    const engine = engines.get("n3")!, { create } = engine, id = shop.idOf("db");
+    engine.ill.add("db:2");
+    engine.create = async (spec, options) => {
+      const container = await create.call(engine, spec, options);
+      if (spec.image === "db:2") await cordon("n3");
+      return container;
+    };
+    const broken = { ...DB, template: { imageRef: "db:2" } };
+    await assert.rejects(deploy({ db: broken, app: APP, backup: BACKUP }), /unhealthy/);
+    await until(
+      "the old replica runs again",
+      async () => (await engine.list()).some((each) => each.id === id && each.status === "running"),
+    );
+    await cordon();
+  });
+
   await t.step("a shutdown hands over a group that would fail over", async () => {
     await deploy({
       db: { ...DB, template: { backup: { restoreAfterSeconds: 3_600 } } },

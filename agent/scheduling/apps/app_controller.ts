@@ -137,7 +137,7 @@ export class AppController implements Disposable {
     const by = this.#author(application);
     switch (step.kind) {
       case "start": {
-        const { id, request, generation, to, previousNodeId, lostNodeId } = step;
+        const { id, request, generation, to, previousNodeId, lostNodeId, isReturning } = step;
         log.info("starting a replica", { application, service: request.replica?.service, id });
         const placed = await placer.place(request, {
           id,
@@ -145,6 +145,7 @@ export class AppController implements Disposable {
           to,
           previousNodeId,
           lostNodeId,
+          isReturning,
           signal,
           by,
         });

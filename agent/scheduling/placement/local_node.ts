@@ -60,7 +60,7 @@ export interface LocalStart extends CreateOptions, WorkloadStart {
   dataFrom?: string;
   /** In a reschedule: id of the failed node whose volumes this node takes over, from mirrors or backups. */
   lostNodeId?: string;
-  /** Whether the workload returns to its node after a failed move. The node takes it even if it is cordoned. */
+  /** Whether the workload returns to its node after a failed move or update. The node takes it even if it is cordoned. */
   isReturning?: boolean;
   siblings?: SiblingLimit;
   /** In a move: whether it belongs to a stateful set. */

@@ -220,6 +220,11 @@ export class Placer {
   async place(given: VmSpawnRequest, options: PlaceOptions): Promise<Placed> {
     checkPinnedImage(given);
     const request = withNetworkOwner(given, this.#options.core);
+    if (options.isReturning && options.to !== undefined) {
+      // A cordoned node makes no offer. It still evaluates the policy at admission.
+      const judged = await this.#options.policies.judge(request, { id: options.id });
+      return { nodeId: options.to, response: await this.#start(options.to, judged.request, options) };
+    }
     await using folderLock = pinnedFolders(request).length === 0
       ? undefined
       : await this.#options.folders.lock(request, options.signal);

@@ -78,6 +78,8 @@ export type AppStep =
     /** Id of the node on which the replica's predecessor has stopped for it. */
     previousNodeId?: string;
     lostNodeId?: string;
+    /** Whether a rollout has stopped it on the node `to`, which takes it back although it is cordoned. */
+    isReturning?: boolean;
   }
   /** Stops a workload permanently. */
   | { kind: "stop"; id: string }

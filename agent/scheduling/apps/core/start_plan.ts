@@ -128,13 +128,15 @@ export class StartPlan {
 
   /** Starts a replica that no node has, as soon as no old one uses its data. `lostNodeId` is a failed node whose volumes are restored for it. */
   start(replica: DesiredReplica, lostNodeId?: string): void {
-    const { nowMs, memory, rollout } = this.#situation;
+    const { nowMs, memory, rollout, isCordoned } = this.#situation;
     const { id, release } = replica;
     const step = `start ${id}`;
     if (memory.isBusy(step) || memory.isBackingOff(step, nowMs) || this.rolling.waits(id)) return;
     const lane = this.rolling.inTheWay(id), conflicting = this.#inTheWay(replica, lane !== undefined);
     const others = [...new Set([...conflicting, ...lane ?? []])];
-    const reason = this.#cordonProblem(replica, conflicting);
+    const halted = rollout.halted.find((each) => each.id === id), dataOn = this.#nodeWithData(replica);
+    const isReturning = halted !== undefined && halted.nodeId === dataOn && isCordoned(dataOn);
+    const reason = isReturning ? undefined : this.#cordonProblem(replica, conflicting);
     if (reason !== undefined) {
       this.refusal = { replica, reason };
       return;
@@ -146,20 +148,20 @@ export class StartPlan {
     }
     if (this.#starting.some((other) => this.#mustWaitFor(replica, other))) return;
     this.#starting.push(replica);
-    const halted = rollout.halted.find((each) => each.id === id);
     const predecessor = this.#predecessor(replica);
     this.#steps.push({
       kind: "start",
       id,
       request: this.#request(replica),
       generation: Number(halted?.generation ?? 0) + 1,
-      to: replica.node?.id ?? this.#nodeWithData(replica) ?? this.#plannedNode(replica),
+      to: replica.node?.id ?? dataOn ?? this.#plannedNode(replica),
       previousNodeId: rollout.halted.find((each) => each.id === predecessor)?.nodeId,
       lostNodeId,
+      isReturning,
     });
   }
 
-  /** Returns why the old replicas must not stop: a cordoned node would accept neither their successor nor them again. */
+  /** Returns why the old replicas must not stop: a cordoned node would not accept their successor. */
   #cordonProblem(replica: DesiredReplica, others: readonly ListedInstance[]): string | undefined {
     const closed = others.find(({ nodeId }) => this.#situation.isCordoned(nodeId));
     if (closed === undefined) return undefined;
