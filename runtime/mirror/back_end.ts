@@ -106,11 +106,12 @@ export class BackEnds {
     const isRunning = async () => (await daemon.process())?.isStopped === false;
     if (await isRunning()) {
       using link = new SaturationWatch(this.#context, { addresses, probeMs: options.stallMs });
-      const late = await this.#stalled(daemon, peers, options);
+      const found = await this.#stalled(daemon, peers, options), late = found === "unknown" ? peers : found;
       const stalled = late.length > 0 && await link.isSaturated() ? [] : late;
       const waitedMs = performance.now() - (this.#probes.get(`${name}/disk`)?.sinceMs ?? Infinity);
       if (options.isBusy && waitedMs > (this.#context.hangMs ?? HANG_MS)) return { kind: "disk-hangs" };
-      if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled };
+      const guess = found === "unknown" && stalled.length > 1 && { isGuess: true as const };
+      if (stalled.length === 0 || await isRunning()) return { kind: "serving", peers, stalled, ...guess };
     }
     const fault = this.#fault(back);
     if (fault === undefined) return { kind: "no-back-end", peers };
@@ -188,8 +189,12 @@ export class BackEnds {
     });
   }
 
-  /** Returns the peers that do not answer over the back end's own connections. */
-  async #stalled(daemon: Daemon, peers: string[], { stallMs, isBusy }: ProbeOptions): Promise<string[]> {
+  /** Returns the peers that do not answer over the back end's own connections; "unknown" if all do, but a write waits for some. */
+  async #stalled(
+    daemon: Daemon,
+    peers: string[],
+    { stallMs, isBusy }: ProbeOptions,
+  ): Promise<string[] | "unknown"> {
     using scope = new AbortScope([], { timeoutMs: stallMs, ignoresStalls: true });
     const answers = (node: string, probe: () => Promise<void>) => {
       const key = `${daemon.name}/${node}`;
@@ -226,8 +231,8 @@ export class BackEnds {
     const late = peers.length <= 1
       ? []
       : await this.#stalled(daemon, peers, { stallMs: stallMs / 4, isBusy: false });
-    // QEMU's quorum driver allows no direct write to a child, so if only writes hang, the faulty peer is unknown and all are reported.
-    return late.length > 0 ? late : peers;
+    // QEMU's quorum driver allows no direct write to a child, so if only writes hang, the faulty peer is unknown.
+    return late.length > 0 ? late : "unknown";
   }
 
   #fault({ name, hasLostWrites }: BackEnd): string | undefined {

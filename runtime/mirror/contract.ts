@@ -160,8 +160,11 @@ export interface Holder {
 /** Result of {@linkcode Holder.check}. Peers are given by their ids. */
 export type HolderState =
   | { kind: "unmounted" }
-  /** Writes wait if a peer is `stalled`: it is dead or cut off, or its disk is full, fails or hangs. */
-  | { kind: "serving"; peers: string[]; stalled: string[] }
+  /**
+   * Writes wait if a peer is `stalled`: it is dead or cut off, or its disk is full, fails or hangs. With `isGuess`, several peers are
+   * listed of which only one may be at fault; {@linkcode Holder.serve} fails at that one.
+   */
+  | { kind: "serving"; peers: string[]; stalled: string[]; isGuess?: true }
   /** A call is mounting, unmounting or replacing the back end. */
   | { kind: "changing" }
   /** The back end has ended or does not answer. Writes wait for {@linkcode Holder.serve}. */

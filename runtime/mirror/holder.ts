@@ -310,7 +310,7 @@ export class HolderStack implements Holder {
     // On a saturated disk, a probe waits behind the data. Each completed write was answered by all peers.
     const isOnlySlow = state.kind === "serving" && !isHealthy &&
       this.#fileSystem.writtenBytes() - written >= SATURATED_BYTES;
-    return isOnlySlow ? { ...state, stalled: [] } : state;
+    return isOnlySlow ? { kind: "serving", peers: state.peers, stalled: [] } : state;
   }
 
   /** Lengthens the queue of the fast path while the copies keep up with it; see docs/decisions/mirror-queue.md. Never throws. */

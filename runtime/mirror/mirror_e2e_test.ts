@@ -316,6 +316,25 @@ Deno.test("a mirrored volume is converted, grown and mounted like a directory", 
   });
 });
 
+Deno.test("a new back end finds the one of two mirrors whose disk hangs", async () => {
+  await using nodes = await copyNodes(3, { hasOwnDisks: true });
+  const [a, ...mirrors] = nodes, [healthy, hanging] = mirrors, { holder } = a.copy;
+  for (const node of nodes) await node.copy.create({ sizeBytes: 16 << 20, isBlank: node !== a });
+  for (const mirror of mirrors) await holder.catchUp(mirror, FULL_SPEED);
+  await a.mount(mirrors);
+  await hanging.site.disk!.freeze();
+  try {
+    await reaches(a, (state) => state.kind === "serving" && state.stalled.includes(hanging.id));
+    a.restartAgent({ stepMs: 8_000 });
+    await assert.rejects(a.copy.holder.serve(mirrors), { peerId: hanging.id });
+    a.restartAgent();
+    await a.copy.holder.serve([healthy]);
+    await a.copy.holder.flush();
+  } finally {
+    await hanging.site.disk!.thaw();
+  }
+});
+
 Deno.test("a volume is mounted while another one hangs", async () => {
   await using nodes = await copyNodes(2, { hasOwnDisks: false });
   const [hanging, other] = nodes;

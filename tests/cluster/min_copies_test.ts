@@ -75,6 +75,16 @@ Deno.test("after a takeover, min_copies 2 gets its second copy before the start"
   assert.deepEqual([shop.inSync(mirror), shop.rows(mirror)], [[mirror.name, voter.name], ["first"]]);
 });
 
+Deno.test("of two mirrors, only the one whose disk hangs is dropped", async () => {
+  await using shop = new MirroredShop();
+  const { holder, mirror, voter } = await shop.start();
+  await cli(holder, `volume set ${VOLUME} --copies 3 --min-copies 2`);
+  const blocks = shop.blocksOf(voter), [id] = await blocks.active(), { image } = blocks.copy(id, "");
+  image.isFrozen = true;
+  await shop.commit(holder, "row");
+  assert.deepEqual(shop.inSync(holder), [holder.name, mirror.name]);
+});
+
 Deno.test("node lost continues with an outdated copy, and announces the loss", async () => {
   await using shop = new MirroredShop();
   const { holder, mirror, voter } = await shop.start();

@@ -44,6 +44,8 @@ const EQUALIZE_MS = 5_000;
 const EQUALIZE_BYTES = 4 * 2 ** 30;
 /** Delay after a mount for which there were too few copies, milliseconds. */
 const REMOUNT_MS = 3_000;
+/** Time after a search for the faulty one among several mirrors in which a further stall counts against all, milliseconds. */
+const REOPEN_MS = 15_000;
 
 /** A volume takes no writes until it has other copies than the usable ones. */
 export class CopiesMissingError extends RuntimeError {}
@@ -73,6 +75,8 @@ export class VolumeMount {
   #refused: { error: Error; minCopies: number; untilMs: number } | undefined;
   /** Set while mirrors in sync do not answer. */
   #suspicion: Suspicion | undefined;
+  /** Earliest time of the next search for the faulty mirror. */
+  #reopenAtMs = 0;
 
   /** `replace` performs the effect of that name. */
   constructor(
@@ -267,6 +271,12 @@ export class VolumeMount {
     if (!this.isOpen) return {};
     const state = await this.copy.holder.check(STALL_MS);
     if (state.kind !== "serving" && state.kind !== "no-back-end") return { state };
+    if (state.kind === "serving" && state.isGuess && performance.now() >= this.#reopenAtMs) {
+      // A mirror whose disk hangs cannot replace its export, so only that one is dropped.
+      this.#reopenAtMs = performance.now() + REOPEN_MS;
+      await this.#run(shrinkInSync(this.primary, state.peers));
+      return { state };
+    }
     const revoked = copiesOf(this.value).filter(({ nodeId }) => this.#context.nodes.isRevoked(nodeId));
     const failed = [...state.kind === "serving" ? state.stalled : [], ...revoked.map(({ id }) => id)];
     const kept = mirrorsToKeep(this.value, { served: state.peers, failed });

@@ -135,9 +135,14 @@ export class MemoryHolder implements Holder {
   check(): Promise<HolderState> {
     if (this.#mount === undefined) return Promise.resolve({ kind: "unmounted" });
     const { links, isChanging } = this.#mount, peers = links.map(({ peer }) => peer.id);
-    return Promise.resolve(
-      isChanging ? { kind: "changing" } : { kind: "serving", peers, stalled: this.#stalled(links) },
-    );
+    if (isChanging) return Promise.resolve({ kind: "changing" });
+    const stalled = this.#stalled(links);
+    const isGuess = stalled.length === 0 && links.some(({ key }) => this.#connect(key)!.isFrozen);
+    return Promise.resolve({
+      kind: "serving",
+      peers,
+      ...isGuess ? { stalled: peers, isGuess } : { stalled },
+    });
   }
 
   unansweredMs(): Promise<number> {
@@ -236,8 +241,9 @@ export class MemoryHolder implements Holder {
         mount.ended.signal.throwIfAborted();
         if (mount.isChanging) return false;
         const images = [this.#copy.image, ...mount.links.map(({ key }) => this.#connect(key))];
-        await Promise.all(images.map((image) => image && apply(image)));
-        return !images.includes(undefined);
+        const writable = images.filter((image) => image?.isFrozen === false);
+        await Promise.all(writable.map((image) => apply(image!)));
+        return writable.length === images.length;
       })
     );
   }

@@ -7,6 +7,8 @@ const HOLE = new Uint8Array(BLOCK_BYTES);
 
 /** A sparse image in memory. Like a real one, it ends with its stamp. */
 export class MemoryImage implements BlockImage {
+  /** Whether mirrored writes wait, as on a disk that hangs. Reads succeed. */
+  isFrozen = false;
   #sizeBytes: number;
   /** Contents by block number. A block is replaced, never modified. */
   #blocks = new Map<number, Uint8Array>();

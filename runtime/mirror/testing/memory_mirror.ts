@@ -41,6 +41,7 @@ export class MemoryMirror implements Mirror {
     const { image, holder } = this.#copy, stamp = await image.stamp();
     if (!/^[0-9a-f]{64}$/.test(key)) throw refusal("invalid", "the key is invalid");
     if (holder.isActive) throw refusal("precondition", "it is mounted");
+    if (image.isFrozen) throw refusal("timeout", "its disk hangs");
     if (isContinued) this.#requireOpen();
     image.resize(sizeBytes, { hasTrailer });
     if (this.key === undefined) this.#firstStamp = stamp;
