@@ -2,6 +2,7 @@ import { randomBytes } from "node:crypto";
 import { setTimeout as delay } from "node:timers/promises";
 import { allDone } from "../../runtime/lib/async.ts";
 import { writeAll } from "../../runtime/lib/streams.ts";
+import { RATE_MEMORY_MS } from "../../runtime/mirror/path/write_rate.ts";
 import { FIRST_RELEASE, MixedBuilds } from "../faults/mixed_builds.ts";
 import { COMMITS } from "../support/commits.ts";
 import { postgresImage } from "../support/postgres.ts";
@@ -141,6 +142,8 @@ async function commitsDuring(place: Place, script: string): Promise<Record<strin
   }
   await place.sh("psql -c checkpoint; touch /tmp/importing");
   await place.limit("100mbit");
+  // The checkpoint may have lengthened the fast path's queue, which it could not on a link that was slow all along.
+  await delay(RATE_MEMORY_MS);
   const backEnds = place.backEnds();
   let isOver = false;
   const longest = async (commit: () => Promise<void>) => {

@@ -3,7 +3,7 @@ const HIGH_BYTES_PER_SECOND = 48 << 20;
 /** Shortest interval that is measured, milliseconds. Writes complete in batches, so a shorter one would overstate the rate. */
 const MIN_INTERVAL_MS = 400;
 /** Time for which a high rate is remembered, milliseconds. */
-const MEMORY_MS = 10_000;
+export const RATE_MEMORY_MS = 10_000;
 
 /** Tells whether a volume has lately been written so fast that a long queue would hardly delay its commits. */
 export class WriteRate {
@@ -18,6 +18,6 @@ export class WriteRate {
       if (bytesPerSecond >= HIGH_BYTES_PER_SECOND) this.#highAtMs = sample.nowMs;
       this.#last = sample;
     }
-    return sample.nowMs - this.#highAtMs < MEMORY_MS;
+    return sample.nowMs - this.#highAtMs < RATE_MEMORY_MS;
   }
 }
