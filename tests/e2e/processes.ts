@@ -29,7 +29,19 @@ export async function killAndWait(pid: number): Promise<void> {
   } catch (error) {
     if (!(error instanceof Deno.errors.NotFound)) throw error;
   }
-  await until(`process ${pid} is gone`, () => commandLine(pid).length === 0);
+  await until(`process ${pid} is gone`, async () => {
+    await thaw(pid);
+    return commandLine(pid).length === 0;
+  });
+}
+
+/** Resumes a process that a backup has paused. With cgroups v1, it does not end before that. */
+async function thaw(pid: number): Promise<void> {
+  const groups = await Deno.readTextFile(`/proc/${pid}/cgroup`).catch(() => ""); // it has ended meanwhile
+  const group = /^\d+:freezer:(\/.+)$/m.exec(groups)?.[1];
+  if (group === undefined) return;
+  // The group can be removed at any time.
+  await Deno.writeTextFile(`/sys/fs/cgroup/freezer${group}/freezer.state`, "THAWED").catch(() => {});
 }
 
 /**
