@@ -255,7 +255,7 @@ export class PeerPort implements AsyncDisposable {
       identity,
       certificate: certificate.der,
       admit: admission && ((id) => admission.becomesMember(id)),
-      timeoutMs: limits.handshakeMs - spentMs,
+      timeoutMs: Math.max(0, limits.handshakeMs - spentMs),
       signal: this.#closing.signal,
     }).catch((error) => {
       // Nothing awaits this method, so it must not reject. If the connection is already lost, the error is not a `HandshakeError`.
