@@ -132,6 +132,16 @@ Deno.test("a writable folder has one writer at a time, which stays on its node",
     const broken = db("broken", { restart: "no", health: { test: ["NONE"] } });
     assert.notEqual((await follow(apps.deploy(shop(broken)))).problem, "");
     await started("broken", "1");
+    // The next step breaks the runtime, and must not meet this start.
+    await until(
+      "all nodes list the old version as running",
+      () =>
+        nodes.every(({ running }) =>
+          running.cluster.core.list().some(({ workload: { status, sourceRequest } }) =>
+            status === "running" && sourceRequest?.imageRef === "db:1"
+          )
+        ),
+    );
   });
 
   await t.step("an update stops nothing on a node that could start no replica again", async () => {
