@@ -30,6 +30,7 @@ export class Isolation {
   /** Changes for single containers, of which many arrive when many containers start at once. */
   readonly #changes = new GroupCommit((script, signal) => this.#nft.change(script, signal));
   readonly #subnet: Subnet;
+  readonly #virtualNetwork: string | undefined;
   readonly #proxyHosts: readonly string[] | undefined;
   #access = NO_ACCESS;
   /** The containers in the table, by address. */
@@ -40,9 +41,12 @@ export class Isolation {
   /** Bodies of the chains that contain the rules of a single container, by chain name, as nft listed them. */
   #chains = new Map<string, string>();
 
-  constructor(options: { subnet: Subnet; proxyHosts?: readonly string[]; run: RunCommand }) {
+  constructor(
+    options: { subnet: Subnet; virtualNetwork?: string; proxyHosts?: readonly string[]; run: RunCommand },
+  ) {
     this.#nft = new Nft({ table: tableName(options.subnet), run: options.run });
     this.#subnet = options.subnet;
+    this.#virtualNetwork = options.virtualNetwork;
     this.#proxyHosts = options.proxyHosts;
   }
 
@@ -72,6 +76,7 @@ export class Isolation {
     await this.#nft.change(
       ruleset({
         subnet: this.#subnet,
+        virtualNetwork: this.#virtualNetwork,
         proxyHosts: this.#proxyHosts,
         containers,
         access: this.#access,

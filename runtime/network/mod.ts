@@ -46,7 +46,7 @@ import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { SleepGates } from "./sleep/mod.ts";
-import { parseSubnet, type Subnet, VIRTUAL_NETWORK } from "./subnet.ts";
+import { DEFAULT_VIRTUAL_NETWORK, parseSubnet, type Subnet } from "./subnet.ts";
 import { ManagedTable, type Table } from "./tables.ts";
 import {
   mayRedirect,
@@ -70,6 +70,8 @@ export interface ContainerNetworksOptions {
   dataDir: string;
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
+  /** Network of the virtual addresses, IPv4 CIDR; {@linkcode DEFAULT_VIRTUAL_NETWORK} if absent. */
+  virtualNetwork?: string;
   /** Directories with CNI plugins. */
   cniPath: readonly string[];
   /** Host addresses at which containers can reach the proxy. All addresses if absent, or if one is `::` or `0.0.0.0`. */
@@ -90,6 +92,8 @@ type CniContext = { cniId: string; netnsPath: string; signal?: AbortSignal };
 export class ContainerNetworks implements Network {
   /** Gateway address of all containers, at which they reach the host. */
   readonly gateway: string;
+  /** Network of the virtual addresses, IPv4 CIDR. */
+  readonly virtualNetwork: string;
   readonly sleepGates: SleepGates;
   readonly ports: Pick<PortForwarding, "set" | "foreignSockets">;
   readonly #ports: PortForwarding;
@@ -120,13 +124,19 @@ export class ContainerNetworks implements Network {
     const run = this.#run = options.run ?? runCommand;
     this.#subnet = parseSubnet(options.subnet);
     this.gateway = this.#subnet.gateway;
+    const virtualNetwork = this.virtualNetwork = options.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK;
     this.#ipamDir = `${options.dataDir}/network/ipam`;
     this.#records = new NetworkRecords(`${options.dataDir}/network/records`);
     this.#netns = new NetnsDriver({ mounts: options.mounts });
     this.#cni = new CniDriver({ cniPath: options.cniPath, run });
     this.#plugin = ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir });
     this.#resting = new RestingAddresses(this.#subnet);
-    this.#isolation = new Isolation({ subnet: this.#subnet, proxyHosts: options.proxyHosts, run });
+    this.#isolation = new Isolation({
+      subnet: this.#subnet,
+      virtualNetwork,
+      proxyHosts: options.proxyHosts,
+      run,
+    });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
     this.#log = options.log;
     this.sleepGates = new SleepGates({ subnet: this.#subnet, run, log: options.log });
@@ -219,12 +229,14 @@ export class ContainerNetworks implements Network {
    * call, the networks of an earlier agent apply. Throws `failed`; the next {@linkcode ensureHost} then tries again.
    */
   async setPrivateNetworks(rules: PrivateNetworkRules): Promise<void> {
-    const interfaces = this.#isolation.interfaces();
-    await this.table("private").set(privateChains(rules, { subnet: this.#subnet, interfaces }));
+    const interfaces = this.#isolation.interfaces(), { virtualNetwork } = this;
+    await this.table("private").set(
+      privateChains(rules, { subnet: this.#subnet, virtualNetwork, interfaces }),
+    );
     const before = this.#privateRules;
     this.#privateRules = rules;
     if (!mayRedirect(before, rules)) return;
-    const listing = await conntrack(this.#run, ["-L", "--dst-nat", "--orig-dst", VIRTUAL_NETWORK]);
+    const listing = await conntrack(this.#run, ["-L", "--dst-nat", "--orig-dst", this.virtualNetwork]);
     for (const flows of misdirectedFlows(listing, rules)) await conntrack(this.#run, ["-D", ...flows]);
   }
 

@@ -10,7 +10,7 @@ import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
-import { type Subnet, VIRTUAL_NETWORK } from "./subnet.ts";
+import { DEFAULT_VIRTUAL_NETWORK, type Subnet } from "./subnet.ts";
 import { IS_ADMITTED, IS_PRIVATE } from "./tables.ts";
 
 /** A container's entry in the nft table. */
@@ -65,6 +65,8 @@ export function tableName(subnet: Subnet): string {
 
 export interface RulesetOptions {
   subnet: Subnet;
+  /** Network of the virtual addresses, IPv4 CIDR. */
+  virtualNetwork?: string;
   containers: readonly IsolatedContainer[];
   access?: HostAccess;
   /** Interfaces for which the machine is a router; none by default. */
@@ -96,6 +98,7 @@ export interface RulesetOptions {
  */
 export function ruleset(options: RulesetOptions): string {
   const { subnet, proxyHosts, containers, access = NO_ACCESS, routed = [] } = options;
+  const { virtualNetwork = DEFAULT_VIRTUAL_NETWORK } = options;
   const table = `inet ${tableName(subnet)}`;
   const toDns = `ip daddr { ${subnet.gateway}, ${DOCKER_RESOLVER} } meta l4proto { tcp, udp } th dport 53`;
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
@@ -115,7 +118,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain internal {
     ${toDns} return
-    ip daddr { ${subnet.cidr}, ${VIRTUAL_NETWORK} } ip daddr != ${subnet.gateway} return
+    ip daddr { ${subnet.cidr}, ${virtualNetwork} } ip daddr != ${subnet.gateway} return
     fib daddr oifname ${tunnel} return
     goto rejected
   }
@@ -142,7 +145,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ct state established ct status snat accept
     ct state established ct mark ${OPEN_PORT_MARK} accept
     ct state new jump new_connections
-    ip daddr ${VIRTUAL_NETWORK} goto by_policy
+    ip daddr ${virtualNetwork} goto by_policy
     ${IS_ADMITTED} goto by_policy
     ${toProxy} ct mark set ${OPEN_PORT_MARK} goto by_policy
     ${toDns} ct timeout set "queries" goto by_policy
@@ -172,7 +175,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain untranslated {
     type nat hook prerouting priority dstnat + 10; policy accept;
-    ip daddr ${VIRTUAL_NETWORK} iifname @veths goto rejected
+    ip daddr ${virtualNetwork} iifname @veths goto rejected
   }
   chain admitted {
     ip saddr ${subnet.cidr} iifname != @veths drop

@@ -10,8 +10,8 @@ const MAX_SUBNET_PREFIX = 28;
 /** Minimum prefix length of the containers' subnet. It limits the size of the subnet. */
 const MIN_SUBNET_PREFIX = 8;
 
-/** Subnet of the virtual addresses, which are not assigned to any interface. */
-export const VIRTUAL_NETWORK = "10.127.0.0/16";
+/** Default network of the virtual addresses, which are not assigned to any interface. */
+export const DEFAULT_VIRTUAL_NETWORK = "10.127.0.0/16";
 
 /** The IPv4 network of a node's containers. */
 export interface Subnet {

@@ -1,5 +1,5 @@
 import { TUNNEL_INTERFACE } from "./interface_names.ts";
-import { type Subnet, VIRTUAL_NETWORK } from "./subnet.ts";
+import type { Subnet } from "./subnet.ts";
 import { ADMIT_PRIVATE, type Chain, setOf } from "./tables.ts";
 
 /** The private networks that have members on this node. All addresses are IPv4. */
@@ -28,7 +28,11 @@ export interface DnatTarget {
  */
 export function privateChains(
   { networks, views }: PrivateNetworkRules,
-  { subnet, interfaces }: { subnet: Subnet; interfaces: ReadonlyMap<string, string> },
+  { subnet, virtualNetwork, interfaces }: {
+    subnet: Subnet;
+    virtualNetwork: string;
+    interfaces: ReadonlyMap<string, string>;
+  },
 ): Chain[] {
   const local = networks.flatMap(({ members }) => members).filter((address) => interfaces.has(address));
   if (local.length === 0) return [];
@@ -43,7 +47,7 @@ export function privateChains(
   return [{
     name: "translate",
     hook: "type nat hook prerouting priority dstnat",
-    rules: [`ip daddr != ${VIRTUAL_NETWORK} accept`, `iifname != ${setOf(veths)} accept`, ...translations],
+    rules: [`ip daddr != ${virtualNetwork} accept`, `iifname != ${setOf(veths)} accept`, ...translations],
   }, {
     name: "admit",
     hook: "type filter hook forward priority filter - 20",

@@ -3,7 +3,7 @@ import { isDeepStrictEqual } from "node:util";
 import { sleep } from "../../../runtime/lib/async.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
-import { VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
+import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
@@ -136,7 +136,8 @@ export class PrivateNetworks implements AsyncDisposable {
   /** Reports whether an IP address may be that of a workload, real or virtual. */
   #isInside(address: string): boolean {
     if (!isIPv4(address)) return URL.parse(`http://[${address}]`)?.hostname.startsWith("[::ffff:") ?? false;
-    return overlaps(`${address}/32`, VIRTUAL_NETWORK) || this.#options.manager.at(address) !== undefined ||
+    return overlaps(`${address}/32`, DEFAULT_VIRTUAL_NETWORK) ||
+      this.#options.manager.at(address) !== undefined ||
       this.#cluster?.subnets.covers(address) === true;
   }
 

@@ -1,7 +1,7 @@
 import type { Random } from "../../../../gossip/mod.ts";
 import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { ipv4Number, networkSize } from "../../../../runtime/lib/ipv4.ts";
-import { VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
+import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 
 /** Pool of a cluster that has set none: 4,096 subnets of the default size. See docs/decisions/node-subnets.md. */
@@ -122,7 +122,9 @@ export function checkPool({ pool, prefix, routes, memberRoutes }: SubnetNeeds): 
 
 /** Returns why workloads cannot have the addresses of `cidr` on a machine with these routes; undefined if they can. */
 export function describeOverlap(cidr: string, routes: readonly string[]): string | undefined {
-  if (overlaps(cidr, VIRTUAL_NETWORK)) return `it overlaps the virtual addresses, ${VIRTUAL_NETWORK}`;
+  if (overlaps(cidr, DEFAULT_VIRTUAL_NETWORK)) {
+    return `it overlaps the virtual addresses, ${DEFAULT_VIRTUAL_NETWORK}`;
+  }
   const route = routes.find((each) => overlaps(cidr, each));
   return route && `it overlaps this machine's route to ${route}`;
 }
