@@ -20,6 +20,7 @@ jobs:
           docker,
           faults,
           fuzz,
+          layouts,
           machine,
           microvms,
           mirrors,

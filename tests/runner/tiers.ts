@@ -20,6 +20,7 @@ export const LONG_TASKS = [
   "docker",
   "faults",
   "fuzz",
+  "layouts",
   "machine",
   "microvms",
   "mirrors",
