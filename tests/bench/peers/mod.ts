@@ -9,28 +9,41 @@ import { commands, idleMemory } from "./commands.ts";
 import { compare, type Comparison, TABLE_HEAD } from "./comparison.ts";
 import { bulk, connections, latency, type Load, type Path, requests, spawns } from "./loads.ts";
 import { rollouts } from "./rollouts.ts";
-import { deployOnDocker, deployOnHypercore } from "./systems.ts";
+import { deployOnDocker, deployOnHypercore, type Tunnel } from "./systems.ts";
 
 /** Default number of rounds, and duration of a sample; overridden by ROUNDS and SAMPLE_SECONDS. */
 const [ROUNDS, SAMPLE_SECONDS] = [13, 0.4];
 
+/** A load from another machine on a node's published ports, with its target beside Docker. */
+interface PortLoad {
+  title: string;
+  load: (path: Path) => Load;
+  target: number;
+}
+
+const THROUGH_NGINX: PortLoad[] = [
+  { title: "nginx's `proxy_pass`, requests/s", load: (path) => requests(path, PORTS.front), target: 0.9 },
+];
+const AT_PORT: PortLoad[] = [
+  { title: "published port, requests/s", load: (path) => requests(path, PORTS.web), target: 0.85 },
+  { title: "published port, new connections/s", load: connections, target: 0.8 },
+];
+
 /** Each row starts its systems, which `owned` disposes, and returns what to measure. */
 const ROWS: Record<string, (owned: AsyncDisposableStack) => Promise<Comparison[]>> = {
-  nginx: (owned) =>
-    besideDocker(owned, [
-      { title: "nginx's `proxy_pass`, requests/s", load: (path) => requests(path, PORTS.front), target: 0.9 },
-    ]),
-  port: (owned) =>
-    besideDocker(owned, [
-      { title: "published port, requests/s", load: (path) => requests(path, PORTS.web), target: 0.85 },
-      { title: "published port, new connections/s", load: connections, target: 0.8 },
-    ]),
+  nginx: (owned) => besideDocker(owned, THROUGH_NGINX),
+  port: (owned) => besideDocker(owned, AT_PORT),
   vxlan: overVxlan,
   wireguard: overWireGuard,
   rollouts,
   commands,
   memory: idleMemory,
-  spawn: besideEarlierBuild,
+  spawn: withEarlierBuild(spawnsOfBoth),
+  "earlier-node": withEarlierBuild(portsOfBoth),
+  "earlier-vxlan": withEarlierBuild((owned, bundle) => tunnelsOfBoth(owned, { tunnel: "vxlan", bundle })),
+  "earlier-wireguard": withEarlierBuild((owned, bundle) =>
+    tunnelsOfBoth(owned, { tunnel: "wireguard", bundle })
+  ),
 };
 
 /** Loads between two nodes, with the targets of VXLAN beside Swarm and by hand, and of WireGuard. */
@@ -71,7 +84,7 @@ export async function peersBench(): Promise<string> {
 
 async function besideDocker(
   owned: AsyncDisposableStack,
-  loads: readonly { title: string; load: (path: Path) => Load; target: number }[],
+  loads: readonly PortLoad[],
 ): Promise<Comparison[]> {
   const hypercore = await deployOnHypercore(owned), docker = await deployOnDocker(owned);
   return loads.map(({ title, load, target }) => ({
@@ -82,7 +95,7 @@ async function besideDocker(
 }
 
 async function overVxlan(owned: AsyncDisposableStack): Promise<Comparison[]> {
-  const deployment = await deployOnHypercore(owned, "vxlan");
+  const deployment = await deployOnHypercore(owned, { tunnel: "vxlan" });
   const byHand = await tunnelByHand(owned, { tunnel: "vxlan", deployment });
   const swarm = await deployOnDocker(owned, { isSwarm: true });
   return ACROSS_NODES.map(({ title, load, isTime, ...targets }) => ({
@@ -97,7 +110,7 @@ async function overVxlan(owned: AsyncDisposableStack): Promise<Comparison[]> {
 }
 
 async function overWireGuard(owned: AsyncDisposableStack): Promise<Comparison[]> {
-  const deployment = await deployOnHypercore(owned, "wireguard");
+  const deployment = await deployOnHypercore(owned, { tunnel: "wireguard" });
   const byHand = await tunnelByHand(owned, { tunnel: "wireguard", deployment });
   return ACROSS_NODES.map(({ title, load, isTime, ...targets }) => ({
     title: `WireGuard, ${title}`,
@@ -107,12 +120,40 @@ async function overWireGuard(owned: AsyncDisposableStack): Promise<Comparison[]>
   }));
 }
 
-async function besideEarlierBuild(owned: AsyncDisposableStack): Promise<Comparison[]> {
-  const bundle = Deno.env.get("HYPERCORE_BEFORE");
-  if (bundle === undefined || !Deno.env.has("HYPERCORE_BUNDLE")) {
-    console.error("spawn needs the bundles of two builds, in HYPERCORE_BUNDLE and HYPERCORE_BEFORE");
+/** Returns a row that needs the bundle of an earlier build, and measures nothing without it. */
+function withEarlierBuild(row: (owned: AsyncDisposableStack, bundle: string) => Promise<Comparison[]>) {
+  return async (owned: AsyncDisposableStack): Promise<Comparison[]> => {
+    const bundle = Deno.env.get("HYPERCORE_BEFORE");
+    if (bundle !== undefined && Deno.env.has("HYPERCORE_BUNDLE")) return await row(owned, bundle);
+    console.error("this row needs the bundles of two builds, in HYPERCORE_BUNDLE and HYPERCORE_BEFORE");
     return [];
-  }
+  };
+}
+
+async function portsOfBoth(owned: AsyncDisposableStack, bundle: string): Promise<Comparison[]> {
+  const now = await deployOnHypercore(owned), before = await deployOnHypercore(owned, { bundle });
+  return [...THROUGH_NGINX, ...AT_PORT].map(({ title, load }) => ({
+    title,
+    own: load(now.published),
+    peers: [{ name: "earlier build", load: load(before.published), target: 0.95 }],
+  }));
+}
+
+async function tunnelsOfBoth(
+  owned: AsyncDisposableStack,
+  { tunnel, bundle }: { tunnel: Tunnel; bundle: string },
+): Promise<Comparison[]> {
+  const now = await deployOnHypercore(owned, { tunnel }),
+    before = await deployOnHypercore(owned, { tunnel, bundle });
+  return ACROSS_NODES.map(({ title, load, isTime }) => ({
+    title: `${tunnel}, ${title}`,
+    isTime,
+    own: load(now.byName),
+    peers: [{ name: "earlier build", load: load(before.byName), target: isTime ? 1.05 : 0.95 }],
+  }));
+}
+
+async function spawnsOfBoth(owned: AsyncDisposableStack, bundle: string): Promise<Comparison[]> {
   const now = owned.use(await startBenchAgent()), before = owned.use(await startBenchAgent({ bundle }));
   return [{
     title: "warm spawn into a private network, ms",

@@ -21,11 +21,17 @@ export type Tunnel = "vxlan" | "wireguard";
 /** Time within which a deployed application must respond, milliseconds. */
 const READY_MS = 60_000;
 
-/** Deploys the application on one agent, or on two with a tunnel between them. `owned` takes what must be disposed. */
-export async function deployOnHypercore(owned: AsyncDisposableStack, tunnel?: Tunnel): Promise<Deployment> {
+/**
+ * Deploys the application on one agent, or on two with a tunnel between them. `owned` takes what must be disposed. `bundle` is the
+ * directory of another build.
+ */
+export async function deployOnHypercore(
+  owned: AsyncDisposableStack,
+  { tunnel, bundle }: { tunnel?: Tunnel; bundle?: string } = {},
+): Promise<Deployment> {
   const nodes = tunnel === undefined ? 1 : 2;
   const flags = tunnel === undefined ? [] : ["--tunnel", tunnel];
-  const { agents, lan } = owned.use(await LiveCluster.start(nodes, { flags, spareHosts: 1 }));
+  const { agents, lan } = owned.use(await LiveCluster.start(nodes, { flags, bundle, spareHosts: 1 }));
   const image = await applicationImage();
   for (const agent of agents) await agent.load(image, IMAGE_NAME);
   const file = await writeComposeFile(agents[0].dir, { nodes });
