@@ -55,7 +55,7 @@ export interface NodeOptions {
   /** Container network, on which the private networks of workloads are based. */
   networks: Pick<
     ContainerNetworks,
-    "gateway" | "guardConnections" | "ports" | "resetConnections" | "setPrivateNetworks"
+    "gateway" | "guardConnections" | "ports" | "resetConnections" | "setPrivateNetworks" | "virtualNetwork"
   >;
   /** Absent for nodes that share one network, as in one process. */
   tunnel?: Tunnel;

@@ -11,7 +11,7 @@ import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
 import { DEFAULT_VIRTUAL_NETWORK, type Subnet } from "./subnet.ts";
-import { IS_ADMITTED, IS_PRIVATE } from "./tables.ts";
+import { IS_ADMITTED, IS_PRIVATE, MAY_BE_VIRTUAL } from "./tables.ts";
 
 /** A container's entry in the nft table. */
 export interface IsolatedContainer extends VethLink, LimitedContainer {
@@ -94,6 +94,7 @@ export interface RulesetOptions {
  * - A container sends ICMP errors only about its own connections.
  * - A TCP connection that is not tracked is reset, since its other end is gone (resets.ts).
  * - Chains of the type `nat` see only the first packet of a connection, and none that another one has translated.
+ * - Only the translation of virtual addresses finds that a connection is to a real host in their network. It is then filtered again.
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
  */
 export function ruleset(options: RulesetOptions): string {
@@ -101,6 +102,7 @@ export function ruleset(options: RulesetOptions): string {
   const { virtualNetwork = DEFAULT_VIRTUAL_NETWORK } = options;
   const table = `inet ${tableName(subnet)}`;
   const toDns = `ip daddr { ${subnet.gateway}, ${DOCKER_RESOLVER} } meta l4proto { tcp, udp } th dport 53`;
+  const toVirtual = `ip daddr ${virtualNetwork} ${MAY_BE_VIRTUAL}`;
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
   const tunnel = `"${TUNNEL_INTERFACE}"`, ours = `"${INTERFACE_PREFIX}*"`;
   return `table ${table}
@@ -118,7 +120,8 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain internal {
     ${toDns} return
-    ip daddr { ${subnet.cidr}, ${virtualNetwork} } ip daddr != ${subnet.gateway} return
+    ip daddr ${subnet.cidr} ip daddr != ${subnet.gateway} return
+    ${toVirtual} return
     fib daddr oifname ${tunnel} return
     goto rejected
   }
@@ -145,7 +148,10 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ct state established ct status snat accept
     ct state established ct mark ${OPEN_PORT_MARK} accept
     ct state new jump new_connections
-    ip daddr ${virtualNetwork} goto by_policy
+    ${toVirtual} goto by_policy
+    goto to_real_addresses
+  }
+  chain to_real_addresses {
     ${IS_ADMITTED} goto by_policy
     ${toProxy} ct mark set ${OPEN_PORT_MARK} goto by_policy
     ${toDns} ct timeout set "queries" goto by_policy
@@ -175,7 +181,8 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain untranslated {
     type nat hook prerouting priority dstnat + 10; policy accept;
-    ip daddr ${virtualNetwork} iifname @veths goto rejected
+    ${toVirtual} iifname @veths goto rejected
+    ip daddr ${virtualNetwork} iifname @veths goto to_real_addresses
   }
   chain admitted {
     ip saddr ${subnet.cidr} iifname != @veths drop

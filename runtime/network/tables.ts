@@ -5,6 +5,7 @@ import { Nft } from "./nft.ts";
 /** Bits of the conntrack mark. */
 export const ADMITTED_BIT = 0x0100_0000;
 const PRIVATE_BIT = 0x0200_0000;
+const REAL_HOST_BIT = 0x0400_0000;
 /** Bit of the conntrack mark of connections that this node forwards from a published port. */
 export const PUBLISHED_BIT = 0x1000_0000;
 
@@ -19,6 +20,10 @@ export const IS_ADMITTED = `ct mark & ${ADMITTED_BIT} != 0`;
 export const ADMIT_PRIVATE = `ct mark set ct mark | ${ADMITTED_BIT | PRIVATE_BIT}`;
 /** nft condition that matches the packets of connections between two workloads. */
 export const IS_PRIVATE = `ct mark & ${PRIVATE_BIT} != 0`;
+/** nft statement that notes that a connection is to a real host, although its address is in the network of the virtual addresses. */
+export const NOTE_REAL_HOST = `ct mark set ct mark | ${REAL_HOST_BIT}`;
+/** nft condition that matches the packets of connections without that note. */
+export const MAY_BE_VIRTUAL = `ct mark & ${REAL_HOST_BIT} == 0`;
 
 /** A chain of an nft table. */
 export interface Chain {

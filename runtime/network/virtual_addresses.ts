@@ -1,6 +1,6 @@
-import { TUNNEL_INTERFACE } from "./interface_names.ts";
+import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import type { Subnet } from "./subnet.ts";
-import { ADMIT_PRIVATE, type Chain, setOf } from "./tables.ts";
+import { ADMIT_PRIVATE, type Chain, NOTE_REAL_HOST, setOf } from "./tables.ts";
 
 /** The private networks that have members on this node. All addresses are IPv4. */
 export interface PrivateNetworkRules {
@@ -11,6 +11,8 @@ export interface PrivateNetworkRules {
    * both the container and the virtual address counts.
    */
   views: readonly { containers: readonly string[]; targets: readonly DnatTarget[] }[];
+  /** Virtual addresses that are in use, but lead nowhere now. All others without a target are left to real hosts. */
+  idle?: readonly string[];
 }
 
 /** A virtual address, and the real address of the container behind it, on any node. */
@@ -27,7 +29,7 @@ export interface DnatTarget {
  * interface, whose name is never used again, so the next container with its address inherits nothing.
  */
 export function privateChains(
-  { networks, views }: PrivateNetworkRules,
+  { networks, views, idle = [] }: PrivateNetworkRules,
   { subnet, virtualNetwork, interfaces }: {
     subnet: Subnet;
     virtualNetwork: string;
@@ -35,7 +37,19 @@ export function privateChains(
   },
 ): Chain[] {
   const local = networks.flatMap(({ members }) => members).filter((address) => interfaces.has(address));
-  if (local.length === 0) return [];
+  const used = [...idle, ...views.flatMap(({ targets }) => targets.map(({ address }) => address))];
+  const translate = (...rules: string[]) => ({
+    name: "translate",
+    hook: "type nat hook prerouting priority dstnat",
+    rules: [
+      `ip daddr != ${virtualNetwork} accept`,
+      `iifname "${INTERFACE_PREFIX}*" ${
+        used.length > 0 ? `ip daddr != ${setOf(used)} ` : ""
+      }${NOTE_REAL_HOST}`,
+      ...rules,
+    ],
+  });
+  if (local.length === 0) return [translate()];
   const veths = local.map((address) => `"${interfaces.get(address)}"`);
   const translations = views.filter(({ containers, targets }) => containers.length > 0 && targets.length > 0)
     .map(({ containers, targets }) => {
@@ -44,11 +58,7 @@ export function privateChains(
     });
   const admissions = networks.filter(({ members }) => members.length > 0)
     .map(({ members }) => `ip saddr ${setOf(members)} ip daddr ${setOf(members)} ${ADMIT_PRIVATE} accept`);
-  return [{
-    name: "translate",
-    hook: "type nat hook prerouting priority dstnat",
-    rules: [`ip daddr != ${virtualNetwork} accept`, `iifname != ${setOf(veths)} accept`, ...translations],
-  }, {
+  return [translate(`iifname != ${setOf(veths)} accept`, ...translations), {
     name: "admit",
     hook: "type filter hook forward priority filter - 20",
     rules: [

@@ -264,6 +264,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
     proxy: new FakeProxy(),
     networks: {
       gateway: "127.0.0.1",
+      virtualNetwork: "10.127.0.0/16",
       ports: new FakePortForwarding(),
       resetConnections: done,
       setPrivateNetworks: done,

@@ -1,3 +1,5 @@
+import { ipv4Number, ipv4Text } from "../../../runtime/lib/ipv4.ts";
+import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { fnv1a } from "../../../runtime/lib/text.ts";
 
 /** Maximum number of virtual addresses in the networks of one workload. */
@@ -5,8 +7,6 @@ export const MAX_VIRTUAL_ADDRESSES = 16_384;
 /** Maximum number of addresses that stay reserved for services and workloads that no longer exist. */
 export const MAX_UNUSED_ADDRESSES = 256;
 
-/** First two octets of all virtual addresses; see VIRTUAL_NETWORK of runtime/network/. */
-const PREFIX = "10.127";
 /** Number of usable virtual addresses in the /16 network. */
 const SPACE = 65_534;
 /** Number of hashes that a slot tries. Even in a full book, most addresses are free. */
@@ -23,6 +23,13 @@ export interface Slot {
 /** Virtual addresses with their slots. */
 export type AddressEntries = readonly (readonly [address: string, slot: Slot])[];
 
+export interface BookOptions {
+  /** Entries of the previous book, whose addresses clients may have kept. */
+  earlier?: AddressEntries;
+  /** Network of the addresses, a /16 in CIDR notation. */
+  network?: string;
+}
+
 /**
  * The virtual addresses that a group of workloads with the same networks sees.
  *
@@ -30,15 +37,15 @@ export type AddressEntries = readonly (readonly [address: string, slot: Slot])[]
  * nodes may differ in which of them they have seen first. An address that was once given to a slot stays with it, because clients keep it.
  */
 export class AddressBook {
+  /** First address of the network, as a number. */
+  readonly #base: number;
   readonly #slots: Map<string, Slot>;
   /** Address with which names are answered, by the key of the slot. */
   readonly #current = new Map<string, string>();
 
-  /**
-   * Assigns addresses to `slots`. `earlier` are the {@linkcode entries} of the previous book. At {@linkcode MAX_VIRTUAL_ADDRESSES}, new
-   * slots get none.
-   */
-  constructor(slots: readonly Slot[], earlier: AddressEntries = []) {
+  /** Assigns addresses to `slots`. At {@linkcode MAX_VIRTUAL_ADDRESSES}, new slots get none. */
+  constructor(slots: readonly Slot[], { earlier = [], network = DEFAULT_VIRTUAL_NETWORK }: BookOptions = {}) {
+    this.#base = ipv4Number(network.split("/")[0]);
     const owners = new Set(slots.map(({ owner }) => owner));
     const used = earlier.filter(([, { owner }]) => owners.has(owner));
     const unused = earlier.filter(([, { owner }]) => !owners.has(owner)).slice(-MAX_UNUSED_ADDRESSES);
@@ -65,10 +72,14 @@ export class AddressBook {
     return this.#slots.get(address);
   }
 
+  #hashed(text: string): string {
+    return ipv4Text(this.#base + fnv1a(text) % SPACE + 1);
+  }
+
   #assign(pending: [key: string, slot: Slot][]): void {
     const tried = new Set<string>();
     for (let attempt = 0; pending.length > 0 && attempt < ATTEMPTS; attempt++) {
-      for (const [address, rivals] of Map.groupBy(pending, ([key]) => hashedAddress(`${attempt}/${key}`))) {
+      for (const [address, rivals] of Map.groupBy(pending, ([key]) => this.#hashed(`${attempt}/${key}`))) {
         const [[key, slot]] = rivals;
         if (rivals.length === 1 && !tried.has(address) && keyOf(this.#slots.get(address) ?? slot) === key) {
           this.#slots.set(address, slot);
@@ -83,9 +94,4 @@ export class AddressBook {
 
 function keyOf({ owner, slot, isExclusive }: Slot): string {
   return `${isExclusive ? "only" : "any"}/${slot}/${owner}`;
-}
-
-function hashedAddress(text: string): string {
-  const index = fnv1a(text) % SPACE + 1;
-  return `${PREFIX}.${index >> 8}.${index & 255}`;
 }

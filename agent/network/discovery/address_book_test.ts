@@ -8,7 +8,9 @@ const hashOf = (slot: Slot) => new AddressBook([slot]).addressOf(slot)!;
 const [A, B] = Map.groupBy(slots(5_000), hashOf).values().find(({ length }) => length > 1)!;
 
 Deno.test("nodes agree on the addresses of slots with the same hash, whichever they have seen first", () => {
-  const books = [[A], [B], []].map((first) => new AddressBook([A, B], new AddressBook(first).entries));
+  const books = [[A], [B], []].map((first) =>
+    new AddressBook([A, B], { earlier: new AddressBook(first).entries })
+  );
   const [one, ...others] = books.map((book) => [book.addressOf(A)!, book.addressOf(B)!]);
   assert.match(one[0], /^10\.127\.\d+\.\d+$/);
   assert.notEqual(one[0], one[1]);
@@ -21,7 +23,7 @@ Deno.test("nodes agree on the addresses of slots with the same hash, whichever t
 });
 
 Deno.test("the address of a removed service is not given to another one", () => {
-  const book = new AddressBook([B], new AddressBook([A]).entries);
+  const book = new AddressBook([B], { earlier: new AddressBook([A]).entries });
   assert.equal(book.addressOf(A), undefined);
   assert.deepEqual(book.slotAt(hashOf(A)), A);
   assert.notEqual(book.addressOf(B), hashOf(A));
@@ -29,10 +31,10 @@ Deno.test("the address of a removed service is not given to another one", () => 
 
 Deno.test("rule 8: the number of virtual addresses is limited; unused names make room", () => {
   const all = slots(MAX_VIRTUAL_ADDRESSES), db = slotOf("shop/db");
-  const full = new AddressBook([db, ...all], new AddressBook(all).entries);
+  const full = new AddressBook([db, ...all], { earlier: new AddressBook(all).entries });
   assert.equal(full.addressOf(db), undefined);
   assert.equal(new Set(all.flatMap((slot) => full.addressOf(slot) ?? [])).size, all.length);
-  const next = new AddressBook([db], full.entries);
+  const next = new AddressBook([db], { earlier: full.entries });
   assert.notEqual(next.addressOf(db), undefined);
   assert.equal(next.entries.length, MAX_UNUSED_ADDRESSES + 1);
 });

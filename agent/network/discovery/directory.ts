@@ -9,6 +9,8 @@ export interface DirectoryState {
   selfId: string;
   /** Members of this node's networks. Their addresses are valid or empty. */
   members: readonly NetworkMember[];
+  /** Network of the virtual addresses, IPv4 CIDR; the default one if absent. */
+  virtualNetwork?: string;
   /** Virtual addresses that clients may have kept, by their networks, sorted and joined with commas. */
   addresses: readonly (readonly [networks: string, entries: AddressEntries])[];
 }
@@ -20,7 +22,13 @@ export class Directory {
   readonly #networks = new Map<string, NetworkMember[]>();
   readonly #clients = new Map<string, Client & { zone: Zone }>();
 
-  constructor({ selfId, members, addresses }: DirectoryState = { selfId: "", members: [], addresses: [] }) {
+  constructor(
+    { selfId, members, virtualNetwork, addresses }: DirectoryState = {
+      selfId: "",
+      members: [],
+      addresses: [],
+    },
+  ) {
     const clients = members.flatMap((member) =>
       member.copies.filter(({ nodeId }) => nodeId === selfId).map(({ address }) => ({ member, address }))
     );
@@ -31,18 +39,23 @@ export class Directory {
     const earlier = new Map(addresses), assigned = new Map<string, AddressEntries>();
     for (const [key, group] of Map.groupBy(clients, ({ member }) => zoneKey(member))) {
       const visible = new Set(group[0].member.networks.flatMap((network) => this.#networks.get(network)!));
-      const zone = new Zone([...visible], earlier.get(key));
+      const zone = new Zone([...visible], { earlier: earlier.get(key), network: virtualNetwork });
       assigned.set(key, zone.book.entries);
       for (const client of group) {
         if (client.address !== "") this.#clients.set(client.address, { ...client, zone });
       }
     }
-    this.state = { selfId, members, addresses: [...assigned] };
+    this.state = { selfId, members, virtualNetwork, addresses: [...assigned] };
   }
 
   /** Returns the workload id of the local member with an address; undefined if there is none. */
   idAt(container: string): string | undefined {
     return this.#clients.get(container)?.member.id;
+  }
+
+  /** Reports whether an address is a virtual one that a local member may know. */
+  isVirtual(address: string): boolean {
+    return this.#clients.values().some(({ zone }) => zone.book.slotAt(address) !== undefined);
   }
 
   /** Resolves a lower-case name for the local member with the address `container`. Returns undefined if its networks lack the name. */
@@ -59,9 +72,13 @@ export class Directory {
       const copies = this.#networks.get(name)!.flatMap(({ copies }) => copies);
       return { members: [...new Set(copies.flatMap(({ address }) => address || []))].sort() };
     });
+    const views = this.#views();
+    const idle = new Set(this.state.addresses.flatMap(([, entries]) => entries.map(([address]) => address)));
+    for (const { address } of views.flatMap(({ targets }) => targets)) idle.delete(address);
     return {
       networks: networks.filter(({ members }) => members.some((address) => this.#clients.has(address))),
-      views: this.#views(),
+      views,
+      idle: [...idle].sort(),
     };
   }
 

@@ -30,7 +30,7 @@ const START_POLL_MS = 10;
 const REMEMBERED_POLL_MS = 500;
 
 export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
-  networks: Pick<ContainerNetworks, "setPrivateNetworks">;
+  networks: Pick<ContainerNetworks, "setPrivateNetworks" | "virtualNetwork">;
   manager: Pick<WorkloadManager, "find" | "at">;
   /** DNS servers for workloads that specify none. If absent or empty, these workloads use the DNS servers of the node. */
   dns?: readonly string[];
@@ -136,7 +136,7 @@ export class PrivateNetworks implements AsyncDisposable {
   /** Reports whether an IP address may be that of a workload, real or virtual. */
   #isInside(address: string): boolean {
     if (!isIPv4(address)) return URL.parse(`http://[${address}]`)?.hostname.startsWith("[::ffff:") ?? false;
-    return overlaps(`${address}/32`, DEFAULT_VIRTUAL_NETWORK) ||
+    return this.#directory.isVirtual(address) ||
       this.#options.manager.at(address) !== undefined ||
       this.#cluster?.subnets.covers(address) === true;
   }
@@ -182,7 +182,15 @@ export class PrivateNetworks implements AsyncDisposable {
         isRightful(instance, cluster) ? instance : { ...instance, address: "" }
       ),
     }));
-    const directory = new Directory({ selfId, members, addresses: this.#directory.state.addresses });
+    const { virtualNetwork } = networks, before = this.#directory.state;
+    // The containers that knew the addresses of another network have been restarted.
+    const isSame = (before.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK) === virtualNetwork;
+    const directory = new Directory({
+      selfId,
+      members,
+      virtualNetwork,
+      addresses: isSame ? before.addresses : [],
+    });
     await networks.setPrivateNetworks(directory.rules()).catch((error) =>
       log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
     );

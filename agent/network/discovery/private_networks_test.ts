@@ -30,7 +30,10 @@ async function start(
   const networks = await PrivateNetworks.open({
     stateDir,
     manager: { find: (id) => id === WEB.id ? workload : undefined, at: () => undefined },
-    networks: { setPrivateNetworks: (rules) => Promise.resolve(void applied.push(rules)) },
+    networks: {
+      virtualNetwork: "10.127.0.0/16",
+      setPrivateNetworks: (rules) => Promise.resolve(void applied.push(rules)),
+    },
     log: silentLog,
   });
   const root = (id: string) => known.has(id) ? {} : undefined;

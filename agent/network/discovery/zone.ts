@@ -1,6 +1,6 @@
 import type { DnatTarget } from "../../../runtime/network/mod.ts";
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
-import { AddressBook, type AddressEntries, type Slot } from "./address_book.ts";
+import { AddressBook, type BookOptions, type Slot } from "./address_book.ts";
 import { SEARCH_DOMAIN, workloadNames } from "./dns/message.ts";
 import { type Caller, prefer, readiest, receivers, targetOf } from "./receivers.ts";
 
@@ -22,11 +22,11 @@ export class Zone {
   readonly #byName = new Map<string, NetworkMember[]>();
   readonly #byAddress = new Map<string, NetworkMember>();
 
-  /** `members` are those of all the networks. `earlier` are the addresses that clients may have kept. */
-  constructor(members: readonly NetworkMember[], earlier?: AddressEntries) {
+  /** `members` are those of all the networks. */
+  constructor(members: readonly NetworkMember[], book?: BookOptions) {
     const oldestFirst = members.toSorted((a, b) => a.createdAtMs - b.createdAtMs || (a.id < b.id ? -1 : 1));
     const applications = new Set(members.map(({ application }) => application));
-    this.book = new AddressBook(oldestFirst.flatMap(slotsOf), earlier);
+    this.book = new AddressBook(oldestFirst.flatMap(slotsOf), book);
     this.#byOwner = Map.groupBy(oldestFirst, ({ owner }) => owner);
     for (const member of oldestFirst) {
       for (const host of new Set([member.id, member.hostname ?? member.id])) {
