@@ -176,8 +176,8 @@ export interface ContainerSpec extends OciOptions {
   /** Size limits of the log; the engine's by default. */
   logLimits?: LogLimits;
   /**
-   * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses the agent's name server. If
-   * absent or empty, it uses the node's name servers.
+   * IP addresses of the container's name servers. With `HOST_GATEWAY`, the container uses only the agent's name server. If
+   * absent or empty, it uses that one first, and then the node's.
    */
   dns?: readonly string[];
   runtime: RuntimeSelection;

@@ -8,6 +8,7 @@ import { RuntimeCatalog, searchPath } from "./catalog/mod.ts";
 import type { EngineContext, Images } from "./container/context.ts";
 import { ContainerdEngine } from "./container/mod.ts";
 import { OwnDisks } from "./container/own_disks.ts";
+import { watchResolvers } from "./container/resolver_watch.ts";
 import { ProbeContainer, RuntimeCheck } from "./container/runtime_check.ts";
 import { ContainerdClient } from "./containerd/client.ts";
 import { type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
@@ -220,6 +221,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     }),
   );
   await io.adopt(await engine.list());
+  stack.use(watchResolvers((host, signal) => engine.renewResolvers(host, signal), log));
   const owned = stack.move();
   return {
     engine,

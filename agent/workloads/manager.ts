@@ -374,10 +374,10 @@ export class WorkloadManager implements AsyncDisposable {
     return this.#context.workloads.get(id);
   }
 
-  /** Returns the running workload with this IP address; undefined if there is none. */
+  /** Returns the running or stopping workload with this IP address; undefined if there is none. */
   at(address: string): Workload | undefined {
-    return this.#context.workloads.values().find(({ phase, container }) =>
-      phase === "running" && container?.address === address
+    return this.#context.workloads.values().find((workload) =>
+      (workload.phase === "running" || workload.phase === "stopping") && workload.address === address
     );
   }
 

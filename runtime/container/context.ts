@@ -33,7 +33,10 @@ export interface EngineContext {
     Network,
     "ensureHost" | "attach" | "pause" | "get" | "setRules" | "detach" | "collectGarbage"
   >;
-  specs: Pick<HostSpecBuilder, "build" | "renew" | "refresh" | "files" | "release" | "collectGarbage">;
+  specs: Pick<
+    HostSpecBuilder,
+    "build" | "renew" | "refresh" | "renewResolvConf" | "files" | "release" | "collectGarbage"
+  >;
   runtimes: Pick<RuntimeCatalog, "resolve" | "check" | "working">;
   vms: VirtualMachines;
   io: Pick<

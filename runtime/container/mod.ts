@@ -48,7 +48,16 @@ import { collectGarbage, Leftovers } from "./garbage.ts";
 import { TaskMetrics } from "./metrics.ts";
 import { areApart } from "./network_modes.ts";
 import { processAgeMs } from "./processes.ts";
-import { containerInfo, decodeJson, decodeRecord, recordLabels, updateLabels } from "./record.ts";
+import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
+import { renewResolvers } from "./resolver_watch.ts";
+import {
+  containerInfo,
+  decodeJson,
+  decodeRecord,
+  type EngineRecord,
+  recordLabels,
+  updateLabels,
+} from "./record.ts";
 import { removeContainer, retireContainer } from "./remove.ts";
 import { restartContainer } from "./restart.ts";
 import { endTask, SIGKILL, startTask } from "./task.ts";
@@ -268,7 +277,7 @@ export class ContainerdEngine implements ContainerEngine {
   setNetworkRules(id: string, rules: NetworkRules | undefined): Promise<void> {
     return this.#change("set network rules of", id, {
       work: async (signal) => {
-        await this.#find("set network rules of", id);
+        const { record } = await this.#find("set network rules of", id);
         // Stored first, so that a restart applies the rules if the next call fails.
         await updateLabels(this.#context, id, {
           labels: recordLabels({ networkRules: rules ?? null }),
@@ -279,8 +288,27 @@ export class ContainerdEngine implements ContainerEngine {
         } catch (error) {
           if (!(error instanceof RuntimeError && error.code === "not-found")) throw error;
         }
+        await this.#renewResolvers(id, { ...record, networkRules: rules ?? null }, await readHostResolvers());
       },
     });
+  }
+
+  /** Updates the resolv.conf of all containers after a change of the host's. Throws if containerd does not answer. */
+  async renewResolvers(host: HostResolvers, signal: AbortSignal): Promise<void> {
+    for (const { id } of await listContainers(this.#context, signal)) {
+      await this.#mutex.run(id, async () => {
+        const container = await findContainer(this.#context, id, signal);
+        const record = container && decodeRecord(container);
+        if (record?.phase === "ready") await this.#renewResolvers(id, record, host);
+      }, { signal });
+    }
+  }
+
+  /** Only logs a failure, which a container can cause by filling its disk. */
+  async #renewResolvers(id: string, record: EngineRecord, host: HostResolvers): Promise<void> {
+    await renewResolvers(this.#context, { id, record, host }).catch((error) =>
+      this.#context.log.warn("cannot update the resolv.conf of a workload", { id, reason: reasonOf(error) })
+    );
   }
 
   async findLog(idOrName: string): Promise<FoundLog | undefined> {

@@ -242,6 +242,7 @@ class Restart {
       dns,
       extraHosts,
       networkMode,
+      networkRules: this.#record.networkRules ?? undefined,
       ...diskBytes !== undefined && { dir: this.#context.ownDisks.filesDir(id) },
     });
     const { env = [] } = this.#options;

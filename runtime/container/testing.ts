@@ -253,6 +253,7 @@ export class EngineBench implements AsyncDisposable {
   readonly #specs: EngineContext["specs"] = {
     renew: (_id, spec) => Promise.resolve(spec),
     refresh: () => Promise.resolve(),
+    renewResolvConf: () => Promise.resolve(),
     files: () => [],
     release: () => Promise.resolve(),
     collectGarbage: () => Promise.resolve(0),

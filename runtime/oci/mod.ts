@@ -12,9 +12,10 @@ import { AppArmor } from "./apparmor.ts";
 import { withinBoundingSet } from "./capabilities.ts";
 import { type BlockDevice, blockDeviceOf, type CgroupInfo, readCgroupInfo } from "./cgroup.ts";
 import { withDeviceRules, withDevices } from "./devices.ts";
-import { type HostFileOptions, hostFilePaths, writeHostFiles } from "./host_files.ts";
+import { type HostFileOptions, hostFilePaths, renewResolvConf, writeHostFiles } from "./host_files.ts";
 import { parseImageConfig, withProcessOptions } from "./image_config.ts";
 import type { LayerAccess } from "./layered_fs.ts";
+import { containerResolvConf, type HostResolvers, type ResolvConfOptions } from "./resolv_conf.ts";
 import { needsUserFiles, readUserFiles, snapshotLayers, type SnapshotMount } from "./rootfs.ts";
 import type { Architecture } from "./seccomp.ts";
 import { buildSpec, openFilesLimit, renewedResources, type RuntimeSpec, type SpecMount } from "./spec.ts";
@@ -129,7 +130,7 @@ export class HostSpecBuilder {
       kernel: Deno.osRelease(),
       initProgram: container.process?.hasInit ? await findInitProgram() : undefined,
     });
-    const { hostname, dns, extraHosts, networkMode } = container;
+    const { hostname, dns, extraHosts, networkMode, networkRules } = container;
     const { address, gateway, firstHostId } = input;
     await this.#writeHostFiles({
       dir,
@@ -140,6 +141,7 @@ export class HostSpecBuilder {
       dns,
       firstHostId,
       networkMode,
+      networkRules,
     });
     const whole = { ...spec, mounts: withMounts(spec.mounts, input.ownMounts) };
     const hasUserNamespace = firstHostId !== undefined;
@@ -173,13 +175,28 @@ export class HostSpecBuilder {
     await this.#writeHostFiles({ dir: `${this.#dir}/${id}`, ...options });
   }
 
+  /** Updates the resolv.conf of a container that may be running, unless it has edited the file. `dir` is {@linkcode SpecInput.filesDir}. */
+  async renewResolvConf(
+    id: string,
+    { host, dir = `${this.#dir}/${id}`, ...options }: ResolvConfOptions & {
+      host: HostResolvers;
+      dir?: string;
+    },
+  ): Promise<void> {
+    await renewResolvConf(dir, containerResolvConf(host, this.#withDefaultDns(options)));
+  }
+
   /** Returns the paths of a container's files. They do not exist if it has a {@linkcode SpecInput.filesDir}. */
   files(id: string): string[] {
     return Object.values(hostFilePaths(`${this.#dir}/${id}`));
   }
 
   #writeHostFiles(options: HostFileOptions): Promise<void> {
-    return writeHostFiles({ ...options, dns: options.dns?.length ? options.dns : this.#dns });
+    return writeHostFiles(this.#withDefaultDns(options));
+  }
+
+  #withDefaultDns<T extends ResolvConfOptions>(options: T): T {
+    return { ...options, dns: options.dns?.length ? options.dns : this.#dns };
   }
 
   /** Removes the files of a removed container. Idempotent. */

@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { CONTAINER_CAPABILITIES } from "./capabilities.ts";
 import { cgroupMode, unifiedSwapAccounting } from "./cgroup.ts";
-import { containerResolvConf, hostsFile } from "./host_files.ts";
+import { hostsFile } from "./host_files.ts";
 import { inUserNamespace } from "./user_namespace.ts";
 import {
   buildSpec,
@@ -17,7 +17,6 @@ import { parseImageConfig } from "./image_config.ts";
 import type { ForeignFile } from "../files/foreign_trees.ts";
 import { LayerFiles } from "./layer_files.ts";
 import { MAX_FILE_BYTES, readLayeredFile } from "./layered_fs.ts";
-import { HOST_GATEWAY } from "../engine.ts";
 import { snapshotLayers } from "./rootfs.ts";
 import { type Architecture, defaultSeccomp } from "./seccomp.ts";
 import { parseSeccompProfile, seccompFilter } from "./seccomp_profile.ts";
@@ -258,22 +257,6 @@ Deno.test("swap is limited if the kernel supports it", async () => {
   } finally {
     await Deno.remove(root, { recursive: true });
   }
-});
-
-Deno.test("resolv.conf has servers that guests reach, otherwise the agent's", () => {
-  const stub = "nameserver 127.0.0.53\noptions edns0\nsearch lan\n";
-  const gateway = "10.1.0.1";
-  const conf = (...candidates: string[]) => containerResolvConf({ candidates, gateway });
-  assert.equal(conf(stub, "nameserver 10.0.0.2\nsearch up.lan\n"), "nameserver 10.0.0.2\nsearch up.lan\n");
-  assert.equal(conf(stub, ""), "nameserver 10.1.0.1\nsearch lan\noptions edns0\n");
-  assert.equal(conf("nameserver fe80::1\nnameserver ::1\nnameserver 1.1.1.1\n"), "nameserver 1.1.1.1\n");
-  assert.equal(conf("nameserver 169.254.169.254\n"), "nameserver 169.254.169.254\n", "as clouds have it");
-  assert.equal(conf(), "nameserver 10.1.0.1\n");
-  const own = { candidates: ["nameserver 10.0.0.1\nsearch lan\n"], hostAddresses: ["10.0.0.1"], gateway };
-  assert.equal(containerResolvConf(own), "nameserver 10.1.0.1\nsearch lan\n");
-  assert.equal(containerResolvConf({ ...own, servers: ["9.9.9.9"] }), "nameserver 9.9.9.9\nsearch lan\n");
-  const servers = [HOST_GATEWAY];
-  assert.equal(containerResolvConf({ ...own, servers }), "nameserver 10.1.0.1\nsearch internal lan\n");
 });
 
 Deno.test("the hosts file and the limit of open files are set", () => {

@@ -1,6 +1,8 @@
 import assert from "node:assert/strict";
 import { guestKernel, vmFlags } from "../support/guest_kernel.ts";
+import { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
+import { ownEtcFiles } from "../support/machine_names.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
 
@@ -12,7 +14,13 @@ printf '#!/bin/sh\\nyes "\\033[1mbabble" | tr -d "\\\\n"' >new; chmod +x new; mv
 mknod /dev/serial c 4 64; seq 2000 >/dev/serial`;
 
 Deno.test("an agent runs workloads in microVMs", async (t) => {
-  await using agent = await LiveAgent.start({ flags: await vmFlags() });
+  await using host = await TestHost.create({ ownMounts: true });
+  await using agent = await LiveAgent.prepare({ host, flags: await vmFlags() });
+  await ownEtcFiles(host, {
+    dir: agent.dir,
+    files: { "resolv.conf": "", hosts: "192.0.2.9 nas.lan.test\n" },
+  });
+  await agent.run();
   await agent.load(busyboxImage(), IMAGE);
   const vm = ["--runtime", "vm", "--mem", "32", "--cpu", "1"];
 
@@ -54,7 +62,12 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     assert.equal(agent.workloadPids(id)[0], before);
   });
 
-  await t.step("a guest resolves names at 127.0.0.11", async () => {
+  await t.step("a guest resolves names at 127.0.0.11, and follows its machine", async () => {
+    await Deno.writeTextFile(`${agent.dir}/resolv.conf`, "search lan.test\n");
+    await until("it has the search domain", async () => {
+      return (await agent.ok("exec", id, "cat", "/etc/resolv.conf")).includes("search internal lan.test\n");
+    });
+    assert.match(await agent.ok("exec", id, "nslookup", "-type=a", "nas.lan.test."), /192\.0\.2\.9/);
     assert.match(await agent.ok("exec", id, "nslookup", "-type=a", `${id}.`, "127.0.0.11"), /^Name:/m);
   });
 

@@ -34,7 +34,6 @@ export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
   manager: Pick<WorkloadManager, "find" | "at">;
   /** DNS servers for workloads that specify none. If absent or empty, these workloads use the DNS servers of the node. */
   dns?: readonly string[];
-  resolvers?: Pick<NodeResolvers, "list">;
   log: Log;
 }
 
@@ -54,7 +53,7 @@ export interface NetworkCluster {
 export class PrivateNetworks implements AsyncDisposable {
   readonly #options: PrivateNetworksOptions;
   readonly #file: DirectoryFile;
-  readonly #resolvers: Pick<NodeResolvers, "list">;
+  readonly #resolvers = new NodeResolvers();
   readonly #closing = new AbortController();
   #cluster?: NetworkCluster;
   /** The networks whose rules are in the kernel. */
@@ -70,7 +69,6 @@ export class PrivateNetworks implements AsyncDisposable {
     this.#file = file;
     this.#directory = directory;
     this.#remembered = directory.state.members;
-    this.#resolvers = options.resolvers ?? new NodeResolvers();
   }
 
   /** Restores the members and virtual addresses that an earlier run of the agent has stored. */
@@ -130,7 +128,7 @@ export class PrivateNetworks implements AsyncDisposable {
     if (isInternal || (reversed !== undefined && this.#isInside(reversed))) return { type: "unknown" };
     // The agent reaches every container, and must not do so for a workload.
     if (own.length > 0) return { type: "forward", servers: own.filter((server) => !this.#isInside(server)) };
-    return { type: "forward", servers: dns.length > 0 ? dns : await this.#resolvers.list() };
+    return dns.length > 0 ? { type: "forward", servers: dns } : await this.#resolvers.resolve(name);
   }
 
   /** Reports whether an IP address may be that of a workload, real or virtual. */

@@ -2,8 +2,9 @@ import { reasonOf } from "../../../../runtime/lib/errors.ts";
 import type { Log } from "../../../../runtime/lib/log.ts";
 import { accept } from "../../../proxy/io/accepting.ts";
 import { closeQuietly } from "../../../proxy/io/conn.ts";
-import { forward } from "./forwarder.ts";
+import { Forwarder } from "./forwarder.ts";
 import {
+  addressRecords,
   type DnsQuery,
   failureResponse,
   type NameRecords,
@@ -14,7 +15,10 @@ import {
   writeMessage,
 } from "./message.ts";
 
-/** Maximum number of concurrent DNS queries of a container; further ones are dropped. */
+/**
+ * Maximum number of concurrent DNS queries of a container; further ones are dropped. Those that wait for other name servers are counted
+ * separately, so that the names of workloads resolve while these are down.
+ */
 export const MAX_CONTAINER_QUERIES = 128;
 /** Maximum number of concurrent TCP connections of a container to the DNS server; further ones are closed. */
 export const MAX_CONTAINER_DNS_CONNECTIONS = 8;
@@ -31,7 +35,12 @@ const MAX_QUERY_BYTES = 4_096;
 export type Resolution =
   | NameRecords
   | { type: "unknown" }
-  | { type: "forward"; servers: readonly string[] }
+  | {
+    type: "forward";
+    servers: readonly string[];
+    /** IPv4 and IPv6 addresses of the name. If present, only queries for other types of records are forwarded. */
+    addresses?: readonly string[];
+  }
   | undefined;
 
 export interface DnsServerOptions {
@@ -52,36 +61,45 @@ export class DnsServer implements AsyncDisposable {
   readonly #options: DnsServerOptions;
   readonly #closing = new AbortController();
   readonly #queries = new Counts(MAX_CONTAINER_QUERIES);
+  readonly #forwarded = new Counts(MAX_CONTAINER_QUERIES);
+  readonly #forwarder: Forwarder;
   readonly #connections = new Counts(MAX_CONTAINER_DNS_CONNECTIONS);
   readonly #open = new Set<Deno.Conn>();
   #udp?: Deno.DatagramConn;
   #tcp?: Deno.TcpListener;
-  #loops: Promise<void>[] = [];
+  readonly #loops: Promise<void>[] = [];
   #retry?: ReturnType<typeof setTimeout>;
   #problem = "";
 
   constructor(options: DnsServerOptions) {
     this.#options = options;
+    this.#forwarder = new Forwarder({ signal: this.#closing.signal, port: options.upstreamPort });
   }
 
-  /** Opens the UDP and TCP port. If that fails, logs the reason and retries until disposal. */
+  /**
+   * Opens the UDP and TCP port. If that fails, logs the reason and retries until disposal. Beside a server that listens on all addresses,
+   * such as dnsmasq, only the UDP port can be opened.
+   */
   start(): void {
     const { hostname, port, log } = this.#options;
     try {
-      this.#udp = Deno.listenDatagram({ transport: "udp", hostname, port });
+      if (this.#udp === undefined) {
+        this.#udp = Deno.listenDatagram({ transport: "udp", hostname, port, reuseAddress: true });
+        this.#loops.push(this.#receive(this.#udp));
+      }
       this.#tcp = Deno.listen({ hostname, port });
-      const accepting = accept(this.#tcp, (connection) => void this.#serve(connection));
-      this.#loops = [this.#receive(this.#udp), accepting.ended];
+      this.#loops.push(accept(this.#tcp, (connection) => void this.#serve(connection)).ended);
       if (this.#problem !== "") log.info("the name server of workloads runs now", { address: hostname });
     } catch (error) {
-      this.#udp?.close();
-      this.#udp = undefined;
       const reason = reasonOf(error);
       if (reason !== this.#problem) {
-        log.error("names of workloads do not resolve: the name server's port cannot be opened", {
-          address: `${hostname}:${port}`,
-          reason,
-        });
+        const fields = { address: `${hostname}:${port}`, reason };
+        if (this.#udp === undefined) {
+          log.error("names of workloads do not resolve: the name server's port cannot be opened", fields);
+        } else {log.warn(
+            "the name server of workloads answers only by UDP: its TCP port cannot be opened",
+            fields,
+          );}
       }
       this.#problem = reason;
       this.#retry = setTimeout(() => this.start(), RETRY_MS);
@@ -159,20 +177,19 @@ export class DnsServer implements AsyncDisposable {
     resolution: Resolution | Promise<Resolution>,
     { bytes, container, isTcp }: { bytes: Uint8Array<ArrayBuffer>; container: string; isTcp: boolean },
   ): Promise<DnsResponse> {
-    this.#queries.add(container);
     try {
-      const known = await resolution;
+      const known = await this.#queries.during(container, () => resolution);
       if (known === undefined) return undefined;
       if (known.type === "unknown") return unknownResponse(query);
       if (known.type !== "forward") return recordsResponse(query, { ...ordered(known, container), isTcp });
-      const { servers } = known, { upstreamPort: port } = this.#options;
-      const response = await forward(bytes, { servers, port, isTcp, signal: this.#closing.signal });
-      return response ?? failureResponse(query);
+      const { servers, addresses } = known, records = addresses && addressRecords(query, addresses);
+      if (records !== undefined) return recordsResponse(query, { ...records, isTcp });
+      if (this.#forwarded.isFull(container)) return undefined;
+      const forward = () => this.#forwarder.forward(bytes, { servers, isTcp });
+      return await this.#forwarded.during(container, forward) ?? failureResponse(query);
     } catch (error) {
       this.#options.log.debug("cannot answer a DNS query", { error: reasonOf(error) });
       return failureResponse(query);
-    } finally {
-      this.#queries.remove(container);
     }
   }
 }
@@ -196,6 +213,16 @@ class Counts {
   /** Reports whether the count of a container has reached the limit. */
   isFull(key: string): boolean {
     return (this.#counts.get(key) ?? 0) >= this.max;
+  }
+
+  /** Counts `work` until it has ended. */
+  async during<T>(key: string, work: () => T | Promise<T>): Promise<T> {
+    this.add(key);
+    try {
+      return await work();
+    } finally {
+      this.remove(key);
+    }
   }
 
   add(key: string): void {

@@ -10,9 +10,8 @@ import {
   MAX_CONTAINER_QUERIES,
   type Resolution,
 } from "./dns_server.ts";
-import { forward } from "./forwarder.ts";
 import { parseQuery, readMessage, recordsResponse, workloadNames, writeMessage } from "./message.ts";
-import { nameServers, NodeResolvers } from "./node_resolvers.ts";
+import { hostAddresses, nameServers, NodeResolvers } from "./node_resolvers.ts";
 
 const HOST = "127.0.0.1";
 /** A query for the address of `db` with id 0x1234 that asks for recursion. */
@@ -60,43 +59,35 @@ Deno.test("a name that no server answers is a failure, not a missing name", asyn
   assert.equal(response![3] & 15, 2, "SERVFAIL");
 });
 
-Deno.test("the next name server is asked if one refuses a query", async () => {
-  const port = freePort();
-  const [refused, resolved] = [5, 0].map((code) => {
-    const response = QUERY.slice();
-    response[3] = code;
-    return response;
-  });
-  await using stack = new AsyncDisposableStack();
-  for (const [hostname, response] of [["127.0.0.1", refused], ["127.0.0.2", resolved]] as const) {
-    const socket = stack.adopt(Deno.listenDatagram({ transport: "udp", hostname, port }), (it) => it.close());
-    const serve = async () => {
-      for await (const [query, from] of socket) {
-        await socket.send(Uint8Array.of(...query.subarray(0, 2), ...response.subarray(2)), from);
-      }
-    };
-    void serve();
-  }
-  const ask = (...servers: string[]) =>
-    forward(QUERY, { servers, port, isTcp: false, signal: new AbortController().signal });
-  assert.deepEqual(await ask("127.0.0.1", "127.0.0.2"), resolved);
-  assert.deepEqual(await ask("127.0.0.1"), refused);
+Deno.test("addresses in the node's hosts file are answered, other types forwarded", async () => {
+  const addresses = ["192.0.2.9", "2001:db8::9"];
+  await using server = start(() => Promise.resolve({ type: "forward", servers: [], addresses }));
+  assert.deepEqual([...await server.ask("nas."), ...await server.ask("nas.", "AAAA")], addresses);
+  using socket = await Deno.connect({ hostname: HOST, port: server.port });
+  await writeMessage(socket, QUERY.with(-3, 15)); // MX
+  assert.equal((await readMessage(socket))![3] & 15, 2, "SERVFAIL, since there is no server");
 });
 
-Deno.test("responses of a name server are accepted however its IPv6 address is written", async () => {
-  using socket = Object.assign(Deno.listenDatagram({ transport: "udp", hostname: "::1", port: 0 }), {
-    [Symbol.dispose]: () => socket.close(),
-  });
-  const { port } = socket.addr as Deno.NetAddr;
-  const response = forward(QUERY, {
-    servers: ["0:0:0:0:0:0:0:1"],
-    port,
-    isTcp: false,
-    signal: new AbortController().signal,
-  });
-  const [query, from] = await socket.receive();
-  await socket.send(query, from);
-  assert.deepEqual(await response, QUERY);
+Deno.test("names of workloads resolve while forwarded queries are at their limit", async () => {
+  using _time = new FakeTime();
+  using stack = new DisposableStack();
+  const open = () =>
+    stack.adopt(Deno.listenDatagram({ transport: "udp", hostname: HOST, port: 0 }), (it) => it.close());
+  const silent = open(), client = open();
+  await using server = start(
+    (_, name) => name === "ns" ? { type: "A", data: ["10.127.0.5"] } : { type: "forward", servers: [HOST] },
+    (silent.addr as Deno.NetAddr).port,
+  );
+  const to: Deno.NetAddr = { transport: "udp", hostname: HOST, port: server.port };
+  for (let sent = 0; sent < MAX_CONTAINER_QUERIES; sent++) {
+    await client.send(QUERY, to);
+    await silent.receive();
+  }
+  await client.send(QUERY, to);
+  await client.send(QUERY.with(13, 110).with(14, 115), to);
+  assert.deepEqual([...(await client.receive())[0].slice(-4)], [10, 127, 0, 5]);
+  await open().send(Uint8Array.of(1), silent.addr);
+  assert.deepEqual((await silent.receive())[0], Uint8Array.of(1), "the query above the limit was dropped");
 });
 
 Deno.test("rule 8: queries and DNS connections of a container are limited", async () => {
@@ -191,7 +182,15 @@ Deno.test("a node's name servers are read from its resolv.conf", async () => {
   const text =
     "# nameserver 10.0.0.9\nnameserver 127.0.0.53\nnameserver ::1\nnameserver x\n nameserver 10.0.0.1\n";
   assert.deepEqual(nameServers(text), ["127.0.0.53", "::1", "10.0.0.1"]);
-  const resolvers = new NodeResolvers("/nonexistent");
-  const lists = await Promise.all([resolvers.list(), resolvers.list()]);
-  assert.deepEqual(lists, [["127.0.0.1"], ["127.0.0.1"]], "also for the second of two queries at the start");
+  assert.deepEqual(nameServers("nameserver fe80::1%br_lan # the router\n"), ["fe80::1%br_lan"]);
+  const resolvers = new NodeResolvers("/nonexistent"), local = { type: "forward", servers: ["127.0.0.1"] };
+  const both = await Promise.all([resolvers.resolve("a"), resolvers.resolve("b")]);
+  assert.deepEqual(both, [local, local], "also for the second of two queries at the start");
+});
+
+Deno.test("a node's hosts file counts without the addresses that are local to it", () => {
+  const text = `127.0.1.1 own\n::1 own\n0.0.0.0 blocked\nff02::1 all\nfe80::1%eth0 near\n::ffff:127.0.0.1 own
+    # 192.0.2.1 old\nx y\n192.0.2.9\tNAS nas.lan # own\n192.0.2.9 nas\n2001:DB8:0::9 nas`;
+  const expected = { nas: ["192.0.2.9", "2001:db8::9"], "nas.lan": ["192.0.2.9"] };
+  assert.deepEqual(Object.fromEntries(hostAddresses(text)), expected);
 });

@@ -1,44 +1,110 @@
 import { AbortScope } from "../../../../runtime/lib/async.ts";
+import { type Attempt, isFailure, NEXT_SERVER_MS, nextStep } from "./attempts.ts";
 import { readMessage, writeMessage } from "./message.ts";
 
-/** Timeout for the response of a name server, in milliseconds. It is shorter than the 5 s after which most clients retry. */
-const RESPONSE_MS = 2_000;
+/** Timeout for the response of a name server, milliseconds. glibc waits as long: twice 5 s. */
+export const RESPONSE_MS = 10_000;
+/** Maximum number of name servers whose silence is remembered; the oldest is forgotten. */
+export const MAX_SILENT_SERVERS = 256;
 /** Maximum size of a UDP response, bytes; clients retry over TCP for longer ones. */
 const MAX_UDP_BYTES = 8_192;
 const DNS_PORT = 53;
-/** Response codes after which the next name server is tried, as C libraries do: SERVFAIL, NOTIMP and REFUSED (RFC 1035 §4.1.1). */
-const FAILURES: readonly number[] = [2, 4, 5];
 
 export interface ForwardOptions {
-  /** IP addresses of the name servers, which are tried in this order. */
+  /** IP addresses of the name servers, the preferred one first. A link-local one has a zone, as in `fe80::1%eth0`. */
   servers: readonly string[];
   isTcp: boolean;
-  signal: AbortSignal;
-  /** Port of the servers; 53 by default. */
-  port?: number;
+}
+
+/** An attempt with its socket. */
+interface Exchange extends Attempt {
+  /** The server's address and the protocol. */
+  key: string;
+  cancel(): void;
 }
 
 /**
- * Forwards a DNS query to the name servers in order, until one resolves it. Returns the response, or the first failure if all servers
- * that respond report one; undefined if no server responds.
+ * Forwards DNS queries to name servers. Each query goes to the preferred server first, and to the next one when that fails or is
+ * silent (attempts.ts). So a server that is down delays only the first queries, and one that is back is used again at once.
+ *
+ * A query has at most one socket per server. After its end, one per server stays open for a moment, to notice a response.
  */
-export async function forward(
-  query: Uint8Array<ArrayBuffer>,
-  { servers, isTcp, signal, port = DNS_PORT }: ForwardOptions,
-): Promise<Uint8Array<ArrayBuffer> | undefined> {
-  let failure: Uint8Array<ArrayBuffer> | undefined;
-  for (const hostname of servers) {
-    using scope = new AbortScope([signal], { timeoutMs: RESPONSE_MS });
-    try {
-      const response = await (isTcp ? askByTcp : askByUdp)(query, { hostname, port, signal: scope.signal });
-      if (!FAILURES.includes(response[3] & 15)) return response;
-      failure ??= response;
-    } catch {
-      // The server is unreachable or timed out.
-      if (signal.aborted) return undefined;
+export class Forwarder {
+  readonly #signal: AbortSignal;
+  readonly #port: number;
+  /** Values of {@linkcode Attempt.silentSinceMs}, by {@linkcode Exchange.key}. */
+  readonly #silent = new Map<string, number>();
+  /** Timers that end the exchanges which have outlasted their queries, by key. */
+  readonly #lingering = new Map<string, { exchange: Exchange; timer: ReturnType<typeof setTimeout> }>();
+
+  /** `signal` ends all queries. `port` is that of the servers. */
+  constructor({ signal, port = DNS_PORT }: { signal: AbortSignal; port?: number }) {
+    this.#signal = signal;
+    this.#port = port;
+  }
+
+  /** Returns the response to a query: the first server's failure if none resolves it, and undefined if none responds. */
+  async forward(
+    query: Uint8Array<ArrayBuffer>,
+    { servers, isTcp }: ForwardOptions,
+  ): Promise<Uint8Array<ArrayBuffer> | undefined> {
+    const exchanges: Exchange[] = [];
+    let wake = () => {};
+    while (!this.#signal.aborted) {
+      const nowMs = performance.now(), step = nextStep(exchanges, { servers: servers.length, nowMs });
+      if (step.type === "end") {
+        for (const exchange of exchanges) if (exchange.isPending) this.#release(exchange);
+        return step.response;
+      }
+      if (step.type === "ask") {
+        exchanges.push(this.#ask(query, { hostname: servers[exchanges.length], isTcp, onEnd: () => wake() }));
+        continue;
+      }
+      const timer = step.untilMs < Infinity ? setTimeout(() => wake(), step.untilMs - nowMs) : undefined;
+      await new Promise<void>((resolve) => wake = resolve);
+      clearTimeout(timer);
     }
   }
-  return failure;
+
+  #ask(
+    query: Uint8Array<ArrayBuffer>,
+    { hostname, isTcp, onEnd }: { hostname: string; isTcp: boolean; onEnd: () => void },
+  ): Exchange {
+    const key = `${hostname} ${isTcp ? "tcp" : "udp"}`, askedMs = performance.now();
+    const canceled = new AbortController(), cancel = () => canceled.abort();
+    const silentSinceMs = this.#silent.get(key) ?? askedMs;
+    const exchange: Exchange = { key, askedMs, silentSinceMs, isPending: true, cancel };
+    this.#silent.set(key, silentSinceMs);
+    if (this.#silent.size > MAX_SILENT_SERVERS) this.#silent.delete(this.#silent.keys().next().value!);
+    const run = async () => {
+      using scope = new AbortScope([this.#signal, canceled.signal], { timeoutMs: RESPONSE_MS });
+      const server = { hostname, port: this.#port, signal: scope.signal };
+      // Without a response, the server is unreachable or has timed out.
+      exchange.response = await (isTcp ? askByTcp : askByUdp)(query, server).catch(() => undefined);
+      this.#ended(exchange);
+      onEnd();
+    };
+    void run();
+    return exchange;
+  }
+
+  #ended(exchange: Exchange): void {
+    const { key, response, askedMs } = exchange, lingering = this.#lingering.get(key);
+    exchange.isPending = false;
+    // A server that takes long to fail delays queries as a silent one does.
+    if (response !== undefined && (!isFailure(response) || performance.now() - askedMs < NEXT_SERVER_MS)) {
+      this.#silent.delete(key);
+    }
+    if (lingering?.exchange !== exchange) return;
+    clearTimeout(lingering.timer);
+    this.#lingering.delete(key);
+  }
+
+  /** Ends an exchange that its query no longer needs. If all ended at once, a faster server would hide that this one works. */
+  #release(exchange: Exchange): void {
+    if (this.#lingering.has(exchange.key)) return exchange.cancel();
+    this.#lingering.set(exchange.key, { exchange, timer: setTimeout(exchange.cancel, NEXT_SERVER_MS) });
+  }
 }
 
 interface Server {

@@ -34,9 +34,9 @@ const EDNS_RECORD = Uint8Array.of(
 /** Matches the names that a record can hold. */
 const DOMAIN_NAME = /^(?=.{1,253}$)[\w-]{1,63}(\.[\w-]{1,63})*$/;
 
-/** The records of a name: IPv4 addresses, or the names of an address. */
+/** The records of a name: IPv4 or IPv6 addresses, or the names of an address. */
 export interface NameRecords {
-  type: "A" | "PTR";
+  type: "A" | "AAAA" | "PTR";
   data: readonly string[];
 }
 
@@ -84,12 +84,20 @@ export function recordsResponse(
 ): Uint8Array {
   const { udp, edns, tcp } = RESPONSE_BYTES;
   const wanted = query.type === type || query.type === "ANY" ? data : [];
-  const answers = wanted.filter((each) => DOMAIN_NAME.test(each)).map((each) => encodeAnswer(type, each));
+  const answers = wanted.filter((each) => type === "AAAA" || DOMAIN_NAME.test(each)).map((each) =>
+    encodeAnswer(type, each)
+  );
   const whole = respond(query, dnsPacket.AUTHORITATIVE_ANSWER, answers);
   let excess = whole.length - (isTcp ? tcp : Math.max(udp, Math.min(query.ednsBytes ?? 0, edns)));
   if (excess <= 0) return whole;
   while (excess > 0 && answers.length > 0) excess -= answers.pop()!.length;
   return respond(query, dnsPacket.AUTHORITATIVE_ANSWER | dnsPacket.TRUNCATED_RESPONSE, answers);
+}
+
+/** Returns those of a name's IP addresses that a query asks for; undefined if it asks for another type of record. */
+export function addressRecords({ type }: DnsQuery, addresses: readonly string[]): NameRecords | undefined {
+  if (type !== "A" && type !== "AAAA") return undefined;
+  return { type, data: addresses.filter((address) => isIPv4(address) === (type === "A")) };
 }
 
 /** Encodes an NXDOMAIN response. */

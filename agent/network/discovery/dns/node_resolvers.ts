@@ -1,42 +1,61 @@
 import { isIP } from "node:net";
+import ipaddr from "ipaddr.js";
+import { readIfExists } from "../../../../runtime/lib/files.ts";
+import { parseResolvConf } from "../../../../runtime/oci/resolv_conf.ts";
+import type { Resolution } from "./dns_server.ts";
 
-/** Maximum number of name servers that are read from `resolv.conf`, the same as in C libraries. */
-const MAX_SERVERS = 3;
-/** Cache lifetime of the name servers from `resolv.conf`, milliseconds. */
+/** Cache lifetime of the node's files, milliseconds. */
 const FRESH_MS = 1_000;
+/** Kinds of addresses that would lead a container to itself or to its own link, in the words of ipaddr.js. */
+const LOCAL_RANGES: readonly string[] = ["unspecified", "loopback", "linkLocal", "multicast", "broadcast"];
 
-/**
- * Name servers in this node's `resolv.conf`. Changes of the file apply within a second. The agent forwards queries of containers to
- * these servers, because containers cannot reach a name server that listens only on loopback.
- */
+/** Resolves names as this node does: by its `hosts`, then by the name servers of its `resolv.conf`. Changes apply within a second. */
 export class NodeResolvers {
-  #servers: Promise<readonly string[]> = Promise.resolve([]);
-  #readMs = -Infinity;
+  readonly #servers: () => Promise<readonly string[]>;
+  readonly #hosts: () => Promise<ReadonlyMap<string, readonly string[]>>;
 
-  constructor(readonly file = "/etc/resolv.conf") {}
-
-  /** Returns the IP addresses of the name servers. If the file lists none, returns `127.0.0.1`, as C libraries do. */
-  list(): Promise<readonly string[]> {
-    if (performance.now() - this.#readMs >= FRESH_MS) {
-      this.#readMs = performance.now();
-      this.#servers = this.#read();
-    }
-    return this.#servers;
+  /** `dir` has the two files. */
+  constructor(dir = "/etc") {
+    this.#servers = cached(`${dir}/resolv.conf`, nameServers);
+    this.#hosts = cached(`${dir}/hosts`, hostAddresses);
   }
 
-  async #read(): Promise<readonly string[]> {
-    try {
-      return nameServers(await Deno.readTextFile(this.file));
-    } catch (error) {
-      if (!(error instanceof Deno.errors.NotFound)) throw error;
-      return nameServers("");
-    }
+  /** Returns the name servers, and the addresses that `hosts` has for a lower-case name. */
+  async resolve(name: string): Promise<Resolution> {
+    const [servers, hosts] = await Promise.all([this.#servers(), this.#hosts()]);
+    return { type: "forward", servers, ...hosts.has(name) && { addresses: hosts.get(name) } };
   }
 }
 
-/** Returns the IP addresses of the first three name servers in a `resolv.conf`; `127.0.0.1` if it lists none. */
+/** Returns the IP addresses of the name servers in a `resolv.conf`; `127.0.0.1` if it lists none, as C libraries do. */
 export function nameServers(text: string): string[] {
-  const servers = Array.from(text.matchAll(/^\s*nameserver\s+(\S+)/gm), ([, server]) => server)
-    .filter((server) => isIP(server) !== 0);
-  return servers.length === 0 ? ["127.0.0.1"] : servers.slice(0, MAX_SERVERS);
+  const { servers } = parseResolvConf(text);
+  return servers.length === 0 ? ["127.0.0.1"] : servers;
+}
+
+/** Returns the addresses of each lower-case name in a `hosts` file, without those that mean something else in a container. */
+export function hostAddresses(text: string): Map<string, string[]> {
+  const hosts = new Map<string, string[]>();
+  for (const line of text.toLowerCase().split("\n")) {
+    const [written, ...names] = line.replace(/#.*/, "").trim().split(/\s+/);
+    if (isIP(written) === 0 || !ipaddr.isValid(written)) continue;
+    const address = ipaddr.process(written);
+    if (LOCAL_RANGES.includes(address.range())) continue;
+    for (const name of names) hosts.set(name, [...new Set([...hosts.get(name) ?? [], address.toString()])]);
+  }
+  return hosts;
+}
+
+/** Returns a function that reads a file at most once in {@linkcode FRESH_MS}, and parses it if it has changed. A missing file is empty. */
+function cached<T>(path: string, parse: (text: string) => T): () => Promise<T> {
+  let last: { text: string; value: T } | undefined, current: Promise<T>, readMs = -Infinity;
+  const read = async () => {
+    const text = await readIfExists(path) ?? "";
+    if (last?.text !== text) last = { text, value: parse(text) };
+    return last.value;
+  };
+  return () => {
+    if (performance.now() - readMs >= FRESH_MS) [current, readMs] = [read(), performance.now()];
+    return current;
+  };
 }

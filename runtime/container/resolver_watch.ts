@@ -1,0 +1,61 @@
+import { sleep } from "../lib/async.ts";
+import { reasonOf } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
+import { type HostResolvers, readHostResolvers } from "../oci/resolv_conf.ts";
+import type { EngineContext } from "./context.ts";
+import type { EngineRecord } from "./record.ts";
+
+/** Interval at which the host's resolv.conf is read, milliseconds. Its path can lead through links, so inotify would miss changes. */
+const POLL_MS = 3_000;
+
+/** Calls `renew` once, and after each change of the host's resolv.conf, until disposal. A failed call is repeated. */
+export function watchResolvers(
+  renew: (host: HostResolvers, signal: AbortSignal) => Promise<void>,
+  log: Log,
+): AsyncDisposable {
+  const closing = new AbortController();
+  const run = async () => {
+    let applied = "", problem = "";
+    while (await sleep(POLL_MS, closing.signal).then(() => true, () => false)) {
+      try {
+        const host = await readHostResolvers(), current = JSON.stringify(host);
+        if (current !== applied) await renew(host, closing.signal);
+        [applied, problem] = [current, ""];
+      } catch (error) {
+        if (closing.signal.aborted) return;
+        const reason = reasonOf(error);
+        if (reason !== problem) log.warn("cannot update the resolv.conf of workloads", { reason });
+        problem = reason;
+      }
+    }
+  };
+  const running = run();
+  return {
+    async [Symbol.asyncDispose]() {
+      closing.abort();
+      await running;
+    },
+  };
+}
+
+/** Updates the resolv.conf of a container. One without a network gets a new file when it starts. */
+export async function renewResolvers(
+  { network, specs, ownDisks }: Pick<EngineContext, "network" | "specs" | "ownDisks">,
+  { id, record, host }: {
+    id: string;
+    record: Pick<EngineRecord, "options" | "networkRules">;
+    host: HostResolvers;
+  },
+): Promise<void> {
+  const { dns, networkMode, diskBytes } = record.options;
+  const { gateway } = await network.get(networkMode?.type === "container" ? networkMode.id : id) ?? {};
+  if (gateway === undefined && networkMode?.type !== "host") return;
+  await specs.renewResolvConf(id, {
+    host,
+    dns,
+    gateway,
+    networkMode,
+    networkRules: record.networkRules ?? undefined,
+    ...diskBytes !== undefined && { dir: ownDisks.filesDir(id) },
+  });
+}
