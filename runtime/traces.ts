@@ -15,6 +15,7 @@ import { QemuBlockStore } from "./mirror/mod.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./network/interface_names.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
+import { findRoutingRules } from "./network/policy/mod.ts";
 import { NetworkRecords } from "./network/records.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./network/routing.ts";
 import { tableName } from "./network/ruleset.ts";
@@ -118,6 +119,8 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
   if (await succeeds("ip", "route", "show", ...routes)) {
     add("routes of other nodes' subnets", () => must("ip", "route", "flush", ...routes));
   }
+  const removeRules = await findRoutingRules(subnet, run).catch(() => undefined);
+  if (removeRules !== undefined) add("routing rules", removeRules);
   for (const line of (await must("nft", "list", "tables").catch(() => "")).split("\n")) {
     if (line.includes(` ${tableName(subnet)}_`)) {
       add(`nft ${line}`, () => must("nft", "delete", line));

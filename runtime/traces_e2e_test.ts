@@ -28,7 +28,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   await host.run("sh", "-c", "iptables -A FORWARD -s 10.9.0.0/16 -j ACCEPT; iptables -A INPUT -j ACCEPT");
   await host.run("sh", "-c", "iptables -A OUTPUT -j ACCEPT; iptables -t mangle -A POSTROUTING -j ACCEPT");
   const listings =
-    "nft --stateless list ruleset; iptables -S; ip6tables -S; ip -4 -o address; ip -4 route show table all; ip -4 netconf";
+    "nft --stateless list ruleset; iptables -S; ip6tables -S; ip -4 -o address; ip -4 route show table all; ip -4 rule; ip -4 netconf";
   const network = async () =>
     (await host.run("sh", "-c", `{ ${listings}; } | sed s/linkdown.// | sort`)).stdout;
   const before = await network();
@@ -37,6 +37,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
   await networks.ensureHost();
   const guest = await networks.attach(site.id("a"));
   await networks.setPrivateNetworks({ networks: [{ members: [guest.address] }], views: [] });
+  await networks.setPeerSubnets(["10.48.1.0/24"]);
   await new SleepRules({ subnet: parseSubnet(SUBNET), run: host.runCommand }).ensureQueueRules();
   await sh(`mkdir -p '${stateDir}/a volume' ${cgroup}/a ${dir}/volume; echo kept >${dir}/volume/file
     mount --bind ${dir}/volume '${stateDir}/a volume'`);

@@ -55,7 +55,13 @@ export interface NodeOptions {
   /** Container network, on which the private networks of workloads are based. */
   networks: Pick<
     ContainerNetworks,
-    "gateway" | "guardConnections" | "ports" | "resetConnections" | "setPrivateNetworks" | "virtualNetwork"
+    | "gateway"
+    | "guardConnections"
+    | "ports"
+    | "resetConnections"
+    | "setPeerSubnets"
+    | "setPrivateNetworks"
+    | "virtualNetwork"
   >;
   /** Absent for nodes that share one network, as in one process. */
   tunnel?: Tunnel;

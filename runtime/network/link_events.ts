@@ -8,8 +8,9 @@ import {
 
 /** Constants of rtnetlink(7), from linux/rtnetlink.h, if_link.h, if_addr.h and netconf.h. */
 const NETLINK_ROUTE = 0;
-const GROUPS = { link: 1, ipv4Address: 5, ipv4Route: 7, ipv4Settings: 24 };
+const GROUPS = { link: 1, ipv4Address: 5, ipv4Route: 7, ipv4Rule: 8, ipv4Settings: 24 };
 const [RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_DELROUTE, RTM_NEWNETCONF] = [16, 17, 21, 25, 80];
+const [RTM_NEWRULE, RTM_DELRULE] = [32, 33];
 const [IFLA_IFNAME, IFLA_MASTER, IFA_LABEL, RTA_DST, NETCONFA_FORWARDING] = [3, 10, 3, 1, 2];
 const IFF_UP = 1;
 const NETCONFA_IFINDEX = 1, NETCONFA_IFINDEX_ALL = -1;
@@ -26,11 +27,13 @@ export type LinkEvent =
   | { kind: "interface"; name: string }
   /** An IPv4 route was removed. `destination` has no prefix length. */
   | { kind: "route"; destination: string }
+  /** An IPv4 routing rule was added or removed. */
+  | { kind: "rule" }
   /** IPv4 forwarding was disabled for an interface, or `net.ipv4.ip_forward` has changed. */
   | { kind: "forwarding" };
 
 /**
- * Receives the harmful changes of interfaces, addresses and routes in this process's network namespace. The constructor throws
+ * Receives the harmful changes of interfaces, addresses, routes and routing rules in this process's network namespace. The constructor throws
  * RuntimeError `precondition` if the kernel or the C library does not support this.
  */
 export class LinkEvents implements Disposable {
@@ -65,6 +68,9 @@ function parseLinkEvent({ type, body }: NetlinkMessage): LinkEvent | undefined {
       return { kind: "interface", name: attributeText(after(FIXED_BYTES.address).get(IFA_LABEL)) };
     case RTM_DELROUTE:
       return { kind: "route", destination: after(FIXED_BYTES.route).get(RTA_DST)?.join(".") ?? "0.0.0.0" };
+    case RTM_NEWRULE:
+    case RTM_DELRULE:
+      return { kind: "rule" };
     case RTM_NEWNETCONF: {
       const attributes = after(FIXED_BYTES.settings);
       const forwarding = attributes.get(NETCONFA_FORWARDING);

@@ -119,6 +119,7 @@ export class VethLinks {
         return event.name === LOOPBACK || this.#wanted.has(event.name);
       case "route":
         return this.#wanted.values().some((address) => address === event.destination);
+      case "rule":
       case "forwarding":
         return true;
     }

@@ -34,7 +34,7 @@ Deno.test("links that another program changes are restored", async (t) => {
   await sh("ip link add bridge0 type bridge");
   const state = () =>
     sh(
-      `ip -4 route show table all | sort; ip -4 -br address | sed 's/@[^ ]*//' | sort; ip -br link show master bridge0
+      `ip -4 route show table all | sort; ip -4 rule; ip -4 -br address | sed 's/@[^ ]*//' | sort; ip -br link show master bridge0
       cd /proc/sys/net; cat ipv4/conf/${name}/forwarding ipv6/conf/${name}/disable_ipv6; true`,
     );
   const intact = await until("the link is up", async () => {
@@ -53,6 +53,7 @@ Deno.test("links that another program changes are restored", async (t) => {
   const changes = [
     `sysctl -qw net/ipv6/conf/${name}/disable_ipv6=0; ip -4 address flush dev ${name}`,
     `ip route delete ${container.address}`,
+    `ip rule delete to ${SUBNET}`,
     `ip link set ${name} down`,
     `ip link set ${name} master bridge0`,
     `ip link delete ${name}`,

@@ -38,6 +38,7 @@ import {
 } from "./records.ts";
 import { VethLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
+import { PolicyRouting } from "./policy/mod.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { PortForwarding } from "./published_ports.ts";
 import { resetConnections } from "./resets.ts";
@@ -118,6 +119,7 @@ export class ContainerNetworks implements Network {
   readonly #log: Log;
   readonly #run: RunCommand;
   readonly #routing: Routing;
+  readonly #policyRouting: PolicyRouting;
 
   /** Throws `invalid` for an invalid subnet. */
   constructor(options: ContainerNetworksOptions) {
@@ -145,8 +147,23 @@ export class ContainerNetworks implements Network {
     this.#links = new VethLinks({ subnet: this.#subnet, run, writeSysctl: write });
     // The family inet lacks the statement `dup`.
     const table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip", run });
-    this.#tables.set("ports", table);
-    this.ports = this.#ports = new PortForwarding({ subnet: this.#subnet, table, run, writeSysctl: write });
+    const uplinks = new ManagedTable({ table: `${tableName(this.#subnet)}_uplinks`, family: "ip", run });
+    this.#tables.set("ports", table).set("uplinks", uplinks);
+    this.#policyRouting = new PolicyRouting({
+      subnet: this.#subnet,
+      table: uplinks,
+      run,
+      writeSysctl: write,
+    });
+    const loopTable = new ManagedTable({ table: `${tableName(this.#subnet)}_loop`, family: "netdev", run });
+    this.ports = this.#ports = new PortForwarding({
+      subnet: this.#subnet,
+      table,
+      loopTable,
+      run,
+      writeSysctl: write,
+      log: options.log,
+    });
   }
 
   async ensureHost(signal?: AbortSignal): Promise<boolean> {
@@ -158,8 +175,10 @@ export class ContainerNetworks implements Network {
       return await this.#routing.enable((routed) => this.#isolation.ensure(links, { routed, signal }));
     });
     if (restored) await this.#forwarding.forgetUnmasked();
+    await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error));
     const others = [await this.#forwarding.ensure(signal), await this.sleepGates.restore()];
     for (const table of this.#tables.values()) others.push(await table.restore());
+    others.push(await this.#ports.restoreLoopTable());
     return restored || others.includes(true);
   }
 
@@ -238,6 +257,14 @@ export class ContainerNetworks implements Network {
     if (!mayRedirect(before, rules)) return;
     const listing = await conntrack(this.#run, ["-L", "--dst-nat", "--orig-dst", this.virtualNetwork]);
     for (const flows of misdirectedFlows(listing, rules)) await conntrack(this.#run, ["-D", ...flows]);
+  }
+
+  /**
+   * Keeps the routing tables of other programs from capturing the packets to these subnets of other nodes, IPv4 CIDR. After a failure,
+   * the next {@linkcode ensureHost} tries again.
+   */
+  async setPeerSubnets(subnets: readonly string[]): Promise<void> {
+    await this.#policyRouting.setPeers(subnets).catch((error) => this.#warnOfRules(error));
   }
 
   /** Ends the connections with the addresses in `cidr`, whose machine is gone, at their remaining ends. Throws `failed`. */
@@ -336,11 +363,14 @@ export class ContainerNetworks implements Network {
     return total;
   }
 
-  /** Restores the node's ends of all links and the gateway's address. Returns the names of what was damaged. */
+  /** Restores the node's ends of all links, the gateway's address and the routing rules. Returns the names of what was damaged. */
   async #restoreLinks(): Promise<string[]> {
     await this.#ports.restore();
     const listing = await this.#links.list();
     const restored = await this.#links.restoreGateway(listing) ? [this.gateway] : [];
+    if (await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error))) {
+      restored.push("routing rules");
+    }
     await this.#records.forEachId((id) =>
       this.#containers.run(id, async () => {
         const record = await this.#records.read(id), link = completeLink(record);
@@ -350,6 +380,11 @@ export class ContainerNetworks implements Network {
       })
     );
     return restored;
+  }
+
+  /** Most machines work without these rules, and some kernels have none. */
+  #warnOfRules(error: unknown): void {
+    this.#log.warn("cannot set the routing rules of containers", { error: reasonOf(error) });
   }
 
   /**

@@ -1,12 +1,13 @@
 import { Mutex } from "async-mutex";
 import type { RunCommand } from "../lib/command.ts";
-import { RuntimeError } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import type { Log } from "../lib/log.ts";
 import { conntrack } from "./forwarding.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import type { Subnet } from "./subnet.ts";
-import { ADMIT, type Chain, PUBLISHED_BIT, setOf, type Table } from "./tables.ts";
+import { ADMIT, type Chain, type ManagedTable, PUBLISHED_BIT, setOf, type Table } from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Both ends of the loop have this MAC address, so that they need no ARP. */
@@ -67,7 +68,15 @@ export class PortForwarding {
   #flushed?: string;
 
   constructor(
-    private readonly options: { subnet: Subnet; table: Table; run: RunCommand; writeSysctl: WriteSysctl },
+    private readonly options: {
+      subnet: Subnet;
+      table: Table;
+      /** An nft table of the family `netdev`. */
+      loopTable: Pick<ManagedTable, "set" | "restore">;
+      run: RunCommand;
+      writeSysctl: WriteSysctl;
+      log: Log;
+    },
   ) {}
 
   /**
@@ -92,7 +101,13 @@ export class PortForwarding {
     return this.#lock.runExclusive(async () => {
       this.#loopIndex = undefined;
       if (this.#rules !== undefined) await this.#write(this.#rules);
+      await this.restoreLoopTable();
     });
+  }
+
+  /** Restores the nft table of the loop, which ends with the loop too. Returns whether it did. */
+  restoreLoopTable(): Promise<boolean> {
+    return this.options.loopTable.restore().catch((error) => this.#warnOfLoopTable(error));
   }
 
   /** Returns the sockets of other processes and of the kernel for which `matters` is true. Throws `failed`. */
@@ -107,13 +122,23 @@ export class PortForwarding {
   }
 
   async #write(rules: PortRules): Promise<void> {
-    const { subnet, table } = this.options;
+    const { subnet, table, loopTable } = this.options;
     const chains = rules.exposed.length > 0 ? [exposingChain(rules.exposed)] : [];
     if (rules.forwarded.length > 0) {
       const loopIndex = this.#loopIndex ??= await this.#ensureLoop();
       chains.push(...forwardingChains(rules.forwarded, { subnet, loopIndex }));
     }
     await table.set(chains);
+    const hasUdp = rules.forwarded.some(({ protocol }) => protocol === "udp");
+    await loopTable.set(hasUdp ? [fragmentingChain(subnet)] : []).catch((error) =>
+      this.#warnOfLoopTable(error)
+    );
+  }
+
+  /** The ports work without that table, and some kernels lack its family. */
+  #warnOfLoopTable(error: unknown): false {
+    this.options.log.warn("published ports may lose a large first datagram", { error: reasonOf(error) });
+    return false;
   }
 
   /** Creates the loop unless it exists, and configures it. Returns the interface index of its entry. */
@@ -132,6 +157,8 @@ export class PortForwarding {
       // The packets come from all networks.
       await writeSysctl(name, name.endsWith("rp_filter") ? "2" : value);
     }
+    // The way back to a client may exist only in the routing table of an uplink (policy/rules.ts).
+    await writeSysctl(`ipv4/conf/${exit}/src_valid_mark`, "1");
     const commands = [
       ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
       `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
@@ -168,6 +195,18 @@ export class PortForwarding {
 /** Removes the loop of a subnet, if it exists. */
 async function removePortLoop(subnet: Subnet, run: RunCommand): Promise<void> {
   await run({ program: "ip", args: ["link", "delete", portLoopNames(subnet).entry], timeoutMs: TIMEOUT_MS });
+}
+
+/**
+ * Returns the chain that clears the flag "don't fragment" of datagrams in the loop: `dup` sets it, and they may not fit the tunnel.
+ * Recent kernels let only the hook `ingress` of the family `netdev` change that flag.
+ */
+function fragmentingChain(subnet: Subnet): Chain {
+  return {
+    name: "may_fragment",
+    hook: `type filter hook ingress device "${portLoopNames(subnet).exit}" priority filter`,
+    rules: ["ip protocol udp ip frag-off set ip frag-off & 0xbfff"],
+  };
 }
 
 function exposingChain(exposed: PortRules["exposed"]): Chain {

@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import type { TestHost } from "../../tests/support/host.ts";
+import { TestHost } from "../../tests/support/host.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import type { ForwardedPort } from "./published_ports.ts";
 import { OUTSIDE, Site } from "./testing.ts";
@@ -8,7 +8,7 @@ const NODE = "10.91.0.1", GATEWAY = "192.168.127.1";
 /** Timeouts for answers that must come, and for those that must not, seconds. */
 const PATIENT_S = 20, BRIEF_S = 0.5;
 
-/** Answers on TCP and UDP ports 80 and 81 with its name, the port and the client's address. */
+/** Answers on TCP and UDP ports 80 and 81 with its name, the port and the client's address, padded to the request's size. */
 const SERVER = `
 import select, socket, sys
 tcp = [socket.create_server(("", port)) for port in (80, 81)]
@@ -22,7 +22,7 @@ while True:
         data, peer = s.recvfrom(65535)
         if not data: connections.remove(s); continue
         peer = peer or s.getpeername()
-        s.sendto(f"{sys.argv[1]}:{s.getsockname()[1]} {peer[0]}".encode(), peer)
+        s.sendto(f"{sys.argv[1]}:{s.getsockname()[1]} {peer[0]}".encode().ljust(len(data)), peer)
 `;
 /** Sends one request per line of its input, and prints the answer. Requests with the same session use the same socket. */
 const CLIENT = `
@@ -33,6 +33,7 @@ for line in sys.stdin:
     try:
         if session not in sessions:
             s = sessions[session] = socket.socket(type=socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM)
+            if protocol == "udp": s.setsockopt(socket.IPPROTO_IP, 10, 5)  # IP_MTU_DISCOVER: routers may fragment
             s.settimeout(seconds); s.connect((host, port))
         s = sessions[session]; s.settimeout(seconds); s.send(b"x" * size); print(s.recv(99).decode(), flush=True)
     except OSError: print("", flush=True)
@@ -208,6 +209,70 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     assert.equal(await container(80, { host: c.address, seconds }), "");
   });
 
+  await t.step("the first datagram and its reply pass a tunnel that they do not fit", async () => {
+    for (const each of [host, far.host]) await sh(each, `ip link set ${TUNNEL_INTERFACE} mtu 1360`);
+    for (const bytes of [1_450, 3_000]) {
+      assert.equal(await outside(8080, { protocol, bytes }), `c:80 ${GATEWAY}`);
+    }
+  });
+
+  await t.step("replies follow the routing rule of the address that was called", async () => {
+    const [second, remote] = ["198.51.100.1", "203.0.113.10"];
+    await using provider = await TestHost.create();
+    await using clients = new AsyncDisposableStack();
+    const { peerInterface } = await host.connect(provider, {
+      address: second,
+      peerAddress: "198.51.100.254",
+      isDefault: false,
+    });
+    await sh(
+      provider,
+      `ip address add ${remote} dev lo; ip route replace ${second} dev ${peerInterface} src ${remote}`,
+    );
+    await sh(host, `ip route add default via 198.51.100.254 table 100; ip rule add from ${second} table 100`);
+    // As wg-quick does.
+    await host.run(
+      "nft",
+      "table ip vpn { chain marks { type filter hook prerouting priority mangle; meta l4proto udp meta mark set ct mark; }; }",
+    );
+    await networks.setPeerSubnets(["10.48.1.0/24"]);
+    const ask = client(clients, provider.netnsPath);
+    for (const [{ address }, answer] of [[a, `a:80 ${remote}`], [c, `c:80 ${GATEWAY}`]] as const) {
+      await publish({ targets: [address] });
+      for (const protocol of [...protocols, ...protocols]) {
+        assert.equal(await ask(8080, { host: second, protocol, session: protocol + address }), answer);
+      }
+      assert.equal(await program(8080, { host: second }), answer.replace(remote, second));
+      assert.equal(await outside(8080), answer.replace(remote, OUTSIDE));
+    }
+    await sh(host, "ip rule delete table 100; nft delete table ip vpn");
+    await networks.ensureHost();
+    assert.doesNotMatch((await sh(host, "ip rule; nft list tables")).stdout, /fwmark|uplinks/);
+  });
+
+  await t.step("the routing table of a VPN captures no packets of workloads", async () => {
+    await sh(
+      host,
+      `ip link add vpn0 up type veth peer name vpn1; ip link set vpn1 up; ip route add throw 10.91.0.0/24 table 52
+      for to in 10.0.0.0/8 192.168.0.0/16; do ip route add $to dev vpn0 table 52; done`,
+    );
+    const vpns = {
+      "Tailscale": "ip rule add priority 5270 table 52",
+      "wg-quick": "ip rule add not fwmark 52 table 52; ip rule add table main suppress_prefixlength 0",
+      "a rule without a priority": "ip rule add table 52",
+    };
+    for (const [name, rules] of Object.entries(vpns)) {
+      await sh(host, rules);
+      // The first two also work without an agent.
+      if (name.includes("priority")) await networks.ensureHost();
+      await publish();
+      assert.equal(await outside(8080), `a:80 ${OUTSIDE}`, name);
+      await publish({ targets: [c.address] });
+      assert.equal(await container(8080), `c:80 ${GATEWAY}`, name);
+      assert.match((await sh(host, "ip route get 10.48.2.2")).stdout, /vpn0/, name);
+    }
+  });
+
   await t.step("the next agent keeps ports and connections, and restores what is missing", async () => {
     const next = site.networks();
     await next.ensureHost();
@@ -219,7 +284,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     assert.equal(await next.ensureHost(), true);
     assert.equal(await outside(8080), `a:80 ${OUTSIDE}`);
     await next.ports.set({ forwarded: [], exposed: [] });
-    assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports/);
+    assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports|_loop/);
     assert.equal(await outside(8080, { session: "far" }), `c:80 ${GATEWAY}`);
   });
 

@@ -267,6 +267,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       virtualNetwork: "10.127.0.0/16",
       ports: new FakePortForwarding(),
       resetConnections: done,
+      setPeerSubnets: done,
       setPrivateNetworks: done,
       guardConnections: () => new AsyncDisposableStack(),
     },

@@ -78,11 +78,6 @@ export class Subnets {
     return this.#options.records.pool?.cidr ?? DEFAULT_POOL;
   }
 
-  /** Whether this machine has routes of its own to addresses of the pool, for example because another node has set it. */
-  get isPoolRouted(): boolean {
-    return describeOverlap(this.pool, this.#options.own.routes) !== undefined;
-  }
-
   /**
    * Returns the subnet of a member; undefined if it has none, has lost it to another one, or if this machine uses these addresses
    * itself. The results for two nodes never overlap.

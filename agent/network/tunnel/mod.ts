@@ -19,7 +19,6 @@ import type { EnrolledNodes } from "../../cluster/members/enrolled_nodes.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import type { Records } from "../../cluster/records/records.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { overlaps } from "../../cluster/subnets/core/cidr.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import { encodeEnd, isOnMachine, obstacleOf, parseEnd, TUNNEL_PREFIX, type TunnelEnd } from "./ends.ts";
 import { tunnelKeys } from "./keys.ts";
@@ -41,8 +40,8 @@ export interface NodeTunnelOptions {
   /** UDP port. It has the number of the TCP port for hops, which the firewall of every node closes to containers for both protocols. */
   port: number;
   tunnel: Tunnel;
-  networks: Pick<ContainerNetworks, "gateway" | "resetConnections">;
-  subnets: Pick<Subnets, "of" | "pool" | "isPoolRouted" | "listen">;
+  networks: Pick<ContainerNetworks, "gateway" | "resetConnections" | "setPeerSubnets">;
+  subnets: Pick<Subnets, "of" | "listen">;
   records: Pick<Records, "list" | "put" | "listen">;
   enrolled: Pick<EnrolledNodes, "isMember" | "listen">;
   core: Pick<ClusterCore, "lifeOf">;
@@ -191,7 +190,7 @@ export class NodeTunnel implements Feature {
   }
 
   async #update(): Promise<void> {
-    const { config, tunnel, networks: { gateway }, subnets } = this.#options;
+    const { config, tunnel, networks, subnets } = this.#options;
     const { end: { kind, host, port }, privateKey } = this.#own;
     const addresses = new Set(Deno.networkInterfaces().map(({ address }) => address));
     const former = this.#peers;
@@ -204,16 +203,15 @@ export class NodeTunnel implements Feature {
       .filter((id) => !isOnMachine(this.#ends.get(id)!.host, addresses)).flatMap((id) =>
         subnets.of(id) ?? []
       );
+    await networks.setPeerSubnets(remote);
     await tunnel.set({
       kind,
-      gateway,
+      gateway: networks.gateway,
       host,
       port,
       isBehindNat: config.advertise !== undefined && !addresses.has(host),
       privateKey,
-      reserved: remote.length === 0 || subnets.isPoolRouted
-        ? remote
-        : [subnets.pool, ...remote.filter((subnet) => !overlaps(subnet, subnets.pool))],
+      reserved: remote,
       peers: Array.from(
         this.#peers,
         ([id, peer]) => ({

@@ -36,6 +36,7 @@ async function setUp(stored: StoredRecord[]) {
     plans: [] as TunnelPlan[],
     written: [] as StoredRecord[],
     resets: [] as string[],
+    routed: [] as readonly string[],
     revoked: "",
     onRecord(_record: StoredRecord) {},
     onMembers() {},
@@ -54,12 +55,11 @@ async function setUp(stored: StoredRecord[]) {
     },
     networks: {
       gateway: "10.48.0.1",
+      setPeerSubnets: (subnets) => Promise.resolve(void (world.routed = subnets)),
       resetConnections: (cidr) => Promise.resolve(void world.resets.push(cidr)),
     },
     subnets: {
-      isPoolRouted: false,
       of: (id) => id === "1" ? "192.168.127.0/24" : `10.48.${id}.0/24`,
-      pool: "10.48.0.0/12",
       listen: () => () => true,
     },
     records: {
@@ -87,7 +87,8 @@ async function setUp(stored: StoredRecord[]) {
 Deno.test("the first plan has all stored peers, and that of a lone node nothing", async () => {
   await using node = await setUp([recordOf(1), recordOf(2)]);
   assert.equal(node.plans[0].peers.length, 2);
-  assert.deepEqual(node.plans[0].reserved, ["10.48.0.0/12", "192.168.127.0/24"]);
+  assert.deepEqual(node.plans[0].reserved, ["192.168.127.0/24", "10.48.2.0/24"]);
+  assert.deepEqual(node.routed, node.plans[0].reserved);
   await using lone = await setUp([]);
   assert.deepEqual([lone.plans[0].peers, lone.plans[0].reserved], [[], []]);
 });

@@ -29,7 +29,7 @@ export interface TunnelPlan {
   isBehindNat: boolean;
   /** WireGuard key, base64. */
   privateKey: string;
-  /** Networks (CIDR) whose packets must never take the default route. */
+  /** Subnets of other nodes (CIDR), whose packets must not take the default route while they have no peer. */
   reserved: readonly string[];
   /** Without peers, there is no interface. */
   peers: readonly TunnelPeer[];

@@ -17,7 +17,7 @@ export class TestEnd implements AsyncDisposable {
     const keys = await machine.run("sh", "-c", "key=$(wg genkey); echo $key; echo $key | wg pubkey");
     const [privateKey, publicKey] = keys.stdout.split("\n");
     const plan = { gateway: `10.48.${n}.1`, port: 7947 + n, isBehindNat: false, privateKey, ...given };
-    return new TestEnd(machine, { ...plan, reserved: ["10.48.0.0/12"], peers: [] }, publicKey);
+    return new TestEnd(machine, { ...plan, reserved: [`10.48.${3 - n}.0/24`], peers: [] }, publicKey);
   }
 
   get peer(): TunnelPeer {

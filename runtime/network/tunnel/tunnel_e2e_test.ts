@@ -64,10 +64,14 @@ for (const kind of TUNNEL_KINDS) {
     const full = { wireguard: 1420, vxlan: 1450 }[kind];
     await join(a, b);
 
-    await t.step("peers are routed from the gateway, and the rest of the pool nowhere", async () => {
+    await t.step("peers are routed from the gateway, and nothing else is", async () => {
       assert.equal(await reaches(b, a), full);
       assert.match(await sh(a.machine, "ip route get 10.48.2.9"), /dev hc-tunnel src 10.48.1.1/);
-      await assert.rejects(sh(a.machine, "ip route get 10.48.3.9"), /No route to host/);
+      // Version 0.1.0 made the whole pool unreachable.
+      await sh(a.machine, "ip route add unreachable 10.48.0.0/12 proto 104 metric 30001");
+      await a.restart();
+      await a.set();
+      assert.match(await sh(a.machine, "ip route get 10.48.3.9"), /via 10.1.0.1/);
     });
 
     await t.step("probes find what a network passes, whatever the route's MTU", async () => {
