@@ -48,6 +48,8 @@ export interface AgentOptions {
   onReady?: () => Promise<void>;
   /** Called with the reason why this node cannot start containers, or undefined if it can: at the start and after each change. */
   onRuntimeResult?: (failure: string | undefined) => void;
+  /** Called if the node has joined a cluster although some of its ports are closed, with the effects and remedies. */
+  onJoinWarnings?: (texts: readonly string[]) => void;
   /** For `runAgent`: reports whether `signal` has aborted because the machine shuts down. The workloads are then stopped too. */
   isMachineStopping?: () => Promise<boolean>;
   /** Whether the agent is a systemd service, whose cgroup containerd and its shims must leave. */
@@ -127,6 +129,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
   const keys = await openKeys(config, { identity, routes, log, signal });
+  if (keys.enrolment?.warnings.length) options.onJoinWarnings?.(keys.enrolment.warnings);
   const ownSubnet = await OwnSubnet.open(config, { routes, assigned: keys.enrolment?.subnet });
   const subnet = ownSubnet.cidr;
   await leaveFormerSubnet(config, { ...options, ownSubnet });

@@ -60,7 +60,14 @@ export type { MetricsRegistry } from "./metrics.ts";
 export { distanceS } from "./serf/coordinates.ts";
 export { SerfCore } from "./serf/serf_core.ts";
 export { Memberlist } from "./memberlist/memberlist.ts";
-export { chooseAddress, outwardInterface } from "./net/private_address.ts";
+export {
+  chooseAddress,
+  type InterfaceAddress,
+  isPrivateIpv4,
+  machineAddresses,
+  outwardInterface,
+  usableAddresses,
+} from "./net/private_address.ts";
 export { nodeStream } from "./net/node_stream.ts";
 export { UnauthenticatedConnections } from "./net/unauthenticated_connections.ts";
 export { SocketTransport, type SocketTransportOptions } from "./net/socket_transport.ts";

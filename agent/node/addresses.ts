@@ -1,11 +1,19 @@
-import { Endpoint, outwardInterface } from "../../gossip/mod.ts";
+import { Mutex } from "async-mutex";
+import { Endpoint, type InterfaceAddress } from "../../gossip/mod.ts";
 import { isLoopback } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import { AddressEvents } from "../../runtime/network/address_events.ts";
-import { INTERFACE_PREFIX } from "../../runtime/network/interface_names.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
-import { type MachineNetwork, OwnAddress } from "../cluster/state/own_address.ts";
-import type { AgentConfig } from "../config.ts";
+import {
+  type AddressHistory,
+  lastingAddress,
+  type MachineNetwork,
+  offeredAddresses,
+  OwnAddress,
+} from "../cluster/state/own_address.ts";
+import type { AgentConfig, ClusterConfig } from "../config.ts";
+import { readMachineNetwork } from "./machine_network.ts";
+import { readRememberedAddress, rememberAddress } from "./remembered_address.ts";
 
 /** Interval for reading the kernel's change events, milliseconds. */
 const POLL_MS = 500;
@@ -16,17 +24,27 @@ const WILDCARDS = ["0.0.0.0", "::"];
 export interface AddressedCluster {
   /** Returns the last known addresses of the other members. */
   peerHosts(): string[];
+  /** Reports whether this node is the only member of a cluster that others join by enrolment. */
+  isAlone(): boolean;
   /** Announces a new address of this node, and replaces the connections from the former one. */
   moveTo(host: string): void;
   /** Contacts other members soon, because this node may have been unreachable. */
   reconnect(): void;
 }
 
+export interface NodeAddressesOptions {
+  /** Address that the agent itself gives to the machine. */
+  gateway?: string;
+  /** See {@linkcode AddressedCluster.isAlone}. */
+  isAlone: boolean;
+  log: Log;
+}
+
 /**
  * Follows the addresses of this machine. If the node's address was chosen automatically and the machine gets another
  * one, announces that. If an address that a flag names disappears, says so, because only the operator can choose another one.
  */
-export class NodeAddresses implements Disposable {
+export class NodeAddresses implements AsyncDisposable {
   readonly #log: Log;
   readonly #gateway: string | undefined;
   /** Absent if the node's address is configured. */
@@ -35,15 +53,21 @@ export class NodeAddresses implements Disposable {
   readonly #fixed: { flag: string; host: string; isPresent?: boolean }[];
   readonly #listeners = new Set<() => void>();
   readonly #events: AddressEvents | undefined;
+  readonly #dataDir: string;
+  /** Whether the node listens on IPv6 addresses too. */
+  readonly #hasIpv6: boolean;
+  readonly #storing = new Mutex();
+  #stored: InterfaceAddress | undefined;
   #cluster: AddressedCluster | undefined;
 
-  /** `gateway` is the address that the agent itself gives to the machine. */
-  constructor(config: AgentConfig, { gateway, log }: { gateway?: string; log: Log }) {
-    const { bind, advertise } = config.cluster;
+  private constructor(config: AgentConfig, options: NodeAddressesOptions & AddressHistory) {
+    const { advertise, bind } = config.cluster, { gateway, log } = options;
+    this.#dataDir = config.dataDir;
+    this.#hasIpv6 = bind.host === "::";
+    this.#stored = options.proven;
     this.#log = log;
     this.#gateway = gateway;
     this.#fixed = fixedAddresses(config).filter(({ host }) => host !== gateway);
-    const isAutomatic = advertise === undefined && WILDCARDS.includes(bind.host);
     try {
       // Subscribes first, so that no change after the first look is missed.
       this.#events = new AddressEvents();
@@ -51,7 +75,7 @@ export class NodeAddresses implements Disposable {
       log.warn("the addresses of this machine are checked periodically", { error: reasonOf(error) });
     }
     const network = this.#read();
-    if (isAutomatic) this.#own = new OwnAddress(network);
+    if (isAutomatic(config.cluster)) this.#own = new OwnAddress(network, options);
     this.#checkFixed(network);
     if (this.#fixed.some(({ flag, isPresent }) => flag === ADVERTISE && !isPresent)) {
       log.warn(`this machine does not have the address of ${ADVERTISE}, which is right only behind NAT`, {
@@ -60,9 +84,40 @@ export class NodeAddresses implements Disposable {
     }
   }
 
+  /** Chooses the node's address, with that of its last run if a join has proved it. */
+  static async open(config: AgentConfig, options: NodeAddressesOptions): Promise<NodeAddresses> {
+    const proven = await readRememberedAddress(config.dataDir, options.log);
+    return new NodeAddresses(config, { ...options, proven });
+  }
+
   /** The address that the node announces; undefined if it is configured. */
   get automatic(): string | undefined {
     return this.#own?.address;
+  }
+
+  /** Returns the addresses that a joining node should try; empty if that is only the announced one. */
+  offered(): string[] {
+    if (!this.#mayLearn()) return [];
+    return offeredAddresses(this.#read()).filter((host) => this.#hasIpv6 || !host.includes(":"));
+  }
+
+  /** Returns the address that this node takes if a joiner reaches it at the local address `host`; undefined if it keeps its own. */
+  learnable(host: string): InterfaceAddress | undefined {
+    if (!this.#mayLearn()) return undefined;
+    const network = this.#read();
+    return lastingAddress(host, network) ?? lastingAddress(this.#own!.address, network);
+  }
+
+  /** Takes and stores the result of {@linkcode learnable}, because a joiner has reached this node there. Never throws. */
+  async learn(learned: InterfaceAddress): Promise<void> {
+    const former = this.#own!.address, { address } = learned;
+    this.#own!.prove(learned);
+    if (address !== former) {
+      this.#log.info("this node takes the address at which its first joiner reached it", { address, former });
+      this.#cluster!.moveTo(address);
+      for (const listener of this.#listeners) listener();
+    }
+    await this.#store();
   }
 
   /** Follows the changes until the result is disposed. */
@@ -97,8 +152,22 @@ export class NodeAddresses implements Disposable {
     }
   }
 
-  [Symbol.dispose](): void {
+  async [Symbol.asyncDispose](): Promise<void> {
     this.#events?.[Symbol.dispose]();
+    await this.#storing.waitForUnlock();
+  }
+
+  #mayLearn(): boolean {
+    return this.#own !== undefined && this.#cluster?.isAlone() === true;
+  }
+
+  async #store(): Promise<void> {
+    await this.#storing.runExclusive(async () => {
+      const proven = this.#own?.proven, stored = this.#stored;
+      if (proven === undefined || (proven.name === stored?.name && proven.address === stored.address)) return;
+      await rememberAddress(this.#dataDir, proven);
+      this.#stored = proven;
+    }).catch((error) => this.#log.error("cannot store this node's address", { reason: reasonOf(error) }));
   }
 
   #check(cluster: AddressedCluster): void {
@@ -118,6 +187,7 @@ export class NodeAddresses implements Disposable {
       } else if (isLost && !wasLost) {
         this.#log.warn("this node has lost its address, and waits for one", { address });
       }
+      void this.#store();
     }
     for (const listener of this.#listeners) listener();
   }
@@ -140,10 +210,13 @@ export class NodeAddresses implements Disposable {
   }
 
   #read(): MachineNetwork {
-    const addresses = Deno.networkInterfaces()
-      .filter(({ name, address }) => !name.startsWith(INTERFACE_PREFIX) && address !== this.#gateway);
-    return { addresses, outward: outwardInterface() };
+    return readMachineNetwork(this.#gateway);
   }
+}
+
+/** Reports whether no flag determines the address that a node announces. */
+export function isAutomatic({ bind, advertise }: ClusterConfig): boolean {
+  return advertise === undefined && WILDCARDS.includes(bind.host);
 }
 
 /** Returns the single IP addresses that flags name, in the notation of `Deno.networkInterfaces`. */

@@ -146,6 +146,7 @@ function followGossip(
   stack.use(members.connect(membership, (key, holder) => locks.take(key, holder)));
   // If the address can change, the ports listen on all addresses, and stay open.
   stack.use(addresses.follow({
+    isAlone: () => members.enrolled.isAlone(membership.self.id),
     peerHosts() {
       const others = [...membership.members().values()].filter(({ id }) => id !== membership.self.id);
       return [...others.map(({ address }) => address), ...members.knownAddresses].map(({ host }) => host);
@@ -159,6 +160,18 @@ function followGossip(
     },
     reconnect: () => membership.serf.reconnect(),
   }));
+  members.server.ownAddress = {
+    after(reachedAt) {
+      const { address } = membership.self;
+      return { ...address, host: addresses.learnable(reachedAt)?.address ?? address.host };
+    },
+    async during(reachedAt, enrol) {
+      const learned = addresses.learnable(reachedAt);
+      if (!await enrol()) return false;
+      if (learned !== undefined) await addresses.learn(learned);
+      return true;
+    },
+  };
   return stack.move();
 }
 

@@ -7,7 +7,8 @@ import type { Log } from "../../runtime/lib/log.ts";
 import type { NodeIdentity } from "../trust/beacon/identity.ts";
 import { PinnedPeers } from "../trust/beacon/identity_pins.ts";
 import { HandshakeIdentity } from "../trust/beacon/pinned_identities.ts";
-import type { AgentConfig } from "../config.ts";
+import type { AgentConfig, ClusterConfig } from "../config.ts";
+import { type JoinerAddresses, JoinNetworkError } from "../cluster/members/call_back.ts";
 import { ClusterSecrets, newSecret } from "../cluster/members/cluster_secrets.ts";
 import {
   EnrolError,
@@ -19,6 +20,10 @@ import { gossipKeys, hasGossipKeys, KEYRING_FILE } from "../cluster/members/goss
 import { parseJoinToken } from "../cluster/members/join_token.ts";
 import type { NodeKeys } from "../cluster/members/mod.ts";
 import { prefixOf } from "../cluster/subnets/core/cidr.ts";
+import { lastingAddress, OwnAddress } from "../cluster/state/own_address.ts";
+import { isAutomatic } from "./addresses.ts";
+import { readMachineNetwork } from "./machine_network.ts";
+import { rememberAddress } from "./remembered_address.ts";
 
 /** Default gossip port of members. */
 const DEFAULT_PORT = 7_946;
@@ -26,6 +31,8 @@ const DEFAULT_PORT = 7_946;
 const SENT_ROUTES = 512;
 /** First and maximum delay of the exponential backoff between attempts to join, milliseconds. */
 const [FIRST_RETRY_MS, LAST_RETRY_MS] = [200, 10_000];
+/** Timeout of the first TCP handshake with each of several addresses, milliseconds. A firewall may drop the packets to most of them. */
+const FIRST_CONNECT_MS = 3_000;
 
 export interface NodeKeysOptions {
   identity: NodeIdentity;
@@ -56,6 +63,9 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   }
   if (cluster.joinToken !== undefined) {
     const enrolment = await askMembers(config, options);
+    const proven = lastingAddress(enrolment.ownHost!, readMachineNetwork());
+    if (isAutomatic(cluster) && proven !== undefined) await rememberAddress(dataDir, proven);
+    for (const reason of enrolment.warnings) options.log.warn("a port of this node is closed", { reason });
     options.log.info("became a member of the cluster", { enrolledBy: enrolment.nodeId });
     const ring = { keys: enrolment.keys.gossipKeys, file: `${dataDir}/${KEYRING_FILE}`, isNew: false };
     return { ring, secrets, enrolment };
@@ -71,7 +81,10 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   return { ring: await loadRing(), secrets };
 }
 
-/** Asks the members one after the other until one enrols this node. */
+/**
+ * Asks the members one after the other until one enrols this node. A refusal is thrown only once all were asked: a private address may
+ * lead to another cluster, or to a network in which this node's ports are closed.
+ */
 async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promise<Enrolment> {
   const { cluster: { joins, joinToken }, nodeName } = config;
   const { identity, log, signal, routes = [], resolver = systemResolver() } = options;
@@ -84,18 +97,19 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
       prefix: prefixOf(config.subnet),
       routes: routes.slice(0, SENT_ROUTES),
     },
+    addressesFor: (localHost: string) => joinerAddresses(config.cluster, localHost),
     recordsDigest: 0n,
     keysId: { version: 0n, digest: 0n },
     isMember: () => false,
     signal,
   };
   for (let retries = 0;; retries++) {
-    const reasons: string[] = [];
+    const reasons: string[] = [], refusals: Error[] = [];
     const failed = (address: string, error: unknown) => {
       signal.throwIfAborted();
       if (error instanceof NoSubnetError) throw error;
-      if (error instanceof EnrolError) {
-        throw new Error(`Cannot join "${address}": ${error.message}`, { cause: error });
+      if (error instanceof EnrolError || error instanceof JoinNetworkError) {
+        refusals.push(new Error(`Cannot join "${address}": ${error.message}`, { cause: error }));
       }
       reasons.push(`${address}: ${reasonOf(error)}`);
       return [];
@@ -103,16 +117,35 @@ async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promis
     for (const address of joins) {
       const endpoints = await resolveEndpoints(address, { defaultPort: DEFAULT_PORT, resolver, signal })
         .catch((error) => failed(address, error));
+      const hasChoice = retries === 0 && (joins.length > 1 || endpoints.length > 1);
+      const connectTimeoutMs = hasChoice ? FIRST_CONNECT_MS : undefined;
       for (const { host, port } of endpoints) {
         try {
-          return await requestEnrolment({ host, port }, request);
+          return await requestEnrolment({ host, port }, { ...request, connectTimeoutMs });
         } catch (error) {
           failed(address, error);
         }
       }
     }
+    // Only a member of the right cluster finds faults of the network.
+    if (refusals.length > 0) {
+      throw refusals.find(({ cause }) => cause instanceof JoinNetworkError) ?? refusals[0];
+    }
     log.warn("cannot join yet, retrying", { reasons });
     const delayMs = backoffMs(retries, { firstMs: FIRST_RETRY_MS, maxMs: LAST_RETRY_MS });
     await setTimeout(delayMs, undefined, { signal });
   }
+}
+
+/** Returns the addresses of this node if it joins by a connection from the local IP address `localHost`. */
+function joinerAddresses(cluster: ClusterConfig, localHost: string): JoinerAddresses {
+  const { bind, advertise } = cluster, network = readMachineNetwork();
+  const host = isAutomatic(cluster)
+    ? lastingAddress(localHost, network)?.address ?? new OwnAddress(network).address
+    : bind.host;
+  return {
+    bind,
+    announced: advertise ?? { ...bind, host },
+    own: network.addresses.map(({ address }) => address),
+  };
 }

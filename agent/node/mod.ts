@@ -8,6 +8,7 @@ import type { Ballast } from "../../runtime/ballast.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import type { RuntimeCheck } from "../../runtime/container/runtime_check.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
+import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
@@ -142,9 +143,10 @@ export async function startNode(
   await resumeTrust(node, { localTrust, proofs, manager });
 
   // 2. Membership, the records and what they hold, and gossip.
-  const addresses = stack.use(new NodeAddresses(config, { gateway: networks.gateway, log }));
   const endWorkloads = () => manager.shutDown();
   const member = await openMember(node, { ...machine, signatures, workloadSecrets, makeRoom, endWorkloads });
+  const isAlone = member.members.enrolled.isAlone(nodeId);
+  const addresses = stack.use(await NodeAddresses.open(config, { gateway: networks.gateway, isAlone, log }));
   const desired = await openDesiredState(member);
   const stored = await openStorageRecords(node, { member, makeRoom, later });
   const cluster = await openGossip(node, { ...machine, member, addresses, manager, desired, stored });
@@ -164,14 +166,18 @@ export async function startNode(
     audit,
     discovery,
   });
-  openOperations(node, { ...machine, cluster, manager, network, storage, scheduling, later });
+  openOperations(node, { ...machine, cluster, manager, network, storage, scheduling, addresses, later });
   const tokens = openAccess(node, { cluster, audit });
   later.opened.wings = { cluster, network, scheduling };
 
   // 4. Connect the wings with the cluster, and join it.
   servePeers(node, { cluster, audit });
   connectGossip(node, { cluster, manager, trust, network, storage, scheduling, addresses, audit, stop });
-  cluster.membership.keepJoining(config.cluster.joins);
+  const enrolledBy = machine.keys.enrolment?.address;
+  cluster.membership.keepJoining([
+    ...enrolledBy ? [formatHostPort(enrolledBy)] : [],
+    ...config.cluster.joins,
+  ]);
   sayHowToJoin(cluster.membership, { isNew: machine.keys.ring.isNew, log });
   const allowMounts = await storage.prepareJoin();
   // Waits for the routes of other nodes. Without them, requests for their workloads would get 404.

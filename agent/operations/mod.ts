@@ -19,7 +19,7 @@ import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
 import { openRemoval } from "./removal/mod.ts";
 
-export interface OperationsOptions extends Pick<AdminOptions, "runtimeCheck" | "stop"> {
+export interface OperationsOptions extends Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop"> {
   engine: ContainerEngine;
   images: Images;
   proxy: Proxy;
@@ -60,6 +60,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   }));
   const { revocation } = stack.add(openAdmin({
     config,
+    addresses: options.addresses,
     nodeId,
     version,
     cluster,

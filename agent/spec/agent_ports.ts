@@ -1,4 +1,4 @@
-import { isIP } from "node:net";
+import { isIP, isIPv4 } from "node:net";
 import { MIRROR_PORTS } from "../../runtime/mirror/requirements.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import { canonicalAddress, type HostPorts, isAnyAddress } from "./ports.ts";
@@ -49,7 +49,8 @@ export function mirrorHost(
   { bound, announced }: { bound: string; announced: string },
   interfaces: readonly { address: string }[],
 ): string {
-  return interfaces.some(({ address }) => address === announced) ? announced : bound;
+  if (interfaces.some(({ address }) => address === announced)) return announced;
+  return bound === "::" && isIPv4(announced) ? "0.0.0.0" : bound;
 }
 
 /** Returns the numbers of the TCP ports among `ports`. */

@@ -1,4 +1,5 @@
 import type { HostPort } from "../../agent/config.ts";
+import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import { isIpv4 } from "../../runtime/lib/ipv4.ts";
 
 /** Parses a port, 1 to 65535. Throws an Error with the reason. */
@@ -29,6 +30,23 @@ export function parseHostPort(text: string): HostPort {
   const host = match[2] === "" ? "0.0.0.0" : match[2];
   if (!isIpv4(host) && !isHostName(host)) throw new Error(`"${host}" is not a host name or address`);
   return { host, port };
+}
+
+/** Value of `--advertise-addr`. Without a port, it is that of `--cluster-bind-addr`. */
+export interface AdvertiseAddress {
+  host: string;
+  port?: number;
+}
+
+/** Parses an IP address, alone or with a port as for {@linkcode parseHostPort}. Throws an Error with the reason. */
+export function parseAdvertiseAddress(text: string): AdvertiseAddress {
+  const hasPort = !isIpv6(text) && /:[^\]]*$/.test(text);
+  const given = hasPort ? parseHostPort(text) : { host: text.replace(/^\[(.*)\]$/, "$1") };
+  const bytes = isIpv4(given.host) || isIpv6(given.host) ? parseAddress(given.host) : undefined;
+  if (bytes === undefined || bytes.every((byte) => byte === 0)) {
+    throw new Error(`"${text}" is not the IP address of a machine`);
+  }
+  return { ...given, host: formatAddress(bytes) };
 }
 
 /** Reports whether `text` is an IPv6 address (RFC 4291) without zone. */

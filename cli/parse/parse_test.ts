@@ -6,7 +6,7 @@ import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { parseBackupPolicy } from "./backup.ts";
 import { parseMoment } from "./duration.ts";
 import { parseSecurityOpt, parseUlimit } from "../commands/workloads/spawn_options.ts";
-import { isHostName, parseHostPort } from "./host_port.ts";
+import { isHostName, parseAdvertiseAddress, parseHostPort } from "./host_port.ts";
 import {
   MAX_PORTS,
   parseBytes,
@@ -197,5 +197,21 @@ Deno.test("--publish takes addresses, ranges and protocols as they are listed", 
   assert.equal(listed("53"), "53:53/tcp");
   for (const text of ["1:2:3", "1-2:3", "2-1", "1/sctp", ":1"]) {
     assert.throws(() => parsePublished(text), text);
+  }
+});
+
+Deno.test("an address to advertise is an IP address, with or without a port", () => {
+  assert.deepEqual(
+    ["203.0.113.7", "203.0.113.7:1", "2001:DB8:0::7", "[::7]", "[::7]:1"].map(parseAdvertiseAddress),
+    [
+      { host: "203.0.113.7" },
+      { host: "203.0.113.7", port: 1 },
+      { host: "2001:db8::7" },
+      { host: "::7" },
+      { host: "::7", port: 1 },
+    ],
+  );
+  for (const text of ["", "n1", "n1:7946", ":7946", "0.0.0.0", "::", "fe80::1%eth0", "10.0.0.1;id"]) {
+    assert.throws(() => parseAdvertiseAddress(text), Error, text);
   }
 });

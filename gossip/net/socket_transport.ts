@@ -1,4 +1,5 @@
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { formatHostPort, plainAddress } from "../../runtime/lib/hosts.ts";
 import { LIMITS } from "../codec/limits.ts";
 import { Endpoint } from "../endpoint.ts";
 import type { ByteStream, Transport, TransportHandler } from "./transport.ts";
@@ -60,7 +61,7 @@ export class SocketTransport implements Transport {
         udp?.close();
         if (port === 0 && tries < BIND_TRIES && cause instanceof Deno.errors.AddrInUse) continue;
         const reason = reasonOf(cause);
-        throw new Error(`Cannot listen for gossip on "${host}:${port}": ${reason}`, { cause });
+        throw new Error(`Cannot listen for gossip on "${formatHostPort(options)}": ${reason}`, { cause });
       }
     }
   }
@@ -185,7 +186,7 @@ export class KnownSources {
     const key = `${hostname} ${port}`;
     const known = this.#known.get(key);
     if (known !== undefined) return known;
-    const endpoint = Endpoint.parse(hostname, port);
+    const endpoint = Endpoint.parse(plainAddress(hostname), port);
     if (endpoint === undefined) return undefined;
     if (this.#known.size >= MAX_KNOWN_SOURCES) this.#known.clear();
     this.#known.set(key, endpoint);

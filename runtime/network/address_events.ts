@@ -2,7 +2,7 @@ import { type NetlinkMessage, NetlinkSocket, parseAttributes } from "./netlink_s
 
 /** Constants of rtnetlink(7), from linux/rtnetlink.h and if_addr.h. */
 const NETLINK_ROUTE = 0;
-const GROUPS = { ipv4Address: 5, ipv4Route: 7, ipv6Address: 9 };
+const GROUPS = { ipv4Address: 5, ipv4Route: 7, ipv6Address: 9, ipv6Route: 11 };
 const [RTM_NEWADDR, RTM_DELADDR, RTM_NEWROUTE, RTM_DELROUTE] = [20, 21, 24, 25];
 const IFA_LOCAL = 2;
 const RT_SCOPE_LINK = 253;
@@ -10,7 +10,7 @@ const RT_SCOPE_LINK = 253;
 const [ADDRESS_BYTES, SCOPE_AT, PREFIX_LENGTH_AT] = [8, 3, 1];
 
 /**
- * Receives the changes of the machine's addresses and IPv4 default routes. The constructor
+ * Receives the changes of the machine's addresses and default routes. The constructor
  * throws RuntimeError `precondition` if the kernel or the C library does not support this.
  */
 export class AddressEvents implements Disposable {

@@ -110,13 +110,15 @@ Deno.test("a node follows the address of its machine", async (test) => {
     // Not `run`, which expects an API without TLS.
     const process = n2.spawnCli(n2.agentArgs, { stdout: "null", stderr: "null" });
     try {
-      const isReady = async (client: LiveAgent, host: string) =>
-        await client.curl("--cacert", `${n2.dataDir}/${API_CERT_FILE}`, `https://${host}:8001/readyz`) ===
-          "ready\n";
-      await cluster.until("n2 runs", () => isReady(n2, "127.0.0.1"));
+      const ask = (client: LiveAgent, host: string) =>
+        client.curl("--cacert", `${n2.dataDir}/${API_CERT_FILE}`, `https://${host}:8001/readyz`);
+      await cluster.until(
+        "n2 runs",
+        async () => /lost its address 10\.77\.0\.22/.test(await ask(n2, "127.0.0.1")),
+      );
       await setAddress(n2, "10.77.0.32");
       await isListed("10.77.0.32");
-      await cluster.until("its API answers there", () => isReady(n1, "10.77.0.32"));
+      await cluster.until("its API answers there", async () => await ask(n1, "10.77.0.32") === "ready\n");
       await cluster.until("n1 serves it", async () => /Hello/.test(await n1.page(ids[1])));
     } finally {
       process.kill("SIGTERM");

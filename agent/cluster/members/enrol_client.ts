@@ -1,5 +1,7 @@
 import { once } from "node:events";
+import type { TLSSocket } from "node:tls";
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
+import { Endpoint, splitHostPort } from "../../../gossip/endpoint.ts";
 import {
   type ClusterKeys,
   EnrolRequestSchema,
@@ -10,7 +12,10 @@ import {
 } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import type { Record } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { connectTls } from "../../../runtime/deno/tls_connect.ts";
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
+import { formatHostPort, plainAddress } from "../../../runtime/lib/hosts.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import type { HostPort } from "../../config.ts";
 import {
@@ -24,6 +29,7 @@ import {
 } from "../peer/handshake/transcript.ts";
 import { PROTOCOL } from "../peer/handshake/dial.ts";
 import type { Claim } from "../subnets/core/claims.ts";
+import { CallBackPorts, isNeeded, type JoinerAddresses, JoinNetworkError } from "./call_back.ts";
 import {
   ENROL_REFUSALS,
   ENROL_TIMEOUT_MS,
@@ -34,6 +40,9 @@ import {
 } from "./enrol_protocol.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import { type JoinToken, joinTokenKey } from "./join_token.ts";
+
+/** Timeout of the TCP handshake with the address that a member announces, milliseconds. */
+const REDIRECT_CONNECT_MS = 5_000;
 
 /** Keys and records that a member sends to an enrolled node. */
 export interface Enrolment {
@@ -48,6 +57,10 @@ export interface Enrolment {
   nodeId: string;
   /** Address of the member that sent the keys and records. */
   address: HostPort;
+  /** IP address at which the member was asked to call back; only for a node that joins. */
+  ownHost?: string;
+  /** What does not work because of closed ports, with the remedy. */
+  warnings: string[];
 }
 
 /** Thrown if a member refuses to enrol this node. The message contains only the reason. */
@@ -65,6 +78,11 @@ export class NoSubnetError extends Error {
   override readonly name = "NoSubnetError";
 }
 
+/** Thrown if no TCP connection to a member could be opened. */
+class ConnectError extends Error {
+  override readonly name = "ConnectError";
+}
+
 export interface EnrolOptions {
   node: { id: string; name: string; instanceId?: string };
   identity: IdentityProver;
@@ -72,6 +90,10 @@ export interface EnrolOptions {
   token?: JoinToken;
   /** What this node needs of its subnet; only with a token. */
   subnet?: MessageInitShape<typeof SubnetRequestSchema>;
+  /** Returns where the member should call back, given the local IP address of the connection to it; only with a token. */
+  addressesFor?: (localHost: string) => JoinerAddresses;
+  /** Timeout of the TCP handshake, milliseconds; by default only that of the whole request. */
+  connectTimeoutMs?: number;
   /** Digest of the member records that this node has; see `memberDigest`. */
   recordsDigest: bigint;
   /** Version and digest of this node's current cluster keys. */
@@ -85,13 +107,34 @@ export interface EnrolOptions {
  * Requests the cluster's keys from a member, with mutual authentication. Both ends prove their identities and, if there is a join
  * token, possession of the token. The proofs are bound to the TLS connection (channel binding).
  *
- * Throws an {@linkcode EnrolError} or {@linkcode NoSubnetError} if the member refuses, and other
+ * A member that announces another address is asked again at that one, so that the node joins by the network that the cluster uses.
+ *
+ * Throws an {@linkcode EnrolError}, {@linkcode NoSubnetError} or {@linkcode JoinNetworkError} if the member refuses, and other
  * errors if it cannot be reached or authenticated.
  */
-export async function requestEnrolment(
-  address: HostPort,
-  { node, identity, token, subnet, recordsDigest, keysId, isMember, signal }: EnrolOptions,
-): Promise<Enrolment> {
+export async function requestEnrolment(address: HostPort, options: EnrolOptions): Promise<Enrolment> {
+  const first = await ask(address, options);
+  if (!(first instanceof Endpoint)) return first;
+  const announced = { host: first.host, port: first.port };
+  const second = await ask(announced, { ...options, connectTimeoutMs: REDIRECT_CONNECT_MS }).catch(
+    (error) => {
+      if (!(error instanceof ConnectError)) throw error;
+      throw new JoinNetworkError(
+        `the member announces the address ${first}, which this machine cannot reach (${error.message}); ` +
+          `connect this machine to that network, or start the member with --advertise-addr ${
+            formatHostPort(address)
+          }`,
+        { cause: error },
+      );
+    },
+  );
+  if (second instanceof Endpoint) throw new Error(`it has moved from ${first} to ${second}`);
+  return second;
+}
+
+/** Sends one request. Returns an endpoint if the member wants to be asked there. */
+async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment | Endpoint> {
+  const { node, identity, token, subnet, recordsDigest, keysId, addressesFor, signal } = options;
   const bounds = AbortSignal.any([signal, AbortSignal.timeout(ENROL_TIMEOUT_MS)]);
   const socket = connectTls({
     ...address,
@@ -103,13 +146,15 @@ export async function requestEnrolment(
   });
   socket.on("error", () => {}); // `once` handles errors only until the connection is open
   try {
-    await once(socket, "secureConnect", { signal: bounds });
+    await secured(socket, { connectTimeoutMs: options.connectTimeoutMs, signal: bounds });
     const serverCertificate = peerCertificate(socket);
     if (socket.alpnProtocol !== PROTOCOL.enrolment || serverCertificate === undefined) {
       throw new Error("it does not accept requests to join");
     }
     const transcript = transcriptHash(exportedBinding(socket, { role: "client", serverCertificate }));
     const key = token && joinTokenKey(token);
+    const own = addressesFor?.(plainAddress(socket.localAddress ?? ""));
+    using ports = own && new CallBackPorts(own, transcript);
     const request: MessageInitShape<typeof EnrolRequestSchema> = {
       protocol: FORMATS.protocol,
       nodeId: node.id,
@@ -117,6 +162,7 @@ export async function requestEnrolment(
       instanceId: node.instanceId,
       recordsDigest,
       subnet,
+      ...ports && { callBack: ports.request, dialed: formatHostPort(address) },
       keysVersion: keysId.version,
       keysDigest: keysId.digest,
       identity: identity.prove(inRole("client", transcript)),
@@ -125,25 +171,53 @@ export async function requestEnrolment(
     writeFrame(socket, toBinary(EnrolRequestSchema, create(EnrolRequestSchema, request)));
     const bytes = await readFrame(socket, { maxBytes: MAX_RESPONSE_BYTES, signal: bounds });
     const response = fromBinary(EnrolResponseSchema, bytes);
-    const proof = { bytes: inRole("server", transcript), proof: response.identity };
-    const isIdentified = response.identity.length > 0 && identity.check(response.nodeId, proof);
-    if (response.refusal !== "") throw refusalOf(response, isIdentified);
-    const isProved = key === undefined
-      ? isMember(response.nodeId)
-      : isSame(response.tokenProof, proveKey(key, "server", transcript));
-    if (isProved && isIdentified && response.subnetError !== "") {
-      throw new NoSubnetError(response.subnetError);
+    authenticate(response, { ...options, transcript });
+    const { keys, records, members, nodeId, closedPorts, seenHost } = response;
+    if (response.subnetError !== "") throw new NoSubnetError(response.subnetError);
+    if (ports && response.redirect !== "") return parseRedirect(response.redirect);
+    if (ports && closedPorts.some(isNeeded)) {
+      throw new JoinNetworkError(ports.describeRefusal(closedPorts, seenHost));
     }
-    if (!isProved || !isIdentified || response.keys === undefined) {
-      throw new Error("it could not prove that it is a member of the cluster");
-    }
-    const { keys, records, members, nodeId } = response;
+    if (keys === undefined) throw new Error("it has sent no keys");
+    const warnings = ports?.describeWarnings(closedPorts) ?? [];
     const claim = response.subnet &&
       { cidr: parseSubnet(response.subnet.cidr).cidr, sinceMs: Number(response.subnet.sinceMs) };
-    return { keys, records, members, nodeId, address, subnet: claim };
+    return { keys, records, members, nodeId, address, subnet: claim, ownHost: own?.announced.host, warnings };
   } finally {
     socket.destroy();
   }
+}
+
+/** Waits for the handshakes of TCP and TLS. Throws a {@linkcode ConnectError} if the first one fails. */
+async function secured(
+  socket: TLSSocket,
+  { connectTimeoutMs, signal }: Pick<EnrolOptions, "connectTimeoutMs" | "signal">,
+): Promise<void> {
+  using scope = new AbortScope([signal], { timeoutMs: connectTimeoutMs, ignoresStalls: true });
+  await once(socket, "connect", { signal: scope.signal }).catch((cause) => {
+    throw new ConnectError(scope.signal.aborted ? "it does not answer" : reasonOf(cause), { cause });
+  });
+  await once(socket, "secureConnect", { signal });
+}
+
+/** Throws if a response is a refusal, or not from a member. */
+function authenticate(
+  response: EnrolResponse,
+  { identity, token, isMember, transcript }: EnrolOptions & { transcript: Uint8Array },
+): void {
+  const proof = { bytes: inRole("server", transcript), proof: response.identity };
+  const isIdentified = response.identity.length > 0 && identity.check(response.nodeId, proof);
+  if (response.refusal !== "") throw refusalOf(response, isIdentified);
+  const isProved = token === undefined
+    ? isMember(response.nodeId)
+    : isSame(response.tokenProof, proveKey(joinTokenKey(token), "server", transcript));
+  if (!isProved || !isIdentified) throw new Error("it could not prove that it is a member of the cluster");
+}
+
+function parseRedirect(text: string): Endpoint {
+  const parts = splitHostPort(text, 0), endpoint = parts && Endpoint.parse(parts.host, parts.port);
+  if (endpoint === undefined) throw new Error("it announces an invalid address");
+  return endpoint;
 }
 
 function refusalOf({ refusal, nodeId }: EnrolResponse, isIdentified: boolean): Error {

@@ -20,6 +20,7 @@ function admitting(key: Uint8Array): Pick<EnrolServerOptions, "enrolled"> {
     enrolled: {
       isDenied: () => false,
       isMember: () => true,
+      hasUseFor: () => true,
       provedKey: () => key,
       redeem: () => Promise.resolve(key),
     },

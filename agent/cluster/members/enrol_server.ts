@@ -1,16 +1,20 @@
 import type { TLSSocket } from "node:tls";
 import { create, fromBinary, type MessageInitShape, toBinary } from "@bufbuild/protobuf";
 import {
+  CallBack_Purpose,
   type ClusterKeysSchema,
   type EnrolRequest,
   EnrolRequestSchema,
+  type EnrolResponse,
   EnrolResponseSchema,
 } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
-import { plainAddress } from "../../../runtime/lib/hosts.ts";
+import { formatHostPort, plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { excerpt } from "../../../runtime/lib/text.ts";
+import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
+import type { HostPort } from "../../config.ts";
 import {
   exportedBinding,
   type IdentityProver,
@@ -23,6 +27,7 @@ import type { Instance } from "../peer/instances.ts";
 import type { RecordStore } from "../records/records.ts";
 import { toWire } from "../records/wire.ts";
 import type { SubnetRecords } from "../subnets/subnet_records.ts";
+import { callBack, isNeeded } from "./call_back.ts";
 import { type EnrolRefusal, MAX_REQUEST_BYTES, readFrame, writeFrame } from "./enrol_protocol.ts";
 import type { KeysId } from "./cluster_keyring.ts";
 import type { EnrolledNodes, Joiner } from "./enrolled_nodes.ts";
@@ -32,10 +37,33 @@ import { memberDigest, memberRecords } from "./member_records.ts";
 /** Maximum length of a node name, characters. */
 const MAX_NAME_LENGTH = 128;
 
+type Response = MessageInitShape<typeof EnrolResponseSchema>;
+type Findings = Partial<
+  Pick<EnrolResponse, "tokenProof" | "subnetError" | "redirect" | "closedPorts" | "seenHost">
+>;
+
+/** The address of the member that enrols. `reachedAt` is the local IP address of a connection with a request to join. */
+export interface MemberAddress {
+  /** Returns what this node announces once it has enrolled a node that way. */
+  after(reachedAt: string): HostPort;
+  /** Returns the result of `enrol`. If that is true, this node announces that address from then on. */
+  during(reachedAt: string, enrol: () => Promise<boolean>): Promise<boolean>;
+}
+
+/** What a member knows of the connection of a request. */
+interface Connection {
+  transcript: Uint8Array;
+  /** IP addresses of the other end, and of this one. */
+  host: string;
+  reachedAt: string;
+  signal: AbortSignal;
+}
+
 export interface EnrolServerOptions {
   nodeId: string;
   identity: IdentityProver;
-  enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem" | "provedKey">;
+  enrolled: Pick<EnrolledNodes, "isDenied" | "isMember" | "redeem" | "provedKey" | "hasUseFor">;
+  prober: Pick<PortProber, "probe">;
   subnets: SubnetRecords;
   /** Returns the cluster's current keys; undefined if the cluster has no secret. */
   keys: () => MessageInitShape<typeof ClusterKeysSchema> | undefined;
@@ -54,6 +82,8 @@ export interface EnrolServerOptions {
 
 /** Enrols nodes that have a join token, and sends the current keys to members that were offline. */
 export class EnrolServer {
+  /** Absent until gossip runs. */
+  ownAddress: MemberAddress | undefined;
   readonly #options: EnrolServerOptions;
 
   constructor(options: EnrolServerOptions) {
@@ -71,6 +101,8 @@ export class EnrolServer {
       const response = await this.#answer(fromBinary(EnrolRequestSchema, bytes), {
         transcript: transcriptHash(binding),
         host: plainAddress(socket.remoteAddress ?? ""),
+        reachedAt: plainAddress(socket.localAddress ?? ""),
+        signal,
       });
       writeFrame(socket, toBinary(EnrolResponseSchema, create(EnrolResponseSchema, response)));
       socket.end();
@@ -80,10 +112,8 @@ export class EnrolServer {
     }
   }
 
-  async #answer(
-    request: EnrolRequest,
-    { transcript, host }: { transcript: Uint8Array; host: string },
-  ): Promise<MessageInitShape<typeof EnrolResponseSchema>> {
+  async #answer(request: EnrolRequest, connection: Connection): Promise<Response> {
+    const { transcript, host } = connection;
     const { nodeId, identity, keys, enrollers, records, subnets, log } = this.#options;
     const joiner = { id: printable(request.nodeId), name: printable(request.nodeName) };
     const refuse = (refusal: EnrolRefusal) => {
@@ -101,9 +131,9 @@ export class EnrolServer {
     const proof = { bytes: inRole("client", transcript), proof: request.identity };
     if (!identity.check(joiner.id, proof)) return refuse("identity");
     if (keys() === undefined) return refuse("no-secret");
-    const admission = await this.#admit(joiner, request, transcript);
+    const admission = await this.#admit(joiner, request, connection);
     if (typeof admission === "string") return refuse(admission);
-    if (admission.subnetError !== undefined) return { ...own, ...admission };
+    if (!admission.isAdmitted) return { ...own, ...admission.response };
     if (request.tokenId === "") {
       if (await this.#options.isClone({ nodeId: joiner.id, id: request.instanceId, host })) {
         return refuse("clone");
@@ -113,7 +143,7 @@ export class EnrolServer {
     const claim = request.tokenId === "" ? undefined : subnets.claims.get(joiner.id);
     return {
       ...own,
-      ...admission,
+      ...admission.response,
       subnet: claim && { cidr: claim.cidr, sinceMs: BigInt(claim.sinceMs) },
       keys: keys(),
       records: [
@@ -125,22 +155,28 @@ export class EnrolServer {
   }
 
   /**
-   * Decides whether a node may receive the cluster's keys. Returns this node's proof of possession of the join token (empty if the
-   * request contains no token), or the reason for the refusal. With `subnetError`, the token is good, but the node was not enrolled.
+   * Decides whether a node may receive the cluster's keys. Returns the reason for a refusal, or fields of the response: this node's
+   * proof of the join token, and what keeps a node with a good token from being enrolled. Its token then stays unused.
    */
   async #admit(
     joiner: Joiner,
-    { tokenId, tokenProof, subnet }: EnrolRequest,
-    transcript: Uint8Array,
-  ): Promise<{ tokenProof?: Uint8Array; subnetError?: string } | EnrolRefusal> {
+    request: EnrolRequest,
+    connection: Connection,
+  ): Promise<{ isAdmitted: boolean; response: Findings } | EnrolRefusal> {
+    const { tokenId, tokenProof, subnet } = request, { transcript, reachedAt } = connection;
     const { enrolled, subnets, log } = this.#options;
     if (enrolled.isDenied(joiner.id)) return "denied";
-    if (tokenId === "") return enrolled.isMember(joiner.id) ? {} : "not-enrolled";
+    if (tokenId === "") {
+      return enrolled.isMember(joiner.id) ? { isAdmitted: true, response: {} } : "not-enrolled";
+    }
     const isProved = (key: Uint8Array) => isSame(tokenProof, proveKey(key, "client", transcript));
     const key = enrolled.provedKey(tokenId, isProved);
-    if (key === undefined) return "token";
-    const proved = { tokenProof: proveKey(key, "server", transcript) };
-    const admit = async () => await enrolled.redeem(tokenId, { joiner, isProved }) !== undefined;
+    if (key === undefined || !enrolled.hasUseFor(tokenId, joiner.id)) return "token";
+    const paths = await this.#tryPaths(request, connection);
+    const proved = { ...paths, tokenProof: proveKey(key, "server", transcript) };
+    if (paths.redirect || paths.closedPorts?.some(isNeeded)) return { isAdmitted: false, response: proved };
+    const redeem = async () => await enrolled.redeem(tokenId, { joiner, isProved }) !== undefined;
+    const admit = () => this.ownAddress?.during(reachedAt, redeem) ?? redeem();
     try {
       if (!await (subnet ? subnets.assign(joiner.id, { request: subnet, admit }) : admit())) return "token";
     } catch (error) {
@@ -149,10 +185,27 @@ export class EnrolServer {
         node: joiner.name,
         reason: printable(error.message),
       });
-      return { ...proved, subnetError: error.message };
+      return { isAdmitted: false, response: { ...proved, subnetError: error.message } };
     }
     log.info("enrolled a node", { node: joiner.name, id: joiner.id, token: tokenId });
-    return proved;
+    return { isAdmitted: true, response: proved };
+  }
+
+  /** Finds out whether a node has come by the address that this one announces, and whether this one reaches it in turn. */
+  async #tryPaths(request: EnrolRequest, connection: Connection): Promise<Findings> {
+    const { prober, log } = this.#options;
+    if (request.callBack === undefined) return {};
+    const own = this.ownAddress && formatHostPort(this.ownAddress.after(connection.reachedAt));
+    if (own !== undefined && own !== request.dialed) return { redirect: own };
+    const closedPorts = await callBack(request.callBack, { ...connection, prober });
+    if (closedPorts.length > 0) {
+      log.warn("cannot reach all ports of a node that wants to join", {
+        node: printable(request.nodeName),
+        address: printable(request.callBack.host),
+        closed: closedPorts.map((purpose) => CallBack_Purpose[purpose].toLowerCase()),
+      });
+    }
+    return { closedPorts, seenHost: connection.host };
   }
 }
 

@@ -89,6 +89,11 @@ export class EnrolledNodes {
     return this.isEnforced && members.every(({ key }) => key === `${MEMBER_PREFIX}${nodeId}`);
   }
 
+  /** Reports whether a node is the only member, and no other can come without enrolment. */
+  isAlone(nodeId: string): boolean {
+    return !this.isOpen && this.isOnlyMember(nodeId);
+  }
+
   /** Reports whether another member may have a node's name. Always true if nodes can join without enrolment. */
   mayShareName(node: Joiner): boolean {
     return this.isOpen ||
@@ -273,6 +278,12 @@ export class EnrolledNodes {
   provedKey(tokenId: string, isProved: (key: Uint8Array) => boolean): Uint8Array | undefined {
     const key = this.#token(tokenId)?.key;
     return key !== undefined && isProved(key) ? key : undefined;
+  }
+
+  /** Reports whether {@linkcode redeem} would find a use of a join token for a node. Reserves none. */
+  hasUseFor(tokenId: string, nodeId: string): boolean {
+    const users = [...this.#usesOf(tokenId).values()];
+    return users.includes(nodeId) || users.length < (this.#token(tokenId)?.uses ?? 0);
   }
 
   /** Records one use of a join token by the node `nodeId`. Returns false if the token is used up. */

@@ -1,6 +1,6 @@
 /**
  * Who is a member of the cluster: enrolment with join tokens, revocation, and the keys that members share.
- * enrol_client.ts and enrol_server.ts speak the protocol, and enrolled_nodes.ts reads the members from the records.
+ * enrol_client.ts and enrol_server.ts speak the protocol, call_back.ts tries a new node's ports, and enrolled_nodes.ts reads the members from the records.
  * This file keeps a node up to date, also with what it has missed while it was away.
  */
 
@@ -9,6 +9,7 @@ import type { Serf } from "../../../gossip/serf.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { HostPort } from "../../config.ts";
 import type { IdentityProver } from "../peer/handshake/transcript.ts";
 import type { Instance } from "../peer/instances.ts";
@@ -114,6 +115,7 @@ export class Members implements AsyncDisposable {
   readonly #options: MembersOptions;
   readonly #addresses: KnownAddresses;
   readonly #enrollers: Enrollers;
+  readonly #prober = new PortProber();
   #ring: GossipKeys;
   #membership: MemberGossip | undefined;
   #takeLock: TakeLock | undefined;
@@ -155,6 +157,7 @@ export class Members implements AsyncDisposable {
       nodeId: node.id,
       identity,
       enrolled: this.enrolled,
+      prober: this.#prober,
       keys: () => this.enrolled.isEnforced ? this.keyring?.current : undefined,
       enrollers,
       records,
@@ -288,6 +291,7 @@ export class Members implements AsyncDisposable {
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
+    this.#prober[Symbol.dispose]();
     await Promise.all([this.#addresses.flush(), this.#enrollers.flush()]);
   }
 

@@ -3,7 +3,7 @@ import net from "node:net";
 import tls from "node:tls";
 import { keepAccepting } from "../../../runtime/deno/keep_accepting.ts";
 import { nodeStream, SocketTransport, UnauthenticatedConnections } from "../../../gossip/mod.ts";
-import { plainAddress } from "../../../runtime/lib/hosts.ts";
+import { formatHostPort, plainAddress } from "../../../runtime/lib/hosts.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { HostPort } from "../../config.ts";
@@ -123,7 +123,9 @@ export class PeerPort implements AsyncDisposable {
         await transport[Symbol.asyncDispose]();
         const { code, message } = cause as NodeJS.ErrnoException;
         if (port === 0 && tries < BIND_TRIES && code === "EADDRINUSE") continue;
-        throw new Error(`Cannot listen for nodes on "${host}:${port}": ${message}`, { cause });
+        throw new Error(`Cannot listen for nodes on "${formatHostPort(options.bind)}": ${message}`, {
+          cause,
+        });
       }
     }
   }

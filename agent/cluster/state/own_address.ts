@@ -1,5 +1,6 @@
 import { BlockList, isIPv6 } from "node:net";
-import { chooseAddress } from "../../../gossip/mod.ts";
+import { chooseAddress, type InterfaceAddress, isPrivateIpv4, usableAddresses } from "../../../gossip/mod.ts";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
 
 /**
  * Time for which a node waits for a new address on the interface that lost its address, in milliseconds. After that, it also takes
@@ -7,11 +8,14 @@ import { chooseAddress } from "../../../gossip/mod.ts";
  */
 export const OTHER_INTERFACE_MS = 30_000;
 
+/** Maximum number of addresses in the line of `join-token create`. */
+export const MAX_OFFERED_ADDRESSES = 8;
+
 /** The address of a machine that has no other. */
 const LOOPBACK = { name: "lo", address: "127.0.0.1" };
 
 /** An address of this machine, as `Deno.networkInterfaces` lists it. `cidr` is the address with its prefix length. */
-export type LocalAddress = Pick<Deno.NetworkInterfaceInfo, "name" | "address" | "cidr">;
+export type LocalAddress = InterfaceAddress & { cidr: string };
 
 /** The network of this machine at one moment. */
 export interface MachineNetwork {
@@ -21,19 +25,42 @@ export interface MachineNetwork {
   outward: string | undefined;
 }
 
+/** What a node knows of its address at its start. */
+export interface AddressHistory {
+  /** Its last {@linkcode OwnAddress.proven}. */
+  proven?: InterfaceAddress;
+  /** Whether it has no other member, and will learn its address from the first that joins. */
+  isAlone?: boolean;
+}
+
 /**
  * Decides which address a node announces if none is configured. It keeps an address as long as the machine has it, because other nodes
  * take a name that answers at two addresses for a conflict. The exception is a provisional address, which was chosen for lack of a
  * better one, as at a boot before DHCP has answered.
  */
 export class OwnAddress {
-  #current: { name: string; address: string };
+  #current: InterfaceAddress;
+  #proven: InterfaceAddress | undefined;
   #isProvisional: boolean;
   #lostAtMs: number | undefined;
 
-  constructor({ addresses, outward }: MachineNetwork) {
-    this.#current = best(addresses, outward) ?? LOOPBACK;
-    this.#isProvisional = this.#current.name !== outward;
+  constructor(network: MachineNetwork, { proven, isAlone }: AddressHistory = {}) {
+    const { addresses, outward } = network;
+    // A member without a proven address chooses as version 0.1.0 did, so that it keeps its address through an upgrade.
+    const guess = (isAlone ? mainAddress(network) : undefined) ?? best(addresses, outward) ?? LOOPBACK;
+    this.#proven = proven && (successorOf(proven, addresses) ?? proven);
+    this.#current = this.#proven ?? guess;
+    this.#isProvisional = proven === undefined && guess.name !== outward;
+  }
+
+  /** The address by which a join has gone, or its successor. The node should store it. */
+  get proven(): InterfaceAddress | undefined {
+    return this.#proven;
+  }
+
+  /** Takes an address at which another node has reached this one. */
+  prove(address: InterfaceAddress): void {
+    this.#take(this.#proven = address, false);
   }
 
   get address(): string {
@@ -55,6 +82,8 @@ export class OwnAddress {
     if (this.#current === LOOPBACK) {
       return this.#take(preferred ?? best(addresses, outward), preferred === undefined);
     }
+    const returned = this.#isProvisional && this.#proven && successorOf(this.#proven, addresses);
+    if (returned) return this.prove(returned);
     if (addresses.some(isCurrent)) {
       this.#lostAtMs = undefined;
       const mayLeave = this.#isProvisional && !nearPeers.some(isCurrent);
@@ -62,21 +91,73 @@ export class OwnAddress {
       return;
     }
     this.#lostAtMs ??= nowMs;
-    const { name, address } = this.#current;
-    const siblings = addresses.filter((each) =>
-      each.name === name && isIPv6(each.address) === isIPv6(address)
-    );
-    const successor = best(siblings, outward);
+    const successor = successorOf(this.#current, addresses) ??
+      (this.#proven ? undefined : best(siblingsOf(this.#current, addresses), outward));
     if (successor !== undefined) this.#take(successor, this.#isProvisional);
-    else if (nowMs - this.#lostAtMs >= OTHER_INTERFACE_MS) this.#take(preferred, true);
+    else if (nowMs - this.#lostAtMs >= OTHER_INTERFACE_MS) {
+      this.#take(preferred, this.#proven === undefined || nearPeers.length === 0);
+    }
   }
 
-  #take(next: LocalAddress | undefined, isProvisional: boolean): void {
+  #take(next: InterfaceAddress | undefined, isProvisional: boolean): void {
     if (next === undefined) return;
+    if (this.#proven !== undefined && !isProvisional) this.#proven = next;
     this.#current = next;
     this.#isProvisional = isProvisional;
     this.#lostAtMs = undefined;
   }
+}
+
+/**
+ * Returns the addresses that the first joiner of a lone node should try, in order: a private network is cheaper and less often
+ * firewalled than the internet, and some providers put a private address on the public interface that no other machine reaches.
+ */
+export function offeredAddresses(network: MachineNetwork): string[] {
+  const main = mainAddress(network);
+  const rankOf = (each: LocalAddress) => {
+    if (isIPv6(each.address)) return each.name === network.outward ? 4 : 5;
+    if (!isPrivateIpv4(each.address)) return each === main ? 2 : 3;
+    return each === main ? 0 : each.name === network.outward ? 6 : 1;
+  };
+  return usableAddresses(network.addresses).toSorted((a, b) => rankOf(a) - rankOf(b))
+    .slice(0, MAX_OFFERED_ADDRESSES).map(({ address }) => address);
+}
+
+/**
+ * Returns the address to announce for the local address of a connection: itself or, in place of a temporary one, a stable address of
+ * its interface. Undefined for a loopback address, and for one that the machine does not have.
+ */
+export function lastingAddress(host: string, { addresses }: MachineNetwork): LocalAddress | undefined {
+  const used = addresses.find(({ address }) => address === host);
+  if (used === undefined || isLoopback(host)) return undefined;
+  return used.isTransient
+    ? successorOf(used, addresses.filter(({ isTransient }) => !isTransient)) ?? used
+    : used;
+}
+
+/** Returns the address of the default route's interface that most likely leads to the internet. */
+function mainAddress({ addresses, outward }: MachineNetwork): LocalAddress | undefined {
+  const out = usableAddresses(addresses).filter(({ name }) => name === outward);
+  const ipv4 = out.filter(({ address }) => !isIPv6(address));
+  return ipv4.find(({ address }) => !isPrivateIpv4(address)) ?? ipv4.at(0) ?? out.at(0);
+}
+
+/**
+ * Returns an address if the machine has it, or else one of its interface that is like it: in its subnet, or at least as private or public.
+ */
+function successorOf(former: InterfaceAddress, addresses: readonly LocalAddress[]): LocalAddress | undefined {
+  const siblings = usableAddresses(siblingsOf(former, addresses));
+  return addresses.find(({ address }) => address === former.address) ??
+    siblings.find((each) => hasAny(each, [former.address])) ??
+    siblings.find(({ address }) => scopeOf(address) === scopeOf(former.address));
+}
+
+function siblingsOf({ name, address }: InterfaceAddress, addresses: readonly LocalAddress[]): LocalAddress[] {
+  return addresses.filter((each) => each.name === name && isIPv6(each.address) === isIPv6(address));
+}
+
+function scopeOf(address: string): "private" | "public" {
+  return isPrivateIpv4(address) || /^f[cd]/.test(address) ? "private" : "public";
 }
 
 function best(addresses: readonly LocalAddress[], outward: string | undefined): LocalAddress | undefined {

@@ -159,4 +159,8 @@ Deno.test("mirrors listen only on the announced address, if the machine has it",
     mirrorHost({ bound: "0.0.0.0", announced }, [{ address: LAN }])
   );
   assert.deepEqual(hosts, [LAN, "0.0.0.0"]);
+  const behindNat = ["203.0.113.1", "2001:db8::1"].map((announced) =>
+    mirrorHost({ bound: "::", announced }, [])
+  );
+  assert.deepEqual(behindNat, ["0.0.0.0", "::"]);
 });

@@ -48,6 +48,8 @@ export interface AdminServiceOptions {
   enrolled: EnrolledNodes;
   tunnel?: Pick<NodeTunnel, "pathTo" | "failure">;
   revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
+  /** `offered` returns the IP addresses that a joining node should try; none if that is only the announced one. */
+  addresses: { offered(): string[] };
   /** Called before this node joins others. */
   prepareJoin: () => Promise<void>;
   /** Stops the agent after it has left the cluster. */
@@ -103,10 +105,14 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
         );
       }
       const token = await enrolled.createToken({ ttlMs: Number(ttlMs), uses });
+      const { address } = membership.self, hosts = options.addresses.offered();
       return {
         id: token.id,
         token: joinTokenText(token),
-        address: formatHostPort(membership.self.address),
+        address: formatHostPort(address),
+        addresses: (hosts.length > 0 ? hosts : [address.host]).map((host) =>
+          formatHostPort({ ...address, host })
+        ),
       };
     },
     listJoinTokens: () => ({ tokens: enrolled.tokens() }),

@@ -24,7 +24,7 @@ import type { Feature, RecordKinds } from "../../rpc/mod.ts";
 import { all, ownWorkload, rules } from "../../rpc/scope.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import { adminService } from "./admin_service.ts";
+import { adminService, type AdminServiceOptions } from "./admin_service.ts";
 import { Revocation } from "./revocation.ts";
 
 export interface AdminOptions {
@@ -44,6 +44,7 @@ export interface AdminOptions {
   manager: WorkloadManager;
   placement: Placement;
   mover: Mover;
+  addresses: AdminServiceOptions["addresses"];
   tunnel: NodeTunnel | undefined;
   /** Returns the pin of the API's certificate if that is self-signed. */
   apiPin: () => Promise<string | undefined>;
@@ -95,6 +96,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
           enrolled,
           revocation,
           tunnel: options.tunnel,
+          addresses: options.addresses,
           prepareJoin,
           stop,
         }),

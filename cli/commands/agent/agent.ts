@@ -11,7 +11,7 @@ import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
 import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
 import { agentConfig } from "./config.ts";
-import type { AgentOptions } from "./options.ts";
+import { type AgentOptions, WARNING } from "./options.ts";
 import { FormerMemberError } from "../../../agent/cluster/members/removal_mark.ts";
 
 /**
@@ -50,16 +50,17 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   stops.push(io.onSignal("SIGHUP", () => {
     for (const reload of reloads) reload();
   }));
-  let notifying = Promise.resolve();
+  let notifying = Promise.resolve(), warning: string | undefined;
+  const setStatus = (text: string | undefined) =>
+    notifying = notifying.then(() => notifyStatus(notifySocket, text))
+      .catch((error) => log.warn("cannot notify systemd", { error: reasonOf(error) }));
   try {
     await runAgent(config, {
       signal: stopping.signal,
       log,
       version: versionInfo().version,
-      onRuntimeResult(failure) {
-        notifying = notifying.then(() => notifyFailure(notifySocket, failure))
-          .catch((error) => log.warn("cannot notify systemd", { error: reasonOf(error) }));
-      },
+      onJoinWarnings: (texts) => warning = `${WARNING}at the join, ${texts.join("; and ")}`,
+      onRuntimeResult: (failure) => void setStatus(failure ?? warning),
       async onReady() {
         await notifying; // `install` reads the status as soon as the service has started
         await notifyReady(notifySocket);
@@ -83,6 +84,7 @@ export async function agent(address: string | undefined, options: AgentOptions, 
     return exitCode.ok;
   } catch (error) {
     log.error("the agent failed", { error: reasonOf(error) });
+    await setStatus(reasonOf(error));
     return error instanceof FormerMemberError ? exitCode.formerMember : exitCode.failed;
   } finally {
     for (const stop of stops) stop();
@@ -200,11 +202,11 @@ export async function notifyReady(notifySocket: string | undefined): Promise<voi
 }
 
 /**
- * Sets the line that `systemctl status` shows for the service: the reason why the node takes no workloads, or nothing. Does nothing if
+ * Sets the line that `systemctl status` shows for the service: why the node has failed or takes no workloads, a warning, or nothing. Does nothing if
  * `notifySocket` is undefined.
  */
-async function notifyFailure(notifySocket: string | undefined, failure = ""): Promise<void> {
-  if (notifySocket !== undefined) await notify(notifySocket, `STATUS=${failure.replaceAll("\n", " ")}`);
+async function notifyStatus(notifySocket: string | undefined, text = ""): Promise<void> {
+  if (notifySocket !== undefined) await notify(notifySocket, `STATUS=${text.replaceAll("\n", " ")}`);
 }
 
 /** Asks systemd to wait `seconds` from now for the service's stop, instead of `TimeoutStopSec`. */

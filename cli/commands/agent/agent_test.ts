@@ -37,3 +37,22 @@ Deno.test("the agent takes settings for VMs from flags and variables, within lim
   const { err } = await runCli(["agent", "--data-dir", "."], { env: { HYPERCORE_VM_BOOT_TIMEOUT: "11m" } });
   assert.match(err, /"11m" is not between 1000ms and 10m/);
 });
+
+Deno.test("the agent listens on both IP versions, where the kernel can", () => {
+  const hostsOf = (bindv6only: string | undefined, ...flags: string[]) => {
+    const command = new Command();
+    const options = addAgentOptions(command);
+    command.parse(flags, { from: "user" });
+    const { cluster, proxyBindHosts } = agentConfig(
+      undefined,
+      options(),
+      "n1",
+      () => bindv6only ?? assert.fail(),
+    );
+    return [cluster.bind.host, ...proxyBindHosts];
+  };
+  assert.deepEqual(hostsOf("0\n"), ["::", "::"]);
+  assert.deepEqual(hostsOf("0\n", "--cluster-bind-addr", "0.0.0.0:7946"), ["0.0.0.0", "::"]);
+  assert.deepEqual(hostsOf("1\n"), ["0.0.0.0", "::"]);
+  assert.deepEqual(hostsOf(undefined), ["0.0.0.0", "0.0.0.0"]);
+});

@@ -51,7 +51,7 @@ export function agentConfig(
     proxyTls: tlsFiles("--cluster-tls", options.clusterTlsCert, options.clusterTlsKey),
     acme: acmeConfig(options, readTextFile),
     hstsSeconds: options.hsts && Math.round(options.hsts / 1000),
-    proxyBindHosts: options.proxyBindAddr ?? ["::"],
+    proxyBindHosts: options.proxyBindAddr ?? [ipv6Sockets(readTextFile) === "none" ? "0.0.0.0" : "::"],
     proxyWorkers: options.proxyWorkers,
     trustedProxies: options.trustedProxy ?? [],
     accessLog: options.accessLog === undefined
@@ -127,9 +127,12 @@ function clusterConfig(
       throw new UsageError(`--tag: "${name}" is reserved for the agent`);
     }
   }
+  // With `bindv6only`, no socket serves both IP versions.
+  const { host = ipv6Sockets(readTextFile) === "dual-stack" ? "::" : "0.0.0.0", port } =
+    options.clusterBindAddr;
   return {
-    bind: options.clusterBindAddr,
-    advertise: options.advertiseAddr,
+    bind: { host, port },
+    advertise: options.advertiseAddr && { port, ...options.advertiseAddr },
     joins: joins.map((join) => join.address),
     joinToken: [...tokens].at(0),
     key,
@@ -141,6 +144,15 @@ function clusterConfig(
     quorum: options.respawnQuorum,
     tunnel: options.tunnel,
   };
+}
+
+/** Returns what a socket on `::` receives. A kernel that was started with `ipv6.disable=1` has no such sockets. */
+function ipv6Sockets(readTextFile: (path: string) => string): "dual-stack" | "ipv6-only" | "none" {
+  try {
+    return readTextFile("/proc/sys/net/ipv6/bindv6only").trim() === "0" ? "dual-stack" : "ipv6-only";
+  } catch {
+    return "none";
+  }
 }
 
 function acmeConfig(

@@ -15,7 +15,7 @@ import {
   parsed,
 } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
-import { isHostName, isIpv6, parseHostPort } from "../../parse/host_port.ts";
+import { isHostName, isIpv6, parseAdvertiseAddress, parseHostPort } from "../../parse/host_port.ts";
 import {
   parseBytes,
   parseDecimal,
@@ -27,6 +27,8 @@ import {
 
 /** Default bind address of gossip. */
 export const DEFAULT_CLUSTER_BIND = ":7946";
+/** Begins a status line of the service that reports no failure. */
+export const WARNING = "warning: ";
 export const DEFAULT_STATE_DIR = "/run/hypercore";
 export const DEFAULT_CONTAINERD_NS = "vistara";
 export const DEFAULT_SUBNET = "192.168.127.0/24";
@@ -349,6 +351,21 @@ function addCertificateOptions(command: Command) {
     );
 }
 
+/** Returns the option `--advertise-addr`. */
+export function advertiseOption() {
+  return parsed(
+    "--advertise-addr <ip[:port]>",
+    "address by which other members reach the node (default: that of its join); needed behind NAT",
+    parseAdvertiseAddress,
+  );
+}
+
+/** Like `parseHostPort`, but leaves a missing host open: it stands for all addresses of both IP versions. */
+function parseClusterBind(text: string): { host?: string; port: number } {
+  const { host, port } = parseHostPort(text);
+  return text.startsWith(":") ? { port } : { host, port };
+}
+
 /** Adds the options for membership and rescheduling. */
 function addMembershipOptions(command: Command) {
   return command
@@ -363,17 +380,11 @@ function addMembershipOptions(command: Command) {
       parsed(
         "--cluster-bind-addr <host:port>",
         "listen address for gossip and calls between nodes, UDP and TCP",
-        parseHostPort,
+        parseClusterBind,
       )
-        .default(parseHostPort(DEFAULT_CLUSTER_BIND), DEFAULT_CLUSTER_BIND),
+        .default(parseClusterBind(DEFAULT_CLUSTER_BIND), DEFAULT_CLUSTER_BIND),
     )
-    .addOption(
-      parsed(
-        "--advertise-addr <host:port>",
-        "address by which other members reach this node",
-        parseHostPort,
-      ),
-    )
+    .addOption(advertiseOption())
     .addOption(
       new Option("--profile <name>", "gossip timing").choices(["hypercore", "lan", "wan", "local"] as const)
         .default("hypercore" as const),

@@ -1,5 +1,8 @@
 import { parseJoin } from "../../../agent/cluster/members/join_address.ts";
-import { ClusterAdminService } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
+import {
+  ClusterAdminService,
+  type CreateJoinTokenResponse,
+} from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { connectApi } from "../../client/mod.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -59,11 +62,18 @@ export async function createJoinToken(
 ): Promise<number> {
   const api = connectApi(options, io);
   const request = { ttlMs: BigInt(options.ttl), uses: options.uses };
-  const { id, token, address } = await api.client(ClusterAdminService).createJoinToken(request)
+  const created = await api.client(ClusterAdminService).createJoinToken(request)
     .catch(api.failure("Cannot create a join token"));
-  const join = `${token}@${address}`;
-  await io.out(options.json ? `${JSON.stringify({ id, join })}\n` : `hypercore install --join ${join}\n`);
+  const { id } = created, join = joinText(created);
+  // Shells take brackets for a pattern.
+  const word = join.includes("[") ? `'${join}'` : join;
+  await io.out(options.json ? `${JSON.stringify({ id, join })}\n` : `hypercore install --join ${word}\n`);
   return exitCode.ok;
+}
+
+/** Returns the value of `--join` for a new token. An agent of version 0.1.0 sends only one address. */
+export function joinText({ token, address, addresses }: CreateJoinTokenResponse): string {
+  return `${token}@${addresses.join(",") || address}`;
 }
 
 /** Runs `hypercore join-token list`. */

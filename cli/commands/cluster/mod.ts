@@ -17,6 +17,7 @@ import {
   parsed,
 } from "../../options/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
+import { advertiseOption } from "../agent/options.ts";
 import { parseSshDestination } from "../../parse/ssh_destination.ts";
 import { parseInteger, parsePair } from "../../parse/values.ts";
 import { onlyFlag } from "../../options/settings.ts";
@@ -328,6 +329,7 @@ function addSshCommands(node: Command, io: Io, finish: Finish): void {
     .addArgument(
       argument("<machine>", "[user@]host[:port]; the user is root or may use sudo", parseSshDestination),
     )
+    .addOption(onlyFlag(advertiseOption()))
     .addOption(onlyFlag(new Option("-i, --ssh-key <file>", "private key to log in with")))
     .addOption(onlyFlag(new Option("--binary <file>", "executable to install (default: this one)")))
     .addOption(onlyFlag(new Option("-y, --yes", "install missing packages without asking")))

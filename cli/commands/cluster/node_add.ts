@@ -2,7 +2,7 @@ import { existsSync } from "node:fs";
 import { type Client, ConnectError } from "@connectrpc/connect";
 import { ClusterAdminService, type Member } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import { isLoopback } from "../../../runtime/lib/hosts.ts";
+import { formatHostPort, isLoopback } from "../../../runtime/lib/hosts.ts";
 import { apiError, connectApi } from "../../client/mod.ts";
 import { asRoot } from "../../client/ssh.ts";
 import { CommandError, exitCode, UsageError } from "../../exit.ts";
@@ -10,10 +10,11 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { printable } from "../../output/mod.ts";
-import { parseHostPort } from "../../parse/host_port.ts";
+import { type AdvertiseAddress, parseHostPort } from "../../parse/host_port.ts";
 import type { SshDestination } from "../../parse/ssh_destination.ts";
 import { versionInfo } from "../../version.ts";
 import { ownExecutable, readCandidate } from "../install/executable.ts";
+import { joinText } from "./join.ts";
 import { SshLogin } from "./ssh_login.ts";
 
 /** Life of the join token, which includes the installation of packages, milliseconds. */
@@ -23,6 +24,7 @@ const JOIN_TIMEOUT_MS = 120_000;
 const POLL_INTERVAL_MS = 250;
 
 export interface NodeAddOptions extends ClientOptions {
+  advertiseAddr?: AdvertiseAddress;
   binary?: string;
   sshKey?: string;
   yes?: true;
@@ -103,7 +105,7 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
   const remains = (what: string) => (error: unknown) =>
     io.err(`warning: ${what} remains: ${reasonOf(error)}\n`);
   await using cleanup = new AsyncDisposableStack();
-  const { id, token, address } = await cluster.createJoinToken({ ttlMs: TOKEN_TTL_MS, uses: 1 });
+  const created = await cluster.createJoinToken({ ttlMs: TOKEN_TTL_MS, uses: 1 }), { id, address } = created;
   cleanup.defer(async () =>
     void await cluster.removeJoinToken({ id }).catch(remains(`the join token ${id}`))
   );
@@ -120,12 +122,19 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
     login.run(script, { input: ReadableStream.from([bytes]), signal });
   await send(`cat >${dir}/hypercore && chmod 700 ${dir}/hypercore`, executable);
   // As a file, because all users of both machines can read the arguments of ssh and sudo.
-  await send(`cat >${dir}/join`, new TextEncoder().encode(`${token}@${address}`));
-  const install = `${dir}/hypercore install --join @${dir}/join${options.yes ? " --yes" : ""}`;
+  await send(`cat >${dir}/join`, new TextEncoder().encode(joinText(created)));
+  const install = `${dir}/hypercore install --join @${dir}/join${installFlags(options)}`;
   if (!await login.show(asRoot(install, { mayAsk: io.stdinIsTerminal }), signal)) {
     throw new Error('"hypercore install" has failed there');
   }
   return await joinedMember(id, addition);
+}
+
+/** Returns the further flags of `install`, for a shell. An address has no character that needs more than quotes. */
+function installFlags({ advertiseAddr, yes }: NodeAddOptions): string {
+  const { host, port } = advertiseAddr ?? {};
+  const address = host && port ? formatHostPort({ host, port }) : host;
+  return `${address ? ` --advertise-addr "${address}"` : ""}${yes ? " --yes" : ""}`;
 }
 
 /** Waits until the node that has used a join token is alive. Throws an Error after {@linkcode JOIN_TIMEOUT_MS}. */

@@ -3,11 +3,12 @@ import { dirname, resolve } from "node:path";
 import { NodeService } from "../../../proto/gen/hypercore/v1/node_pb.ts";
 import { SECRETS_FILE } from "../../../agent/cluster/members/cluster_secrets.ts";
 import { runCommand } from "../../../runtime/lib/command.ts";
+import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import {
-  agentFailure,
+  agentStatus,
   dataDirOf,
   execute,
   type Machine,
@@ -26,21 +27,24 @@ import {
   stage,
   versionOf,
 } from "./executable.ts";
+import { WARNING } from "../agent/options.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
   DEFAULT_LAYOUT,
   executablePath,
+  type GivenSettings,
   installedFiles,
   type Layout,
   PACKAGE_LAYOUT,
   SERVICE,
-  withJoin,
+  withSetting,
 } from "./layout.ts";
 import { installPackages } from "./packages.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
+import type { AdvertiseAddress } from "../../parse/host_port.ts";
 import { versionInfo } from "../../version.ts";
 import { firstAllowlist } from "../../../agent/node/allowances.ts";
 
@@ -56,7 +60,13 @@ export interface InstallOptions extends Layout {
  * is missing or outdated.
  */
 export async function install(
-  given: InstallOptions & { binary?: string; join?: string; vm?: true; yes?: true },
+  given: InstallOptions & {
+    advertiseAddr?: AdvertiseAddress;
+    binary?: string;
+    join?: string;
+    vm?: true;
+    yes?: true;
+  },
   io: Io,
   machine = thisMachine(given),
 ): Promise<number> {
@@ -64,7 +74,10 @@ export async function install(
   const options = hasPackage(machine, given) ? await forPackage(given, { io, machine }) : given;
   const read = reader(machine);
   const settings = read(SETTINGS_PATH), agent = await readAgentSettings(read);
-  const newSettings = settingsToJoin(options.join, { machine, dataDir: agent.dataDir });
+  const { join, advertiseAddr: address } = options;
+  // With the port, which version 0.1.0 needs.
+  const flags = { join, advertiseAddr: address && formatHostPort({ port: agent.clusterPort, ...address }) };
+  const newSettings = changedSettings(flags, { machine, dataDir: agent.dataDir });
   const binary = options.binary === undefined
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
@@ -80,7 +93,7 @@ export async function install(
   });
   const isCurrent = await isSameFile(binary, machine.root + executablePath(options));
   const advice = await networkAdvice(machine, { read, settings: agent });
-  const files = [...installedFiles(options, options), ...await networkManagerFiles(machine)];
+  const files = [...installedFiles(options, flags), ...await networkManagerFiles(machine)];
   // An upgrade must not allow more than before.
   if (!existsSync(machine.root + executablePath(options)) || settings === undefined) {
     files.push({ ...firstAllowlist(agent.dataDir), isSettings: true });
@@ -103,7 +116,7 @@ export async function install(
     await io.out(`installed; systemd does not run here, so start the agent with: ${start}\n`);
     return exitCode.ok;
   }
-  await checkAgent(machine);
+  await checkAgent(machine, io);
   await io.out(`the agent is ready; its settings are in ${SETTINGS_PATH}\n`);
   return exitCode.ok;
 }
@@ -189,7 +202,7 @@ export async function upgrade(
   const [next, present] = [await versionOf(copy.path, binary), await versionOf(installed)];
   await run([{ kind: "executable", from: copy.path, to, isRunning }], { options, io, machine });
   await io.out(`upgraded from ${present} to ${next}\n`);
-  if (isRunning) await checkAgent(machine);
+  if (isRunning) await checkAgent(machine, io);
   return exitCode.ok;
 }
 
@@ -212,18 +225,21 @@ async function forPackage<T extends Layout>(
 }
 
 /**
- * Returns the text that existing settings need to join a cluster; undefined if none need a change. Throws {@linkcode CommandError} if the
- * machine has the keys of a cluster, with which its agent would ignore the token.
+ * Returns the text that existing settings need for the flags; undefined if none need a change. Throws {@linkcode CommandError} for a
+ * new cluster to join if the machine has the keys of one, with which its agent would ignore the token.
  */
-function settingsToJoin(
-  join: string | undefined,
+function changedSettings(
+  { join, advertiseAddr }: GivenSettings,
   { machine, dataDir }: { machine: Machine; dataDir: string },
 ): string | undefined {
-  if (join === undefined) return undefined;
   const present = reader(machine)(SETTINGS_PATH);
-  const wanted = present === undefined ? undefined : withJoin(present, join);
-  if (present !== undefined && wanted === present) return undefined;
-  if (!existsSync(`${machine.root}${dataDir}/${SECRETS_FILE}`)) return wanted;
+  const having = (text: string | undefined, flag: string, value: string | undefined) =>
+    text === undefined || value === undefined ? text : withSetting(text, { flag, value });
+  const joining = having(present, "join", join), wanted = having(joining, "advertise-addr", advertiseAddr);
+  const isNewJoin = join !== undefined && (present === undefined || joining !== present);
+  if (!isNewJoin || !existsSync(`${machine.root}${dataDir}/${SECRETS_FILE}`)) {
+    return wanted === present ? undefined : wanted;
+  }
   throw new CommandError(
     `Cannot join: "${Deno.hostname()}" is a node already; "hypercore members" there shows its cluster. Only if that is the wrong one, ` +
       `stop its workloads and its agent, and delete its ${dataDir}, which has its keys and volumes`,
@@ -244,11 +260,12 @@ async function addVms(
   }
 }
 
-/** Throws {@linkcode CommandError} if the running agent cannot start containers. */
-async function checkAgent(machine: Machine): Promise<void> {
-  const failure = await agentFailure(machine);
-  if (failure !== "") {
-    throw new CommandError(`the agent is installed and runs, but takes no workloads: ${failure}`);
+/** Throws {@linkcode CommandError} if the running agent cannot start containers. Prints its warnings. */
+async function checkAgent(machine: Machine, io: Io): Promise<void> {
+  const status = await agentStatus(machine);
+  if (status.startsWith(WARNING)) await io.err(`${status}\n`);
+  else if (status !== "") {
+    throw new CommandError(`the agent is installed and runs, but takes no workloads: ${status}`);
   }
 }
 

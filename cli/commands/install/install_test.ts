@@ -69,7 +69,8 @@ class FakeMachine implements Machine {
     given: T,
   ) {
     const out: string[] = [];
-    const io = fake<Io>({ out: (text: string) => Promise.resolve(void out.push(text)) });
+    const print = (text: string) => Promise.resolve(void out.push(text));
+    const io = fake<Io>({ out: print, err: print });
     const layout = { prefix: "/usr/local", unitDir: "/etc/systemd/system" };
     const client = { dataDir: "/var/lib/hypercore", grpcBindAddr: "127.0.0.1:8000" };
     assert.equal(await command({ ...layout, ...client, ...given }, io, this), 0);
@@ -305,6 +306,28 @@ Deno.test("install --join replaces the address of a machine that has not joined 
   await machine.run(install, { binary, join: "n2" });
   assert.equal(machine.read("/etc/default/hypercore"), before.replace("JOIN=n1", "JOIN=n2"));
   assert.equal(machine.calls.at(-1), "restart hypercore.service");
+});
+
+Deno.test("install --advertise-addr sets the address, with the port of the cluster", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  const lines = () => machine.read("/etc/default/hypercore").match(/^HYPERCORE_ADVERTISE_ADDR=.*/gm);
+  await machine.run(install, { binary, advertiseAddr: { host: "2001:db8::7" } });
+  assert.deepEqual(lines(), ["HYPERCORE_ADVERTISE_ADDR=[2001:db8::7]:7946"]);
+  await machine.run(install, { binary, advertiseAddr: { host: "203.0.113.7", port: 17946 } });
+  assert.deepEqual(lines(), ["HYPERCORE_ADVERTISE_ADDR=203.0.113.7:17946"]);
+  assert.equal(machine.calls.at(-1), "restart hypercore.service");
+  assert.match(await machine.run(install, { binary }), /nothing to change/);
+});
+
+Deno.test("install prints why a join has failed, and its warnings", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  machine.status = "warning: a port is closed";
+  assert.match(await machine.run(install, { binary }), /warning: a port is closed\nthe agent is ready/);
+  machine.status = "Cannot join";
+  machine.broken.add("1.0.0");
+  await assert.rejects(machine.run(install, { binary, join: "n1" }), /the agent does not start: Cannot join/);
 });
 
 Deno.test("beside the Debian package, no command replaces or hides its files", async () => {

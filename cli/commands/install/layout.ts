@@ -1,5 +1,5 @@
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
-import { SETTINGS_PATH } from "../../options/settings.ts";
+import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 
 /** Name of the systemd service. */
 export const SERVICE = "hypercore.service";
@@ -33,6 +33,12 @@ export interface InstalledFile {
   reloads?: string;
 }
 
+/** The values of the agent's flags that `install` takes. */
+export interface GivenSettings {
+  join?: string;
+  advertiseAddr?: string;
+}
+
 export function executablePath({ prefix }: Layout): string {
   return `${prefix}/bin/hypercore`;
 }
@@ -41,12 +47,12 @@ export function executablePath({ prefix }: Layout): string {
  * Returns the text files of the installation. The shell completion files call the installed executable, so they always match its
  * version.
  */
-export function installedFiles(layout: Layout, { join }: { join?: string } = {}): InstalledFile[] {
+export function installedFiles(layout: Layout, given: GivenSettings = {}): InstalledFile[] {
   const share = `${layout.prefix}/share`;
   // Debian's zsh has the usual folder only below /usr/local.
   const zshFolder = layout.prefix === PACKAGE_LAYOUT.prefix ? "vendor-completions" : "site-functions";
   return [
-    { path: SETTINGS_PATH, text: settings(join), isSettings: true },
+    { path: SETTINGS_PATH, text: settings(given), isSettings: true },
     { path: `${layout.unitDir}/${SERVICE}`, text: unit(executablePath(layout)) },
     { path: `${layout.unitDir}/${SHUTDOWN_SERVICE}`, text: shutdownUnit(executablePath(layout)) },
     { path: `${share}/bash-completion/completions/hypercore`, text: "source <(hypercore completion bash)\n" },
@@ -62,7 +68,7 @@ export function installedFiles(layout: Layout, { join }: { join?: string } = {})
   ];
 }
 
-function settings(join: string | undefined): string {
+function settings({ join, advertiseAddr }: GivenSettings): string {
   return `# Settings of the Hypercore agent, also used by commands on this machine. After a change: systemctl restart hypercore
 # "hypercore agent --help" lists all of them; --log-level is HYPERCORE_LOG_LEVEL. Several values are separated by commas.
 
@@ -73,14 +79,21 @@ HYPERCORE_CLUSTER_BASE_URL=localhost
 # Cluster to join. "hypercore join-token create" on one of its nodes prints TOKEN@ADDRESS.
 ${join === undefined ? "#HYPERCORE_JOIN=TOKEN@10.0.0.1:7946" : `HYPERCORE_JOIN=${join}`}
 
+# Address at which the other nodes reach this one. Only needed behind NAT.
+${
+    advertiseAddr === undefined
+      ? "#HYPERCORE_ADVERTISE_ADDR=203.0.113.7"
+      : `HYPERCORE_ADVERTISE_ADDR=${advertiseAddr}`
+  }
+
 # Start a failed node's workloads of "hypercore spawn" on others, like the replicas of applications. Use the same value on all nodes.
 HYPERCORE_RESPAWN_ON_NODE_FAILURE=true
 `;
 }
 
-/** Returns the text of the settings with another cluster to join. */
-export function withJoin(settings: string, join: string): string {
-  const line = `HYPERCORE_JOIN=${join}`, present = /^HYPERCORE_JOIN=.*/gm;
+/** Returns the text of the settings with another value for a flag of the agent. */
+export function withSetting(settings: string, { flag, value }: { flag: string; value: string }): string {
+  const line = `${envName(flag)}=${value}`, present = new RegExp(`^${envName(flag)}=.*`, "gm");
   return present.test(settings) ? settings.replace(present, line) : `${settings.trimEnd()}\n${line}\n`;
 }
 

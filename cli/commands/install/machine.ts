@@ -58,8 +58,8 @@ export async function serviceState({ root, systemctl }: Machine): Promise<Servic
   };
 }
 
-/** Returns the reason why the running agent takes no workloads, which is its status line. Empty if there is none. */
-export async function agentFailure({ systemctl }: Machine): Promise<string> {
+/** Returns the agent's status line: why it has failed or takes no workloads, or a warning. Empty if all is well. */
+export async function agentStatus({ systemctl }: Machine): Promise<string> {
   return /^StatusText=(.*)$/m.exec(await systemctl(["show", "--property", "StatusText", SERVICE]))?.[1] ?? "";
 }
 
@@ -89,7 +89,11 @@ export async function execute(step: Step, machine: Machine): Promise<void> {
           machine,
         );
       case "systemctl":
-        await machine.systemctl(step.args);
+        await machine.systemctl(step.args).catch(async (cause) => {
+          const isStart = step.args.includes(SERVICE) && ["enable", "restart"].includes(step.args[0]);
+          const status = isStart ? await agentStatus(machine) : "";
+          throw status === "" ? cause : new CommandError(`the agent does not start: ${status}`, 1, { cause });
+        });
         // systemctl does not sync the links by which it enables services.
         if (existsSync(at(ENABLED_DIR))) await syncDirectory(at(ENABLED_DIR));
         return;

@@ -2,8 +2,8 @@
 // @generated from file hypercore/v1/member.proto (package hypercore.v1, syntax proto3)
 /* eslint-disable */
 
-import type { GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
-import { fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
+import type { GenEnum, GenFile, GenMessage } from "@bufbuild/protobuf/codegenv2";
+import { enumDesc, fileDesc, messageDesc } from "@bufbuild/protobuf/codegenv2";
 import type { Record } from "./record_pb.ts";
 import { file_hypercore_v1_record } from "./record_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/member.proto.
  */
 export const file_hypercore_v1_member: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvbWVtYmVyLnByb3RvEgxoeXBlcmNvcmUudjEiRwoMTWVtYmVyUmVjb3JkEgwKBG5hbWUYASABKAkSEgoKam9pbl90b2tlbhgCIAEoCRIVCg10b2tlbl9jcmVhdG9yGAMgASgJIhwKDERlbmlhbFJlY29yZBIMCgRuYW1lGAEgASgJIi4KDFN1Ym5ldFJlY29yZBIMCgRjaWRyGAEgASgJEhAKCHNpbmNlX21zGAIgASgDIj0KDVN1Ym5ldFJlcXVlc3QSDAoEcG9vbBgBIAEoCRIOCgZwcmVmaXgYAiABKA0SDgoGcm91dGVzGAMgAygJIkMKD0pvaW5Ub2tlblJlY29yZBILCgNrZXkYASABKAwSFQoNZXhwaXJlc19hdF9tcxgCIAEoAxIMCgR1c2VzGAMgASgNIiUKEkpvaW5Ub2tlblVzZVJlY29yZBIPCgdub2RlX2lkGAEgASgJIkQKC0NsdXN0ZXJLZXlzEg8KB3ZlcnNpb24YASABKAQSDwoHc2VjcmV0cxgCIAMoDBITCgtnb3NzaXBfa2V5cxgDIAMoDCKCAgoMRW5yb2xSZXF1ZXN0Eg8KB25vZGVfaWQYASABKAkSEQoJbm9kZV9uYW1lGAIgASgJEhAKCGlkZW50aXR5GAMgASgMEhAKCHRva2VuX2lkGAQgASgJEhMKC3Rva2VuX3Byb29mGAUgASgMEhYKDnJlY29yZHNfZGlnZXN0GAYgASgGEhQKDGtleXNfdmVyc2lvbhgHIAEoBBITCgtrZXlzX2RpZ2VzdBgIIAEoBhIrCgZzdWJuZXQYCSABKAsyGy5oeXBlcmNvcmUudjEuU3VibmV0UmVxdWVzdBIQCghwcm90b2NvbBgKIAEoDRITCgtpbnN0YW5jZV9pZBgLIAEoCSLPAgoNRW5yb2xSZXNwb25zZRIPCgdyZWZ1c2FsGAEgASgJEg8KB25vZGVfaWQYAiABKAkSEAoIaWRlbnRpdHkYAyABKAwSEwoLdG9rZW5fcHJvb2YYBCABKAwSJwoEa2V5cxgFIAEoCzIZLmh5cGVyY29yZS52MS5DbHVzdGVyS2V5cxIlCgdyZWNvcmRzGAYgAygLMhQuaHlwZXJjb3JlLnYxLlJlY29yZBIzCgdtZW1iZXJzGAcgAygLMiIuaHlwZXJjb3JlLnYxLkVucm9sUmVzcG9uc2UuTWVtYmVyEioKBnN1Ym5ldBgIIAEoCzIaLmh5cGVyY29yZS52MS5TdWJuZXRSZWNvcmQSFAoMc3VibmV0X2Vycm9yGAkgASgJGi4KBk1lbWJlchIPCgdub2RlX2lkGAEgASgJEhMKC2Vucm9sbGVkX2J5GAIgAygJYgZwcm90bzM", [file_hypercore_v1_record]);
+  fileDesc("ChloeXBlcmNvcmUvdjEvbWVtYmVyLnByb3RvEgxoeXBlcmNvcmUudjEiRwoMTWVtYmVyUmVjb3JkEgwKBG5hbWUYASABKAkSEgoKam9pbl90b2tlbhgCIAEoCRIVCg10b2tlbl9jcmVhdG9yGAMgASgJIhwKDERlbmlhbFJlY29yZBIMCgRuYW1lGAEgASgJIi4KDFN1Ym5ldFJlY29yZBIMCgRjaWRyGAEgASgJEhAKCHNpbmNlX21zGAIgASgDIj0KDVN1Ym5ldFJlcXVlc3QSDAoEcG9vbBgBIAEoCRIOCgZwcmVmaXgYAiABKA0SDgoGcm91dGVzGAMgAygJIkMKD0pvaW5Ub2tlblJlY29yZBILCgNrZXkYASABKAwSFQoNZXhwaXJlc19hdF9tcxgCIAEoAxIMCgR1c2VzGAMgASgNIiUKEkpvaW5Ub2tlblVzZVJlY29yZBIPCgdub2RlX2lkGAEgASgJIkQKC0NsdXN0ZXJLZXlzEg8KB3ZlcnNpb24YASABKAQSDwoHc2VjcmV0cxgCIAMoDBITCgtnb3NzaXBfa2V5cxgDIAMoDCKaAgoIQ2FsbEJhY2sSDAoEaG9zdBgBIAEoCRIqCgVwb3J0cxgCIAMoCzIbLmh5cGVyY29yZS52MS5DYWxsQmFjay5Qb3J0GkUKBFBvcnQSLwoHcHVycG9zZRgBIAEoDjIeLmh5cGVyY29yZS52MS5DYWxsQmFjay5QdXJwb3NlEgwKBHBvcnQYAiABKA0ijAEKB1B1cnBvc2USFwoTUFVSUE9TRV9VTlNQRUNJRklFRBAAEhYKElBVUlBPU0VfR09TU0lQX1RDUBABEhYKElBVUlBPU0VfR09TU0lQX1VEUBACEg8KC1BVUlBPU0VfSE9QEAMSEgoOUFVSUE9TRV9UVU5ORUwQBBITCg9QVVJQT1NFX01JUlJPUlMQBSK9AgoMRW5yb2xSZXF1ZXN0Eg8KB25vZGVfaWQYASABKAkSEQoJbm9kZV9uYW1lGAIgASgJEhAKCGlkZW50aXR5GAMgASgMEhAKCHRva2VuX2lkGAQgASgJEhMKC3Rva2VuX3Byb29mGAUgASgMEhYKDnJlY29yZHNfZGlnZXN0GAYgASgGEhQKDGtleXNfdmVyc2lvbhgHIAEoBBITCgtrZXlzX2RpZ2VzdBgIIAEoBhIrCgZzdWJuZXQYCSABKAsyGy5oeXBlcmNvcmUudjEuU3VibmV0UmVxdWVzdBIQCghwcm90b2NvbBgKIAEoDRITCgtpbnN0YW5jZV9pZBgLIAEoCRIpCgljYWxsX2JhY2sYFCABKAsyFi5oeXBlcmNvcmUudjEuQ2FsbEJhY2sSDgoGZGlhbGVkGBUgASgJIqoDCg1FbnJvbFJlc3BvbnNlEg8KB3JlZnVzYWwYASABKAkSDwoHbm9kZV9pZBgCIAEoCRIQCghpZGVudGl0eRgDIAEoDBITCgt0b2tlbl9wcm9vZhgEIAEoDBInCgRrZXlzGAUgASgLMhkuaHlwZXJjb3JlLnYxLkNsdXN0ZXJLZXlzEiUKB3JlY29yZHMYBiADKAsyFC5oeXBlcmNvcmUudjEuUmVjb3JkEjMKB21lbWJlcnMYByADKAsyIi5oeXBlcmNvcmUudjEuRW5yb2xSZXNwb25zZS5NZW1iZXISKgoGc3VibmV0GAggASgLMhouaHlwZXJjb3JlLnYxLlN1Ym5ldFJlY29yZBIUCgxzdWJuZXRfZXJyb3IYCSABKAkSEAoIcmVkaXJlY3QYFCABKAkSNAoMY2xvc2VkX3BvcnRzGBUgAygOMh4uaHlwZXJjb3JlLnYxLkNhbGxCYWNrLlB1cnBvc2USEQoJc2Vlbl9ob3N0GBYgASgJGi4KBk1lbWJlchIPCgdub2RlX2lkGAEgASgJEhMKC2Vucm9sbGVkX2J5GAIgAygJYgZwcm90bzM", [file_hypercore_v1_record]);
 
 /**
  * Value of the record "member/ID": the node may call the others.
@@ -215,6 +215,97 @@ export const ClusterKeysSchema: GenMessage<ClusterKeys> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_member, 6);
 
 /**
+ * Where a node that joins listens while it waits for the response. The member tries these ports before it enrols the node.
+ *
+ * @generated from message hypercore.v1.CallBack
+ */
+export type CallBack = Message<"hypercore.v1.CallBack"> & {
+  /**
+   * IP address that the node will announce.
+   *
+   * @generated from field: string host = 1;
+   */
+  host: string;
+
+  /**
+   * Of several with one purpose, the first counts.
+   *
+   * @generated from field: repeated hypercore.v1.CallBack.Port ports = 2;
+   */
+  ports: CallBack_Port[];
+};
+
+/**
+ * Describes the message hypercore.v1.CallBack.
+ * Use `create(CallBackSchema)` to create a new message.
+ */
+export const CallBackSchema: GenMessage<CallBack> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_member, 7);
+
+/**
+ * @generated from message hypercore.v1.CallBack.Port
+ */
+export type CallBack_Port = Message<"hypercore.v1.CallBack.Port"> & {
+  /**
+   * @generated from field: hypercore.v1.CallBack.Purpose purpose = 1;
+   */
+  purpose: CallBack_Purpose;
+
+  /**
+   * @generated from field: uint32 port = 2;
+   */
+  port: number;
+};
+
+/**
+ * Describes the message hypercore.v1.CallBack.Port.
+ * Use `create(CallBack_PortSchema)` to create a new message.
+ */
+export const CallBack_PortSchema: GenMessage<CallBack_Port> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_member, 7, 0);
+
+/**
+ * @generated from enum hypercore.v1.CallBack.Purpose
+ */
+export enum CallBack_Purpose {
+  /**
+   * @generated from enum value: PURPOSE_UNSPECIFIED = 0;
+   */
+  UNSPECIFIED = 0,
+
+  /**
+   * @generated from enum value: PURPOSE_GOSSIP_TCP = 1;
+   */
+  GOSSIP_TCP = 1,
+
+  /**
+   * @generated from enum value: PURPOSE_GOSSIP_UDP = 2;
+   */
+  GOSSIP_UDP = 2,
+
+  /**
+   * @generated from enum value: PURPOSE_HOP = 3;
+   */
+  HOP = 3,
+
+  /**
+   * @generated from enum value: PURPOSE_TUNNEL = 4;
+   */
+  TUNNEL = 4,
+
+  /**
+   * @generated from enum value: PURPOSE_MIRRORS = 5;
+   */
+  MIRRORS = 5,
+}
+
+/**
+ * Describes the enum hypercore.v1.CallBack.Purpose.
+ */
+export const CallBack_PurposeSchema: GenEnum<CallBack_Purpose> = /*@__PURE__*/
+  enumDesc(file_hypercore_v1_member, 7, 0);
+
+/**
  * First message of a connection with the ALPN protocol hypercore-join/1.
  *
  * @generated from message hypercore.v1.EnrolRequest
@@ -291,6 +382,20 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
    * @generated from field: string instance_id = 11;
    */
   instanceId: string;
+
+  /**
+   * Only with a token; version 0.1.0 sends neither.
+   *
+   * @generated from field: hypercore.v1.CallBack call_back = 20;
+   */
+  callBack?: CallBack | undefined;
+
+  /**
+   * IP address and port to which the node has connected, as host:port.
+   *
+   * @generated from field: string dialed = 21;
+   */
+  dialed: string;
 };
 
 /**
@@ -298,7 +403,7 @@ export type EnrolRequest = Message<"hypercore.v1.EnrolRequest"> & {
  * Use `create(EnrolRequestSchema)` to create a new message.
  */
 export const EnrolRequestSchema: GenMessage<EnrolRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 7);
+  messageDesc(file_hypercore_v1_member, 8);
 
 /**
  * @generated from message hypercore.v1.EnrolResponse
@@ -356,6 +461,27 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
    * @generated from field: string subnet_error = 9;
    */
   subnetError: string;
+
+  /**
+   * The address that the member announces, as host:port, if the node has dialed another one. It was not enrolled, and asks there again.
+   *
+   * @generated from field: string redirect = 20;
+   */
+  redirect: string;
+
+  /**
+   * Ports that did not answer the call-back. With one of gossip or hops, the node was not enrolled.
+   *
+   * @generated from field: repeated hypercore.v1.CallBack.Purpose closed_ports = 21;
+   */
+  closedPorts: CallBack_Purpose[];
+
+  /**
+   * IP address from which the request came; only after a call-back.
+   *
+   * @generated from field: string seen_host = 22;
+   */
+  seenHost: string;
 };
 
 /**
@@ -363,7 +489,7 @@ export type EnrolResponse = Message<"hypercore.v1.EnrolResponse"> & {
  * Use `create(EnrolResponseSchema)` to create a new message.
  */
 export const EnrolResponseSchema: GenMessage<EnrolResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 8);
+  messageDesc(file_hypercore_v1_member, 9);
 
 /**
  * @generated from message hypercore.v1.EnrolResponse.Member
@@ -387,5 +513,5 @@ export type EnrolResponse_Member = Message<"hypercore.v1.EnrolResponse.Member"> 
  * Use `create(EnrolResponse_MemberSchema)` to create a new message.
  */
 export const EnrolResponse_MemberSchema: GenMessage<EnrolResponse_Member> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_member, 8, 0);
+  messageDesc(file_hypercore_v1_member, 9, 0);
 

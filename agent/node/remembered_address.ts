@@ -1,0 +1,30 @@
+import { isIP } from "node:net";
+import { reasonOf } from "../../runtime/lib/errors.ts";
+import { readIfExists, writeAtomically } from "../../runtime/lib/files.ts";
+import type { Log } from "../../runtime/lib/log.ts";
+import type { InterfaceAddress } from "../../gossip/mod.ts";
+
+/** File in the data directory with the address at which a join has shown the node to be reachable, and its interface. */
+const ADDRESS_FILE = "node-address.json";
+
+/** Returns the stored address; undefined if there is none, or the file is damaged. */
+export async function readRememberedAddress(
+  dataDir: string,
+  log: Log,
+): Promise<InterfaceAddress | undefined> {
+  const file = `${dataDir}/${ADDRESS_FILE}`;
+  try {
+    const text = await readIfExists(file);
+    if (text === undefined) return undefined;
+    const { name, address } = JSON.parse(text);
+    if (typeof name !== "string" || isIP(address) === 0) throw new Error("it has no address");
+    return { name, address };
+  } catch (error) {
+    log.warn("cannot read this node's address, choosing one", { file, reason: reasonOf(error) });
+  }
+}
+
+/** Stores the address for the next start. */
+export function rememberAddress(dataDir: string, { name, address }: InterfaceAddress): Promise<void> {
+  return writeAtomically(`${dataDir}/${ADDRESS_FILE}`, `${JSON.stringify({ name, address })}\n`);
+}

@@ -1,0 +1,165 @@
+import { setTimeout } from "node:timers/promises";
+import { cString, errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { parseAddress } from "../../lib/ip_address.ts";
+
+/** Default time for an answer, milliseconds. It is counted in polls, so that a stall of this process decides nothing. */
+const ANSWER_MS = 5_000;
+/** Interval between polls, and between attempts, milliseconds. Earlier attempts stay open, so that a slow link can still answer them. */
+const POLL_MS = 20, ATTEMPT_MS = 1_000;
+
+const AF_INET = 2, AF_INET6 = 10, SOCK_STREAM = 1, SOCK_DGRAM = 2;
+const SOCK_NONBLOCK = 0o4000, O_CLOEXEC = 0o2000000, CLONE_NEWNET = 0x4000_0000;
+const SOL_SOCKET = 1, SO_ERROR = 4, SO_LINGER = 13, IPPROTO_TCP = 6, TCP_QUICKACK = 12;
+const POLLIN = 1, POLLOUT = 4;
+const EAFNOSUPPORT = 97, EADDRNOTAVAIL = 99, ENETUNREACH = 101, ECONNREFUSED = 111, EINPROGRESS = 115;
+const SYMBOLS = {
+  open: { parameters: ["buffer", "i32"], result: "i32" },
+  setns: { parameters: ["i32", "i32"], result: "i32" },
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
+  getsockopt: { parameters: ["i32", "i32", "i32", "buffer", "buffer"], result: "i32" },
+  connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
+  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  poll: { parameters: ["buffer", "usize", "i32"], result: "i32" },
+  close: { parameters: ["i32"], result: "i32" },
+  __errno_location: { parameters: [], result: "pointer" },
+} as const;
+
+/**
+ * - `open`: a TCP server listens, or a datagram was answered.
+ * - `refused`: a reset or "port unreachable" came back. Nothing listens, or a firewall rejects the packet.
+ * - `unroutable`: this machine or a router has no route.
+ * - `silent`: nothing came back, or only an error of a firewall.
+ */
+export type PortState = "open" | "refused" | "unroutable" | "silent";
+
+/** A port to probe. */
+export interface PortTarget {
+  /** IPv4 or IPv6 address. Anything else is `unroutable`. */
+  host: string;
+  port: number;
+  /** A datagram that the server answers. Without it, the probe is the handshake of TCP. */
+  datagram?: Uint8Array<ArrayBuffer>;
+}
+
+export interface ProbeSettings {
+  /** Path of the network namespace from which to send; that of this process by default. */
+  netnsPath?: string;
+  /** Time for an answer, milliseconds; {@linkcode ANSWER_MS} by default. */
+  timeoutMs?: number;
+  /** Whether to keep trying after a refusal or a missing route, for a port that is known to be open. */
+  insists?: boolean;
+  signal?: AbortSignal;
+}
+
+/**
+ * Tries ports with real packets. Each attempt has a new source port, so a firewall cannot take it for part of an established connection.
+ * A TCP server gets no connection, because a reset is sent in place of the last acknowledgment of the handshake.
+ *
+ * Use one instance for many probes, because Deno never releases the memory of functions from `dlopen`.
+ */
+export class PortProber implements Disposable {
+  #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
+
+  /** Returns the state of a port. Throws `failed` if this machine has no socket for it, and an AbortError. */
+  async probe(target: PortTarget, settings: ProbeSettings = {}): Promise<PortState> {
+    const { netnsPath, timeoutMs = ANSWER_MS, insists, signal } = settings;
+    const pending = new Set<number>();
+    let failure: PortState = "silent";
+    try {
+      for (let waitedMs = 0; waitedMs < timeoutMs; waitedMs += POLL_MS) {
+        const errors = waitedMs % ATTEMPT_MS === 0 ? this.#attempt(target, { netnsPath, pending }) : [];
+        errors.push(...this.#results(pending, target.datagram ? POLLIN : POLLOUT));
+        if (errors.includes(0)) return "open";
+        if (errors.length > 0) failure = stateOf(errors[0]);
+        if (failure !== "silent" && !insists) break;
+        await setTimeout(POLL_MS, undefined, { signal });
+      }
+      return failure;
+    } finally {
+      for (const fd of pending) this.#library.symbols.close(fd);
+    }
+  }
+
+  /** Calls `create` in a network namespace. A socket that it creates before it returns stays in there. Throws `failed`. */
+  within<T>(netnsPath: string | undefined, create: () => T): T {
+    if (netnsPath === undefined) return create();
+    const { open, setns, close } = this.#library.symbols;
+    using stack = new DisposableStack();
+    const [own, other] = ["/proc/thread-self/ns/net", netnsPath].map((path) =>
+      stack.adopt(this.#must(open(cString(path), O_CLOEXEC), `open "${path}"`), close)
+    );
+    // The first call shows that this thread may return to its namespace.
+    for (const fd of [own, other]) this.#must(setns(fd, CLONE_NEWNET), "setns");
+    try {
+      return create();
+    } finally {
+      // The agent must not continue in another network.
+      if (setns(own, CLONE_NEWNET) !== 0) Deno.kill(Deno.pid, "SIGKILL");
+    }
+  }
+
+  [Symbol.dispose](): void {
+    this.#opened?.close();
+    this.#opened = undefined;
+  }
+
+  /** Sends one packet from a new socket, which it adds to `pending`. Returns the error number instead, if that fails at once. */
+  #attempt(
+    { host, port, datagram }: PortTarget,
+    { netnsPath, pending }: { netnsPath?: string; pending: Set<number> },
+  ): number[] {
+    const { socket, setsockopt, connect, send, close } = this.#library.symbols;
+    const bytes = parseAddress(host);
+    if (bytes === undefined) return [ENETUNREACH];
+    const [family, size, at] = bytes.length === 4 ? [AF_INET, 16, 4] : [AF_INET6, 28, 8];
+    const fd = this.within(netnsPath, () => {
+      const fd = socket(family, (datagram ? SOCK_DGRAM : SOCK_STREAM) | SOCK_NONBLOCK | O_CLOEXEC, 0);
+      return fd < 0 && errnoOf(this.#library) === EAFNOSUPPORT ? undefined : this.#must(fd, "socket");
+    });
+    if (fd === undefined) return [ENETUNREACH];
+    if (!datagram) {
+      setsockopt(fd, IPPROTO_TCP, TCP_QUICKACK, Int32Array.of(0), 4);
+      setsockopt(fd, SOL_SOCKET, SO_LINGER, Int32Array.of(1, 0), 8);
+    }
+    const address = new Uint8Array(size);
+    address.set([family, 0, port >> 8, port & 0xff]);
+    address.set(bytes, at);
+    const isSent = connect(fd, address, size) === 0 &&
+      (!datagram || send(fd, datagram, BigInt(datagram.length), 0) >= 0);
+    const errno = isSent ? EINPROGRESS : errnoOf(this.#library);
+    if (errno === EINPROGRESS) pending.add(fd);
+    else close(fd);
+    return errno === EINPROGRESS ? [] : [errno];
+  }
+
+  /** Closes the pending sockets that have a result, and returns their error numbers; 0 for an answer. */
+  #results(pending: Set<number>, event: number): number[] {
+    const { poll, getsockopt, close } = this.#library.symbols;
+    return [...pending].filter((fd) => poll(Int32Array.of(fd, event), 1n, 0) > 0).map((fd) => {
+      const error = new Int32Array(1);
+      getsockopt(fd, SOL_SOCKET, SO_ERROR, error, Int32Array.of(4));
+      pending.delete(fd);
+      close(fd);
+      return error[0];
+    });
+  }
+
+  #must(result: number, call: string): number {
+    if (result >= 0) return result;
+    throw new RuntimeError(
+      "failed",
+      `Cannot probe a port: ${call} fails with error ${errnoOf(this.#library)}`,
+    );
+  }
+
+  get #library() {
+    return this.#opened ??= openCLibrary(SYMBOLS);
+  }
+}
+
+function stateOf(errno: number): PortState {
+  if (errno === ECONNREFUSED) return "refused";
+  return errno === ENETUNREACH || errno === EADDRNOTAVAIL ? "unroutable" : "silent";
+}
