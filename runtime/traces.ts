@@ -14,6 +14,7 @@ import { readMounts } from "./lib/mounts.ts";
 import { QemuBlockStore } from "./mirror/mod.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./network/interface_names.ts";
+import { Ipv6Routing } from "./network/ipv6/routing.ts";
 import { NETNS_DIR, NETNS_PREFIX } from "./network/netns.ts";
 import { findRoutingRules } from "./network/policy/mod.ts";
 import { NetworkRecords } from "./network/records.ts";
@@ -119,11 +120,17 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
   if (await succeeds("ip", "route", "show", ...routes)) {
     add("routes of other nodes' subnets", () => must("ip", "route", "flush", ...routes));
   }
-  const removeRules = await findRoutingRules(subnet, run).catch(() => undefined);
-  if (removeRules !== undefined) add("routing rules", removeRules);
+  for (const isIpv6 of [false, true]) {
+    const removeRules = await findRoutingRules(subnet, run, isIpv6).catch(() => undefined);
+    if (removeRules !== undefined) add(`${isIpv6 ? "IPv6 " : ""}routing rules`, removeRules);
+  }
   for (const line of (await must("nft", "list", "tables").catch(() => "")).split("\n")) {
     if (line.includes(` ${tableName(subnet)}_`)) {
-      add(`nft ${line}`, () => must("nft", "delete", line));
+      add(`nft ${line}`, async () => {
+        // Without this table, the machine would route for everybody.
+        if (line.endsWith("_ipv6")) await new Ipv6Routing({ dataDir, run }).disable();
+        await must("nft", "delete", line);
+      });
     }
   }
   const table = ["table", "inet", tableName(subnet)];
@@ -139,11 +146,14 @@ async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]>
   if (await succeeds("ip", "link", "show", loop)) {
     add(`interface ${loop}`, () => must("ip", "link", "delete", loop));
   }
-  const forwarding = new Forwarding({ subnet, run });
-  if (await forwarding.exists().catch(() => false)) {
-    add(`iptables rules of ${subnet.cidr}`, () => forwarding.remove());
+  for (const isIpv6 of [false, true]) {
+    const forwarding = new Forwarding({ subnet, run, isIpv6 });
+    if (await forwarding.exists().catch(() => false)) {
+      add(`${isIpv6 ? "ip6tables" : "iptables"} rules of ${subnet.cidr}`, () => forwarding.remove());
+    }
   }
-  const sleep = new SleepRules({ subnet, run });
+  const hasIpv6 = await succeeds("ip6tables", "-w", "20", "-t", "mangle", "-S", "POSTROUTING");
+  const sleep = new SleepRules({ subnet, run, hasIpv6: () => hasIpv6 });
   if ((await sleep.presentQueueRules().catch(() => [])).length > 0) {
     add("iptables rules for sleeping workloads", () => sleep.removeQueueRules());
   }

@@ -1,5 +1,5 @@
-import { isIPv4 } from "node:net";
 import type { Allowlist } from "../../runtime/allowlist.ts";
+import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { Network } from "../../runtime/network/mod.ts";
 import type { ClusterMember } from "../cluster/state/core/contract.ts";
@@ -52,7 +52,8 @@ export class FirewallPorts {
     knownHosts: readonly string[] = [],
   ): void {
     const hosts = new Set([...members.map(({ address }) => address.host), ...knownHosts]);
-    this.#members = { ports: nodePorts(members), addresses: [...hosts].filter((host) => isIPv4(host)) };
+    const addresses = [...hosts].map(parseAddress).filter((bytes) => bytes !== undefined).map(formatAddress);
+    this.#members = { ports: nodePorts(members), addresses };
     this.#update();
   }
 

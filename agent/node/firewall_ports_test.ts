@@ -15,10 +15,10 @@ Deno.test("the proxy's ports are open to containers, those between nodes are clo
   const access = new FirewallPorts({ networks, agentPorts: agentPorts(PORT_SETTINGS), log: silentLog });
   using _following = access.follow({ ports: () => [7946, 9100] });
   access.proxyListens([443]);
-  access.membersAre([member(7946, 7947), member(7946, 8443)], ["10.0.0.2", "fd00::3"]);
+  access.membersAre([member(7946, 7947), member(7946, 8443)], ["10.0.0.2", "fd00:0::3", "fe80::4%eth0"]);
   access.proxyListens([443, 8443]);
   const nodePorts = [7946, 7947, ...portNumbers({ hostPort: 7700, count: 200 })];
-  const known = { nodePorts, nodeAddresses: ["10.0.0.1", "10.0.0.2"], allowedPorts: [9100] };
+  const known = { nodePorts, nodeAddresses: ["10.0.0.1", "10.0.0.2", "fd00::3"], allowedPorts: [9100] };
   assert.deepEqual(set, [
     { openPorts: [443], nodePorts },
     { ...known, openPorts: [443], closedPorts: [7946, 7947, 8443] },

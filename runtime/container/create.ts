@@ -43,7 +43,7 @@ const ANNOUNCED: Record<string, string> = { snapshot: "unpacking", network: "net
 /** Wait for an image after which the lease is created again, milliseconds, because a pull can take until the lease has expired. */
 const RENEW_LEASE_MS = 1_000;
 
-type Reachable = Pick<ContainerNetwork, "netnsPath" | "address" | "gateway" | "firstHostId">;
+type Reachable = Pick<ContainerNetwork, "netnsPath" | "address" | "gateway" | "hasIpv6" | "firstHostId">;
 
 /**
  * Creates and starts a container in steps. Each step sets the fields that later steps use. After a failure, the steps are rolled

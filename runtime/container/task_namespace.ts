@@ -21,7 +21,7 @@ const SECCOMP = `${ENGINE_PREFIX}seccomp`;
 /** Key of the annotation with the whole original spec, if the task is that of a VMM. */
 const GUEST = `${ENGINE_PREFIX}guest`;
 
-type TaskNetwork = Pick<ContainerNetwork, "netnsPath" | "firstHostId" | "address" | "gateway">;
+type TaskNetwork = Pick<ContainerNetwork, "netnsPath" | "firstHostId" | "address" | "gateway" | "hasIpv6">;
 
 /** The fields of an OCI runtime spec that depend on the user namespace. */
 interface Spec {

@@ -2,6 +2,7 @@ import type { RunCommand } from "../lib/command.ts";
 import { reasonOf } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { conntrack } from "./forwarding.ts";
+import { ipv4Of, ipv6Of } from "./ipv6/addresses.ts";
 import type { Isolation } from "./isolation.ts";
 import type { Subnet } from "./subnet.ts";
 import { setOf, type Table } from "./tables.ts";
@@ -91,7 +92,10 @@ export class ConnectionGuard implements AsyncDisposable {
   async #enforceShares({ count, max }: TableLevel): Promise<Map<string, string>> {
     const { share, subnet, isolation, table, run } = this.#options;
     const isCrowded = share < 1 && count > share * max;
-    const held = countBySource(isCrowded ? await conntrack(run, ["-L", "--orig-src", subnet.cidr]) : "");
+    const fromBoth = async (verb: string, source: string) =>
+      await conntrack(run, [verb, "--orig-src", source]) +
+      await conntrack(run, [verb, "--orig-src", ipv6Of(source)]);
+    const held = countBySource(isCrowded ? await fromBoth("-L", subnet.cidr) : "");
     const interfaces = isolation.interfaces();
     const over = [...held].filter(([address, own]) =>
       interfaces.has(address) && own > Math.max(GUARANTEED * max, share * (max - count + own))
@@ -104,7 +108,7 @@ export class ConnectionGuard implements AsyncDisposable {
         : [{ name: "shares", hook, rules: [`ct state new iifname ${setOf(veths)} drop`] }],
     );
     for (const [address, own] of over) {
-      if (count > NEARLY_FULL * max && own > share * max) await conntrack(run, ["-D", "--orig-src", address]);
+      if (count > NEARLY_FULL * max && own > share * max) await fromBoth("-D", address);
     }
     return new Map(over.map(([address, own]) => [
       address,
@@ -114,9 +118,11 @@ export class ConnectionGuard implements AsyncDisposable {
   }
 }
 
+/** Returns the number of connections in a listing of conntrack, by the IPv4 address of their container. */
 function countBySource(listing: string): Map<string, number> {
   const counts = new Map<string, number>();
-  for (const [, source] of listing.matchAll(/^.*? src=(\S+)/gm)) {
+  for (const [, address] of listing.matchAll(/^.*? src=(\S+)/gm)) {
+    const source = ipv4Of(address);
     counts.set(source, (counts.get(source) ?? 0) + 1);
   }
   return counts;

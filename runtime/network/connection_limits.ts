@@ -11,9 +11,9 @@ const QUERY_S = 10;
 const REFUSED_S = 60;
 
 /** A container with its limit of open connections. */
-export interface LimitedContainer extends Pick<VethLink, "address"> {
+export interface LimitedContainer extends Pick<VethLink, "hostInterface"> {
   /**
-   * Maximum number of open connections; none by default. A limit costs CPU time, because the kernel compares new connections of the
+   * Maximum number of open connections over IPv4 and IPv6 together; none by default. A limit costs CPU time, because the kernel compares new connections of the
    * container with all its open ones.
    */
   connectionsLimit?: number;
@@ -33,33 +33,33 @@ export function connectionLimitBlocks(containers: readonly LimitedContainer[]): 
     policy = { unreplied : ${QUERY_S}, replied : ${QUERY_S} };
   }
   set connections {
-    typeof ip saddr
+    typeof iifname
     ct count over 1
     ${elements === "" ? "" : `elements = { ${elements} }`}
   }
   set refused {
-    typeof ip saddr
+    typeof iifname
     flags dynamic, timeout
     timeout ${REFUSED_S}s
   }
   chain new_connections {
-    ip saddr @connections update @refused { ip saddr } drop
+    iifname @connections update @refused { iifname } drop
     ct timeout set "closed"
   }
 `;
 }
 
 /** Returns a container's element of the nft set `connections`; none if it has no limit. */
-export function connectionElements({ address, connectionsLimit }: LimitedContainer): string[] {
-  return connectionsLimit === undefined ? [] : [`${address} ct count over ${connectionsLimit}`];
+export function connectionElements({ hostInterface, connectionsLimit }: LimitedContainer): string[] {
+  return connectionsLimit === undefined ? [] : [`"${hostInterface}" ct count over ${connectionsLimit}`];
 }
 
-/** Returns the addresses of the containers that have recently met their limit, from a listing of the table. */
+/** Returns the interfaces of the containers that have recently met their limit, from a listing of the table. */
 export function parseRefused(listing: string): string[] {
-  return /\bset refused \{[^}]*/.exec(listing)?.[0].match(/\d+\.\d+\.\d+\.\d+/g) ?? [];
+  return /\bset refused \{[^}]*/.exec(listing)?.[0].match(/(?<=")[\w.-]+(?=")/g) ?? [];
 }
 
 /** Returns the elements of the nft set `connections` in a listing of the table. */
 export function parseConnectionElements(listing: string): Set<string> {
-  return new Set(listing.match(/\d+\.\d+\.\d+\.\d+ ct count over \d+/g));
+  return new Set(listing.match(/"[^"\s]+" ct count over \d+/g));
 }

@@ -8,6 +8,8 @@ export interface ContainerNetwork {
   /** IPv4 address without prefix length; empty if it has only a loopback interface. */
   address: string;
   gateway: string;
+  /** Whether the node routes the container's IPv6 address (ipv6/addresses.ts). This can become true later. */
+  hasIpv6?: boolean;
   /** Host uid and gid of the container's root; absent without a user namespace. */
   firstHostId?: number;
 }

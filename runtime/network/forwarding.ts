@@ -1,6 +1,7 @@
 import type { CommandRequest, RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
-import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
+import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
+import { ipv6Of } from "./ipv6/addresses.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
 import { PUBLISHED_BIT } from "./tables.ts";
@@ -14,31 +15,36 @@ const LOCK_WAIT_S = "20";
  * the agent's name server (chain INPUT). They also accept what comes out of the tunnel, which the nft table has filtered.
  * The rules are necessary because Docker, ufw and other programs set the policy of
  * these chains to DROP, which discards packets even if the agent's nft table accepts them.
+ *
+ * With `isIpv6`, the rules are those of ip6tables. They accept neighbor discovery in place of the name server and the tunnel.
  */
 export class Forwarding {
   readonly #run: RunCommand;
   readonly #cidr: string;
+  readonly #program: string;
   /** Rules by chain, as `iptables -S` prints them, without `-A` and the chain. */
   readonly #rules: Readonly<Record<string, readonly string[]>>;
 
-  constructor(options: { subnet: Subnet; run: RunCommand }) {
+  constructor(options: { subnet: Subnet; run: RunCommand; isIpv6?: boolean }) {
     this.#run = options.run;
-    const { cidr, gateway } = options.subnet;
-    this.#cidr = cidr;
+    const { subnet, isIpv6 } = options;
+    const cidr = this.#cidr = isIpv6 ? ipv6Of(subnet.cidr) : subnet.cidr;
+    this.#program = isIpv6 ? "ip6tables" : "iptables";
+    const icmp = `${INTERFACE_PREFIX}v+ -p ipv6-icmp -j ACCEPT`;
     const published = `0x${PUBLISHED_BIT.toString(16)}`;
     const fromTunnel = `-i ${TUNNEL_INTERFACE} -j ACCEPT`;
     this.#rules = {
       FORWARD: [
         `-d ${cidr} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`,
         `-s ${cidr} -j ACCEPT`,
-        fromTunnel,
+        ...isIpv6 ? [] : [fromTunnel],
         // The chain INPUT has accepted the first packet of these connections (published_ports.ts).
         `-m connmark --mark ${published}/${published} -j ACCEPT`,
       ],
-      OUTPUT: [`-o ${portLoopNames(options.subnet).entry} -j ACCEPT`],
-      INPUT: [
+      OUTPUT: [`-o ${portLoopNames(subnet).entry} -j ACCEPT`, ...isIpv6 ? [`-o ${icmp}`] : []],
+      INPUT: isIpv6 ? [`-i ${icmp}`] : [
         ...["udp", "tcp"].map((name) =>
-          `-s ${cidr} -d ${gateway}/32 -p ${name} -m ${name} --dport 53 -j ACCEPT`
+          `-s ${cidr} -d ${subnet.gateway}/32 -p ${name} -m ${name} --dport 53 -j ACCEPT`
         ),
         fromTunnel,
       ],
@@ -66,7 +72,9 @@ export class Forwarding {
   async #find(signal?: AbortSignal): Promise<{ present: string[]; missing: string[] }> {
     const [present, missing]: string[][] = [[], []];
     for (const [chain, rules] of Object.entries(this.#rules)) {
-      const lines = (await this.#iptables({ program: "iptables", args: ["-S", chain], signal })).split("\n");
+      const lines = (await this.#iptables({ program: this.#program, args: ["-S", chain], signal })).split(
+        "\n",
+      );
       for (const rule of rules.map((rule) => `${chain} ${rule}`)) {
         const copies = lines.filter((line) => line === `-A ${rule}`);
         if (copies.length === 0) missing.push(rule);
@@ -80,7 +88,7 @@ export class Forwarding {
   async #commit(commands: readonly string[], signal?: AbortSignal): Promise<void> {
     if (commands.length === 0) return;
     const stdin = `*filter\n${commands.join("\n")}\nCOMMIT\n`;
-    await this.#iptables({ program: "iptables-restore", args: ["--noflush"], stdin, signal });
+    await this.#iptables({ program: `${this.#program}-restore`, args: ["--noflush"], stdin, signal });
   }
 
   /**
@@ -99,7 +107,7 @@ export class Forwarding {
     if (code === 0) return stdout;
     throw new RuntimeError(
       "failed",
-      `Cannot let containers through iptables: ${stderr.trim() || `exit code ${code}`}`,
+      `Cannot let containers through ${this.#program}: ${stderr.trim() || `exit code ${code}`}`,
     );
   }
 }
@@ -119,7 +127,7 @@ function unmaskedFlows(listing: string): Set<string> {
 }
 
 /** Matches a line of `conntrack -L`. Captures the protocol, the original source and the reply destination. */
-const FLOW = /^(udp|icmp|tcp) .*? src=(\S+) dst=.*? src=\S+ dst=(\S+) .*$/gm;
+const FLOW = /^(udp|icmp|icmpv6|tcp) .*? src=(\S+) dst=.*? src=\S+ dst=(\S+) .*$/gm;
 
 /**
  * Runs `conntrack` and returns its output. Ignores the exit code, which is 1 if no connection matches. Returns an empty string if

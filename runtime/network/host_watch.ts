@@ -23,6 +23,8 @@ export interface HostWatchOptions {
   restoreLinks: () => Promise<string[]>;
   /** Reports whether an event may have damaged what `restoreLinks` restores. */
   harmsLinks: (event: LinkEvent) => boolean;
+  /** Called at every poll, unless its previous call still runs. */
+  poll: () => Promise<void>;
   log: Log;
 }
 
@@ -39,7 +41,7 @@ export class HostWatch implements AsyncDisposable {
   readonly #rules: CheckSchedule;
   readonly #links: CheckSchedule;
   readonly #timer: ReturnType<typeof setInterval>;
-  readonly #running = new Map<CheckSchedule, Promise<void>>();
+  readonly #running = new Map<CheckSchedule | undefined, Promise<void>>();
 
   constructor(options: HostWatchOptions) {
     this.#options = options;
@@ -60,6 +62,7 @@ export class HostWatch implements AsyncDisposable {
     this.#timer = setInterval(() => {
       this.#start(this.#rules, () => this.#pollRules());
       this.#start(this.#links, () => this.#pollLinks());
+      this.#start(undefined, options.poll);
     }, POLL_MS);
   }
 
@@ -72,11 +75,11 @@ export class HostWatch implements AsyncDisposable {
   }
 
   /** Starts a poll, unless the previous one of its schedule still runs. */
-  #start(schedule: CheckSchedule, poll: () => Promise<void>): void {
+  #start(schedule: CheckSchedule | undefined, poll: () => Promise<void>): void {
     if (this.#running.has(schedule)) return;
     const polled = poll().catch((error) => {
       this.#options.log.warn("cannot restore the network of containers", { error: String(error) });
-      schedule.checked(performance.now(), "failed");
+      schedule?.checked(performance.now(), "failed");
     });
     this.#running.set(schedule, polled.finally(() => this.#running.delete(schedule)));
   }
@@ -109,10 +112,10 @@ export class HostWatch implements AsyncDisposable {
 
 /**
  * Reports whether a change affects the firewall rules that all containers share. These are in the agent's nft table, whose name is
- * `own`, and in the iptables chains FORWARD, INPUT, OUTPUT and POSTROUTING.
+ * `own`, and in the iptables and ip6tables chains FORWARD, INPUT, OUTPUT and POSTROUTING.
  */
 function matters({ kind, family, table, chain }: RuleEvent, own: string): boolean {
-  if (family === "ip" && !table.startsWith(own)) {
+  if (family !== "inet" && !table.startsWith(own)) {
     if (table === "mangle") {
       return kind === "table-removed" || (kind === "rule-removed" && chain === "POSTROUTING");
     }

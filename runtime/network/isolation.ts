@@ -14,6 +14,7 @@ import {
   ruleset,
   tableName,
 } from "./ruleset.ts";
+import { ipv6Of } from "./ipv6/addresses.ts";
 import { Nft } from "./nft.ts";
 import type { Routed } from "./routing.ts";
 import type { Subnet } from "./subnet.ts";
@@ -102,17 +103,19 @@ export class Isolation {
     if (listing === undefined) return false;
     const { rules, sources, access, connections, chains, jumps } = parseListing(listing);
     const expected = containers.flatMap(({ address, rules }) =>
-      containerChains(address, rules).map(({ name }) => ({ name, jump: `${address} ${name}` }))
+      containerChains(address, rules).map(({ name }) => ({ name, address }))
     );
+    const both = (address: string) => [address, ipv6Of(address)];
     return rules === this.#rules && isSameAccess(access, this.#access) &&
-      sources.size === containers.length &&
+      sources.size === 2 * containers.length &&
       containers.every((container) =>
-        sources.has(`${container.hostInterface} ${container.address}`) &&
+        both(container.address).every((address) => sources.has(`${container.hostInterface} ${address}`)) &&
         connectionElements(container).every((element) => connections.has(element))
       ) &&
-      chains.size === expected.length && jumps.size === expected.length &&
-      expected.every(({ name, jump }) =>
-        jumps.has(jump) && chains.has(name) && chains.get(name) === this.#chains.get(name)
+      chains.size === expected.length && jumps.size === 2 * expected.length &&
+      expected.every(({ name, address }) =>
+        both(address).every((each) => jumps.has(`${each} ${name}`)) && chains.has(name) &&
+        chains.get(name) === this.#chains.get(name)
       );
   }
 
@@ -158,10 +161,14 @@ export class Isolation {
 
   /** Returns the addresses of the containers that have recently met their own limit of open connections. */
   async refused(): Promise<string[]> {
-    const hasLimits = this.#containers.values().some(({ connectionsLimit }) =>
+    const limited = [...this.#containers.values()].filter(({ connectionsLimit }) =>
       connectionsLimit !== undefined
     );
-    return hasLimits ? parseRefused(await this.#nft.list() ?? "") : [];
+    if (limited.length === 0) return [];
+    const refused = parseRefused(await this.#nft.list() ?? "");
+    return limited.filter(({ hostInterface }) => refused.includes(hostInterface)).map(({ address }) =>
+      address
+    );
   }
 
   /**

@@ -1,3 +1,4 @@
+import { formatAddress } from "../lib/ip_address.ts";
 import {
   attributeText,
   type NetlinkMessage,
@@ -8,12 +9,24 @@ import {
 
 /** Constants of rtnetlink(7), from linux/rtnetlink.h, if_link.h, if_addr.h and netconf.h. */
 const NETLINK_ROUTE = 0;
-const GROUPS = { link: 1, ipv4Address: 5, ipv4Route: 7, ipv4Rule: 8, ipv4Settings: 24 };
+const GROUPS = {
+  link: 1,
+  ipv4Address: 5,
+  ipv4Route: 7,
+  ipv4Rule: 8,
+  ipv6Route: 11,
+  ipv6Rule: 19,
+  ipv4Settings: 24,
+  ipv6Settings: 25,
+};
 const [RTM_NEWLINK, RTM_DELLINK, RTM_DELADDR, RTM_DELROUTE, RTM_NEWNETCONF] = [16, 17, 21, 25, 80];
-const [RTM_NEWRULE, RTM_DELRULE] = [32, 33];
+const [RTM_NEWROUTE, RTM_NEWRULE, RTM_DELRULE] = [24, 32, 33];
+const AF_INET6 = 10;
+/** Offset of `rtm_dst_len` in `struct rtmsg`, and the longest prefix of a route to the whole IPv6 internet (2000::/3). */
+const PREFIX_LENGTH_AT = 1, INTERNET_PREFIX = 3;
 const [IFLA_IFNAME, IFLA_MASTER, IFA_LABEL, RTA_DST, NETCONFA_FORWARDING] = [3, 10, 3, 1, 2];
 const IFF_UP = 1;
-const NETCONFA_IFINDEX = 1, NETCONFA_IFINDEX_ALL = -1;
+const NETCONFA_IFINDEX = 1, NETCONFA_IFINDEX_ALL = -1, NETCONFA_IFINDEX_DEFAULT = -2;
 /** Sizes of the fixed parts of messages, bytes. */
 const FIXED_BYTES = { link: 16, address: 8, route: 12, settings: 4 };
 /** Offsets of `ifi_flags` and `ifi_change` in `struct ifinfomsg`. */
@@ -25,11 +38,11 @@ const ALL_CHANGED = 0xffff_ffff;
 export type LinkEvent =
   /** The interface was removed, set down or added to a bridge, or lost an IPv4 address. */
   | { kind: "interface"; name: string }
-  /** An IPv4 route was removed. `destination` has no prefix length. */
+  /** A route was removed. `destination` has no prefix length. */
   | { kind: "route"; destination: string }
   /** An IPv4 routing rule was added or removed. */
   | { kind: "rule" }
-  /** IPv4 forwarding was disabled for an interface, or `net.ipv4.ip_forward` has changed. */
+  /** IPv4 forwarding was disabled for an interface, a machine-wide setting of forwarding has changed, or the way to the IPv6 internet may have. */
   | { kind: "forwarding" };
 
 /**
@@ -66,17 +79,27 @@ function parseLinkEvent({ type, body }: NetlinkMessage): LinkEvent | undefined {
     }
     case RTM_DELADDR:
       return { kind: "interface", name: attributeText(after(FIXED_BYTES.address).get(IFA_LABEL)) };
+    case RTM_NEWROUTE:
     case RTM_DELROUTE:
-      return { kind: "route", destination: after(FIXED_BYTES.route).get(RTA_DST)?.join(".") ?? "0.0.0.0" };
+      if (body[0] === AF_INET6 && body[PREFIX_LENGTH_AT] <= INTERNET_PREFIX) return { kind: "forwarding" };
+      if (type === RTM_NEWROUTE) return undefined;
+      return {
+        kind: "route",
+        destination: formatAddress(after(FIXED_BYTES.route).get(RTA_DST) ?? new Uint8Array(4)),
+      };
     case RTM_NEWRULE:
     case RTM_DELRULE:
-      return { kind: "rule" };
+      // A rule of IPv6 may also lead to the first route to the internet.
+      return { kind: body[0] === AF_INET6 ? "forwarding" : "rule" };
     case RTM_NEWNETCONF: {
       const attributes = after(FIXED_BYTES.settings);
       const forwarding = attributes.get(NETCONFA_FORWARDING);
       if (forwarding === undefined) return undefined;
-      const isOfAll = viewOf(attributes.get(NETCONFA_IFINDEX)!).getInt32(0, true) === NETCONFA_IFINDEX_ALL;
-      return isOfAll || forwarding.every((byte) => byte === 0) ? { kind: "forwarding" } : undefined;
+      const index = viewOf(attributes.get(NETCONFA_IFINDEX)!).getInt32(0, true);
+      const matters = body[0] === AF_INET6
+        ? index === NETCONFA_IFINDEX_DEFAULT
+        : forwarding.every((byte) => byte === 0);
+      return index === NETCONFA_IFINDEX_ALL || matters ? { kind: "forwarding" } : undefined;
     }
   }
 }

@@ -3,6 +3,7 @@ import type { VethLink } from "./cni.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { ALLOW_RESOLVER_ROUTE, resolverRoute } from "./docker_resolver.ts";
 import { CONTAINER_INTERFACE } from "./interface_names.ts";
+import { ipv4Of, IPV6_GATEWAY, IPV6_LINK_LOCAL, ipv6Of } from "./ipv6/addresses.ts";
 import type { LinkEvent } from "./link_events.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import type { Subnet } from "./subnet.ts";
@@ -16,8 +17,12 @@ const TIMEOUT_MS = 30_000;
  */
 const ROUTE_MTU = 1_420;
 const LOOPBACK = "lo";
+/** Shell command for a container's namespace, which has the defaults of the kernel's command line instead of the node's settings. */
+const ENABLE_IPV6 = `echo 0 >/proc/sys/net/ipv6/conf/${CONTAINER_INTERFACE}/disable_ipv6`;
 /** Matches the error of `ip` for an interface that does not exist. */
 const NO_DEVICE = /Cannot find device|does not exist|No such device/;
+/** Matches the error of `ip` for an interface whose IPv6 is turned off. */
+const NO_IPV6 = /IPv6 is disabled|Permission denied/;
 
 /** Interfaces of the node and routes to containers, as `ip -json` lists them. */
 export interface LinkListing {
@@ -30,6 +35,8 @@ export interface LinkListing {
  * address and a route to the container; the container sends everything to the gateway. Every method throws `failed`.
  */
 export class VethLinks {
+  /** Whether links have IPv6. Once it is set, {@linkcode restore} adds IPv6 to the existing ones. */
+  hasIpv6 = false;
   readonly #subnet: Subnet;
   readonly #run: RunCommand;
   readonly #writeSysctl: WriteSysctl;
@@ -74,11 +81,19 @@ export class VethLinks {
     const { hostInterface, address, gateway } = link;
     const { cidr } = this.#subnet;
     const action = `create interface "${hostInterface}"`;
+    let { hasIpv6 } = this;
     this.#wanted.set(hostInterface, address);
     // udev replaces a MAC address that the kernel chose, after the container may have learned it.
     const pair =
       `link add ${hostInterface} address ${randomMac()} type veth peer name ${CONTAINER_INTERFACE}`;
-    await this.#ip(action, { commands: [`${pair} netns ${netnsPath}`, ...hostCommands(link)], signal });
+    await this.#ip(action, {
+      commands: [`${pair} netns ${netnsPath}`, ...hostCommands(link, hasIpv6)],
+      signal,
+    }).catch((error) => {
+      // The machine's owner has just turned IPv6 off. Its commands are the last ones.
+      if (!hasIpv6 || !NO_IPV6.test(String(error))) throw error;
+      hasIpv6 = this.hasIpv6 = false;
+    });
     if (tap) {
       const commands = [`link set ${CONTAINER_INTERFACE} address ${DATA_TAP.mac} up`];
       await this.#ip(action, { commands, netnsPath, signal });
@@ -86,19 +101,22 @@ export class VethLinks {
       return;
     }
     const commands = [
+      ...hasIpv6 ? [`link set ${CONTAINER_INTERFACE} addrgenmode none`] : [],
       `address add ${address}/${cidr.split("/")[1]} broadcast + dev ${CONTAINER_INTERFACE} noprefixroute`,
       `link set ${CONTAINER_INTERFACE} up`,
       `route add ${gateway}/32 dev ${CONTAINER_INTERFACE} scope link src ${address}`,
       `route add ${cidr} via ${gateway} src ${address}`,
       `route add default via ${gateway} mtu ${ROUTE_MTU}`,
       resolverRoute(link),
+      ...hasIpv6 ? containerIpv6Commands(link) : [],
     ];
-    await this.#ip(action, { before: ALLOW_RESOLVER_ROUTE, commands, netnsPath, signal });
+    const before = hasIpv6 ? `${ALLOW_RESOLVER_ROUTE}; ${ENABLE_IPV6}` : ALLOW_RESOLVER_ROUTE;
+    await this.#ip(action, { before, commands, netnsPath, signal });
   }
 
   /** Sets the kernel parameters of the node's end of a link. */
   async configure({ hostInterface }: VethLink): Promise<void> {
-    for (const [name, value] of vethSettings(hostInterface)) await this.#writeSysctl(name, value);
+    for (const [name, value] of vethSettings(hostInterface, this)) await this.#writeSysctl(name, value);
   }
 
   /** Stops watching a link. Call it before the link or its namespace is removed. */
@@ -118,7 +136,7 @@ export class VethLinks {
       case "interface":
         return event.name === LOOPBACK || this.#wanted.has(event.name);
       case "route":
-        return this.#wanted.values().some((address) => address === event.destination);
+        return this.#wanted.values().some((address) => address === ipv4Of(event.destination));
       case "rule":
       case "forwarding":
         return true;
@@ -130,7 +148,12 @@ export class VethLinks {
     const commands = [`route show root ${this.#subnet.cidr}`, `address show${name ? ` dev ${name}` : ""}`];
     const output = await this.#ip("list interfaces", { commands, mayBeMissing: name !== undefined });
     const [routes = [], interfaces = []] = output.split("\n").filter(Boolean).map((line) => JSON.parse(line));
-    return { routes, interfaces };
+    if (!this.hasIpv6) return { routes, interfaces };
+    const ipv6 = await this.#ip("list routes", {
+      commands: [`route show root ${ipv6Of(this.#subnet.cidr)}`],
+      isIpv6: true,
+    });
+    return { routes: [...routes, ...JSON.parse(ipv6 || "[]")], interfaces };
   }
 
   /** Restores the gateway's address on `lo` if the listing lacks it. Returns whether it did. */
@@ -151,10 +174,16 @@ export class VethLinks {
   ): Promise<boolean> {
     const { hostInterface, address } = link;
     this.#wanted.set(hostInterface, address);
-    if (!isIntact(link, listing)) listing = await this.list(hostInterface);
-    if (isIntact(link, listing)) return await this.#writeSysctl(`ipv4/conf/${hostInterface}/forwarding`, "1");
+    const { hasIpv6 } = this;
+    if (!isIntact(link, listing, hasIpv6)) listing = await this.list(hostInterface);
+    if (isIntact(link, listing, hasIpv6)) {
+      return await this.#writeSysctl(`ipv4/conf/${hostInterface}/forwarding`, "1");
+    }
     if (listing.interfaces.length > 0) {
-      const commands = [`link set ${hostInterface} nomaster`, ...hostCommands(link)];
+      if (hasIpv6) await this.#writeSysctl(`ipv6/conf/${hostInterface}/disable_ipv6`, "0");
+      // First, because only the node's end tells the next agent whether the link is complete. A guest configures its own end.
+      if (hasIpv6 && !tap) await this.#addContainerIpv6(link, netnsPath);
+      const commands = [`link set ${hostInterface} nomaster`, ...hostCommands(link, hasIpv6)];
       await this.#ip(`restore interface "${hostInterface}"`, { commands });
     } else {
       // The container's end still exists if the node's end was renamed.
@@ -163,6 +192,19 @@ export class VethLinks {
     }
     await this.configure(link);
     return true;
+  }
+
+  /** Adds IPv6 to the container's end of an existing link, unless the container has turned IPv6 off, or the interface. */
+  async #addContainerIpv6(link: VethLink, netnsPath: string): Promise<void> {
+    const commands = [
+      `address flush dev ${CONTAINER_INTERFACE} to fe80::/64`,
+      ...containerIpv6Commands(link),
+    ];
+    await this.#ip(`add IPv6 to "${netnsPath}"`, { commands, netnsPath, mayBeMissing: true }).catch(
+      (error) => {
+        if (!NO_IPV6.test(String(error)) && !/not up|Network is down/.test(String(error))) throw error;
+      },
+    );
   }
 
   /** Runs commands in one process of `ip` or `tc`, on the node or in the network namespace at `netnsPath`. Returns their output. */
@@ -175,6 +217,7 @@ export class VethLinks {
       commands: readonly string[];
       netnsPath?: string;
       mayBeMissing?: boolean;
+      isIpv6?: boolean;
       signal?: AbortSignal;
     },
   ): Promise<string> {
@@ -182,7 +225,15 @@ export class VethLinks {
     // Not `ip -netns`, which also copies the mount namespace.
     const enter = netnsPath === undefined ? [] : ["nsenter", `--net=${netnsPath}`];
     const shell = before === undefined ? [] : ["sh", "-ec", `${before}; exec "$@"`, "sh"];
-    const [program, ...args] = [...enter, ...shell, tool, "-json", "-batch", "-"];
+    const [program, ...args] = [
+      ...enter,
+      ...shell,
+      tool,
+      ...options.isIpv6 ? ["-6"] : [],
+      "-json",
+      "-batch",
+      "-",
+    ];
     const limits = { timeoutMs: TIMEOUT_MS, maxOutputBytes: MAX_LISTING_BYTES, signal };
     const { code, stdout, stderr } = await this.#run({
       program,
@@ -199,20 +250,42 @@ export class VethLinks {
   }
 }
 
-/** Reports whether the node's end of a link is up, outside of any bridge, and has its address and route. */
-function isIntact({ hostInterface, address, gateway }: VethLink, listing: LinkListing): boolean {
+/** Reports whether the node's end of a link is up, outside of any bridge, and has its addresses and routes. */
+function isIntact(
+  { hostInterface, address, gateway }: VethLink,
+  listing: LinkListing,
+  hasIpv6: boolean,
+): boolean {
   const found = listing.interfaces.find(({ ifname }) => ifname === hostInterface);
+  const leads = (from: string, to: string) =>
+    found!.addr_info.some(({ local }) => local === from) &&
+    listing.routes.some(({ dst, dev }) => dst === to && dev === hostInterface);
   return found !== undefined && found.flags.includes("UP") && found.master === undefined &&
-    found.addr_info.some(({ local }) => local === gateway) &&
-    listing.routes.some(({ dst, dev }) => dst === address && dev === hostInterface);
+    leads(gateway, address) && (!hasIpv6 || leads(IPV6_GATEWAY, ipv6Of(address)));
 }
 
 /** Returns the commands of `ip` that set up the node's end of a link. They are idempotent. */
-function hostCommands({ hostInterface, address, gateway }: VethLink): string[] {
+function hostCommands({ hostInterface, address, gateway }: VethLink, hasIpv6: boolean): string[] {
   return [
+    ...hasIpv6 ? [`link set ${hostInterface} addrgenmode none`] : [],
     `link set ${hostInterface} up`,
     `address replace ${gateway}/32 dev ${hostInterface}`,
     `route replace ${address}/32 dev ${hostInterface} scope host`,
+    ...hasIpv6
+      ? [
+        `address replace ${IPV6_GATEWAY}/64 dev ${hostInterface} nodad`,
+        `route replace ${ipv6Of(address)}/128 dev ${hostInterface}`,
+      ]
+      : [],
+  ];
+}
+
+/** Returns the commands of `ip` that set up IPv6 at the container's end of a link, as runtime/vm/guest/init.sh does. They are idempotent. */
+function containerIpv6Commands({ address }: VethLink): string[] {
+  return [
+    `address replace ${IPV6_LINK_LOCAL}/64 dev ${CONTAINER_INTERFACE} nodad`,
+    `address replace ${ipv6Of(address)}/128 dev ${CONTAINER_INTERFACE} nodad`,
+    `route replace ::/0 via ${IPV6_GATEWAY} dev ${CONTAINER_INTERFACE}`,
   ];
 }
 

@@ -27,6 +27,9 @@ import { conntrack, Forwarding } from "./forwarding.ts";
 import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
 import { HostWatch } from "./host_watch.ts";
 import { CONTAINER_INTERFACE, PORT_LOOP_PREFIX } from "./interface_names.ts";
+import { ipv6Of } from "./ipv6/addresses.ts";
+import { guestListeners, type Listener, namespaceListeners, type Server } from "./ipv6/listeners.ts";
+import { HostIpv6 } from "./ipv6/mod.ts";
 import { Isolation } from "./isolation.ts";
 import {
   completeLink,
@@ -96,7 +99,7 @@ export class ContainerNetworks implements Network {
   /** Network of the virtual addresses, IPv4 CIDR. */
   readonly virtualNetwork: string;
   readonly sleepGates: SleepGates;
-  readonly ports: Pick<PortForwarding, "set" | "foreignSockets">;
+  readonly ports: Pick<PortForwarding, "set" | "foreignSockets" | "followListeners">;
   readonly #ports: PortForwarding;
   readonly #subnet: Subnet;
   readonly #ipamDir: string;
@@ -120,6 +123,7 @@ export class ContainerNetworks implements Network {
   readonly #run: RunCommand;
   readonly #routing: Routing;
   readonly #policyRouting: PolicyRouting;
+  readonly #ipv6: HostIpv6;
 
   /** Throws `invalid` for an invalid subnet. */
   constructor(options: ContainerNetworksOptions) {
@@ -141,10 +145,20 @@ export class ContainerNetworks implements Network {
     });
     this.#forwarding = new Forwarding({ subnet: this.#subnet, run });
     this.#log = options.log;
-    this.sleepGates = new SleepGates({ subnet: this.#subnet, run, log: options.log });
+    const hasIpv6 = () => this.#links.hasIpv6;
+    this.sleepGates = new SleepGates({ subnet: this.#subnet, run, hasIpv6, log: options.log });
     const write = options.writeSysctl ?? writeSysctl;
     this.#routing = new Routing({ dataDir: options.dataDir, run, writeSysctl: write, log: options.log });
     this.#links = new VethLinks({ subnet: this.#subnet, run, writeSysctl: write });
+    this.#ipv6 = new HostIpv6({
+      dataDir: options.dataDir,
+      subnet: this.#subnet,
+      links: this.#links,
+      onEnabled: () => this.#restoreLinks(),
+      run,
+      writeSysctl: write,
+      log: options.log,
+    });
     // The family inet lacks the statement `dup`.
     const table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip", run });
     const uplinks = new ManagedTable({ table: `${tableName(this.#subnet)}_uplinks`, family: "ip", run });
@@ -156,10 +170,15 @@ export class ContainerNetworks implements Network {
       writeSysctl: write,
     });
     const loopTable = new ManagedTable({ table: `${tableName(this.#subnet)}_loop`, family: "netdev", run });
+    const ipv6Table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip6", run });
+    this.#tables.set("ports6", ipv6Table);
+    const findListeners = this.#findListeners.bind(this);
+    const ipv6 = { table: ipv6Table, isOn: hasIpv6, findListeners };
     this.ports = this.#ports = new PortForwarding({
       subnet: this.#subnet,
       table,
       loopTable,
+      ipv6,
       run,
       writeSysctl: write,
       log: options.log,
@@ -176,7 +195,11 @@ export class ContainerNetworks implements Network {
     });
     if (restored) await this.#forwarding.forgetUnmasked();
     await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error));
-    const others = [await this.#forwarding.ensure(signal), await this.sleepGates.restore()];
+    const others = [
+      await this.#ipv6.ensure(signal),
+      await this.#forwarding.ensure(signal),
+      await this.sleepGates.restore(),
+    ];
     for (const table of this.#tables.values()) others.push(await table.restore());
     others.push(await this.#ports.restoreLoopTable());
     return restored || others.includes(true);
@@ -191,6 +214,7 @@ export class ContainerNetworks implements Network {
       table: tableName(this.#subnet),
       ensure: () => this.ensureHost(),
       restoreLinks: () => this.#restoreLinks(),
+      poll: () => this.#ports.followListeners(),
       harmsLinks: (event) =>
         this.#links.isHarmedBy(event) ||
         event.kind === "interface" && event.name.startsWith(PORT_LOOP_PREFIX),
@@ -363,6 +387,13 @@ export class ContainerNetworks implements Network {
     return total;
   }
 
+  async #findListeners(address: string, servers: readonly Server[]): Promise<Listener[]> {
+    const record = await this.#records.withAddress(address);
+    if (record === undefined) return [];
+    if (record.tap) return await guestListeners(address, servers);
+    return await namespaceListeners(address, { netnsPath: this.#netns.path(record.id), run: this.#run });
+  }
+
   /** Restores the node's ends of all links, the gateway's address and the routing rules. Returns the names of what was damaged. */
   async #restoreLinks(): Promise<string[]> {
     await this.#ports.restore();
@@ -407,7 +438,14 @@ export class ContainerNetworks implements Network {
     { address, gateway }: Pick<VethLink, "address" | "gateway">,
   ): ContainerNetwork {
     const netnsPath = this.#netns.path(id);
-    return { netnsPath, address, gateway, ...(firstHostId !== undefined && { firstHostId }) };
+    const hasIpv6 = this.#links.hasIpv6 && address !== "";
+    return {
+      netnsPath,
+      address,
+      gateway,
+      ...(hasIpv6 && { hasIpv6 }),
+      ...(firstHostId !== undefined && { firstHostId }),
+    };
   }
 
   /** Creates a network. Rolls back if this fails. */
@@ -548,8 +586,11 @@ export class ContainerNetworks implements Network {
     // Before the address is free, because the next container with it would inherit the admitted connections.
     if (link && !isPreparedId(id)) {
       this.#resting.add(link.address, performance.now());
+      const addresses = [link.address, ...this.#links.hasIpv6 ? [ipv6Of(link.address)] : []];
       await allDone(
-        ["--orig-src", "--reply-src"].map((end) => conntrack(this.#run, ["-D", end, link.address])),
+        addresses.flatMap((address) =>
+          ["--orig-src", "--reply-src"].map((end) => conntrack(this.#run, ["-D", end, address]))
+        ),
       );
     }
     await call({ verb: "DEL", prevResult: result });

@@ -409,7 +409,7 @@ Deno.test("garbage collection keeps live containers and removes orphaned leases"
   assert.equal(garbage.addresses, 1);
   const traces = await site.traces();
   assert.equal((traces.leases as string[]).length, 2);
-  assert.equal(traces.elements, 4, "two sets name each veth");
+  assert.equal(traces.elements, 6, "three sets name each veth");
   assert.equal(traces.netns, 2);
 });
 

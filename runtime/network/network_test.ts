@@ -40,7 +40,7 @@ Deno.test("a ruleset can be parsed from its listing", () => {
   const text = ruleset({ subnet: parseSubnet("10.1.0.0/24"), containers: [container] });
   assert.match(text, /^table inet hypercore_10_1_0_0_24$/m);
   const { rules, sources } = parseListing(text);
-  assert.deepEqual([...sources], ["veth1 10.1.0.2"]);
+  assert.deepEqual([...sources], ["veth1 10.1.0.2", "veth1 fd3c:9a41:7be6::a01:2"]);
   assert.doesNotMatch(rules, /veth1/);
 });
 

@@ -14,9 +14,9 @@ const MAX_SUSPECTS = 32;
  * nft reads the sets of all tables in the network namespace, and nft 1.0.6 crashes on some sets that nft 1.1.3 wrote.
  */
 export class Nft {
-  readonly family: "inet" | "ip" | "netdev";
+  readonly family: "inet" | "ip" | "ip6" | "netdev";
 
-  constructor(readonly options: { table: string; family?: "ip" | "netdev"; run: RunCommand }) {
+  constructor(readonly options: { table: string; family?: "ip" | "ip6" | "netdev"; run: RunCommand }) {
     this.family = options.family ?? "inet";
   }
 

@@ -60,7 +60,7 @@ Deno.test("prepared networks of a killed agent are removed, unless containers to
   const live = new Set([site.id("first"), site.id("taken")]);
   await next.collectGarbage(() => Promise.resolve(live));
   const traces = await site.traces();
-  assert.deepEqual([traces.netns, traces.veths, traces.elements], [2, 2, 4]);
+  assert.deepEqual([traces.netns, traces.veths, traces.elements], [2, 2, 6]);
   await using _container = await serve(taken.netnsPath);
   await assertReaches(site.host.netnsPath, { host: taken.address });
   await next.collectGarbage(() => Promise.resolve(new Set()));

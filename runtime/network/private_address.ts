@@ -1,7 +1,7 @@
 import { BlockList, isIPv4 } from "node:net";
 
 /** Unspecified, private, shared, loopback, link-local, multicast and reserved addresses (RFC 6890). */
-const IPV4 = subnets("ipv4", [
+export const PRIVATE_IPV4_NETWORKS: readonly string[] = [
   "0.0.0.0/8",
   "10.0.0.0/8",
   "100.64.0.0/10",
@@ -10,9 +10,42 @@ const IPV4 = subnets("ipv4", [
   "172.16.0.0/12",
   "192.168.0.0/16",
   "224.0.0.0/3",
-]);
+];
+const IPV4 = subnets("ipv4", PRIVATE_IPV4_NETWORKS);
 /** The same for IPv6, and IPv4 addresses in its notation. */
 const IPV6 = subnets("ipv6", ["::/96", "::ffff:0:0/96", "fc00::/7", "fe80::/10", "ff00::/8"]);
+
+/**
+ * Addresses of the cloud providers' metadata services, which containers must not reach because they serve the machine's
+ * credentials. Port 53 stays open, because some providers serve DNS at these addresses.
+ */
+export const METADATA_NETWORKS: Readonly<Record<"ipv4" | "ipv6", readonly string[]>> = {
+  ipv4: [
+    // AWS, Google, Azure, Oracle, OpenStack, DigitalOcean, Hetzner (169.254.169.254), ECS (169.254.170.2), Tencent.
+    "169.254.0.0/16",
+    // Azure's wire server: https://learn.microsoft.com/azure/virtual-network/what-is-ip-address-168-63-129-16
+    "168.63.129.16",
+    // Alibaba: https://docs.cloud-init.io/en/latest/reference/datasources/aliyun.html
+    "100.100.100.200",
+    // Oracle Cloud Classic.
+    "192.0.0.192",
+  ],
+  // OpenStack's fe80::a9fe:a9fe needs no entry, because link-local addresses are not routed.
+  ipv6: [
+    // AWS: fd00:ec2::254, and fd00:ec2::23 for the identities of pods.
+    "fd00:ec2::/64",
+    // Google.
+    "fd20:ce::254",
+    // Oracle.
+    "fd00:c1::a9fe:a9fe",
+    // Akamai (Linode).
+    "fd00:a9fe:a9fe::1",
+    // Scaleway.
+    "fd00:42::42",
+    // Alibaba.
+    "fd00:100::100:200",
+  ],
+};
 
 /** Reports whether an IP address leads to this machine or its networks instead of the internet. */
 export function isPrivateAddress(address: string): boolean {

@@ -4,6 +4,8 @@ import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { conntrack } from "./forwarding.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
+import { ipv6Of } from "./ipv6/addresses.ts";
+import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import type { Subnet } from "./subnet.ts";
@@ -16,6 +18,8 @@ const LOOP_MAC = "02:68:63:70:00:00";
 const LOOP_ADDRESS = "127.104.99.1";
 /** Next hop of packets that enter the loop: the dummy address of RFC 7600. */
 const LOOP_HOP = "192.0.0.8";
+/** The same for IPv6: an address of the prefix for packets that are discarded (RFC 6666). */
+const LOOP_HOP_IPV6 = "100::6863";
 const IS_PUBLISHED = `ct mark & ${PUBLISHED_BIT} != 0`;
 
 /** `count` consecutive ports of a container, from `containerPort`. */
@@ -28,7 +32,7 @@ interface ContainerPorts {
 /** Ports of this node, from `hostPort`, that lead to as many ports of containers. */
 export interface ForwardedPort extends ContainerPorts {
   hostPort: number;
-  /** IPv4 addresses of the node, at least one; absent for all. Loopback addresses are never forwarded. */
+  /** Addresses of the node, at least one; absent for all. Loopback addresses are never forwarded. */
   hosts?: readonly string[];
   /** Host ports within the range that are left to other programs. */
   except: readonly number[];
@@ -36,9 +40,16 @@ export interface ForwardedPort extends ContainerPorts {
   targets: readonly string[];
 }
 
+/** A port at IPv6 `hosts`. Its `targets` are on this node, and count only while they listen on IPv6. */
+export interface Ipv6Port extends ForwardedPort {
+  /** Whether the node has no socket of its own at the port. Then all targets count. */
+  hasNoRelay?: boolean;
+}
+
 /** All published ports of a node. The caller has validated the values. */
 export interface PortRules {
   forwarded: readonly ForwardedPort[];
+  forwardedIpv6?: readonly Ipv6Port[];
   /** Ports of this node's containers to which other nodes may forward. */
   exposed: readonly (ContainerPorts & { address: string })[];
 }
@@ -53,6 +64,18 @@ export interface ListeningSocket {
   program?: string;
 }
 
+interface PortForwardingOptions {
+  subnet: Subnet;
+  table: Table;
+  /** An nft table of the family `netdev`. */
+  loopTable: Pick<ManagedTable, "set" | "restore">;
+  /** `table` is of the family `ip6`. `isOn` reports whether containers have IPv6 by now. */
+  ipv6: { table: Table; isOn: () => boolean; findListeners: FindListeners };
+  run: RunCommand;
+  writeSysctl: WriteSysctl;
+  log: Log;
+}
+
 /**
  * Forwards published ports with DNAT (docs/decisions/published-ports.md).
  *
@@ -64,20 +87,13 @@ export class PortForwarding {
   #rules?: PortRules;
   /** Interface index of the loop's entry; absent unless the loop is known to be ready. */
   #loopIndex?: number;
-  /** The UDP ports for which stale flows were last removed, as JSON. */
-  #flushed?: string;
+  /** The UDP ports for which stale flows were last removed, as JSON, by IP version. */
+  readonly #flushed: { 4?: string; 6?: string } = {};
+  readonly #listeners: Ipv6Listeners;
 
-  constructor(
-    private readonly options: {
-      subnet: Subnet;
-      table: Table;
-      /** An nft table of the family `netdev`. */
-      loopTable: Pick<ManagedTable, "set" | "restore">;
-      run: RunCommand;
-      writeSysctl: WriteSysctl;
-      log: Log;
-    },
-  ) {}
+  constructor(private readonly options: PortForwardingOptions) {
+    this.#listeners = new Ipv6Listeners(options.ipv6.findListeners);
+  }
 
   /**
    * Replaces the rules. Open TCP connections stay with their container; UDP clients leave one that is no target any more. Until the
@@ -85,14 +101,21 @@ export class PortForwarding {
    */
   set(rules: PortRules): Promise<void> {
     return this.#lock.runExclusive(async () => {
-      const mayHaveLoop = this.#rules?.forwarded.length !== 0;
+      const mayHaveLoop = this.#rules === undefined || needsLoop(this.#rules);
       this.#rules = rules;
       await this.#write(rules);
-      if (mayHaveLoop && rules.forwarded.length === 0) {
+      if (mayHaveLoop && !needsLoop(rules)) {
         this.#loopIndex = undefined;
         await removePortLoop(this.options.subnet, this.options.run);
       }
-      await this.#forgetStaleFlows(rules.forwarded.filter(({ protocol }) => protocol === "udp"));
+      await this.#forgetStaleFlows(rules.forwarded, 4);
+    });
+  }
+
+  /** Follows servers that begin or cease to listen on IPv6. Call it periodically; it does nothing until one is due. Throws `failed`. */
+  followListeners(): Promise<void> {
+    return this.#lock.runExclusive(async () => {
+      if (await this.#listeners.check(performance.now())) await this.#writeIpv6(this.#rules!);
     });
   }
 
@@ -133,6 +156,28 @@ export class PortForwarding {
     await loopTable.set(hasUdp ? [fragmentingChain(subnet)] : []).catch((error) =>
       this.#warnOfLoopTable(error)
     );
+    const ports = this.#ipv6Ports(rules).filter(({ hasNoRelay }) => !hasNoRelay);
+    const servers = ports.flatMap((port) => port.targets.map((address) => ({ ...port, address })));
+    this.#listeners.watch(servers, performance.now());
+    await this.#listeners.check(performance.now());
+    await this.#writeIpv6(rules);
+  }
+
+  #ipv6Ports({ forwardedIpv6 = [] }: PortRules): readonly Ipv6Port[] {
+    return this.options.ipv6.isOn() ? forwardedIpv6 : [];
+  }
+
+  async #writeIpv6(rules: PortRules): Promise<void> {
+    const { subnet, ipv6 } = this.options;
+    const ports = this.#ipv6Ports(rules).map((port) => ({
+      ...port,
+      targets: port.targets.filter((address) => port.hasNoRelay || this.#listeners.has({ ...port, address }))
+        .map(ipv6Of),
+    }));
+    if (!ipv6.isOn() && this.#flushed[6] === undefined) return;
+    const loopIndex = ports.length === 0 ? undefined : this.#loopIndex ??= await this.#ensureLoop();
+    await ipv6.table.set(loopIndex === undefined ? [] : ipv6Chains(ports, { subnet, loopIndex }));
+    await this.#forgetStaleFlows(ports, 6);
   }
 
   /** The ports work without that table, and some kernels lack its family. */
@@ -144,7 +189,7 @@ export class PortForwarding {
   /** Creates the loop unless it exists, and configures it. Returns the interface index of its entry. */
   async #ensureLoop(): Promise<number> {
     const { subnet, run, writeSysctl } = this.options;
-    const { entry, exit } = portLoopNames(subnet);
+    const { entry, exit } = portLoopNames(subnet), hasIpv6 = this.options.ipv6.isOn();
     const { code } = await run({ program: "ip", args: ["link", "show", entry], timeoutMs: TIMEOUT_MS });
     const settings = `address ${LOOP_MAC} mtu 65535`;
     if (code !== 0) {
@@ -153,7 +198,7 @@ export class PortForwarding {
         `link add ${entry} ${settings} type veth peer name ${exit} ${settings}`.split(" "),
       );
     }
-    for (const [name, value] of [entry, exit].flatMap(vethSettings)) {
+    for (const [name, value] of [entry, exit].flatMap((name) => vethSettings(name, { hasIpv6 }))) {
       // The packets come from all networks.
       await writeSysctl(name, name.endsWith("rp_filter") ? "2" : value);
     }
@@ -162,6 +207,7 @@ export class PortForwarding {
     const commands = [
       ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
       `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
+      ...hasIpv6 ? [`route replace ${LOOP_HOP_IPV6}/128 dev ${entry}`] : [],
       `link show ${entry}`,
     ];
     const listing = await this.#run("ip", ["-batch", "-"], `${commands.join("\n")}\n`);
@@ -169,16 +215,17 @@ export class PortForwarding {
   }
 
   /** Removes conntrack entries that would keep UDP clients from the targets for as long as they send. */
-  async #forgetStaleFlows(ports: readonly ForwardedPort[]): Promise<void> {
+  async #forgetStaleFlows(all: readonly ForwardedPort[], version: 4 | 6): Promise<void> {
+    const ports = all.filter(({ protocol }) => protocol === "udp");
     const { run, subnet } = this.options, text = JSON.stringify(ports);
-    if (text === this.#flushed) return;
-    const listing = await conntrack(run, ["-L", "-f", "ipv4", "-p", "udp"]);
-    const addresses = ports.length === 0 ? "" : await this.#run("ip", ["-4", "-o", "address"]);
-    const own = new Set(addresses.match(/(?<= inet )(?!127\.)[\d.]+/g));
+    if (text === this.#flushed[version]) return;
+    const listing = await conntrack(run, ["-L", "-f", `ipv${version}`, "-p", "udp"]);
+    const addresses = ports.length === 0 ? "" : await this.#run("ip", [`-${version}`, "-o", "address"]);
+    const own = new Set(addresses.match(/(?<= inet6? )(?!127\.|::1\/|fe80:)[\da-f.:]+/g));
     for (const flows of staleFlows(listing, { ports, own, subnet })) {
       await conntrack(run, ["-D", "-p", "udp", ...flows.split(" ")]);
     }
-    this.#flushed = text;
+    this.#flushed[version] = text;
   }
 
   async #run(program: string, args: string[], stdin?: string): Promise<string> {
@@ -190,6 +237,10 @@ export class PortForwarding {
       `Cannot publish ports: ${program}: ${stderr.trim() || `exit code ${code}`}`,
     );
   }
+}
+
+function needsLoop({ forwarded, forwardedIpv6 = [] }: PortRules): boolean {
+  return forwarded.length + forwardedIpv6.length > 0;
 }
 
 /** Removes the loop of a subnet, if it exists. */
@@ -287,20 +338,80 @@ function forwardingChains(
       `ip saddr != ${subnet.cidr} return`,
       `oifname ${ours} return`,
       `oifname "lo" return`,
-      ...ports.map(reserveSourcePorts),
+      ...ports.map((port) => reserveSourcePorts(port, "ip")),
+    ],
+  }];
+}
+
+/**
+ * Like {@linkcode forwardingChains}, for IPv6 `hosts` and `targets`. Clients with a link-local address, which cannot be routed, and
+ * containers reach the node's own socket.
+ */
+function ipv6Chains(
+  ports: readonly Ipv6Port[],
+  { subnet, loopIndex }: { subnet: Subnet; loopIndex: number },
+): Chain[] {
+  const { exit } = portLoopNames(subnet), ours = `"${INTERFACE_PREFIX}*"`, containers = ipv6Of(subnet.cidr);
+  const served = ports.filter(({ targets }) => targets.length > 0);
+  const toNodeOnly = ["fib daddr type != local return", "ip6 daddr { ::1, fe80::/10 } return"];
+  const isForwardable = ["tcp flags & syn == 0 return", "ip6 saddr { ::1, fe80::/10 } return", ...toNodeOnly];
+  return [{
+    name: "translate",
+    rules: [
+      ...isForwardable,
+      ...served.map((port) => `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`),
+    ],
+  }, {
+    name: "admit",
+    rules: [
+      ...toNodeOnly,
+      ...ports.filter(({ hasNoRelay }) => !hasNoRelay).map((port) => `${match(port)} ${ADMIT}`),
+    ],
+  }, {
+    name: "from_containers",
+    hook: "type filter hook prerouting priority mangle - 1",
+    rules: [`ct state new iifname ${ours} ip6 saddr ${containers} goto admit`],
+  }, {
+    name: "after_firewall",
+    hook: "type filter hook input priority 1000000",
+    rules: [
+      "ct state != new return",
+      "ct status confirmed,dnat return",
+      `iifname "lo" return`,
+      `iifname ${ours} return`,
+      `ip6 saddr ${containers} return`,
+      ...isForwardable,
+      ...served.map((port) => `${match(port)} dup to ${LOOP_HOP_IPV6} device ${loopIndex} drop`),
+    ],
+  }, {
+    name: "arriving",
+    hook: "type nat hook prerouting priority dstnat - 1",
+    rules: [`iifname "${exit}" goto translate`],
+  }, {
+    name: "from_programs",
+    hook: "type nat hook output priority -101",
+    rules: ["goto translate"],
+  }, {
+    name: "leaving",
+    hook: "type nat hook postrouting priority srcnat - 1",
+    rules: [
+      `${IS_PUBLISHED} oifname != ${ours} drop`,
+      `ip6 saddr != ${containers} return`,
+      `oifname ${ours} return`,
+      ...ports.map((port) => reserveSourcePorts(port, "ip6")),
     ],
   }];
 }
 
 /** Returns the rule that keeps other containers from sending from a published port of the node. Its clients' packets would count as replies. */
-function reserveSourcePorts({ protocol, hostPort, count, targets }: ForwardedPort): string {
-  const others = targets.length === 0 ? "" : `ip saddr != ${setOf(targets)} `;
+function reserveSourcePorts({ protocol, hostPort, count, targets }: ForwardedPort, ip: "ip" | "ip6"): string {
+  const others = targets.length === 0 ? "" : `${ip} saddr != ${setOf(targets)} `;
   return `${protocol} sport ${range(hostPort, count)} ${others}masquerade fully-random`;
 }
 
 function match({ hosts, protocol, hostPort, count, except }: ForwardedPort): string {
   return [
-    ...hosts === undefined ? [] : [`ip daddr ${setOf(hosts)}`],
+    ...hosts === undefined ? [] : [`${hosts[0].includes(":") ? "ip6" : "ip"} daddr ${setOf(hosts)}`],
     `${protocol} dport ${range(hostPort, count)}`,
     ...except.length === 0 ? [] : [`${protocol} dport != ${setOf(except)}`],
   ].join(" ");
@@ -308,7 +419,8 @@ function match({ hosts, protocol, hostPort, count, except }: ForwardedPort): str
 
 function dnat({ targets, protocol, hostPort, containerPort, count }: ForwardedPort): string {
   const turns = targets.map((address, index) => `${index} : ${address}`);
-  const to = targets.length === 1 ? targets[0] : `numgen inc mod ${targets.length} map ${setOf(turns)}`;
+  const first = targets[0].includes(":") ? `[${targets[0]}]` : targets[0];
+  const to = targets.length === 1 ? first : `numgen inc mod ${targets.length} map ${setOf(turns)}`;
   if (hostPort === containerPort) return `dnat to ${to}`;
   if (count === 1) return `dnat to ${to} : ${containerPort}`;
   const shifted = Array.from(

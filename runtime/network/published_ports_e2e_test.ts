@@ -1,18 +1,20 @@
 import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
+import { until } from "../../tests/support/until.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
-import type { ForwardedPort } from "./published_ports.ts";
-import { OUTSIDE, Site } from "./testing.ts";
+import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
+import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "./testing.ts";
 
 const NODE = "10.91.0.1", GATEWAY = "192.168.127.1";
 /** Timeouts for answers that must come, and for those that must not, seconds. */
 const PATIENT_S = 20, BRIEF_S = 0.5;
 
-/** Answers on TCP and UDP ports 80 and 81 with its name, the port and the client's address, padded to the request's size. */
+/** Answers on TCP and UDP ports 80 and 81 with its name, the port and the client's address, padded to the request's size. With a second argument, also over IPv6. */
 const SERVER = `
 import select, socket, sys
-tcp = [socket.create_server(("", port)) for port in (80, 81)]
-udp = [socket.socket(type=socket.SOCK_DGRAM) for _ in tcp]
+family = socket.AF_INET6 if sys.argv[2:] else socket.AF_INET
+tcp = [socket.create_server(("", port), family=family, dualstack_ipv6=bool(sys.argv[2:])) for port in (80, 81)]
+udp = [socket.socket(family, socket.SOCK_DGRAM) for _ in tcp]
 for index, each in enumerate(udp): each.bind(("", 80 + index))
 print("up", flush=True)
 connections = []
@@ -32,7 +34,7 @@ for line in sys.stdin:
     host, port, protocol, session, size, seconds = json.loads(line)
     try:
         if session not in sessions:
-            s = sessions[session] = socket.socket(type=socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM)
+            s = sessions[session] = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM)
             if protocol == "udp": s.setsockopt(socket.IPPROTO_IP, 10, 5)  # IP_MTU_DISCOVER: routers may fragment
             s.settimeout(seconds); s.connect((host, port))
         s = sessions[session]; s.settimeout(seconds); s.send(b"x" * size); print(s.recv(99).decode(), flush=True)
@@ -296,5 +298,126 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
         { protocol, address: undefined, port: 81, program: "python3" },
       ],
     );
+  });
+});
+
+Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6", async (t) => {
+  await using site = await Site.create();
+  await using stack = new AsyncDisposableStack();
+  const { host } = site, networks = site.networks();
+  await site.addIpv6();
+  await sh(host, "ip6tables -P FORWARD DROP");
+  await networks.ensureHost();
+  const [a, b, old, late] = await Promise.all(
+    ["a", "b", "old", "late"].map((name) => networks.attach(site.id(name))),
+  );
+  // The node's own server stands for the agent's relay.
+  const servers = [[a, "a", "6"], [b, "b", "6"], [old, "old"], [host, "relay", "6"]] as const;
+  await Promise.all(
+    servers.map(([{ netnsPath }, ...args]) => python(stack, netnsPath, SERVER, ...args).read()),
+  );
+  const [outside, program, container] = [site.outside, host, b].map(({ netnsPath }) => {
+    const ask = client(stack, netnsPath);
+    return (options: Parameters<typeof ask>[1] = {}, port = 81) => ask(port, { host: NODE_IPV6, ...options });
+  });
+  const protocol = "udp", seconds = BRIEF_S, relayed = `relay:81 ${OUTSIDE_IPV6}`;
+  const usual = { hostPort: 81, containerPort: 80, count: 1, except: [], targets: [a.address] };
+  const publish = (fields: Partial<Ipv6Port> = {}) =>
+    networks.ports.set({
+      forwarded: [],
+      forwardedIpv6: (["tcp", "udp"] as const).map((protocol) => ({ ...usual, protocol, ...fields })),
+      exposed: [],
+    });
+
+  await t.step("such a server sees the client's address", async () => {
+    assert.equal(await container({ seconds }), "");
+    await publish();
+    assert.equal(await outside(), `a:80 ${OUTSIDE_IPV6}`);
+    assert.equal(await outside({ protocol, bytes: 60_000 }), `a:80 ${OUTSIDE_IPV6}`);
+    assert.equal(await program(), `a:80 ${NODE_IPV6}`);
+    assert.equal(await program({ host: "::1" }), "relay:81 ::1");
+    assert.match((await container())!, /^relay:81/);
+    assert.equal(await networks.ensureHost(), false);
+  });
+
+  await t.step("the clients of other servers reach the node's own socket", async () => {
+    await publish({ targets: [old.address] });
+    assert.deepEqual([await outside(), await outside({ protocol })], [relayed, relayed]);
+    await publish({ targets: [old.address, a.address] });
+    for (const _ of [1, 2]) assert.equal(await outside(), `a:80 ${OUTSIDE_IPV6}`);
+  });
+
+  await t.step("a server that begins to listen is found, also by a client that keeps sending", async () => {
+    await publish({ targets: [late.address] });
+    assert.equal(await outside({ protocol, session: "flow" }), relayed);
+    await python(stack, late.netnsPath, SERVER, "late", "6").read();
+    await until("it is found", async () => {
+      await networks.ports.followListeners();
+      return await outside({ session: "flow" }) === `late:80 ${OUTSIDE_IPV6}`;
+    });
+  });
+
+  await t.step("open connections stay with their replica, and datagrams follow the port", async () => {
+    assert.equal(await outside({ session: "open" }), `late:80 ${OUTSIDE_IPV6}`);
+    await publish({ targets: [b.address] });
+    assert.equal(await outside({ session: "flow" }), `b:80 ${OUTSIDE_IPV6}`);
+    assert.equal(await outside({ session: "open" }), `late:80 ${OUTSIDE_IPV6}`);
+  });
+
+  await t.step(
+    "a container that has turned IPv6 off is relayed, although its socket is for both",
+    async () => {
+      await host.run(
+        "nsenter",
+        `--net=${late.netnsPath}`,
+        "sysctl",
+        "-w",
+        "net.ipv6.conf.all.disable_ipv6=1",
+      );
+      await publish({ targets: [late.address] });
+      assert.equal(await outside(), relayed);
+    },
+  );
+
+  await t.step("the host's input rules and ingress_ports apply", async () => {
+    await publish();
+    await sh(host, "ip6tables -A INPUT -p tcp --dport 81 -j DROP");
+    assert.equal(await outside({ seconds }), "");
+    await sh(host, "ip6tables -D INPUT -p tcp --dport 81 -j DROP");
+    await networks.setRules(site.id("a"), { ingressPorts: [{ from: 81, to: 81 }] });
+    for (const ask of [outside, program]) assert.equal(await ask({ seconds }), "");
+    await networks.setRules(site.id("a"), undefined);
+  });
+
+  await t.step(
+    "replies take the uplink of their request, and a VPN does not capture the requests",
+    async () => {
+      await sh(
+        host,
+        `ip link add vpn0 up type veth peer name vpn1; ip link set vpn1 up; ip -6 route add default dev vpn0 table 52
+      ip -6 route add 2001:db8:91::/64 dev ${site.uplink.interface} table 7; ip -6 rule add priority 5000 from ${NODE_IPV6} table 7
+      ip -6 rule add priority 5270 table 52`,
+      );
+      assert.equal(await outside({ seconds }), "");
+      await networks.ensureHost();
+      assert.equal(await outside(), `a:80 ${OUTSIDE_IPV6}`);
+      await sh(host, "ip -6 rule delete priority 5270");
+    },
+  );
+
+  await t.step("ranges, replicas and single addresses are forwarded", async () => {
+    await publish({ hostPort: 8080, count: 1000, targets: [a.address, b.address], hasNoRelay: true });
+    assert.deepEqual([await outside({}, 8081), await outside({}, 8081)].sort(), [
+      `a:81 ${OUTSIDE_IPV6}`,
+      `b:81 ${OUTSIDE_IPV6}`,
+    ]);
+    await sh(host, `ip address add 2001:db8:91::3/64 dev ${site.uplink.interface} nodad preferred_lft 0`);
+    await publish({ hostPort: 8080, count: 2, hosts: ["2001:db8:91::3"] });
+    assert.deepEqual([await outside({}, 8081), await outside({ host: "2001:db8:91::3" }, 8081)], [
+      "",
+      `a:81 ${OUTSIDE_IPV6}`,
+    ]);
+    await networks.ports.set({ forwarded: [], exposed: [] });
+    assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports/);
   });
 });

@@ -101,6 +101,11 @@ export class NetworkRecords {
     return (await this.#all()).flatMap((record) => isolatedContainer(record) ?? []);
   }
 
+  /** Returns the record of the container with an IPv4 address. */
+  async withAddress(address: string): Promise<NetworkRecord | undefined> {
+    return (await this.#all()).find((record) => completeLink(record)?.address === address);
+  }
+
   /** Id ranges of all containers' user namespaces; undefined until {@linkcode idRanges} is called. */
   get knownRanges(): Promise<IdRanges> | undefined {
     return this.#ranges;

@@ -130,13 +130,17 @@ export const writeSysctl: WriteSysctl = async (name, value) => {
 };
 
 /**
- * Returns the kernel parameters for the host's end of a container's interface. They enable forwarding, disable IPv6 and ICMP
- * redirects, and reject spoofed source addresses.
+ * Returns the kernel parameters for the host's end of a container's interface. They enable forwarding, disable router advertisements
+ * and ICMP redirects, and reject spoofed source addresses.
  */
-export function vethSettings(hostInterface: string): [name: string, value: string][] {
+export function vethSettings(
+  hostInterface: string,
+  { hasIpv6 }: { hasIpv6: boolean },
+): [name: string, value: string][] {
   return [
-    [`ipv6/conf/${hostInterface}/disable_ipv6`, "1"],
+    [`ipv6/conf/${hostInterface}/disable_ipv6`, hasIpv6 ? "0" : "1"],
     [`ipv6/conf/${hostInterface}/accept_ra`, "0"],
+    [`ipv6/conf/${hostInterface}/accept_redirects`, "0"],
     [`ipv4/conf/${hostInterface}/forwarding`, "1"],
     [`ipv4/conf/${hostInterface}/rp_filter`, "1"],
     [`ipv4/conf/${hostInterface}/accept_redirects`, "0"],

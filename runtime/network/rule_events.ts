@@ -13,12 +13,12 @@ const KINDS: Readonly<Record<number, RuleEvent["kind"]>> = {
   8: "rule-removed",
 };
 const [TABLE, CHAIN] = [1, 2];
-const FAMILIES: Readonly<Record<number, string>> = { 1: "inet", 2: "ip" };
+const FAMILIES: Readonly<Record<number, string>> = { 1: "inet", 2: "ip", 10: "ip6" };
 
 /** A change of the machine's nftables rules. */
 export interface RuleEvent {
   kind: "table-removed" | "rule-added" | "rule-removed";
-  /** `inet` or `ip`; events of other families are ignored. */
+  /** `inet`, `ip` or `ip6`; events of other families are ignored. */
   family: string;
   table: string;
   /** Chain of the rule; absent if a table was removed. */

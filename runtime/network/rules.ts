@@ -1,4 +1,6 @@
+import { formatAddress, parseAddress } from "../lib/ip_address.ts";
 import { ipv4Number, ipv4Text, networkBase } from "../lib/ipv4.ts";
+import { ipv6Network, isNat64 } from "./ipv6/addresses.ts";
 
 /** A range of ports, inclusive. */
 export interface PortRange {
@@ -8,7 +10,7 @@ export interface PortRange {
 
 /** A destination to which a container may open connections. */
 export interface EgressRule {
-  /** IPv4 network in canonical form. */
+  /** IPv4 or IPv6 network in canonical form. */
   cidr: string;
   protocol: "tcp" | "udp" | "icmp" | "any";
   /** Permitted ports for tcp and udp; absent means all. */
@@ -17,8 +19,10 @@ export interface EgressRule {
 
 /** Restrictions of a container's connections, in addition to the isolation that applies to all containers. */
 export interface NetworkRules {
-  /** Connections that the container may open; absent means all, empty none. */
+  /** IPv4 connections that the container may open; empty means none. If absent, it may open all, also over IPv6. */
   egress?: readonly EgressRule[];
+  /** IPv6 connections that it may open if it has `egress`; absent means none. Not in that list, on which 0.1.0 would fail. */
+  egressIpv6?: readonly EgressRule[];
   /** Ports at which the container can be reached; absent means all, empty none. */
   ingressPorts?: readonly PortRange[];
   /** Whether the container may connect only to the members of its private networks, and to the node's name server. */
@@ -65,6 +69,28 @@ export function formatCidr({ base, prefix }: Cidr): string {
 export function intersectCidr(a: Cidr, b: Cidr): Cidr | undefined {
   const [wide, narrow] = a.prefix <= b.prefix ? [a, b] : [b, a];
   return networkBase(narrow.base, wide.prefix) === wide.base ? narrow : undefined;
+}
+
+/** Returns the canonical form of an IPv6 network or address, such as `2001:db8::/32`; or the reason why it is invalid. */
+export function canonicalIpv6Cidr(text: string): string | { reason: string } {
+  const [, address = "", prefix = "128"] = /^([^/]+)(?:\/(\d{1,3}))?$/.exec(text) ?? [];
+  const bytes = parseAddress(address);
+  if (bytes?.length !== 16) return { reason: "it is not an IPv6 network such as 2001:db8::/32" };
+  if (Number(prefix) > 128) return { reason: "its prefix is over /128" };
+  const cidr = ipv6Network(address, Number(prefix));
+  if (!cidr.includes(":") || isNat64(cidr)) {
+    return { reason: "it stands for IPv4 addresses; write these instead" };
+  }
+  return cidr.startsWith(`${formatAddress(bytes)}/`)
+    ? cidr
+    : { reason: `it has host bits; did you mean ${cidr}?` };
+}
+
+/** Like {@linkcode intersectCidr}, for IPv6 networks in canonical form. */
+export function intersectIpv6Cidr(a: string, b: string): string | undefined {
+  const prefixOf = (cidr: string) => Number(cidr.split("/")[1]);
+  const [wide, narrow] = prefixOf(a) <= prefixOf(b) ? [a, b] : [b, a];
+  return ipv6Network(narrow.split("/")[0], prefixOf(wide)) === wide ? narrow : undefined;
 }
 
 /** Returns the intersection of two lists of port ranges, merged and sorted. */

@@ -58,9 +58,13 @@ Deno.test("a container's chains end with a drop and can be parsed from a listing
   });
   assert.deepEqual(chains.map(({ rules }) => rules), [
     [
-      "udp dport { 53 } accept",
+      "meta nfproto ipv4 udp dport { 53 } accept",
       "ip daddr 10.0.0.0/8 meta l4proto icmp accept",
       "ip daddr 10.9.0.0/16 accept",
+      "ip6 daddr 64:ff9b::/96 udp dport { 53 } accept",
+      "ip6 daddr 64:ff9b::a00:0/104 meta l4proto ipv6-icmp accept",
+      "ip6 daddr 64:ff9b::a09:0/112 accept",
+      "meta nfproto ipv6 goto rejected",
       "counter drop",
     ],
     ["meta l4proto { tcp, udp } th dport { 80-81 } accept", "counter drop"],

@@ -1,3 +1,5 @@
+import { isIPv4, isIPv6 } from "node:net";
+import { formatAddress, parseAddress } from "../lib/ip_address.ts";
 import type { VethLink } from "./cni.ts";
 import {
   connectionElements,
@@ -7,11 +9,14 @@ import {
 } from "./connection_limits.ts";
 import { DOCKER_RESOLVER } from "./docker_resolver.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
+import { ipv6Of, isNat64, NAT64_NETWORK, nat64Of } from "./ipv6/addresses.ts";
+import { ipv6Chains, NEIGHBOR_DISCOVERY } from "./ipv6/isolation.ts";
+import { METADATA_NETWORKS } from "./private_address.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
 import { DEFAULT_VIRTUAL_NETWORK, type Subnet } from "./subnet.ts";
-import { IS_ADMITTED, IS_PRIVATE, MAY_BE_VIRTUAL } from "./tables.ts";
+import { IS_ADMITTED, IS_PRIVATE, MAY_BE_VIRTUAL, OPEN_PORT_MARK } from "./tables.ts";
 
 /** A container's entry in the nft table. */
 export interface IsolatedContainer extends VethLink, LimitedContainer {
@@ -29,34 +34,22 @@ export interface HostAccess {
   closedPorts: readonly number[];
   /** TCP ports that containers cannot reach on this host, even if they are allowed, nor at `nodeAddresses`. */
   nodePorts?: readonly number[];
-  /** IPv4 addresses of the cluster's nodes. */
+  /** IP addresses of the cluster's nodes, without zones. */
   nodeAddresses?: readonly string[];
 }
 
 /** Default port settings: no port of this host is open to containers, and no port of other machines is closed to them. */
 export const NO_ACCESS: HostAccess = { openPorts: [], closedPorts: [] };
 
-/**
- * Addresses of the cloud providers' metadata services, which containers must not reach because they serve the machine's
- * credentials. Port 53 stays open, because some providers serve DNS at these addresses. IPv6 addresses (fd00:ec2::254,
- * fd20:ce::254) need no entry, because containers have no IPv6.
- */
-const METADATA_NETWORKS: readonly string[] = [
-  // AWS, Google, Azure, Oracle, OpenStack, DigitalOcean, Hetzner (169.254.169.254), ECS (169.254.170.2), Tencent.
-  "169.254.0.0/16",
-  // Azure's wire server: https://learn.microsoft.com/azure/virtual-network/what-is-ip-address-168-63-129-16
-  "168.63.129.16",
-  // Alibaba: https://docs.cloud-init.io/en/latest/reference/datasources/aliyun.html
-  "100.100.100.200",
-  // Oracle Cloud Classic.
-  "192.0.0.192",
-];
+/** An IP version: the suffix of the names of its sets and maps, and the address of the container with an IPv4 address. */
+interface Family {
+  suffix: string;
+  addressOf: (address: string) => string;
+}
 
-/**
- * Conntrack mark of TCP connections from containers to the proxy's ports. The firewall accepts their packets even
- * after the port is closed to containers, so that open connections can drain.
- */
-const OPEN_PORT_MARK = "0x6863";
+const IPV4: Family = { suffix: "", addressOf: (address) => address };
+const IPV6: Family = { suffix: "6", addressOf: ipv6Of };
+const FAMILIES = [IPV4, IPV6];
 
 /** Returns the name of the nft table for a subnet. Agents with different subnets on one machine use separate tables. */
 export function tableName(subnet: Subnet): string {
@@ -93,6 +86,9 @@ export interface RulesetOptions {
  *   Otherwise, connections would hang if a firewall drops the ICMP messages of path MTU discovery.
  * - A container sends ICMP errors only about its own connections.
  * - A TCP connection that is not tracked is reset, since its other end is gone (resets.ts).
+ * - The table has the rules for IPv6 even while containers have none, so that they are in place when the machine gets it.
+ * - A connection for which the machine has no route is reset, so that the client tries the other IP version at once. The kernel's own
+ *   ICMP errors are limited to one per second.
  * - Chains of the type `nat` see only the first packet of a connection, and none that another one has translated.
  * - Only the translation of virtual addresses finds that a connection is to a real host in their network. It is then filtered again.
  * - Sets are declared with `typeof`, so that nft 1.0 and 1.1 can read each other's sets.
@@ -127,6 +123,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain by_policy {
     ip saddr vmap @egress
+    ip6 saddr vmap @egress6
     accept
   }
   chain prerouting {
@@ -139,7 +136,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     ip daddr ${subnet.gateway} meta l4proto udp drop
   }
   chain from_containers {
-    meta nfproto ipv6 drop
+    meta nfproto ipv6 goto from_containers6
     iifname . ip saddr != @sources drop
     ct state established ${IS_ADMITTED} accept
     ct state related iifname . ct original ip saddr != @sources iifname . ct reply ip saddr != @sources drop
@@ -160,13 +157,13 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     fib daddr type != unicast drop
     ip daddr ${subnet.cidr} goto by_policy
     fib daddr oifname ${tunnel} goto by_policy
-    ip daddr { ${METADATA_NETWORKS.join(", ")} } jump metadata
+    ip daddr { ${METADATA_NETWORKS.ipv4.join(", ")} } jump metadata
     meta l4proto { tcp, udp } th dport @closed_ports drop
     tcp dport @node_ports ip daddr @node_addresses drop
     ct state related accept
     goto by_policy
   }
-  chain from_tunnel {
+${ipv6Chains(proxyHosts)}  chain from_tunnel {
     ct state established,related ct direction reply accept
     meta nfproto ipv6 drop
     ip saddr ${subnet.cidr} drop
@@ -182,6 +179,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   chain untranslated {
     type nat hook prerouting priority dstnat + 10; policy accept;
     ${toVirtual} iifname @veths goto rejected
+    iifname @veths fib daddr . mark oif missing fib daddr type != local goto rejected
     ip daddr ${virtualNetwork} iifname @veths goto to_real_addresses
   }
   chain admitted {
@@ -189,6 +187,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     tcp flags & syn == 0 goto rejected
     ct timeout set "closed"
     oifname @veths ip daddr vmap @ingress
+    oifname @veths ip6 daddr vmap @ingress6
   }
   chain clamp {
     iifname @veths tcp option maxseg size set rt mtu return
@@ -210,13 +209,18 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain host_to_containers {
     type filter hook output priority filter - 10; policy accept;
-    ct state new ct status dnat ip daddr vmap @ingress
+    ct state new ct status dnat jump by_ingress
     oifname != ${ours} accept
     oifname != @veths oifname != ${tunnel} accept
     meta skuid != 0 jump other_users
     ct state established,related accept
     meta mark ${PROBE_MARK} accept
+    icmpv6 type ${NEIGHBOR_DISCOVERY} accept
+    goto by_ingress
+  }
+  chain by_ingress {
     ip daddr vmap @ingress
+    ip6 daddr vmap @ingress6
   }
   chain other_users {
     ct direction reply meta l4proto { tcp, udp } th sport @allowed_ports return
@@ -231,13 +235,19 @@ ${routingChain(routed)}}
 `;
 }
 
+/** Returns the elements of the sets `node_addresses` and `node_addresses6`. */
+function nodeAddressSets({ nodeAddresses = [] }: HostAccess): { ipv4: string[]; ipv6: string[] } {
+  const ipv4 = nodeAddresses.filter((address) => isIPv4(address));
+  return { ipv4, ipv6: [...nodeAddresses.filter((address) => isIPv6(address)), ...ipv4.map(nat64Of)] };
+}
+
 /** Returns the definitions of the nft sets and maps for the containers, and for the ports that are open or closed to them. */
 function setBlocks(
   containers: RulesetOptions["containers"],
   access: NonNullable<RulesetOptions["access"]>,
 ): string {
   const veths = containers.map((container) => `"${container.hostInterface}"`);
-  const sources = containers.map((container) => `"${container.hostInterface}" . ${container.address}`);
+  const sources = (family: Family) => containers.map((container) => sourceElement(container, family));
   const elements = (items: readonly (string | number)[]) =>
     items.length > 0 ? `elements = { ${items.join(", ")} }` : "";
   return `  set veths {
@@ -246,7 +256,11 @@ function setBlocks(
   }
   set sources {
     typeof iifname . ip saddr
-    ${elements(sources)}
+    ${elements(sources(IPV4))}
+  }
+  set sources6 {
+    typeof iifname . ip6 saddr
+    ${elements(sources(IPV6))}
   }
   set open_ports {
     typeof tcp dport
@@ -266,17 +280,33 @@ function setBlocks(
   }
   set node_addresses {
     typeof ip daddr
-    ${elements(access.nodeAddresses ?? [])}
+    ${elements(nodeAddressSets(access).ipv4)}
+  }
+  set node_addresses6 {
+    typeof ip6 daddr
+    ${elements(nodeAddressSets(access).ipv6)}
   }
   map egress {
     typeof ip saddr : verdict
-    ${elements(mapElements("egress", containers))}
+    ${elements(mapElements("egress", containers, IPV4))}
+  }
+  map egress6 {
+    typeof ip6 saddr : verdict
+    ${elements(mapElements("egress", containers, IPV6))}
   }
   map ingress {
     typeof ip daddr : verdict
-    ${elements(mapElements("ingress", containers))}
+    ${elements(mapElements("ingress", containers, IPV4))}
+  }
+  map ingress6 {
+    typeof ip6 daddr : verdict
+    ${elements(mapElements("ingress", containers, IPV6))}
   }
 `;
+}
+
+function sourceElement({ hostInterface, address }: VethLink, { addressOf }: Family): string {
+  return `"${hostInterface}" . ${addressOf(address)}`;
 }
 
 /**
@@ -305,7 +335,9 @@ export function elementChange(
   const table = `inet ${tableName(subnet)}`;
   const lines = (verb: string) => [
     `${verb} element ${table} veths { "${container.hostInterface}" }`,
-    `${verb} element ${table} sources { "${container.hostInterface}" . ${container.address} }`,
+    ...FAMILIES.map((family) =>
+      `${verb} element ${table} sources${family.suffix} { ${sourceElement(container, family)} }`
+    ),
     ...connectionElements(container).map((element) => `${verb} element ${table} connections { ${element} }`),
   ];
   // Deleting a missing object fails, but adding an existing one succeeds, so elements are added before they are deleted. A
@@ -330,7 +362,8 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
     ...replace("allowed_ports", access.allowedPorts ?? []),
     ...replace("closed_ports", access.closedPorts),
     ...replace("node_ports", access.nodePorts ?? []),
-    ...replace("node_addresses", access.nodeAddresses ?? []),
+    ...replace("node_addresses", nodeAddressSets(access).ipv4),
+    ...replace("node_addresses6", nodeAddressSets(access).ipv6),
   ]
     .join("\n") + "\n";
 }
@@ -339,7 +372,7 @@ export function accessChange(subnet: Subnet, access: HostAccess): string {
 export interface Listing {
   /** Rules that all containers share. */
   rules: string;
-  /** Elements of the nft set `sources`, in the format `interface address`. */
+  /** Elements of the nft sets `sources` and `sources6`, in the format `interface address`. */
   sources: Set<string>;
   access: HostAccess;
   /** Elements of the nft set `connections`: the containers' limits of open connections. */
@@ -352,10 +385,10 @@ export interface Listing {
 
 /** Parses a listing of the nft table by `nft list table`. */
 export function parseListing(text: string): Listing {
-  const pairs = text.matchAll(/"([^"\s]+)" \. (\d+\.\d+\.\d+\.\d+)/g);
+  const pairs = text.matchAll(/"([^"\s]+)" \. ([\da-f]+[.:][\da-f.:]+)/g);
   const items = (set: string): string[] => {
     const elements = new RegExp(`\\bset ${set} \\{[^{}]*elements = \\{([^}]*)\\}`).exec(text)?.[1] ?? "";
-    return elements.match(/[\d.]+/g) ?? [];
+    return elements.match(/[\da-f.:]+/g) ?? [];
   };
   const ports = (set: string) => items(set).map(Number);
   return {
@@ -366,7 +399,12 @@ export function parseListing(text: string): Listing {
       allowedPorts: ports("allowed_ports"),
       closedPorts: ports("closed_ports"),
       nodePorts: ports("node_ports"),
-      nodeAddresses: items("node_addresses"),
+      nodeAddresses: [
+        ...items("node_addresses"),
+        ...items("node_addresses6").map((address) => formatAddress(parseAddress(address)!)).filter((
+          address,
+        ) => !isNat64(address)),
+      ],
     },
     connections: parseConnectionElements(text),
     ...parseChains(text),
@@ -396,7 +434,7 @@ export function containerChains(address: string, rules: NetworkRules | undefined
   if (rules?.egress !== undefined || rules?.isInternal) {
     add("egress", [
       ...rules.isInternal ? ["jump internal"] : [],
-      ...rules.egress?.map(egressText) ?? ["accept"],
+      ...rules.egress === undefined ? ["accept"] : egressTexts(rules.egress, rules.egressIpv6 ?? []),
     ]);
   }
   if (rules?.ingressPorts !== undefined) {
@@ -420,10 +458,11 @@ function chainBlocks(containers: readonly { address: string; rules?: NetworkRule
 function mapElements(
   map: ContainerChain["map"],
   containers: readonly { address: string; rules?: NetworkRules }[],
+  { addressOf }: Family,
 ): string[] {
   return containers.flatMap(({ address, rules }) =>
     containerChains(address, rules).filter((chain) => chain.map === map).map(({ name }) =>
-      `${address} : goto ${name}`
+      `${addressOf(address)} : goto ${name}`
     )
   );
 }
@@ -432,12 +471,10 @@ function mapElements(
 function removeChains(table: string, address: string): string[] {
   return RULE_MAPS.flatMap((map) => {
     const name = chainName(map, address);
-    const element = `element ${table} ${map} { ${address} : goto ${name} }`;
     // Deleting a missing object fails, but adding an existing one succeeds, so each object is added first.
     return [
       `add chain ${table} ${name}`,
-      `add ${element}`,
-      `delete ${element}`,
+      ...jumpElements(table, { map, address }).flatMap((element) => [`add ${element}`, `delete ${element}`]),
       `flush chain ${table} ${name}`,
       `delete chain ${table} ${name}`,
     ];
@@ -449,8 +486,18 @@ function addChains(table: string, container: { address: string; rules?: NetworkR
   return containerChains(container.address, container.rules).flatMap(({ map, name, rules }) => [
     `add chain ${table} ${name}`,
     ...rules.map((rule) => `add rule ${table} ${name} ${rule}`),
-    `add element ${table} ${map} { ${container.address} : goto ${name} }`,
+    ...jumpElements(table, { map, address: container.address }).map((element) => `add ${element}`),
   ]);
+}
+
+/** Returns the elements that lead both addresses of a container to one of its chains, as the objects of nft commands. */
+function jumpElements(
+  table: string,
+  { map, address }: { map: ContainerChain["map"]; address: string },
+): string[] {
+  return FAMILIES.map(({ suffix, addressOf }) =>
+    `element ${table} ${map}${suffix} { ${addressOf(address)} : goto ${chainName(map, address)} }`
+  );
 }
 
 /** Returns the names of the nft chains that may exist for a container's address. */
@@ -464,7 +511,7 @@ export function chainNames(address: string): string[] {
  */
 export function parseChains(listing: string): { chains: Map<string, string>; jumps: Set<string> } {
   const chains = [...listing.matchAll(CHAIN)].map(([, name, body]) => [name, body] as const);
-  const jumps = [...listing.matchAll(/(\d+\.\d+\.\d+\.\d+) : goto (\w+)/g)].map(([, address, name]) =>
+  const jumps = [...listing.matchAll(/([\da-f.:]+) : goto (\w+)/g)].map(([, address, name]) =>
     `${address} ${name}`
   );
   return { chains: new Map(chains), jumps: new Set(jumps) };
@@ -482,10 +529,25 @@ function chainName(map: ContainerChain["map"], address: string): string {
   return `${map}_${address.replaceAll(".", "_")}`;
 }
 
+/**
+ * Returns the nft rules that accept what egress rules allow. The rules for IPv4 also decide about the addresses of NAT64. Other IPv6
+ * connections are rejected instead of dropped, so that a client that may use only IPv4 does not wait.
+ */
+function egressTexts(ipv4: readonly EgressRule[], ipv6: readonly EgressRule[]): string[] {
+  return [
+    ...ipv4.map(egressText),
+    ...ipv4.map((rule) => egressText({ ...rule, cidr: nat64Of(rule.cidr) })),
+    ...ipv6.length === 0 ? [] : [`ip6 daddr ${NAT64_NETWORK} goto rejected`, ...ipv6.map(egressText)],
+    "meta nfproto ipv6 goto rejected",
+  ];
+}
+
 function egressText({ cidr, protocol, ports }: EgressRule): string {
-  const to = cidr === "0.0.0.0/0" ? "" : `ip daddr ${cidr} `;
+  const [family, header, icmp] = cidr.includes(":") ? ["ipv6", "ip6", "ipv6-icmp"] : ["ipv4", "ip", "icmp"];
+  const to = cidr.endsWith("/0") ? `meta nfproto ${family} ` : `${header} daddr ${cidr} `;
   if (protocol === "any") return `${to}accept`;
-  if (ports === undefined || protocol === "icmp") return `${to}meta l4proto ${protocol} accept`;
+  if (protocol === "icmp") return `${to}meta l4proto ${icmp} accept`;
+  if (ports === undefined) return `${to}meta l4proto ${protocol} accept`;
   return `${to}${protocol} dport ${portSet(ports)} accept`;
 }
 

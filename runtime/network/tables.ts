@@ -10,6 +10,12 @@ const REAL_HOST_BIT = 0x0400_0000;
 export const PUBLISHED_BIT = 0x1000_0000;
 
 /**
+ * Conntrack mark of TCP connections from containers to the proxy's ports. The firewall accepts their packets even
+ * after the port is closed to containers, so that open connections can drain.
+ */
+export const OPEN_PORT_MARK = "0x6863";
+
+/**
  * nft statement that lets a connection reach a container or the tunnel. Use it before the priority `filter - 10` of the hooks forward
  * or output. In prerouting before `mangle`, it also lets a container connect to an address of its node.
  */

@@ -9,6 +9,8 @@ const CNI_PATH = ["/usr/lib/cni"];
 export const SUBNET = "192.168.127.0/24";
 /** Address of a simulated machine outside the test host. */
 export const OUTSIDE = "10.91.0.2";
+/** IPv6 addresses of the test host and of that machine, after {@linkcode Site.addIpv6}. */
+export const NODE_IPV6 = "2001:db8:91::1", OUTSIDE_IPV6 = "2001:db8:91::2";
 /** Address of the metadata services of cloud providers. In the tests, the simulated machine outside the host has this address. */
 export const METADATA = "169.254.169.254";
 
@@ -27,15 +29,22 @@ export class Site implements AsyncDisposable {
     readonly outside: TestHost,
     readonly dir: string,
     readonly suffix: string,
+    /** Names of the interfaces between the host and the outside. */
+    readonly uplink: { interface: string; peerInterface: string },
   ) {}
 
   static async create(): Promise<Site> {
     const host = await TestHost.create();
     const outside = await TestHost.create();
-    const { peerInterface } = await host.connect(outside, { address: "10.91.0.1", peerAddress: OUTSIDE });
-    await outside.run("ip", "address", "add", `${METADATA}/32`, "dev", peerInterface);
+    const uplink = await host.connect(outside, { address: "10.91.0.1", peerAddress: OUTSIDE });
+    await outside.run("ip", "address", "add", `${METADATA}/32`, "dev", uplink.peerInterface);
     const dir = await Deno.makeTempDir({ prefix: "hc-net-" });
-    return new Site(host, outside, dir, crypto.randomUUID().slice(0, 8));
+    return new Site(host, outside, dir, crypto.randomUUID().slice(0, 8), uplink);
+  }
+
+  /** Gives the host and the outside IPv6 addresses, and the host a default route. */
+  async addIpv6(): Promise<void> {
+    await this.host.addIpv6(this.outside, { ...this.uplink, address: NODE_IPV6, peerAddress: OUTSIDE_IPV6 });
   }
 
   networks(

@@ -1,3 +1,4 @@
+import { ipv6Of } from "../network/ipv6/addresses.ts";
 import { CONTROL_TAP, DATA_TAP } from "../network/taps.ts";
 import type { Architecture } from "../oci/seccomp.ts";
 import type { Accelerator, VmProvider } from "./selection.ts";
@@ -26,6 +27,8 @@ export interface Machine {
   /** IPv4 address of the container. */
   address: string;
   gateway: string;
+  /** Whether the node has IPv6 already. Otherwise the guest waits for it. */
+  hasIpv6?: boolean;
   /** Frequency of the node's time stamp counter, kHz. Only for emulation on x86. */
   tscKHz?: number;
 }
@@ -159,6 +162,7 @@ function kernelArguments(machine: Machine, own: readonly string[]): string {
     ...tscKHz === undefined ? [] : [`tsc=reliable tsc_early_khz=${tscKHz}`],
     ...own,
     `vm_address=${address} vm_gateway=${gateway} vm_control=${CONTROL_TAP.guestAddress}`,
+    `vm_address6=${ipv6Of(address)} vm_has_ipv6=${machine.hasIpv6 ? 1 : 0}`,
   ].join(" ");
 }
 

@@ -57,7 +57,7 @@ export interface VmRequest {
   /** The spec with which the container would run on the node. */
   spec: RuntimeSpec;
   vm: ResolvedVm;
-  network: Pick<ContainerNetwork, "address" | "gateway" | "firstHostId">;
+  network: Pick<ContainerNetwork, "address" | "gateway" | "hasIpv6" | "firstHostId">;
   /** Directory for mounts, which the caller removes once the task is created. */
   mountDir: string;
 }
@@ -227,6 +227,7 @@ export class VirtualMachines {
       maxOpenFiles,
       address: network.address,
       gateway: network.gateway,
+      hasIpv6: network.hasIpv6,
       tscKHz: accelerator === "emulation" ? tscKHz(Deno.readTextFileSync("/proc/cpuinfo")) : undefined,
     });
     const unprivileged = [

@@ -27,7 +27,7 @@ const MACHINE: Machine = {
 const commandLine = (own: string) =>
   "console=ttyS0 loglevel=3 oops=panic panic=-1 cryptomgr.notests initcall_blacklist=tracer_init_tracefs,trace_eval_init," +
   `init_blk_tracer,ftrace_check_for_weak_functions,slab_sysfs_init,crypto_kdf108_init ${own} ` +
-  "vm_address=10.0.0.2 vm_gateway=10.0.0.1 vm_control=169.254.0.2";
+  "vm_address=10.0.0.2 vm_gateway=10.0.0.1 vm_control=169.254.0.2 vm_address6=fd3c:9a41:7be6::a00:2 vm_has_ipv6=0";
 
 // Change the next two tests only after `make test-machine` has booted the VMM.
 Deno.test("Cloud Hypervisor gets the command line that is known to boot", () => {

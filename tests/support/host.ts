@@ -115,6 +115,27 @@ export class TestHost implements AsyncDisposable {
     return { interface: near, peerInterface: far };
   }
 
+  /** Adds an IPv6 address of a /64 to each end of a link of {@linkcode connect}, and a default route unless `isDefault` is false. */
+  async addIpv6(
+    other: TestHost,
+    link: {
+      interface: string;
+      peerInterface: string;
+      address: string;
+      peerAddress: string;
+      isDefault?: boolean;
+    },
+  ): Promise<void> {
+    // Forwarded packets wait for a link-local address, which the kernel's own is only after a second or two.
+    const add = (face: string, address: string) =>
+      `ip address add ${address}/64 dev ${face} nodad; ip address add fe80::${
+        address.split(":").at(-1)
+      }/64 dev ${face} nodad`;
+    const route = link.isDefault ?? true ? `ip route add ::/0 via ${link.peerAddress}` : "";
+    await other.run("sh", "-ec", add(link.peerInterface, link.peerAddress));
+    await this.run("sh", "-ec", `${add(link.interface, link.address)}; ${route}`);
+  }
+
   /**
    * Returns the names of the containers' network namespaces that are connected to this one; with `isAll` also those that agents
    * have prepared for their next containers.

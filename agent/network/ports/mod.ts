@@ -1,13 +1,15 @@
 /**
- * Opens the published ports of all workloads on this node (docs/decisions/published-ports.md). The kernel forwards IPv4. The proxy
- * listens on the same ports, which keeps other programs from taking them, and relays the rest: loopback, IPv6 and the PROXY protocol.
+ * Opens the published ports of all workloads on this node (docs/decisions/published-ports.md). The kernel forwards IPv4, and IPv6 to
+ * servers of this node that listen on it. The proxy listens on the same ports, which keeps other programs from taking them, and relays the
+ * rest: loopback, other IPv6 and the PROXY protocol.
  */
 
-import { isIPv4 } from "node:net";
+import { isIPv4, isIPv6 } from "node:net";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import type {
   ForwardedPort,
+  Ipv6Port,
   ListeningSocket,
   PortForwarding,
 } from "../../../runtime/network/published_ports.ts";
@@ -140,6 +142,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     }));
     await this.#options.kernel.set({
       forwarded: ports.flatMap((port) => this.#forwarded(port)),
+      forwardedIpv6: ports.flatMap((port) => this.#forwardedIpv6(port)),
       exposed: publishers.flatMap(({ address, published }) =>
         published.map((port) => ({ ...port, address }))
       ),
@@ -199,6 +202,19 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       : all.filter((host) => isIPv4(host) && !isLoopback(host));
     const targets = port.hasProxyProtocol ? [] : port.targets.map(({ address }) => address);
     return hosts?.length === 0 ? [] : [{ ...port, hosts, targets }];
+  }
+
+  #forwardedIpv6(port: ServedPort & Pick<ForwardedPort, "except">): Ipv6Port[] {
+    const all = port.hostAddress === undefined ? this.#options.bindHosts : [port.hostAddress];
+    const hosts = all.includes("::")
+      ? undefined
+      : all.filter((host) => isIPv6(host) && !isLoopback(host) && !host.includes("%"));
+    const targets = port.targets.filter(({ isLocal }) => isLocal && !port.hasProxyProtocol).map((
+      { address },
+    ) => address);
+    return hosts?.length === 0
+      ? []
+      : [{ ...port, hosts, targets, hasNoRelay: relayedPorts(port).length === 0 }];
   }
 
   #relays(port: ServedPort): RelayTable["published"] {

@@ -19,6 +19,10 @@ export class FakePortForwarding {
     return Promise.resolve();
   }
 
+  followListeners(): Promise<void> {
+    return Promise.resolve();
+  }
+
   foreignSockets(matters: (socket: ListeningSocket) => boolean): Promise<ListeningSocket[]> {
     return Promise.resolve(this.sockets.filter(matters));
   }

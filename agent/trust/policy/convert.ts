@@ -1,6 +1,7 @@
 import { createHash, createPublicKey } from "node:crypto";
 import canonicalize from "canonicalize";
 import {
+  canonicalIpv6Cidr,
   type EgressRule,
   formatCidr,
   mergePorts,
@@ -68,8 +69,9 @@ const ZERO_IS_NONE = [
   "max_jitter_ms",
 ] as const;
 
-function allowsDns({ protocol, ports }: { protocol?: string; ports?: PortFile[] }): boolean {
-  if (protocol === "icmp" || protocol === "tcp") return false;
+/** Reports whether an egress rule may allow queries to the node's name server, which has only IPv4. */
+function allowsDns({ cidr, protocol, ports }: NonNullable<NetworkFile["egress"]>[number]): boolean {
+  if (protocol === "icmp" || protocol === "tcp" || cidr?.includes(":")) return false;
   return ports === undefined || ports.some((port) => {
     const [from, to = from] = String(port).split("-").map(Number);
     return from <= 53 && to >= 53;
@@ -195,8 +197,10 @@ function convertNetwork(file: NetworkFile, report: Report): NetworkRules {
     convertEgress(rule, `/network/egress/${index}`, report)
   );
   const { ingress_ports: ports } = file;
+  const egressIpv6 = egress?.filter(({ cidr }) => cidr.includes(":"));
   return defined({
-    egress,
+    egress: egress?.filter(({ cidr }) => !cidr.includes(":")),
+    egressIpv6: egressIpv6?.length ? egressIpv6 : undefined,
     ingressPorts: ports === undefined ? undefined : convertPorts(ports, "/network/ingress_ports", report),
   });
 }
@@ -206,19 +210,25 @@ function convertEgress(
   pointer: string,
   report: Report,
 ): EgressRule[] {
-  const parsed = parseCidr(rule.cidr ?? "0.0.0.0/0");
-  if ("reason" in parsed) {
-    report(`${pointer}/cidr`, parsed.reason);
-    return [];
-  }
-  const cidr = formatCidr(parsed);
-  if (rule.ports === undefined) return [{ cidr, protocol: rule.protocol ?? "any" }];
+  const cidrs = rule.cidr === undefined
+    ? ["0.0.0.0/0", "::/0"]
+    : convertCidr(rule.cidr, `${pointer}/cidr`, report);
+  if (rule.ports === undefined) return cidrs.map((cidr) => ({ cidr, protocol: rule.protocol ?? "any" }));
   if (rule.protocol === "icmp") report(`${pointer}/ports`, "icmp has no ports");
   const ports = convertPorts(rule.ports, `${pointer}/ports`, report);
   const protocols = rule.protocol === undefined || rule.protocol === "any"
     ? ["tcp", "udp"] as const
     : [rule.protocol];
-  return protocols.map((protocol) => ({ cidr, protocol, ports }));
+  return cidrs.flatMap((cidr) => protocols.map((protocol) => ({ cidr, protocol, ports })));
+}
+
+/** Returns the canonical form of a network; nothing if it is invalid. */
+function convertCidr(text: string, pointer: string, report: Report): string[] {
+  const parsed = text.includes(":") ? canonicalIpv6Cidr(text) : parseCidr(text);
+  if (typeof parsed === "string") return [parsed];
+  if (!("reason" in parsed)) return [formatCidr(parsed)];
+  report(pointer, parsed.reason);
+  return [];
 }
 
 function convertPorts(ports: readonly PortFile[], pointer: string, report: Report): PortRange[] {

@@ -122,7 +122,7 @@ function words({ keyword, params, message, instancePath, schemaPath }: ErrorObje
 function patternWords(schemaPath: string, instancePath: string): string {
   if (schemaPath.includes("/port/")) return "must be a port from 1 to 65535, or a range such as 8000-8100";
   if (/digest/.test(schemaPath + instancePath)) return "must be sha256: and 64 lower-case hex digits";
-  if (schemaPath.includes("/cidr/")) return "must be an IPv4 network such as 10.0.0.0/8";
+  if (schemaPath.includes("/cidr/")) return "must be a network such as 10.0.0.0/8 or 2001:db8::/32";
   if (instancePath === "/name") return "must be 1 to 128 of letters, digits, ., _ and -";
   if (schemaPath.includes("/label/")) return "must be a label's key: letters, digits, ., _, / and -";
   return "holds a control character";

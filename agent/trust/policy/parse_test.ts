@@ -65,7 +65,13 @@ const bad: [string, string, RegExp][] = [
     lines('  "network": {"egress": [', '    {"cidr": "10.0.0.1/8"}', "  ]}"),
     /line 5, network\.egress\[0\]\.cidr: it has host bits; did you mean 10\.0\.0\.0\/8\?/,
   ],
-  ["an IPv6 network", lines('  "network": {"egress": [{"cidr": "::/0"}]}'), /must be an IPv4 network/],
+  ["a name as a network", lines('  "network": {"egress": [{"cidr": "example.com"}]}'), /must be a network/],
+  [
+    "IPv6 host bits",
+    lines('  "network": {"egress": [{"cidr": "2001:DB8::1/32"}]}'),
+    /did you mean 2001:db8::\/32/,
+  ],
+  ["NAT64", lines('  "network": {"egress": [{"cidr": "64:ff9b::1.2.3.4"}]}'), /stands for IPv4 addresses/],
   [
     "ports of icmp",
     lines('  "network": {"egress": [{"protocol": "icmp", "ports": [1]}]}'),

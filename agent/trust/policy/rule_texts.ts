@@ -35,9 +35,20 @@ function textsOf(rules: NodeRules): string[] {
 }
 
 /** Formats an egress rule: `tcp 10.0.0.0/8 443, 8000-8100`. */
-export function egressText({ cidr, protocol, ports }: EgressRule): string {
-  const to = cidr === "0.0.0.0/0" ? "anywhere" : cidr;
-  return `${protocol} ${to}${ports === undefined ? "" : ` ${formatPorts(ports)}`}`;
+function egressText({ cidr, protocol, ports }: EgressRule): string {
+  return `${protocol} ${cidr}${ports === undefined ? "" : ` ${formatPorts(ports)}`}`;
+}
+
+/** Formats the egress rules of both IP versions. Two that differ only in `0.0.0.0/0` and `::/0` become one, to `anywhere`. */
+function egressTexts({ egress = [], egressIpv6 = [] }: NetworkRules): string[] {
+  const texts = [...egress, ...egressIpv6].map(egressText);
+  return texts.flatMap((text) => {
+    const [ipv4, ipv6, both] = [" 0.0.0.0/0", " ::/0", " anywhere"].map((to) =>
+      text.replace(/ (0\.0\.0\.0|::)\/0/, to)
+    );
+    if (!texts.includes(ipv4) || !texts.includes(ipv6)) return [text];
+    return text === ipv4 ? [both] : [];
+  });
 }
 
 /** Formats network rules for messages. */
@@ -49,7 +60,7 @@ export function networkTexts(rules: NetworkRules | undefined): {
 } {
   return {
     limitsEgress: rules?.egress !== undefined,
-    egress: (rules?.egress ?? []).map(egressText),
+    egress: egressTexts(rules ?? {}),
     limitsIngress: rules?.ingressPorts !== undefined,
     ingressPorts: (rules?.ingressPorts ?? []).map((range) => formatPorts([range])),
   };

@@ -4,6 +4,7 @@ import {
   type EgressRule,
   formatCidr,
   intersectCidr,
+  intersectIpv6Cidr,
   intersectPorts,
   MAX_NETWORK_RULES,
   type NetworkRules,
@@ -57,10 +58,17 @@ export function tightenNetwork(
   const egress = a.egress === undefined || b.egress === undefined
     ? a.egress ?? b.egress
     : intersectEgress(a.egress, b.egress);
+  const egressIpv6 = a.egress === undefined || b.egress === undefined
+    ? a.egressIpv6 ?? b.egressIpv6
+    : intersectEgress(a.egressIpv6 ?? [], b.egressIpv6 ?? []);
   const ingressPorts = a.ingressPorts === undefined || b.ingressPorts === undefined
     ? a.ingressPorts ?? b.ingressPorts
     : intersectPorts(a.ingressPorts, b.ingressPorts);
-  return { ...(egress !== undefined && { egress }), ...(ingressPorts !== undefined && { ingressPorts }) };
+  return {
+    ...(egress !== undefined && { egress }),
+    ...(egressIpv6?.length && { egressIpv6 }),
+    ...(ingressPorts !== undefined && { ingressPorts }),
+  };
 }
 
 function named(cluster: Policy, spawn: Policy): Pick<Policy, "id" | "name" | "description"> {
@@ -161,9 +169,7 @@ function intersectEgress(a: readonly EgressRule[], b: readonly EgressRule[]): Eg
 }
 
 function intersectRule(a: EgressRule, b: EgressRule): EgressRule | undefined {
-  const [network, other] = [a, b].map(({ cidr }) => parseCidr(cidr));
-  if ("reason" in network || "reason" in other) return undefined;
-  const cidr = intersectCidr(network, other);
+  const cidr = a.cidr.includes(":") ? intersectIpv6Cidr(a.cidr, b.cidr) : intersectIpv4Cidr(a.cidr, b.cidr);
   if (cidr === undefined) return undefined;
   if (a.protocol !== b.protocol && a.protocol !== "any" && b.protocol !== "any") return undefined;
   const protocol = a.protocol === "any" ? b.protocol : a.protocol;
@@ -171,7 +177,14 @@ function intersectRule(a: EgressRule, b: EgressRule): EgressRule | undefined {
     ? a.ports ?? b.ports
     : intersectPorts(a.ports, b.ports);
   if (ports?.length === 0) return undefined;
-  return { cidr: formatCidr(cidr), protocol, ...(ports !== undefined && { ports }) };
+  return { cidr, protocol, ...(ports !== undefined && { ports }) };
+}
+
+function intersectIpv4Cidr(a: string, b: string): string | undefined {
+  const [network, other] = [a, b].map(parseCidr);
+  if ("reason" in network || "reason" in other) return undefined;
+  const both = intersectCidr(network, other);
+  return both && formatCidr(both);
 }
 
 function least(a: number | undefined, b: number | undefined): number | undefined {

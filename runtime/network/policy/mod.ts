@@ -5,6 +5,7 @@
 
 import { Mutex } from "async-mutex";
 import type { RunCommand } from "../../lib/command.ts";
+import { ipv6Of } from "../ipv6/addresses.ts";
 import type { WriteSysctl } from "../routing.ts";
 import {
   contains,
@@ -19,17 +20,21 @@ import type { Subnet } from "../subnet.ts";
 import type { Table } from "../tables.ts";
 import { Commands } from "../tunnel/commands.ts";
 
-const LIST_RULES = "-4 -Numeric -details rule show";
-
 /** Keeps the rules of rules.ts in the kernel, where they outlive the agent. Every method throws `failed`. */
 export class PolicyRouting {
   readonly #commands: Commands;
   readonly #lock = new Mutex();
   #peers?: readonly string[];
 
-  /** `table` is an nft table of the family `ip`. */
+  /** `table` is an nft table of the family `ip`; with `isIpv6`, for the rules of IPv6, of the family `ip6`. */
   constructor(
-    private readonly options: { subnet: Subnet; table: Table; run: RunCommand; writeSysctl: WriteSysctl },
+    private readonly options: {
+      subnet: Subnet;
+      table: Table;
+      run: RunCommand;
+      writeSysctl: WriteSysctl;
+      isIpv6?: boolean;
+    },
   ) {
     this.#commands = new Commands(options.run);
   }
@@ -44,12 +49,12 @@ export class PolicyRouting {
   /** Restores missing rules, and adapts them to those of other programs. Returns whether it changed any. */
   ensure(): Promise<boolean> {
     return this.#lock.runExclusive(async () => {
-      const { subnet, table } = this.options;
-      const listed = await this.#commands.list<ListedRule>("ip", LIST_RULES);
-      const { commands, uplinks } = planRules(listed, { own: subnet.cidr, peers: this.#peers });
-      const hasChanged = await this.#commands.batch("ip", commands);
+      const { subnet, table, isIpv6 } = this.options, { flag, own } = familyOf(subnet, isIpv6);
+      const listed = await listRules(this.#commands, flag);
+      const { commands, uplinks } = planRules(listed, { own, peers: this.#peers });
+      const hasChanged = await this.#commands.batch("ip", commands, flag);
       await table.set(uplinkChains(uplinks));
-      if (uplinks.length > 0) await this.#filterByMark(uplinks);
+      if (uplinks.length > 0 && !isIpv6) await this.#filterByMark(uplinks);
       return hasChanged;
     });
   }
@@ -71,9 +76,19 @@ export class PolicyRouting {
 export async function findRoutingRules(
   subnet: Subnet,
   run: RunCommand,
+  isIpv6 = false,
 ): Promise<(() => Promise<unknown>) | undefined> {
-  const commands = new Commands(run);
-  const rules = ownRules(await commands.list<ListedRule>("ip", LIST_RULES), subnet.cidr);
+  const commands = new Commands(run), { flag, own } = familyOf(subnet, isIpv6);
+  const rules = ownRules(await listRules(commands, flag), own);
   if (rules.length === 0) return undefined;
-  return () => commands.batch("ip", rules.map((rule) => `rule delete ${ruleText(rule)}`));
+  return () => commands.batch("ip", rules.map((rule) => `rule delete ${ruleText(rule)}`), flag);
+}
+
+/** Returns the option of `ip` for an IP version, and the containers' network in it. */
+function familyOf({ cidr }: Subnet, isIpv6?: boolean): { flag: string; own: string } {
+  return isIpv6 ? { flag: "-6", own: ipv6Of(cidr) } : { flag: "-4", own: cidr };
+}
+
+function listRules(commands: Commands, flag: string): Promise<ListedRule[]> {
+  return commands.list<ListedRule>("ip", `${flag} -Numeric -details rule show`);
 }

@@ -7,6 +7,7 @@
  */
 
 import { ipv4Number, ipv4Text, networkBase } from "../../lib/ipv4.ts";
+import { ipv6Network } from "../ipv6/addresses.ts";
 import { type Chain, PUBLISHED_BIT } from "../tables.ts";
 import { ROUTE_PROTOCOL } from "../tunnel/routes.ts";
 
@@ -22,7 +23,7 @@ const UPLINK_SHIFT = 29, UPLINK_MASK = 0xe000_0000;
 export const MAX_UPLINKS = UPLINK_MASK >>> UPLINK_SHIFT;
 const MAIN_TABLE = "254";
 
-/** An IPv4 rule, as `ip -Numeric -details -json rule` lists it. Rules with further selectors have further keys. */
+/** A rule, as `ip -Numeric -details -json rule` lists it. Rules with further selectors have further keys. */
 export interface ListedRule {
   priority: number;
   src: string;
@@ -42,13 +43,13 @@ const COPIED_KEYS = new Set(
 
 /** Source addresses that the machine's rules route in their own way. */
 export interface Uplink {
-  /** IPv4 CIDR. */
+  /** CIDR. */
   source: string;
   /** Packet mark of the connections to these addresses. */
   mark: number;
 }
 
-/** The subnets that the main table must route, IPv4 CIDR. */
+/** The subnets that the main table must route, CIDR. */
 export interface RoutedSubnets {
   own: string;
   /** Those of other nodes; if absent, their rules stay as an earlier agent has left them. */
@@ -106,7 +107,9 @@ export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
   return [{
     name: "choose",
     rules: uplinks.map(({ source, mark }) =>
-      `ct original ip daddr ${source} meta mark set ${others} | ${mark} accept`
+      `ct original ${
+        source.includes(":") ? "ip6" : "ip"
+      } daddr ${source} meta mark set ${others} | ${mark} accept`
     ),
   }, {
     name: "arriving",
@@ -175,16 +178,17 @@ function copySourceRules(foreign: readonly ListedRule[]): { uplinks: Uplink[]; c
   return { uplinks: uplinks.sort((a, b) => prefixOf(b.source) - prefixOf(a.source)), copies };
 }
 
-function cidrOf(address: string | undefined, prefix = 32): string {
+function cidrOf(address: string | undefined, prefix = prefixOf(address ?? "")): string {
   return widen(address === "0" || address === undefined ? "0.0.0.0" : address, prefix);
 }
 
 function widen(cidr: string, prefix: number): string {
+  if (cidr.includes(":")) return ipv6Network(cidr.split("/")[0], prefix);
   return `${ipv4Text(networkBase(ipv4Number(cidr.split("/")[0]), prefix))}/${prefix}`;
 }
 
 function prefixOf(cidr: string): number {
-  return Number(cidr.split("/")[1] ?? 32);
+  return Number(cidr.split("/")[1] ?? (cidr.includes(":") ? 128 : 32));
 }
 
 function hex(value: number): string {

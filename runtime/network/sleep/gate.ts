@@ -41,7 +41,7 @@ export interface GateOptions {
   /** Brings the firewall up to date, and then reads the kernel's part of the activity. */
   measure(): Promise<ForwardedActivity>;
   /** Returns those of the TCP ports on which the workload listens. Never throws. */
-  probe(ports: readonly number[]): Promise<number[]>;
+  probe(ports: readonly number[], isIpv6: boolean): Promise<number[]>;
   /** Called when the firewall may hold fewer packets. */
   onOpened(): void;
   onDisposed(): void;
@@ -134,7 +134,11 @@ export class Gate implements SleepGate {
     const startedMs = performance.now();
     while (this.state.kind === "waking" && this.#held.size > 0) {
       const { listening } = this.state;
-      const ports = await this.options.probe([...new Set(this.#held.keys().map(({ port }) => port))]);
+      const held = [...this.#held.keys()];
+      const ports = await this.options.probe(
+        [...new Set(held.map(({ port }) => port))],
+        held.every(({ isIpv6 }) => isIpv6),
+      );
       for (const port of ports) listening.add(port);
       if (ports.length > 0) this.#pass();
       else await delay(Math.min(PROBE_DELAY_MS, 1 + (performance.now() - startedMs) * PROBE_DELAY_SHARE));

@@ -4,10 +4,9 @@
  */
 
 import { Mutex } from "async-mutex";
-import type { RunCommand } from "../../lib/command.ts";
 import { reasonOf } from "../../lib/errors.ts";
 import type { Log } from "../../lib/log.ts";
-import type { Subnet } from "../subnet.ts";
+import { ipv6Of } from "../ipv6/addresses.ts";
 import { type ForwardedActivity, Gate, type SleepGate } from "./gate.ts";
 import { PacketQueue } from "./packet_queue.ts";
 import { listeningPorts } from "./port_probe.ts";
@@ -30,7 +29,7 @@ export class SleepGates {
   /** Time since which the table has noted all packets; monotonic, in milliseconds. */
   #sinceMs = 0;
 
-  constructor(options: { subnet: Subnet; run: RunCommand; log: Log }) {
+  constructor(options: ConstructorParameters<typeof SleepRules>[0] & { log: Log }) {
     this.#rules = new SleepRules(options);
     this.#log = options.log;
   }
@@ -40,7 +39,7 @@ export class SleepGates {
     const gate: Gate = new Gate(address, {
       timeoutMs,
       measure: () => this.#measure(address),
-      probe: (ports) => listeningPorts(address, ports).catch(() => []),
+      probe: (ports, isIpv6) => listeningPorts(isIpv6 ? ipv6Of(address) : address, ports).catch(() => []),
       onOpened: () => this.#updateSoon(),
       onDisposed: () => {
         if (this.#gates.get(address) === gate) this.#gates.delete(address);

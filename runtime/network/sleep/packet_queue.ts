@@ -1,5 +1,6 @@
 import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
 import { RuntimeError } from "../../lib/errors.ts";
+import { formatAddress } from "../../lib/ip_address.ts";
 import { type NetlinkMessage, parseAttributes, parseMessages, viewOf } from "../netlink_socket.ts";
 
 /** Constants of linux/netlink.h and linux/netfilter/nfnetlink_queue.h. */
@@ -14,10 +15,10 @@ const MSG_PACKET = 0x300, MSG_VERDICT = 0x301, MSG_CONFIG = 0x302;
 const CFG_CMD = 1, CFG_PARAMS = 2, CFG_QUEUE_MAXLEN = 3, CMD_BIND = 1, COPY_PACKET = 2;
 const PACKET_HDR = 1, VERDICT_HDR = 2, PAYLOAD = 10;
 const VERDICTS = { drop: 0, accept: 1 };
-const IPPROTO_TCP = 6;
+const IPPROTO_TCP = 6, IPPROTO_UDP = 17;
 /** Sizes of `struct nlmsghdr` and `struct nfgenmsg`, bytes. */
 const HEADER_BYTES = 16, FIXED_BYTES = 4;
-/** Part of a packet that is read: the longest IPv4 header and both ports, bytes. */
+/** Part of a packet that is read: the longest IPv4 header, or that of IPv6, and both ports, bytes. */
 const COPIED_BYTES = 64;
 /** Length of the kernel's queue. It is long, so that the limits of single workloads apply first. */
 const QUEUE_LENGTH = 65_536;
@@ -42,14 +43,15 @@ export interface QueuedPacket {
   protocol: "tcp" | "udp";
   /** Source, as `address:port`. */
   client: string;
-  /** Destination, after address translation. */
+  /** Destination, after address translation; also over IPv6 the container's IPv4 address. */
   address: string;
+  isIpv6?: boolean;
   port: number;
   /** Lets the packet go on, or drops it. Must be called once. */
   decide(verdict: Verdict): void;
 }
 
-/** Receives the IPv4 packets that the iptables target NFQUEUE holds in this process's network namespace. Disposal drops them. */
+/** Receives the packets that the iptables target NFQUEUE holds in this process's network namespace. Disposal drops them. */
 export class PacketQueue implements AsyncDisposable {
   readonly #library = openCLibrary(SYMBOLS);
   readonly #socket = this.#library.symbols.socket(
@@ -138,14 +140,19 @@ export class PacketQueue implements AsyncDisposable {
   }
 }
 
-/** Parses the start of an IPv4 packet; undefined if it ends before the ports. */
+/** Parses the start of a packet; undefined if it ends before the ports, or has IPv6 extension headers. */
 function parseEnds(packet: Uint8Array = new Uint8Array()): Omit<QueuedPacket, "decide"> | undefined {
-  const portsAt = (packet[0] & 0xf) * 4, view = viewOf(packet);
-  if (packet.length < portsAt + 4) return undefined;
+  const isIpv6 = packet[0] >> 4 === 6, view = viewOf(packet);
+  const portsAt = isIpv6 ? 40 : (packet[0] & 0xf) * 4, protocol = packet[isIpv6 ? 6 : 9];
+  if (packet.length < portsAt + 4 || protocol !== IPPROTO_TCP && protocol !== IPPROTO_UDP) return undefined;
+  const [source, destination] = isIpv6
+    ? [packet.subarray(8, 24), packet.subarray(36, 40)]
+    : [packet.subarray(12, 16), packet.subarray(16, 20)];
   return {
-    protocol: packet[9] === IPPROTO_TCP ? "tcp" : "udp",
-    client: `${packet.subarray(12, 16).join(".")}:${view.getUint16(portsAt)}`,
-    address: packet.subarray(16, 20).join("."),
+    protocol: protocol === IPPROTO_TCP ? "tcp" : "udp",
+    client: `${formatAddress(source)}:${view.getUint16(portsAt)}`,
+    address: formatAddress(destination),
+    ...isIpv6 && { isIpv6 },
     port: view.getUint16(portsAt + 2),
   };
 }

@@ -1,6 +1,7 @@
 import { createHash } from "node:crypto";
 import type { RunCommand } from "../../lib/command.ts";
 import { RuntimeError } from "../../lib/errors.ts";
+import { ipv4Of, ipv6Of } from "../ipv6/addresses.ts";
 import { MAX_LISTING_BYTES } from "../nft.ts";
 import { tableName } from "../ruleset.ts";
 import type { Subnet } from "../subnet.ts";
@@ -13,7 +14,26 @@ const ASLEEP_MARK = "0x8000000", WAKING_MARK = "0x10000000";
 const UNIT_MS: Readonly<Record<string, number>> = { d: 86_400_000, h: 3_600_000, m: 60_000, s: 1_000, ms: 1 };
 /** Timeout of the nft set `used`, longer than the week that a workload may idle. Each packet restarts it, so the rest tells when the last one came. */
 const USED_DAYS = 8;
-const USED_SET = `set used { typeof ip daddr; flags dynamic, timeout; timeout ${USED_DAYS}d; }`;
+
+/** An IP version, with the names that nft and iptables have for its parts. */
+const IPV4 = {
+  ip: "ip",
+  used: "used",
+  closed: "icmp type destination-unreachable icmp code",
+  iptables: "iptables",
+  of: (ipv4: string) => ipv4,
+};
+const IPV6 = {
+  ip: "ip6",
+  used: "used6",
+  closed: "icmpv6 type destination-unreachable icmpv6 code",
+  iptables: "ip6tables",
+  of: ipv6Of,
+};
+type Family = typeof IPV4;
+const USED_SETS = [IPV4, IPV6].map(({ ip, used }) =>
+  `set ${used} { typeof ${ip} daddr; flags dynamic, timeout; timeout ${USED_DAYS}d; }`
+);
 
 /**
  * The firewall's part of sleep. An nft table notes when workloads were used, and marks the packets that must wait. iptables queues
@@ -25,22 +45,24 @@ export class SleepRules {
   readonly #run: RunCommand;
   readonly #name: string;
   readonly #table: ManagedTable;
-  /** Rules of the iptables table `mangle`, as `iptables -S` prints them, without `-A`. */
-  readonly #queueRules: readonly string[];
+  readonly #cidr: string;
+  readonly #hasIpv6: () => boolean;
 
-  constructor({ subnet, run }: { subnet: Subnet; run: RunCommand }) {
+  /** `hasIpv6` reports whether containers have IPv6 by now. */
+  constructor(
+    { subnet, run, hasIpv6 = () => false }: { subnet: Subnet; run: RunCommand; hasIpv6?: () => boolean },
+  ) {
+    this.#cidr = subnet.cidr;
+    this.#hasIpv6 = hasIpv6;
     this.queue = createHash("sha256").update(subnet.cidr).digest().readUint16BE() | 0x8000;
     this.#run = run;
     this.#name = `${tableName(subnet)}_sleep`;
-    this.#table = new ManagedTable({ table: this.#name, run, sets: [USED_SET] });
-    const rule = (mark: string) =>
-      `POSTROUTING -d ${subnet.cidr} -m mark --mark ${mark}/${mark} -j NFQUEUE --queue-num ${this.queue}`;
-    this.#queueRules = [rule(ASLEEP_MARK), `${rule(WAKING_MARK)} --queue-bypass`];
+    this.#table = new ManagedTable({ table: this.#name, run, sets: USED_SETS });
   }
 
   /** Replaces the nft table; without gates, removes it. */
   set(gates: readonly Gate[]): Promise<void> {
-    return this.#table.set(gates.length === 0 ? [] : [chainOf(gates)]);
+    return this.#table.set(gates.length === 0 ? [] : chainsOf(gates));
   }
 
   /** Restores the nft table; returns whether it was damaged. */
@@ -51,31 +73,51 @@ export class SleepRules {
   /** Adds the missing iptables rules; returns whether there were any. */
   async ensureQueueRules(): Promise<boolean> {
     const present = await this.presentQueueRules();
-    const missing = this.#queueRules.filter((rule) => !present.includes(rule));
-    for (const rule of missing) await this.#iptables(`-A ${rule}`);
+    const missing = this.#families().flatMap((family) => this.#queueRules(family)).filter((rule) =>
+      !present.includes(rule)
+    );
+    for (const rule of missing) await this.#change("-A", rule);
     return missing.length > 0;
   }
 
   /** Returns the iptables rules that exist, once per copy. */
   async presentQueueRules(): Promise<string[]> {
-    const lines = (await this.#iptables("-S POSTROUTING")).split("\n");
-    return lines.map((line) => line.slice("-A ".length)).filter((rule) => this.#queueRules.includes(rule));
+    const present: string[] = [];
+    for (const family of this.#families()) {
+      const lines = (await this.#iptables(family, "-S POSTROUTING")).split("\n");
+      present.push(
+        ...lines.map((line) => line.slice("-A ".length)).filter((rule) =>
+          this.#queueRules(family).includes(rule)
+        ),
+      );
+    }
+    return present;
   }
 
   async removeQueueRules(): Promise<void> {
-    for (const rule of await this.presentQueueRules()) await this.#iptables(`-D ${rule}`);
+    for (const rule of await this.presentQueueRules()) await this.#change("-D", rule);
   }
 
   /** Returns the use of an address that has a gate. `idleMs` is Infinity if the table has seen no packet. */
   async activity(address: string): Promise<ForwardedActivity> {
+    const total = { inUse: 0, idleMs: Infinity };
+    for (const family of this.#families()) {
+      const { inUse, idleMs } = await this.#activity(address, family);
+      total.inUse += inUse;
+      total.idleMs = Math.min(total.idleMs, idleMs);
+    }
+    return total;
+  }
+
+  async #activity(address: string, family: Family): Promise<ForwardedActivity> {
     // In this order, a connection that ends in between is seen by its last packet.
     const flows = await this.#output(
       "conntrack",
-      `-L -p tcp --reply-src ${address} --mark ${ADMITTED_BIT}/${ADMITTED_BIT}`,
+      `-L -p tcp --reply-src ${family.of(address)} --mark ${ADMITTED_BIT}/${ADMITTED_BIT}`,
     );
-    const used = await this.#output("nft", `list set inet ${this.#name} used`);
-    const rest = used.matchAll(/([\d.]+) (?:timeout \w+ )?expires (\w+)/g).find(([, each]) =>
-      each === address
+    const used = await this.#output("nft", `list set inet ${this.#name} ${family.used}`);
+    const rest = used.matchAll(/([\da-f.:]+) (?:timeout \w+ )?expires (\w+)/g).find(([, each]) =>
+      ipv4Of(each) === address
     )?.[2];
     return {
       inUse: flows.match(/ (ESTABLISHED|FIN_WAIT|CLOSE_WAIT) /g)?.length ?? 0,
@@ -83,8 +125,23 @@ export class SleepRules {
     };
   }
 
-  #iptables(args: string): Promise<string> {
-    return this.#output("iptables", `-w 20 -t mangle ${args}`);
+  #families(): Family[] {
+    return this.#hasIpv6() ? [IPV4, IPV6] : [IPV4];
+  }
+
+  /** Returns the rules of the iptables table `mangle`, as `iptables -S` prints them, without `-A`. */
+  #queueRules({ of }: Family): string[] {
+    const rule = (mark: string) =>
+      `POSTROUTING -d ${of(this.#cidr)} -m mark --mark ${mark}/${mark} -j NFQUEUE --queue-num ${this.queue}`;
+    return [rule(ASLEEP_MARK), `${rule(WAKING_MARK)} --queue-bypass`];
+  }
+
+  #change(verb: "-A" | "-D", rule: string): Promise<string> {
+    return this.#iptables(this.#queueRules(IPV6).includes(rule) ? IPV6 : IPV4, `${verb} ${rule}`);
+  }
+
+  #iptables({ iptables }: Family, args: string): Promise<string> {
+    return this.#output(iptables, `-w 20 -t mangle ${args}`);
   }
 
   async #output(program: string, args: string): Promise<string> {
@@ -100,36 +157,40 @@ export class SleepRules {
   }
 }
 
-function chainOf(gates: readonly Gate[]): Chain {
+function chainsOf(gates: readonly Gate[]): Chain[] {
+  return [{ name: "gates6", rules: gateRules(gates, IPV6) }, {
+    name: "gates",
+    hook: "type filter hook postrouting priority mangle - 1",
+    rules: ["meta nfproto ipv6 goto gates6", ...gateRules(gates, IPV4)],
+  }];
+}
+
+function gateRules(gates: readonly Gate[], { ip, used, closed, of }: Family): string[] {
   const addresses = (kind: GateState["kind"]) =>
-    gates.filter(({ state }) => state.kind === kind).map(({ address }) => address);
+    gates.filter(({ state }) => state.kind === kind).map(({ address }) => of(address));
   const [asleep, waking] = [addresses("asleep"), addresses("waking")];
   const listening = gates.flatMap(({ address, state }) =>
-    state.kind === "waking" ? Array.from(state.listening, (port) => `${address} . ${port}`) : []
+    state.kind === "waking" ? Array.from(state.listening, (port) => `${of(address)} . ${port}`) : []
   );
   const rule = (key: string, elements: string[], rest: string) =>
     elements.length === 0 ? [] : [`${key} ${setOf(elements)} ${rest}`];
   const mark = (bit: string) => `${IS_ADMITTED} meta mark set meta mark | ${bit}`;
-  return {
-    name: "gates",
-    hook: "type filter hook postrouting priority mangle - 1",
-    rules: [
-      // A UDP client that is told of a closed port gives up, instead of sending again.
-      ...rule(
-        "icmp type destination-unreachable icmp code port-unreachable ip saddr",
-        [...asleep, ...waking],
-        "drop",
-      ),
-      "ct direction reply accept",
-      ...rule("ip daddr !=", gates.map(({ address }) => address), "accept"),
-      "meta l4proto != { tcp, udp } accept",
-      `${IS_ADMITTED} update @used { ip daddr }`,
-      "tcp flags & syn == 0 accept",
-      ...rule("ip daddr", asleep, mark(ASLEEP_MARK)),
-      ...rule("ip daddr . tcp dport", listening, "accept"),
-      ...rule("meta l4proto tcp ip daddr", waking, mark(WAKING_MARK)),
-    ],
-  };
+  return [
+    // A UDP client that is told of a closed port gives up, instead of sending again.
+    ...rule(
+      `${closed} port-unreachable ${ip} saddr`,
+      [...asleep, ...waking],
+      "drop",
+    ),
+    "ct direction reply accept",
+    ...rule(`${ip} daddr !=`, gates.map(({ address }) => of(address)), "accept"),
+    "meta l4proto != { tcp, udp } accept",
+    `${IS_ADMITTED} update @${used} { ${ip} daddr }`,
+    "tcp flags & syn == 0 accept",
+    ...rule(`${ip} daddr`, asleep, mark(ASLEEP_MARK)),
+    ...rule(`${ip} daddr . tcp dport`, listening, "accept"),
+    ...rule(`meta l4proto tcp ${ip} daddr`, waking, mark(WAKING_MARK)),
+  ];
 }
 
 /** Parses a duration of nft, such as `1d2h30s40ms`. */

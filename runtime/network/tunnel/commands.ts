@@ -26,8 +26,10 @@ export class Commands {
   }
 
   /** Runs commands of iproute2 in one process, the others also if one fails. Returns whether there were any. */
-  async batch(program: "ip" | "bridge", lines: readonly string[]): Promise<boolean> {
-    if (lines.length > 0) await this.output([program, "-force", "-batch", "-"], `${lines.join("\n")}\n`);
+  async batch(program: "ip" | "bridge", lines: readonly string[], ...flags: string[]): Promise<boolean> {
+    if (lines.length > 0) {
+      await this.output([program, ...flags, "-force", "-batch", "-"], `${lines.join("\n")}\n`);
+    }
     return lines.length > 0;
   }
 }

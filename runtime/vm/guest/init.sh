@@ -70,11 +70,20 @@ fi
 unshare --net=/run/net sh -ec '
   nsenter -t 1 -n ip link set eth0 netns $$
   ip link set lo up
+  [ ! -e /proc/sys/net/ipv6 ] || echo 0 >/proc/sys/net/ipv6/conf/eth0/accept_dad
   ip link set eth0 up
   ip address add "$vm_address/32" dev eth0
   ip route add default via "$vm_gateway" dev eth0 mtu 1420 onlink
   echo 1 >/proc/sys/net/ipv4/conf/eth0/route_localnet
   ip route add 127.0.0.11/32 via "$vm_gateway" dev eth0 src "$vm_address" table 255 onlink'
+
+# As in runtime/network/links.ts. The node answers at fe80::1 once it has IPv6.
+add_ipv6='ip address add "$vm_address6/128" dev eth0 && ip -6 route add default via fe80::1 dev eth0'
+if [ -e /proc/sys/net/ipv6 ] && [ "$vm_has_ipv6" = 1 ]; then
+  nsenter --net=/run/net sh -c "$add_ipv6"
+elif [ -e /proc/sys/net/ipv6 ]; then
+  nsenter --net=/run/net sh -c "until sleep 5 && ping6 -c 1 -W 1 fe80::1%eth0; do :; done; $add_ipv6" >/dev/null 2>&1 &
+fi
 ifconfig eth1 "$vm_control" netmask 255.255.255.252
 
 nc -ll -p 23 -e /bin/control &

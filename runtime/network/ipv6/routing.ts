@@ -1,0 +1,136 @@
+import type { RunCommand } from "../../lib/command.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { ignoreMissing, readIfExists, writeAtomically } from "../../lib/files.ts";
+import { INTERFACE_PREFIX } from "../interface_names.ts";
+import { IPV6_NETWORK, ipv6Of } from "./addresses.ts";
+import type { Routed } from "../routing.ts";
+import type { Subnet } from "../subnet.ts";
+import type { Chain } from "../tables.ts";
+
+const TIMEOUT_MS = 30_000;
+const SETTINGS = "/proc/sys/net/ipv6/conf";
+
+/**
+ * Prints the machine's settings as lines like `all/forwarding:1`, and `route` if it has one to the internet. Prints nothing if the kernel
+ * has no IPv6.
+ */
+const READ = `cd ${SETTINGS} 2>/dev/null || exit 0
+grep -sH . default/disable_ipv6 all/forwarding default/forwarding */force_forwarding
+if ip -6 route get 2000:: >/dev/null 2>&1; then echo route; fi`;
+
+/**
+ * Sets `all/forwarding` to its argument, and leaves everything else as it was.
+ *
+ * The kernel copies that setting to all interfaces. There it does not decide about forwarding, but makes the interface ignore router
+ * advertisements. The change also removes the routes that were learned from them, unless `accept_ra` is 2.
+ */
+const WRITE = `cd ${SETTINGS} || exit
+trap '' HUP INT TERM
+set -- "$1" $(grep -sxH 1 */accept_ra) $(grep -sH . */forwarding */force_forwarding | grep -v '^all/')
+put() { echo "$2" >"$1" || [ ! -e "$1" ]; }
+for each; do case $each in */accept_ra:1) put "\${each%:*}" 2 || exit;; esac; done
+put all/forwarding "$1"; code=$?
+for each; do case $each in *forwarding:?) put "\${each%:*}" "\${each##*:}";; esac; done
+for each; do case $each in */accept_ra:1) put "\${each%:*}" 1;; esac; done
+exit $code`;
+
+/** What an agent has done since the machine's boot. */
+interface Enabled {
+  bootId: string;
+  /** Whether the machine forwards IPv6 only because of the agent. */
+  isOwn: boolean;
+}
+
+/**
+ * Enables IPv6 forwarding once the machine has a route to the IPv6 internet, without making it a router for others, and without changing
+ * how it learns its own routes (docs/decisions/ipv6.md). Every method throws `failed`.
+ */
+export class Ipv6Routing {
+  readonly #file: string;
+  readonly #run: RunCommand;
+
+  constructor({ dataDir, run }: { dataDir: string; run: RunCommand }) {
+    this.#file = `${dataDir}/network/ipv6.json`;
+    this.#run = run;
+  }
+
+  /**
+   * Returns whether containers can have IPv6; that outlasts the machine's route, but not a reboot. If so, calls `guard`, which must install
+   * {@linkcode ipv6RoutingChains}, and then enables forwarding.
+   */
+  async enable(guard: (routed: Routed) => Promise<void>): Promise<boolean> {
+    const lines = await this.#shell(READ), before = await this.#enabled();
+    const isAllowed = lines.includes("default/disable_ipv6:0");
+    if (before === undefined && !(isAllowed && lines.includes("route"))) return false;
+    const isOff = lines.includes("all/forwarding:0");
+    // Whoever else turns forwarding on also changes the default of interfaces.
+    const isOwn = isOff || before?.isOwn === true && lines.includes("default/forwarding:0");
+    if (isOwn !== before?.isOwn) {
+      await writeAtomically(this.#file, JSON.stringify({ bootId: bootId(), isOwn }), { isVolatile: true });
+    }
+    // Linux 6.17 and later can forward for single interfaces.
+    const forced = lines.flatMap((line) => /^(.+)\/force_forwarding:1$/.exec(line)?.[1] ?? []);
+    await guard(isOwn ? forced : "all");
+    if (isOff) await this.#shell(`echo 0 >${SETTINGS}/default/forwarding\n${WRITE}`, "1");
+    return isAllowed;
+  }
+
+  /** Disables the forwarding that an agent has enabled. Call it before the chains are removed. */
+  async disable(): Promise<void> {
+    const isOwn = (await this.#enabled())?.isOwn &&
+      (await this.#shell(READ)).includes("default/forwarding:0");
+    if (isOwn) await this.#shell(WRITE, "0");
+    await Deno.remove(this.#file).catch(ignoreMissing);
+  }
+
+  async #enabled(): Promise<Enabled | undefined> {
+    const text = await readIfExists(this.#file);
+    // After a power cut the file may be empty.
+    return text?.includes(bootId()) ? JSON.parse(text) : undefined;
+  }
+
+  /** Runs a script in one process, which finishes even if the agent is killed. Returns the lines of its output. */
+  async #shell(script: string, ...args: string[]): Promise<string[]> {
+    const request = { program: "sh", args: ["-c", script, "sh", ...args], timeoutMs: TIMEOUT_MS };
+    const { code, stdout, stderr } = await this.#run(request);
+    if (code === 0) return stdout.split("\n");
+    throw new RuntimeError(
+      "failed",
+      `Cannot set up IPv6 forwarding: ${stderr.trim() || `exit code ${code}`}`,
+    );
+  }
+}
+
+/**
+ * Returns the chains of an nft table of the family `ip6`. They masquerade containers, and keep the machine from routing for strangers, as
+ * `routingChain` does for IPv4. The table is one of its own, so that it outlasts a rollback to 0.1.0, as the kernel's setting does.
+ */
+export function ipv6RoutingChains(subnet: Subnet, routed: Routed): Chain[] {
+  const ours = `"${INTERFACE_PREFIX}*"`, own = ipv6Of(subnet.cidr);
+  const chains: Chain[] = [{
+    name: "to_containers",
+    hook: "type filter hook forward priority filter - 11",
+    rules: [`ip6 saddr ${own} iifname != ${ours} drop`, `ip6 daddr ${own} oifname != ${ours} drop`],
+  }, {
+    name: "containers_out",
+    hook: "type nat hook postrouting priority srcnat",
+    rules: [`ip6 saddr ${own} ip6 daddr != ${IPV6_NETWORK} masquerade`],
+  }];
+  return routed === "all" ? chains : [...chains, {
+    name: "no_routing",
+    hook: "type filter hook postrouting priority srcnat + 10",
+    rules: [
+      "meta iif 0 accept",
+      "ct state established,related accept",
+      "ct status snat,dnat accept",
+      `oifname ${ours} accept`,
+      "fib saddr type local accept",
+      ...routed.map((name) => `iifname "${name}" accept`),
+      "drop",
+    ],
+  }];
+}
+
+function bootId(): string {
+  return Deno.readTextFileSync("/proc/sys/kernel/random/boot_id").trim();
+}
