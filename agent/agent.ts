@@ -26,6 +26,7 @@ import { openKeys } from "./node/keys.ts";
 import { type RunningNode, startNode } from "./node/mod.ts";
 import { agentPorts } from "./spec/agent_ports.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
+import { classifyRoutes } from "./cluster/subnets/core/ranges.ts";
 import { hostRoutes } from "./cluster/subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./cluster/subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
@@ -124,14 +125,14 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   stack.use(await lockAgent(config));
   const ballast = stack.use(await Ballast.open(dataDir, { reserve: config.diskReserve, log }));
   await markDataFormat(dataDir);
-  const routes = await hostRoutes();
-  checkSubnetSettings(config, routes);
+  const allRoutes = await hostRoutes(), routes = classifyRoutes(allRoutes);
+  await checkSubnetSettings(config, allRoutes);
   const token = config.insecure ? undefined : config.token ?? await loadToken(dataDir);
   const identity = await LiveIdentity.open(config.identityFile ?? `${dataDir}/${IDENTITY_FILE}`);
-  const keys = await openKeys(config, { identity, routes, log, signal });
+  const keys = await openKeys(config, { identity, ...routes, log, signal });
   if (keys.enrolment?.warnings.length) options.onJoinWarnings?.(keys.enrolment.warnings);
-  const ownSubnet = await OwnSubnet.open(config, { routes, assigned: keys.enrolment?.subnet });
-  const subnet = ownSubnet.cidr;
+  const ownSubnet = await OwnSubnet.open(config, { ...routes, assigned: keys.enrolment?.subnet });
+  const { cidr: subnet, virtualNetwork } = ownSubnet;
   await leaveFormerSubnet(config, { ...options, ownSubnet });
   // Opened early to shorten the DNS outage of running containers while the agent restarts.
   const nameServer = stack.use(await NameServer.open({ stateDir, subnet, log }));
@@ -157,6 +158,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     }),
     openRuntime<NodeImages>({
       ...runtimeSettings(config, subnet),
+      virtualNetwork,
       diskReserve: config.diskReserve,
       isService: options.isService,
       log,
@@ -210,6 +212,9 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     node: identity.nodeId,
     api: node.apiAddress,
     http: node.httpAddress,
+    subnet,
+    subnetPool: node.subnets.pool,
+    virtualNetwork,
     ...(!config.insecure && config.token === undefined && { tokenFile: `${dataDir}/${TOKEN_FILE}` }),
   });
   const owned = stack.move();

@@ -53,10 +53,12 @@ export interface AgentConfig {
   /** File with the node's Ed25519 key, generated at the first start; by default in the data directory. */
   identityFile?: string;
   cniPath: readonly string[];
-  /** Subnet of a cluster's first node, IPv4 CIDR. A node that joins gets another one of this size: see `OwnSubnet`. */
-  subnet: string;
+  /** Subnet of a cluster's first node, IPv4 CIDR; absent to choose one. A node that joins gets another one of this size: see `OwnSubnet`. */
+  subnet?: string;
   /** Network that becomes the cluster's pool of subnets, IPv4 CIDR; absent to leave the pool as it is. */
   subnetPool?: string;
+  /** Network of this node's virtual addresses, a /16 in CIDR notation; absent to keep it, take that of the cluster, or choose one. */
+  virtualNetwork?: string;
   /** DNS servers for workloads that specify none; empty means those of the node. */
   dns?: readonly string[];
   /** Host directories that workloads may mount, including their subdirectories; none by default. */

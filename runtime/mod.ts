@@ -51,6 +51,8 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   cniPath: readonly string[];
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
+  /** Network of the virtual addresses, IPv4 CIDR; the default one if absent. */
+  virtualNetwork?: string;
   /** Default name servers of containers; empty or absent means the host's. */
   dns?: readonly string[];
   /** Directories of Container Device Interface (CDI) specifications; the standard ones by default. */
@@ -125,6 +127,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   const networks = new ContainerNetworks({
     dataDir,
     subnet: options.subnet,
+    virtualNetwork: options.virtualNetwork,
     cniPath: options.cniPath,
     proxyHosts: options.proxyHosts,
     mounts: mountCalls,

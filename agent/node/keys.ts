@@ -24,22 +24,21 @@ import { lastingAddress, OwnAddress } from "../cluster/state/own_address.ts";
 import { isAutomatic } from "./addresses.ts";
 import { readMachineNetwork } from "./machine_network.ts";
 import { rememberAddress } from "./remembered_address.ts";
+import { DEFAULT_SUBNET, type MachineRoutes } from "../cluster/subnets/core/ranges.ts";
 
 /** Default gossip port of members. */
 const DEFAULT_PORT = 7_946;
-/** Number of routes that fit into a request for enrolment beside its other fields. */
-const SENT_ROUTES = 512;
+/** Numbers of routes that fit into a request for enrolment beside its other fields. */
+const SENT_ROUTES = 480, SENT_WIDE_ROUTES = 32;
 /** First and maximum delay of the exponential backoff between attempts to join, milliseconds. */
 const [FIRST_RETRY_MS, LAST_RETRY_MS] = [200, 10_000];
 /** Timeout of the first TCP handshake with each of several addresses, milliseconds. A firewall may drop the packets to most of them. */
 const FIRST_CONNECT_MS = 3_000;
 
-export interface NodeKeysOptions {
+export interface NodeKeysOptions extends Partial<MachineRoutes> {
   identity: NodeIdentity;
   log: Log;
   signal: AbortSignal;
-  /** Networks that the cluster's pool of subnets must not overlap, IPv4 CIDR, the largest first; none by default. */
-  routes?: readonly string[];
   /** DNS resolver; the system's by default. */
   resolver?: Resolver;
 }
@@ -87,15 +86,16 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
  */
 async function askMembers(config: AgentConfig, options: NodeKeysOptions): Promise<Enrolment> {
   const { cluster: { joins, joinToken }, nodeName } = config;
-  const { identity, log, signal, routes = [], resolver = systemResolver() } = options;
+  const { identity, log, signal, routes = [], wideRoutes = [], resolver = systemResolver() } = options;
   const request = {
     node: { id: identity.nodeId, name: nodeName },
     identity: new HandshakeIdentity({ identity, pins: new PinnedPeers(), nowMs: Date.now, onPinned() {} }),
     token: parseJoinToken(joinToken!),
     subnet: {
       pool: config.subnetPool,
-      prefix: prefixOf(config.subnet),
+      prefix: prefixOf(config.subnet ?? DEFAULT_SUBNET),
       routes: routes.slice(0, SENT_ROUTES),
+      wideRoutes: wideRoutes.slice(0, SENT_WIDE_ROUTES),
     },
     addressesFor: (localHost: string) => joinerAddresses(config.cluster, localHost),
     recordsDigest: 0n,

@@ -101,6 +101,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     offsite,
     placement,
     revocation,
+    subnets,
     tunnel,
     log,
   }));

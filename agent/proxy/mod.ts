@@ -32,6 +32,7 @@ import type {
 } from "./types.ts";
 import { WorkerHandle } from "./workers/handle.ts";
 
+export { PORT_TAKEN, portKey } from "./ports.ts";
 export { fingerprintOf, HOP_ALPN } from "./hop/protocol.ts";
 export { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits } from "./limits.ts";
 export { parseNetwork } from "./routing/forwarded.ts";
@@ -195,7 +196,13 @@ class Supervisor implements Proxy {
 
   checkPort(port: RelayPort): Promise<void> {
     return this.#queue.runExclusive(async () => {
-      for (const { reason } of await this.#relayFailures([port])) {
+      const { bindHosts } = this.options;
+      const open = this.#relays.published.find((each) => portKey(each) === portKey(port))?.hosts;
+      const hosts = open && port.hosts?.filter((host) => !open.includes(host));
+      const failures = hosts
+        ? this.#checks.failures([{ ...port, hosts }], bindHosts, () => undefined)
+        : this.#relayFailures([port]);
+      for (const { reason } of await failures) {
         throw new Error(`Cannot publish host port "${portKey(port)}": ${reason}`);
       }
     });

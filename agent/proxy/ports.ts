@@ -2,6 +2,9 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import { whenFree } from "./io/accepting.ts";
 import type { PortFailure, RelayPort, RelayTable } from "./types.ts";
 
+/** Reason for a port that cannot be bound, because it is in use. */
+export const PORT_TAKEN = "the port is taken by another program";
+
 /** Checks whether the proxy can open ports. */
 export class PortChecks {
   /** Keys of the ports that were in use at their last check. */
@@ -47,7 +50,7 @@ export class PortChecks {
     } catch (error) {
       if (!(error instanceof Deno.errors.AddrInUse)) return reasonOf(error);
       this.#inUse.add(key);
-      return "the port is taken by another program";
+      return PORT_TAKEN;
     }
   }
 }

@@ -145,6 +145,8 @@ export interface PortFailure {
   /** Protocol of the port; TCP if absent. */
   protocol?: "tcp" | "udp";
   reason: string;
+  /** Whether the port is open on other addresses. */
+  isPartial?: boolean;
 }
 
 /** A workload as the target of relayed connections. */
@@ -236,7 +238,7 @@ export interface Proxy extends AsyncDisposable {
    * receives a route on the port.
    */
   reserve(hostPort: number): Promise<{ release(): Promise<void> }>;
-  /** Throws an Error with port and reason if a port cannot be published. */
+  /** Throws an Error with port and reason if a port cannot be published. Addresses on which it is open are skipped. */
   checkPort(port: RelayPort): Promise<void>;
   /**
    * Replaces the relay table. Open connections continue, except those to workloads that were removed from `workloads`. Returns the

@@ -279,8 +279,8 @@ async function complete(
     engine.setLabels(workload.id, workload.spec.replica ? encodeLabels(record) : encodeState(record)),
   ]);
   const ports = [...workload.spec.ports.map(({ hostPort }) => tcpPort(hostPort)), ...workload.spec.published];
-  const own = failures.find(({ hostPort, protocol = "tcp" }) =>
-    ports.some((port) => overlap(port, { hostPort, protocol, count: 1 }))
+  const own = failures.find(({ hostPort, protocol = "tcp", isPartial }) =>
+    !isPartial && ports.some((port) => overlap(port, { hostPort, protocol, count: 1 }))
   );
   if (own !== undefined) {
     throw new RuntimeError("precondition", `Cannot open host port "${own.hostPort}": ${own.reason}`);

@@ -13,6 +13,9 @@ const MIN_SUBNET_PREFIX = 8;
 /** Default network of the virtual addresses, which are not assigned to any interface. */
 export const DEFAULT_VIRTUAL_NETWORK = "10.127.0.0/16";
 
+/** Prefix length of the network of the virtual addresses. */
+const VIRTUAL_PREFIX = 16;
+
 /** The IPv4 network of a node's containers. */
 export interface Subnet {
   /** Canonical `a.b.c.d/n`. */
@@ -47,4 +50,14 @@ export function parseSubnet(text: string): Subnet {
     refuse("it is a reserved address range");
   }
   return { cidr: `${ipv4Text(network)}/${prefix}`, gateway: ipv4Text(network + 1) };
+}
+
+/** Validates the network of the virtual addresses, and returns it in canonical form. Throws `invalid`. */
+export function parseVirtualNetwork(text: string): string {
+  const { cidr } = parseSubnet(text);
+  if (cidr.endsWith(`/${VIRTUAL_PREFIX}`)) return cidr;
+  throw new RuntimeError(
+    "invalid",
+    `Cannot use "${cidr}" for virtual addresses: it is not a /${VIRTUAL_PREFIX} network`,
+  );
 }

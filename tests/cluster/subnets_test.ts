@@ -117,3 +117,39 @@ Deno.test("without enrolment, nodes choose their subnets and resolve conflicts",
     assert(!restarts.has("n1"));
   });
 });
+
+for (const isEnrolled of [true, false]) {
+  Deno.test(`a node takes the ranges that the first one chose, ${isEnrolled ? "with" : "without"} enrolment`, async () => {
+    await using undo = new AsyncDisposableStack();
+    const config = { ...TEST_CONFIG, subnet: undefined, dataDir: tempDir(undo) };
+    const ownSubnet = await OwnSubnet.open(config, { routes: [], wideRoutes: ["10.0.0.0/8"] });
+    const first = {
+      isEnrolled,
+      cluster: isEnrolled ? { key: new Uint8Array(32) } : {},
+      parts: { ownSubnet },
+    };
+    const [n1] = undo.use(await startNodes(["n1"], () => first)).nodes;
+    const joins = [addressOf(n1)], joinToken = isEnrolled ? await newJoinToken(n1) : undefined;
+    const second = {
+      ...config,
+      dataDir: tempDir(undo),
+      insecure: !isEnrolled,
+      cluster: { ...config.cluster, joins, joinToken },
+    };
+    let assigned;
+    if (isEnrolled) {
+      const { signal } = n1.running.cluster;
+      assigned =
+        (await openKeys(second, { identity: memoryIdentity(), log: silentLog, signal })).enrolment!.subnet;
+    }
+    const own = await OwnSubnet.open(second, { routes: [], assigned });
+    if (!isEnrolled) {
+      undo.use(
+        await startNodes(["n2"], () => ({ cluster: { joins }, parts: { ownSubnet: own, restart() {} } })),
+      );
+    }
+    await until("it has them", () => own.stored.virtualNetwork === "172.27.0.0/16");
+    assert.match(own.stored.cidr, /^172\.2[89]\./);
+    await until("the pool is the cluster's", () => n1.running.records.get("pool/subnets"));
+  });
+}

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { overlaps } from "../../agent/cluster/subnets/core/cidr.ts";
-import { type Claim, Claims, DEFAULT_POOL } from "../../agent/cluster/subnets/core/claims.ts";
+import { type Claim, Claims } from "../../agent/cluster/subnets/core/claims.ts";
+import { DEFAULT_POOL } from "../../agent/cluster/subnets/core/ranges.ts";
 import { type Random, seededRandom } from "../../gossip/random.ts";
 
 const NODES = 4_000;

@@ -16,7 +16,6 @@ import { AbortScope } from "../../../runtime/lib/async.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { FORMATS } from "../../../runtime/lib/formats.ts";
 import { formatHostPort, plainAddress } from "../../../runtime/lib/hosts.ts";
-import { parseSubnet } from "../../../runtime/network/subnet.ts";
 import type { HostPort } from "../../config.ts";
 import {
   exportedBinding,
@@ -30,6 +29,7 @@ import {
 import { PROTOCOL } from "../peer/handshake/dial.ts";
 import type { Claim } from "../subnets/core/claims.ts";
 import { CallBackPorts, isNeeded, type JoinerAddresses, JoinNetworkError } from "./call_back.ts";
+import { parseClaim } from "../subnets/subnet_records.ts";
 import {
   ENROL_REFUSALS,
   ENROL_TIMEOUT_MS,
@@ -180,8 +180,7 @@ async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment 
     }
     if (keys === undefined) throw new Error("it has sent no keys");
     const warnings = ports?.describeWarnings(closedPorts) ?? [];
-    const claim = response.subnet &&
-      { cidr: parseSubnet(response.subnet.cidr).cidr, sinceMs: Number(response.subnet.sinceMs) };
+    const claim = response.subnet && parseClaim(response.subnet);
     return { keys, records, members, nodeId, address, subnet: claim, ownHost: own?.announced.host, warnings };
   } finally {
     socket.destroy();

@@ -144,7 +144,7 @@ export class EnrolServer {
     return {
       ...own,
       ...admission.response,
-      subnet: claim && { cidr: claim.cidr, sinceMs: BigInt(claim.sinceMs) },
+      subnet: claim && { ...claim, sinceMs: BigInt(claim.sinceMs) },
       keys: keys(),
       records: [
         ...request.recordsDigest === memberDigest(records) ? [] : memberRecords(records),

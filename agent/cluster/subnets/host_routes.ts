@@ -1,26 +1,45 @@
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
+import { MAX_LISTING_BYTES } from "../../../runtime/network/nft.ts";
+import { ROUTE_PROTOCOL } from "../../../runtime/network/tunnel/routes.ts";
+import type { HostRoute } from "./core/ranges.ts";
 
 const TIMEOUT_MS = 30_000;
-/** Routes with a shorter prefix stand for the default route, such as `0.0.0.0/1` of a VPN. */
-const MIN_PREFIX = 8;
+const DISCARDING = ["blackhole", "unreachable", "prohibit"];
 
-/**
- * Returns the networks (IPv4 CIDR) that the machine's main routing table leads to, the largest first. Omits default routes and
- * those of agents. Throws `failed`.
- */
-export async function hostRoutes(run: RunCommand = runCommand): Promise<string[]> {
-  const args = ["-4", "-json", "route", "show", "type", "unicast"];
-  const { code, stdout, stderr } = await run({ program: "ip", args, timeoutMs: TIMEOUT_MS });
-  // The kernel creates the table with its first route.
-  if (stderr.includes("FIB table does not exist")) return [];
+/** A route, as `ip -json route` lists it. It omits the type `unicast` and the table `main`. */
+interface ListedRoute {
+  dst: string;
+  type?: string;
+  table?: string;
+  dev?: string;
+  gateway?: string;
+  protocol?: string;
+}
+
+/** Returns the IPv4 routes of all the machine's tables, and one to each gateway. Omits those of agents and of `lo`. Throws `failed`. */
+export async function hostRoutes(run: RunCommand = runCommand): Promise<HostRoute[]> {
+  const args = ["-4", "-json", "route", "show", "table", "all"];
+  const { code, stdout, stderr } = await run({
+    program: "ip",
+    args,
+    timeoutMs: TIMEOUT_MS,
+    maxOutputBytes: MAX_LISTING_BYTES,
+  });
   if (code !== 0) throw new RuntimeError("failed", `Cannot list the machine's routes: ${stderr.trim()}`);
-  const routes: { dst: string; dev?: string }[] = JSON.parse(stdout);
-  return routes
-    .filter(({ dst, dev }) => dst !== "default" && !dev?.startsWith(INTERFACE_PREFIX))
-    .map(({ dst }) => ({ address: dst.split("/")[0], prefix: Number(dst.split("/")[1] ?? 32) }))
-    .filter(({ prefix }) => prefix >= MIN_PREFIX)
-    .sort((a, b) => a.prefix - b.prefix)
-    .map(({ address, prefix }) => `${address}/${prefix}`);
+  return (JSON.parse(stdout) as ListedRoute[]).flatMap(
+    ({ dst, type, table, dev, gateway, protocol }): HostRoute[] => {
+      if (dev === "lo" || dev?.startsWith(INTERFACE_PREFIX) || protocol === `${ROUTE_PROTOCOL}`) return [];
+      if (type === "throw" || type === "broadcast") return [];
+      const cidr = dst === "default" ? "0.0.0.0/0" : dst.includes("/") ? dst : `${dst}/32`;
+      const kind = DISCARDING.includes(type!) ? "discarded" : protocol === "kernel" ? "attached" : "routed";
+      return [
+        { cidr, isInMainTable: table === undefined, kind },
+        ...gateway === undefined
+          ? []
+          : [{ cidr: `${gateway}/32`, isInMainTable: false, kind: "attached" } as const],
+      ];
+    },
+  );
 }

@@ -1,6 +1,6 @@
 /**
  * Which addresses the workloads of each node have: one IPv4 subnet per node, from the cluster's pool.
- * core/ decides which subnets are free and who wins a conflict; subnet_records.ts and own_subnet.ts store the claims.
+ * core/ decides which ranges and subnets are free and who wins a conflict; subnet_records.ts and own_subnet.ts store the claims.
  * This file publishes the claim of this node, and moves the node to another subnet if it loses.
  */
 
@@ -10,7 +10,8 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { AgentConfig } from "../../config.ts";
 import { overlaps, prefixOf } from "./core/cidr.ts";
-import { DEFAULT_POOL, describeOverlap } from "./core/claims.ts";
+import { describeOverlap, inNetwork, virtualNetworkOf } from "./core/claims.ts";
+import { type Clash, findClashes } from "./core/clashes.ts";
 import type { OwnSubnet } from "./own_subnet.ts";
 import type { SubnetRecords } from "./subnet_records.ts";
 
@@ -45,6 +46,8 @@ export interface SubnetCluster {
 
 /** The subnets of all nodes. All networks are IPv4 CIDR. */
 export class Subnets {
+  /** What the last review has found. */
+  clashes: readonly Clash[] = [];
   readonly #options: SubnetsOptions;
   readonly #changing = new Mutex();
   /** Problems that the last review has found, so that each is reported once. */
@@ -58,7 +61,7 @@ export class Subnets {
   static async open(options: SubnetsOptions): Promise<Subnets> {
     const { config, nodeId, own, records, log } = options;
     const subnets = new Subnets(options);
-    records.ownRoutes = own.routes;
+    records.own = own;
     try {
       if (config.cluster.joins.length > 0 && !options.isEnforced()) await subnets.prepareJoin();
       await records.put(nodeId, own.stored);
@@ -75,7 +78,7 @@ export class Subnets {
 
   /** Network from which new subnets are taken. Existing ones, such as that of the first node, can be outside of it. */
   get pool(): string {
-    return this.#options.records.pool?.cidr ?? DEFAULT_POOL;
+    return this.#options.records.poolInUse;
   }
 
   /**
@@ -87,7 +90,7 @@ export class Subnets {
     const cidr = claims.get(nodeId)?.cidr;
     if (cidr === undefined || claims.rivalOf(nodeId) !== undefined) return undefined;
     if (nodeId === this.#options.nodeId) return own.cidr;
-    return describeOverlap(cidr, [own.cidr, ...own.routes]) === undefined ? cidr : undefined;
+    return !overlaps(cidr, own.cidr) && describeOverlap(cidr, own) === undefined ? cidr : undefined;
   }
 
   /** Reports whether an IPv4 address is in the subnet that {@linkcode of} returns for a node. */
@@ -127,7 +130,9 @@ export class Subnets {
     if (former !== undefined) {
       this.#note(
         cluster,
-        `restarted its workloads in subnet ${cidr} instead of ${former.cidr}: ${former.reason}`,
+        `restarted its workloads${
+          former.cidr === cidr ? "" : ` in subnet ${cidr} instead of ${former.cidr}`
+        }: ${former.reason}`,
       );
     }
     const stack = new AsyncDisposableStack();
@@ -154,18 +159,13 @@ export class Subnets {
     const { nodeId, own, records: { claims }, log } = this.#options;
     const nameOf = (id: string) => cluster.membership.members().get(id)?.name ?? id;
     const failure = await this.#keepOrMove(nameOf).then(() => undefined, reasonOf);
-    const problems = new Set(
-      failure === undefined ? [] : [`has no subnet that other nodes reach: ${failure}`],
-    );
-    for (const id of claims.nodeIds.filter((id) => id !== nodeId)) {
-      const { cidr } = claims.get(id)!, overlap = describeOverlap(cidr, own.routes);
-      if (overlap === undefined) continue;
-      problems.add(
-        `cannot reach subnet ${cidr} of node "${nameOf(id)}": ${overlap}; give that node another --subnet`,
-      );
-    }
+    this.clashes = findClashes(claims, { nodeId, own, nameOf });
+    const problems = new Set([
+      ...failure === undefined ? [] : [`has no subnet that other nodes reach: ${failure}`],
+      ...this.clashes.map(({ text, remedy }) => `${text}; ${remedy}`),
+    ]);
     for (const problem of problems.difference(this.#problems)) {
-      log.error("workloads of this node and of others are cut off from each other", { problem });
+      log.error("the addresses of workloads clash with others", { problem });
       this.#note(cluster, problem);
     }
     this.#problems = problems;
@@ -173,20 +173,36 @@ export class Subnets {
   }
 
   async #keepOrMove(nameOf: (nodeId: string) => string): Promise<void> {
-    const { nodeId, own, records, restart } = this.#options;
-    if (own.stored.cidr !== own.cidr) return;
+    const { config, nodeId, own, records, restart } = this.#options;
+    if (own.stored.cidr !== own.cidr || virtualNetworkOf(own.stored) !== own.virtualNetwork) return;
     // Another member may have removed or replaced the record.
     await records.put(nodeId, own.stored);
-    const rival = records.claims.rivalOf(nodeId), { pool } = records, { isGuess, sinceMs } = own.stored;
-    const isWrongGuess = isGuess && pool !== undefined && pool.sinceMs <= sinceMs &&
-      !overlaps(own.cidr, pool.cidr);
-    if (rival === undefined && !isWrongGuess) return;
-    const claim = records.choose({ pool: this.pool, prefix: prefixOf(own.cidr), routes: [...own.routes] });
-    const reason = rival === undefined
+    await this.#publishChosenPool();
+    const { claims, pool } = records, rival = claims.rivalOf(nodeId), { isGuess, sinceMs } = own.stored;
+    const virtualNetwork = config.virtualNetwork ??
+      virtualNetworkOf(claims.get(claims.oldest!) ?? own.stored);
+    const isOutside = pool !== undefined && pool.sinceMs <= sinceMs && !overlaps(own.cidr, pool.cidr);
+    if (rival === undefined && !(isGuess && (isOutside || virtualNetwork !== own.virtualNetwork))) return;
+    const claim = records.choose({
+      pool: "",
+      prefix: prefixOf(own.cidr),
+      routes: [...own.routes, virtualNetwork],
+      wideRoutes: [],
+    });
+    const reason = rival !== undefined
+      ? `node "${nameOf(rival)}" had it first`
+      : isOutside
       ? `the cluster's pool is ${this.pool}`
-      : `node "${nameOf(rival)}" had it first`;
-    await own.moveTo(claim, reason);
+      : `the cluster's virtual addresses are in ${virtualNetwork}`;
+    await own.moveTo(inNetwork(claim, virtualNetwork), reason);
     restart();
+  }
+
+  /** Makes the pool that this node chose at its first start that of the cluster, once the node can no longer join another one. */
+  async #publishChosenPool(): Promise<void> {
+    const { nodeId, own: { stored: { pool, sinceMs } }, records, isEnforced } = this.#options;
+    if (pool === undefined || records.pool !== undefined || records.claims.oldest !== nodeId) return;
+    if (isEnforced() || records.claims.nodeIds.length > 1) await records.putPool(pool, sinceMs);
   }
 
   /** Frees the subnets of nodes that gossip has forgotten. With enrolment they are members until they are revoked. */

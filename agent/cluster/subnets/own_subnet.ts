@@ -1,26 +1,43 @@
 import { systemRandom } from "../../../gossip/mod.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { readIfExists, writeAtomically } from "../../../runtime/lib/files.ts";
-import { parseSubnet } from "../../../runtime/network/subnet.ts";
+import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
 import { prefixOf } from "./core/cidr.ts";
-import { checkPool, type Claim, Claims, DEFAULT_POOL, describeOverlap } from "./core/claims.ts";
+import {
+  checkPool,
+  type Claim,
+  Claims,
+  describeOverlap,
+  inNetwork,
+  virtualNetworkOf,
+} from "./core/claims.ts";
+import {
+  chooseRanges,
+  classifyRoutes,
+  DEFAULT_POOL,
+  DEFAULT_SUBNET,
+  type HostRoute,
+  type MachineRoutes,
+} from "./core/ranges.ts";
 
 const SUBNET_FILE = "subnet.json";
 
 /** Content of the file with a node's subnet. */
 export interface StoredSubnet extends Claim {
-  /** Value of `--subnet` at the last start. */
+  /** Value of `--subnet` at the last start, or its default. */
   configured: string;
+  /** Whether the node avoided that default, because the machine has a route there. */
+  isChosen?: boolean;
+  /** The pool that this node has chosen for its new cluster; absent for the default one. */
+  pool?: string;
   /** Whether the node chose it without knowing its cluster's pool. */
   isGuess?: boolean;
   /** The subnet that the machine still has, and why the node leaves it. */
   former?: { cidr: string; reason: string };
 }
 
-export interface OwnSubnetOptions {
-  /** Networks to which the machine has routes of its own, IPv4 CIDR. */
-  routes: readonly string[];
+export interface OwnSubnetOptions extends MachineRoutes {
   /** What a member has given to this node, if it was enrolled during this start. */
   assigned?: Claim;
 }
@@ -29,19 +46,24 @@ export interface OwnSubnetOptions {
 export class OwnSubnet {
   /** The subnet of this run of the agent, IPv4 CIDR. */
   readonly cidr: string;
-  /** The subnet of the previous run, if it was another one. */
+  /** The subnet of the previous run, if it or the network of the virtual addresses was another one. */
   readonly former: StoredSubnet["former"];
+  /** Network of the virtual addresses in this run, IPv4 CIDR. */
+  readonly virtualNetwork: string;
   readonly routes: readonly string[];
+  readonly wideRoutes: readonly string[];
   readonly #dataDir: string;
   #stored: StoredSubnet;
 
   private constructor(
     stored: StoredSubnet,
-    { dataDir, routes }: { dataDir: string; routes: readonly string[] },
+    { dataDir, routes, wideRoutes = [] }: MachineRoutes & { dataDir: string },
   ) {
     this.cidr = stored.cidr;
     this.former = stored.former;
+    this.virtualNetwork = virtualNetworkOf(stored);
     this.routes = routes;
+    this.wideRoutes = wideRoutes;
     this.#dataDir = dataDir;
     this.#stored = stored;
   }
@@ -50,10 +72,8 @@ export class OwnSubnet {
   static async open(config: AgentConfig, options: OwnSubnetOptions): Promise<OwnSubnet> {
     const { dataDir } = config;
     const before = await readSubnet(dataDir);
-    const stored = before === undefined
-      ? firstSubnet(config, options)
-      : nextSubnet(before, { ...config, ...options });
-    const own = new OwnSubnet(stored, { dataDir, routes: options.routes });
+    const stored = before === undefined ? firstSubnet(config, options) : nextSubnet(before, config, options);
+    const own = new OwnSubnet(stored, { ...options, dataDir });
     if (stored !== before) await own.#store(stored);
     return own;
   }
@@ -88,42 +108,86 @@ export class OwnSubnet {
   }
 }
 
-/** Throws `invalid` if `--subnet` or `--subnet-pool` cannot be used on a machine with these routes. */
-export function checkSubnetSettings({ subnet, subnetPool }: AgentConfig, routes: readonly string[]): void {
-  const reason = describeOverlap(parseSubnet(subnet).cidr, []);
+/** Throws `invalid` if `--subnet`, `--subnet-pool` or `--virtual-network` cannot be used on a machine with these routes. */
+export async function checkSubnetSettings(config: AgentConfig, all: readonly HostRoute[]): Promise<void> {
+  const { subnet, subnetPool: pool } = config, stored = await readSubnet(config.dataDir);
+  const given = config.virtualNetwork && parseVirtualNetwork(config.virtualNetwork);
+  const virtualNetwork = given ??
+    (stored ? stored.virtualNetwork : chooseRanges({ subnet, pool }, classifyRoutes(all)).virtualNetwork);
+  const cidr = subnet ?? (given && stored?.cidr);
+  const reason = cidr && describeOverlap(parseSubnet(cidr).cidr, { routes: [], virtualNetwork });
   if (reason !== undefined) {
-    throw new RuntimeError("invalid", `Cannot use subnet "${subnet}": ${reason}; choose another --subnet`);
+    throw new RuntimeError(
+      "invalid",
+      `Cannot use subnet "${cidr}": ${reason}; choose another --subnet or --virtual-network`,
+    );
   }
-  if (subnetPool !== undefined) {
-    checkPool({ pool: parseSubnet(subnetPool).cidr, prefix: prefixOf(subnet), routes });
-  }
+  if (pool === undefined) return;
+  // A VPN that comes and goes must not keep the agent from starting.
+  const { routes } = classifyRoutes(all.filter(({ isInMainTable }) => isInMainTable));
+  checkPool({
+    pool: parseSubnet(pool).cidr,
+    prefix: prefixOf(subnet ?? DEFAULT_SUBNET),
+    routes,
+    virtualNetwork,
+  });
 }
 
 /** Returns the subnet that the last agent has set up on this machine, IPv4 CIDR. Throws an Error if its file is damaged. */
 export async function subnetInUse(config: Pick<AgentConfig, "dataDir" | "subnet">): Promise<string> {
   const stored = await readSubnet(config.dataDir);
-  return (stored?.former ?? stored)?.cidr ?? config.subnet;
+  return (stored?.former ?? stored)?.cidr ?? config.subnet ?? DEFAULT_SUBNET;
 }
 
-function firstSubnet(config: AgentConfig, { assigned, routes }: OwnSubnetOptions): StoredSubnet {
-  const { subnet: configured, subnetPool, cluster: { joins } } = config, nowMs = Date.now();
-  if (assigned !== undefined) return { ...assigned, configured };
-  if (joins.length === 0) return { cidr: configured, sinceMs: nowMs, configured };
+function firstSubnet(config: AgentConfig, { assigned, ...routes }: OwnSubnetOptions): StoredSubnet {
+  const { subnet, subnetPool: pool, virtualNetwork, cluster: { joins } } = config;
+  const configured = subnet ?? DEFAULT_SUBNET, nowMs = Date.now();
+  if (assigned !== undefined) return { ...inNetwork(assigned, virtualNetwork), configured };
+  if (joins.length === 0) {
+    const ranges = chooseRanges({ subnet, pool, virtualNetwork }, routes);
+    return {
+      ...inNetwork({ cidr: ranges.subnet, sinceMs: nowMs }, ranges.virtualNetwork),
+      configured,
+      ...ranges.subnet !== configured && { isChosen: true },
+      ...pool === undefined && ranges.pool !== DEFAULT_POOL && { pool: ranges.pool },
+    };
+  }
   // Without enrolment a node starts before it has reached a member.
-  const needs = { pool: subnetPool ?? DEFAULT_POOL, prefix: prefixOf(configured), routes };
+  const needs = {
+    ...routes,
+    pool: pool ?? DEFAULT_POOL,
+    isPoolGiven: pool !== undefined,
+    prefix: prefixOf(configured),
+    virtualNetwork,
+  };
   const claim = new Claims().choose(needs, { random: systemRandom(), nowMs });
-  return { ...claim, configured, isGuess: subnetPool === undefined };
+  return { ...inNetwork(claim, virtualNetwork), configured, isGuess: pool === undefined };
 }
 
 function nextSubnet(
   before: StoredSubnet,
-  { subnet, assigned }: { subnet: string; assigned?: Claim },
+  config: AgentConfig,
+  { assigned, ...routes }: OwnSubnetOptions,
 ): StoredSubnet {
-  if (assigned === undefined && subnet === before.configured) return before;
-  const claim = assigned ?? { cidr: subnet, sinceMs: subnet === before.cidr ? before.sinceMs : Date.now() };
-  const reason = assigned === undefined ? "--subnet has changed" : "it has joined a cluster";
-  const { cidr } = before.former ?? before;
-  return { ...claim, configured: subnet, ...cidr !== claim.cidr && { former: { cidr, reason } } };
+  const { subnet } = config, configured = subnet ?? DEFAULT_SUBNET;
+  const virtualNetwork = config.virtualNetwork ?? virtualNetworkOf(assigned ?? before);
+  const hasNewFlag = configured !== before.configured || (before.isChosen && subnet !== undefined);
+  const hasNewNetwork = virtualNetwork !== virtualNetworkOf(before);
+  if (assigned === undefined && !hasNewFlag && !hasNewNetwork) return before;
+  const cidr = assigned?.cidr ??
+    (hasNewFlag ? chooseRanges({ subnet, virtualNetwork }, routes).subnet : before.cidr);
+  const sinceMs = assigned?.sinceMs ?? (cidr === before.cidr ? before.sinceMs : Date.now());
+  const reason = assigned
+    ? "it has joined a cluster"
+    : `${hasNewFlag ? "--subnet" : "--virtual-network"} has changed`;
+  const former = { cidr: (before.former ?? before).cidr, reason };
+  return {
+    ...inNetwork({ cidr, sinceMs }, virtualNetwork),
+    configured,
+    ...assigned === undefined &&
+      { pool: before.pool, isChosen: hasNewFlag ? cidr !== configured : before.isChosen },
+    ...(former.cidr !== cidr || hasNewNetwork || before.former?.cidr === before.cidr) && { former },
+  };
 }
 
 async function readSubnet(dataDir: string): Promise<StoredSubnet | undefined> {
@@ -131,7 +195,8 @@ async function readSubnet(dataDir: string): Promise<StoredSubnet | undefined> {
   if (text === undefined) return undefined;
   try {
     const stored: StoredSubnet = JSON.parse(text);
-    parseSubnet(stored.cidr);
+    for (const cidr of [stored.cidr, stored.pool ?? DEFAULT_POOL]) parseSubnet(cidr);
+    parseVirtualNetwork(virtualNetworkOf(stored));
     if (!Number.isSafeInteger(stored.sinceMs)) throw new Error("it has no valid timestamp");
     return stored;
   } catch (cause) {

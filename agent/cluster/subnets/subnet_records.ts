@@ -1,11 +1,18 @@
+import { isDeepStrictEqual } from "node:util";
 import { create, fromBinary, toBinary } from "@bufbuild/protobuf";
 import { Mutex } from "async-mutex";
 import { systemRandom } from "../../../gossip/mod.ts";
-import { SubnetRecordSchema, type SubnetRequest } from "../../../proto/gen/hypercore/v1/member_pb.ts";
-import { parseSubnet } from "../../../runtime/network/subnet.ts";
+import {
+  type SubnetRecord,
+  SubnetRecordSchema,
+  type SubnetRequest,
+} from "../../../proto/gen/hypercore/v1/member_pb.ts";
+import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
-import { type Claim, Claims, DEFAULT_POOL } from "./core/claims.ts";
+import { type Claim, Claims, inNetwork } from "./core/claims.ts";
+import { DEFAULT_POOL } from "./core/ranges.ts";
+import type { OwnSubnet } from "./own_subnet.ts";
 
 /** Key prefix of the claims, which the id of the node follows. */
 export const SUBNET_PREFIX = "subnet/";
@@ -14,8 +21,8 @@ const POOL_KEY = "pool/subnets";
 /** The claims of the members and the cluster's pool, as the records have them. Malformed records count as missing. */
 export class SubnetRecords {
   readonly claims = new Claims();
-  /** Networks to which this machine has routes of its own, IPv4 CIDR. It assigns nothing from a pool that overlaps them. */
-  ownRoutes: readonly string[] = [];
+  /** This node's ranges and routes. New subnets avoid the routes, and get the same network of virtual addresses. */
+  own?: Pick<OwnSubnet, "routes" | "wideRoutes" | "virtualNetwork" | "stored">;
   readonly #records: RecordStore;
   readonly #listeners = new Set<() => void>();
   readonly #assigning = new Mutex();
@@ -39,14 +46,19 @@ export class SubnetRecords {
     return this.#read(POOL_KEY);
   }
 
-  async putPool(cidr: string): Promise<void> {
-    if (this.pool?.cidr !== cidr) await this.#write(POOL_KEY, { cidr, sinceMs: Date.now() });
+  /** Network from which new subnets are taken, IPv4 CIDR. */
+  get poolInUse(): string {
+    return this.pool?.cidr ?? this.own?.stored.pool ?? DEFAULT_POOL;
+  }
+
+  async putPool(cidr: string, sinceMs = Date.now()): Promise<void> {
+    if (this.pool?.cidr !== cidr) await this.#write(POOL_KEY, { cidr, sinceMs });
   }
 
   /** Stores the claim of a node, unless it is stored already. */
   async put(nodeId: string, claim: Claim): Promise<void> {
     const key = SUBNET_PREFIX + nodeId, stored = this.#read(key);
-    if (stored?.cidr !== claim.cidr || stored.sinceMs !== claim.sinceMs) await this.#write(key, claim);
+    if (!isDeepStrictEqual(stored, inNetwork(claim))) await this.#write(key, claim);
   }
 
   remove(nodeId: string): Promise<void> {
@@ -54,16 +66,19 @@ export class SubnetRecords {
   }
 
   /** Returns a claim to a free subnet without storing it. Throws `invalid` or `exhausted`. */
-  choose({ pool, prefix, routes }: Omit<SubnetRequest, "$typeName">): Claim {
+  choose({ pool, prefix, routes, wideRoutes }: Omit<SubnetRequest, "$typeName">): Claim {
     const needs = {
-      pool: parseSubnet(pool || (this.pool?.cidr ?? DEFAULT_POOL)).cidr,
+      pool: parseSubnet(pool || this.poolInUse).cidr,
+      isPoolGiven: pool !== "",
       prefix,
       routes,
-      memberRoutes: this.ownRoutes,
+      wideRoutes: [...wideRoutes, ...this.own?.wideRoutes ?? []],
+      memberRoutes: this.own?.routes,
+      virtualNetwork: this.own?.virtualNetwork,
     };
     const claim = this.claims.choose(needs, { random: this.#random, nowMs: Date.now() });
     parseSubnet(claim.cidr); // the prefix length can be from another node
-    return claim;
+    return inNetwork(claim, needs.virtualNetwork);
   }
 
   /**
@@ -106,15 +121,20 @@ export class SubnetRecords {
     const value = this.#records.get(key)?.value;
     if (value === undefined) return undefined;
     try {
-      const { cidr, sinceMs } = fromBinary(SubnetRecordSchema, value);
-      return { cidr: parseSubnet(cidr).cidr, sinceMs: Number(sinceMs) };
+      return parseClaim(fromBinary(SubnetRecordSchema, value));
     } catch {
       return undefined;
     }
   }
 
-  async #write(key: string, { cidr, sinceMs }: Claim): Promise<void> {
-    const record = create(SubnetRecordSchema, { cidr, sinceMs: BigInt(sinceMs) });
+  async #write(key: string, { cidr, sinceMs, virtualNetwork }: Claim): Promise<void> {
+    const record = create(SubnetRecordSchema, { cidr, sinceMs: BigInt(sinceMs), virtualNetwork });
     await this.#records.put(key, toBinary(SubnetRecordSchema, record));
   }
+}
+
+/** Validates a claim from another node. Throws `invalid`. */
+export function parseClaim({ cidr, sinceMs, virtualNetwork }: SubnetRecord): Claim {
+  const claim = { cidr: parseSubnet(cidr).cidr, sinceMs: Number(sinceMs) };
+  return virtualNetwork === "" ? claim : inNetwork(claim, parseVirtualNetwork(virtualNetwork));
 }

@@ -13,7 +13,9 @@ const WAIT_MS = 5_000;
 
 type Resolver = Pick<PrivateNetworks, "resolve">;
 
-export interface NameServerOptions extends Pick<AgentConfig, "stateDir" | "subnet"> {
+export interface NameServerOptions extends Pick<AgentConfig, "stateDir"> {
+  /** Subnet of the containers, IPv4 CIDR. */
+  subnet: string;
   log: Log;
 }
 

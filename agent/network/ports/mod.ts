@@ -5,6 +5,7 @@
  */
 
 import { isIPv4, isIPv6 } from "node:net";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import type {
@@ -15,7 +16,7 @@ import type {
 } from "../../../runtime/network/published_ports.ts";
 import type { PortTable, Publisher, ServedPort } from "../../cluster/state/route_set.ts";
 import type { AgentConfig } from "../../config.ts";
-import type { PortFailure, Proxy, RelayTable } from "../../proxy/mod.ts";
+import { type PortFailure, portKey, type Proxy, type RelayTable } from "../../proxy/mod.ts";
 import {
   type HostPorts,
   hostPortsText,
@@ -27,6 +28,7 @@ import {
 } from "../../spec/ports.ts";
 import { type AgentPorts, agentPorts, portNumbers } from "../../spec/agent_ports.ts";
 import type { WorkloadPorts } from "../../workloads/routes.ts";
+import { SourcePorts } from "./source_ports.ts";
 
 /** Port that the agent's name server has at the gateway's address, and resolvers such as systemd-resolved on loopback. */
 const DNS_PORT = 53;
@@ -65,6 +67,7 @@ export function openPorts(
 /** The published ports of this node. After disposal the kernel keeps forwarding them as it did. */
 export class PublishedPorts implements WorkloadPorts, Disposable {
   readonly #options: PublishedPortsOptions;
+  readonly #sourcePorts: SourcePorts;
   #applied?: { served: readonly ServedPort[]; publishers: string; atMs: number };
   #relayed: RelayTable["published"] = [];
   #httpPorts: ReadonlySet<number> = new Set();
@@ -76,6 +79,16 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
 
   constructor(options: PublishedPortsOptions) {
     this.#options = options;
+    this.#sourcePorts = new SourcePorts({
+      proxy: options.proxy,
+      addressesOf: (
+        { hosts = options.bindHosts },
+      ) => [...new Set(hosts.flatMap((host) => this.#addressesOf(host)))],
+      hasListener: async ({ hostPort, protocol }) =>
+        (await options.kernel.foreignSockets((socket) =>
+          socket.port === hostPort && socket.protocol === protocol
+        )).length > 0,
+    });
   }
 
   /** Throws an Error with port and reason if the agent or another program has one of the ports. */
@@ -84,7 +97,11 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       throw new Error(`Cannot publish host port "${hostPort}/${protocol}": ${reason}`);
     }
     const relays = this.#besideHttp(ports.flatMap((port) => this.#relays({ ...port, targets: [] })));
-    for (const relay of relays) if (!this.isOpen(relay)) await this.#options.proxy.checkPort(relay);
+    for (const relay of relays.filter((each) => !this.isOpen(each))) {
+      await this.#options.proxy.checkPort(relay).catch(async (error) => {
+        if (!await this.#sourcePorts.explain(relay, reasonOf(error))) throw error;
+      });
+    }
   }
 
   /** Returns the TCP ports among `hostPorts` that belong to the agent, and that the HTTP proxy must therefore leave alone. */
@@ -108,7 +125,17 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     this.#httpPorts = httpPorts;
     if (served !== undefined && !this.#isDisposed) await this.#forward(served, publishers);
     const published = this.#besideHttp(this.#relayed);
-    return [...this.#failures, ...await this.#options.proxy.applyRelays({ published, workloads })];
+    const open = async () => {
+      const { relays, failures } = await this.#sourcePorts.narrow(published);
+      return { closed: await this.#options.proxy.applyRelays({ published: relays, workloads }), failures };
+    };
+    let result = await open(), isExplained = false;
+    for (const { hostPort, protocol = "tcp", reason } of result.closed) {
+      const relay = published.find((each) => portKey(each) === portKey({ hostPort, protocol }));
+      if (relay !== undefined && await this.#sourcePorts.explain(relay, reason)) isExplained = true;
+    }
+    if (isExplained) result = await open();
+    return [...this.#failures, ...result.closed, ...result.failures];
   }
 
   /** Makes the next {@linkcode apply} read this node's addresses and the subnets of the others again. Returns whether that can matter. */
@@ -248,6 +275,13 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     return [...new Set(outer.map(({ address }) => address))].filter((address) =>
       bindHosts.some((host) => host === "::" || host === address || host === "0.0.0.0" && isIPv4(address))
     );
+  }
+
+  /** Returns the addresses of this machine that a listener on `host` serves. */
+  #addressesOf(host: string): string[] {
+    if (!isAnyAddress(host)) return [host];
+    return this.#options.interfaces().map(({ address }) => address)
+      .filter((address) => isIPv4(address) || (!isIPv4(host) && !address.startsWith("fe80:")));
   }
 
   #besideHttp(relays: RelayTable["published"]): RelayTable["published"] {

@@ -21,6 +21,7 @@ import type { Images } from "../../storage/images/images.ts";
 import { IMAGE_HOLDERS } from "../../storage/images/spare_images.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterPolicies } from "../../scheduling/placement/cluster_policies.ts";
+import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import {
@@ -199,6 +200,7 @@ export interface ProbeOptions {
   restic: Pick<Restic, "require">;
   membership: Pick<SerfMember, "members">;
   network: Pick<PeerNetwork, "peer">;
+  subnets?: Pick<Subnets, "clashes">;
   tunnel?: Pick<NodeTunnel, "check" | "failure">;
   log: Log;
 }
@@ -233,6 +235,7 @@ export async function probeNode(
       `${hostPort}/${protocol}: ${reason}`
     ),
     tunnelPaths,
+    addressClashes: [...options.subnets?.clashes ?? []],
     tunnelFailure: options.tunnel?.failure,
   });
 }

@@ -24,6 +24,7 @@ import type { RecordStore } from "../../cluster/records/records.ts";
 import { clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { ownApplication, rules } from "../../rpc/scope.ts";
+import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
@@ -55,6 +56,7 @@ export interface LossOptions {
   offsite: Offsite;
   placement: Placement;
   revocation: Revocation;
+  subnets: Subnets;
   tunnel: NodeTunnel | undefined;
   log: Log;
 }
@@ -92,6 +94,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     restic,
     membership,
     network,
+    subnets: options.subnets,
     tunnel,
     log,
     nodeId,

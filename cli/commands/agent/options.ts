@@ -5,7 +5,11 @@ import { parseNetwork } from "../../../agent/proxy/routing/forwarded.ts";
 import { MAX_BOOT_MS } from "../../../agent/spec/limits.ts";
 import { isIpv4 } from "../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VM_SETTINGS } from "../../../runtime/vm/selection.ts";
-import { DEFAULT_POOL } from "../../../agent/cluster/subnets/core/claims.ts";
+import {
+  DEFAULT_POOL,
+  DEFAULT_SUBNET,
+  VIRTUAL_NETWORKS,
+} from "../../../agent/cluster/subnets/core/ranges.ts";
 import {
   collected,
   configOption,
@@ -31,7 +35,6 @@ export const DEFAULT_CLUSTER_BIND = ":7946";
 export const WARNING = "warning: ";
 export const DEFAULT_STATE_DIR = "/run/hypercore";
 export const DEFAULT_CONTAINERD_NS = "vistara";
-export const DEFAULT_SUBNET = "192.168.127.0/24";
 
 /** Default of `--cluster-base-url`: a reserved domain (RFC 2606), which no cluster can own. */
 export const DEFAULT_BASE_URL = "example.com";
@@ -153,14 +156,23 @@ function addContainerOptions(command: Command) {
     .addOption(
       parsed(
         "--subnet <cidr>",
-        "network of the first node's workloads; a node that joins gets one of this size",
+        `network of the first node's workloads (initially ${DEFAULT_SUBNET}, if free); a node that joins gets one of this size`,
         parseSubnet,
-      ).default(DEFAULT_SUBNET),
+      ),
     )
     .addOption(
       parsed(
         "--subnet-pool <cidr>",
-        `set the network from which joining nodes get their subnets (initially ${DEFAULT_POOL})`,
+        `set the network from which joining nodes get their subnets (initially ${DEFAULT_POOL}, if free)`,
+        parseSubnet,
+      ),
+    )
+    .addOption(
+      parsed(
+        "--virtual-network <cidr>",
+        `/16 network of the addresses of services' names (initially the cluster's, or ${
+          VIRTUAL_NETWORKS[0]
+        }, if free)`,
         parseSubnet,
       ),
     )

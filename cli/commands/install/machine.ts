@@ -5,6 +5,7 @@ import { runningAgent } from "../../../agent/node/agent_lock.ts";
 import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
+import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import { findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
@@ -12,12 +13,7 @@ import type { Io } from "../../io.ts";
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { parseHostPort } from "../../parse/host_port.ts";
-import {
-  DEFAULT_CLUSTER_BIND,
-  DEFAULT_CONTAINERD_NS,
-  DEFAULT_STATE_DIR,
-  DEFAULT_SUBNET,
-} from "../agent/options.ts";
+import { DEFAULT_CLUSTER_BIND, DEFAULT_CONTAINERD_NS, DEFAULT_STATE_DIR } from "../agent/options.ts";
 import { SERVICE } from "./layout.ts";
 import { CACHE_DIR, type ServiceState, type Step } from "./plan.ts";
 

@@ -3,9 +3,7 @@ import { RuntimeError } from "../../../../runtime/lib/errors.ts";
 import { ipv4Number, networkSize } from "../../../../runtime/lib/ipv4.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
-
-/** Pool of a cluster that has set none: 4,096 subnets of the default size. See docs/decisions/node-subnets.md. */
-export const DEFAULT_POOL = "10.48.0.0/12";
+import { type MachineRoutes, POOLS } from "./ranges.ts";
 
 /** A node's claim to a subnet. */
 export interface Claim {
@@ -13,21 +11,23 @@ export interface Claim {
   cidr: string;
   /** Time of the claim, milliseconds since the epoch. */
   sinceMs: number;
+  /** Network of the node's virtual addresses, IPv4 CIDR; absent for the default one. */
+  virtualNetwork?: string;
 }
 
 /** What a node needs of a new subnet. */
-export interface SubnetNeeds {
+export interface SubnetNeeds extends MachineRoutes, Pick<Claim, "virtualNetwork"> {
   /** IPv4 CIDR. */
   pool: string;
+  /** Whether the node was started with that pool. It must then be free of all but wide routes. */
+  isPoolGiven?: boolean;
   /** Prefix length of the subnet. */
   prefix: number;
-  /** Networks to which the node's machine has routes of its own, IPv4 CIDR. */
-  routes: readonly string[];
-  /** The same for the member that enrols the node. */
+  /** The `routes` of the member that enrols the node. */
   memberRoutes?: readonly string[];
 }
 
-type Entry = Claim & AddressRange & { nodeId: string };
+type Entry = AddressRange & { nodeId: string; claim: Claim };
 
 /**
  * The claims of all nodes. Of two that overlap, the older one wins, and then that of the lower node id. So all nodes that know the
@@ -44,8 +44,12 @@ export class Claims {
   }
 
   get(nodeId: string): Claim | undefined {
-    const entry = this.#entries.get(nodeId);
-    return entry && { cidr: entry.cidr, sinceMs: entry.sinceMs };
+    return this.#entries.get(nodeId)?.claim;
+  }
+
+  /** Id of the node with the claim that wins over all others; undefined without claims. */
+  get oldest(): string | undefined {
+    return this.#sorted.reduce<Entry | undefined>((a, b) => a && wins(a, b) ? a : b, undefined)?.nodeId;
   }
 
   /** Replaces the claim of a node; undefined removes it. */
@@ -56,7 +60,7 @@ export class Claims {
     this.#entries.delete(nodeId);
     if (claim === undefined) return;
     const { start, end } = rangeOf(claim.cidr);
-    const entry = { nodeId, cidr: claim.cidr, sinceMs: claim.sinceMs, start, end };
+    const entry = { nodeId, claim, start, end };
     const last = this.#sorted.findLastIndex((each) => (each.start - start || end - each.end) <= 0);
     this.#sorted.splice(last + 1, 0, entry);
     this.#entries.set(nodeId, entry);
@@ -74,45 +78,72 @@ export class Claims {
   }
 
   /**
-   * Returns a claim to a free subnet. It is a random one, so that nodes which choose at the same time rarely collide. Throws as
+   * Returns a claim to a free subnet. It is a random one, so that nodes which choose at the same time rarely collide. It overlaps no
+   * route, or else only wide ones. If the routes leave nothing of one of {@linkcode POOLS}, it is from another of them. Throws as
    * {@linkcode checkPool} does, and `exhausted`.
    */
   choose(needs: SubnetNeeds, { random, nowMs }: { random: Pick<Random, "int">; nowMs: number }): Claim {
-    checkPool(needs);
-    const { pool, prefix } = needs, size = networkSize(prefix);
-    const gaps = this.#gaps(rangeOf(pool), size);
+    if (needs.isPoolGiven) checkPool(needs);
+    const size = networkSize(needs.prefix), gaps = this.#bestGaps(needs);
     let offset = size * random.int(gaps.reduce((sum, { start, end }) => sum + (end - start) / size, 0));
     for (const { start, end } of gaps) {
-      if (offset < end - start) return { cidr: cidrAt(start + offset, prefix), sinceMs: nowMs };
+      if (offset < end - start) return { cidr: cidrAt(start + offset, needs.prefix), sinceMs: nowMs };
       offset -= end - start;
     }
+    checkPool(needs);
     throw new RuntimeError(
       "exhausted",
-      `Cannot use subnet pool "${pool}": it has no free /${prefix} subnet; ` +
+      `Cannot use subnet pool "${needs.pool}": it has no free /${needs.prefix} subnet; ` +
         "revoke nodes that are gone, or start this agent with a larger --subnet-pool",
     );
   }
 
-  /** Returns the unclaimed parts of a pool, cut to whole subnets of `size` addresses. */
-  #gaps(pool: AddressRange, size: number): AddressRange[] {
-    const gaps: AddressRange[] = [];
-    let { start } = pool;
-    for (const claimed of this.#sorted) {
-      const end = Math.min(pool.end, Math.floor(claimed.start / size) * size);
-      if (end > start) gaps.push({ start, end });
-      start = Math.max(start, Math.ceil(claimed.end / size) * size);
+  #bestGaps(needs: SubnetNeeds): AddressRange[] {
+    const { pool, prefix, wideRoutes = [], memberRoutes = [], virtualNetwork = DEFAULT_VIRTUAL_NETWORK } =
+      needs;
+    const size = networkSize(prefix), routes = [virtualNetwork, ...needs.routes, ...memberRoutes];
+    const free = (cidr: string, avoided: readonly string[]) =>
+      without(without([rangeOf(cidr)], { taken: this.#sorted, size }), {
+        taken: avoided.map(rangeOf).filter(({ end }) => !Number.isNaN(end)).sort((a, b) => a.start - b.start),
+        size,
+      });
+    // A full pool is reported, and not replaced.
+    const mayLeave = !needs.isPoolGiven && POOLS.includes(pool) && free(pool, []).length > 0;
+    for (const avoided of [[...routes, ...wideRoutes], routes]) {
+      for (const each of mayLeave ? [pool, ...POOLS] : [pool]) {
+        const gaps = free(each, avoided);
+        if (gaps.length > 0) return gaps;
+      }
     }
-    if (pool.end > start) gaps.push({ start, end: pool.end });
-    return gaps;
+    return [];
   }
 }
 
+/** Returns what is left of `ranges`, cut to whole subnets of `size` addresses. `taken` is ordered by first address. */
+function without(
+  ranges: readonly AddressRange[],
+  { taken, size }: { taken: readonly AddressRange[]; size: number },
+): AddressRange[] {
+  const gaps: AddressRange[] = [];
+  for (const range of ranges) {
+    let { start } = range;
+    for (const each of taken) {
+      const end = Math.min(range.end, Math.floor(each.start / size) * size);
+      if (end > start) gaps.push({ start, end });
+      start = Math.max(start, Math.ceil(each.end / size) * size);
+    }
+    if (range.end > start) gaps.push({ start, end: range.end });
+  }
+  return gaps.filter(({ start, end }) => end - start >= size);
+}
+
 /** Throws `invalid` if a pool overlaps the node's routes or the virtual addresses, or is smaller than a subnet. */
-export function checkPool({ pool, prefix, routes, memberRoutes }: SubnetNeeds): void {
+export function checkPool(needs: SubnetNeeds): void {
+  const { pool, prefix, memberRoutes } = needs;
   const route = memberRoutes?.find((each) => overlaps(pool, each));
   const reason = prefixOf(pool) > prefix
     ? `it is smaller than this node's /${prefix} subnet`
-    : describeOverlap(pool, routes) ?? (route && `it overlaps a member's route to ${route}`);
+    : describeOverlap(pool, needs) ?? (route && `it overlaps a member's route to ${route}`);
   if (reason === undefined) return;
   throw new RuntimeError(
     "invalid",
@@ -121,12 +152,24 @@ export function checkPool({ pool, prefix, routes, memberRoutes }: SubnetNeeds): 
 }
 
 /** Returns why workloads cannot have the addresses of `cidr` on a machine with these routes; undefined if they can. */
-export function describeOverlap(cidr: string, routes: readonly string[]): string | undefined {
-  if (overlaps(cidr, DEFAULT_VIRTUAL_NETWORK)) {
-    return `it overlaps the virtual addresses, ${DEFAULT_VIRTUAL_NETWORK}`;
-  }
+export function describeOverlap(
+  cidr: string,
+  { routes, virtualNetwork = DEFAULT_VIRTUAL_NETWORK }: Pick<SubnetNeeds, "routes" | "virtualNetwork">,
+): string | undefined {
+  if (overlaps(cidr, virtualNetwork)) return `it overlaps the virtual addresses, ${virtualNetwork}`;
   const route = routes.find((each) => overlaps(cidr, each));
   return route && `it overlaps this machine's route to ${route}`;
+}
+
+/** Returns the network of the virtual addresses of the node with a claim, IPv4 CIDR. */
+export function virtualNetworkOf({ virtualNetwork = DEFAULT_VIRTUAL_NETWORK }: Claim): string {
+  return virtualNetwork;
+}
+
+/** Returns a claim with another network of virtual addresses, or by default with its own. */
+export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)): Claim {
+  const { cidr, sinceMs } = claim;
+  return { cidr, sinceMs, ...virtualNetwork !== DEFAULT_VIRTUAL_NETWORK && { virtualNetwork } };
 }
 
 /** Returns a winner's id for the id of each loser. */
@@ -137,13 +180,14 @@ function findRivals(sorted: readonly Entry[]): Map<string, string> {
   for (const entry of sorted) {
     while (containing.length > 0 && containing.at(-1)!.end <= entry.start) containing.pop();
     for (const other of containing) {
-      const wins = entry.sinceMs === other.sinceMs
-        ? entry.nodeId < other.nodeId
-        : entry.sinceMs < other.sinceMs;
-      if (wins) rivals.set(other.nodeId, entry.nodeId);
+      if (wins(entry, other)) rivals.set(other.nodeId, entry.nodeId);
       else rivals.set(entry.nodeId, other.nodeId);
     }
     containing.push(entry);
   }
   return rivals;
+}
+
+function wins(a: Entry, b: Entry): boolean {
+  return a.claim.sinceMs === b.claim.sinceMs ? a.nodeId < b.nodeId : a.claim.sinceMs < b.claim.sinceMs;
 }

@@ -263,6 +263,9 @@ function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[
       remedy,
     });
   }
+  for (const { text, remedy } of probe.addressClashes) {
+    found.push({ status: "warning", topic: "addresses", subject, text: `it ${text}`, remedy });
+  }
   const free = Number(probe.diskFreeBytes) / Number(probe.diskTotalBytes);
   if (free < Math.max(LOW_DISK, 2 * probe.diskReserve)) {
     found.push({

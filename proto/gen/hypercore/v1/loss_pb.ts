@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcifQoHRmluZGluZxIOCgZzdGF0dXMYASABKAkSDQoFdG9waWMYAiABKAkSDwoHc3ViamVjdBgDIAEoCRIMCgR0ZXh0GAQgASgJEg4KBnJlbWVkeRgFIAEoCRIPCgdvdXRjb21lGAYgASgJEhMKC21heF9sb3NzX21zGAcgASgEIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCI3CgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCSLKAgoJTm9kZVByb2JlEg4KBm5vd19tcxgBIAEoAxIXCg9kaXNrX2ZyZWVfYnl0ZXMYAiABKAQSGAoQZGlza190b3RhbF9ieXRlcxgDIAEoBBIUCgxkaXNrX3Jlc2VydmUYBCABKAESGQoRbmVlZHNfbm9fbWFqb3JpdHkYBSABKAgSEgoKaGFzX3Jlc3RpYxgGIAEoCBIPCgdyZWZ1c2FsGAcgASgJEhUKDWltYWdlX2RpZ2VzdHMYCCADKAkSLgoMY2xvc2VkX3BvcnRzGAkgAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSLgoMdHVubmVsX3BhdGhzGAogAygLMhguaHlwZXJjb3JlLnYxLlR1bm5lbFBhdGgSFgoOdHVubmVsX2ZhaWx1cmUYCyABKAkSFQoNcG9ydF9mYWlsdXJlcxgMIAMoCSIrCgpDbG9zZWRQb3J0Eg8KB25vZGVfaWQYASABKAkSDAoEcG9ydBgCIAEoDSKbAQoXUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QSPgoFYXRfbXMYASADKAsyLy5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QuQXRNc0VudHJ5EhMKC29mZnNpdGVfaWRzGAIgAygJGisKCUF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIhoKGFJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZSIkChBMaXN0TW92ZXNSZXF1ZXN0EhAKCG5vZGVfaWRzGAEgAygJIj4KEUxpc3RNb3Zlc1Jlc3BvbnNlEikKBW1vdmVzGAEgAygLMhouaHlwZXJjb3JlLnYxLlJlY2VpdmVkTW92ZSJLCgxSZWNlaXZlZE1vdmUSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg0KBWF0X21zGAQgASgBIk8KDkVuZE1vdmVSZXF1ZXN0EgoKAmlkGAEgASgJEgwKBGZyb20YAiABKAkSEgoKdm9sdW1lX2lkcxgDIAMoCRIPCgdpc19rZXB0GAQgASgIIhEKD0VuZE1vdmVSZXNwb25zZSITChFMaXN0Q29waWVzUmVxdWVzdCKZAQoSTGlzdENvcGllc1Jlc3BvbnNlEjwKBnN0YW1wcxgBIAMoCzIsLmh5cGVyY29yZS52MS5MaXN0Q29waWVzUmVzcG9uc2UuU3RhbXBzRW50cnkSFgoOcmVmdXNlc19jb3BpZXMYAiABKAgaLQoLU3RhbXBzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ATLdAQoLTG9zc1NlcnZpY2USQAoFQ2hlY2sSGi5oeXBlcmNvcmUudjEuQ2hlY2tSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcifQoHRmluZGluZxIOCgZzdGF0dXMYASABKAkSDQoFdG9waWMYAiABKAkSDwoHc3ViamVjdBgDIAEoCRIMCgR0ZXh0GAQgASgJEg4KBnJlbWVkeRgFIAEoCRIPCgdvdXRjb21lGAYgASgJEhMKC21heF9sb3NzX21zGAcgASgEIiAKD1BsYW5Mb3NzUmVxdWVzdBINCgVub2RlcxgBIAMoCSLPAQoITG9zc1BsYW4SJQoFbm9kZXMYASADKAsyFi5oeXBlcmNvcmUudjEuTG9zdE5vZGUSGgoSb3ZlcnJpZGVzX21ham9yaXR5GAIgASgIEikKB3ZvbHVtZXMYAyADKAsyGC5oeXBlcmNvcmUudjEuTG9zdFZvbHVtZRItCgl3b3JrbG9hZHMYBCADKAsyGi5oeXBlcmNvcmUudjEuTG9zdFdvcmtsb2FkEhQKDGxvc3RfYmFja3VwcxgFIAMoCRIQCgh3YXJuaW5ncxgGIAMoCSIkCghMb3N0Tm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJInMKCkxvc3RWb2x1bWUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCRIVCg1yZXN0b3JlX2F0X21zGAMgASgDEhAKCG1vdmVkX3RvGAQgASgJEhIKCmlzX29mZnNpdGUYBSABKAgSDgoGbWlycm9yGAYgASgJIkUKDExvc3RXb3JrbG9hZBIMCgRuYW1lGAEgASgJEhAKCG9ic3RhY2xlGAIgASgJEhUKDWVtcHR5X3ZvbHVtZXMYAyADKAkiPAoSRGVjbGFyZUxvc3RSZXF1ZXN0Eg0KBW5vZGVzGAEgAygJEhcKD2dvbmVfdm9sdW1lX2lkcxgCIAMoCSIoCghMb3NzU3RlcBIMCgR0ZXh0GAEgASgJEg4KBmZhaWxlZBgCIAEoCCI3CgxQcm9iZVJlcXVlc3QSFQoNaW1hZ2VfZGlnZXN0cxgBIAMoCRIQCghwZWVyX2lkcxgCIAMoCSL/AgoJTm9kZVByb2JlEg4KBm5vd19tcxgBIAEoAxIXCg9kaXNrX2ZyZWVfYnl0ZXMYAiABKAQSGAoQZGlza190b3RhbF9ieXRlcxgDIAEoBBIUCgxkaXNrX3Jlc2VydmUYBCABKAESGQoRbmVlZHNfbm9fbWFqb3JpdHkYBSABKAgSEgoKaGFzX3Jlc3RpYxgGIAEoCBIPCgdyZWZ1c2FsGAcgASgJEhUKDWltYWdlX2RpZ2VzdHMYCCADKAkSLgoMY2xvc2VkX3BvcnRzGAkgAygLMhguaHlwZXJjb3JlLnYxLkNsb3NlZFBvcnQSLgoMdHVubmVsX3BhdGhzGAogAygLMhguaHlwZXJjb3JlLnYxLlR1bm5lbFBhdGgSFgoOdHVubmVsX2ZhaWx1cmUYCyABKAkSFQoNcG9ydF9mYWlsdXJlcxgMIAMoCRIzCg9hZGRyZXNzX2NsYXNoZXMYFCADKAsyGi5oeXBlcmNvcmUudjEuQWRkcmVzc0NsYXNoIiwKDEFkZHJlc3NDbGFzaBIMCgR0ZXh0GAEgASgJEg4KBnJlbWVkeRgCIAEoCSIrCgpDbG9zZWRQb3J0Eg8KB25vZGVfaWQYASABKAkSDAoEcG9ydBgCIAEoDSKbAQoXUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QSPgoFYXRfbXMYASADKAsyLy5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QuQXRNc0VudHJ5EhMKC29mZnNpdGVfaWRzGAIgAygJGisKCUF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBIhoKGFJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZSIkChBMaXN0TW92ZXNSZXF1ZXN0EhAKCG5vZGVfaWRzGAEgAygJIj4KEUxpc3RNb3Zlc1Jlc3BvbnNlEikKBW1vdmVzGAEgAygLMhouaHlwZXJjb3JlLnYxLlJlY2VpdmVkTW92ZSJLCgxSZWNlaXZlZE1vdmUSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg0KBWF0X21zGAQgASgBIk8KDkVuZE1vdmVSZXF1ZXN0EgoKAmlkGAEgASgJEgwKBGZyb20YAiABKAkSEgoKdm9sdW1lX2lkcxgDIAMoCRIPCgdpc19rZXB0GAQgASgIIhEKD0VuZE1vdmVSZXNwb25zZSITChFMaXN0Q29waWVzUmVxdWVzdCKZAQoSTGlzdENvcGllc1Jlc3BvbnNlEjwKBnN0YW1wcxgBIAMoCzIsLmh5cGVyY29yZS52MS5MaXN0Q29waWVzUmVzcG9uc2UuU3RhbXBzRW50cnkSFgoOcmVmdXNlc19jb3BpZXMYAiABKAgaLQoLU3RhbXBzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ATLdAQoLTG9zc1NlcnZpY2USQAoFQ2hlY2sSGi5oeXBlcmNvcmUudjEuQ2hlY2tSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkNoZWNrUmVzcG9uc2USQQoIUGxhbkxvc3MSHS5oeXBlcmNvcmUudjEuUGxhbkxvc3NSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NQbGFuEkkKC0RlY2xhcmVMb3N0EiAuaHlwZXJjb3JlLnYxLkRlY2xhcmVMb3N0UmVxdWVzdBoWLmh5cGVyY29yZS52MS5Mb3NzU3RlcDABMpkDCg9Mb3NzUGVlclNlcnZpY2USPAoFUHJvYmUSGi5oeXBlcmNvcmUudjEuUHJvYmVSZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk5vZGVQcm9iZRJhChBSZXN0b3JlQWJhbmRvbmVkEiUuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXF1ZXN0GiYuaHlwZXJjb3JlLnYxLlJlc3RvcmVBYmFuZG9uZWRSZXNwb25zZRJMCglMaXN0TW92ZXMSHi5oeXBlcmNvcmUudjEuTGlzdE1vdmVzUmVxdWVzdBofLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXNwb25zZRJGCgdFbmRNb3ZlEhwuaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXF1ZXN0Gh0uaHlwZXJjb3JlLnYxLkVuZE1vdmVSZXNwb25zZRJPCgpMaXN0Q29waWVzEh8uaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZWIGcHJvdG8z", [file_hypercore_v1_tunnel]);
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -65,7 +65,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
 
   /**
    * "node", "application" or "workload" for what happens if a node dies. Otherwise "majority", "unreachable", "runtime", "disk",
-   * "clock", "version", "port", "tunnel", "backup", "offsite", "restore", "volume", "suspended" or "policy".
+   * "clock", "version", "port", "addresses", "tunnel", "backup", "offsite", "restore", "volume", "suspended" or "policy".
    *
    * @generated from field: string topic = 2;
    */
@@ -438,6 +438,13 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
    * @generated from field: repeated string port_failures = 12;
    */
   portFailures: string[];
+
+  /**
+   * Ranges of workloads' addresses that its machine or another node uses differently.
+   *
+   * @generated from field: repeated hypercore.v1.AddressClash address_clashes = 20;
+   */
+  addressClashes: AddressClash[];
 };
 
 /**
@@ -446,6 +453,30 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
  */
 export const NodeProbeSchema: GenMessage<NodeProbe> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 11);
+
+/**
+ * @generated from message hypercore.v1.AddressClash
+ */
+export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
+  /**
+   * Lacks its subject, the node.
+   *
+   * @generated from field: string text = 1;
+   */
+  text: string;
+
+  /**
+   * @generated from field: string remedy = 2;
+   */
+  remedy: string;
+};
+
+/**
+ * Describes the message hypercore.v1.AddressClash.
+ * Use `create(AddressClashSchema)` to create a new message.
+ */
+export const AddressClashSchema: GenMessage<AddressClash> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 12);
 
 /**
  * @generated from message hypercore.v1.ClosedPort
@@ -467,7 +498,7 @@ export type ClosedPort = Message<"hypercore.v1.ClosedPort"> & {
  * Use `create(ClosedPortSchema)` to create a new message.
  */
 export const ClosedPortSchema: GenMessage<ClosedPort> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 12);
+  messageDesc(file_hypercore_v1_loss, 13);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedRequest
@@ -493,7 +524,7 @@ export type RestoreAbandonedRequest = Message<"hypercore.v1.RestoreAbandonedRequ
  * Use `create(RestoreAbandonedRequestSchema)` to create a new message.
  */
 export const RestoreAbandonedRequestSchema: GenMessage<RestoreAbandonedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 13);
+  messageDesc(file_hypercore_v1_loss, 14);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedResponse
@@ -506,7 +537,7 @@ export type RestoreAbandonedResponse = Message<"hypercore.v1.RestoreAbandonedRes
  * Use `create(RestoreAbandonedResponseSchema)` to create a new message.
  */
 export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 14);
+  messageDesc(file_hypercore_v1_loss, 15);
 
 /**
  * @generated from message hypercore.v1.ListMovesRequest
@@ -525,7 +556,7 @@ export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
  * Use `create(ListMovesRequestSchema)` to create a new message.
  */
 export const ListMovesRequestSchema: GenMessage<ListMovesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 15);
+  messageDesc(file_hypercore_v1_loss, 16);
 
 /**
  * @generated from message hypercore.v1.ListMovesResponse
@@ -542,7 +573,7 @@ export type ListMovesResponse = Message<"hypercore.v1.ListMovesResponse"> & {
  * Use `create(ListMovesResponseSchema)` to create a new message.
  */
 export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 16);
+  messageDesc(file_hypercore_v1_loss, 17);
 
 /**
  * @generated from message hypercore.v1.ReceivedMove
@@ -578,7 +609,7 @@ export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
  * Use `create(ReceivedMoveSchema)` to create a new message.
  */
 export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 17);
+  messageDesc(file_hypercore_v1_loss, 18);
 
 /**
  * @generated from message hypercore.v1.EndMoveRequest
@@ -614,7 +645,7 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
  * Use `create(EndMoveRequestSchema)` to create a new message.
  */
 export const EndMoveRequestSchema: GenMessage<EndMoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 18);
+  messageDesc(file_hypercore_v1_loss, 19);
 
 /**
  * @generated from message hypercore.v1.EndMoveResponse
@@ -627,7 +658,7 @@ export type EndMoveResponse = Message<"hypercore.v1.EndMoveResponse"> & {
  * Use `create(EndMoveResponseSchema)` to create a new message.
  */
 export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 19);
+  messageDesc(file_hypercore_v1_loss, 20);
 
 /**
  * @generated from message hypercore.v1.ListCopiesRequest
@@ -640,7 +671,7 @@ export type ListCopiesRequest = Message<"hypercore.v1.ListCopiesRequest"> & {
  * Use `create(ListCopiesRequestSchema)` to create a new message.
  */
 export const ListCopiesRequestSchema: GenMessage<ListCopiesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 20);
+  messageDesc(file_hypercore_v1_loss, 21);
 
 /**
  * @generated from message hypercore.v1.ListCopiesResponse
@@ -666,7 +697,7 @@ export type ListCopiesResponse = Message<"hypercore.v1.ListCopiesResponse"> & {
  * Use `create(ListCopiesResponseSchema)` to create a new message.
  */
 export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 21);
+  messageDesc(file_hypercore_v1_loss, 22);
 
 /**
  * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.

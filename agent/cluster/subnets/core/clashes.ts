@@ -1,0 +1,56 @@
+import { overlaps } from "./cidr.ts";
+import { type Claims, describeOverlap, virtualNetworkOf } from "./claims.ts";
+
+/** Maximum number of clashes that a node reports. */
+export const MAX_CLASHES = 16;
+
+/** Addresses of workloads that a node's machine, or another node, uses differently. `text` lacks its subject, the node. */
+export interface Clash {
+  text: string;
+  remedy: string;
+}
+
+/** A node and its machine. All networks are IPv4 CIDR. */
+export interface ClashOptions {
+  nodeId: string;
+  own: { cidr: string; virtualNetwork: string; routes: readonly string[] };
+  nameOf: (nodeId: string) => string;
+}
+
+/** Returns the clashes of a node's ranges and of the other nodes' subnets with its routes, and with the ranges of the oldest node. */
+export function findClashes(claims: Claims, { nodeId, own, nameOf }: ClashOptions): Clash[] {
+  const clashes: Clash[] = [];
+  const [hidden, shared] = [own.cidr, own.virtualNetwork].map((cidr) =>
+    own.routes.find((route) => overlaps(cidr, route))
+  );
+  if (hidden !== undefined) {
+    clashes.push({
+      text: `has the subnet ${own.cidr}, which overlaps its route to ${hidden}`,
+      remedy: "give it another --subnet",
+    });
+  }
+  if (shared !== undefined) {
+    clashes.push({
+      text:
+        `has a route to ${shared}, where a virtual address of ${own.virtualNetwork} can hide a host from workloads`,
+      remedy: "give all nodes another --virtual-network",
+    });
+  }
+  const { oldest = nodeId } = claims,
+    usual = oldest === nodeId ? own.virtualNetwork : virtualNetworkOf(claims.get(oldest)!);
+  if (usual !== own.virtualNetwork) {
+    clashes.push({
+      text: `has its virtual addresses in ${own.virtualNetwork}, but node "${nameOf(oldest)}" in ${usual}`,
+      remedy: "give all nodes the same --virtual-network",
+    });
+  }
+  for (const id of claims.nodeIds.filter((id) => id !== nodeId)) {
+    const { cidr } = claims.get(id)!, overlap = describeOverlap(cidr, own);
+    if (overlap === undefined) continue;
+    clashes.push({
+      text: `cannot reach subnet ${cidr} of node "${nameOf(id)}": ${overlap}`,
+      remedy: "give that node another --subnet",
+    });
+  }
+  return clashes.slice(0, MAX_CLASHES);
+}
