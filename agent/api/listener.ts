@@ -4,6 +4,7 @@ import https from "node:https";
 import net from "node:net";
 import http2 from "../../runtime/deno/http2.ts";
 import { keepAccepting } from "../../runtime/deno/keep_accepting.ts";
+import { formatHostPort } from "../../runtime/lib/hosts.ts";
 import type { Log } from "../../runtime/lib/log.ts";
 import type { HostPort, TlsFiles } from "../config.ts";
 import { CertificateFiles } from "../proxy/tls/certificate_files.ts";
@@ -79,7 +80,7 @@ export async function listenApi(options: ApiListenerOptions): Promise<ApiListene
   await new Promise<void>((resolve, reject) => {
     server.once("error", (error: Error) => {
       reject(
-        new Error(`Cannot listen on "${address.host}:${address.port}": ${error.message}`, { cause: error }),
+        new Error(`Cannot listen on "${formatHostPort(address)}": ${error.message}`, { cause: error }),
       );
     });
     server.listen({ host: address.host, port: address.port }, resolve);

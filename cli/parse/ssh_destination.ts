@@ -1,3 +1,5 @@
+import { isIpv6 } from "./host_port.ts";
+
 /** A machine that ssh reaches. */
 export interface SshDestination {
   /** `[USER@]HOST`, where the host can be an alias of ssh's configuration. It never looks like a flag. */
@@ -7,9 +9,9 @@ export interface SshDestination {
 
 const DESTINATION = /^(?:ssh:\/\/)?(\w[\w.@-]*@)?(?:(\w[\w.-]*)|\[([0-9a-f:.]+)\])(?::(\d+))?\/?$/i;
 
-/** Parses `[ssh://][USER@]HOST[:PORT]`. Throws an Error that does not repeat the text, which may contain a password. */
+/** Parses `[ssh://][USER@]HOST[:PORT]`. An IPv6 address needs brackets only before a port. Throws an Error that does not repeat the text, which may contain a password. */
 export function parseSshDestination(text: string): SshDestination {
-  const match = DESTINATION.exec(text);
+  const match = DESTINATION.exec(text.replace(/[^@]+$/, (host) => isIpv6(host) ? `[${host}]` : host));
   if (match === null) throw new Error("the ssh destination must be [USER@]HOST[:PORT]");
   const [, user = "", name, address, digits] = match;
   const port = digits === undefined ? undefined : Number(digits);

@@ -8,6 +8,7 @@ Deno.test("a machine for ssh has an optional user and port", () => {
     port: 2222,
   });
   assert.deepEqual(parseSshDestination("root@[fd00::1]:22"), { login: "root@fd00::1", port: 22 });
+  assert.deepEqual(parseSshDestination("root@fd00::1:22"), { login: "root@fd00::1:22", port: undefined });
 });
 
 Deno.test("a machine for ssh has no flag, password, path or space", () => {

@@ -109,15 +109,16 @@ export class OwnAddress {
 }
 
 /**
- * Returns the addresses that the first joiner of a lone node should try, in order: a private network is cheaper and less often
- * firewalled than the internet, and some providers put a private address on the public interface that no other machine reaches.
+ * Returns the addresses that the first joiner of a lone node should try, in order. Private networks come first, because they are cheaper
+ * and less often firewalled than the internet. The last of them is a private address on the public interface, which at some providers no
+ * other machine reaches.
  */
 export function offeredAddresses(network: MachineNetwork): string[] {
   const main = mainAddress(network);
   const rankOf = (each: LocalAddress) => {
-    if (isIPv6(each.address)) return each.name === network.outward ? 4 : 5;
-    if (!isPrivateIpv4(each.address)) return each === main ? 2 : 3;
-    return each === main ? 0 : each.name === network.outward ? 6 : 1;
+    const isOutward = each.name === network.outward;
+    if (isPrivateIpv4(each.address)) return each === main ? 0 : isOutward ? 2 : 1;
+    return (isIPv6(each.address) ? 5 : 3) + (isOutward ? 0 : 1);
   };
   return usableAddresses(network.addresses).toSorted((a, b) => rankOf(a) - rankOf(b))
     .slice(0, MAX_OFFERED_ADDRESSES).map(({ address }) => address);

@@ -7,13 +7,21 @@ import assert from "node:assert/strict";
 import { X509Certificate } from "node:crypto";
 import { API_CERT_FILE } from "../../../agent/api/tls/key_pin.ts";
 import { TUNNEL_INTERFACE } from "../../../runtime/network/interface_names.ts";
+import { busyboxImage } from "../../support/images.ts";
 import { until } from "../../support/until.ts";
 import { listedMembers } from "../listed.ts";
 import { LiveAgent } from "../live_agent.ts";
 import { joinAddress, step } from "../live_cluster.ts";
+import { volumesOn } from "../mirrored_volumes.ts";
 import { buildProvider } from "./provider.ts";
 import { type Layout, LAYOUTS } from "./table.ts";
 
+const COMPOSE = `
+services:
+  files: { image: "test/web:1", volumes: ["data:/data"] }
+volumes:
+  data: { x-hypercore: { copies: 2 } }
+`;
 const ignore = Deno.env.get("HYPERCORE_LAYOUTS")?.split(",").includes("joins") === false;
 
 /** Prepares an agent on each machine of a layout. */
@@ -148,19 +156,33 @@ Deno.test("a machine with IPv6 disabled joins one that has both versions", { ign
   await untilListed([n1, n2], ["192.168.1.1:7946", "192.168.1.2:7946"]);
 });
 
-Deno.test("machines with both versions and temporary addresses join by IPv6", { ignore }, async () => {
-  await using stack = new AsyncDisposableStack();
-  const machine = `sysctl -qw net.ipv6.conf.eth0.use_tempaddr=2
+Deno.test(
+  "machines with temporary addresses use VXLAN, mirrors and backups over IPv6",
+  { ignore },
+  async () => {
+    await using stack = new AsyncDisposableStack();
+    const machine = `sysctl -qw net.ipv6.conf.eth0.use_tempaddr=2
     ${LAYOUTS.home.machine.replace("::$n/64 dev eth0", "$& mngtmpaddr")}`;
-  const [n1, n2] = await agentsIn({ ...LAYOUTS.home, machine }, stack);
-  assert.doesNotMatch(
-    (await n2.host.run("ip", "route", "get", "2001:db8:1::1")).stdout,
-    /src 2001:db8:1::2 /,
-  );
-  n1.flags = ["--tunnel", "vxlan"];
-  await n1.run();
-  n2.flags = [...n1.flags, "--join", at(await joinAddress(n1), "[2001:db8:1::1]")];
-  await n2.run();
-  await untilListed([n1, n2], ["[2001:db8:1::1]:7946", "[2001:db8:1::2]:7946"]);
-  assert.match((await n2.host.run("ip", "link", "show", TUNNEL_INTERFACE)).stdout, /mtu 1430 /);
-});
+    const [n1, n2] = await agentsIn({ ...LAYOUTS.home, machine }, stack);
+    assert.doesNotMatch(
+      (await n2.host.run("ip", "route", "get", "2001:db8:1::1")).stdout,
+      /src 2001:db8:1::2 /,
+    );
+    n1.flags = ["--tunnel", "vxlan"];
+    await n1.run();
+    n2.flags = [...n1.flags, "--join", at(await joinAddress(n1), "[2001:db8:1::1]")];
+    await n2.run();
+    await untilListed([n1, n2], ["[2001:db8:1::1]:7946", "[2001:db8:1::2]:7946"]);
+    assert.match((await n2.host.run("ip", "link", "show", TUNNEL_INTERFACE)).stdout, /mtu 1430 /);
+
+    await n1.load(busyboxImage(), "test/web:1");
+    await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);
+    await n1.ok("up", "--yes", "-p", "shop", "-f", `${n1.dir}/compose.yaml`);
+    await until("both copies are in sync", async () => {
+      const copies = (await volumesOn(n1)).at(0)?.copies ?? [];
+      return copies.filter(({ state }) => state === "in sync").length === 2;
+    });
+    await n2.ok("exec", "-T", "shop/files", "sh", "-c", "echo 1 >/data/file && sync /data/file");
+    await n1.ok("backup", "shop");
+  },
+);
