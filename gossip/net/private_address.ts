@@ -29,8 +29,7 @@ export function privateAddress(): string | undefined {
 export function machineAddresses(): (InterfaceAddress & { cidr: string })[] {
   const transient = transientAddresses(readProc("if_inet6"));
   return Deno.networkInterfaces().map(({ name, address, cidr }) => ({
-    // An IPv4 address can have a label such as `eth0:1`.
-    name: name.split(":")[0],
+    name,
     address,
     cidr,
     isTransient: transient.has(address),

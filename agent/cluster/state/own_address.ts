@@ -36,7 +36,7 @@ export interface AddressHistory {
 /**
  * Decides which address a node announces if none is configured. It keeps an address as long as the machine has it, because other nodes
  * take a name that answers at two addresses for a conflict. The exception is a provisional address, which was chosen for lack of a
- * better one, as at a boot before DHCP has answered.
+ * better one, as at a boot before DHCP has answered. IPv6 is often configured first, so a guessed IPv6 address is provisional too.
  */
 export class OwnAddress {
   #current: InterfaceAddress;
@@ -50,7 +50,7 @@ export class OwnAddress {
     const guess = (isAlone ? mainAddress(network) : undefined) ?? best(addresses, outward) ?? LOOPBACK;
     this.#proven = proven && (successorOf(proven, addresses) ?? proven);
     this.#current = this.#proven ?? guess;
-    this.#isProvisional = proven === undefined && guess.name !== outward;
+    this.#isProvisional = proven === undefined && (guess.name !== outward || isIPv6(guess.address));
   }
 
   /** The address by which a join has gone, or its successor. The node should store it. */
@@ -76,18 +76,22 @@ export class OwnAddress {
   update(nowMs: number, { addresses, outward, peers }: MachineNetwork & { peers: readonly string[] }): void {
     const others = peers.filter((peer) => !addresses.some(({ address }) => address === peer));
     const nearPeers = addresses.filter((each) => hasAny(each, others));
-    const preferred = best(nearPeers, outward) ??
-      best(addresses.filter(({ name }) => name === outward), outward);
+    const guess = best(addresses, outward);
+    const preferred = best(nearPeers, outward) ?? (guess?.name === outward ? guess : undefined);
     const isCurrent = ({ address }: LocalAddress) => address === this.address;
     if (this.#current === LOOPBACK) {
-      return this.#take(preferred ?? best(addresses, outward), preferred === undefined);
+      return this.#take(preferred ?? guess, preferred === undefined || isIPv6(preferred.address));
     }
     const returned = this.#isProvisional && this.#proven && successorOf(this.#proven, addresses);
     if (returned) return this.prove(returned);
     if (addresses.some(isCurrent)) {
       this.#lostAtMs = undefined;
       const mayLeave = this.#isProvisional && !nearPeers.some(isCurrent);
-      if (mayLeave && preferred !== undefined && !isCurrent(preferred)) this.#take(preferred, false);
+      if (!mayLeave || preferred === undefined || isCurrent(preferred)) return;
+      const isIpv6 = isIPv6(preferred.address);
+      // A further IPv6 address of the same interface is no better.
+      if (isIpv6 && siblingsOf(this.#current, [preferred]).length > 0) return;
+      this.#take(preferred, isIpv6 || this.#proven !== undefined);
       return;
     }
     this.#lostAtMs ??= nowMs;

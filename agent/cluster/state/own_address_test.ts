@@ -55,6 +55,14 @@ const CASES: Record<string, [network: string, announced: string, atMs?: number][
     ["docker0=172.17.0.1", "172.17.0.1"],
     ["docker0=172.17.0.1 *eth0=10.1.0.5", "10.1.0.5"],
   ],
+  "that has guessed an IPv6 address leaves it only for IPv4": [
+    ["*eth0=2001:db8::5", "2001:db8::5"],
+    ["*eth0=2a00::5 *eth0=2001:db8::5", "2001:db8::5"],
+    ["*eth0=2001:db8::5 *eth0=10.1.0.5", "10.1.0.5"],
+  ],
+  "does not leave a private network for a default route of IPv6": [
+    ["*eth0=2001:db8::5 eth1=10.1.0.5", "10.1.0.5"],
+  ],
   "without a default route prefers the subnet of its peers": [
     ["docker0=172.17.0.1", "172.17.0.1"],
     ["docker0=172.17.0.1 eth1=10.0.0.5", "10.0.0.5"],

@@ -163,7 +163,7 @@ Deno.test(
     await using stack = new AsyncDisposableStack();
     const machine = `sysctl -qw net.ipv6.conf.eth0.use_tempaddr=2
     ${LAYOUTS.home.machine.replace("::$n/64 dev eth0", "$& mngtmpaddr")}`;
-    const [n1, n2] = await agentsIn({ ...LAYOUTS.home, machine }, stack);
+    const [n1, n2, n3] = await agentsIn({ ...LAYOUTS.home, machine }, stack);
     assert.doesNotMatch(
       (await n2.host.run("ip", "route", "get", "2001:db8:1::1")).stdout,
       /src 2001:db8:1::2 /,
@@ -172,7 +172,10 @@ Deno.test(
     await n1.run();
     n2.flags = [...n1.flags, "--join", at(await joinAddress(n1), "[2001:db8:1::1]")];
     await n2.run();
-    await untilListed([n1, n2], ["[2001:db8:1::1]:7946", "[2001:db8:1::2]:7946"]);
+    // This join leads to IPv6 too.
+    n3.flags = [...n1.flags, "--join", at(await joinAddress(n1), "192.168.1.1")];
+    await n3.run();
+    await untilListed([n1, n2, n3], [1, 2, 3].map((n) => `[2001:db8:1::${n}]:7946`));
     assert.match((await n2.host.run("ip", "link", "show", TUNNEL_INTERFACE)).stdout, /mtu 1430 /);
 
     await n1.load(busyboxImage(), "test/web:1");
