@@ -11,7 +11,7 @@ Deno.test("calls within the machine ignore HTTP_PROXY and NO_PROXY", async () =>
   const script = `
     import { httpCheck } from "${import.meta.resolve("../agent/workloads/health/probes.ts")}";
     import { runCli } from "${import.meta.resolve("../cli/testing/run_cli.ts")}";
-    import { bypassProxyForLoopback } from "${import.meta.resolve("../runtime/deno/proxy_variables.ts")}";
+    import { applyProxySettings } from "${import.meta.resolve("../runtime/deno/proxy_variables.ts")}";
     const check = { hostname: "127.0.0.1", port: ${server.addr.port}, path: "/" };
     console.log((await httpCheck(check, new AbortController().signal)).outcome);
     for (const [name, hosts] of [["NO_PROXY", "localhost,127.0.0.1"], ["no_proxy", "*"], ["NO_PROXY", "a.test"]]) {
@@ -20,7 +20,7 @@ Deno.test("calls within the machine ignore HTTP_PROXY and NO_PROXY", async () =>
       console.log(code + " " + Deno.env.get(name));
       Deno.env.delete(name);
     }
-    bypassProxyForLoopback();
+    applyProxySettings();
     for (const host of ["127.0.0.1", "b.test"]) console.log(await (await fetch("http://" + host + ":" + check.port)).text());
     Deno.exit();`;
   const env = {

@@ -2,11 +2,14 @@ import type { ClientHttp2Stream } from "node:http2";
 import type { Interceptor, Transport } from "@connectrpc/connect";
 import { createGrpcTransport } from "@connectrpc/connect-node";
 import { ApiSession, type ApiSessionOptions } from "../../agent/api/tls/api_session.ts";
+import { openTunnel, proxyFor } from "./proxy_tunnel.ts";
 
 /** Interval of HTTP/2 keepalive pings during long calls, in milliseconds. */
 const PING_INTERVAL_MS = 30_000;
 
 export interface Http2ApiOptions extends Pick<ApiSessionOptions, "pin" | "ca"> {
+  /** Environment of the command, which can name a proxy. */
+  env: Record<string, string>;
   interceptors: Interceptor[];
   /** Receives a function that closes the connection. */
   onConnect?: (close: () => void) => void;
@@ -22,8 +25,10 @@ export interface Http2Api {
  * Returns a gRPC client on `node:http2`. Supports everything, but loading it takes a third of a short command's CPU time. Import
  * this module lazily.
  */
-export function openHttp2Api(url: URL, { interceptors, pin, ca, onConnect }: Http2ApiOptions): Http2Api {
-  const sessionManager = new ApiSession(url, { pin, ca, pingIntervalMs: PING_INTERVAL_MS });
+export function openHttp2Api(url: URL, { env, interceptors, pin, ca, onConnect }: Http2ApiOptions): Http2Api {
+  const proxy = proxyFor(url, { env, ownAddresses: Deno.networkInterfaces().map(({ address }) => address) });
+  const tunnel = proxy && (() => openTunnel(url, proxy));
+  const sessionManager = new ApiSession(url, { pin, ca, tunnel, pingIntervalMs: PING_INTERVAL_MS });
   onConnect?.(() => sessionManager.close());
   return {
     transport: createGrpcTransport({ baseUrl: url.origin, interceptors, sessionManager }),

@@ -101,7 +101,9 @@ function directRoute(options: ClientOptions, io: Io): Route {
   const http2Options = { ...trust, interceptors, onConnect: io.onConnect };
   let opened: Promise<Http2Api> | undefined;
   const http2 = () =>
-    opened ??= import("./http2_api.ts").then(({ openHttp2Api }) => openHttp2Api(url, http2Options));
+    opened ??= import("./http2_api.ts").then(({ openHttp2Api }) =>
+      openHttp2Api(url, { ...http2Options, env: isLocal ? {} : io.environment() })
+    );
   const local = isLocal && url.protocol === "http:"
     ? localTransport(url, { hostname: bareHost(url), interceptors, onConnect: io.onConnect })
     : undefined;

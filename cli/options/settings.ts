@@ -60,7 +60,7 @@ function inheritFlags(command: CommandUnknownOpts): void {
 }
 
 /** Returns the environment variables in {@linkcode SETTINGS_PATH}; none if the file does not exist or cannot be read. */
-function installedSettings(io: Io): Record<string, string | undefined> {
+export function installedSettings(io: Io): Record<string, string | undefined> {
   try {
     return parseEnv(io.readTextFile(SETTINGS_PATH));
   } catch {

@@ -7,9 +7,10 @@
  * @module
  */
 
-/** Variables with the hosts that need no proxy. The first one that is set counts. */
+import { outboundEnvironment, PROXY_VARIABLES } from "../lib/proxy_settings.ts";
+
+/** Variables with the hosts that need no proxy. */
 const NO_PROXY = ["NO_PROXY", "no_proxy"];
-const LOOPBACK = "localhost,127.0.0.0/8,::1";
 
 /** Returns a client for `fetch` that connects to one address, whatever the URL and the environment say. */
 export function directHttpClient(
@@ -26,8 +27,12 @@ export function directHttpClient(
   return Deno.createHttpClient({ ...options, proxy: { transport: "tcp", ...address } });
 }
 
-/** Makes this process reach registries and webhooks on loopback without a proxy, as Docker does. Call it before the first `fetch`. */
-export function bypassProxyForLoopback(): void {
-  const hosts = NO_PROXY.map((name) => Deno.env.get(name)).find(Boolean);
-  Deno.env.set("NO_PROXY", hosts === undefined ? LOOPBACK : `${hosts},${LOOPBACK}`);
+/**
+ * Makes `fetch` and child processes read this process's variables as `proxySettingsOf` does, and thus reach loopback
+ * addresses without a proxy. Call it before the first `fetch`. Throws `invalid` for a proxy that Deno would silently ignore.
+ */
+export function applyProxySettings(): void {
+  const variables = outboundEnvironment();
+  for (const name of PROXY_VARIABLES) Deno.env.delete(name);
+  for (const [name, value] of Object.entries(variables)) Deno.env.set(name, value);
 }

@@ -6,10 +6,14 @@ import { must } from "./testing.ts";
 const IMAGE = buildImage({ layers: [{ a: { content: "a" } }] });
 
 /**
- * Fetches a manifest in a process that trusts `certificate`. `authorities` replaces the file with the machine's authorities. Returns the
+ * Fetches a manifest in a process that trusts `certificate`. `env` can name the machine's authorities. Returns the
  * digest or the error.
  */
-async function fetchManifest(name: string, certificate?: string, authorities?: string): Promise<string> {
+async function fetchManifest(
+  name: string,
+  certificate?: string,
+  env: Record<string, string> = {},
+): Promise<string> {
   const code = `
     import { RegistryClient } from ${JSON.stringify(import.meta.resolve("./registry.ts"))};
     import { trustMachineAuthorities } from ${
@@ -29,7 +33,7 @@ async function fetchManifest(name: string, certificate?: string, authorities?: s
   const { stdout, stderr, success } = await new Deno.Command(Deno.execPath(), {
     args: ["eval", "--quiet", ...(certificate ? ["--cert", certificate] : []), code],
     cwd: new URL("../..", import.meta.url).pathname,
-    env: authorities === undefined ? {} : { SSL_CERT_FILE: authorities },
+    env,
   }).output();
   assert(success, new TextDecoder().decode(stderr));
   return new TextDecoder().decode(stdout).trim();
@@ -90,10 +94,20 @@ Deno.test("certificates are verified, and HTTPS is never downgraded", async (t) 
     assert.equal(await fetchManifest(name, `${dir}/ca.pem`), IMAGE.manifest.digest);
   });
   await t.step("one that the machine trusts", async () => {
-    assert.equal(await fetchManifest(name, undefined, `${dir}/ca.pem`), IMAGE.manifest.digest);
+    assert.equal(
+      await fetchManifest(name, undefined, { SSL_CERT_FILE: `${dir}/ca.pem` }),
+      IMAGE.manifest.digest,
+    );
+    assert.equal(
+      await fetchManifest(name, undefined, { SSL_CERT_DIR: `/none:${dir}` }),
+      IMAGE.manifest.digest,
+    );
   });
   await t.step("a machine without a list of authorities", async () => {
-    assert.equal(await fetchManifest(name, `${dir}/ca.pem`, `${dir}/none.pem`), IMAGE.manifest.digest);
+    assert.equal(
+      await fetchManifest(name, `${dir}/ca.pem`, { SSL_CERT_FILE: `${dir}/none.pem` }),
+      IMAGE.manifest.digest,
+    );
   });
   await t.step("an untrusted one", async () => {
     const host = name.replace("127.0.0.1", "0.0.0.0");

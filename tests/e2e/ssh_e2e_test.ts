@@ -10,6 +10,8 @@ import { sshMachine } from "./ssh_machine.ts";
 
 const ADDRESS = TestLan.address(1);
 const LOGIN = `root@${ADDRESS}`;
+/** A proxy that does not exist, and that neither ssh:// nor the traffic between nodes may use. */
+const PROXY = "http://ann:s3cret@proxy.test:3128";
 
 Deno.test("a machine is added and used over ssh", async (t) => {
   await using cluster = await LiveCluster.start(1, { spareHosts: 1 });
@@ -19,9 +21,9 @@ Deno.test("a machine is added and used over ssh", async (t) => {
   const read = (name: string) => Deno.readTextFileSync(`${machine.dir}/${name}`);
   const logins = () => read("sshd.log").split("Accepted publickey").length - 1;
   const join = () => parseEnv(read("default/hypercore")).HYPERCORE_JOIN!;
-  const add = (login = LOGIN) =>
-    n1.cli(["node", "add", login, "--binary", machine.executable], { env: machine.env });
-  const env = { ...machine.env, HYPERCORE_API: `ssh://${LOGIN}` };
+  const add = (login = LOGIN, env = {}) =>
+    n1.cli(["node", "add", login, "--binary", machine.executable], { env: { ...machine.env, ...env } });
+  const env = { ...machine.env, HYPERCORE_API: `ssh://${LOGIN}`, HTTPS_PROXY: PROXY };
   const remote = (args: string[], options: CliOptions = {}) =>
     n1.cli(args, { ...options, env: { ...env, ...options.env } });
   const assertTidy = async () => {
@@ -52,14 +54,16 @@ Deno.test("a machine is added and used over ssh", async (t) => {
   });
   await step(t, "node add installs with one login, and waits for the member", async () => {
     const before = { join: join(), logins: logins() };
-    const adding = add();
+    const adding = add(LOGIN, { https_proxy: PROXY });
     await until("the settings have a new token", () => join() !== before.join);
-    n2.wrapper = ["env", `HYPERCORE_JOIN=${join()}`];
+    n2.wrapper = ["env", `HYPERCORE_JOIN=${join()}`, `ALL_PROXY=${PROXY}`];
     // With TLS, which the remote end of ssh:// must verify.
     n2.flags = ["--cluster-bind-addr", `${ADDRESS}:7946`, "--http-bind-addr", "0.0.0.0:8001"];
     await n2.run();
     const { code, out, err } = await adding;
     assert.deepEqual([code, err, logins()], [0, "", before.logins + 1]);
+    assert.equal(parseEnv(read("default/hypercore")).HTTPS_PROXY, PROXY);
+    assert.doesNotMatch(out + read("arguments"), /s3cret/);
     assert.match(out, /n2 has joined, at .*:7946\n$/);
     await assertTidy();
   });

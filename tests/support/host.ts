@@ -97,7 +97,22 @@ export class TestHost implements AsyncDisposable {
     options: { address: string; peerAddress: string; prefix?: number; isDefault?: boolean },
   ): Promise<{ interface: string; peerInterface: string }> {
     const [near, far] = [0, 1].map(() => `up${crypto.randomUUID().slice(0, 8)}`);
-    await this.run("ip", "link", "add", near, "type", "veth", "peer", "name", far, "netns", other.name);
+    // From outside, because a host with its own mounts does not know the other's name.
+    const args = [
+      "link",
+      "add",
+      near,
+      "netns",
+      this.name,
+      "type",
+      "veth",
+      "peer",
+      "name",
+      far,
+      "netns",
+      other.name,
+    ];
+    await must(runCommand({ program: "ip", args, timeoutMs: COMMAND_TIMEOUT_MS }));
     const prefix = options.prefix ?? 24;
     for (
       const [host, face, address] of [[this, near, options.address], [

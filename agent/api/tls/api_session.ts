@@ -3,6 +3,7 @@ import { X509Certificate } from "node:crypto";
 import net, { isIP } from "node:net";
 import type { Duplex } from "node:stream";
 import tls from "node:tls";
+import { machineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
 import { pinOf } from "./key_pin.ts";
 import {
   type Http2Call,
@@ -19,6 +20,8 @@ export interface ApiSessionOptions extends Http2LinkOptions {
   pin?: string;
   /** Certificate of the authority that signed the server's certificate; the system's authorities by default. */
   ca?: string;
+  /** Opens the TCP connection below TLS, for example through a proxy; a direct one by default. */
+  tunnel?: () => Promise<net.Socket>;
   /** Opens a connection; {@linkcode dialApi} by default. */
   dial?: () => Promise<Duplex>;
 }
@@ -73,16 +76,16 @@ export class ApiSession {
 /** Opens a connection for HTTP/2 to an API server, and verifies its certificate if it has TLS. Throws an Error with the reason. */
 export async function dialApi(
   url: URL,
-  { pin, ca }: Pick<ApiSessionOptions, "pin" | "ca">,
+  { pin, ca, tunnel }: Pick<ApiSessionOptions, "pin" | "ca" | "tunnel">,
 ): Promise<net.Socket> {
   if (url.protocol === "http:") return await openTcp(url);
-  if (pin === undefined) return await openTls(url, { isPinned: false, ca });
-  const socket = await openTls(url, { isPinned: true });
+  if (pin === undefined) return await openTls(url, { isPinned: false, ca, tunnel });
+  const socket = await openTls(url, { isPinned: true, tunnel });
   const certificate = new X509Certificate(socket.getPeerCertificate().raw);
   if (pinOf(certificate.publicKey) === pin) return socket;
   socket.destroy();
   try {
-    return await openTls(url, { isPinned: false });
+    return await openTls(url, { isPinned: false, tunnel });
   } catch (error) {
     throw new Error(
       "its certificate does not have the expected key, and no trusted authority has signed it",
@@ -98,22 +101,26 @@ function openTcp(url: URL): Promise<net.Socket> {
 }
 
 /** Opens a TLS connection. With `isPinned`, the certificate is not verified, so the caller must compare its key with the pin. */
-function openTls(url: URL, { isPinned, ca }: { isPinned: boolean; ca?: string }): Promise<tls.TLSSocket> {
+async function openTls(
+  url: URL,
+  { isPinned, ca, tunnel }: Pick<ApiSessionOptions, "ca" | "tunnel"> & { isPinned: boolean },
+): Promise<tls.TLSSocket> {
   const host = hostOf(url);
   const socket = tls.connect({
     host,
     port: Number(url.port || 443),
     ...(isIP(host) === 0 && { servername: host }),
-    ...(ca !== undefined && { ca }),
+    ...(tunnel !== undefined && { socket: await tunnel() }),
+    ...(!isPinned && { ca: ca ?? [...tls.getCACertificates("default"), ...machineAuthorities()] }),
     ALPNProtocols: ["h2"],
     minVersion: "TLSv1.2",
     rejectUnauthorized: !isPinned,
   });
-  return opened(socket, "secureConnect");
+  return await opened(socket, "secureConnect");
 }
 
 /** Waits for a socket's `event`. Its listener for errors stays: one that the session no longer handles would end the process. */
-function opened<S extends net.Socket>(socket: S, event: string): Promise<S> {
+export function opened<S extends net.Socket>(socket: S, event: string): Promise<S> {
   const { promise, resolve, reject } = Promise.withResolvers<S>();
   const timer = setTimeout(() => socket.destroy(new Error("it did not answer in time")), CONNECT_MS);
   socket.on("error", reject);

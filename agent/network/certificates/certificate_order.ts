@@ -2,6 +2,7 @@ import { createHash } from "node:crypto";
 import { setTimeout } from "node:timers/promises";
 import { backoffMs } from "../../../runtime/lib/backoff.ts";
 import { type RunCommand, runCommand } from "../../../runtime/lib/command.ts";
+import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
@@ -249,8 +250,15 @@ export async function changeDns(
 ): Promise<void> {
   const value = createHash("sha256").update(keyAuthorization).digest("base64url");
   const args = [action, `_acme-challenge.${domain}.`, value];
-  const { code, stdout, stderr } = await run({ program, args, timeoutMs: COMMAND_MS, signal });
+  const { code, stdout, stderr } = await run({
+    program,
+    args,
+    env: outboundEnvironment(),
+    timeoutMs: COMMAND_MS,
+    signal,
+  });
   if (code === 0) return;
-  const output = `${stderr}${stdout}`.trim().slice(-MAX_REASON_LENGTH);
+  // Programs repeat the URL of a proxy that they cannot reach.
+  const output = `${stderr}${stdout}`.replace(/:\/\/[^/@\s]*@/g, "://").trim().slice(-MAX_REASON_LENGTH);
   throw new AcmeError(`${program} ${action} ended with exit code ${code}: ${output}`, { type: "dnsCommand" });
 }

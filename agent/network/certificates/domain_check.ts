@@ -1,4 +1,5 @@
 import { AbortScope } from "../../../runtime/lib/async.ts";
+import { proxySettingsOf } from "../../../runtime/lib/proxy_settings.ts";
 import { PLAIN_HTTP_PORT } from "../../proxy/mod.ts";
 
 /** Timeout of the request to each address of a domain, milliseconds. */
@@ -14,6 +15,8 @@ export interface DomainNetwork {
   resolve: (name: string, type: "A" | "AAAA", signal: AbortSignal) => Promise<string[]>;
   connect: (hostname: string, signal: AbortSignal) => Promise<Deno.Conn>;
   fetch: (url: string, init: RequestInit) => Promise<Response>;
+  /** Reports whether `fetch` sends plain HTTP through a proxy; false by default. */
+  hasProxy?: () => boolean;
 }
 
 /** Default {@linkcode DomainNetwork}, which uses the name servers of this machine. */
@@ -28,6 +31,7 @@ export const DOMAIN_NETWORK: DomainNetwork = {
   },
   connect: (hostname, signal) => Deno.connect({ hostname, port: PLAIN_HTTP_PORT, signal }),
   fetch,
+  hasProxy: () => proxySettingsOf(Deno.env.toObject())?.http !== undefined,
 };
 
 export interface DomainCheckOptions {
@@ -53,7 +57,10 @@ export async function checkDomain(name: string, options: DomainCheckOptions): Pr
     (["A", "AAAA"] as const).map((type) => network.resolve(name, type, signal)),
   );
   const target = `the public address of a node (${nodes.join(", ")})`;
-  if (ipv4.length + ipv6.length === 0) return `${name} has no address: create an A record with ${target}`;
+  if (ipv4.length + ipv6.length === 0) {
+    if (network.hasProxy?.() && await answersByProxy(name, options)) return undefined;
+    return `${name} has no address: create an A record with ${target}`;
+  }
   const addresses = [...ipv4, ...ipv6].slice(0, MAX_ADDRESSES);
   const leadsHere = await Promise.all(addresses.map((address) => answers(name, { ...options, address })));
   const wrong = addresses.filter((_, i) => leadsHere[i] === false);
@@ -97,6 +104,21 @@ async function answers(
   } catch {
     signal.throwIfAborted();
     return undefined;
+  }
+}
+
+/** Reports whether a name leads the proxy to this cluster. Behind a proxy, the machine's name servers may know no public names. */
+async function answersByProxy(
+  name: string,
+  { path, response, network, signal }: DomainCheckOptions,
+): Promise<boolean> {
+  using scope = new AbortScope([signal], { timeoutMs: PROBE_MS });
+  try {
+    const answer = await network.fetch(`http://${name}${path}`, { redirect: "error", signal: scope.signal });
+    return (await startOf(answer)).includes(response);
+  } catch {
+    signal.throwIfAborted();
+    return false;
   }
 }
 

@@ -6,6 +6,7 @@ import { type CommandRequest, runCommand } from "../../../runtime/lib/command.ts
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, removeAll } from "../../../runtime/lib/files.ts";
 import { formatRefusal, FORMATS } from "../../../runtime/lib/formats.ts";
+import { authorityPaths, outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import { digHoles } from "../../../runtime/volumes/file_tools.ts";
 import type { Command } from "../../../runtime/volumes/sandbox.ts";
 import { RESTIC_IDLE_MS } from "../../storage/backups/limits.ts";
@@ -260,6 +261,7 @@ export class TargetRepository implements AsyncDisposable {
       const { code, stdout } = await runCommand({
         ...confined,
         env: {
+          ...outboundEnvironment(),
           ...credentials,
           RESTIC_REPOSITORY: this.#address(),
           RESTIC_PASSWORD: recoveryKey,
@@ -299,7 +301,7 @@ export class TargetRepository implements AsyncDisposable {
     const { url } = this.target, isFolder = parseTargetAddress(url).kind === "folder";
     if (writable === undefined && !isFolder) return command;
     const ofTarget: string[] = [], places = { cache: this.#cacheDir, cwd: this.workDir };
-    for (const path of isFolder ? [url] : NETWORK_FILES) {
+    for (const path of isFolder ? [url] : new Set([...NETWORK_FILES, ...authorityPaths()])) {
       if (await Deno.stat(path).catch(() => undefined)) ofTarget.push(path); // it may not exist
     }
     if (writable === undefined) {

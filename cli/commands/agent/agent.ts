@@ -1,7 +1,7 @@
 import type { AgentConfig } from "../../../agent/config.ts";
 import { openCLibrary } from "../../../runtime/deno/c_library.ts";
 import { trustMachineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
-import { bypassProxyForLoopback } from "../../../runtime/deno/proxy_variables.ts";
+import { applyProxySettings } from "../../../runtime/deno/proxy_variables.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { exitCode } from "../../exit.ts";
@@ -10,6 +10,7 @@ import { envName } from "../../options/settings.ts";
 import { hideSecretArguments } from "../../process_arguments.ts";
 import { versionInfo } from "../../version.ts";
 import { SHUTDOWN_TIMEOUT_SECONDS } from "../install/layout.ts";
+import { checkedProxy, proxyName } from "../install/proxy.ts";
 import { agentConfig } from "./config.ts";
 import { type AgentOptions, WARNING } from "./options.ts";
 import { FormerMemberError } from "../../../agent/cluster/members/removal_mark.ts";
@@ -33,8 +34,12 @@ export async function agent(address: string | undefined, options: AgentOptions, 
   const notifySocket = io.env("NOTIFY_SOCKET");
   // Child processes such as containerd must not inherit the variable, because they would notify systemd too.
   Deno.env.delete("NOTIFY_SOCKET");
+  const proxy = checkedProxy(io.environment());
+  if (proxy !== undefined) {
+    log.info("requests to the outside go through a proxy", { proxy: proxyName(proxy) });
+  }
+  applyProxySettings();
   trustMachineAuthorities();
-  bypassProxyForLoopback();
   // Imported after the configuration has been validated.
   const { runAgent } = await import("../../../agent/agent.ts");
   const stopping = new AbortController();

@@ -14,7 +14,9 @@ import { type AdvertiseAddress, parseHostPort } from "../../parse/host_port.ts";
 import type { SshDestination } from "../../parse/ssh_destination.ts";
 import { versionInfo } from "../../version.ts";
 import { ownExecutable, readCandidate } from "../install/executable.ts";
+import { assignments } from "../install/proxy.ts";
 import { joinText } from "./join.ts";
+import { proxyForNode } from "./node_proxy.ts";
 import { SshLogin } from "./ssh_login.ts";
 
 /** Life of the join token, which includes the installation of packages, milliseconds. */
@@ -124,7 +126,10 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
   // As a file, because all users of both machines can read the arguments of ssh and sudo.
   await send(`cat >${dir}/join`, new TextEncoder().encode(joinText(created)));
   const install = `${dir}/hypercore install --join @${dir}/join${installFlags(options)}`;
-  if (!await login.show(asRoot(install, { mayAsk: io.stdinIsTerminal }), signal)) {
+  const proxy = await proxyForNode(login, { io, signal });
+  if (proxy !== undefined) await send(`cat >${dir}/proxy`, new TextEncoder().encode(assignments(proxy)));
+  const command = proxy === undefined ? install : `sh -ac '. ${dir}/proxy; exec "$@"' sh ${install}`;
+  if (!await login.show(asRoot(command, { mayAsk: io.stdinIsTerminal }), signal)) {
     throw new Error('"hypercore install" has failed there');
   }
   return await joinedMember(id, addition);

@@ -1,5 +1,6 @@
 import type { RunCommand } from "../../../runtime/lib/command.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { outboundEnvironment } from "../../../runtime/lib/proxy_settings.ts";
 import type { Io } from "../../io.ts";
 
 /** Timeout of a call of apt or dpkg, milliseconds. */
@@ -39,8 +40,13 @@ export async function aptOutput(
   { cwd }: { cwd?: string } = {},
 ): Promise<string> {
   const [program, ...args] = command;
-  // apt needs the user's variables, such as http_proxy.
-  const env = { ...Deno.env.toObject(), LC_ALL: "C", DEBIAN_FRONTEND: "noninteractive" };
+  // apt needs the user's variables, and reads those of a proxy only in lower case.
+  const env = {
+    ...Deno.env.toObject(),
+    ...outboundEnvironment(),
+    LC_ALL: "C",
+    DEBIAN_FRONTEND: "noninteractive",
+  };
   const { code, stdout, stderr } = await run({ program, args, cwd, env, timeoutMs: APT_TIMEOUT_MS });
   if (code === 0) return stdout;
   const reason = /^E: (.*)/m.exec(stderr)?.[1] ?? stderr.trim().split("\n").at(-1);

@@ -41,6 +41,7 @@ import {
 } from "./layout.ts";
 import { installPackages } from "./packages.ts";
 import { planInstall, planUninstall, type Step, stepText } from "./plan.ts";
+import { checkedProxy, hasProxy, proxyName } from "./proxy.ts";
 import type { Io } from "../../io.ts";
 import type { ClientOptions } from "../../options/mod.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
@@ -72,6 +73,8 @@ export async function install(
 ): Promise<number> {
   checkRoot(machine, given);
   const options = hasPackage(machine, given) ? await forPackage(given, { io, machine }) : given;
+  // A package must not contain the proxy of the machine that builds it.
+  const proxy = given.root ? undefined : checkedProxy(io.environment());
   const read = reader(machine);
   const settings = read(SETTINGS_PATH), agent = await readAgentSettings(read);
   const { join, advertiseAddr: address } = options;
@@ -103,7 +106,11 @@ export async function install(
     executable: isCurrent ? undefined : binary,
     service: await serviceState(machine),
     newSettings,
+    proxy,
   });
+  if (proxy !== undefined && !hasProxy(settings ?? "")) {
+    await io.out(`the agent will use the proxy ${proxyName(proxy)}\n`);
+  }
   await run(steps, { options, io, machine });
   if (options.vm) await addVms({ options, io, machine });
   else if (steps.length === 0 && !gotPackages) await io.out(NO_CHANGE);

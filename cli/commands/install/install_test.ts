@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
+import { parseEnv } from "node:util";
 import { fake } from "../../../tests/support/fake.ts";
 import { CommandError } from "../../exit.ts";
 import { install, type InstallOptions, uninstall, upgrade } from "./install.ts";
@@ -21,6 +22,8 @@ class FakeMachine implements Machine {
   readonly root = Deno.makeTempDirSync({ prefix: "hc-install-" });
   readonly calls: string[] = [];
   isActive = false;
+  /** Environment of the commands. */
+  env: Record<string, string> = {};
   /** Status line of the agent. */
   status = "";
   /** Services of other programs that run. */
@@ -70,7 +73,7 @@ class FakeMachine implements Machine {
   ) {
     const out: string[] = [];
     const print = (text: string) => Promise.resolve(void out.push(text));
-    const io = fake<Io>({ out: print, err: print });
+    const io = fake<Io>({ out: print, err: print, environment: () => this.env });
     const layout = { prefix: "/usr/local", unitDir: "/etc/systemd/system" };
     const client = { dataDir: "/var/lib/hypercore", grpcBindAddr: "127.0.0.1:8000" };
     assert.equal(await command({ ...layout, ...client, ...given }, io, this), 0);
@@ -107,6 +110,33 @@ Deno.test("install starts the service once, and keeps the user's settings", asyn
   );
   assert.equal(machine.read("/etc/default/hypercore"), "HYPERCORE_LOG_LEVEL=debug\n");
   assert.equal(machine.calls.length, 2);
+});
+
+Deno.test("install gives the agent its proxy, unless the settings decide otherwise", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0"), path = `${machine.root}/etc/default/hypercore`;
+  const settings = () => parseEnv(Deno.readTextFileSync(path));
+  machine.env = { https_proxy: "ann:s3/cret@proxy.test:3128" };
+  await assert.rejects(
+    machine.run(install, { binary }),
+    /^(?!.*cret).*Cannot use the proxy in "https_proxy"/,
+  );
+  assert.ok(!existsSync(path));
+  machine.env = { https_proxy: "ann:s3'$cret@proxy.test:3128", no_proxy: "*.lan" };
+  await machine.run(install, { binary, root: machine.root });
+  assert.equal(settings().HTTPS_PROXY, undefined, "a package gets none");
+  for (const before of [undefined, "NO_PROXY=own.test\n"]) {
+    if (before === undefined) Deno.removeSync(path);
+    else Deno.writeTextFileSync(path, before);
+    assert.match(await machine.run(install, { binary }), /^the agent will use the proxy proxy.test:3128$/m);
+    assert.equal(settings().HTTPS_PROXY, "http://ann:s3%27$cret@proxy.test:3128");
+    assert.match(settings().NO_PROXY!, before === undefined ? /,lan$/ : /^own.test,.*,lan$/);
+    assert.equal(Deno.statSync(path).mode! & 0o777, 0o600);
+  }
+  assert.equal(machine.calls.at(-1), "restart hypercore.service");
+  assert.match(await machine.run(install, { binary }), /^nothing to change\n/);
+  Deno.writeTextFileSync(path, "HTTPS_PROXY=\n");
+  assert.match(await machine.run(install, { binary }), /^nothing to change\n/);
 });
 
 Deno.test("systemd starts a failed agent again without a limit", async () => {

@@ -1,5 +1,7 @@
+import type { ProxySettings } from "../../../runtime/lib/proxy_settings.ts";
 import { SETTINGS_PATH } from "../../options/settings.ts";
 import { executablePath, type InstalledFile, type Layout, SERVICE, SHUTDOWN_SERVICE } from "./layout.ts";
+import { withProxy } from "./proxy.ts";
 
 /** Directory into which self-extracting executables unpack themselves. */
 export const CACHE_DIR = "/var/cache/hypercore";
@@ -27,21 +29,31 @@ export interface Found {
   service: ServiceState;
   /** Text that replaces the existing settings, if they must change. */
   newSettings?: string;
+  /** Proxy that the settings get unless they have one. */
+  proxy?: ProxySettings;
 }
 
 /** Returns the steps that complete the installation; none if everything is installed. */
 export function planInstall(
   files: readonly InstalledFile[],
   layout: Layout,
-  { read, executable, service, newSettings }: Found,
+  { read, executable, service, proxy, ...found }: Found,
 ): Step[] {
+  const settings = read(SETTINGS_PATH);
+  const wanted = settings === undefined ? undefined : withProxy(found.newSettings ?? settings, proxy);
+  const newSettings = wanted === settings ? undefined : wanted;
   const changed = files.filter(({ path, text, isSettings }) => {
     const present = read(path);
     return present === undefined || (present !== text && !isSettings);
   });
   const steps: Step[] = changed.map(({ path, text, isSettings = false }) => {
-    // The settings can contain a join token or a gossip key.
-    return { kind: "write", path, text, isPrivate: isSettings };
+    // The settings can contain a join token, a gossip key or the password of a proxy.
+    return {
+      kind: "write",
+      path,
+      text: path === SETTINGS_PATH ? withProxy(text, proxy) : text,
+      isPrivate: isSettings,
+    };
   });
   if (newSettings !== undefined) {
     steps.push({ kind: "write", path: SETTINGS_PATH, text: newSettings, isPrivate: true });

@@ -1,0 +1,24 @@
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
+import { PROXY_VARIABLES, type ProxySettings } from "../../../runtime/lib/proxy_settings.ts";
+import type { Io } from "../../io.ts";
+import { installedSettings } from "../../options/settings.ts";
+import { checkedProxy } from "../install/proxy.ts";
+import type { SshLogin } from "./ssh_login.ts";
+
+/**
+ * Returns the proxy for a machine that becomes a node: that of the login there, which sudo would drop; else that of this command, else
+ * that of this machine's agent. The last two do not count if they are on loopback. Throws if a variable is invalid.
+ */
+export async function proxyForNode(
+  login: Pick<SshLogin, "run">,
+  { io, signal }: { io: Io; signal?: AbortSignal },
+): Promise<ProxySettings | undefined> {
+  const values = PROXY_VARIABLES.map((name) => `"$${name}"`).join(" ");
+  const line = await login.run(`printf '=%s\\t' ${values}; echo .`, { signal });
+  const there = line.split("\t").map((value, index) => [PROXY_VARIABLES[index], value.slice(1)]);
+  const isShared = (proxy: ProxySettings | undefined) =>
+    proxy !== undefined &&
+    ![proxy.http, proxy.https].some((url) => url && isLoopback(url.hostname.replace(/[[\]]/g, "")));
+  return checkedProxy(Object.fromEntries(there)) ??
+    [io.environment(), installedSettings(io)].map(checkedProxy).find(isShared);
+}

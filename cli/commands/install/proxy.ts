@@ -1,0 +1,47 @@
+import { parseEnv } from "node:util";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import {
+  directHosts,
+  PROXY_VARIABLES,
+  type ProxySettings,
+  proxySettingsOf,
+  proxyVariables,
+} from "../../../runtime/lib/proxy_settings.ts";
+import { UsageError } from "../../exit.ts";
+
+/** Returns the proxy settings of an environment; undefined if it names no proxy. Throws {@linkcode UsageError}. */
+export function checkedProxy(env: Record<string, string | undefined>): ProxySettings | undefined {
+  try {
+    return proxySettingsOf(env);
+  } catch (cause) {
+    throw new UsageError(reasonOf(cause), { cause });
+  }
+}
+
+/** Reports whether the text of the agent's settings decides about a proxy. An empty variable means none. */
+export function hasProxy(settings: string): boolean {
+  return Object.keys(parseEnv(settings)).some((name) =>
+    PROXY_VARIABLES.includes(name) && !/^no_/i.test(name)
+  );
+}
+
+/** Returns the text of the agent's settings with a proxy, unless it has one. */
+export function withProxy(settings: string, proxy: ProxySettings | undefined): string {
+  if (proxy === undefined || hasProxy(settings)) return settings;
+  const comment =
+    "# Proxy for registries, certificate authorities, webhooks and offsite backups. Workloads do not get it.";
+  // The administrator's own NO_PROXY stays.
+  const direct = directHosts(parseEnv(settings));
+  const merged = { ...proxy, direct: [...new Set([...direct, ...proxy.direct])] };
+  return `${settings.trimEnd()}\n\n${comment}\n${assignments(merged)}`;
+}
+
+/** Returns lines that set the variables of a proxy, for systemd and for a shell. */
+export function assignments(proxy: ProxySettings): string {
+  return Object.entries(proxyVariables(proxy)).map(([name, value]) => `${name}='${value}'\n`).join("");
+}
+
+/** Returns the host and port of a proxy, without its credentials. */
+export function proxyName({ http, https }: ProxySettings): string {
+  return (https ?? http)!.host;
+}
