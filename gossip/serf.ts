@@ -353,6 +353,11 @@ export class Serf implements AsyncDisposable {
     return this.#core.rttMs(name);
   }
 
+  /** Returns a datagram that a member answers, for a test of its UDP port from another socket. */
+  pingPacket(name: string): Uint8Array<ArrayBuffer> {
+    return this.#core.memberlist.pingPacket(name);
+  }
+
   /** Checks which members are reachable, like `serf reachability`. Resolves when all have responded, or at the timeout. */
   async reachability(options: { timeoutMs?: number; signal?: AbortSignal } = {}): Promise<Reachability> {
     const living = this.#living();

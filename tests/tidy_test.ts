@@ -17,6 +17,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "proto",
     "runtime/image/archive.ts",
     "runtime/mirror/requirements.ts",
+    "runtime/network/firewall/mod.ts",
     "runtime/network/interface_names.ts",
     "runtime/traces.ts",
     "runtime/vm/host.ts",
@@ -43,7 +44,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
 const WINGS: Record<string, readonly string[]> = {
   node: [],
   api: [],
-  operations: ["monitoring", "alerts", "removal", "loss", "admin", "offsite"],
+  operations: ["monitoring", "alerts", "removal", "loss", "connectivity", "admin", "offsite"],
   scheduling: ["apps", "forwarding", "moves", "placement", "cron"],
   storage: ["mirrors", "backups", "images", "volumes"],
   network: ["certificates", "tunnel", "discovery", "ports"],

@@ -56,9 +56,11 @@ export interface NodeOptions {
   /** Container network, on which the private networks of workloads are based. */
   networks: Pick<
     ContainerNetworks,
+    | "attachProbe"
     | "gateway"
     | "guardConnections"
     | "ports"
+    | "readFirewall"
     | "resetConnections"
     | "setPeerSubnets"
     | "setPrivateNetworks"
@@ -66,7 +68,7 @@ export interface NodeOptions {
   >;
   /** Absent for nodes that share one network, as in one process. */
   tunnel?: Tunnel;
-  nameServer: Pick<NameServer, "resolveBy">;
+  nameServer: Pick<NameServer, "resolveBy" | "answerProbe">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "open" | "start">;
   /** Disk space for the time when the disk is full. */
   ballast: Pick<Ballast, "isFull" | "makeRoom" | "makeRoomForWorkloads" | "requireRoom">;
@@ -166,7 +168,7 @@ export async function startNode(
     audit,
     discovery,
   });
-  openOperations(node, { ...machine, cluster, manager, network, storage, scheduling, addresses, later });
+  openOperations(node, { ...machine, cluster, manager, network, ports, storage, scheduling, addresses, later });
   const tokens = openAccess(node, { cluster, audit });
   later.opened.wings = { cluster, network, scheduling };
 

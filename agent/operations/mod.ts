@@ -1,6 +1,7 @@
 /**
  * Operations: what an operator does with the cluster as a whole. admin/ changes its members and keys, loss/ forecasts and handles the
  * loss of a node, offsite/ that of all nodes, removal/ retires a healthy one, alerts/ reports trouble, and monitoring/ the load.
+ * connectivity/ tests the network with real packets.
  */
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
@@ -14,12 +15,17 @@ import type { NodeContext } from "../wing.ts";
 import type { WorkloadManager } from "../workloads/manager.ts";
 import { type AdminOptions, openAdmin } from "./admin/mod.ts";
 import { openAlerts } from "./alerts/mod.ts";
+import { openConnectivity } from "./connectivity/mod.ts";
+import type { OwnNetworkOptions } from "./connectivity/own_network.ts";
 import { openLoss } from "./loss/mod.ts";
 import { type MonitoringOptions, openMonitoring } from "./monitoring/mod.ts";
 import { openOffsite } from "./offsite/mod.ts";
 import { openRemoval } from "./removal/mod.ts";
 
-export interface OperationsOptions extends Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop"> {
+export interface OperationsOptions
+  extends
+    Pick<AdminOptions, "runtimeCheck" | "addresses" | "stop">,
+    Pick<OwnNetworkOptions, "networks" | "nameServer" | "ports"> {
   engine: ContainerEngine;
   images: Images;
   proxy: Proxy;
@@ -80,7 +86,13 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
     stop,
     log,
   }));
+  const { networks, nameServer, ports } = options, { membership } = cluster;
+  const { survey, prober } = stack.add(
+    openConnectivity({ config, nodeId, network, membership, subnets, networks, nameServer, ports, log }),
+  );
   const { snapshots } = stack.add(openLoss({
+    survey,
+    prober,
     config,
     copyFiles: options.storage.copyFiles,
     nodeId,

@@ -1,6 +1,6 @@
 import { AliveCache, type AliveRecord } from "../codec/alive_cache.ts";
 import { DecodeError } from "../codec/error.ts";
-import { decodeAccusation } from "../codec/messages.ts";
+import { decodeAccusation, encodePing } from "../codec/messages.ts";
 import { MsgpackReader } from "../codec/msgpack_reader.ts";
 import { PacketCodec, type WrapOptions } from "../codec/packet.ts";
 import { encodePushPull, type PushPull } from "../codec/push_pull.ts";
@@ -96,6 +96,11 @@ export class Memberlist {
   /** Codec for stream messages, used by the driver. */
   get streamCodec(): StreamCodec {
     return this.#ctx.streams;
+  }
+
+  /** Returns a datagram that the node with this name answers, at the address and port from which it comes. */
+  pingPacket(node: string): Uint8Array<ArrayBuffer> {
+    return new Uint8Array(this.#ctx.packets.seal([encodePing({ node, seqNo: 0 })]));
   }
 
   /** Timers, shared with Serf. */

@@ -8,6 +8,7 @@ import { Mutex } from "async-mutex";
 import { allDone } from "../lib/async.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
+import { networkSize } from "../lib/ipv4.ts";
 import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import {
@@ -25,6 +26,7 @@ import {
 import { ConnectionGuard, type ConnectionGuardSettings } from "./connection_guard.ts";
 import { conntrack, Forwarding } from "./forwarding.ts";
 import type { ContainerNetwork, Network, NetworkAttachOptions, NetworkGarbage } from "./contract.ts";
+import { type Firewall, readFirewall } from "./firewall/mod.ts";
 import { HostWatch } from "./host_watch.ts";
 import { CONTAINER_INTERFACE, PORT_LOOP_PREFIX } from "./interface_names.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
@@ -43,6 +45,7 @@ import { VethLinks } from "./links.ts";
 import { NetnsDriver } from "./netns.ts";
 import { PolicyRouting } from "./policy/mod.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
+import { PROBE_ID_PREFIX, type ProbeNetwork, probeRules } from "./probe/probe_network.ts";
 import { PortForwarding } from "./published_ports.ts";
 import { resetConnections } from "./resets.ts";
 import { RestingAddresses } from "./resting_addresses.ts";
@@ -67,6 +70,8 @@ export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
 
+/** Number of unused addresses, including those of the network, gateway and broadcast, below which a subnet has none for probes. */
+const SPARE_ADDRESSES = 12;
 const NO_LINK = { address: "", gateway: "127.0.0.1" };
 
 export interface ContainerNetworksOptions {
@@ -119,6 +124,8 @@ export class ContainerNetworks implements Network {
   /** Lock of the nft table. Shared by changes for single containers. */
   readonly #tableLock = new SharedLock();
   #prepared: PreparedNetworks | undefined;
+  /** Id of the probe network that is in use. */
+  #probeId: string | undefined;
   readonly #log: Log;
   readonly #run: RunCommand;
   readonly #routing: Routing;
@@ -324,6 +331,30 @@ export class ContainerNetworks implements Network {
     });
   }
 
+  /** Creates the probe network, of which there can be one at a time. Throws `exhausted` if containers may need its address, and `failed`. */
+  async attachProbe(): Promise<ProbeNetwork> {
+    const { cidr } = this.#subnet;
+    if (networkSize(Number(cidr.split("/")[1])) - this.#isolation.interfaces().size < SPARE_ADDRESSES) {
+      throw new RuntimeError("exhausted", `the subnet ${cidr} is nearly full`);
+    }
+    const id = this.#probeId = PROBE_ID_PREFIX + crypto.randomUUID().slice(0, 8);
+    await using stack = new AsyncDisposableStack();
+    stack.defer(() => this.detach(id).finally(() => this.#probeId = undefined));
+    const network = await this.#change(id, () => this.#create(id, {}));
+    const { chains, virtualAddress } = probeRules(
+      { address: network.address, hostInterface: this.#isolation.interfaces().get(network.address)! },
+      { subnet: this.#subnet, virtualNetwork: this.virtualNetwork },
+    );
+    await this.table("probe").set(chains);
+    const owned = stack.move();
+    return { ...network, virtualAddress, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+  }
+
+  /** See {@linkcode readFirewall}. */
+  readFirewall({ isQuick }: { isQuick: boolean }): Promise<Firewall> {
+    return readFirewall({ isQuick, run: this.#run });
+  }
+
   pause(): Disposable {
     return this.#prepared?.pause() ?? { [Symbol.dispose]() {} };
   }
@@ -376,9 +407,8 @@ export class ContainerNetworks implements Network {
     ]);
     const liveIds = await live();
     for (const id of candidates) {
-      if (liveIds.has(id) || this.#containers.isBusy(id) || this.#prepared?.has(id) || !isValidId(id)) {
-        continue;
-      }
+      const isOwn = id === this.#probeId || this.#prepared?.has(id);
+      if (liveIds.has(id) || this.#containers.isBusy(id) || isOwn || !isValidId(id)) continue;
       const removed = await this.#change(id, () => this.#detach(id));
       for (const key of Object.keys(total) as (keyof NetworkGarbage)[]) total[key] += removed[key];
     }
@@ -566,7 +596,8 @@ export class ContainerNetworks implements Network {
   async #detach(id: string): Promise<NetworkGarbage> {
     (await this.#records.knownRanges)?.free(id);
     const removed: NetworkGarbage = { netns: 0, addresses: 0, veths: 0, rules: 0 };
-    const record = await this.#records.read(id);
+    const record = await this.#records.read(id), isProbe = id.startsWith(PROBE_ID_PREFIX);
+    if (isProbe && (this.#probeId ?? id) === id) await this.table("probe").set([]);
     // A container may have taken the network since garbage collection listed it as prepared.
     const isTaken = !record && isPreparedId(id) && (await this.#records.owners()).has(id);
     const cniId = record?.cniId ?? id;
@@ -585,7 +616,7 @@ export class ContainerNetworks implements Network {
     if (isUsable) await this.#links.remove(this.#netns.path(id));
     // Before the address is free, because the next container with it would inherit the admitted connections.
     if (link && !isPreparedId(id)) {
-      this.#resting.add(link.address, performance.now());
+      if (!isProbe) this.#resting.add(link.address, performance.now());
       const addresses = [link.address, ...this.#links.hasIpv6 ? [ipv6Of(link.address)] : []];
       await allDone(
         addresses.flatMap((address) =>

@@ -29,6 +29,7 @@ const OF_NODES = [
   "SuccessorService",
   "TransferService",
   "LossPeerService",
+  "ConnectivityPeerService",
 ]
   .map((name) => `hypercore.v1.${name}`);
 

@@ -142,7 +142,7 @@ const STEPS: Record<string, Step> = {
   async "install names the ports to open in ufw"(machine) {
     const advice = await machine.run(`apt-get install --no-install-recommends ufw >/dev/null
       ufw allow 22/tcp; ufw --force enable; hypercore install`);
-    assert.match(advice, /ufw allow .*7946/);
+    assert.match(advice, /ufw allow 7946/);
     await machine.run("ufw allow 8080/tcp");
     await machine.page(8080);
     await machine.run("ufw disable");

@@ -24,7 +24,7 @@ export const TUNNEL_STEPS: Record<string, (machine: Machine) => Promise<void>> =
       ${ENTER} sh -ec 'ip link set lo up; ip link set eth0 up
         ip address add ${SECOND.address}/24 dev eth0; ip route add default via ${SECOND.router}'`);
     assert.match(await machine.run("iptables -S FORWARD"), /^-P FORWARD DROP(?=[^]*DOCKER)(?=[^]*ufw)/);
-    await machine.run(/ufw allow 7946.*/.exec(await machine.run("hypercore install"))![0]);
+    await machine.run((await machine.run("hypercore install")).match(/ufw allow 794.*/g)!.join("\n"));
     const { join } = JSON.parse(await machine.run("hypercore join-token create --json"));
     // It reaches the registry through the machine, and gets the mirror's settings from the installed service.
     await machine.run(`ufw route allow in on cable out on eth0

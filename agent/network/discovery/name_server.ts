@@ -28,6 +28,7 @@ export class NameServer implements AsyncDisposable {
   readonly #opened = Promise.withResolvers<Resolver>();
   #resolver?: Resolver;
   #isStarted = false;
+  #probe?: { address: string; virtualAddress: string };
 
   private constructor(
     { subnet, log }: NameServerOptions,
@@ -52,6 +53,12 @@ export class NameServer implements AsyncDisposable {
     this.#start();
   }
 
+  /** Answers every query of a probe network with its virtual address, until disposal. */
+  answerProbe(probe: { address: string; virtualAddress: string }): Disposable {
+    this.#probe = probe;
+    return { [Symbol.dispose]: () => this.#probe = undefined };
+  }
+
   async [Symbol.asyncDispose](): Promise<void> {
     await this.#server[Symbol.asyncDispose]();
   }
@@ -62,6 +69,7 @@ export class NameServer implements AsyncDisposable {
   }
 
   #resolve(container: string, name: string): Resolution | Promise<Resolution> {
+    if (container === this.#probe?.address) return { type: "A", data: [this.#probe.virtualAddress] };
     if (this.#resolver !== undefined) return this.#resolver.resolve(container, name);
     const records = this.stored.resolve(container, name);
     if (records !== undefined) return records;

@@ -74,6 +74,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   /** Host ports that no other program had when they were opened, as texts. */
   #free = new Set<string>();
   #failures: PortFailure[] = [];
+  #ownTcpPorts: readonly ServedPort[] = [];
   #isStale = false;
   #isDisposed = false;
 
@@ -89,6 +90,11 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
           socket.port === hostPort && socket.protocol === protocol
         )).length > 0,
     });
+  }
+
+  /** TCP ports that the kernel forwards from all addresses of this node to its own workloads. */
+  get ownTcpPorts(): readonly ServedPort[] {
+    return this.#ownTcpPorts;
   }
 
   /** Throws an Error with port and reason if the agent or another program has one of the ports. */
@@ -178,6 +184,10 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
       this.#relays(port).filter(({ hostPort }) => !port.except.includes(hostPort))
     );
     this.#free = new Set(ports.filter(({ except }) => except.length === 0).map(hostPortsText));
+    this.#ownTcpPorts = ports.filter((port) =>
+      port.protocol === "tcp" && port.except.length === 0 && port.targets[0]?.isLocal &&
+      this.#forwarded(port).some(({ hosts, targets }) => hosts === undefined && targets.length > 0)
+    );
     this.#failures = conflicts.flat();
     this.#applied = now;
   }

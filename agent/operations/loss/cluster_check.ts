@@ -24,14 +24,14 @@ import type { ClusterPolicies } from "../../scheduling/placement/cluster_policie
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
-import {
-  compareFindings,
-  type Finding,
-  nodeFinding,
-  ownerFindings,
-  ownerOf,
-  problemsOf,
-} from "./core/findings.ts";
+import type { Ports } from "../../../runtime/network/firewall/mod.ts";
+import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
+import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
+import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
+import type { Survey } from "../connectivity/survey.ts";
+import type { Finding } from "./core/finding.ts";
+import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
+import { compareFindings, nodeFinding, ownerFindings, ownerOf, problemsOf } from "./core/findings.ts";
 import { type Fate, Forecast } from "./core/forecast.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
 import type { Snapshots } from "./snapshots.ts";
@@ -45,16 +45,14 @@ const PROBE_MS = 10_000;
 export const MAX_JUDGED = 5_000_000;
 /** Maximum number of members whose ports one node tries. */
 const MAX_TRIED_PEERS = 4;
-/** Timeout of a connection to a member's port, milliseconds. */
-const CONNECT_MS = 5_000;
 
 export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
   snapshots: Snapshots;
   apps: Pick<AppStore, "names">;
   policies: Pick<ClusterPolicies, "judges">;
-  membership: Pick<SerfMember, "members" | "serf">;
-  network: Pick<PeerNetwork, "peer" | "client">;
+  network: Pick<PeerNetwork, "client">;
+  survey: Pick<Survey, "probe" | "blocks">;
 }
 
 /** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
@@ -70,10 +68,9 @@ export class ClusterCheck {
     const { snapshots } = this.#options;
     const snapshot = snapshots.take();
     const live = liveNodes(snapshot);
-    await Promise.all([
+    const [, sampling] = await Promise.all([
       snapshots.addBackups(snapshot, snapshot.volumes, signal),
-      this.#probe(live, { workloads: snapshot.workloads, triesPorts: true, signal }),
-      this.#ping(live, signal),
+      this.#probeNetwork(snapshot, signal),
     ]);
     const { fates, omissions } = await this.#forecast(snapshot, live, signal);
     return [
@@ -81,10 +78,14 @@ export class ClusterCheck {
       ...ownerFindings(snapshot, fates.flat()),
       ...problemsOf(snapshot),
       ...omissions,
+      ...sampling,
     ].sort(compareFindings);
   }
 
-  /** Returns the finding of an application, or of the workload with this name. Asks few nodes. Throws `not-found`. */
+  /**
+   * Returns the finding of an application, or of the workload with this name, and then those of the firewalls that surely are in its way.
+   * Asks few nodes, and sends no probes. Throws `not-found`.
+   */
   async of(name: string, signal: AbortSignal): Promise<Finding[]> {
     const { snapshots, apps } = this.#options;
     const snapshot = snapshots.take();
@@ -104,8 +105,10 @@ export class ClusterCheck {
       ...[...volumes].flatMap(({ register }) => register.voters.map(({ nodeId }) => nodeId)),
     ]);
     const dying = live.filter(({ id }) => needed.has(id));
+    const sample = sampleOf(live, ({ id }) => needed.has(id));
     await Promise.all([
       snapshots.addBackups(snapshot, volumes, signal),
+      this.#readFirewalls(sample, { snapshot: { ...snapshot, workloads }, signal }),
       this.#probe(live.length <= MAX_PROBED ? live : spareNodesOf(workloads, snapshot), {
         // The other workloads of these nodes compete for room.
         workloads: snapshot.workloads.filter(({ nodeId }) => needed.has(nodeId)),
@@ -114,7 +117,14 @@ export class ClusterCheck {
       }),
     ]);
     const { fates, omissions } = await this.#forecast(snapshot, dying, signal);
-    return [...ownerFindings({ ...snapshot, workloads }, fates.flat()), ...omissions];
+    const firewalls = sample.flatMap((node) =>
+      firewallFindings(node, ({ certainty }) => certainty === "all")
+    );
+    return [
+      ...ownerFindings({ ...snapshot, workloads }, fates.flat()),
+      ...omissions,
+      ...firewalls.sort(compareFindings),
+    ];
   }
 
   /** Returns the fates that the death of each of these nodes causes, and a finding if they ignore some policies. */
@@ -180,12 +190,57 @@ export class ClusterCheck {
     ));
   }
 
-  async #ping(nodes: readonly NodeInfo[], signal: AbortSignal): Promise<void> {
-    const { membership } = this.#options;
-    const silent = new Set((await membership.serf.reachability({ signal })).missing);
-    for (const node of nodes) {
-      if (silent.has(node.name)) node.silentUdpPort = membership.members().get(node.id)?.address.port;
-    }
+  /** Adds what the nodes find out about the network to their descriptions. Returns a finding if that is only a sample of them. */
+  async #probeNetwork(snapshot: Snapshot, signal: AbortSignal): Promise<Finding[]> {
+    const { nodeId, survey } = this.#options, live = liveNodes(snapshot);
+    const sample = sampleOf(live, ({ id }) => id === nodeId);
+    // The sample comes first, so that its nodes probe the paths to each other.
+    const tunnels = this.#probe([...new Set([...sample, ...live])], {
+      workloads: snapshot.workloads,
+      triesPorts: true,
+      signal,
+    })
+      .then(() => (from: string, to: string) => {
+        const path = snapshot.nodes.get(from)?.probe?.tunnelPaths.find(({ nodeId }) => nodeId === to);
+        return path?.status === "up";
+      });
+    const [reports] = await Promise.all([
+      survey.probe(sample.map(({ id }) => id), { tunnels, signal }),
+      tunnels,
+    ]);
+    for (const node of sample) node.packets = reports.get(node.id);
+    const failures = failuresOf(snapshot), involved = new Set(failures.flatMap(({ from, to }) => [from, to]));
+    const asked = new Set([...sample, ...[...involved].slice(0, MAX_SAMPLED_NODES)]);
+    await this.#readFirewalls([...asked].filter(({ probe }) => probe !== undefined), {
+      snapshot,
+      failures,
+      signal,
+    });
+    const text =
+      `packets were sent from the workloads' networks of ${sample.length} of ${live.length} nodes; each check chooses anew`;
+    return sample.length < live.length
+      ? [{ status: "ok", topic: "network", subject: "cluster", text, remedy: "" }]
+      : [];
+  }
+
+  /** Adds what their firewalls drop to the descriptions of nodes. Without `failures` to explain, a quick look is enough. */
+  async #readFirewalls(
+    nodes: readonly NodeInfo[],
+    { snapshot, failures = [], signal }: {
+      snapshot: Snapshot;
+      failures?: readonly Failure[];
+      signal: AbortSignal;
+    },
+  ): Promise<void> {
+    const members = [...snapshot.nodes.values()].filter(({ life }) => life !== "revoked");
+    const published = publishedPorts(snapshot.workloads), isQuick = failures.length === 0;
+    await Promise.all(nodes.map(async (node) => {
+      const partners = failures.flatMap(({ from, to }) => from === node ? to : to === node ? from : []);
+      const peerIds = [...new Set([...partners, ...members])].filter((each) => each !== node).map(({ id }) =>
+        id
+      );
+      node.blocks = await this.#options.survey.blocks(node.id, { peerIds, published, isQuick, signal });
+    }));
   }
 }
 
@@ -198,8 +253,8 @@ export interface ProbeOptions {
   images: Pick<Images, "names">;
   manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
   restic: Pick<Restic, "require">;
-  membership: Pick<SerfMember, "members">;
-  network: Pick<PeerNetwork, "peer">;
+  membership: Pick<SerfMember, "members" | "serf">;
+  prober: Pick<PortProber, "probe">;
   subnets?: Pick<Subnets, "clashes">;
   tunnel?: Pick<NodeTunnel, "check" | "failure">;
   log: Log;
@@ -230,7 +285,8 @@ export async function probeNode(
     hasRestic,
     refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
-    closedPorts: closed.flat(),
+    closedPorts: closed.flat().filter(({ isUdp }) => !isUdp),
+    closedUdpPorts: closed.flat().filter(({ isUdp }) => isUdp),
     portFailures: manager.portFailures.map(({ hostPort, protocol = "tcp", reason }) =>
       `${hostPort}/${protocol}: ${reason}`
     ),
@@ -248,27 +304,32 @@ async function fullestDisk(options: ProbeOptions): Promise<DiskLevel> {
   return Object.values(levels).reduce((a, b) => share(b) < share(a) ? b : a, data);
 }
 
-/** Tries a member's port for calls, and the one for requests to its workloads. */
-async function closedPorts(
-  { membership, network, log }: ProbeOptions,
-  nodeId: string,
-): Promise<{ nodeId: string; port: number }[]> {
+/** Tries a member's ports for gossip, and the one for requests to its workloads. Returns those that do not answer. */
+async function closedPorts({ membership, prober }: ProbeOptions, nodeId: string) {
   const member = membership.members().get(nodeId);
   if (member === undefined) return [];
-  const { address: { host: hostname, port: callPort }, tags } = member;
-  const tries = new Map<number, Promise<unknown>>();
-  tries.set(callPort, network.peer(nodeId).checkNodes({}, { timeoutMs: CONNECT_MS }));
-  const port = Number(tags[TAG.hopPort]);
-  if (port > 0) {
-    const connected = Deno.connect({ hostname, port, signal: AbortSignal.timeout(CONNECT_MS) });
-    tries.set(port, connected.then((conn) => conn.close()));
-  }
-  const closed = Array.from(tries, ([port, tried]) =>
-    tried.then(() => [], (error) => {
-      log.info("cannot reach a port of a member", { nodeId, port, reason: reasonOf(error) });
-      return [{ nodeId, port }];
-    }));
-  return (await Promise.all(closed)).flat();
+  const { name, address: { host, port }, tags } = member, hopPort = Number(tags[TAG.hopPort]);
+  const targets: PortTarget[] = [{ host, port }, { host, port, datagram: membership.serf.pingPacket(name) }];
+  if (hopPort > 0) targets.push({ host, port: hopPort });
+  const states = await Promise.all(targets.map((target) => prober.probe(target)));
+  return targets.filter((_, at) => states[at] !== "open")
+    .map(({ port, datagram }) => ({ nodeId, port, isUdp: datagram !== undefined }));
+}
+
+/** Returns up to {@linkcode MAX_SAMPLED_NODES} nodes: the preferred ones, and others at random. */
+function sampleOf(nodes: readonly NodeInfo[], isPreferred: (node: NodeInfo) => boolean): NodeInfo[] {
+  return nodes.map((node) => ({ node, lot: Math.random() - Number(isPreferred(node)) }))
+    .sort((a, b) => a.lot - b.lot).slice(0, MAX_SAMPLED_NODES).map(({ node }) => node);
+}
+
+/** Returns the ports that these workloads open on all addresses of all nodes. */
+function publishedPorts(workloads: readonly WorkloadInfo[]): Ports[] {
+  const all = workloads.flatMap(({ request: { ports, publish } }) => [
+    ...Object.keys(ports).map((port) => tcpPort(Number(port))),
+    ...publish.map(hostPortsOf).filter(({ hostAddress }) => hostAddress === undefined),
+  ]);
+  return [...new Map(all.map((each) => [hostPortsText(each), each])).values()].slice(0, MAX_COMPARED_PORTS)
+    .map(({ protocol, hostPort, count }) => ({ protocol, port: hostPort, lastPort: hostPort + count - 1 }));
 }
 
 /** Returns a handler that logs why a fact is unknown, and continues with `value`. */

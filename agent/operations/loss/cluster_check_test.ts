@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { LossPeerService } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { fake, fakeClients } from "../../../tests/support/fake.ts";
+import { MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import { ClusterCheck, type ClusterCheckOptions, MAX_JUDGED } from "./cluster_check.ts";
 import { Scene } from "./core/testing.ts";
 
@@ -11,7 +12,7 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
       nodeId: `n${i % 1_000 + 1}`,
     });
   }
-  const count = { probes: 0, ports: 0, evaluations: 0, looks: 0 };
+  const count = { probes: 0, ports: 0, evaluations: 0, looks: 0, senders: 0, firewalls: 0 };
   const probe = (nodeId: string) => ({ peerIds }: { peerIds: string[] }) => {
     count.probes++;
     count.ports += peerIds.length;
@@ -23,15 +24,21 @@ Deno.test("the check of a thousand nodes does bounded work, and says what it has
     snapshots: { take: () => scene, addBackups: () => Promise.resolve() },
     apps: { names: new Set() },
     policies: { judges: () => () => Promise.resolve(judge) },
-    membership: { serf: { reachability: () => Promise.resolve({ missing: [] }) } },
+    survey: {
+      probe: (ids: readonly string[]) => (count.senders += ids.length, Promise.resolve(new Map())),
+      blocks: () => (count.firewalls++, Promise.resolve([])),
+    },
     network: { client: fakeClients(LossPeerService, (nodeId) => ({ probe: probe(nodeId) })) },
   }));
   const { signal } = new AbortController();
   const findings = await check.all(signal);
-  assert.deepEqual([findings.length, findings.every(({ status }) => status === "ok")], [8_000, true]);
+  assert.deepEqual([findings.length, findings.every(({ status }) => status === "ok")], [8_001, true]);
+  assert.match(findings.find(({ topic }) => topic === "network")!.text, /of 32 of 1000 nodes/);
+  assert.deepEqual([count.senders, count.firewalls], [MAX_SAMPLED_NODES, MAX_SAMPLED_NODES]);
   assert.match(findings.find(({ topic }) => topic === "policy")!.text, /policies of 1000 workloads were not/);
   assert.deepEqual([count.probes, count.ports, count.evaluations], [1_000, 4_000, MAX_JUDGED / 1_000]);
   assert(count.looks < 50_000, `${count.looks}`);
   assert.deepEqual((await check.of("solo9999", signal)).map(({ outcome }) => outcome), ["returns"]);
   assert.equal(count.probes, 1_000, "one application needs no answer of all nodes");
+  assert.deepEqual([count.senders, count.firewalls], [MAX_SAMPLED_NODES, 2 * MAX_SAMPLED_NODES]);
 });

@@ -1,6 +1,7 @@
 import type { MessageInitShape } from "@bufbuild/protobuf";
 import type { ServiceImpl } from "@connectrpc/connect";
 import type {
+  CheckResponse,
   LossPeerService,
   LossPlanSchema,
   LossService,
@@ -46,6 +47,17 @@ export function lossService(
       await work;
     },
   };
+}
+
+/** Returns what a token with a scope may know of a check: that a firewall is in the way, but not its rules. */
+export function withoutRules(response: CheckResponse): CheckResponse {
+  const hidden = {
+    text: "it drops packets that workloads need",
+    remedy: `ask an operator to run "hypercore check"`,
+    commands: [],
+  };
+  const findings = response.findings.map((each) => each.topic === "firewall" ? { ...each, ...hidden } : each);
+  return { ...response, findings };
 }
 
 /** Returns the service through which other nodes probe this one, and have it continue volumes of lost nodes. */

@@ -29,8 +29,10 @@ import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
+import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
+import type { Survey } from "../connectivity/survey.ts";
 import { ClusterCheck } from "./cluster_check.ts";
-import { lossPeerService, lossService } from "./loss_service.ts";
+import { lossPeerService, lossService, withoutRules } from "./loss_service.ts";
 import { NodeLoss } from "./node_loss.ts";
 import { Snapshots } from "./snapshots.ts";
 import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
@@ -58,6 +60,8 @@ export interface LossOptions {
   revocation: Revocation;
   subnets: Subnets;
   tunnel: NodeTunnel | undefined;
+  prober: PortProber;
+  survey: Survey;
   log: Log;
 }
 
@@ -65,7 +69,7 @@ export interface LossOptions {
 export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots } {
   const { nodeId, network, enrolled, records, requestRecords, imageRecords, apps, engine, images, manager } =
     options;
-  const { volumes, copyFiles, registers, restic, offsite, revocation, tunnel, log } = options;
+  const { volumes, copyFiles, registers, restic, offsite, revocation, tunnel, prober, survey, log } = options;
   const { nodeName, dataDir, diskReserve, cluster: config } = options.config;
   const { membership, core, driver, states, events, recordSync } = options.cluster;
   const { backupRecords, repositoryNodes, restorer } = options.backups;
@@ -96,6 +100,8 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     network,
     subnets: options.subnets,
     tunnel,
+    prober,
+    survey,
     log,
     nodeId,
     snapshots,
@@ -131,7 +137,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     clientApis: [clientApi(LossService, {
       methods: lossService({ check, loss }),
       access: {
-        check: { role: "read", scope: "request" },
+        check: { role: "read", scope: "request", filter: withoutRules },
         planLoss: { role: "admin" },
         declareLost: { role: "admin", recorded: { fields: ["nodes"], isSession: true } },
       },
@@ -148,6 +154,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
         restic,
         membership,
         network,
+        prober,
         tunnel,
         log,
         nodeId,

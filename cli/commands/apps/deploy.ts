@@ -113,10 +113,9 @@ export async function deployProject(
     isDryRun,
     reaches: consent.reaches,
   }, io);
-  if (code === exitCode.ok && !isDryRun) {
-    await printForecast(application.name, { api, io, notes: shown });
-    await shown.remember();
-  }
+  if (isDryRun) return code;
+  await printForecast(application.name, { api, io, notes: shown, hasFailed: code !== exitCode.ok });
+  if (code === exitCode.ok) await shown.remember();
   return code;
 }
 

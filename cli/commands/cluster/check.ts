@@ -33,19 +33,25 @@ export async function check(
   return checkCode[status];
 }
 
-/** Prints to standard error what happens to an application if a node dies. A failure is only a note: the deployment has succeeded. */
+/**
+ * Prints to standard error what happens to an application if a node dies, and which firewalls are in its way. If that fails, prints only a
+ * note. After a deployment that `hasFailed`, prints nothing but the firewalls, which may be the cause.
+ */
 export async function printForecast(
   application: string,
-  { api, io, notes }: { api: Api; io: Io; notes: Pick<ProjectNotes, "print"> },
+  { api, io, notes, hasFailed }: { api: Api; io: Io; notes: Pick<ProjectNotes, "print">; hasFailed: boolean },
 ): Promise<void> {
   try {
     const { findings } = await api.client(LossService).check({ application });
     for (const finding of findings) {
-      if (finding.status === "ok") await notes.print([textOf(finding)]);
+      if (finding.topic === "firewall") {
+        await io.err(`warning: the firewall of ${printable(finding.subject)}: ${textOf(finding)}\n`);
+      } else if (hasFailed) continue;
+      else if (finding.status === "ok") await notes.print([textOf(finding)]);
       else await io.err(`warning: ${textOf(finding)}\n`);
     }
   } catch (error) {
-    await io.err(`note: ${apiError(`Cannot check "${application}"`, api, error).message}\n`);
+    if (!hasFailed) await io.err(`note: ${apiError(`Cannot check "${application}"`, api, error).message}\n`);
   }
 }
 
@@ -65,13 +71,13 @@ function linesOf(findings: readonly Finding[], most: number): string {
   ).join("");
 }
 
-function textOf({ text, remedy }: Finding): string {
-  return [text, remedy].filter((part) => part !== "").map((part) => printable(part, MAX_TEXT_LENGTH)).join(
-    ". Remedy: ",
-  );
+function textOf({ text, remedy, commands }: Finding): string {
+  const shown = (parts: string[]) =>
+    parts.filter((part) => part !== "").map((part) => printable(part, MAX_TEXT_LENGTH));
+  return [shown([text, remedy]).join(". Remedy: "), ...shown(commands)].join("\n    ");
 }
 
-function findingJson({ status, topic, subject, text, remedy, outcome, maxLossMs }: Finding) {
+function findingJson({ status, topic, subject, text, remedy, commands, outcome, maxLossMs }: Finding) {
   return {
     status,
     topic,
@@ -80,5 +86,6 @@ function findingJson({ status, topic, subject, text, remedy, outcome, maxLossMs 
     maxLossSeconds: Math.ceil(Number(maxLossMs) / 1000) || undefined,
     text,
     remedy: remedy || undefined,
+    commands: commands.length > 0 ? commands : undefined,
   };
 }

@@ -1,5 +1,6 @@
 import { existsSync } from "node:fs";
-import { MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { adviceFor, type Block, blocksOf, clusterPorts } from "../../../runtime/network/firewall/mod.ts";
 import { INTERFACE_PREFIX } from "../../../runtime/network/interface_names.ts";
 import { type AgentSettings, isActive, type Machine } from "./machine.ts";
 import type { InstalledFile } from "./layout.ts";
@@ -44,40 +45,7 @@ export async function networkAdvice(
   machine: Machine,
   { read, settings }: { read: (path: string) => string | undefined; settings: AgentSettings },
 ): Promise<string> {
-  const { clusterPort } = settings;
-  const cluster = [
-    `${clusterPort}/tcp`,
-    `${clusterPort}/udp`,
-    `${clusterPort + 1}/tcp`,
-    `${clusterPort + 1}/udp`,
-  ];
-  const published = "for each port that workloads publish, such as 8080:";
-  const lines: string[] = [];
-  if (/^ENABLED=yes$/m.test(read("/etc/ufw/ufw.conf") ?? "")) {
-    lines.push(
-      "ufw is active and blocks connections from other machines until you open ports",
-      `  ${published}`,
-      "    ufw allow 8080/tcp",
-      "  for the other nodes of a cluster:",
-      `    ${cluster.map((port) => `ufw allow ${port}`).join(" && ")}`,
-      "  for mirrored volumes:",
-      `    ufw allow ${MIRROR_PORTS.first}:${MIRROR_PORTS.last}/tcp`,
-    );
-  }
-  if (await isActive(machine, "firewalld.service")) {
-    const change = (flags: string) => `    firewall-cmd --permanent ${flags} && firewall-cmd --reload`;
-    lines.push(
-      "firewalld is active and blocks connections from workloads and other machines until you open ports",
-      "  for the connections of workloads:",
-      change(`--zone=trusted --add-interface=${INTERFACE_PREFIX}+`),
-      `  ${published}`,
-      change("--add-port=8080/tcp"),
-      "  for the other nodes of a cluster:",
-      change(cluster.map((port) => `--add-port=${port}`).join(" ")),
-      "  for mirrored volumes:",
-      change(`--add-port=${MIRROR_PORTS.first}-${MIRROR_PORTS.last}/tcp`),
-    );
-  }
+  const lines = await firewallAdvice(machine, settings);
   if (await isActive(machine, "dhcpcd.service") && !read("/etc/dhcpcd.conf")?.includes(INTERFACES)) {
     lines.push(
       "dhcpcd is active and would configure the interfaces of workloads; exclude them:",
@@ -85,4 +53,31 @@ export async function networkAdvice(
     );
   }
   return lines.map((line) => `${line}\n`).join("");
+}
+
+/** Returns lines that name each chain which would drop the traffic of workloads or other nodes, with the commands that open it. */
+async function firewallAdvice({ firewall }: Machine, { clusterPort }: AgentSettings): Promise<string[]> {
+  if (firewall === undefined) return [];
+  const ports = clusterPorts({ gossip: clusterPort });
+  let blocks: Block[];
+  try {
+    const { interfaces, ...rules } = await firewall();
+    blocks = blocksOf(rules, { interfaces, ports, peers: [], remoteWorkloads: [], nameServers: [] });
+  } catch (error) {
+    return [`cannot tell whether a firewall is in the way: ${reasonOf(error)}`];
+  }
+  // The agent adds rules for its workloads to these chains of iptables itself.
+  const isOpened = ({ tool, table, hook, opening }: Block) =>
+    tool !== "nft" && table === "filter" && hook !== "output" && opening.endsWith("-workloads");
+  const isForNodes = ({ need, port }: Block) => port > 0 && ports.some((each) => each.need === need);
+  const sure = blocks.filter((block) => block.certainty === "all" && !isOpened(block));
+  return [false, true].flatMap((forNodes) =>
+    adviceFor(sure.filter((block) => isForNodes(block) === forNodes)).flatMap((
+      { where, what, rest, commands },
+    ) => [
+      `the firewall is in the way${forNodes ? " of other nodes" : ""}: ${where} drops ${what}`,
+      `  ${forNodes ? "for a cluster, " : ""}run these commands${rest && `, and ${rest}`}:`,
+      ...commands.map((command) => `    ${command}`),
+    ])
+  );
 }

@@ -5,6 +5,7 @@ import { SECRETS_FILE } from "../../../agent/cluster/members/cluster_secrets.ts"
 import { runCommand } from "../../../runtime/lib/command.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
 import { missingForCopies } from "../../../runtime/mirror/requirements.ts";
+import { readFirewall } from "../../../runtime/network/firewall/mod.ts";
 import { connectApi } from "../../client/mod.ts";
 import { CommandError, exitCode } from "../../exit.ts";
 import {
@@ -277,7 +278,8 @@ async function checkAgent(machine: Machine, io: Io): Promise<void> {
 }
 
 function thisMachine({ root = "" }: InstallOptions): Machine {
-  return { root, systemctl };
+  const firewall = async () => ({ ...await readFirewall(), interfaces: Deno.networkInterfaces() });
+  return { root, systemctl, ...root === "" && Deno.uid() === 0 && { firewall } };
 }
 
 function checkRoot({ root }: Machine, { dryRun }: InstallOptions): void {

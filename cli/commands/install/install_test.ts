@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { existsSync } from "node:fs";
 import { parseEnv } from "node:util";
+import type { BaseChain } from "../../../runtime/network/firewall/chains.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { CommandError } from "../../exit.ts";
 import { install, type InstallOptions, uninstall, upgrade } from "./install.ts";
@@ -30,6 +31,18 @@ class FakeMachine implements Machine {
   readonly running = new Set<string>();
   /** Versions whose agents do not start. */
   readonly broken = new Set<string>();
+
+  /** Chains of the table `filter` that drop everything. */
+  chains: Pick<BaseChain, "tool" | "family" | "name">[] = [];
+
+  firewall = () =>
+    Promise.resolve({
+      chains: this.chains.map((chain) => (
+        { ...chain, table: "filter", hook: chain.name.toLowerCase(), dropsByPolicy: true, rules: new Map() }
+      )),
+      nftablesConf: "",
+      interfaces: [{ name: "eth0", address: "192.0.2.1" }],
+    });
 
   constructor({ hasSystemd = true } = {}) {
     if (hasSystemd) Deno.mkdirSync(`${this.root}/run/systemd/system`, { recursive: true });
@@ -198,25 +211,20 @@ Deno.test("network managers are told to leave our interfaces alone, until uninst
   assert.deepEqual(reloads(), ["reload NetworkManager.service"]);
 });
 
-Deno.test("install names the commands that open an active firewall", async () => {
+Deno.test("install names a chain that is in the way, and the commands that open it", async () => {
   using machine = new FakeMachine();
   const binary = machine.build("1.0.0");
-  assert.doesNotMatch(await machine.run(install, { binary }), /ufw|firewall|dhcpcd/);
-  Deno.mkdirSync(`${machine.root}/etc/ufw`);
-  Deno.writeTextFileSync(`${machine.root}/etc/ufw/ufw.conf`, "ENABLED=yes\n");
-  assert.match(
-    await machine.run(install, { binary }),
-    /ufw allow 7946\/udp && ufw allow 7947\/tcp && ufw allow 7947\/udp$/m,
-  );
-  machine.running.add("firewalld.service").add("dhcpcd.service");
+  // As with Docker. The agent opens this chain itself.
+  machine.chains = [{ tool: "iptables-nft", family: "ip", name: "FORWARD" }];
+  assert.doesNotMatch(await machine.run(install, { binary }), /firewall|dhcpcd/);
+  machine.chains = ["input", "forward"].map((name) => ({ tool: "nft", family: "inet", name }));
+  machine.running.add("dhcpcd.service");
   Deno.writeTextFileSync(`${machine.root}/etc/h.toml`, 'cluster-bind-addr = ":9000"\n');
-  Deno.writeTextFileSync(
-    `${machine.root}/etc/default/hypercore`,
-    "HYPERCORE_CONFIG=/etc/h.toml\n",
-  );
+  Deno.writeTextFileSync(`${machine.root}/etc/default/hypercore`, "HYPERCORE_CONFIG=/etc/h.toml\n");
   const out = await machine.run(install, { binary });
-  assert.match(out, /--zone=trusted --add-interface=hc-\+ /);
-  assert.match(out, /--add-port=9000\/tcp --add-port=9000\/udp --add-port=9001\/tcp /);
+  assert.match(out, /chain "forward" of nftables table "inet filter" drops connections between workloads/);
+  assert.match(out, /^ +nft 'insert rule inet filter forward oifname "hc-\*" accept'$/m);
+  assert.match(out, /for a cluster[^]* input tcp dport \{ 9000, 9001, 7700-7899 \} accept'$/m);
   assert.match(out, /denyinterfaces hc-\*/);
 });
 

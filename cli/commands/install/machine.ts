@@ -7,6 +7,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
+import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
 import { findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
@@ -26,6 +27,8 @@ export interface Machine {
    * failure.
    */
   systemctl(args: readonly string[]): Promise<string>;
+  /** Reads the rules of its firewall, and the addresses of its interfaces; absent if this process cannot. */
+  firewall?: () => Promise<Firewall & Pick<Site, "interfaces">>;
 }
 
 const RESTART = ["restart", SERVICE];

@@ -40,7 +40,11 @@ export function Problems({ cluster }: { cluster: Cluster }) {
     ...Object.entries({ applications: apps.problem, check: check.problem })
       .flatMap(([name, reason]) => reason ? { name, status: "unknown", reason } : []),
     ...(check.value ?? []).filter(({ status }) => isTrouble(status))
-      .map(({ subject, status, text, remedy }) => ({ name: subject, status, reason: `${text} → ${remedy}` })),
+      .map(({ subject, status, text, remedy, commands }) => ({
+        name: subject,
+        status,
+        reason: `${text} → ${remedy}${commands.length > 0 ? `: ${commands.join("; ")}` : ""}`,
+      })),
   ];
   if (problems.length === 0) return null;
   return (

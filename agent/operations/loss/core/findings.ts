@@ -1,4 +1,3 @@
-import type { Finding as FindingMessage } from "../../../../proto/gen/hypercore/v1/loss_pb.ts";
 import { isMajority } from "../../../cluster/state/core/rank.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
 import {
@@ -9,7 +8,9 @@ import {
   mirrorWarnings,
 } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf } from "../../../storage/volumes/core/register.ts";
+import { type Finding, STATUSES } from "./finding.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
+import { networkFindings } from "./network_findings.ts";
 import {
   backupCommand,
   backupTimes,
@@ -23,8 +24,6 @@ import {
   type WorkloadInfo,
 } from "./snapshot.ts";
 
-/** Statuses of findings, the least severe first. */
-export const STATUSES = ["ok", "warning", "critical"] as const;
 const STATUS_OF = { serves: "ok", returns: "ok", waits: "warning", lost: "critical" } as const;
 const LABELS = { serves: "keep serving", returns: "return", waits: "stay down", lost: "lose their data" };
 /** Difference from the other nodes' clocks that is reported, milliseconds. Schedules, tokens and the times of backups use the clock. */
@@ -33,13 +32,6 @@ const MAX_CLOCK_OFFSET_MS = 2_000;
 const LOW_DISK = 0.1;
 /** Number of intervals after which a backup is late. */
 const LATE_INTERVALS = 2;
-
-/** A line of `hypercore check`; see the message `Finding`. */
-export interface Finding extends Pick<FindingMessage, "topic" | "subject" | "text" | "remedy"> {
-  status: typeof STATUSES[number];
-  outcome?: Fate["outcome"] | "down";
-  maxLossMs?: number;
-}
 
 /** Returns what happens if a node dies, from the fates that this causes. */
 export function nodeFinding(name: string, fates: readonly Fate[]): Finding {
@@ -193,8 +185,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...live.flatMap(ownProblems),
     ...clocks(live),
     ...versions(live),
-    ...closedPorts(snapshot),
-    ...live.flatMap((node) => tunnelFindings(snapshot, node)),
+    ...networkFindings(snapshot),
     ...lateBackups(snapshot),
     ...lateOffsite(snapshot),
     ...volumeProblems(snapshot),
@@ -239,7 +230,7 @@ function unreachableNodes({ nodes, volumes, workloads }: Snapshot): Finding[] {
 function ownProblems({ name: subject, probe, probeFailure }: NodeInfo): Finding[] {
   const found: Finding[] = [];
   if (probeFailure !== undefined) {
-    const remedy = "see its log, and open its cluster port for TCP";
+    const remedy = "see whether it runs, read its log, and open its cluster port for TCP";
     found.push({
       status: "warning",
       topic: "port",
@@ -310,57 +301,6 @@ function versions(live: readonly NodeInfo[]): Finding[] {
     text,
     remedy: "upgrade the older ones",
   }];
-}
-
-function closedPorts(snapshot: Snapshot): Finding[] {
-  const tries = [...snapshot.nodes.values()].flatMap(({ id, name, probe, silentUdpPort }) => [
-    ...(probe?.closedPorts ?? []).map(({ nodeId, port }) => ({
-      nodeId,
-      port: `TCP port ${port}`,
-      from: name,
-    })),
-    ...probe && silentUdpPort ? [{ nodeId: id, port: `UDP port ${silentUdpPort}`, from: "this node" }] : [],
-  ]);
-  return Array.from(Map.groupBy(tries, ({ nodeId, port }) => `${nodeId} ${port}`).values(), (all) => ({
-    status: "warning",
-    topic: "port",
-    subject: nodeName(snapshot, all[0].nodeId),
-    text: `its ${all[0].port} cannot be reached from ${someOf(all.map(({ from }) => from))}`,
-    remedy: "open it for all members in the firewall",
-  }));
-}
-
-/** Returns a node's paths through the tunnel: one finding for each result that they have. */
-function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
-  const line = { topic: "tunnel", subject: name };
-  if (probe?.tunnelFailure) {
-    return [{
-      ...line,
-      status: "critical",
-      text: probe.tunnelFailure,
-      remedy: "correct that; its agent keeps trying",
-    }];
-  }
-  const paths = (probe?.tunnelPaths ?? []).filter(({ nodeId, status }) =>
-    status !== "unknown" && !snapshot.nodes.get(nodeId)?.probe?.tunnelFailure
-  );
-  const alike = Map.groupBy(paths, ({ status, mtu, port, reason }) => `${status} ${mtu || reason || port}`);
-  return Array.from(alike.values(), (all): Finding => {
-    const [{ status, kind, mtu, port, reason }] = all;
-    const names = someOf(all.map(({ nodeId }) => nodeName(snapshot, nodeId)).sort());
-    if (status === "up") {
-      return { ...line, status: "ok", text: `${kind} to ${names}, MTU ${mtu}`, remedy: "" };
-    }
-    const [why, remedy] = status === "silent"
-      ? [`no answer on UDP port ${port}`, "open it for all members in the firewalls of both sides"]
-      : [reason, "give all nodes the same --tunnel, and each its own address and subnet"];
-    return {
-      ...line,
-      status: "critical",
-      text: `its workloads cannot reach those of ${names}: ${why}`,
-      remedy,
-    };
-  });
 }
 
 /** Reports the workloads of live nodes whose backups are late or fail. */

@@ -157,11 +157,14 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
   const { state, volumes: [{ register }] } = database(scene);
   assert.deepEqual(problemsOf(scene), []);
   scene.set(["n1"], { probe: { diskFreeBytes: 4n << 30n }, version: "0.9" });
-  scene.set(["n2"], { probe: { diskFreeBytes: 9n << 30n }, silentUdpPort: 7946 });
+  scene.set(["n2"], { probe: { diskFreeBytes: 9n << 30n } });
   // The clock of n1, which asks, is the wrong one.
   scene.set(["n2", "n3", "n4"], { probe: { clockOffsetMs: 30_000 } });
   scene.set(["n3"], {
-    probe: { closedPorts: [{ $typeName: "hypercore.v1.ClosedPort", nodeId: "n4", port: 7947 }] },
+    probe: {
+      closedPorts: [{ $typeName: "hypercore.v1.ClosedPort", nodeId: "n4", port: 7947 }],
+      closedUdpPorts: [{ $typeName: "hypercore.v1.ClosedPort", nodeId: "n2", port: 7946 }],
+    },
   });
   scene.set(["n5"], { life: "unreachable" });
   state.backupAtMs = BigInt(NOW_MS - 31 * 60_000);
@@ -177,8 +180,8 @@ Deno.test("check reports disks, clocks, versions, ports, late backups and restor
       "warning disk n2: 9 % of its disk is free (9216 MiB)",
       "warning clock n1: its clock is 30s behind the others",
       "warning version cluster: the agents have different versions: 0.9 on n1; 1.0 on n2, n3, n4",
-      "warning port n2: its UDP port 7946 cannot be reached from this node",
       "warning port n4: its TCP port 7947 cannot be reached from n3",
+      "warning port n2: its UDP port 7946 cannot be reached from n3",
       "warning backup shop/db.1: its newest backup is 31m old, and one is due every 15m",
       "warning restore pg: it was restored to data that is 1h old now",
       "warning volume old: no workload uses it, and it is lost if n1 dies",

@@ -14,6 +14,8 @@ import { DEFAULT_CORES } from "../../../spec/limits.ts";
 import { allocatedMib } from "../../../spec/memory_limit.ts";
 import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
+import type { Block } from "../../../../runtime/network/firewall/blocks.ts";
+import type { ProbeReport } from "../../connectivity/survey.ts";
 
 /** Maximum number of names in a message; the others are only counted. */
 const MAX_NAMES = 3;
@@ -55,8 +57,10 @@ export interface NodeInfo {
   };
   /** Why it has not answered. */
   probeFailure?: string;
-  /** Port at which it has not acknowledged a gossip query. */
-  silentUdpPort?: number;
+  /** Results of its probes of the network; absent if it was not asked, or has not answered. */
+  packets?: ProbeReport;
+  /** What its firewall drops; absent if that is unknown. */
+  blocks?: readonly Block[];
   /** Stamps of its copies of mirrored volumes, by the id of the copy; absent if it was not asked, or cannot tell. */
   stamps?: ReadonlyMap<string, Stamp | undefined>;
   /** Whether it has answered that it cannot store a new copy. */

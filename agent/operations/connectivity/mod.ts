@@ -1,0 +1,42 @@
+/**
+ * The probes with which `hypercore check` tests the network of workloads (docs/decisions/network-check.md).
+ * survey.ts directs them from the node that was asked. own_network.ts is each node's part: it opens probe_targets.ts, sends
+ * node_probes.ts, and reads its firewall. ../loss/core/network_findings.ts draws the conclusions.
+ */
+
+import { ConnectivityPeerService } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
+import { sleep } from "../../../runtime/lib/async.ts";
+import { PortProber } from "../../../runtime/network/probe/port_prober.ts";
+import type { PeerNetwork } from "../../cluster/peer/mod.ts";
+import { peerApi } from "../../rpc/access.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { OwnNetwork, type OwnNetworkOptions } from "./own_network.ts";
+import { OPEN_MS, Survey } from "./survey.ts";
+
+/** Opens the service with which nodes probe each other's networks. */
+export function openConnectivity(
+  options: Omit<OwnNetworkOptions, "prober"> & { network: PeerNetwork },
+): Feature & { survey: Survey; prober: PortProber } {
+  const prober = new PortProber(), own = new OwnNetwork({ ...options, prober });
+  return {
+    prober,
+    survey: new Survey({ ...options, own }),
+    peerApis: [peerApi(ConnectivityPeerService, {
+      methods: {
+        async *openTargets(_request, { signal }) {
+          const open = await own.open();
+          // Not in a `finally`: nobody resumes a generator whose caller has gone.
+          const closed = sleep(OPEN_MS, signal).catch(() => {}).then(() => open[Symbol.asyncDispose]());
+          yield open.targets;
+          await closed;
+        },
+        sendProbes: async ({ targets }, { signal }) => ({ results: await own.send(targets, signal) }),
+        readFirewall: async (request) => ({ blocks: await own.blocks(request) }),
+      },
+    })],
+    async [Symbol.asyncDispose]() {
+      await own[Symbol.asyncDispose]();
+      prober[Symbol.dispose]();
+    },
+  };
+}

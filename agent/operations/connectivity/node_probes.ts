@@ -1,0 +1,139 @@
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+// @ts-types="@types/dns-packet"
+import dnsPacket from "dns-packet";
+import {
+  type ProbeResult,
+  ProbeResultSchema,
+  type ProbeTargets,
+} from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
+import type { PortProber, PortState, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
+import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/probe_network.ts";
+import { MAX_PROBED_PORTS } from "./probe_targets.ts";
+
+const DNS_PORT = 53;
+/** A query that every name server can answer without asking another, so also at a site without internet. */
+const QUERY = new Uint8Array(dnsPacket.encode({
+  type: "query",
+  flags: dnsPacket.RECURSION_DESIRED,
+  questions: [{ type: "A", name: "localhost" }],
+}));
+
+export interface NodeProbesOptions {
+  prober: Pick<PortProber, "probe">;
+  /** Absent if it could not be created. */
+  network?: ProbeNetwork;
+  /** Addresses of the name servers to which this node's own leads, on other machines. */
+  nameServers: readonly string[];
+  signal: AbortSignal;
+}
+
+type Line = MessageInitShape<typeof ProbeResultSchema>;
+
+/** The probes of one check from this node. They run at the same time. A probe that can show nothing has no result. */
+export class NodeProbes {
+  readonly #options: NodeProbesOptions;
+
+  constructor(options: NodeProbesOptions) {
+    this.#options = options;
+  }
+
+  /** Probes from a workload's network: the node's name server, a virtual address, these published ports, and the outside. */
+  async ofOwnNetwork(publishedPorts: readonly number[]): Promise<ProbeResult[]> {
+    const { network } = this.#options, probes = [this.#nameServers()];
+    if (network !== undefined) {
+      const { gateway: host, virtualAddress } = network;
+      probes.push(
+        this.#expect({ need: "names" }, { host, port: DNS_PORT, datagram: QUERY }, network),
+        this.#expect({ need: "names" }, { host, port: DNS_PORT }, network),
+        this.#expect({ need: "services" }, { host: virtualAddress, port: PROBE_PORT }, network),
+        ...publishedPorts.slice(0, MAX_PROBED_PORTS).map(async (port) =>
+          publishedResult({ need: "forwarding", port }, await this.#probe({ host, port }, network))
+        ),
+      );
+    }
+    return (await Promise.all(probes)).flat();
+  }
+
+  /** Probes the targets of the node at the address `host`. */
+  async ofNode(
+    { nodeId, address, mirrorPorts, publishedPorts }: ProbeTargets,
+    host: string,
+  ): Promise<ProbeResult[]> {
+    const { network } = this.#options;
+    const probes = [
+      ...mirrorPorts.slice(0, 2).map((port) => this.#expect({ need: "mirrors", nodeId }, { host, port })),
+      ...publishedPorts.slice(0, MAX_PROBED_PORTS).map(async (port) => {
+        // If only the workload's network gets no answer, the fault is not with that port.
+        const states = await Promise.all([
+          this.#probe({ host, port }),
+          network && this.#probe({ host, port }, network),
+        ]);
+        return publishedResult(
+          { need: "published", nodeId, port },
+          states.includes("open") ? "open" : states[0],
+        );
+      }),
+    ];
+    if (network !== undefined && address !== "") {
+      probes.push(this.#expect({ need: "remote", nodeId }, { host: address, port: PROBE_PORT }, network));
+    }
+    return (await Promise.all(probes)).flat();
+  }
+
+  /** Asks the name servers from the node. Those that answer must also answer a workload, which tests its way to the outside. */
+  async #nameServers(): Promise<ProbeResult[]> {
+    const { nameServers, network } = this.#options, line = { protocol: "udp", port: DNS_PORT };
+    const query = (host: string) => ({ host, port: DNS_PORT, datagram: QUERY });
+    const done = new AbortController();
+    const asked = nameServers.map((host) => {
+      const own = this.#probe(query(host), { signal: done.signal });
+      const inside = network && this.#probe(query(host), { ...network, signal: done.signal });
+      return Promise.all([own, inside]).then(([own, inside]) => {
+        if (own === "open" && inside === "open") done.abort();
+        return [{ host, own, inside }];
+      }, (error) => done.signal.aborted ? [] : Promise.reject(error));
+    });
+    const answers = (await Promise.all(asked)).flat();
+    const working = answers.filter(({ own }) => own === "open");
+    if (working.length === 0) {
+      // Without a route, or with nobody at that address, the machine just has no name server.
+      const hosts = answers.filter(({ own }) => own === "silent").map(({ host }) => host);
+      return hosts.length === 0 ? [] : [resultOf({ ...line, need: "resolver", hosts })];
+    }
+    const tried = working.filter(({ inside }) => inside !== undefined && inside !== "unroutable");
+    const hasPassed = tried.some(({ inside }) => inside === "open"), hosts = tried.map(({ host }) => host);
+    return [
+      resultOf({ ...line, need: "resolver", hasPassed: true }),
+      ...tried.length === 0 ? [] : [resultOf({ ...line, need: "outside", hosts, hasPassed })],
+    ];
+  }
+
+  /** Probes a port that is known to be open. */
+  async #expect(line: Line, target: PortTarget, from?: ProbeNetwork): Promise<ProbeResult[]> {
+    const state = await this.#probe(target, { netnsPath: from?.netnsPath, insists: true });
+    const protocol = target.datagram ? "udp" : "tcp";
+    return [resultOf({ ...line, protocol, port: target.port, hasPassed: state === "open" })];
+  }
+
+  #probe(
+    target: PortTarget,
+    { netnsPath, insists, signal }: { netnsPath?: string; insists?: boolean; signal?: AbortSignal } = {},
+  ): Promise<PortState> {
+    const { prober, signal: ending } = this.#options;
+    return prober.probe(target, {
+      netnsPath,
+      insists,
+      signal: signal ? AbortSignal.any([signal, ending]) : ending,
+    });
+  }
+}
+
+/** A refusal shows nothing, because the workload may just have ended. */
+function publishedResult(line: Line, state: PortState): ProbeResult[] {
+  if (state !== "open" && state !== "silent") return [];
+  return [resultOf({ ...line, protocol: "tcp", hasPassed: state === "open" })];
+}
+
+function resultOf(line: Line): ProbeResult {
+  return create(ProbeResultSchema, line);
+}

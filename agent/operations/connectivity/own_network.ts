@@ -1,0 +1,138 @@
+import type {
+  ProbeResult,
+  ProbeTargets,
+  ReadFirewallRequest,
+} from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
+import { ipv4Number, ipv4Text } from "../../../runtime/lib/ipv4.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
+import { SharedRuns } from "../../../runtime/lib/shared_runs.ts";
+import {
+  type Block,
+  blocksOf,
+  clusterPorts,
+  type Firewall,
+  type Ports,
+} from "../../../runtime/network/firewall/mod.ts";
+import { type ContainerNetworks, parseSubnet } from "../../../runtime/network/mod.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import type { SerfMember } from "../../cluster/state/serf_member.ts";
+import type { Subnets } from "../../cluster/subnets/mod.ts";
+import type { AgentConfig } from "../../config.ts";
+import { NodeResolvers } from "../../network/discovery/dns/node_resolvers.ts";
+import { mirrorHost } from "../../spec/agent_ports.ts";
+import { NodeProbes } from "./node_probes.ts";
+import { OpenTargets, type OpenTargetsOptions } from "./probe_targets.ts";
+
+/** Maximum number of nodes that send and receive the probes of one check, and whose firewalls it reads. */
+export const MAX_SAMPLED_NODES = 32;
+/** Maximum number of members whose addresses serve as examples for a firewall's rules. */
+export const MAX_EXAMPLES = 4;
+/** Maximum number of published ports, or ranges, that are compared with a firewall's rules. */
+export const MAX_COMPARED_PORTS = 128;
+/** Maximum number of checks for which a node sends probes at the same time. Others wait. */
+const MAX_SENDING = 2;
+/** Address of the stub of systemd-resolved, and the file with the servers behind it. */
+const STUB = { address: "127.0.0.53", file: "/run/systemd/resolve/resolv.conf" };
+
+export interface OwnNetworkOptions extends Omit<OpenTargetsOptions, "mirrorHost" | "networks"> {
+  config: Pick<AgentConfig, "dns" | "proxyBindHosts" | "cluster">;
+  networks: Pick<ContainerNetworks, "gateway" | "attachProbe" | "readFirewall">;
+  membership: Pick<SerfMember, "members" | "self">;
+  subnets: Pick<Subnets, "of">;
+}
+
+/** This node's part in checks of the network; see `ConnectivityPeerService`. */
+export class OwnNetwork implements AsyncDisposable {
+  readonly #options: OwnNetworkOptions;
+  readonly #targets: OpenTargets;
+  readonly #sending = new Semaphore(MAX_SENDING);
+  readonly #closing = new AbortController();
+  readonly #resolvers = { own: new NodeResolvers(), behindStub: new NodeResolvers(STUB.file) };
+  readonly #firewall: Record<"quick" | "full", SharedRuns<Firewall>>;
+
+  constructor(options: OwnNetworkOptions) {
+    const { config, networks, membership } = this.#options = options;
+    const hosts = () => ({ bound: config.cluster.bind.host, announced: membership.self.address.host });
+    this.#targets = new OpenTargets({
+      ...options,
+      mirrorHost: () => mirrorHost(hosts(), Deno.networkInterfaces()),
+    });
+    const reading = (isQuick: boolean) => new SharedRuns(() => networks.readFirewall({ isQuick }));
+    this.#firewall = { quick: reading(true), full: reading(false) };
+  }
+
+  /** Opens this node's targets until the result is disposed. */
+  async open(): Promise<AsyncDisposable & { targets: ProbeTargets }> {
+    this.#closing.signal.throwIfAborted();
+    const publishedPorts = await this.#targets.publishedPorts(), used = await this.#targets.use();
+    return { ...used, targets: { ...used.targets, publishedPorts } };
+  }
+
+  /** Probes this node's own network, and the targets of members. Throws an AbortError. */
+  send(all: readonly ProbeTargets[], caller: AbortSignal): Promise<ProbeResult[]> {
+    const { nodeId, membership, prober } = this.#options,
+      signal = AbortSignal.any([caller, this.#closing.signal]);
+    return this.#sending.run(async () => {
+      await using used = await this.#targets.use();
+      const nameServers = await this.#nameServers();
+      const probes = new NodeProbes({ prober, network: used.network, nameServers, signal });
+      const results = all.slice(0, MAX_SAMPLED_NODES).map((targets) => {
+        if (targets.nodeId === nodeId) return probes.ofOwnNetwork(targets.publishedPorts);
+        const host = membership.members().get(targets.nodeId)?.address.host;
+        return host === undefined ? [] : probes.ofNode(targets, host);
+      });
+      return (await Promise.all(results)).flat();
+    }, signal);
+  }
+
+  /** Returns what this machine's firewall drops. Throws `failed`. */
+  async blocks(
+    { peerIds, published, isQuick }: Pick<ReadFirewallRequest, "peerIds" | "isQuick"> & {
+      published: readonly Ports[];
+    },
+  ): Promise<Block[]> {
+    const { config, networks: { gateway }, membership, subnets } = this.#options;
+    const firewall = await this.#firewall[isQuick ? "quick" : "full"].run();
+    const { address, tags } = membership.self, members = membership.members();
+    const ids = peerIds.slice(0, MAX_EXAMPLES);
+    const workloadAt = (gateway: string) => ipv4Text(ipv4Number(gateway) + 1);
+    const served = config.proxyBindHosts.every(isLoopback) ? [] : published.slice(0, MAX_COMPARED_PORTS);
+    return blocksOf(firewall, {
+      interfaces: Deno.networkInterfaces(),
+      host: address.host,
+      gateway,
+      workload: workloadAt(gateway),
+      peers: ids.flatMap((id) => members.get(id)?.address.host ?? []),
+      remoteWorkloads: ids.flatMap((id) => subnets.of(id) ?? []).map((cidr) =>
+        workloadAt(parseSubnet(cidr).gateway)
+      ),
+      nameServers: await this.#nameServers(),
+      ports: [
+        ...ids.length === 0
+          ? []
+          : clusterPorts({ gossip: address.port, hop: Number(tags[TAG.hopPort]) || undefined }),
+        ...served.map(({ protocol, port, lastPort }) => ({
+          need: "published" as const,
+          protocol,
+          port,
+          lastPort,
+        })),
+      ],
+    });
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#targets[Symbol.asyncDispose]();
+  }
+
+  /** Returns the name servers on other machines to which the queries of workloads go. */
+  async #nameServers(): Promise<string[]> {
+    const { dns = [] } = this.#options.config, { own, behindStub } = this.#resolvers;
+    const listed = dns.length > 0 ? dns : await own.list();
+    const local = new Set(Deno.networkInterfaces().map(({ address }) => address));
+    return [...listed, ...listed.includes(STUB.address) ? await behindStub.list() : []]
+      .filter((address) => !isLoopback(address) && !local.has(address) && !address.includes("%"));
+  }
+}

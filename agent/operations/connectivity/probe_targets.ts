@@ -1,0 +1,125 @@
+import { Mutex } from "async-mutex";
+import { create } from "@bufbuild/protobuf";
+import { type ProbeTargets, ProbeTargetsSchema } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
+import { reasonOf } from "../../../runtime/lib/errors.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
+import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
+import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
+import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/probe_network.ts";
+import type { NameServer } from "../../network/discovery/name_server.ts";
+import type { PublishedPorts } from "../../network/ports/mod.ts";
+import { portNumbers } from "../../spec/agent_ports.ts";
+
+/** Maximum number of a node's published ports to which one check sends packets. */
+export const MAX_PROBED_PORTS = 4;
+/** Time in which a workload answers its own node, milliseconds. One that does not is left out. */
+const WORKLOAD_MS = 300;
+
+export interface OpenTargetsOptions {
+  nodeId: string;
+  networks: Pick<ContainerNetworks, "attachProbe">;
+  nameServer: Pick<NameServer, "answerProbe">;
+  ports: Pick<PublishedPorts, "ownTcpPorts">;
+  prober: Pick<PortProber, "probe" | "within">;
+  /** Returns the address on which this node's mirrors listen. */
+  mirrorHost: () => string;
+  log: Log;
+}
+
+/** A use of this node's targets. Disposal ends it. */
+export interface TargetsInUse extends AsyncDisposable {
+  targets: ProbeTargets;
+  /** Absent if it could not be created. */
+  network?: ProbeNetwork;
+}
+
+/** What this node offers to probes. Concurrent checks share it, and the end of the last one closes it. */
+export class OpenTargets implements AsyncDisposable {
+  readonly #options: OpenTargetsOptions;
+  readonly #lock = new Mutex();
+  #open?: TargetsInUse;
+  #uses = 0;
+
+  constructor(options: OpenTargetsOptions) {
+    this.#options = options;
+  }
+
+  use(): Promise<TargetsInUse> {
+    return this.#lock.runExclusive(async () => {
+      const open = this.#open ??= await this.#create();
+      this.#uses++;
+      const end = () => this.#lock.runExclusive(() => --this.#uses === 0 ? this.#close() : undefined);
+      return { ...open, [Symbol.asyncDispose]: end };
+    });
+  }
+
+  [Symbol.asyncDispose](): Promise<void> {
+    return this.#lock.runExclusive(() => this.#close());
+  }
+
+  /** Returns some published ports that must answer every client: their workloads answer this node, and no probe can keep them awake. */
+  async publishedPorts(): Promise<number[]> {
+    const { ports, prober } = this.#options;
+    const candidates = ports.ownTcpPorts.filter(({ targets }) => targets.every(({ canSleep }) => !canSleep));
+    const answering = candidates.slice(0, MAX_PROBED_PORTS).map(
+      async ({ hostPort, containerPort: port, targets }) => {
+        const states = targets.map(({ address: host }) =>
+          prober.probe({ host, port }, { timeoutMs: WORKLOAD_MS })
+        );
+        return (await Promise.all(states)).every((state) => state === "open") ? [hostPort] : [];
+      },
+    );
+    return (await Promise.all(answering)).flat();
+  }
+
+  async #create(): Promise<TargetsInUse> {
+    const { nodeId, networks, nameServer, prober, mirrorHost } = this.#options;
+    await using stack = new AsyncDisposableStack();
+    const targets = create(ProbeTargetsSchema, { nodeId });
+    const range = portNumbers({
+      hostPort: MIRROR_PORTS.first,
+      count: MIRROR_PORTS.last - MIRROR_PORTS.first + 1,
+    });
+    // Both ends, because a rule may cover only a part of the range.
+    for (const ports of [range, range.toReversed()]) {
+      const listener = stack.use(listenOnFirstFree(mirrorHost(), ports));
+      if (listener !== undefined) targets.mirrorPorts.push(listener.addr.port);
+    }
+    let network: ProbeNetwork | undefined;
+    try {
+      const attached = stack.use(await networks.attachProbe());
+      stack.use(
+        prober.within(attached.netnsPath, () => Deno.listen({ hostname: "0.0.0.0", port: PROBE_PORT })),
+      );
+      stack.use(nameServer.answerProbe(attached));
+      [network, targets.address] = [attached, attached.address];
+    } catch (error) {
+      targets.omission = reasonOf(error);
+    }
+    const owned = stack.move();
+    return { targets, network, [Symbol.asyncDispose]: () => owned.disposeAsync() };
+  }
+
+  async #close(): Promise<void> {
+    const open = this.#open;
+    this.#open = undefined;
+    try {
+      await open?.[Symbol.asyncDispose]();
+    } catch (error) {
+      const reason = reasonOf(error);
+      this.#options.log.warn("the network of a check stays until the next garbage collection", { reason });
+    }
+  }
+}
+
+/** Returns undefined if all ports are in use, or the machine has lost the address. */
+function listenOnFirstFree(hostname: string, ports: readonly number[]): Deno.TcpListener | undefined {
+  for (const port of ports) {
+    try {
+      return Deno.listen({ hostname, port });
+    } catch (error) {
+      if (!(error instanceof Deno.errors.AddrInUse)) return undefined;
+    }
+  }
+}

@@ -1,0 +1,250 @@
+/**
+ * What `hypercore check` says about the network: the probes that have failed, and the firewalls that explain them.
+ *
+ * @module
+ */
+import { adviceFor } from "../../../../runtime/network/firewall/advice.ts";
+import { type Block, CERTAINTIES } from "../../../../runtime/network/firewall/blocks.ts";
+import { MIRROR_PORTS } from "../../../../runtime/mirror/requirements.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
+import type { Finding } from "./finding.ts";
+import { type NodeInfo, nodeName, type Snapshot, someOf } from "./snapshot.ts";
+
+/** The needs without which services are down. */
+const CRITICAL = ["names", "services", "remote", "proxy", "forwarding", "tunnel"];
+/** Number of ports that every node probes on its peers. */
+const PORTS_PER_PEER = 3;
+const OTHER_FILTERS = `look for other programs that filter or route its packets, and see its agent's log`;
+
+/** A probe that got no answer. `to` is `from` for a node's own network, and for the outside. */
+export interface Failure {
+  need: string;
+  from: NodeInfo;
+  to: NodeInfo;
+  protocol: string;
+  port: number;
+  hosts?: readonly string[];
+}
+
+/** A block with the node that has it. */
+type Cause = readonly [NodeInfo, Block];
+
+/** Returns the findings of the topics `port`, `tunnel`, `network` and `firewall`. */
+export function networkFindings(snapshot: Snapshot): Finding[] {
+  const nodes = [...snapshot.nodes.values()], all = failuresOf(snapshot);
+  const causes = new Map(all.map((failure) => [failure, causesOf(failure)]));
+  const dead = deadNodes(all);
+  const failures = all.filter((failure) =>
+    !dead.has(failure.to) || causes.get(failure)!.some(([, { certainty }]) => certainty !== "possible")
+  );
+  const blamed = new Set(failures.flatMap((failure) => causes.get(failure)!.map(([, block]) => block)));
+  const alike = Map.groupBy(failures, (failure) => {
+    const { need, from, to, protocol, port } = failure;
+    if (need === "tunnel" || need === "remote") return `${need} ${from.id} ${port}`;
+    return need === "names" || need === "mirrors"
+      ? `${need} ${to.id}`
+      : `${need} ${to.id} ${protocol} ${port}`;
+  });
+  return [
+    ...nodes.flatMap((node) =>
+      firewallFindings(
+        node,
+        (block) => blamed.has(block) || block.certainty === "all" && !isRefuted(block, node, nodes),
+      )
+    ),
+    ...alike.values().map((group) => failureFinding(group, group.flatMap((failure) => causes.get(failure)!))),
+    ...nodes.flatMap((node) => tunnelFindings(snapshot, node)),
+    ...nodes.flatMap(({ name: subject, packets }): Finding[] => {
+      const text = `no packets were sent from a workload's network: ${packets?.omission}`;
+      return packets?.omission ? [{ status: "ok", topic: "network", subject, text, remedy: "" }] : [];
+    }),
+  ];
+}
+
+/** Returns a finding for each firewall of a node that has blocks which matter. */
+export function firewallFindings(
+  { name, blocks = [] }: NodeInfo,
+  matters: (block: Block) => boolean,
+): Finding[] {
+  return adviceFor(blocks.filter(matters)).map(({ blocks, where, what, rest, commands }) => ({
+    status: blocks.some(({ need }) => CRITICAL.includes(need)) ? "critical" : "warning",
+    topic: "firewall",
+    subject: name,
+    text: `${where} ${
+      blocks.every(({ certainty }) => certainty === "possible") ? "may drop" : "drops"
+    } ${what}`,
+    remedy: `run these commands as root on ${name}${rest && `, and ${rest}`}`,
+    commands,
+  }));
+}
+
+/** Returns the failed probes of all nodes. */
+export function failuresOf({ nodes }: Pick<Snapshot, "nodes">): Failure[] {
+  return [...nodes.values()].flatMap((from) => {
+    const { closedPorts = [], closedUdpPorts = [], tunnelPaths = [], tunnelFailure } = from.probe ?? {};
+    const lines = [
+      ...closedPorts.map((closed) => {
+        const isHop = `${closed.port}` === nodes.get(closed.nodeId)?.tags[TAG.hopPort];
+        return { ...closed, need: isHop ? "hop" : "gossip", protocol: "tcp" };
+      }),
+      ...closedUdpPorts.map((closed) => ({ ...closed, need: "gossip", protocol: "udp" })),
+      ...tunnelPaths.filter(({ nodeId, status }) =>
+        status === "silent" && !tunnelFailure && !nodes.get(nodeId)?.probe?.tunnelFailure
+      ).map((path) => ({ ...path, need: "tunnel", protocol: "udp" })),
+      ...from.packets?.results.filter(({ hasPassed }) => !hasPassed) ?? [],
+    ];
+    return lines.flatMap((line) => {
+      const to = line.nodeId === "" ? from : nodes.get(line.nodeId);
+      return to?.life === "live" ? { ...line, from, to } : [];
+    });
+  });
+}
+
+/** Returns the nodes that have answered nothing at all. Gossip takes some seconds to notice a death. */
+function deadNodes(failures: readonly Failure[]): Set<NodeInfo> {
+  const byNode = Map.groupBy(
+    failures.filter(({ need }) => need === "gossip" || need === "hop"),
+    ({ to }) => to,
+  );
+  const closed = (node: NodeInfo) =>
+    new Set(byNode.get(node)?.map(({ protocol, port }) => protocol + port)).size;
+  return new Set(
+    failures.map(({ to }) => to).filter((node) =>
+      node.probeFailure !== undefined && [0, PORTS_PER_PEER].includes(closed(node))
+    ),
+  );
+}
+
+/** Returns the blocks that explain a failure: those that are sure, or else those that may. */
+function causesOf({ need, from, to, protocol, port }: Failure): Cause[] {
+  const fits = (block: Block) =>
+    block.need === need
+      ? block.port === 0 ||
+        block.protocol === protocol && (!block.isServer && from !== to && need !== "mirrors" ||
+            block.port <= port && port <= block.lastPort)
+      : need === "published" && block.need === "forwarding" ||
+        need === "forwarding" && block.need === "services";
+  const of = (node: NodeInfo, isServer?: boolean) =>
+    (node.blocks ?? []).filter((block) => fits(block) && block.isServer === (isServer ?? block.isServer))
+      .map((block): Cause => [node, block]);
+  // A tunnel needs both directions.
+  const all = from === to || need === "tunnel"
+    ? [...of(from), ...of(to)]
+    : [...of(from, false), ...of(to, true)];
+  const sure = all.filter(([, { certainty }]) => certainty !== CERTAINTIES[0]);
+  return sure.length > 0 ? sure : all;
+}
+
+/** Reports whether real packets have passed where a block says that they cannot. */
+function isRefuted(
+  { need, protocol, port, isServer, family }: Block,
+  node: NodeInfo,
+  nodes: readonly NodeInfo[],
+): boolean {
+  // The probes of a node's own network use IPv4.
+  if (family === "ip6") return false;
+  const senders = isServer ? nodes.filter((each) => each !== node) : [node];
+  return senders.some(({ packets }) =>
+    packets?.results.some((result) =>
+      result.hasPassed && result.need === need && result.protocol === protocol && need !== "outside" &&
+      (!isServer || result.nodeId === node.id) && (need !== "published" || result.port === port)
+    )
+  );
+}
+
+/** Describes failures of one kind. */
+function failureFinding(group: readonly Failure[], causes: readonly Cause[]): Finding {
+  const [{ need, from, to }] = group, { topic, text, remedy } = symptomOf(group);
+  const named = `see the line "firewall" of ${someOf(causes.map(([{ name }]) => name))}`;
+  const isSure = causes.some(([, { certainty }]) => certainty !== "possible");
+  return {
+    status: CRITICAL.includes(need) ? "critical" : "warning",
+    topic,
+    subject: (need === "tunnel" || need === "remote" ? from : to).name,
+    text,
+    remedy: isSure ? named : causes.length > 0 ? `${named}; if that does not help, ${remedy}` : remedy,
+  };
+}
+
+/** Returns what has failed, and the remedy if no firewall of a node explains it. */
+function symptomOf(group: readonly Failure[]): Pick<Finding, "topic" | "text" | "remedy"> {
+  const [{ need, protocol, port, hosts = [] }] = group;
+  const [senders, receivers] = (["from", "to"] as const).map((end) =>
+    someOf(group.map((each) => each[end].name))
+  );
+  const inside = (text: string, remedy = OTHER_FILTERS) => ({ topic: "network", text, remedy });
+  const ports = need === "mirrors"
+    ? `TCP ports ${MIRROR_PORTS.first}-${MIRROR_PORTS.last}`
+    : `${protocol.toUpperCase()} port ${port}`;
+  const remedy = betweenRemedy(group, ports);
+  switch (need) {
+    case "names":
+      return inside(
+        "its name server does not answer workloads",
+        `see its agent's log, and what else uses port 53`,
+      );
+    case "services":
+      return inside("its workloads cannot reach each other");
+    case "forwarding":
+      return inside(`its workloads cannot reach the published ${ports}`);
+    case "remote":
+      return inside(`the tunnel works, but its workloads cannot reach those of ${receivers}`);
+    case "outside":
+      return inside(
+        `it reaches the name server ${someOf(hosts)}, but its workloads do not reach the outside`,
+      );
+    case "resolver":
+      return inside(
+        `its workloads cannot resolve outside names: the name server ${someOf(hosts)} does not answer`,
+        "allow UDP and TCP port 53 to it in the provider's firewall, or correct /etc/resolv.conf or --dns",
+      );
+    case "tunnel":
+      return {
+        topic: "tunnel",
+        text: `its workloads cannot reach those of ${receivers}: no answer on ${ports}`,
+        remedy,
+      };
+    default:
+      return {
+        topic: "port",
+        text: `its ${need === "published" ? "published " : ""}${ports} cannot be reached from ${senders}`,
+        remedy,
+      };
+  }
+}
+
+function betweenRemedy(group: readonly Failure[], ports: string): string {
+  const unread = group.flatMap(({ from, to }) => [from, to]).filter(({ blocks }) => blocks === undefined);
+  if (unread.length === 0) {
+    return `no firewall on the nodes drops it, so something between them does: open ${ports} for all members in the provider's firewall`;
+  }
+  return `open ${ports} for all members in the provider's firewall and in that of ${
+    someOf(unread.map(({ name }) => name))
+  }, which could not be read from here; "hypercore check" there names the chain`;
+}
+
+/** Returns a node's paths through the tunnel, except the silent ones: one finding for each result that they have. */
+function tunnelFindings(snapshot: Snapshot, { name, probe }: NodeInfo): Finding[] {
+  const line = { topic: "tunnel", subject: name };
+  if (probe?.tunnelFailure) {
+    const remedy = "correct that; its agent keeps trying";
+    return [{ ...line, status: "critical", text: probe.tunnelFailure, remedy }];
+  }
+  const paths = (probe?.tunnelPaths ?? []).filter(({ nodeId, status }) =>
+    status !== "unknown" && status !== "silent" && !snapshot.nodes.get(nodeId)?.probe?.tunnelFailure
+  );
+  const alike = Map.groupBy(paths, ({ status, mtu, reason }) => `${status} ${mtu || reason}`);
+  return Array.from(alike.values(), (all): Finding => {
+    const [{ status, kind, mtu, reason }] = all;
+    const names = someOf(all.map(({ nodeId }) => nodeName(snapshot, nodeId)));
+    if (status === "up") {
+      return { ...line, status: "ok", text: `${kind} to ${names}, MTU ${mtu}`, remedy: "" };
+    }
+    return {
+      ...line,
+      status: "critical",
+      text: `its workloads cannot reach those of ${names}: ${reason}`,
+      remedy: "give all nodes the same --tunnel, and each its own address and subnet",
+    };
+  });
+}

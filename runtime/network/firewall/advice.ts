@@ -1,0 +1,135 @@
+import { INTERFACE_PREFIX } from "../interface_names.ts";
+import type { Block } from "./blocks.ts";
+import { PORT_NEEDS, type Ports, WORKLOAD_NEEDS } from "./needs.ts";
+
+export const NFTABLES_CONF = "/etc/nftables.conf";
+/** Matches the names that need no quotes in nft and in a shell. A block may come from another node, and its commands are run as root. */
+const PLAIN = /^[\w./-]*$/;
+
+/** What to tell an operator about a firewall. */
+export interface Advice {
+  blocks: Block[];
+  /** The chains, such as `chain "input" of table "inet filter"`. */
+  where: string;
+  /** What they drop, such as `TCP port 7946 (gossip)`. */
+  what: string;
+  /** What the commands leave to do; empty if their effect outlasts a reboot. */
+  rest: string;
+  /** Shell commands for root that let the traffic through. */
+  commands: string[];
+}
+
+/** Returns one advice for ufw or firewalld, and one for each other chain. Changes nothing. */
+export function adviceFor(blocks: readonly Block[]): Advice[] {
+  const isManaged = ({ manager }: Block) => manager === "ufw" || manager === "firewalld";
+  const groups = Map.groupBy(blocks, (block) => isManaged(block) ? block.manager : chainText(block));
+  return Array.from(groups.values(), (group) => {
+    const [{ manager, tool }] = group, chains = distinct(group.map(chainText)).join(" and ");
+    const isPlain = (block: Block) =>
+      [block.tool, block.family, block.table, block.chain, block.zone, block.protocol].every((name) =>
+        PLAIN.test(name)
+      );
+    const commands = (COMMANDS.get(manager) ?? (tool === "nft" ? nftCommands : iptablesCommands))(
+      group.filter(isPlain),
+    );
+    return {
+      blocks: group,
+      where: isManaged(group[0]) ? `${manager} (${chains})` : chains,
+      what: whatOf(group),
+      rest: manager === "" ? "add the same rules to what loads that chain at boot" : "",
+      commands: distinct(commands),
+    };
+  });
+}
+
+const COMMANDS = new Map([["ufw", ufwCommands], ["firewalld", firewalldCommands]]);
+
+function chainText({ tool, family, table, chain }: Block): string {
+  if (tool === "nft") return `chain "${chain}" of nftables table "${family} ${table}"`;
+  return `chain "${chain}" of ${iptablesProgram({ tool, family })} table "${table}"`;
+}
+
+function whatOf(blocks: readonly Block[]): string {
+  const needs = Object.entries(WORKLOAD_NEEDS).filter(([name]) => blocks.some(({ need }) => need === name));
+  const ports = Object.entries(PORT_NEEDS).flatMap(([name, purpose]) => {
+    const closed = blocks.filter(({ need, opening }) => need === name && opening === "port");
+    return closed.length === 0 ? [] : `${distinct(closed.map(portsText)).join(", ")} (${purpose})`;
+  });
+  const others = blocks.filter(({ need, opening }) => need in PORT_NEEDS && opening !== "port")
+    .map(({ opening }) => opening === "replies" ? "replies between machines" : "the probes of the tunnel");
+  return [...needs.map(([, text]) => text), ...ports, ...distinct(others)].join(", ");
+}
+
+function portsText(block: Block): string {
+  const { isServer, protocol, port, lastPort } = block;
+  const ports = `${lastPort > port ? "ports" : "port"} ${rangeOf(block, "-")}`;
+  return `${isServer ? "" : "outgoing "}${protocol.toUpperCase()} ${ports}`;
+}
+
+/** Returns the directions in which a block needs the interfaces of workloads opened. Forwarded connections always need both. */
+function directionsOf({ opening, hook }: Block): ("in" | "out")[] {
+  if (!opening.endsWith("-workloads")) return [];
+  return hook === "forward" ? ["in", "out"] : [opening === "from-workloads" ? "in" : "out"];
+}
+
+/** The rules go to the top of the chain, before any that drops. They match interfaces by name, because at boot none of them exists. */
+function nftCommands(blocks: readonly Block[]): string[] {
+  if (blocks.length === 0) return [];
+  const [{ family, table, chain, manager }] = blocks;
+  const ports = Map.groupBy(blocks.filter(({ opening }) => opening === "port"), ({ protocol }) => protocol);
+  const rules = distinct([
+    ...blocks.flatMap(directionsOf).map((direction) => `${direction[0]}ifname "${INTERFACE_PREFIX}*"`),
+    ...blocks.some(({ opening }) => opening === "replies") ? ["ct state established,related"] : [],
+    ...ports.entries().map(([protocol, group]) => {
+      const ranges = distinct(group.map((each) => rangeOf(each, "-")));
+      return `${protocol} dport ${ranges.length === 1 ? ranges[0] : `{ ${ranges.join(", ")} }`}`;
+    }),
+  ]).map((match) => `'insert rule ${family} ${table} ${chain} ${match} accept'`);
+  // Not a dump of the ruleset, which would include the agent's tables. The first line break ends a last line that has none.
+  const saved = manager === "" ? [] : [`printf '\\n%s\\n' ${rules.join(" ")} >>${NFTABLES_CONF}`];
+  return [...rules.map((rule) => `nft ${rule}`), ...saved];
+}
+
+function iptablesCommands(blocks: readonly Block[]): string[] {
+  return blocks.flatMap((block) => {
+    const { table, chain, opening, protocol } = block;
+    const matches = directionsOf(block).map((direction) => `-${direction[0]} ${INTERFACE_PREFIX}+`);
+    if (opening === "replies") matches.push("-m conntrack --ctstate ESTABLISHED,RELATED");
+    if (opening === "port") matches.push(`-p ${protocol} --dport ${rangeOf(block, ":")}`);
+    const insert = `${iptablesProgram(block)}${table === "filter" ? "" : ` -t ${table}`} -I ${chain}`;
+    return matches.map((match) => `${insert} ${match} -j ACCEPT`);
+  });
+}
+
+function ufwCommands(blocks: readonly Block[]): string[] {
+  return blocks.flatMap((block) => {
+    const { hook, opening, protocol, zone } = block, ufw = hook === "forward" ? "ufw route" : "ufw";
+    const rules = opening === "port"
+      ? [`allow ${hook === "output" ? "out " : ""}${rangeOf(block, ":")}/${protocol}`]
+      : directionsOf(block).map((direction) => `allow ${direction} on ${INTERFACE_PREFIX}+`);
+    // The rule must precede the one that denies. But ufw prepends none for which it has a twin, whatever the action of that is.
+    const steps = zone === "user" ? ["", "delete ", "prepend "] : [""];
+    return rules.map((rule) => steps.map((step) => `${ufw} ${step}${rule}`).join(" && "));
+  });
+}
+
+function firewalldCommands(blocks: readonly Block[]): string[] {
+  const changes = blocks.map((block) =>
+    block.opening === "port"
+      ? `${block.zone && `--zone=${block.zone} `}--add-port=${rangeOf(block, "-")}/${block.protocol}`
+      : `--zone=trusted --add-interface=${INTERFACE_PREFIX}+`
+  );
+  return [...changes.map((change) => `firewall-cmd --permanent ${change}`), "firewall-cmd --reload"];
+}
+
+function iptablesProgram({ tool, family }: Pick<Block, "tool" | "family">): string {
+  return `${family === "ip6" ? "ip6tables" : "iptables"}-${tool === "iptables-legacy" ? "legacy" : "nft"}`;
+}
+
+function rangeOf({ port, lastPort }: Ports, separator: string): string {
+  return lastPort > port ? `${port}${separator}${lastPort}` : `${port}`;
+}
+
+function distinct(texts: readonly string[]): string[] {
+  return [...new Set(texts)];
+}

@@ -1,0 +1,108 @@
+import { INTERFACE_PREFIX } from "../interface_names.ts";
+import { type BaseChain, type Fate, fateIn, type Packet } from "./chains.ts";
+import { type Connection, connectionsOf, examplesOf, packetsOf, type Ports, type Site } from "./needs.ts";
+
+/** How sure it is that a chain drops a connection, the least first: perhaps; for some real addresses; for all. */
+export const CERTAINTIES = ["possible", "some", "all"] as const;
+
+/** A chain of another program that drops a connection which the node needs. See the message `FirewallBlock` for the fields. */
+export interface Block extends Ports {
+  need: string;
+  isServer: boolean;
+  certainty: string;
+  tool: string;
+  family: string;
+  table: string;
+  chain: string;
+  hook: string;
+  manager: string;
+  zone: string;
+  opening: string;
+}
+
+/** The filters of other programs on a machine. */
+export interface Firewall {
+  chains: readonly BaseChain[];
+  /** Content of /etc/nftables.conf; empty if it is missing. */
+  nftablesConf: string;
+}
+
+/** Returns what the firewall of a node drops, or may drop. */
+export function blocksOf({ chains, nftablesConf }: Firewall, site: Site): Block[] {
+  const filtering = chains.filter(mayDrop);
+  const blocks = connectionsOf(site).flatMap((connection) =>
+    filtering.flatMap((base) =>
+      dropsOf(connection, base).map(({ packet, fate, certainty }): Block => {
+        const { need, protocol, port, lastPort, client } = connection;
+        const { tool, family, table, name: chain, hook } = base;
+        return {
+          ...{ need, protocol, port, lastPort, isServer: isServer(client), certainty },
+          ...{ tool, family, table, chain, hook, opening: openingOf(packet) },
+          ...managerOf(base, { fate, nftablesConf }),
+        };
+      })
+    )
+  );
+  return [...new Map(blocks.map((block) => [JSON.stringify(block), block])).values()];
+}
+
+/** Returns the packets of a connection that a chain may drop. */
+function dropsOf(
+  connection: Connection,
+  base: BaseChain,
+): { packet: Packet; fate: Fate; certainty: string }[] {
+  const dropped = (each: Connection) =>
+    packetsOf(each).filter(({ hook }) => hook === base.hook)
+      .map(({ packet }) => ({ packet, fate: fateIn(base, packet) })).filter(({ fate }) =>
+        fate.droppers.size > 0
+      );
+  const general = dropped(connection);
+  if (general.length === 0) return [];
+  const always = general.filter(({ fate }) => !fate.mayPass).map((drop) => ({ ...drop, certainty: "all" }));
+  if (always.length > 0) return always;
+  return examplesOf(connection).flatMap(dropped).map((drop) => (
+    { ...drop, certainty: drop.fate.mayPass ? "possible" : "some" }
+  ));
+}
+
+function mayDrop({ dropsByPolicy, rules }: BaseChain): boolean {
+  return dropsByPolicy || rules.values().some((chain) => chain.some(({ verdict }) => verdict === "drop"));
+}
+
+/** Reports whether a client is on another machine. */
+function isServer({ via }: Connection["client"]): boolean {
+  return via !== undefined && !via[0].startsWith(`${INTERFACE_PREFIX}v`);
+}
+
+function openingOf({ iif: [iif], oif: [oif], state }: Packet): string {
+  if (iif.startsWith(INTERFACE_PREFIX)) return "from-workloads";
+  if (oif.startsWith(INTERFACE_PREFIX)) return "to-workloads";
+  return state === "established" ? "replies" : "port";
+}
+
+function managerOf(
+  { tool, family, table, name, rules }: BaseChain,
+  { fate, nftablesConf }: { fate: Fate; nftablesConf: string },
+): Pick<Block, "manager" | "zone"> {
+  const droppers = [...fate.droppers];
+  if (table === "firewalld") {
+    const zones = new Set(droppers.flatMap((chain) => /^filter_IN_([^_]+)/.exec(chain)?.[1] ?? []));
+    return { manager: "firewalld", zone: zones.size === 1 ? [...zones][0] : "" };
+  }
+  if (tool !== "nft") {
+    // A disabled ufw leaves its chains empty.
+    const isActive = rules.entries().some(([chain, { length }]) =>
+      /^ufw6?-before-/.test(chain) && length > 0
+    );
+    const isUfw = isActive && droppers.some((chain) => chain === "" || chain.startsWith("ufw"));
+    const isDenied = droppers.some((chain) => /^ufw6?-user-/.test(chain));
+    return isUfw ? { manager: "ufw", zone: isDenied ? "user" : "" } : { manager: "", zone: "" };
+  }
+  // A rule for a chain that the file does not define would keep the whole file from loading.
+  const words = nftablesConf.replace(/#.*/g, "").split(/\btable\s+/).map((part) => part.split(/[\s{]+/));
+  const isDefined = words.some((part) =>
+    (part[0] === family && part[1] === table || family === "ip" && part[0] === table) &&
+    part.some((word, at) => word === "chain" && part[at + 1] === name)
+  );
+  return { manager: isDefined ? "nftables.conf" : "", zone: "" };
+}

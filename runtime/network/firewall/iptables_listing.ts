@@ -1,0 +1,99 @@
+/**
+ * Reads the output of `iptables-save`. nft cannot list the extensions of iptables, and does not see the legacy tables at all.
+ *
+ * @module
+ */
+
+import { PUBLISHED_BIT } from "../tables.ts";
+import {
+  any,
+  type BaseChain,
+  hasName,
+  isIn,
+  not,
+  type Packet,
+  protocolNames,
+  type Rule,
+  type Truth,
+  unanimous,
+} from "./chains.ts";
+
+const VERDICTS = new Map<string, Rule["verdict"]>(
+  [["ACCEPT", "accept"], ["DROP", "drop"], ["REJECT", "drop"], ["RETURN", "return"], ["NFQUEUE", "unknown"]],
+);
+
+/** Returns the built-in chains of all tables but `nat`. */
+export function parseIptables(listing: string, origin: Pick<BaseChain, "tool" | "family">): BaseChain[] {
+  return [...listing.matchAll(/^\*(\w+)\n([^]*?)^COMMIT$/gm)].flatMap(([, table, body]) => {
+    if (table === "nat") return [];
+    const rules = new Map<string, Rule[]>(Array.from(body.matchAll(/^:(\S+) /gm), ([, name]) => [name, []]));
+    for (const [, name, text] of body.matchAll(/^-A (\S+) (.*)$/gm)) {
+      rules.get(name)?.push(...ruleOf(text, rules));
+    }
+    return Array.from(body.matchAll(/^:(\S+) (ACCEPT|DROP) /gm), ([, name, policy]) => (
+      { ...origin, table, name, hook: name.toLowerCase(), dropsByPolicy: policy === "DROP", rules }
+    ));
+  });
+}
+
+/** Returns a rule; none if its target, such as LOG, decides nothing. */
+function ruleOf(text: string, chains: ReadonlyMap<string, unknown>): Rule[] {
+  const tests: Rule["tests"][number][] = [];
+  let module = "";
+  const plain = text.replace(/"(\\.|[^"\\])*"/g, "text");
+  for (
+    const [, negation, option, value = ""] of plain.matchAll(/(! )?(-\S+)(?: ([^-!]\S*))?(?: [^-!]\S*)*/g)
+  ) {
+    if (option === "-j" || option === "-g") {
+      const kind = option === "-j" ? "jump" : "goto";
+      const verdict: Rule["verdict"] | undefined = chains.has(value)
+        ? { kind, chain: value }
+        : VERDICTS.get(value);
+      return verdict === undefined ? [] : [{ tests, verdict }];
+    }
+    if (option === "-m") module = value;
+    else if (option !== "--comment") {
+      const name = option === "--mark" ? module : option, values = value.split(",");
+      tests.push((packet) => {
+        const matches = any(values.map((each) => compare(packet, { name, value: each })));
+        return negation ? not(matches) : matches;
+      });
+    }
+  }
+  return [];
+}
+
+function compare(packet: Packet, { name, value }: { name: string; value: string }): Truth {
+  switch (name) {
+    case "-p":
+      return protocolNames(packet).includes(value);
+    case "-s":
+    case "-d":
+      return isIn(name === "-s" ? packet.saddr : packet.daddr, value);
+    case "-i":
+    case "-o":
+      return unanimous((name === "-i" ? packet.iif : packet.oif).map((each) => hasName(each, value, "+")));
+    case "--sport":
+    case "--sports":
+    case "--dport":
+    case "--dports": {
+      const port = name.startsWith("--s") ? packet.sport : packet.dport;
+      const [first, last = first] = value.split(":").map(Number);
+      return port === undefined ? undefined : first <= port && port <= last;
+    }
+    case "--state":
+    case "--ctstate":
+      if (value === "SNAT") return undefined;
+      return value === "DNAT" ? packet.isPublished : value === packet.state.toUpperCase();
+    case "--dst-type":
+      return value === (packet.isLocal ? "LOCAL" : "UNICAST");
+    case "--rt-type":
+      return false;
+    case "connmark":
+      return value.split("/").map(Number).join() === `${PUBLISHED_BIT},${PUBLISHED_BIT}`
+        ? packet.isPublished
+        : undefined;
+    default:
+      return undefined;
+  }
+}

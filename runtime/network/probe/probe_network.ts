@@ -1,0 +1,37 @@
+import { ipv4Number, ipv4Text } from "../../lib/ipv4.ts";
+import type { ContainerNetwork } from "../contract.ts";
+import { TUNNEL_INTERFACE } from "../interface_names.ts";
+import type { Subnet } from "../subnet.ts";
+import { ADMIT_PRIVATE, type Chain } from "../tables.ts";
+import { privateChains } from "../virtual_addresses.ts";
+
+/** The only TCP port at which probe networks of different nodes reach each other. */
+export const PROBE_PORT = 7;
+/** Prefix of the ids of probe networks. No container id has two hyphens in a row. */
+export const PROBE_ID_PREFIX = "probe--";
+
+/**
+ * A network like a container's, without a process. It is the only member of its private network, and reaches no workload of another.
+ * Disposal removes it. If the agent is killed, the garbage collection of the next one does.
+ */
+export interface ProbeNetwork extends ContainerNetwork, AsyncDisposable {
+  /** A virtual address that leads it to itself, on the way of all connections between workloads. */
+  virtualAddress: string;
+}
+
+/** Returns the nft chains for a probe network at `address`, whose link ends at `hostInterface`, and its virtual address. */
+export function probeRules(
+  { address, hostInterface }: { address: string; hostInterface: string },
+  ranges: { subnet: Subnet; virtualNetwork: string },
+): { chains: Chain[]; virtualAddress: string } {
+  const virtualAddress = ipv4Text(ipv4Number(ranges.virtualNetwork.split("/")[0]) + 1);
+  const own = privateChains({
+    networks: [{ members: [address] }],
+    views: [{ containers: [address], targets: [{ address: virtualAddress, container: address }] }],
+  }, { ...ranges, interfaces: new Map([[address, hostInterface]]) });
+  const rules = [[hostInterface, TUNNEL_INTERFACE], [TUNNEL_INTERFACE, hostInterface]].map(([from, to]) =>
+    `ct state new iifname "${from}" oifname "${to}" tcp dport ${PROBE_PORT} ${ADMIT_PRIVATE}`
+  );
+  const hook = "type filter hook forward priority filter - 20";
+  return { chains: [...own, { name: "other_nodes", hook, rules }], virtualAddress };
+}
