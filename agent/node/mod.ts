@@ -59,6 +59,7 @@ export interface NodeOptions {
     | "attachProbe"
     | "gateway"
     | "guardConnections"
+    | "hasIpv6"
     | "ports"
     | "readFirewall"
     | "resetConnections"
@@ -168,7 +169,17 @@ export async function startNode(
     audit,
     discovery,
   });
-  openOperations(node, { ...machine, cluster, manager, network, ports, storage, scheduling, addresses, later });
+  openOperations(node, {
+    ...machine,
+    cluster,
+    manager,
+    network,
+    ports,
+    storage,
+    scheduling,
+    addresses,
+    later,
+  });
   const tokens = openAccess(node, { cluster, audit });
   later.opened.wings = { cluster, network, scheduling };
 

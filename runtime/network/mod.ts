@@ -192,6 +192,11 @@ export class ContainerNetworks implements Network {
     });
   }
 
+  /** Whether containers have IPv6 by now. */
+  get hasIpv6(): boolean {
+    return this.#links.hasIpv6;
+  }
+
   async ensureHost(signal?: AbortSignal): Promise<boolean> {
     await Deno.mkdir(this.#records.dir, { recursive: true, mode: 0o700 });
     await this.#netns.prepareDirectory();

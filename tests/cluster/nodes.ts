@@ -266,6 +266,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       gateway: "127.0.0.1",
       virtualNetwork: "10.127.0.0/16",
       ports: new FakePortForwarding(),
+      hasIpv6: false,
       attachProbe: () => Promise.reject(new Error("its containers have no network")),
       readFirewall: () => Promise.resolve({ chains: [], nftablesConf: "" }),
       resetConnections: done,

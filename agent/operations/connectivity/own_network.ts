@@ -3,6 +3,7 @@ import type {
   ProbeTargets,
   ReadFirewallRequest,
 } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
+import { readIfExists } from "../../../runtime/lib/files.ts";
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { ipv4Number, ipv4Text } from "../../../runtime/lib/ipv4.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
@@ -19,7 +20,7 @@ import { TAG } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { AgentConfig } from "../../config.ts";
-import { NodeResolvers } from "../../network/discovery/dns/node_resolvers.ts";
+import { nameServers } from "../../network/discovery/dns/node_resolvers.ts";
 import { mirrorHost } from "../../spec/agent_ports.ts";
 import { NodeProbes } from "./node_probes.ts";
 import { OpenTargets, type OpenTargetsOptions } from "./probe_targets.ts";
@@ -37,7 +38,7 @@ const STUB = { address: "127.0.0.53", file: "/run/systemd/resolve/resolv.conf" }
 
 export interface OwnNetworkOptions extends Omit<OpenTargetsOptions, "mirrorHost" | "networks"> {
   config: Pick<AgentConfig, "dns" | "proxyBindHosts" | "cluster">;
-  networks: Pick<ContainerNetworks, "gateway" | "attachProbe" | "readFirewall">;
+  networks: Pick<ContainerNetworks, "gateway" | "hasIpv6" | "attachProbe" | "readFirewall">;
   membership: Pick<SerfMember, "members" | "self">;
   subnets: Pick<Subnets, "of">;
 }
@@ -48,7 +49,6 @@ export class OwnNetwork implements AsyncDisposable {
   readonly #targets: OpenTargets;
   readonly #sending = new Semaphore(MAX_SENDING);
   readonly #closing = new AbortController();
-  readonly #resolvers = { own: new NodeResolvers(), behindStub: new NodeResolvers(STUB.file) };
   readonly #firewall: Record<"quick" | "full", SharedRuns<Firewall>>;
 
   constructor(options: OwnNetworkOptions) {
@@ -92,7 +92,7 @@ export class OwnNetwork implements AsyncDisposable {
       published: readonly Ports[];
     },
   ): Promise<Block[]> {
-    const { config, networks: { gateway }, membership, subnets } = this.#options;
+    const { config, networks: { gateway, hasIpv6 }, membership, subnets } = this.#options;
     const firewall = await this.#firewall[isQuick ? "quick" : "full"].run();
     const { address, tags } = membership.self, members = membership.members();
     const ids = peerIds.slice(0, MAX_EXAMPLES);
@@ -102,6 +102,7 @@ export class OwnNetwork implements AsyncDisposable {
       interfaces: Deno.networkInterfaces(),
       host: address.host,
       gateway,
+      hasIpv6,
       workload: workloadAt(gateway),
       peers: ids.flatMap((id) => members.get(id)?.address.host ?? []),
       remoteWorkloads: ids.flatMap((id) => subnets.of(id) ?? []).map((cidr) =>
@@ -129,10 +130,11 @@ export class OwnNetwork implements AsyncDisposable {
 
   /** Returns the name servers on other machines to which the queries of workloads go. */
   async #nameServers(): Promise<string[]> {
-    const { dns = [] } = this.#options.config, { own, behindStub } = this.#resolvers;
-    const listed = dns.length > 0 ? dns : await own.list();
+    const { dns = [] } = this.#options.config;
+    const read = async (file: string) => nameServers(await readIfExists(file) ?? "");
+    const listed = dns.length > 0 ? dns : await read("/etc/resolv.conf");
     const local = new Set(Deno.networkInterfaces().map(({ address }) => address));
-    return [...listed, ...listed.includes(STUB.address) ? await behindStub.list() : []]
+    return [...listed, ...listed.includes(STUB.address) ? await read(STUB.file) : []]
       .filter((address) => !isLoopback(address) && !local.has(address) && !address.includes("%"));
   }
 }

@@ -1,6 +1,7 @@
 import { isIPv6 } from "node:net";
 import { MIRROR_PORTS } from "../../mirror/requirements.ts";
 import { INTERFACE_PREFIX, PORT_LOOP_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
+import { ipv6Of } from "../ipv6/addresses.ts";
 import { PROBE_PORT } from "../probe/probe_network.ts";
 import type { Packet } from "./chains.ts";
 
@@ -42,6 +43,8 @@ export interface Site {
   /** Gateway of its workloads, and an address that one of them could have; absent if not known yet. */
   gateway?: string;
   workload?: string;
+  /** Whether its workloads have IPv6; if absent, they have it where the machine has. */
+  hasIpv6?: boolean;
   /** Some other nodes, and some addresses in their subnets. */
   peers: readonly string[];
   remoteWorkloads: readonly string[];
@@ -126,18 +129,25 @@ export function connectionsOf(site: Site): Connection[] {
 
 /** Returns the connections with other machines over one IP version. `site` has only the interfaces that lead there. */
 function outwardConnections(site: Site & { host: string }, family: Packet["family"]): Connection[] {
-  const ofFamily = (addresses: readonly (string | undefined)[]) =>
-    addresses.filter((address) => address !== undefined && familyOf(address) === family);
+  const ofFamily = (addresses: readonly string[]) =>
+    addresses.filter((address) => familyOf(address) === family);
   const via = [...new Set(site.interfaces.map(({ name }) => name))];
   const own = site.interfaces.find(({ address }) => address === site.host);
   const peers = ofFamily(site.peers).map((address) => ({ address, via: own ? [own.name] : via }));
   const servers = ofFamily(site.nameServers).map((address) => ({ address }));
-  const workload = { via: [`${INTERFACE_PREFIX}v0`], address: ofFamily([site.workload]).at(0) };
+  const address = site.workload && (family === "ip" ? site.workload : ipv6Of(site.workload));
+  const workload = { via: [`${INTERFACE_PREFIX}v0`], address };
   const base = { ...ALL_PORTS, family, isPublished: false }, far = { via, examples: peers };
   const node = { examples: own && [{ address: own.address }] };
-  const connections: Connection[] = [
-    { ...base, need: "outside", client: workload, server: { via, examples: [...servers, ...peers] } },
-  ];
+  const connections: Connection[] = [];
+  if (family === "ip" || site.hasIpv6 !== false) {
+    connections.push({
+      ...base,
+      need: "outside",
+      client: workload,
+      server: { via, examples: [...servers, ...peers] },
+    });
+  }
   if (servers.length > 0) {
     const server = { via, examples: servers };
     connections.push({ ...base, ...DNS, need: "resolver", protocol: "udp", client: node, server });
@@ -151,7 +161,11 @@ function outwardConnections(site: Site & { host: string }, family: Packet["famil
     if (ports.need !== "published") connections.push({ ...base, ...ports, client: node, server: far });
   }
   if (family === "ip" && site.ports.some(({ need }) => need === "published")) {
-    const loop = { via: [`${PORT_LOOP_PREFIX}0b`], replyVia: via, examples: peers.map(({ address }) => ({ address })) };
+    const loop = {
+      via: [`${PORT_LOOP_PREFIX}0b`],
+      replyVia: via,
+      examples: peers.map(({ address }) => ({ address })),
+    };
     connections.push({ ...base, need: "forwarding", isPublished: true, client: loop, server: workload });
   }
   return connections;
@@ -174,7 +188,11 @@ export function packetsOf(connection: Connection): { hook: string; packet: Packe
   };
   return [...new Set([connection.port, connection.lastPort])].flatMap((port) => [
     ...passing(client, server, { state: "new", sport: CLIENT_PORT, dport: port || undefined }),
-    ...passing(server, { ...client, via: client.replyVia ?? client.via }, { state: "established", sport: port || undefined, dport: CLIENT_PORT }),
+    ...passing(server, { ...client, via: client.replyVia ?? client.via }, {
+      state: "established",
+      sport: port || undefined,
+      dport: CLIENT_PORT,
+    }),
   ]);
 }
 

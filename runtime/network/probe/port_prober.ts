@@ -5,8 +5,10 @@ import { parseAddress } from "../../lib/ip_address.ts";
 
 /** Default time for an answer, milliseconds. It is counted in polls, so that a stall of this process decides nothing. */
 const ANSWER_MS = 5_000;
-/** Interval between polls, and between attempts, milliseconds. Earlier attempts stay open, so that a slow link can still answer them. */
-const POLL_MS = 20, ATTEMPT_MS = 1_000;
+/** Interval between attempts, milliseconds. Earlier attempts stay open, so that a slow link can still answer them. */
+const ATTEMPT_MS = 1_000;
+/** Interval between polls during the first attempt, and later, milliseconds. */
+const FIRST_POLL_MS = 5, POLL_MS = 20;
 
 const AF_INET = 2, AF_INET6 = 10, SOCK_STREAM = 1, SOCK_DGRAM = 2;
 const SOCK_NONBLOCK = 0o4000, O_CLOEXEC = 0o2000000, CLONE_NEWNET = 0x4000_0000;
@@ -61,24 +63,29 @@ export interface ProbeSettings {
  */
 export class PortProber implements Disposable {
   #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
+  #probing = 0;
+  #isDisposed = false;
 
   /** Returns the state of a port. Throws `failed` if this machine has no socket for it, and an AbortError. */
   async probe(target: PortTarget, settings: ProbeSettings = {}): Promise<PortState> {
     const { netnsPath, timeoutMs = ANSWER_MS, insists, signal } = settings;
     const pending = new Set<number>();
     let failure: PortState = "silent";
+    this.#probing++;
     try {
-      for (let waitedMs = 0; waitedMs < timeoutMs; waitedMs += POLL_MS) {
+      for (let waitedMs = 0; waitedMs < timeoutMs; waitedMs += pollMs(waitedMs)) {
         const errors = waitedMs % ATTEMPT_MS === 0 ? this.#attempt(target, { netnsPath, pending }) : [];
         errors.push(...this.#results(pending, target.datagram ? POLLIN : POLLOUT));
         if (errors.includes(0)) return "open";
         if (errors.length > 0) failure = stateOf(errors[0]);
         if (failure !== "silent" && !insists) break;
-        await setTimeout(POLL_MS, undefined, { signal });
+        await setTimeout(pollMs(waitedMs), undefined, { signal });
       }
       return failure;
     } finally {
       for (const fd of pending) this.#library.symbols.close(fd);
+      this.#probing--;
+      if (this.#isDisposed) this[Symbol.dispose]();
     }
   }
 
@@ -100,7 +107,10 @@ export class PortProber implements Disposable {
     }
   }
 
+  /** Probes in progress go on, and the last of them closes the library. */
   [Symbol.dispose](): void {
+    this.#isDisposed = true;
+    if (this.#probing > 0) return;
     this.#opened?.close();
     this.#opened = undefined;
   }
@@ -157,6 +167,10 @@ export class PortProber implements Disposable {
   get #library() {
     return this.#opened ??= openCLibrary(SYMBOLS);
   }
+}
+
+function pollMs(waitedMs: number): number {
+  return waitedMs < ATTEMPT_MS ? FIRST_POLL_MS : POLL_MS;
 }
 
 function stateOf(errno: number): PortState {
