@@ -38,7 +38,7 @@ Deno.test("every workload resolves what its machine resolves", async (t) => {
   await outside.run("ip", "address", "add", "fe80::5/64", "dev", link.interface, "nodad");
   startDnsmasq(outside, { domain: "lan.test", address: "192.0.2.5" });
   // Only the machine's stub knows the names of its VPN.
-  startDnsmasq(host, { domain: "vpn.test", address: "192.0.2.7" });
+  const stub = startDnsmasq(host, { domain: "vpn.test", address: "192.0.2.7" });
   const dir = await Deno.makeTempDir(), policy = `${dir}/policy.json`;
   await Deno.chmod(dir, 0o711);
   await using agent = await LiveAgent.prepare({ host, dir, flags: ["--cluster-policy", policy] });
@@ -119,5 +119,19 @@ Deno.test("every workload resolves what its machine resolves", async (t) => {
   await t.step("while it stops", async () => {
     await agent.ok("stop", plain);
     assert.match(await agent.ok("logs", plain), /192\.0\.2\.5/);
+  });
+
+  await t.step("without an agent, by the servers that it reaches itself", async () => {
+    await Deno.writeTextFile(`${dir}/resolv.conf`, "nameserver 10.5.5.5\n");
+    const [pid] = agent.workloadPids(await agent.spawn(...SPAWN));
+    await agent.end("SIGKILL");
+    stub.kill();
+    await stub.status;
+    // Unlike nslookup, ping resolves as the C library does.
+    const script = "ping -c 1 -W 1 a.lan.test 2>&1 || true";
+    assert.match(
+      (await host.run("nsenter", "-t", `${pid}`, "-n", "-m", "/bin/sh", "-c", script)).stdout,
+      /192\.0\.2\.5/,
+    );
   });
 });

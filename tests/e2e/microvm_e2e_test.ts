@@ -24,13 +24,17 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
   await agent.load(busyboxImage(), IMAGE);
   const vm = ["--runtime", "vm", "--mem", "32", "--cpu", "1"];
 
-  await t.step("run shows the guest's kernel, and has the command's streams and exit code", async () => {
-    const script = "cat /proc/sys/kernel/osrelease; cat >&2; exit 42";
-    const { code, out, err } = await agent.cli(["run", "--rm", "-i", ...vm, IMAGE, "sh", "-c", script], {
-      stdin: "in",
-    });
-    assert.deepEqual([code, out, err], [42, `${(await guestKernel()).split("vmlinuz-")[1]}\n`, "in"]);
-  });
+  await t.step(
+    "run resolves a name, shows the guest's kernel, and has the command's streams and exit code",
+    async () => {
+      const script =
+        "nslookup -type=a nas.lan.test. >/dev/null && cat /proc/sys/kernel/osrelease; cat >&2; exit 42";
+      const { code, out, err } = await agent.cli(["run", "--rm", "-i", ...vm, IMAGE, "sh", "-c", script], {
+        stdin: "in",
+      });
+      assert.deepEqual([code, out, err], [42, `${(await guestKernel()).split("vmlinuz-")[1]}\n`, "in"]);
+    },
+  );
 
   const id = await agent.spawn(
     IMAGE,

@@ -12,7 +12,13 @@ export async function ownEtcFiles(
 }
 
 /** Starts dnsmasq on all addresses, as Debian configures it. It resolves the names below `domain` to `address`, and no others. */
-export function startDnsmasq(host: TestHost, { domain, address }: { domain: string; address: string }): void {
+export function startDnsmasq(
+  host: TestHost,
+  { domain, address }: { domain: string; address: string },
+): Deno.ChildProcess {
   const flags = ["--no-daemon", "--conf-file=/dev/null", "--no-resolv", "--no-hosts", "--local=/#/"];
-  host.spawn("dnsmasq", [...flags, `--address=/${domain}/${address}`], { stdin: "null", stderr: "null" });
+  return host.spawn("dnsmasq", [...flags, `--address=/${domain}/${address}`], {
+    stdin: "null",
+    stderr: "null",
+  });
 }
