@@ -2,7 +2,17 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError, type RuntimeErrorCode } from "../lib/errors.ts";
-import { assertCutOff, assertReaches, METADATA, NOTHING, OUTSIDE, serve, Site, SUBNET } from "./testing.ts";
+import {
+  assertCutOff,
+  assertReaches,
+  METADATA,
+  NOTHING,
+  OUTSIDE,
+  OUTSIDE_IPV6,
+  serve,
+  Site,
+  SUBNET,
+} from "./testing.ts";
 import { DEADLINE_MS, until } from "../../tests/support/until.ts";
 
 async function rejectsWith(work: Promise<unknown>, code: RuntimeErrorCode, message: RegExp): Promise<void> {
@@ -68,7 +78,7 @@ Deno.test("containers tell servers the smaller packet size of the host's uplink"
   );
 });
 
-Deno.test("a container can neither reach the host by IPv6 nor spoof its address", async () => {
+Deno.test("a container can neither reach the host's link-local address nor spoof its own", async () => {
   await using site = await Site.create();
   const networks = site.networks();
   await networks.ensureHost();
@@ -172,6 +182,7 @@ Deno.test("containers reach only the proxied ports of their host, at all its add
 
 Deno.test("a container is blocked at its limit, or at its share of the connection table", async () => {
   await using site = await Site.create();
+  await site.addIpv6();
   const networks = site.networks();
   await networks.ensureHost();
   // By default, connections of a single packet end after 30 seconds.
@@ -180,20 +191,21 @@ Deno.test("a container is blocked at its limit, or at its share of the connectio
   const many = await networks.attach(site.id("b"));
   let nextPort = 2_000;
   /** Sends a packet to each of the first `count` UDP ports of the outside machine; returns the new entries. */
-  const open = async ({ netnsPath }: { netnsPath: string }, count: number): Promise<number> => {
+  const open = async ({ netnsPath }: { netnsPath: string }, count: number, to = OUTSIDE): Promise<number> => {
     const entries = async () => Number((await site.host.run("conntrack", "-C")).stdout);
     const before = await entries();
-    const send =
-      `const socket = Deno.listenDatagram({ transport: 'udp', port: ${nextPort++}, hostname: '0.0.0.0' });
+    const send = `const socket = Deno.listenDatagram({ transport: 'udp', port: ${nextPort++}, hostname: '${
+      to === OUTSIDE ? "0.0.0.0" : "::"
+    }' });
       for (let port = 1; port <= ${count}; port++) {
-        await socket.send(new Uint8Array(1), { transport: 'udp', hostname: '${OUTSIDE}', port }).catch(() => {});
+        await socket.send(new Uint8Array(1), { transport: 'udp', hostname: '${to}', port }).catch(() => {});
       }
       Deno.exit();`;
     const deno = [Deno.execPath(), "eval", "--no-lock", "--no-config", "--unstable-net", send];
     await site.host.run("nsenter", `--net=${netnsPath}`, ...deno);
     return await entries() - before;
   };
-  assert.equal(await open(many, 300), 300, "without a low limit");
+  assert.equal(await open(many, 300, OUTSIDE_IPV6), 300, "without a low limit");
   assert.equal(await open(few, 300), 50);
   assert.equal(await open(many, 10_000), 10_000, "the rate has no limit");
   // The real maximum belongs to the whole machine.
@@ -204,7 +216,7 @@ Deno.test("a container is blocked at its limit, or at its share of the connectio
   await until("both are reported", () => reasons.size === 2);
   assert.match(reasons.get(few.address)!, /--connections-limit/);
   assert.match(reasons.get(many.address)!, /holds 10300 of the 16000 entries/);
-  assert.equal(await open(many, 300), 0, "beyond its share");
+  for (const to of [OUTSIDE, OUTSIDE_IPV6]) assert.equal(await open(many, 300, to), 0, "beyond its share");
   await using _outside = await serve(site.outside.netnsPath);
   await assertCutOff(few.netnsPath, { host: OUTSIDE, what: "a container beyond its limit" });
   await assertReaches((await networks.attach(site.id("c"))).netnsPath, {

@@ -1,7 +1,8 @@
 import assert from "node:assert/strict";
+import { NODE_IPV6, OUTSIDE_IPV6, serve } from "../../runtime/network/testing.ts";
 import { guestKernel, vmFlags } from "../support/guest_kernel.ts";
 import { TestHost } from "../support/host.ts";
-import { busyboxImage } from "../support/images.ts";
+import { busyboxImage, TELL_CLIENT } from "../support/images.ts";
 import { ownEtcFiles } from "../support/machine_names.ts";
 import { until } from "../support/until.ts";
 import { LiveAgent } from "./live_agent.ts";
@@ -43,6 +44,8 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     "lab",
     "--ports",
     "8080:8080",
+    "--publish",
+    "9080:8080",
     "--cap-add",
     "SYS_ADMIN",
     "--cap-add",
@@ -73,6 +76,45 @@ Deno.test("an agent runs workloads in microVMs", async (t) => {
     });
     assert.match(await agent.ok("exec", id, "nslookup", "-type=a", "nas.lan.test."), /192\.0\.2\.9/);
     assert.match(await agent.ok("exec", id, "nslookup", "-type=a", `${id}.`, "127.0.0.11"), /^Name:/m);
+  });
+
+  await t.step("a guest gets IPv6 when its node does, and sees IPv6 clients", async () => {
+    await using outside = await TestHost.create();
+    const link = await outside.connect(host, { address: "10.91.0.2", peerAddress: "10.91.0.1" });
+    await host.addIpv6(outside, {
+      interface: link.peerInterface,
+      peerInterface: link.interface,
+      address: NODE_IPV6,
+      peerAddress: OUTSIDE_IPV6,
+    });
+    await using _outside = await serve(outside.netnsPath);
+    await using _node = await serve(host.netnsPath, 9090);
+    const get = (url: string) => `timeout 20 wget -qO- http://${url}`,
+      getOutside = get(`[${OUTSIDE_IPV6}]:8080`);
+    await until(
+      "it reaches the outside",
+      async () => (await agent.cli(["exec", id, "sh", "-c", getOutside])).out === NODE_IPV6,
+    );
+    await host.run("curl", "-g", `http://[${NODE_IPV6}]:9090`);
+    assert.equal(
+      await agent.ok(
+        "exec",
+        id,
+        "sh",
+        "-c",
+        `${TELL_CLIENT}; timeout 2 wget -qO- http://[${NODE_IPV6}]:9090; true`,
+      ),
+      "",
+    );
+    await until("it sees the client", async () => {
+      const { stdout } = await outside.run("curl", "-g", `http://[${NODE_IPV6}]:9080/cgi-bin/client`);
+      return stdout.includes(OUTSIDE_IPV6);
+    });
+    assert.equal(
+      await agent.ok("run", "--rm", ...vm, IMAGE, "sh", "-c", getOutside),
+      NODE_IPV6,
+      "a new guest has it at once",
+    );
   });
 
   await t.step("a guest that babbles on its control link and console harms only itself", async () => {

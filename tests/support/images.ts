@@ -181,6 +181,10 @@ export function busyboxImage(options: BusyboxOptions = {}): TestImage {
   });
 }
 
+/** Shell command for {@linkcode busyboxImage} that adds the page /cgi-bin/client, which shows the client's address. */
+export const TELL_CLIENT =
+  `mkdir -p /www/cgi-bin; cd /www/cgi-bin; printf '#!/bin/sh\\necho; echo $REMOTE_ADDR' >client; chmod +x client`;
+
 let busyboxTar: Uint8Array<ArrayBuffer> | undefined;
 
 function busyboxFiles(): Record<string, TarEntry> {

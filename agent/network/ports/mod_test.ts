@@ -52,6 +52,30 @@ Deno.test("a port leads to this node's replicas, and only without them to other 
   assert.deepEqual(forwarded()[0].targets, [FAR.address]);
 });
 
+Deno.test("the kernel gets IPv6 clients only for this node's replicas", async () => {
+  const { apply, kernel } = node();
+  const served = [
+    port({ targets: [NEAR] }),
+    port({ hostPort: 81, hostAddress: "2001:db8::1" }),
+    port({ hostPort: 82, targets: [NEAR], hasProxyProtocol: true }),
+    port({ hostPort: 83, hostAddress: LAN }),
+    port({ hostPort: 84, hostAddress: "::1" }),
+    port({ hostPort: 20_000, count: MAX_RELAYED_RANGE + 1, targets: [NEAR] }),
+  ];
+  await apply(served, { publishers: [{ ...NEAR, published: served }] });
+  assert.deepEqual(
+    kernel.history[0].forwardedIpv6!.map((
+      { hostPort, hosts, targets, hasNoRelay },
+    ) => [hostPort, hosts, targets, hasNoRelay]),
+    [[8080, undefined, [NEAR.address], false], [81, ["2001:db8::1"], [], false], [82, undefined, [], false], [
+      20_000,
+      undefined,
+      [NEAR.address],
+      true,
+    ]],
+  );
+});
+
 Deno.test("the kernel's ports stay at an agent's start and end, and without a change", async () => {
   const { apply, kernel, ports } = node(), served = [port()];
   for (const each of [undefined, served, served]) await apply(each);

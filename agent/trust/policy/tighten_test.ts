@@ -5,6 +5,7 @@ import { evaluate } from "./evaluate.ts";
 import type { Candidate } from "./candidates.ts";
 import type { Policy } from "./policy.ts";
 import { candidate, fileParser, placed, placement } from "./testing.ts";
+import { networkTexts } from "./rule_texts.ts";
 import { tighten, tightenNetwork } from "./tighten.ts";
 import type { PermissionsFile, PolicyFile, RulesFile } from "./convert.ts";
 
@@ -95,6 +96,23 @@ Deno.test("combined egress rules are the intersection", () => {
   ]);
   assert.deepEqual(tightenNetwork(egress([]), undefined), { egress: [] });
   assert.deepEqual(tightenNetwork(egress([]), egress([{}]))?.egress, []);
+});
+
+Deno.test("egress rules cover IPv6 without a network, or with one of IPv6", () => {
+  const texts = (...lists: NonNullable<NonNullable<PolicyFile["network"]>["egress"]>[]) =>
+    networkTexts(lists.map((egress) => parse({ network: { egress } }).network).reduce(tightenNetwork)).egress;
+  const web = { protocol: "tcp" as const, ports: [443] };
+  assert.deepEqual(texts([web, { cidr: "2001:DB8:0::1" }]), ["tcp anywhere 443", "any 2001:db8::1/128"]);
+  assert.deepEqual(texts([web], [{ cidr: "0.0.0.0/0" }]), ["tcp 0.0.0.0/0 443"]);
+  assert.deepEqual(texts([{ cidr: "::/0" }], [web]), ["tcp ::/0 443"]);
+  assert.deepEqual(
+    texts([{ cidr: "2001:db8::/31" }], [{ cidr: "2001:db9:1::/48" }, { cidr: "2001:dba::/32" }]),
+    ["any 2001:db9:1::/48"],
+  );
+  assert.deepEqual(
+    tightenNetwork({ ingressPorts: [] }, parse({ network: { egress: [{}] } }).network)?.egressIpv6?.length,
+    1,
+  );
 });
 
 Deno.test("too many combined network rules are an error", () => {

@@ -5,6 +5,7 @@ Deno.test("the kernel holds connections for a sleeping workload until it listens
   await using site = await Site.create();
   for (const chain of ["INPUT", "FORWARD"]) await site.host.run("iptables", "-P", chain, "DROP"); // as ufw does
   await site.host.run("iptables", ..."-A INPUT -m conntrack --ctstate ESTABLISHED -j ACCEPT".split(" "));
+  await site.addIpv6();
   const networks = site.networks();
   await networks.ensureHost();
   const [server, client, stranger] = await Promise.all(
@@ -15,6 +16,20 @@ Deno.test("the kernel holds connections for a sleeping workload until it listens
     networks: [{ members: [server.address, client.address] }],
     views: [{ containers: [client.address], targets: [{ address: virtual, container: server.address }] }],
   });
+  const port = {
+    protocol: "tcp",
+    hostPort: 85,
+    containerPort: 85,
+    count: 1,
+    except: [],
+    hasNoRelay: true,
+  } as const;
+  await networks.ports.set({
+    forwarded: [],
+    forwardedIpv6: [{ ...port, targets: [server.address] }],
+    exposed: [],
+  });
+  const outside = { netnsPath: site.outside.netnsPath };
   const script = new URL("test_gates.ts", import.meta.url).pathname;
   const args = [
     "test",
@@ -22,7 +37,7 @@ Deno.test("the kernel holds connections for a sleeping workload until it listens
     "--no-check",
     script,
     "--",
-    JSON.stringify({ server, client, stranger, virtual }),
+    JSON.stringify({ server, client, stranger, outside, virtual }),
   ];
   const { code, stdout, stderr } = await site.host.runCommand({
     program: Deno.execPath(),

@@ -4,23 +4,26 @@ import { until } from "../../../tests/support/until.ts";
 import { runCommand } from "../../lib/command.ts";
 import { silentLog } from "../../lib/log.ts";
 import type { ContainerNetwork } from "../contract.ts";
+import { ipv6Of } from "../ipv6/addresses.ts";
 import { tableName } from "../ruleset.ts";
 import { parseSubnet } from "../subnet.ts";
-import { assertCutOff, SUBNET } from "../testing.ts";
+import { assertCutOff, NODE_IPV6, OUTSIDE_IPV6, SUBNET } from "../testing.ts";
 import { SleepGates } from "./mod.ts";
 import { SleepRules } from "./rules.ts";
 
-const { server, client, stranger, virtual } = JSON.parse(Deno.args[0]) as
+const { server, client, stranger, outside, virtual } = JSON.parse(Deno.args[0]) as
   & Record<"server" | "client" | "stranger", ContainerNetwork>
-  & { virtual: string };
-const options = { subnet: parseSubnet(SUBNET), run: runCommand, log: silentLog };
+  & { outside: { netnsPath: string }; virtual: string };
+const options = { subnet: parseSubnet(SUBNET), run: runCommand, log: silentLog, hasIpv6: () => true };
 const TIMEOUT_MS = 60_000;
+/** Resolution of the kernel's clock for timeouts of sets. */
+const TICK_MS = 20;
 
 const shell = async (script: string) =>
   (await runCommand({ program: "sh", args: ["-c", script], timeoutMs: TIMEOUT_MS })).stdout;
 
 /** Runs Python in a container, and returns all that it prints. */
-async function python({ netnsPath }: ContainerNetwork, code: string): Promise<string> {
+async function python({ netnsPath }: { netnsPath: string }, code: string): Promise<string> {
   const args = [`--net=${netnsPath}`, "python3", "-Sc", `from socket import *\n${code}`];
   const { stdout, stderr } = await runCommand({ program: "nsenter", args, timeoutMs: TIMEOUT_MS });
   return (stdout + stderr).trim();
@@ -80,8 +83,29 @@ Deno.test("open and recent connections count as use, and those of the node do no
   await Promise.all([served, asked]);
   const { inUse, idleMs } = await gate.use();
   assert.deepEqual([inUse, agent.requests], [0, 0]);
-  const tickMs = 20;
-  assert.ok(idleMs <= performance.now() - endingMs + tickMs, `idle for ${idleMs} ms`);
+  assert.ok(idleMs <= performance.now() - endingMs + TICK_MS, `idle for ${idleMs} ms`);
+});
+
+Deno.test("an IPv6 client wakes it, keeps its address, and counts as use", async () => {
+  await using agent = await startAsleep();
+  const asked = python(outside, `print(create_connection(("${NODE_IPV6}", 85)).recv(99).decode())`);
+  await agent.requested();
+  agent.gate.release();
+  const served = python(
+    server,
+    `s = create_server(("", 85), family=AF_INET6); c, a = s.accept(); s.accept(); c.send(a[0].encode())`,
+  );
+  await until(
+    "it is connected",
+    async () => await shell("conntrack -L -f ipv6 -p tcp --dport 85 --state ESTABLISHED") !== "",
+  );
+  assert.equal((await agent.gate.use()).inUse, 1);
+  await until("it is silent", async () => (await agent.gate.use()).idleMs > 300);
+  const endingMs = performance.now();
+  using _healthCheck = await Deno.connect({ hostname: ipv6Of(server.address), port: 85 });
+  await served;
+  assert.equal(await asked, OUTSIDE_IPV6);
+  assert.ok((await agent.gate.use()).idleMs <= performance.now() - endingMs + TICK_MS);
 });
 
 Deno.test("clients are refused if it cannot wake, and the next one tries again", async () => {
@@ -141,5 +165,5 @@ Deno.test("removed rules are restored, and none remain in the end", async () => 
     assert.match(await asked, /refused/);
   }
   await new SleepRules(options).removeQueueRules();
-  assert.doesNotMatch(await shell("iptables-save; nft list tables"), /NFQUEUE|_sleep/);
+  assert.doesNotMatch(await shell("iptables-save; ip6tables-save; nft list tables"), /NFQUEUE|_sleep/);
 });

@@ -51,6 +51,12 @@ Deno.test("names of workloads are answered, others by a name server on loopback"
   }
 });
 
+Deno.test("IPv6 addresses of outside names are passed on", async () => {
+  await using upstream = start(() => Promise.resolve({ type: "AAAA", data: ["2001:db8::7"] }));
+  await using server = start(() => Promise.resolve({ type: "forward", servers: [HOST] }), upstream.port);
+  assert.deepEqual(await server.ask("example.org.", "AAAA"), ["2001:db8::7"]);
+});
+
 Deno.test("a name that no server answers is a failure, not a missing name", async () => {
   await using server = start(() => Promise.resolve({ type: "forward", servers: [] }));
   using socket = await Deno.connect({ hostname: HOST, port: server.port });
