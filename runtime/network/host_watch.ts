@@ -23,6 +23,8 @@ export interface HostWatchOptions {
   restoreLinks: () => Promise<string[]>;
   /** Reports whether an event may have damaged what `restoreLinks` restores. */
   harmsLinks: (event: LinkEvent) => boolean;
+  /** Reports whether containers have IPv6. Until then, `ensure` is called for each new route to the IPv6 internet. */
+  hasIpv6: () => boolean;
   /** Called at every poll, unless its previous call still runs. */
   poll: () => Promise<void>;
   log: Log;
@@ -85,9 +87,11 @@ export class HostWatch implements AsyncDisposable {
   }
 
   async #pollRules(): Promise<void> {
-    const { ensure, log, table } = this.#options;
+    const { ensure, hasIpv6, log, table } = this.#options;
     if (this.#ruleEvents?.changed((event) => matters(event, table))) this.#rules.changed(performance.now());
-    if (this.#forwardingEvents?.changed(({ kind }) => kind === "forwarding")) {
+    if (
+      this.#forwardingEvents?.changed(({ kind }) => kind === "forwarding" || kind === "ipv6" && !hasIpv6())
+    ) {
       this.#rules.changed(performance.now());
     }
     if (!this.#rules.isDue(performance.now())) return;

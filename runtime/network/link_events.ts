@@ -42,7 +42,9 @@ export type LinkEvent =
   | { kind: "route"; destination: string }
   /** An IPv4 routing rule was added or removed. */
   | { kind: "rule" }
-  /** IPv4 forwarding was disabled for an interface, a machine-wide setting of forwarding has changed, or the way to the IPv6 internet may have. */
+  /** A route to the IPv6 internet was added or renewed. */
+  | { kind: "ipv6" }
+  /** IPv4 forwarding was disabled for an interface, a machine-wide setting of forwarding or an IPv6 rule has changed, or such a route was removed. */
   | { kind: "forwarding" };
 
 /**
@@ -81,7 +83,9 @@ function parseLinkEvent({ type, body }: NetlinkMessage): LinkEvent | undefined {
       return { kind: "interface", name: attributeText(after(FIXED_BYTES.address).get(IFA_LABEL)) };
     case RTM_NEWROUTE:
     case RTM_DELROUTE:
-      if (body[0] === AF_INET6 && body[PREFIX_LENGTH_AT] <= INTERNET_PREFIX) return { kind: "forwarding" };
+      if (body[0] === AF_INET6 && body[PREFIX_LENGTH_AT] <= INTERNET_PREFIX) {
+        return { kind: type === RTM_NEWROUTE ? "ipv6" : "forwarding" };
+      }
       if (type === RTM_NEWROUTE) return undefined;
       return {
         kind: "route",
@@ -89,7 +93,6 @@ function parseLinkEvent({ type, body }: NetlinkMessage): LinkEvent | undefined {
       };
     case RTM_NEWRULE:
     case RTM_DELRULE:
-      // A rule of IPv6 may also lead to the first route to the internet.
       return { kind: body[0] === AF_INET6 ? "forwarding" : "rule" };
     case RTM_NEWNETCONF: {
       const attributes = after(FIXED_BYTES.settings);

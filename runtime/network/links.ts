@@ -137,6 +137,8 @@ export class VethLinks {
         return event.name === LOOPBACK || this.#wanted.has(event.name);
       case "route":
         return this.#wanted.values().some((address) => address === ipv4Of(event.destination));
+      case "ipv6":
+        return false;
       case "rule":
       case "forwarding":
         return true;

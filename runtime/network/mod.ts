@@ -226,6 +226,7 @@ export class ContainerNetworks implements Network {
       table: tableName(this.#subnet),
       ensure: () => this.ensureHost(),
       restoreLinks: () => this.#restoreLinks(),
+      hasIpv6: () => this.#links.hasIpv6,
       poll: () => this.#ports.followListeners(),
       harmsLinks: (event) =>
         this.#links.isHarmedBy(event) ||

@@ -7,6 +7,7 @@ import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_n
 import { ipv6Of } from "./ipv6/addresses.ts";
 import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
+import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import type { Subnet } from "./subnet.ts";
 import { ADMIT, type Chain, type ManagedTable, PUBLISHED_BIT, setOf, type Table } from "./tables.ts";
@@ -207,7 +208,12 @@ export class PortForwarding {
     const commands = [
       ...[entry, exit].map((name) => `link set ${name} arp off multicast off up`),
       `address replace ${LOOP_ADDRESS}/32 dev ${exit} scope host`,
-      ...hasIpv6 ? [`route replace ${LOOP_HOP_IPV6}/128 dev ${entry}`] : [],
+      ...hasIpv6
+        ? [
+          `route replace ${LOOP_HOP_IPV6}/128 dev ${entry}`,
+          `route replace ::/0 dev ${exit} table ${LOOP_TABLE}`,
+        ]
+        : [],
       `link show ${entry}`,
     ];
     const listing = await this.#run("ip", ["-batch", "-"], `${commands.join("\n")}\n`);
@@ -381,7 +387,11 @@ function ipv6Chains(
       `iifname ${ours} return`,
       `ip6 saddr ${containers} return`,
       ...isForwardable,
-      ...served.map((port) => `${match(port)} dup to ${LOOP_HOP_IPV6} device ${loopIndex} drop`),
+      ...served.map((port) =>
+        `${
+          match(port)
+        } meta mark set meta mark | ${LOOP_MARK} dup to ${LOOP_HOP_IPV6} device ${loopIndex} drop`
+      ),
     ],
   }, {
     name: "arriving",

@@ -2,6 +2,7 @@ import assert from "node:assert/strict";
 import { TestHost } from "../../tests/support/host.ts";
 import { until } from "../../tests/support/until.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
+import { LOOP_TABLE } from "./policy/rules.ts";
 import type { ForwardedPort, Ipv6Port } from "./published_ports.ts";
 import { NODE_IPV6, OUTSIDE, OUTSIDE_IPV6, Site } from "./testing.ts";
 
@@ -389,8 +390,20 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
     await networks.setRules(site.id("a"), undefined);
   });
 
+  await t.step("firewalld's filter by the reverse path lets the first packets pass", async () => {
+    const rule = "meta l4proto != ipv6-icmp fib saddr . mark . iif oif missing drop";
+    await host.run(
+      "nft",
+      `table ip6 own { chain in { type filter hook prerouting priority filter + 10; ${rule}; }; }`,
+    );
+    assert.equal(await outside(), `a:80 ${OUTSIDE_IPV6}`);
+    await sh(host, `ip -6 route flush table ${LOOP_TABLE}`);
+    assert.equal(await outside({ seconds }), "");
+    await host.run("nft", "delete table ip6 own");
+  });
+
   await t.step(
-    "replies take the uplink of their request, and a VPN does not capture the requests",
+    "replies take the uplink of their request, also beside a VPN",
     async () => {
       await sh(
         host,

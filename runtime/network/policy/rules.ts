@@ -21,6 +21,11 @@ export const MAX_PEER_RULES = 8;
 const UPLINK_SHIFT = 29, UPLINK_MASK = 0xe000_0000;
 /** Maximum number of uplinks: of different ways in which the machine's rules route source addresses. */
 export const MAX_UPLINKS = UPLINK_MASK >>> UPLINK_SHIFT;
+/**
+ * Packet mark of the IPv6 packets in the loop of published ports, and the table whose only route leads to that loop. Without them, firewalld
+ * drops these packets, because the way back to their source is another interface.
+ */
+export const LOOP_MARK = 0x0400_0000, LOOP_TABLE = "26723";
 const MAIN_TABLE = "254";
 
 /** A rule, as `ip -Numeric -details -json rule` lists it. Rules with further selectors have further keys. */
@@ -69,6 +74,15 @@ export function planRules(
   const ofPeers = peers === undefined ? present.filter(isOfPeers) : peerRules(peers);
   const wanted = new Set([
     ...[toMain(own), ...ofPeers].map((rule) => ({ ...rule, priority })),
+    ...own.includes(":")
+      ? [{
+        priority: priority + 1,
+        src: "all",
+        fwmark: hex(LOOP_MARK),
+        fwmask: hex(LOOP_MARK),
+        table: LOOP_TABLE,
+      }]
+      : [],
     // The packets to a container have the mark too, for reverse path filtering.
     ...copies.map((rule) => ({ ...rule, priority: Math.max(rule.priority, priority + 1) })),
   ].map(ruleText));
@@ -89,11 +103,13 @@ export function ownRules(listed: readonly ListedRule[], own: string): ListedRule
 }
 
 /** Returns the arguments of `ip rule add` and `ip rule delete` for a rule of the agent. */
-export function ruleText({ priority, dst, dstlen, fwmark, table, suppress_prefixlen }: ListedRule): string {
+export function ruleText(
+  { priority, dst, dstlen, fwmark, fwmask, table, suppress_prefixlen }: ListedRule,
+): string {
   return [
     `priority ${priority}`,
     ...dst === undefined ? [] : [`to ${cidrOf(dst, dstlen)}`],
-    ...fwmark === undefined ? [] : [`fwmark ${fwmark}/${hex(UPLINK_MASK)}`],
+    ...fwmark === undefined ? [] : [`fwmark ${fwmark}/${fwmask ?? hex(UPLINK_MASK)}`],
     `lookup ${table}`,
     ...suppress_prefixlen === undefined ? [] : [`suppress_prefixlength ${suppress_prefixlen}`],
     `protocol ${ROUTE_PROTOCOL}`,
