@@ -177,7 +177,13 @@ export class PortForwarding {
     }));
     if (!ipv6.isOn() && this.#flushed[6] === undefined) return;
     const loopIndex = ports.length === 0 ? undefined : this.#loopIndex ??= await this.#ensureLoop();
-    await ipv6.table.set(loopIndex === undefined ? [] : ipv6Chains(ports, { subnet, loopIndex }));
+    await ipv6.table.set(loopIndex === undefined ? [] : ipv6Chains(ports, { subnet, loopIndex })).catch(
+      async (error) => {
+        // Some kernels lack `dup` for IPv6, and the node's own sockets serve the clients too.
+        await ipv6.table.set([]);
+        this.options.log.warn("published ports relay all IPv6 clients", { error: reasonOf(error) });
+      },
+    );
     await this.#forgetStaleFlows(ports, 6);
   }
 

@@ -57,9 +57,7 @@ Deno.test("a guest reaches the outside and workload URLs, but no other ports and
   await using outside = await TestHost.create();
   await using agent = await LiveAgent.start();
   const link = await agent.host.connect(outside, { address: UPLINK.host, peerAddress: UPLINK.outside });
-  await agent.host.run("ip", "address", "add", "fd09::1/64", "dev", link.interface, "nodad");
-  await outside.run("ip", "address", "add", "fd09::2/64", "dev", link.peerInterface, "nodad");
-  await agent.host.run("ip", "route", "add", "default", "via", "fd09::2");
+  await agent.host.addIpv6(outside, { ...link, address: "fd09::1", peerAddress: "fd09::2" });
   for (const address of METADATA) await outside.run("ip", "address", "add", address, "dev", "lo");
   await agent.host.run("ip", "address", "add", "10.77.0.1/32", "dev", "lo");
   await serveAt(outside, agent.dir, "[::]");
@@ -81,6 +79,7 @@ Deno.test("a guest reaches the outside and workload URLs, but no other ports and
   const open: [string, string, number][] = [
     ["itself", own, 8080],
     ["the outside", UPLINK.outside, ECHO_PORT],
+    ["the outside over IPv6", "fd09::2", ECHO_PORT],
     ["Azure's name server", "168.63.129.16", DNS_PORT],
   ];
   for (const [what, address, port] of open) {
