@@ -26,6 +26,8 @@ import { Paths } from "./paths.ts";
 
 /** Maximum number of paths that a node probes for one `hypercore check`. */
 export const MAX_CHECKED_PATHS = 16;
+/** Number of probes of a silent path in one check. A node that has just joined may still be setting its end up. */
+const CHECK_PROBES = 4;
 const TICK_MS = 250;
 /** Time for which changes of paths are collected into one update, milliseconds per peer. */
 const PATH_PAUSE_MS = 5;
@@ -121,7 +123,10 @@ export class NodeTunnel implements Feature {
     const live = [...this.#ends.keys()].filter((id) => this.#options.core.lifeOf(id) === "live");
     const faulty = live.filter((id) => this.pathTo(id)?.status !== "up");
     const ids = [...new Set([...first, ...faulty, ...live])].slice(0, MAX_CHECKED_PATHS);
-    await Promise.all(ids.map((id) => this.#paths.probe(id)));
+    await Promise.all(ids.map(async (id) => {
+      let probes = 0;
+      do await this.#paths.probe(id); while (++probes < CHECK_PROBES && this.pathTo(id)?.status === "silent");
+    }));
     return ids.flatMap((id) => this.pathTo(id) ?? []);
   }
 

@@ -32,7 +32,7 @@ export const MAX_EXAMPLES = 4;
 /** Maximum number of published ports, or ranges, that are compared with a firewall's rules. */
 export const MAX_COMPARED_PORTS = 128;
 /** Maximum number of checks for which a node sends probes at the same time. Others wait. */
-const MAX_SENDING = 2;
+export const MAX_SENDING = 4;
 /** Address of the stub of systemd-resolved, and the file with the servers behind it. */
 const STUB = { address: "127.0.0.53", file: "/run/systemd/resolve/resolv.conf" };
 

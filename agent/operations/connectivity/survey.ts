@@ -12,8 +12,10 @@ import { MAX_EXAMPLES, type OwnNetwork } from "./own_network.ts";
 
 /** Time for which a node keeps its targets open for one check, milliseconds. */
 export const OPEN_MS = 60_000;
-/** Timeout for opening targets and for reading a firewall, for reading it during a deploy, and for sending probes, milliseconds. */
-const CALL_MS = 10_000, QUICK_MS = 2_000, SEND_MS = 30_000;
+/** Timeout for opening targets, and for sending probes, milliseconds. */
+const STEP_MS = OPEN_MS / 2;
+/** Timeout for reading a firewall: during a deploy, and otherwise, milliseconds. */
+const QUICK_MS = 2_000, READ_MS = 10_000;
 /** Maximum number of nodes whose ports for mirrors and clients one node tries. */
 const MAX_PORT_PEERS = 4;
 
@@ -29,9 +31,18 @@ export interface ProbeReport {
   results: readonly ProbeResult[];
   /** Why it has sent nothing from a workload's network; empty if it has. */
   omission: string;
+  /** Why it has not reported; absent if it has. */
+  failure?: string;
 }
 
-/** Directs the probes of a check on several nodes. A node that does not answer, or runs 0.1.0, is left out. */
+/** What a check has learned of the nodes before their probes begin. */
+export interface Groundwork {
+  hasAnswered(id: string): boolean;
+  /** Reports whether the tunnel works from one node to another. */
+  hasTunnel(from: string, to: string): boolean;
+}
+
+/** Directs the probes of a check on several nodes. Those that run 0.1.0 are left out. */
 export class Survey {
   readonly #options: SurveyOptions;
 
@@ -39,60 +50,73 @@ export class Survey {
     this.#options = options;
   }
 
-  /**
-   * Lets these nodes probe themselves and each other, and returns their reports by id. They begin once `tunnels` resolves, to a test
-   * whether the tunnel works from one node to another. Throws only if `signal` aborts, or `tunnels` rejects.
-   */
+  /** Lets these nodes probe themselves and each other, and returns their reports by id. Throws if `signal` aborts, or `groundwork` rejects. */
   async probe(
     ids: readonly string[],
-    { tunnels, signal }: { tunnels: Promise<(from: string, to: string) => boolean>; signal: AbortSignal },
+    { groundwork, signal }: { groundwork: Promise<Groundwork>; signal: AbortSignal },
   ): Promise<Map<string, ProbeReport>> {
     await using stack = new AsyncDisposableStack();
-    const opened = await Promise.all(
-      ids.map((id) => this.#open(id, { stack, signal }).catch(this.#skip(id))),
-    );
-    const all = opened.filter((targets) => targets !== undefined), hasTunnel = await tunnels;
-    const reports = await Promise.all(all.map(async ({ nodeId, omission }, at) => {
+    const reports = new Map<string, ProbeReport>();
+    const failing = (id: string) => (error: unknown) => {
+      if (!isUnimplemented(error)) reports.set(id, { results: [], omission: "", failure: reasonOf(error) });
+      return [];
+    };
+    const opening = ids.map((id) => this.#open(id, { stack, groundwork, signal }).catch(failing(id)));
+    const all = (await Promise.all(opening)).flat(), { hasTunnel } = await groundwork;
+    await Promise.all(all.map(({ nodeId, omission }, at) => {
       const targets = [...all.slice(at), ...all.slice(0, at)].map((each, distance) => ({
         ...each,
         ...!hasTunnel(nodeId, each.nodeId) && { address: "" },
         ...distance > MAX_PORT_PEERS && { mirrorPorts: [], publishedPorts: [] },
       }));
-      const results = await this.#send(nodeId, { targets, signal }).catch(this.#skip(nodeId));
-      return results === undefined ? [] : [[nodeId, { results, omission }] as const];
+      return this.#send(nodeId, { targets, signal })
+        .then((results) => reports.set(nodeId, { results, omission }), failing(nodeId));
     }));
     signal.throwIfAborted();
-    return new Map(reports.flat());
+    return reports;
   }
 
   /** Returns what a node's firewall drops; undefined if it cannot tell. `peerIds` are other members, the most interesting first. */
   blocks(
     id: string,
-    { peerIds, published, isQuick, signal }: {
+    { peerIds, published, isQuick, isPressing, signal }: {
       peerIds: readonly string[];
       published: Ports[];
       isQuick: boolean;
+      /** Whether a deploy waits for it. */
+      isPressing: boolean;
       signal: AbortSignal;
     },
   ): Promise<Block[] | undefined> {
-    const { nodeId, own } = this.#options, timeoutMs = isQuick ? QUICK_MS : CALL_MS;
+    const { nodeId, own, log } = this.#options, timeoutMs = isPressing ? QUICK_MS : READ_MS;
     const request = { peerIds: peerIds.slice(0, MAX_EXAMPLES), published, isQuick };
     const read = async () =>
       id === nodeId
         ? await own.blocks(request)
         : (await this.#client(id).readFirewall(request, { signal, timeoutMs })).blocks;
-    return read().catch(this.#skip(id));
+    return read().catch((error) => {
+      if (!isUnimplemented(error)) {
+        log.info("cannot read a node's firewall", { node: id, reason: reasonOf(error) });
+      }
+      return undefined;
+    });
   }
 
   async #open(
     id: string,
-    { stack, signal }: { stack: AsyncDisposableStack; signal: AbortSignal },
+    { stack, groundwork, signal }: {
+      stack: AsyncDisposableStack;
+      groundwork: Promise<Groundwork>;
+      signal: AbortSignal;
+    },
   ): Promise<ProbeTargets> {
     const { nodeId, own } = this.#options;
     if (id === nodeId) return stack.use(await own.open()).targets;
     const end = stack.adopt(new AbortController(), (controller) => controller.abort());
     const options = { signal: AbortSignal.any([signal, end.signal]), timeoutMs: OPEN_MS };
-    const timer = setTimeout(() => end.abort(), CALL_MS);
+    // A node that is only slow gets more time than one that may be dead.
+    groundwork.then(({ hasAnswered }) => hasAnswered(id) || end.abort(), () => end.abort());
+    const timer = setTimeout(() => end.abort(new Error("it has not opened a network in time")), STEP_MS);
     try {
       const { value } = await this.#client(id).openTargets({}, options)[Symbol.asyncIterator]().next();
       if (value === undefined) throw new Error("it has opened nothing");
@@ -108,22 +132,16 @@ export class Survey {
   ): Promise<ProbeResult[]> {
     const { nodeId, own } = this.#options;
     if (id === nodeId) {
-      return await own.send(targets, AbortSignal.any([signal, AbortSignal.timeout(SEND_MS)]));
+      return await own.send(targets, AbortSignal.any([signal, AbortSignal.timeout(STEP_MS)]));
     }
-    return (await this.#client(id).sendProbes({ targets }, { signal, timeoutMs: SEND_MS })).results;
+    return (await this.#client(id).sendProbes({ targets }, { signal, timeoutMs: STEP_MS })).results;
   }
 
   #client(id: string) {
     return this.#options.network.client(ConnectivityPeerService, id);
   }
+}
 
-  #skip(nodeId: string): (error: unknown) => undefined {
-    return (error) => {
-      if (ConnectError.from(error).code === Code.Unimplemented) return;
-      this.#options.log.info("the check of a node's network is incomplete", {
-        nodeId,
-        reason: reasonOf(error),
-      });
-    };
-  }
+function isUnimplemented(error: unknown): boolean {
+  return ConnectError.from(error).code === Code.Unimplemented;
 }

@@ -28,7 +28,7 @@ import type { Ports } from "../../../runtime/network/firewall/mod.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
-import type { Survey } from "../connectivity/survey.ts";
+import type { Groundwork, Survey } from "../connectivity/survey.ts";
 import type { Finding } from "./core/finding.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
 import { compareFindings, nodeFinding, ownerFindings, ownerOf, problemsOf } from "./core/findings.ts";
@@ -195,18 +195,20 @@ export class ClusterCheck {
     const { nodeId, survey } = this.#options, live = liveNodes(snapshot);
     const sample = sampleOf(live, ({ id }) => id === nodeId);
     // The sample comes first, so that its nodes probe the paths to each other.
-    const tunnels = this.#probe([...new Set([...sample, ...live])], {
+    const probing = this.#probe([...new Set([...sample, ...live])], {
       workloads: snapshot.workloads,
       triesPorts: true,
       signal,
-    })
-      .then(() => (from: string, to: string) => {
-        const path = snapshot.nodes.get(from)?.probe?.tunnelPaths.find(({ nodeId }) => nodeId === to);
-        return path?.status === "up";
-      });
+    });
+    const probeOf = (id: string) => snapshot.nodes.get(id)?.probe;
+    const groundwork = probing.then((): Groundwork => ({
+      hasAnswered: (id) => probeOf(id) !== undefined,
+      hasTunnel: (from, to) =>
+        probeOf(from)?.tunnelPaths.find(({ nodeId }) => nodeId === to)?.status === "up",
+    }));
     const [reports] = await Promise.all([
-      survey.probe(sample.map(({ id }) => id), { tunnels, signal }),
-      tunnels,
+      survey.probe(sample.map(({ id }) => id), { groundwork, signal }),
+      groundwork,
     ]);
     for (const node of sample) node.packets = reports.get(node.id);
     const failures = failuresOf(snapshot), involved = new Set(failures.flatMap(({ from, to }) => [from, to]));
@@ -223,23 +225,33 @@ export class ClusterCheck {
       : [];
   }
 
-  /** Adds what their firewalls drop to the descriptions of nodes. Without `failures` to explain, a quick look is enough. */
+  /** Adds what their firewalls drop to the descriptions of nodes. `failures` is absent if no probes were sent. */
   async #readFirewalls(
     nodes: readonly NodeInfo[],
-    { snapshot, failures = [], signal }: {
+    { snapshot, failures, signal }: {
       snapshot: Snapshot;
       failures?: readonly Failure[];
       signal: AbortSignal;
     },
   ): Promise<void> {
     const members = [...snapshot.nodes.values()].filter(({ life }) => life !== "revoked");
-    const published = publishedPorts(snapshot.workloads), isQuick = failures.length === 0;
+    const published = publishedPorts(snapshot.workloads),
+      isQuick = !failures?.length,
+      isPressing = failures === undefined;
     await Promise.all(nodes.map(async (node) => {
-      const partners = failures.flatMap(({ from, to }) => from === node ? to : to === node ? from : []);
+      const partners = (failures ?? []).flatMap(({ from, to }) =>
+        from === node ? to : to === node ? from : []
+      );
       const peerIds = [...new Set([...partners, ...members])].filter((each) => each !== node).map(({ id }) =>
         id
       );
-      node.blocks = await this.#options.survey.blocks(node.id, { peerIds, published, isQuick, signal });
+      node.blocks = await this.#options.survey.blocks(node.id, {
+        peerIds,
+        published,
+        isQuick,
+        isPressing,
+        signal,
+      });
     }));
   }
 }

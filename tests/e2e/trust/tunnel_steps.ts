@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { TestLan } from "../../support/lan.ts";
+import { applyRemedies, assertClean, withFirewall } from "../firewall_steps.ts";
 import type { LiveAgent } from "../live_agent.ts";
 import { IMAGE, type Steps } from "./trust_cluster.ts";
 
@@ -12,7 +13,8 @@ async function withRule({ host }: LiveAgent, rule: string): Promise<AsyncDisposa
   return { [Symbol.asyncDispose]: async () => void await host.run("nft", "delete table ip steps") };
 }
 
-export const steps: Steps = async (test, { agents: [n1, n2, n3], cluster }) => {
+export const steps: Steps = async (test, trust) => {
+  const { agents: [n1, n2, n3], cluster } = trust;
   const spawn = (name: string, node: string) =>
     n1.spawn("--image", IMAGE, "--name", name, "--network", "tunnel", "--node", node);
   const [client, server] = [await spawn("tunnel-client", "n1"), await spawn("tunnel-server", "n2")];
@@ -92,6 +94,23 @@ export const steps: Steps = async (test, { agents: [n1, n2, n3], cluster }) => {
     }
     await isChecked(/^ok +tunnel n1 +wireguard to n2\b.* n3, MTU 1420$/m);
     await isServed();
+  });
+
+  await test.step("check names a chain that drops, and a token with a scope does not see it", async () => {
+    const scoped = await trust.client("tunnel-reader", "--role", "read", "--scope", "tunnel-server");
+    await using _ = await withFirewall(
+      n2,
+      "chain forward { type filter hook forward priority 0; policy drop; }",
+    );
+    const { code, out } = await scoped.cli(n1, "check", "tunnel-server");
+    assert.equal(code, 2);
+    assert.match(out, /^critical +firewall n2 .* ask an operator/m);
+    assert.doesNotMatch(out, /inet filter/);
+    const printed = await applyRemedies(n1, n2);
+    assert.match(printed, /^critical +firewall n2 +chain "forward" of nftables table "inet filter" drops/m);
+    assert.match(printed, /^critical +network n1 +the tunnel works, but .* those of n2\./m);
+    await isServed();
+    await assertClean(n1);
   });
 
   for (const id of [client, server]) await n1.ok("stop", id, "--grace", "0");

@@ -54,11 +54,19 @@ export function networkFindings(snapshot: Snapshot): Finding[] {
     ),
     ...alike.values().map((group) => failureFinding(group, group.flatMap((failure) => causes.get(failure)!))),
     ...nodes.flatMap((node) => tunnelFindings(snapshot, node)),
-    ...nodes.flatMap(({ name: subject, packets }): Finding[] => {
-      const text = `no packets were sent from a workload's network: ${packets?.omission}`;
-      return packets?.omission ? [{ status: "ok", topic: "network", subject, text, remedy: "" }] : [];
-    }),
+    ...nodes.flatMap(omissions),
   ];
+}
+
+/** Reports the probes that a node has not sent, although it answers. */
+function omissions({ name: subject, probe, packets }: NodeInfo): Finding[] {
+  const line = { topic: "network", subject };
+  if (probe !== undefined && packets?.failure !== undefined) {
+    const text = `its network could not be tested: ${packets.failure}`;
+    return [{ ...line, status: "warning", text, remedy: "see whether it is overloaded, and check again" }];
+  }
+  const text = `no packets were sent from a workload's network: ${packets?.omission}`;
+  return packets?.omission ? [{ ...line, status: "ok", text, remedy: "" }] : [];
 }
 
 /** Returns a finding for each firewall of a node that has blocks which matter. */
