@@ -22,8 +22,6 @@ export interface NodeProbesOptions {
   prober: Pick<PortProber, "probe">;
   /** Absent if it could not be created. */
   network?: ProbeNetwork;
-  /** Addresses of the name servers to which this node's own leads, on other machines. */
-  nameServers: readonly string[];
   signal: AbortSignal;
 }
 
@@ -37,21 +35,19 @@ export class NodeProbes {
     this.#options = options;
   }
 
-  /** Probes from a workload's network: the node's name server, a virtual address, these published ports, and the outside. */
+  /** Probes from a workload's network: the node's name server, a virtual address, and these published ports. */
   async ofOwnNetwork(publishedPorts: readonly number[]): Promise<ProbeResult[]> {
-    const { network } = this.#options, probes = [this.#nameServers()];
-    if (network !== undefined) {
-      const { gateway: host, virtualAddress } = network;
-      probes.push(
-        this.#expect({ need: "names" }, { host, port: DNS_PORT, datagram: QUERY }, network),
-        this.#expect({ need: "names" }, { host, port: DNS_PORT }, network),
-        this.#expect({ need: "services" }, { host: virtualAddress, port: PROBE_PORT }, network),
-        ...publishedPorts.slice(0, MAX_PROBED_PORTS).map(async (port) =>
-          publishedResult({ need: "forwarding", port }, await this.#probe({ host, port }, network))
-        ),
-      );
-    }
-    return (await Promise.all(probes)).flat();
+    const { network } = this.#options;
+    if (network === undefined) return [];
+    const { gateway: host, virtualAddress } = network;
+    return (await Promise.all([
+      this.#expect({ need: "names" }, { host, port: DNS_PORT, datagram: QUERY }, network),
+      this.#expect({ need: "names" }, { host, port: DNS_PORT }, network),
+      this.#expect({ need: "services" }, { host: virtualAddress, port: PROBE_PORT }, network),
+      ...publishedPorts.slice(0, MAX_PROBED_PORTS).map(async (port) =>
+        publishedResult({ need: "forwarding", port }, await this.#probe({ host, port }, network))
+      ),
+    ])).flat();
   }
 
   /** Probes the targets of the node at the address `host`. */
@@ -80,31 +76,29 @@ export class NodeProbes {
     return (await Promise.all(probes)).flat();
   }
 
-  /** Asks the name servers from the node. Those that answer must also answer a workload, which tests its way to the outside. */
-  async #nameServers(): Promise<ProbeResult[]> {
-    const { nameServers, network } = this.#options, line = { protocol: "udp", port: DNS_PORT };
+  /** Asks name servers on other machines from the node. The first that answers must also answer a workload, which tests its way to the outside. */
+  async ofNameServers(hosts: readonly string[]): Promise<ProbeResult[]> {
+    const { network } = this.#options, line = { protocol: "udp", port: DNS_PORT };
     const query = (host: string) => ({ host, port: DNS_PORT, datagram: QUERY });
-    const done = new AbortController();
-    const asked = nameServers.map((host) => {
-      const own = this.#probe(query(host), { signal: done.signal });
-      const inside = network && this.#probe(query(host), { ...network, signal: done.signal });
-      return Promise.all([own, inside]).then(([own, inside]) => {
-        if (own === "open" && inside === "open") done.abort();
-        return [{ host, own, inside }];
-      }, (error) => done.signal.aborted ? [] : Promise.reject(error));
-    });
-    const answers = (await Promise.all(asked)).flat();
-    const working = answers.filter(({ own }) => own === "open");
-    if (working.length === 0) {
+    const answered = new AbortController(), { signal } = answered;
+    const states = await Promise.all(hosts.map(async (host) => {
+      const state = await this.#probe(query(host), { signal }).catch((error) => {
+        if (!signal.aborted) throw error;
+      });
+      if (state === "open") answered.abort();
+      return state;
+    }));
+    const working = hosts[states.indexOf("open")];
+    if (working === undefined) {
       // Without a route, or with nobody at that address, the machine just has no name server.
-      const hosts = answers.filter(({ own }) => own === "silent").map(({ host }) => host);
-      return hosts.length === 0 ? [] : [resultOf({ ...line, need: "resolver", hosts })];
+      const silent = hosts.filter((_, at) => states[at] === "silent");
+      return silent.length === 0 ? [] : [resultOf({ ...line, need: "resolver", hosts: silent })];
     }
-    const tried = working.filter(({ inside }) => inside !== undefined && inside !== "unroutable");
-    const hasPassed = tried.some(({ inside }) => inside === "open"), hosts = tried.map(({ host }) => host);
+    const inside = network === undefined ? "unroutable" : await this.#probe(query(working), network);
+    const outside = resultOf({ ...line, need: "outside", hosts: [working], hasPassed: inside === "open" });
     return [
       resultOf({ ...line, need: "resolver", hasPassed: true }),
-      ...tried.length === 0 ? [] : [resultOf({ ...line, need: "outside", hosts, hasPassed })],
+      ...inside === "unroutable" ? [] : [outside],
     ];
   }
 

@@ -49,6 +49,8 @@ export class OwnNetwork implements AsyncDisposable {
   readonly #targets: OpenTargets;
   readonly #sending = new Semaphore(MAX_SENDING);
   readonly #closing = new AbortController();
+  /** Checks share these probes, because machines limit the rate of the errors that tell of a missing server or route. */
+  readonly #outside = new SharedRuns(() => this.#probeOutside());
   readonly #firewall: Record<"quick" | "full", SharedRuns<Firewall>>;
 
   constructor(options: OwnNetworkOptions) {
@@ -64,7 +66,6 @@ export class OwnNetwork implements AsyncDisposable {
 
   /** Opens this node's targets until the result is disposed. */
   async open(): Promise<AsyncDisposable & { targets: ProbeTargets }> {
-    this.#closing.signal.throwIfAborted();
     const publishedPorts = await this.#targets.publishedPorts(), used = await this.#targets.use();
     return { ...used, targets: { ...used.targets, publishedPorts } };
   }
@@ -75,14 +76,13 @@ export class OwnNetwork implements AsyncDisposable {
       signal = AbortSignal.any([caller, this.#closing.signal]);
     return this.#sending.run(async () => {
       await using used = await this.#targets.use();
-      const nameServers = await this.#nameServers();
-      const probes = new NodeProbes({ prober, network: used.network, nameServers, signal });
+      const probes = new NodeProbes({ prober, network: used.network, signal });
       const results = all.slice(0, MAX_SAMPLED_NODES).map((targets) => {
         if (targets.nodeId === nodeId) return probes.ofOwnNetwork(targets.publishedPorts);
         const host = membership.members().get(targets.nodeId)?.address.host;
         return host === undefined ? [] : probes.ofNode(targets, host);
       });
-      return (await Promise.all(results)).flat();
+      return (await Promise.all([...results, this.#outside.run()])).flat();
     }, signal);
   }
 
@@ -126,6 +126,14 @@ export class OwnNetwork implements AsyncDisposable {
   async [Symbol.asyncDispose](): Promise<void> {
     this.#closing.abort();
     await this.#targets[Symbol.asyncDispose]();
+  }
+
+  async #probeOutside(): Promise<ProbeResult[]> {
+    const { prober } = this.#options, { signal } = this.#closing;
+    await using used = await this.#targets.use();
+    return await new NodeProbes({ prober, network: used.network, signal }).ofNameServers(
+      await this.#nameServers(),
+    );
   }
 
   /** Returns the name servers on other machines to which the queries of workloads go. */

@@ -40,6 +40,7 @@ export class OpenTargets implements AsyncDisposable {
   readonly #lock = new Mutex();
   #open?: TargetsInUse;
   #uses = 0;
+  #isDisposed = false;
 
   constructor(options: OpenTargetsOptions) {
     this.#options = options;
@@ -47,6 +48,7 @@ export class OpenTargets implements AsyncDisposable {
 
   use(): Promise<TargetsInUse> {
     return this.#lock.runExclusive(async () => {
+      if (this.#isDisposed) throw new Error("the agent is stopping");
       const open = this.#open ??= await this.#create();
       this.#uses++;
       const end = () => this.#lock.runExclusive(() => --this.#uses === 0 ? this.#close() : undefined);
@@ -55,6 +57,7 @@ export class OpenTargets implements AsyncDisposable {
   }
 
   [Symbol.asyncDispose](): Promise<void> {
+    this.#isDisposed = true;
     return this.#lock.runExclusive(() => this.#close());
   }
 

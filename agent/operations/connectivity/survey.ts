@@ -143,5 +143,5 @@ export class Survey {
 }
 
 function isUnimplemented(error: unknown): boolean {
-  return ConnectError.from(error).code === Code.Unimplemented;
+  return ConnectError.from((error as Error).cause).code === Code.Unimplemented;
 }
