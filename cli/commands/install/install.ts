@@ -112,7 +112,11 @@ export async function install(
   if (proxy !== undefined && !hasProxy(settings ?? "")) {
     await io.out(`the agent will use the proxy ${proxyName(proxy)}\n`);
   }
-  await run(steps, { options, io, machine });
+  await run(steps, { options, io, machine }).catch(async (error) => {
+    // The firewall may be why a join has failed.
+    if (advice !== "") await io.out(advice);
+    throw error;
+  });
   if (options.vm) await addVms({ options, io, machine });
   else if (steps.length === 0 && !gotPackages) await io.out(NO_CHANGE);
   if (advice !== "") await io.out(advice);

@@ -25,6 +25,8 @@ class FakeMachine implements Machine {
   isActive = false;
   /** Environment of the commands. */
   env: Record<string, string> = {};
+  /** Output of the last command. */
+  out: string[] = [];
   /** Status line of the agent. */
   status = "";
   /** Services of other programs that run. */
@@ -84,7 +86,7 @@ class FakeMachine implements Machine {
     command: (options: InstallOptions & ClientOptions & T, io: Io, machine: Machine) => Promise<number>,
     given: T,
   ) {
-    const out: string[] = [];
+    const out: string[] = this.out = [];
     const print = (text: string) => Promise.resolve(void out.push(text));
     const io = fake<Io>({ out: print, err: print, environment: () => this.env });
     const layout = { prefix: "/usr/local", unitDir: "/etc/systemd/system" };
@@ -365,7 +367,9 @@ Deno.test("install prints why a join has failed, and its warnings", async () => 
   assert.match(await machine.run(install, { binary }), /warning: a port is closed\nthe agent is ready/);
   machine.status = "Cannot join";
   machine.broken.add("1.0.0");
+  machine.running.add("dhcpcd.service");
   await assert.rejects(machine.run(install, { binary, join: "n1" }), /the agent does not start: Cannot join/);
+  assert.match(machine.out.join(""), /dhcpcd is active/, "the advice on the network is not lost");
 });
 
 Deno.test("beside the Debian package, no command replaces or hides its files", async () => {
