@@ -176,7 +176,11 @@ export class ContainerNetworks implements Network {
       run,
       writeSysctl: write,
     });
-    const loopTable = new ManagedTable({ table: `${tableName(this.#subnet)}_loop`, family: "netdev", run });
+    const fragmenting = new ManagedTable({
+      table: `${tableName(this.#subnet)}_fragments`,
+      family: "netdev",
+      run,
+    });
     const ipv6Table = new ManagedTable({ table: `${tableName(this.#subnet)}_ports`, family: "ip6", run });
     this.#tables.set("ports6", ipv6Table);
     const findListeners = this.#findListeners.bind(this);
@@ -184,7 +188,8 @@ export class ContainerNetworks implements Network {
     this.ports = this.#ports = new PortForwarding({
       subnet: this.#subnet,
       table,
-      loopTable,
+      fragmenting,
+      interfaces: () => this.#isolation.interfaces(),
       ipv6,
       run,
       writeSysctl: write,
@@ -213,7 +218,7 @@ export class ContainerNetworks implements Network {
       await this.sleepGates.restore(),
     ];
     for (const table of this.#tables.values()) others.push(await table.restore());
-    others.push(await this.#ports.restoreLoopTable());
+    others.push(await this.#ports.restoreFragmenting());
     return restored || others.includes(true);
   }
 

@@ -21,6 +21,8 @@ const LOOP_ADDRESS = "127.104.99.1";
 const LOOP_HOP = "192.0.0.8";
 /** The same for IPv6: an address of the prefix for packets that are discarded (RFC 6666). */
 const LOOP_HOP_IPV6 = "100::6863";
+/** Size of the packets that pass every tunnel, bytes. */
+const MIN_MTU = 576;
 const IS_PUBLISHED = `ct mark & ${PUBLISHED_BIT} != 0`;
 
 /** `count` consecutive ports of a container, from `containerPort`. */
@@ -69,7 +71,9 @@ interface PortForwardingOptions {
   subnet: Subnet;
   table: Table;
   /** An nft table of the family `netdev`. */
-  loopTable: Pick<ManagedTable, "set" | "restore">;
+  fragmenting: Pick<ManagedTable, "set" | "restore">;
+  /** Returns the node's end of each container's link, by the container's address. */
+  interfaces: () => ReadonlyMap<string, string>;
   /** `table` is of the family `ip6`. `isOn` reports whether containers have IPv6 by now. */
   ipv6: { table: Table; isOn: () => boolean; findListeners: FindListeners };
   run: RunCommand;
@@ -125,13 +129,13 @@ export class PortForwarding {
     return this.#lock.runExclusive(async () => {
       this.#loopIndex = undefined;
       if (this.#rules !== undefined) await this.#write(this.#rules);
-      await this.restoreLoopTable();
+      await this.#restoreFragmenting();
     });
   }
 
-  /** Restores the nft table of the loop, which ends with the loop too. Returns whether it did. */
-  restoreLoopTable(): Promise<boolean> {
-    return this.options.loopTable.restore().catch((error) => this.#warnOfLoopTable(error));
+  /** Restores the nft table of {@linkcode fragmentingChains}. Returns whether it was damaged. */
+  restoreFragmenting(): Promise<boolean> {
+    return this.#lock.runExclusive(() => this.#restoreFragmenting());
   }
 
   /** Returns the sockets of other processes and of the kernel for which `matters` is true. Throws `failed`. */
@@ -146,17 +150,14 @@ export class PortForwarding {
   }
 
   async #write(rules: PortRules): Promise<void> {
-    const { subnet, table, loopTable } = this.options;
+    const { subnet, table } = this.options;
     const chains = rules.exposed.length > 0 ? [exposingChain(rules.exposed)] : [];
     if (rules.forwarded.length > 0) {
       const loopIndex = this.#loopIndex ??= await this.#ensureLoop();
       chains.push(...forwardingChains(rules.forwarded, { subnet, loopIndex }));
     }
     await table.set(chains);
-    const hasUdp = rules.forwarded.some(({ protocol }) => protocol === "udp");
-    await loopTable.set(hasUdp ? [fragmentingChain(subnet)] : []).catch((error) =>
-      this.#warnOfLoopTable(error)
-    );
+    await this.#writeFragmenting(rules);
     const ports = this.#ipv6Ports(rules).filter(({ hasNoRelay }) => !hasNoRelay);
     const servers = ports.flatMap((port) => port.targets.map((address) => ({ ...port, address })));
     this.#listeners.watch(servers, performance.now());
@@ -187,9 +188,22 @@ export class PortForwarding {
     await this.#forgetStaleFlows(ports, 6);
   }
 
+  async #restoreFragmenting(): Promise<boolean> {
+    // A chain ends with its interface, and cannot be restored for a container that is gone.
+    if (this.#rules === undefined || !await this.#writeFragmenting(this.#rules)) return false;
+    return await this.options.fragmenting.restore().catch((error) => this.#warnOfFragmenting(error));
+  }
+
+  /** Returns whether it has succeeded. */
+  #writeFragmenting(rules: PortRules): Promise<boolean> {
+    const { subnet, fragmenting, interfaces } = this.options;
+    return fragmenting.set(fragmentingChains(rules, { subnet, interfaces: interfaces() }))
+      .then(() => true, (error) => this.#warnOfFragmenting(error));
+  }
+
   /** The ports work without that table, and some kernels lack its family. */
-  #warnOfLoopTable(error: unknown): false {
-    this.options.log.warn("published ports may lose a large first datagram", { error: reasonOf(error) });
+  #warnOfFragmenting(error: unknown): false {
+    this.options.log.warn("published ports may lose large datagrams", { error: reasonOf(error) });
     return false;
   }
 
@@ -261,15 +275,38 @@ async function removePortLoop(subnet: Subnet, run: RunCommand): Promise<void> {
 }
 
 /**
- * Returns the chain that clears the flag "don't fragment" of datagrams in the loop: `dup` sets it, and they may not fit the tunnel.
- * Recent kernels let only the hook `ingress` of the family `netdev` change that flag.
+ * Returns the chains that clear the flag "don't fragment" of datagrams that may not fit the tunnel. `dup` sets it on a client's first one,
+ * and Linux on replies that fit the container's route. Recent kernels let only the family `netdev` change that flag.
  */
-function fragmentingChain(subnet: Subnet): Chain {
-  return {
-    name: "may_fragment",
-    hook: `type filter hook ingress device "${portLoopNames(subnet).exit}" priority filter`,
-    rules: ["ip protocol udp ip frag-off set ip frag-off & 0xbfff"],
-  };
+function fragmentingChains(
+  { forwarded, exposed }: PortRules,
+  { subnet, interfaces }: { subnet: Subnet; interfaces: ReadonlyMap<string, string> },
+): Chain[] {
+  const chain = (device: string, conditions: string[]) => ({
+    name: device.replace("-", "_"),
+    hook: `type filter hook ingress device "${device}" priority filter`,
+    rules: conditions.map((condition) => `${condition} ip frag-off set ip frag-off & 0xbfff`),
+  });
+  const servers = Map.groupBy(
+    exposed.filter(({ protocol, address }) => protocol === "udp" && interfaces.has(address)),
+    ({ address }) => interfaces.get(address)!,
+  );
+  const hasUdp = forwarded.some(({ protocol }) => protocol === "udp");
+  return [
+    ...hasUdp ? [chain(portLoopNames(subnet).exit, ["ip protocol udp"])] : [],
+    ...Array.from(
+      servers,
+      ([device, ports]) =>
+        chain(
+          device,
+          ports.map(({ containerPort, count }) =>
+            `ip length > ${MIN_MTU} udp sport ${
+              range(containerPort, count)
+            } fib daddr oifname "${TUNNEL_INTERFACE}"`
+          ),
+        ),
+    ),
+  ];
 }
 
 function exposingChain(exposed: PortRules["exposed"]): Chain {

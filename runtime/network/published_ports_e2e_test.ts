@@ -214,7 +214,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
 
   await t.step("the first datagram and its reply pass a tunnel that they do not fit", async () => {
     for (const each of [host, far.host]) await sh(each, `ip link set ${TUNNEL_INTERFACE} mtu 1360`);
-    for (const bytes of [1_450, 3_000]) {
+    for (const bytes of [1_380, 1_450, 3_000]) {
       assert.equal(await outside(8080, { protocol, bytes }), `c:80 ${GATEWAY}`);
     }
   });
@@ -287,7 +287,7 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     assert.equal(await next.ensureHost(), true);
     assert.equal(await outside(8080), `a:80 ${OUTSIDE}`);
     await next.ports.set({ forwarded: [], exposed: [] });
-    assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports|_loop/);
+    assert.doesNotMatch((await sh(host, "ip link; nft list tables")).stdout, /hc-p|_ports|_fragments/);
     assert.equal(await outside(8080, { session: "far" }), `c:80 ${GATEWAY}`);
   });
 

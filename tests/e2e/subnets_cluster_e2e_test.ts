@@ -72,4 +72,27 @@ Deno.test("a node with workloads restarts them in a new subnet", async (test) =>
     await n2.run();
     await assertMoved({ from: "10.1.0", to: "10.2.0", reason: /--subnet has changed/ });
   });
+  await step(test, "when it gets other virtual addresses, which check reports", async () => {
+    await n2.end("SIGKILL");
+    n2.flags = [...n2.flags, "--virtual-network", "10.9.0.0/16"];
+    await n2.run();
+    await until("its workload uses them", async () => {
+      const { out } = await n2.cli([
+        "exec",
+        web,
+        "--",
+        "sh",
+        "-c",
+        "nslookup client; timeout 3 wget -qO- client:8080",
+      ]);
+      return /10\.9\.[^]*Hello/.test(out);
+    });
+    await until(
+      "check says so",
+      async () =>
+        /addresses n2 .*virtual addresses in 10\.9\.0\.0\/16, but node "n1"/.test(
+          (await n1.cli(["check"])).out,
+        ),
+    );
+  });
 });

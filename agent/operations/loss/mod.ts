@@ -155,6 +155,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
         membership,
         network,
         prober,
+        subnets: options.subnets,
         tunnel,
         log,
         nodeId,
