@@ -2,6 +2,7 @@
  * Compares Hypercore's network, commands and memory with those of Docker and Swarm, with tunnels made by hand, and with an earlier build.
  */
 
+import { TestHost } from "../../support/host.ts";
 import { machineFacts, startBenchAgent } from "../support/agent.ts";
 import { PORTS } from "./application.ts";
 import { tunnelByHand } from "./by_hand.ts";
@@ -13,6 +14,10 @@ import { deployOnDocker, deployOnHypercore, type Tunnel } from "./systems.ts";
 
 /** Default number of rounds, and duration of a sample; overridden by ROUNDS and SAMPLE_SECONDS. */
 const [ROUNDS, SAMPLE_SECONDS] = [13, 0.4];
+
+/** Gives a host a route to the IPv6 internet, which leads nowhere. */
+const IPV6_UPLINK = `ip link add eth0 up type veth peer name far; ip link set far up
+  ip address add 2001:db8::1/64 dev eth0 nodad; ip route add default via fe80::1 dev eth0`;
 
 /** A load from another machine on a node's published ports, with its target beside Docker. */
 interface PortLoad {
@@ -154,14 +159,22 @@ async function tunnelsOfBoth(
 }
 
 async function spawnsOfBoth(owned: AsyncDisposableStack, bundle: string): Promise<Comparison[]> {
-  const now = owned.use(await startBenchAgent()), before = owned.use(await startBenchAgent({ bundle }));
-  return [{
-    title: "warm spawn into a private network, ms",
-    isTime: true,
-    turnsPerRound: 3,
-    own: await spawns(now),
-    peers: [{ name: "earlier build", load: await spawns(before), target: 1.05 }],
-  }];
+  const comparisons: Comparison[] = [];
+  for (const hasIpv6 of [false, true]) {
+    const start = async (bundle?: string) => {
+      const host = owned.use(await TestHost.create());
+      if (hasIpv6) await host.run("sh", "-ec", IPV6_UPLINK);
+      return await spawns(owned.use(await startBenchAgent({ host, bundle })));
+    };
+    comparisons.push({
+      title: `warm spawn into a private network${hasIpv6 ? ", on a node with IPv6" : ""}, ms`,
+      isTime: true,
+      turnsPerRound: 3,
+      own: await start(),
+      peers: [{ name: "earlier build", load: await start(bundle), target: 1.05 }],
+    });
+  }
+  return comparisons;
 }
 
 function setting(variable: string, fallback: number): number {

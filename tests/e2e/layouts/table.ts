@@ -4,6 +4,8 @@
  * @module
  */
 
+import { codeBlocks } from "../../support/documents.ts";
+
 /** Three machines, numbered from 1, at one router. In the scripts of `sh`, `$n` is the number of a machine. */
 export interface Layout {
   /** Interfaces of each machine. Each leads to the router's bridge of the same name. */
@@ -26,6 +28,8 @@ export interface Layout {
 
 /** What an installed Docker leaves on a machine while no container of its own runs. */
 const IDLE_DOCKER = "ip link add docker0 up type bridge; ip address add 172.17.0.1/16 dev docker0";
+
+const NFTABLES_CONF = codeBlocks("docs/where-to-run.md").find(({ language }) => language === "nft")!.text;
 
 /** Returns the router's script that gives the machines in `network`.0/24 the public addresses 198.51.100.`$n`. */
 function oneToOneNat(network: string): string {
@@ -57,6 +61,19 @@ export const LAYOUTS = {
     machine: `ip address add 10.1$n.0.5/16 dev eth0
       ip address add 198.51.100.$n/24 dev eth0; ip route add default via 198.51.100.254`,
     address: (n) => `198.51.100.${n}`,
+  },
+  /** Dedicated servers in different racks, each with IPv4, IPv6 and the nftables.conf of docs/where-to-run.md. */
+  "host-firewall": {
+    interfaces: ["eth0"],
+    router: "ip address add fe80::1/64 dev eth0",
+    routerPerMachine:
+      "ip address add 192.0.2.$((n * 32 + 1))/27 dev eth0; ip address add 2001:db8:$n::fe/64 dev eth0",
+    machine:
+      `ip address add 192.0.2.$((n * 32 + 2))/27 dev eth0; ip route add default via 192.0.2.$((n * 32 + 1))
+      ip address add 2001:db8:$n::1/64 dev eth0; ip route add default via fe80::1 dev eth0
+      nft -f - <<'END'\n${NFTABLES_CONF}END`,
+    address: (n) => `192.0.2.${n * 32 + 2}`,
+    entries: (n) => [`192.0.2.${n * 32 + 2}`, `2001:db8:${n}::1`],
   },
   /** As at several clouds, or in several regions of one: each machine knows only a private address, which the others do not reach. */
   "nat": {
