@@ -157,7 +157,7 @@ export const steps: Steps = async (test, { agents: [n1, n2], cluster, stranger, 
     const setRouter = async (isRouter: boolean) => {
       await n1.host.run("sysctl", "-qw", `net.ipv4.ip_forward=${Number(isRouter)}`);
       await cluster.until("the agent follows", async () => {
-        const { stdout } = await n1.host.run("sh", "-c", "nft list chains; ip -4 netconf");
+        const { stdout } = await n1.host.run("sh", "-c", "nft list chains inet; ip -4 netconf");
         return stdout.includes("no_routing") !== isRouter &&
           !/^inet (?!all )\S+ forwarding off/m.test(stdout);
       });
