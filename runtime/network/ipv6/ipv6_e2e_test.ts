@@ -103,6 +103,14 @@ Deno.test("containers have IPv6 under the same isolation as IPv4", async (t) => 
   });
 
   await site.addIpv6();
+  await t.step("nor does one on which IPv6 is turned off for new interfaces", async () => {
+    await sh(host, "sysctl -qw net.ipv6.conf.default.disable_ipv6=1");
+    await networks.ensureHost();
+    assert.equal(await sh(await networks.attach(site.id("without")), "ip -6 route show default"), "");
+    assert.equal(await sh(host, "sysctl -n net.ipv6.conf.all.forwarding"), "0");
+    await sh(host, "sysctl -qw net.ipv6.conf.default.disable_ipv6=0");
+  });
+
   await sh(
     host,
     "for chain in INPUT FORWARD; do ip6tables -P $chain DROP; done; ip6tables -A INPUT -i up+ -j ACCEPT",
