@@ -118,10 +118,10 @@ export class PortForwarding {
   }
 
   /** Follows servers that begin or cease to listen on IPv6. Call it periodically; it does nothing until one is due. Throws `failed`. */
-  followListeners(): Promise<void> {
-    return this.#lock.runExclusive(async () => {
-      if (await this.#listeners.check(performance.now())) await this.#writeIpv6(this.#rules!);
-    });
+  async followListeners(): Promise<void> {
+    // Without the lock: each container costs a process, and a failover must not wait for hundreds.
+    if (!await this.#listeners.check(performance.now())) return;
+    await this.#lock.runExclusive(() => this.#writeIpv6(this.#rules!));
   }
 
   /** Restores the loop if another program has removed or changed it. Throws `failed`. */

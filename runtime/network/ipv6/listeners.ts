@@ -48,18 +48,20 @@ export class Ipv6Listeners {
     return this.#known.get(keyOf(server))?.isIpv6 === true;
   }
 
-  /** Looks at the servers that are due. Returns whether {@linkcode has} has changed for any. */
+  /** Looks at the servers that are due; a concurrent call leaves them to this one. Returns whether {@linkcode has} has changed for any. */
   async check(nowMs: number): Promise<boolean> {
     let hasChanged = false;
-    const due = this.#known.values().filter(({ dueMs }) => dueMs <= nowMs);
+    const due = [...this.#known.values()].filter(({ dueMs }) => dueMs <= nowMs);
+    for (const entry of due) {
+      entry.dueMs = nowMs + Math.min(MAX_DELAY_MS, (nowMs - entry.sinceMs) * DELAY_SHARE);
+    }
     for (const [address, entries] of Map.groupBy(due, ({ server }) => server.address)) {
       const listeners = await this.find(address, entries.map(({ server }) => server));
       for (const entry of entries) {
         const isIpv6 = listensOnIpv6(entry.server, listeners) ?? entry.isIpv6;
-        if (isIpv6 !== entry.isIpv6) entry.sinceMs = nowMs;
+        if (isIpv6 !== entry.isIpv6) entry.sinceMs = entry.dueMs = nowMs;
         hasChanged ||= !isIpv6 !== !entry.isIpv6;
         entry.isIpv6 = isIpv6;
-        entry.dueMs = nowMs + Math.min(MAX_DELAY_MS, (nowMs - entry.sinceMs) * DELAY_SHARE);
       }
     }
     return hasChanged;
