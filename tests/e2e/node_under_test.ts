@@ -1,4 +1,5 @@
 import { startNode } from "../../agent/node/mod.ts";
+import { DEFAULT_SUBNET } from "../../agent/cluster/subnets/core/ranges.ts";
 import { OwnSubnet } from "../../agent/cluster/subnets/own_subnet.ts";
 import { silentLog } from "../../runtime/lib/log.ts";
 import { imageStore, openRuntime } from "../../runtime/mod.ts";
@@ -34,6 +35,7 @@ export async function startNodeUnderTest(): Promise<NodeUnderTest> {
     containerdSocket: `${dir}/data/containerd.sock`,
     containerdNamespace: namespace,
     insecure: false,
+    subnet: DEFAULT_SUBNET,
     cniPath: ["/usr/lib/cni"],
     logMaxBytes: 1 << 20,
     diskReserve: 0.05,

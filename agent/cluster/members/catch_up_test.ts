@@ -47,6 +47,7 @@ async function cluster() {
 const ADMITS_ALL = {
   isDenied: () => false,
   provedKey: () => undefined,
+  hasUseFor: () => true,
   isMember: () => true,
   redeem: () => Promise.resolve(undefined),
 };
