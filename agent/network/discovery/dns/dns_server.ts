@@ -84,7 +84,7 @@ export class DnsServer implements AsyncDisposable {
     const { hostname, port, log } = this.#options;
     try {
       if (this.#udp === undefined) {
-        this.#udp = Deno.listenDatagram({ transport: "udp", hostname, port, reuseAddress: true });
+        this.#udp = listenByUdp({ hostname, port });
         this.#loops.push(this.#receive(this.#udp));
       }
       this.#tcp = Deno.listen({ hostname, port });
@@ -96,10 +96,9 @@ export class DnsServer implements AsyncDisposable {
         const fields = { address: `${hostname}:${port}`, reason };
         if (this.#udp === undefined) {
           log.error("names of workloads do not resolve: the name server's port cannot be opened", fields);
-        } else {log.warn(
-            "the name server of workloads answers only by UDP: its TCP port cannot be opened",
-            fields,
-          );}
+        } else {
+          log.warn("the name server of workloads answers only by UDP: its TCP port cannot be opened", fields);
+        }
       }
       this.#problem = reason;
       this.#retry = setTimeout(() => this.start(), RETRY_MS);
@@ -233,5 +232,15 @@ class Counts {
     const count = this.#counts.get(key)! - 1;
     if (count > 0) this.#counts.set(key, count);
     else this.#counts.delete(key);
+  }
+}
+
+/** Shares the port only if another server has it already, because any process that may open a shared port can take its queries. */
+function listenByUdp(address: { hostname: string; port: number }): Deno.DatagramConn {
+  try {
+    return Deno.listenDatagram({ transport: "udp", ...address });
+  } catch (error) {
+    if (!(error instanceof Deno.errors.AddrInUse)) throw error;
+    return Deno.listenDatagram({ transport: "udp", ...address, reuseAddress: true });
   }
 }

@@ -163,6 +163,12 @@ Deno.test("the name server retries until its port is free, and logs the reason o
   assert.equal(errors.length, 1);
 });
 
+Deno.test("no other process can share the name server's port", async () => {
+  await using server = start(() => undefined);
+  const address = { transport: "udp", hostname: HOST, port: server.port, reuseAddress: true } as const;
+  assert.throws(() => Deno.listenDatagram(address).close(), Deno.errors.AddrInUse);
+});
+
 Deno.test("malformed messages are ignored", () => {
   assert.equal(parseQuery(new Uint8Array(3)), undefined);
   const query = parseQuery(QUERY)!;
