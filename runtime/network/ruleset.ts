@@ -117,7 +117,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   chain internal {
     ${toDns} return
     ip daddr ${subnet.cidr} ip daddr != ${subnet.gateway} return
-    ${toVirtual} return
+    ${toVirtual} fib daddr type != local return
     fib daddr oifname ${tunnel} return
     goto rejected
   }
@@ -391,6 +391,7 @@ export function parseListing(text: string): Listing {
     return elements.match(/[\da-f.:]+/g) ?? [];
   };
   const ports = (set: string) => items(set).map(Number);
+  const ipv6Nodes = items("node_addresses6").map((address) => formatAddress(parseAddress(address)!));
   return {
     rules: withoutChains(text).replace(/^\s*elements = \{[^}]*\}\n|\s+# count \d+$/gm, ""),
     sources: new Set([...pairs].map(([, face, address]) => `${face} ${address}`)),
@@ -399,12 +400,7 @@ export function parseListing(text: string): Listing {
       allowedPorts: ports("allowed_ports"),
       closedPorts: ports("closed_ports"),
       nodePorts: ports("node_ports"),
-      nodeAddresses: [
-        ...items("node_addresses"),
-        ...items("node_addresses6").map((address) => formatAddress(parseAddress(address)!)).filter((
-          address,
-        ) => !isNat64(address)),
-      ],
+      nodeAddresses: [...items("node_addresses"), ...ipv6Nodes.filter((address) => !isNat64(address))],
     },
     connections: parseConnectionElements(text),
     ...parseChains(text),

@@ -5,6 +5,7 @@ import { Nft } from "./nft.ts";
 /** Bits of the conntrack mark. */
 export const ADMITTED_BIT = 0x0100_0000;
 const PRIVATE_BIT = 0x0200_0000;
+/** Only for IPv4: wg-quick copies the mark to packets, and for IPv6 this bit is `LOOP_MARK` (policy/rules.ts). */
 const REAL_HOST_BIT = 0x0400_0000;
 /** Bit of the conntrack mark of connections that this node forwards from a published port. */
 export const PUBLISHED_BIT = 0x1000_0000;

@@ -27,25 +27,28 @@ export interface DnatTarget {
  *
  * `interfaces` has the node's end of each local container's link, by the container's address. A local member counts only on that
  * interface, whose name is never used again, so the next container with its address inherits nothing.
+ *
+ * With `isPartial`, other chains have further networks, and only those can tell which addresses belong to real hosts.
  */
 export function privateChains(
   { networks, views, idle = [] }: PrivateNetworkRules,
-  { subnet, virtualNetwork, interfaces }: {
+  { subnet, virtualNetwork, interfaces, isPartial }: {
     subnet: Subnet;
     virtualNetwork: string;
     interfaces: ReadonlyMap<string, string>;
+    isPartial?: boolean;
   },
 ): Chain[] {
   const local = networks.flatMap(({ members }) => members).filter((address) => interfaces.has(address));
   const used = [...idle, ...views.flatMap(({ targets }) => targets.map(({ address }) => address))];
+  const isUnused = used.length > 0 ? `ip daddr != ${setOf(used)} ` : "";
   const translate = (...rules: string[]) => ({
     name: "translate",
     hook: "type nat hook prerouting priority dstnat",
     rules: [
+      "meta nfproto ipv6 accept",
       `ip daddr != ${virtualNetwork} accept`,
-      `iifname "${INTERFACE_PREFIX}*" ${
-        used.length > 0 ? `ip daddr != ${setOf(used)} ` : ""
-      }${NOTE_REAL_HOST}`,
+      ...isPartial ? [] : [`iifname "${INTERFACE_PREFIX}*" ${isUnused}${NOTE_REAL_HOST}`],
       ...rules,
     ],
   });

@@ -135,24 +135,31 @@ Deno.test("only members of a private network reach each other at virtual address
 
 Deno.test("a real host in the network of the virtual addresses is like any other", async () => {
   await using site = await Site.create();
-  const [HOST, IDLE, NODE] = ["10.127.3.4", "10.127.3.5", "10.127.3.6"];
+  const [HOST, IDLE, NODE] = ["10.127.3.4", "10.127.3.5", "10.127.3.6"], PROXY = 8443;
   for (const address of [HOST, IDLE]) await site.outside.run("ip", "address", "add", address, "dev", "lo");
   await site.host.run("ip", "address", "add", NODE, "dev", "lo");
   const networks = site.networks();
   await networks.ensureHost();
-  await networks.setHostAccess({ closedPorts: [7946] });
+  await networks.setHostAccess({ closedPorts: [7946], openPorts: [PROXY] });
   const app = await networks.attach(site.id("app"));
   const internal = await networks.attach(site.id("internal"), { rules: { isInternal: true } });
   await using stack = new AsyncDisposableStack();
   for (const port of [8080, 7946]) stack.use(await serve(site.outside.netnsPath, port));
-  stack.use(await serve(site.host.netnsPath));
+  for (const port of [8080, PROXY]) stack.use(await serve(site.host.netnsPath, port));
   await assertCutOff(app.netnsPath, { host: HOST, what: "while the used addresses are unknown" });
   await networks.setPrivateNetworks({ networks: [], views: [] });
   await assertReaches(app.netnsPath, { host: IDLE });
   await networks.setPrivateNetworks({ ...network([app, internal], app), idle: [IDLE] });
   await assertReaches(app.netnsPath, { host: HOST });
+  await assertReaches(app.netnsPath, { host: NODE, port: PROXY });
+  await using _probe = await networks.attachProbe();
   await Promise.all([
-    assertCutOff(app.netnsPath, { host: IDLE, what: "an address that is in use" }),
+    assertCutOff(app.netnsPath, { host: IDLE, what: "an address that is in use, during a check" }),
+    assertCutOff(internal.netnsPath, {
+      host: NODE,
+      port: PROXY,
+      what: "the proxy, from an internal container",
+    }),
     assertCutOff(app.netnsPath, { host: HOST, port: 7946, what: "a closed port" }),
     assertCutOff(app.netnsPath, { host: NODE, what: "its node" }),
     assertCutOff(internal.netnsPath, { host: HOST, what: "from an internal container" }),

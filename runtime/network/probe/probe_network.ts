@@ -28,7 +28,7 @@ export function probeRules(
   const own = privateChains({
     networks: [{ members: [address] }],
     views: [{ containers: [address], targets: [{ address: virtualAddress, container: address }] }],
-  }, { ...ranges, interfaces: new Map([[address, hostInterface]]) });
+  }, { ...ranges, interfaces: new Map([[address, hostInterface]]), isPartial: true });
   const rules = [[hostInterface, TUNNEL_INTERFACE], [TUNNEL_INTERFACE, hostInterface]].map(([from, to]) =>
     `ct state new iifname "${from}" oifname "${to}" tcp dport ${PROBE_PORT} ${ADMIT_PRIVATE}`
   );
