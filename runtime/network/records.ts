@@ -38,6 +38,8 @@ export interface NetworkRecord {
  */
 export class NetworkRecords {
   #ranges: Promise<IdRanges> | undefined;
+  /** Ids of the containers by their addresses, when {@linkcode withAddress} last read all records. */
+  #holders = new Map<string | undefined, string>();
 
   constructor(readonly dir: string) {}
 
@@ -101,9 +103,13 @@ export class NetworkRecords {
     return (await this.#all()).flatMap((record) => isolatedContainer(record) ?? []);
   }
 
-  /** Returns the record of the container with an IPv4 address. */
+  /** Returns the record of the container with an IPv4 address. Reads the other records only if that address has changed hands. */
   async withAddress(address: string): Promise<NetworkRecord | undefined> {
-    return (await this.#all()).find((record) => completeLink(record)?.address === address);
+    const id = this.#holders.get(address), known = id === undefined ? undefined : await this.read(id);
+    if (completeLink(known)?.address === address) return known;
+    const all = new Map((await this.#all()).map((record) => [completeLink(record)?.address, record]));
+    this.#holders = new Map(all.entries().map(([each, { id }]) => [each, id]));
+    return all.get(address);
   }
 
   /** Id ranges of all containers' user namespaces; undefined until {@linkcode idRanges} is called. */

@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
+import { withInterfaces } from "./cni.ts";
 import { NetworkRecords, readLeases, removeEmptyLeases } from "./records.ts";
 
 Deno.test("id ranges are read again after a failure", async () => {
@@ -14,6 +15,20 @@ Deno.test("id ranges are read again after a failure", async () => {
   } finally {
     await Deno.remove(dir, { recursive: true });
   }
+});
+
+Deno.test("the record of an address is found without the others, until it changes hands", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const records = new NetworkRecords(dir), holder = async () => (await records.withAddress("10.0.0.2"))?.id;
+  const ips = [{ address: "10.0.0.2/24", gateway: "10.0.0.1" }];
+  const result = withInterfaces({ cniVersion: "1.0.0", ips }, "");
+  await records.write({ id: "first", tap: false, complete: true, result });
+  assert.equal(await holder(), "first");
+  await records.rename("first", "second");
+  assert.equal(await holder(), "second");
+  await Deno.mkdir(`${dir}/unreadable.json`);
+  assert.equal(await holder(), "second");
 });
 
 Deno.test("empty leases are removed although host-local holds its lock at that moment", async () => {

@@ -99,7 +99,7 @@ export async function namespaceListeners(
     ],
     timeoutMs: TIMEOUT_MS,
     maxOutputBytes: MAX_LISTING_BYTES,
-  });
+  }).catch(() => ({ stdout: "" })); // a container can have too many sockets to list
   const own = ipv6Of(address), hasAddress = stdout.includes(parseAddress(own)!.toHex());
   const sockets = stdout.matchAll(/^(tcp|udp) +\S+ +\d+ +\d+ +\[?([^\s\]%]+)\S*:(\d+) /gm);
   return [...sockets].filter(([, , host]) => !isLoopback(host)).map(([, protocol, host, port]) => ({

@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { RuntimeError } from "../../lib/errors.ts";
 import { Ipv6Listeners, type Listener, namespaceListeners, type Server } from "./listeners.ts";
 
 const SERVER: Server = { address: "10.48.0.2", protocol: "tcp", containerPort: 80, count: 2 };
@@ -39,6 +40,11 @@ Deno.test("a server that does not change is looked at once a minute in the end",
   await looksUntil(2_000, 600_000);
   listeners.watch([SERVER], 600_000);
   assert.equal(await looksUntil(600_000, 1_200_000), 10);
+});
+
+Deno.test("a container whose sockets cannot be listed fails no other", async () => {
+  const run = () => Promise.reject(new RuntimeError("timeout", "timed out"));
+  assert.deepEqual(await namespaceListeners(SERVER.address, { netnsPath: "", run }), []);
 });
 
 Deno.test("only sockets that the container's IPv6 address reaches count as IPv6", async () => {
