@@ -212,14 +212,24 @@ export class ContainerNetworks implements Network {
     });
     if (restored) await this.#forwarding.forgetUnmasked();
     await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error));
-    const others = [
-      await this.#ipv6.ensure(signal),
-      await this.#forwarding.ensure(signal),
-      await this.sleepGates.restore(),
+    return await this.#restoreOtherRules(signal) || restored;
+  }
+
+  /**
+   * Restores the rules outside the isolation table, and returns whether any were missing. If some fail, such as those of one IP version,
+   * restores the others and then throws the first error.
+   */
+  async #restoreOtherRules(signal?: AbortSignal): Promise<boolean> {
+    const errors: unknown[] = [], note = (error: unknown) => void errors.push(error);
+    const results = [
+      await this.#ipv6.ensure(signal).catch(note),
+      await this.#forwarding.ensure(signal).catch(note),
+      await this.sleepGates.restore().catch(note),
     ];
-    for (const table of this.#tables.values()) others.push(await table.restore());
-    others.push(await this.#ports.restoreFragmenting());
-    return restored || others.includes(true);
+    for (const table of this.#tables.values()) results.push(await table.restore().catch(note));
+    results.push(await this.#ports.restoreFragmenting());
+    if (errors.length > 0) throw errors[0];
+    return results.includes(true);
   }
 
   /**

@@ -210,6 +210,20 @@ for source, to in [(each, "${FAR}") for each in ${JSON.stringify(forged)}] + [("
     await isCutOff(a, [NODE_IPV6], [OTHER_NODE, MIRROR]);
   });
 
+  await t.step("a failure of ip6tables keeps no rules for IPv4 from being restored", async () => {
+    await sh(host, "iptables -F FORWARD; nft add rule ip6 filter FORWARD ct label 1 ct zone 1 accept");
+    await assert.rejects(networks.ensureHost(), /ip6tables/);
+    assert.match(await sh(host, "iptables -S FORWARD"), /ACCEPT\n-A FORWARD/);
+    await sh(host, "nft flush chain ip6 filter FORWARD");
+    await networks.ensureHost();
+  });
+
+  await t.step("their IPv6 connections get no mark by which the loop of ports is routed", async () => {
+    await networks.setPrivateNetworks({ networks: [], views: [] });
+    await reaches(a, [FAR, 8081]);
+    assert.match(await sh(host, `conntrack -L -d ${FAR} -p tcp --dport 8081`), / mark=0 /);
+  });
+
   await t.step("egress rules, internal networks and ingress_ports apply to IPv6", async () => {
     const set = (rules?: NetworkRules) => networks.setRules(site.id("a"), rules);
     await set({ egress: [{ cidr: "0.0.0.0/0", protocol: "any" }] });
@@ -317,9 +331,11 @@ Deno.test("a node that forwards IPv6 keeps its advertised route, and routes no s
     await reaches(container, [FAR], [PRIVATE]);
   });
 
-  await t.step("a stranger is not routed over IPv6, also after a flush and a restart", async () => {
+  await t.step("a stranger is not routed over IPv6, also after a flush and new data", async () => {
     await sh(host, "nft flush ruleset");
     await reaches(outside, [PRIVATE]);
+    await site.networks().ensureHost();
+    await Deno.remove(`${site.dir}/network/ipv6.json`);
     await site.networks().ensureHost();
     await Promise.all([isCutOff(outside, [PRIVATE]), isCutOff(lan, [FAR])]);
   });

@@ -9,6 +9,7 @@ import type { Chain } from "../tables.ts";
 
 const TIMEOUT_MS = 30_000;
 const SETTINGS = "/proc/sys/net/ipv6/conf";
+const GUARD_CHAIN = "no_routing";
 
 /**
  * Prints the machine's settings as lines like `all/forwarding:1`, and `route` if it has one to the internet. Prints nothing if the kernel
@@ -64,7 +65,8 @@ export class Ipv6Routing {
     if (before === undefined && !(isAllowed && lines.includes("route"))) return false;
     const isOff = lines.includes("all/forwarding:0");
     // Whoever else turns forwarding on also changes the default of interfaces.
-    const isOwn = isOff || before?.isOwn === true && lines.includes("default/forwarding:0");
+    const isOwn = isOff ||
+      lines.includes("default/forwarding:0") && (before?.isOwn ?? await this.#isGuarded());
     if (isOwn !== before?.isOwn) {
       await writeAtomically(this.#file, JSON.stringify({ bootId: bootId(), isOwn }), { isVolatile: true });
     }
@@ -81,6 +83,11 @@ export class Ipv6Routing {
       (await this.#shell(READ)).includes("default/forwarding:0");
     if (isOwn) await this.#shell(WRITE, "0");
     await Deno.remove(this.#file).catch(ignoreMissing);
+  }
+
+  /** Reports whether the kernel has the chain against routing, which shows that an agent with another data directory has enabled forwarding. */
+  async #isGuarded(): Promise<boolean> {
+    return (await this.#shell("nft list chains ip6")).includes(`\tchain ${GUARD_CHAIN} {`);
   }
 
   async #enabled(): Promise<Enabled | undefined> {
@@ -117,7 +124,7 @@ export function ipv6RoutingChains(subnet: Subnet, routed: Routed): Chain[] {
     rules: [`ip6 saddr ${own} ip6 daddr != ${IPV6_NETWORK} masquerade`],
   }];
   return routed === "all" ? chains : [...chains, {
-    name: "no_routing",
+    name: GUARD_CHAIN,
     hook: "type filter hook postrouting priority srcnat + 10",
     rules: [
       "meta iif 0 accept",
