@@ -291,21 +291,13 @@ function fragmentingChains(
     exposed.filter(({ protocol, address }) => protocol === "udp" && interfaces.has(address)),
     ({ address }) => interfaces.get(address)!,
   );
+  const toTunnel = `fib daddr oifname "${TUNNEL_INTERFACE}"`;
+  const isLargeReply = ({ containerPort, count }: ContainerPorts) =>
+    `ip length > ${MIN_MTU} udp sport ${range(containerPort, count)} ${toTunnel}`;
   const hasUdp = forwarded.some(({ protocol }) => protocol === "udp");
   return [
     ...hasUdp ? [chain(portLoopNames(subnet).exit, ["ip protocol udp"])] : [],
-    ...Array.from(
-      servers,
-      ([device, ports]) =>
-        chain(
-          device,
-          ports.map(({ containerPort, count }) =>
-            `ip length > ${MIN_MTU} udp sport ${
-              range(containerPort, count)
-            } fib daddr oifname "${TUNNEL_INTERFACE}"`
-          ),
-        ),
-    ),
+    ...Array.from(servers, ([device, ports]) => chain(device, ports.map(isLargeReply))),
   ];
 }
 
@@ -404,6 +396,7 @@ function ipv6Chains(
   const served = ports.filter(({ targets }) => targets.length > 0);
   const toNodeOnly = ["fib daddr type != local return", "ip6 daddr { ::1, fe80::/10 } return"];
   const isForwardable = ["tcp flags & syn == 0 return", "ip6 saddr { ::1, fe80::/10 } return", ...toNodeOnly];
+  const intoLoop = `meta mark set meta mark | ${LOOP_MARK} dup to ${LOOP_HOP_IPV6} device ${loopIndex} drop`;
   return [{
     name: "translate",
     rules: [
@@ -430,11 +423,7 @@ function ipv6Chains(
       `iifname ${ours} return`,
       `ip6 saddr ${containers} return`,
       ...isForwardable,
-      ...served.map((port) =>
-        `${
-          match(port)
-        } meta mark set meta mark | ${LOOP_MARK} dup to ${LOOP_HOP_IPV6} device ${loopIndex} drop`
-      ),
+      ...served.map((port) => `${match(port)} ${intoLoop}`),
     ],
   }, {
     name: "arriving",

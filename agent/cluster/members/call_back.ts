@@ -89,11 +89,8 @@ export class CallBackPorts implements Disposable {
       });
     }
     const next = bind.port === 0 ? 0 : bind.port + 1;
-    const others = [[Purpose.HOP, next], [Purpose.TUNNEL, next], [
-      Purpose.MIRRORS,
-      randomInt(first, last + 1),
-    ]];
-    for (const [purpose, port] of others) {
+    const mirror = randomInt(first, last + 1);
+    for (const [purpose, port] of [[Purpose.HOP, next], [Purpose.TUNNEL, next], [Purpose.MIRRORS, mirror]]) {
       try {
         this.#listen(purpose, port);
       } catch {

@@ -82,9 +82,9 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     this.#options = options;
     this.#sourcePorts = new SourcePorts({
       proxy: options.proxy,
-      addressesOf: (
-        { hosts = options.bindHosts },
-      ) => [...new Set(hosts.flatMap((host) => this.#addressesOf(host)))],
+      addressesOf: ({ hosts = options.bindHosts }) => {
+        return [...new Set(hosts.flatMap((host) => this.#addressesOf(host)))];
+      },
       hasListener: async ({ hostPort, protocol }) =>
         (await options.kernel.foreignSockets((socket) =>
           socket.port === hostPort && socket.protocol === protocol
@@ -246,9 +246,8 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     const hosts = all.includes("::")
       ? undefined
       : all.filter((host) => isIPv6(host) && !isLoopback(host) && !host.includes("%"));
-    const targets = port.targets.filter(({ isLocal }) => isLocal && !port.hasProxyProtocol).map((
-      { address },
-    ) => address);
+    const targets = port.targets.filter(({ isLocal }) => isLocal && !port.hasProxyProtocol)
+      .map(({ address }) => address);
     return hosts?.length === 0
       ? []
       : [{ ...port, hosts, targets, hasNoRelay: relayedPorts(port).length === 0 }];

@@ -43,14 +43,11 @@ export async function readFirewall(
   const compatible = await iptablesChains(run, { tool: "iptables-nft", families });
   const keyOf = ({ family, table, name }: BaseChain) => `${family} ${table} ${name}`;
   const native = new Set(foreign.map(keyOf)).difference(new Set(compatible.map(keyOf)));
-  const tables = new Map(
-    foreign.filter((chain) => native.has(keyOf(chain))).map((
-      chain,
-    ) => [`${chain.family} ${chain.table}`, chain]),
-  );
+  const isNative = (chain: BaseChain) => native.has(keyOf(chain));
+  const tables = new Map(foreign.filter(isNative).map((chain) => [`${chain.family} ${chain.table}`, chain]));
   const chains = [...legacy, ...compatible];
   for (const table of tables.values()) {
-    chains.push(...(await nftChains(table, { run, isQuick })).filter((chain) => native.has(keyOf(chain))));
+    chains.push(...(await nftChains(table, { run, isQuick })).filter(isNative));
   }
   return { chains, nftablesConf };
 }

@@ -13,6 +13,7 @@ export const NEIGHBOR_DISCOVERY = "{ nd-neighbor-solicit, nd-neighbor-advert }";
 export function ipv6Chains(proxyHosts: readonly string[] | undefined): string {
   // The node's end of a link that got IPv6 later has a second link-local address.
   const toGateway = "ip6 daddr { fe80::/64, ff02::1:ff00:0/104 }";
+  const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
   const notTranslated = [...PRIVATE_IPV4_NETWORKS, ...METADATA_NETWORKS.ipv4].map(nat64Of);
   return `  chain from_containers6 {
     ip6 saddr ${IPV6_LINK_LOCAL} ${toGateway} icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert, echo-request } accept
@@ -28,9 +29,7 @@ export function ipv6Chains(proxyHosts: readonly string[] | undefined): string {
     ip6 daddr { ::/96, ::ffff:0:0/96, fe80::/10, ff00::/8 } drop
     ct state new jump new_connections
     ${IS_ADMITTED} goto by_policy
-    ${
-    hostCondition(proxyHosts)
-  }fib daddr type local tcp dport @open_ports ct mark set ${OPEN_PORT_MARK} goto by_policy
+    ${toProxy} ct mark set ${OPEN_PORT_MARK} goto by_policy
     tcp dport @node_ports fib daddr type local drop
     meta l4proto { tcp, udp } th dport @allowed_ports fib daddr type local goto by_policy
     fib daddr type { local, anycast } drop

@@ -122,11 +122,10 @@ export function uplinkChains(uplinks: readonly Uplink[]): Chain[] {
   const isPublished = `ct mark & ${PUBLISHED_BIT} != 0`, others = `meta mark & ${~UPLINK_MASK >>> 0}`;
   return [{
     name: "choose",
-    rules: uplinks.map(({ source, mark }) =>
-      `ct original ${
-        source.includes(":") ? "ip6" : "ip"
-      } daddr ${source} meta mark set ${others} | ${mark} accept`
-    ),
+    rules: uplinks.map(({ source, mark }) => {
+      const ip = source.includes(":") ? "ip6" : "ip";
+      return `ct original ${ip} daddr ${source} meta mark set ${others} | ${mark} accept`;
+    }),
   }, {
     name: "arriving",
     hook: "type filter hook prerouting priority dstnat + 20",

@@ -177,11 +177,7 @@ function gateRules(gates: readonly Gate[], { ip, used, closed, of }: Family): st
   const mark = (bit: string) => `${IS_ADMITTED} meta mark set meta mark | ${bit}`;
   return [
     // A UDP client that is told of a closed port gives up, instead of sending again.
-    ...rule(
-      `${closed} port-unreachable ${ip} saddr`,
-      [...asleep, ...waking],
-      "drop",
-    ),
+    ...rule(`${closed} port-unreachable ${ip} saddr`, [...asleep, ...waking], "drop"),
     "ct direction reply accept",
     ...rule(`${ip} daddr !=`, gates.map(({ address }) => of(address)), "accept"),
     "meta l4proto != { tcp, udp } accept",

@@ -53,10 +53,11 @@ export interface Ranges {
 export function classifyRoutes(all: readonly HostRoute[]): Required<MachineRoutes> {
   const sorted = all.filter(({ cidr }) => prefixOf(cidr) >= MIN_PREFIX)
     .sort((a, b) => prefixOf(a.cidr) - prefixOf(b.cidr));
-  const networks = (
-    wanted: boolean,
-  ) => [...new Set(sorted.filter((route) => isWide(route) === wanted).map(({ cidr }) => cidr))];
-  return { routes: networks(false), wideRoutes: networks(true) };
+  const networks = (routes: HostRoute[]) => [...new Set(routes.map(({ cidr }) => cidr))];
+  return {
+    routes: networks(sorted.filter((route) => !isWide(route))),
+    wideRoutes: networks(sorted.filter(isWide)),
+  };
 }
 
 /**
