@@ -37,7 +37,8 @@ for line in sys.stdin:
         if session not in sessions:
             s = sessions[session] = socket.socket(socket.AF_INET6 if ":" in host else socket.AF_INET, socket.SOCK_DGRAM if protocol == "udp" else socket.SOCK_STREAM)
             if protocol == "udp": s.setsockopt(socket.IPPROTO_IP, 10, 5)  # IP_MTU_DISCOVER: routers may fragment
-            s.settimeout(seconds); s.connect((host, port))
+            s.settimeout(seconds)
+            if s.connect_ex((host, port)): s.close()  # else its SYN is sent again during a later step
         s = sessions[session]; s.settimeout(seconds); s.send(b"x" * size); print(s.recv(99).decode(), flush=True)
     except OSError: print("", flush=True)
 `;
