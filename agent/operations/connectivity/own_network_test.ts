@@ -1,10 +1,11 @@
 import assert from "node:assert/strict";
 import { create } from "@bufbuild/protobuf";
 import { ProbeTargetsSchema } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
+import { parseIptables } from "../../../runtime/network/firewall/iptables_listing.ts";
 import type { PortState, PortTarget, ProbeSettings } from "../../../runtime/network/probe/port_prober.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { until } from "../../../tests/support/until.ts";
-import { MAX_SENDING, OwnNetwork, type OwnNetworkOptions } from "./own_network.ts";
+import { MAX_COMPARED_PORTS, MAX_SENDING, OwnNetwork, type OwnNetworkOptions } from "./own_network.ts";
 import { MAX_PROBED_PORTS } from "./probe_targets.ts";
 
 const NAME_SERVER = "192.0.2.53";
@@ -73,6 +74,24 @@ Deno.test("only a few published ports are probed, whose workloads answer and nev
   );
   await using open = await node.open();
   assert.deepEqual([tried, open.targets.publishedPorts], [[1, 2, 3, 4], [8003, 8004]]);
+});
+
+Deno.test("a firewall is compared with a limited number of published ports", async () => {
+  const chains = parseIptables("*filter\n:INPUT DROP [0:0]\nCOMMIT\n", {
+    tool: "iptables-nft",
+    family: "ip",
+  });
+  const node = new OwnNetwork(fake<OwnNetworkOptions>({
+    config: { dns: [NAME_SERVER], proxyBindHosts: ["0.0.0.0"] },
+    membership: { self: { address: { host: "192.0.2.1" } }, members: () => new Map() },
+    networks: { gateway: "10.9.0.1", readFirewall: () => Promise.resolve({ chains, nftablesConf: "" }) },
+  }));
+  const published = Array.from({ length: MAX_COMPARED_PORTS + 1 }, (_, at) => (
+    { protocol: "tcp", port: 9000 + 2 * at, lastPort: 9000 + 2 * at } as const
+  ));
+  const blocks = await node.blocks({ peerIds: [], published, isQuick: true });
+  const ports = blocks.filter(({ need }) => need === "published").map(({ port }) => port);
+  assert.equal(new Set(ports).size, MAX_COMPARED_PORTS);
 });
 
 Deno.test("a name server counts as blocked only if it is silent, or answers only the node", async () => {

@@ -12,7 +12,7 @@ import { type Chain, PUBLISHED_BIT } from "../tables.ts";
 import { ROUTE_PROTOCOL } from "../tunnel/routes.ts";
 
 /** Priority of the rules for subnets, unless another rule has this or a lower one. */
-export const USUAL_PRIORITY = 900;
+const USUAL_PRIORITY = 900;
 /** wg-quick adds two rules without a priority, which need the two numbers below the first rule's. */
 const LOWEST_PRIORITY = 2;
 /** Maximum number of rules for the subnets of other nodes. The kernel tries one after the other, for each packet. */
