@@ -73,6 +73,16 @@ function client(stack: AsyncDisposableStack, netns: string) {
 
 const sh = (host: TestHost, script: string) => host.run("sh", "-ec", script);
 
+/** Drops the packets for an address that arrive on certain interfaces, as wg-quick does for all but its own if it has the default route. */
+function guardAddress(host: TestHost, address: string, interfaces: string) {
+  const ip = address.includes(":") ? "ip6" : "ip";
+  const rule = `iifname "${interfaces}" ${ip} daddr ${address} fib saddr type != local drop`;
+  return host.run(
+    "nft",
+    `table inet guard { chain in { type filter hook prerouting priority raw; ${rule}; }; }`,
+  );
+}
+
 Deno.test("the kernel forwards published ports", async (t) => {
   await using site = await Site.create();
   await using far = await Site.create();
@@ -254,6 +264,15 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
     assert.doesNotMatch((await sh(host, "ip rule; nft list tables")).stdout, /fwmark|uplinks/);
   });
 
+  await t.step("wg-quick's guard of its address judges a client only by its real interface", async () => {
+    await publish();
+    await guardAddress(host, NODE, "hc-*");
+    for (const protocol of protocols) assert.equal(await outside(8080, { protocol }), `a:80 ${OUTSIDE}`);
+    await guardAddress(host, NODE, (await sh(host, `ip route get ${OUTSIDE}`)).stdout.match(/dev (\S+)/)![1]);
+    assert.equal(await outside(8080, { seconds }), "");
+    await sh(host, "nft delete table inet guard");
+  });
+
   await t.step("the routing table of a VPN captures no packets of workloads", async () => {
     await sh(
       host,
@@ -389,6 +408,12 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
     await networks.setRules(site.id("a"), { ingressPorts: [{ from: 81, to: 81 }] });
     for (const ask of [outside, program]) assert.equal(await ask({ seconds }), "");
     await networks.setRules(site.id("a"), undefined);
+  });
+
+  await t.step("wg-quick's guard of its address lets the first packets pass", async () => {
+    await guardAddress(host, NODE_IPV6, "hc-*");
+    for (const protocol of ["tcp", "udp"]) assert.equal(await outside({ protocol }), `a:80 ${OUTSIDE_IPV6}`);
+    await sh(host, "nft delete table inet guard");
   });
 
   await t.step("firewalld's filter by the reverse path lets the first packets pass", async () => {
