@@ -1,6 +1,10 @@
+import ipaddr from "ipaddr.js";
 import type { HostPort } from "../../agent/config.ts";
 import { formatAddress, parseAddress } from "../../runtime/lib/ip_address.ts";
 import { isIpv4 } from "../../runtime/lib/ipv4.ts";
+
+/** Kinds of addresses that no single machine has, in the words of ipaddr.js. */
+const NO_MACHINE: readonly string[] = ["unspecified", "multicast", "broadcast"];
 
 /** Parses a port, 1 to 65535. Throws an Error with the reason. */
 export function parsePort(text: string): number {
@@ -43,7 +47,7 @@ export function parseAdvertiseAddress(text: string): AdvertiseAddress {
   const hasPort = !isIpv6(text) && /:[^\]]*$/.test(text);
   const given = hasPort ? parseHostPort(text) : { host: text.replace(/^\[(.*)\]$/, "$1") };
   const bytes = isIpv4(given.host) || isIpv6(given.host) ? parseAddress(given.host) : undefined;
-  if (bytes === undefined || bytes.every((byte) => byte === 0)) {
+  if (bytes === undefined || NO_MACHINE.includes(ipaddr.fromByteArray([...bytes]).range())) {
     throw new Error(`"${text}" is not the IP address of a machine`);
   }
   return { ...given, host: formatAddress(bytes) };

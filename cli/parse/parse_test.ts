@@ -211,7 +211,8 @@ Deno.test("an address to advertise is an IP address, with or without a port", ()
       { host: "::7", port: 1 },
     ],
   );
-  for (const text of ["", "n1", "n1:7946", ":7946", "0.0.0.0", "::", "fe80::1%eth0", "10.0.0.1;id"]) {
+  const nobody = ["0.0.0.0", "::", "224.0.0.1", "ff02::1", "255.255.255.255"];
+  for (const text of ["", "n1", "n1:7946", ":7946", ...nobody, "fe80::1%eth0", "10.0.0.1;id"]) {
     assert.throws(() => parseAdvertiseAddress(text), Error, text);
   }
 });
