@@ -11,6 +11,7 @@ import { accessTable } from "../../agent/api/interceptors.ts";
 import { ClusterService, VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { AppService } from "../../proto/gen/hypercore/v1/app_pb.ts";
 import { FileService } from "../../proto/gen/hypercore/v1/files_pb.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { StatsService } from "../../proto/gen/hypercore/v1/stats_pb.ts";
 import { TokenService } from "../../proto/gen/hypercore/v1/token_pb.ts";
 import { WorkloadService } from "../../proto/gen/hypercore/v1/workload_pb.ts";
@@ -94,6 +95,7 @@ interface Clients extends Disposable {
   workloads: Client<typeof WorkloadService>;
   stats: Client<typeof StatsService>;
   files: Client<typeof FileService>;
+  loss: Client<typeof LossService>;
   tokens: Client<typeof TokenService>;
 }
 
@@ -115,6 +117,7 @@ function clientsOf(node: TestNode, token: string): Clients {
     workloads: createClient(WorkloadService, transport),
     stats: createClient(StatsService, transport),
     files: createClient(FileService, transport),
+    loss: createClient(LossService, transport),
     tokens: createClient(TokenService, transport),
     [Symbol.dispose]: () => sessionManager.abort(),
   };
@@ -270,6 +273,8 @@ Deno.test("each token can do what its role and scope say, on every node", async 
       await assert.rejects(deploy(name, fields), { code: 7, message: /with this token/ });
     }
     await assert.rejects(messages(ci.apps.remove({ application: "blog" })), { code: 7 });
+    await assert.rejects(ci.loss.check({ application: "blog" }), { code: 7, message: /with this token/ });
+    await assert.rejects(ci.loss.check({}), { code: 7, message: /the cluster: .*"hypercore check APP"/ });
     assert.deepEqual((await ci.apps.list({})).applications, []);
   });
 

@@ -21,9 +21,10 @@ import type { Offsite } from "../offsite/offsite.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import type { Placement } from "../../scheduling/placement/mod.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
 import { clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
-import { ownApplication, rules } from "../../rpc/scope.ts";
+import { ownApplication, rules, type Scope } from "../../rpc/scope.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
@@ -141,7 +142,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
         planLoss: { role: "admin" },
         declareLost: { role: "admin", recorded: { fields: ["nodes"], isSession: true } },
       },
-      fields: [rules(CheckRequestSchema, { application: ownApplication })],
+      fields: [rules(CheckRequestSchema, { application: checkedApplication })],
     })],
     peerApis: [peerApi(LossPeerService, {
       methods: lossPeerService({
@@ -169,4 +170,13 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
       recorded: { restoreAbandoned: { fields: [] }, endMove: { fields: ["id", "isKept"] } },
     })],
   };
+}
+
+/** Rule for the application of a check. Without one, the check is of the whole cluster. */
+function checkedApplication(request: { application: string }, scope: Scope): void {
+  if (request.application !== "") return ownApplication(request, scope);
+  throw new RuntimeError(
+    "denied",
+    'Cannot check the cluster: this token has a scope; name one of its applications, as in "hypercore check APP"',
+  );
 }
