@@ -146,7 +146,7 @@ async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment 
   });
   socket.on("error", () => {}); // `once` handles errors only until the connection is open
   try {
-    await secured(socket, { connectTimeoutMs: options.connectTimeoutMs, signal: bounds });
+    await secured(socket, address, { connectTimeoutMs: options.connectTimeoutMs, signal: bounds });
     const serverCertificate = peerCertificate(socket);
     if (socket.alpnProtocol !== PROTOCOL.enrolment || serverCertificate === undefined) {
       throw new Error("it does not accept requests to join");
@@ -187,14 +187,20 @@ async function ask(address: HostPort, options: EnrolOptions): Promise<Enrolment 
   }
 }
 
+/** Errors of `connect` without a route, or with IPv6 turned off. For the latter, Deno reports EINVAL. */
+const NO_ROUTE = ["ENETUNREACH", "EADDRNOTAVAIL", "EINVAL"];
+
 /** Waits for the handshakes of TCP and TLS. Throws a {@linkcode ConnectError} if the first one fails. */
 async function secured(
   socket: TLSSocket,
+  { host }: HostPort,
   { connectTimeoutMs, signal }: Pick<EnrolOptions, "connectTimeoutMs" | "signal">,
 ): Promise<void> {
   using scope = new AbortScope([signal], { timeoutMs: connectTimeoutMs, ignoresStalls: true });
   await once(socket, "connect", { signal: scope.signal }).catch((cause) => {
-    throw new ConnectError(scope.signal.aborted ? "it does not answer" : reasonOf(cause), { cause });
+    const noRoute = `this machine has no route to it over IPv${host.includes(":") ? 6 : 4}`;
+    const reason = NO_ROUTE.includes(cause?.code) ? noRoute : reasonOf(cause);
+    throw new ConnectError(scope.signal.aborted ? "it does not answer" : reason, { cause });
   });
   await once(socket, "secureConnect", { signal });
 }

@@ -47,6 +47,11 @@ Deno.test("a node accepts no keys from an impostor", async (t) => {
     assert.equal((await ask(genuine)).nodeId, member.id);
   });
 
+  await t.step("an address without a route is reported with its IP version", async () => {
+    // TCP has no route to a multicast address on any machine.
+    await assert.rejects(ask({ address: { host: "ff0e::1", port: 7946 } }), /no route to it over IPv6$/);
+  });
+
   await t.step("a server that does not know the token and is no member", async () => {
     await using server = await impostor.serve(admitting(joinTokenKey(newJoinToken())));
     await assert.rejects(ask(server, { token }), UNPROVED);
