@@ -50,6 +50,9 @@ export function parseAdvertiseAddress(text: string): AdvertiseAddress {
   if (bytes === undefined || NO_MACHINE.includes(ipaddr.fromByteArray([...bytes]).range())) {
     throw new Error(`"${text}" is not the IP address of a machine`);
   }
+  if (bytes.length === 16 && ipaddr.fromByteArray([...bytes]).range() === "linkLocal") {
+    throw new Error(`"${text}" is a link-local address; use one that other nodes can route to`);
+  }
   return { ...given, host: formatAddress(bytes) };
 }
 

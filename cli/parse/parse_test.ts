@@ -212,7 +212,7 @@ Deno.test("an address to advertise is an IP address, with or without a port", ()
     ],
   );
   const nobody = ["0.0.0.0", "::", "224.0.0.1", "ff02::1", "255.255.255.255"];
-  for (const text of ["", "n1", "n1:7946", ":7946", ...nobody, "fe80::1%eth0", "10.0.0.1;id"]) {
+  for (const text of ["", "n1", "n1:7946", ":7946", ...nobody, "fe80::1", "fe80::1%eth0", "10.0.0.1;id"]) {
     assert.throws(() => parseAdvertiseAddress(text), Error, text);
   }
 });
