@@ -8,10 +8,12 @@ import { isIPv4 } from "node:net";
 import { Mutex } from "async-mutex";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
 import { overlaps, prefixOf } from "./core/cidr.ts";
 import { describeOverlap, inNetwork, virtualNetworkOf } from "./core/claims.ts";
 import { type Clash, findClashes } from "./core/clashes.ts";
+import { DEFAULT_POOL } from "./core/ranges.ts";
 import type { OwnSubnet } from "./own_subnet.ts";
 import type { SubnetRecords } from "./subnet_records.ts";
 
@@ -182,7 +184,9 @@ export class Subnets {
     const virtualNetwork = config.virtualNetwork ??
       virtualNetworkOf(claims.get(claims.oldest!) ?? own.stored);
     const isOutside = pool !== undefined && pool.sinceMs <= sinceMs && !overlaps(own.cidr, pool.cidr);
-    if (rival === undefined && !(isGuess && (isOutside || virtualNetwork !== own.virtualNetwork))) return;
+    // The pool may arrive after the claim that names the virtual addresses, and the node should move only once.
+    const hasOtherAddresses = pool !== undefined && virtualNetwork !== own.virtualNetwork;
+    if (rival === undefined && !(isGuess && (isOutside || hasOtherAddresses))) return;
     const claim = records.choose({
       pool: "",
       prefix: prefixOf(own.cidr),
@@ -198,11 +202,15 @@ export class Subnets {
     restart();
   }
 
-  /** Makes the pool that this node chose at its first start that of the cluster, once the node can no longer join another one. */
+  /**
+   * Makes the pool that this node chose at its first start that of the cluster, once the node can no longer join another one. The default
+   * pool is published only together with other virtual addresses.
+   */
   async #publishChosenPool(): Promise<void> {
-    const { nodeId, own: { stored: { pool, sinceMs } }, records, isEnforced } = this.#options;
+    const { nodeId, own: { stored, virtualNetwork }, records, isEnforced } = this.#options;
+    const pool = stored.pool ?? (virtualNetwork === DEFAULT_VIRTUAL_NETWORK ? undefined : DEFAULT_POOL);
     if (pool === undefined || records.pool !== undefined || records.claims.oldest !== nodeId) return;
-    if (isEnforced() || records.claims.nodeIds.length > 1) await records.putPool(pool, sinceMs);
+    if (isEnforced() || records.claims.nodeIds.length > 1) await records.putPool(pool, stored.sinceMs);
   }
 
   /** Frees the subnets of nodes that gossip has forgotten. With enrolment they are members until they are revoked. */
