@@ -21,8 +21,6 @@ const LOOP_ADDRESS = "127.104.99.1";
 const LOOP_HOP = "192.0.0.8";
 /** The same for IPv6: an address of the prefix for packets that are discarded (RFC 6666). */
 const LOOP_HOP_IPV6 = "100::6863";
-/** The bits of a destination that {@linkcode pastRawChains} flips. The result is unlikely to be another address of the machine. */
-const DISGUISE = { ip: "0.104.99.0", ip6: "::6863:0:0" };
 /** Size of the packets that pass every tunnel, bytes. */
 const MIN_MTU = 576;
 const IS_PUBLISHED = `ct mark & ${PUBLISHED_BIT} != 0`;
@@ -331,70 +329,59 @@ function forwardingChains(
   ];
   // The node itself answers the packets of a connection that it has forgotten, with a reset.
   const notForgotten = "tcp flags & syn == 0 return";
-  return [
-    {
-      name: "translate",
-      rules: [
-        notForgotten,
-        ...toNodeOnly,
-        ...served.map((port) =>
-          `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`
-        ),
-      ],
-    },
-    {
-      name: "admit",
-      rules: [...toNodeOnly, ...ports.map((port) => `${match(port)} ${ADMIT}`)],
-    },
-    {
-      name: "from_containers",
-      hook: "type filter hook prerouting priority mangle - 1",
-      rules: [`ct state new ${fromContainer} goto admit`],
-    },
-    {
-      name: "after_firewall",
-      hook: "type filter hook input priority 1000000",
-      rules: [
-        "ct state != new return",
-        "ct status confirmed,dnat return",
-        notForgotten,
-        `iifname "lo" return`,
-        `iifname ${ours} return`,
-        ...toNodeOnly,
-        ...served.map((port) => `${match(port)} dup to ${LOOP_HOP} device ${loopIndex} drop`),
-      ],
-    },
-    ...pastRawChains(exit, "ip"),
-    {
-      name: "arriving",
-      hook: "type nat hook prerouting priority dstnat - 1",
-      rules: [
-        `iifname "${exit}" fib saddr oifname ${tunnel} drop`,
-        `iifname "${exit}" goto translate`,
-        `${fromContainer} goto translate`,
-      ],
-    },
-    {
-      name: "from_programs",
-      hook: "type nat hook output priority -101",
-      rules: ["ip saddr != 127.0.0.0/8 goto translate"],
-    },
-    {
-      name: "leaving",
-      hook: "type nat hook postrouting priority srcnat - 1",
-      rules: [
-        "ct direction reply return",
-        // Without a route to the target, the packet would take the default route.
-        `${IS_PUBLISHED} oifname != ${ours} drop`,
-        `${IS_PUBLISHED} oifname ${tunnel} snat to ${subnet.gateway}`,
-        `${IS_PUBLISHED} ip saddr ${subnet.cidr} snat to ${subnet.gateway}`,
-        `ip saddr != ${subnet.cidr} return`,
-        `oifname ${ours} return`,
-        `oifname "lo" return`,
-        ...ports.map((port) => reserveSourcePorts(port, "ip")),
-      ],
-    },
-  ];
+  return [{
+    name: "translate",
+    rules: [
+      notForgotten,
+      ...toNodeOnly,
+      ...served.map((port) => `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`),
+    ],
+  }, {
+    name: "admit",
+    rules: [...toNodeOnly, ...ports.map((port) => `${match(port)} ${ADMIT}`)],
+  }, {
+    name: "from_containers",
+    hook: "type filter hook prerouting priority mangle - 1",
+    rules: [`ct state new ${fromContainer} goto admit`],
+  }, {
+    name: "after_firewall",
+    hook: "type filter hook input priority 1000000",
+    rules: [
+      "ct state != new return",
+      "ct status confirmed,dnat return",
+      notForgotten,
+      `iifname "lo" return`,
+      `iifname ${ours} return`,
+      ...toNodeOnly,
+      ...served.map((port) => `${match(port)} dup to ${LOOP_HOP} device ${loopIndex} drop`),
+    ],
+  }, {
+    name: "arriving",
+    hook: "type nat hook prerouting priority dstnat - 1",
+    rules: [
+      `iifname "${exit}" fib saddr oifname ${tunnel} drop`,
+      `iifname "${exit}" goto translate`,
+      `${fromContainer} goto translate`,
+    ],
+  }, {
+    name: "from_programs",
+    hook: "type nat hook output priority -101",
+    rules: ["ip saddr != 127.0.0.0/8 goto translate"],
+  }, {
+    name: "leaving",
+    hook: "type nat hook postrouting priority srcnat - 1",
+    rules: [
+      "ct direction reply return",
+      // Without a route to the target, the packet would take the default route.
+      `${IS_PUBLISHED} oifname != ${ours} drop`,
+      `${IS_PUBLISHED} oifname ${tunnel} snat to ${subnet.gateway}`,
+      `${IS_PUBLISHED} ip saddr ${subnet.cidr} snat to ${subnet.gateway}`,
+      `ip saddr != ${subnet.cidr} return`,
+      `oifname ${ours} return`,
+      `oifname "lo" return`,
+      ...ports.map((port) => reserveSourcePorts(port, "ip")),
+    ],
+  }];
 }
 
 /**
@@ -410,75 +397,52 @@ function ipv6Chains(
   const toNodeOnly = ["fib daddr type != local return", "ip6 daddr { ::1, fe80::/10 } return"];
   const isForwardable = ["tcp flags & syn == 0 return", "ip6 saddr { ::1, fe80::/10 } return", ...toNodeOnly];
   const intoLoop = `meta mark set meta mark | ${LOOP_MARK} dup to ${LOOP_HOP_IPV6} device ${loopIndex} drop`;
-  return [
-    {
-      name: "translate",
-      rules: [
-        ...isForwardable,
-        ...served.map((port) =>
-          `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`
-        ),
-      ],
-    },
-    {
-      name: "admit",
-      rules: [
-        ...toNodeOnly,
-        ...ports.filter(({ hasNoRelay }) => !hasNoRelay).map((port) => `${match(port)} ${ADMIT}`),
-      ],
-    },
-    {
-      name: "from_containers",
-      hook: "type filter hook prerouting priority mangle - 1",
-      rules: [`ct state new iifname ${ours} ip6 saddr ${containers} goto admit`],
-    },
-    {
-      name: "after_firewall",
-      hook: "type filter hook input priority 1000000",
-      rules: [
-        "ct state != new return",
-        "ct status confirmed,dnat return",
-        `iifname "lo" return`,
-        `iifname ${ours} return`,
-        `ip6 saddr ${containers} return`,
-        ...isForwardable,
-        ...served.map((port) => `${match(port)} ${intoLoop}`),
-      ],
-    },
-    ...pastRawChains(exit, "ip6"),
-    {
-      name: "arriving",
-      hook: "type nat hook prerouting priority dstnat - 1",
-      rules: [`iifname "${exit}" goto translate`],
-    },
-    {
-      name: "from_programs",
-      hook: "type nat hook output priority -101",
-      rules: ["goto translate"],
-    },
-    {
-      name: "leaving",
-      hook: "type nat hook postrouting priority srcnat - 1",
-      rules: [
-        `${IS_PUBLISHED} oifname != ${ours} drop`,
-        `ip6 saddr != ${containers} return`,
-        `oifname ${ours} return`,
-        ...ports.map((port) => reserveSourcePorts(port, "ip6")),
-      ],
-    },
-  ];
-}
-
-/**
- * Returns the chains that change the destination of a packet from the loop just before the priority `raw`, and restore it just after.
- * There wg-quick drops packets for its address that arrive on another interface. It has already judged this one, on the real interface.
- */
-function pastRawChains(exit: string, ip: "ip" | "ip6"): Chain[] {
-  const rules = [`iifname "${exit}" ${ip} daddr set ${ip} daddr ^ ${DISGUISE[ip]}`];
-  return [
-    { name: "before_raw", hook: "type filter hook prerouting priority raw - 1", rules },
-    { name: "after_raw", hook: "type filter hook prerouting priority raw + 1", rules },
-  ];
+  return [{
+    name: "translate",
+    rules: [
+      ...isForwardable,
+      ...served.map((port) => `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`),
+    ],
+  }, {
+    name: "admit",
+    rules: [
+      ...toNodeOnly,
+      ...ports.filter(({ hasNoRelay }) => !hasNoRelay).map((port) => `${match(port)} ${ADMIT}`),
+    ],
+  }, {
+    name: "from_containers",
+    hook: "type filter hook prerouting priority mangle - 1",
+    rules: [`ct state new iifname ${ours} ip6 saddr ${containers} goto admit`],
+  }, {
+    name: "after_firewall",
+    hook: "type filter hook input priority 1000000",
+    rules: [
+      "ct state != new return",
+      "ct status confirmed,dnat return",
+      `iifname "lo" return`,
+      `iifname ${ours} return`,
+      `ip6 saddr ${containers} return`,
+      ...isForwardable,
+      ...served.map((port) => `${match(port)} ${intoLoop}`),
+    ],
+  }, {
+    name: "arriving",
+    hook: "type nat hook prerouting priority dstnat - 1",
+    rules: [`iifname "${exit}" goto translate`],
+  }, {
+    name: "from_programs",
+    hook: "type nat hook output priority -101",
+    rules: ["goto translate"],
+  }, {
+    name: "leaving",
+    hook: "type nat hook postrouting priority srcnat - 1",
+    rules: [
+      `${IS_PUBLISHED} oifname != ${ours} drop`,
+      `ip6 saddr != ${containers} return`,
+      `oifname ${ours} return`,
+      ...ports.map((port) => reserveSourcePorts(port, "ip6")),
+    ],
+  }];
 }
 
 /** Returns the rule that keeps other containers from sending from a published port of the node. Its clients' packets would count as replies. */

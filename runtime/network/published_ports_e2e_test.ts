@@ -73,6 +73,9 @@ function client(stack: AsyncDisposableStack, netns: string) {
 
 const sh = (host: TestHost, script: string) => host.run("sh", "-ec", script);
 
+/** One of the routing rules that wg-quick adds if it has the default route. */
+const WG_QUICK_RULE = "table main suppress_prefixlength 0";
+
 /** Drops the packets for an address that arrive on certain interfaces, as wg-quick does for all but its own if it has the default route. */
 function guardAddress(host: TestHost, address: string, interfaces: string) {
   const ip = address.includes(":") ? "ip6" : "ip";
@@ -266,11 +269,15 @@ for port in (9, 10): s.sendto(b"x", ("${OUTSIDE}", port))`;
 
   await t.step("wg-quick's guard of its address judges a client only by its real interface", async () => {
     await publish();
+    assert.doesNotMatch((await sh(host, "nft list ruleset")).stdout, /before_raw/);
+    await sh(host, `ip rule add ${WG_QUICK_RULE}`);
+    await networks.ensureHost();
     await guardAddress(host, NODE, "hc-*");
     for (const protocol of protocols) assert.equal(await outside(8080, { protocol }), `a:80 ${OUTSIDE}`);
     await guardAddress(host, NODE, (await sh(host, `ip route get ${OUTSIDE}`)).stdout.match(/dev (\S+)/)![1]);
     assert.equal(await outside(8080, { seconds }), "");
-    await sh(host, "nft delete table inet guard");
+    await sh(host, `nft delete table inet guard; ip rule delete ${WG_QUICK_RULE}`);
+    await networks.ensureHost();
   });
 
   await t.step("the routing table of a VPN captures no packets of workloads", async () => {
@@ -411,9 +418,12 @@ Deno.test("the kernel forwards IPv6 clients to the servers that listen on IPv6",
   });
 
   await t.step("wg-quick's guard of its address lets the first packets pass", async () => {
+    await sh(host, `ip -6 rule add ${WG_QUICK_RULE}`);
+    await networks.ensureHost();
     await guardAddress(host, NODE_IPV6, "hc-*");
     for (const protocol of ["tcp", "udp"]) assert.equal(await outside({ protocol }), `a:80 ${OUTSIDE_IPV6}`);
-    await sh(host, "nft delete table inet guard");
+    await sh(host, `nft delete table inet guard; ip -6 rule delete ${WG_QUICK_RULE}`);
+    await networks.ensureHost();
   });
 
   await t.step("firewalld's filter by the reverse path lets the first packets pass", async () => {

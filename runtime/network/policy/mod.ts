@@ -7,8 +7,10 @@ import { Mutex } from "async-mutex";
 import type { RunCommand } from "../../lib/command.ts";
 import { ipv6Of } from "../ipv6/addresses.ts";
 import type { WriteSysctl } from "../routing.ts";
+import { pastRawChains } from "./raw_chains.ts";
 import {
   contains,
+  hasForeignRules,
   type ListedRule,
   ownRules,
   planRules,
@@ -53,7 +55,8 @@ export class PolicyRouting {
       const listed = await listRules(this.#commands, flag);
       const { commands, uplinks } = planRules(listed, { own, peers: this.#peers });
       const hasChanged = await this.#commands.batch("ip", commands, flag);
-      await table.set(uplinkChains(uplinks));
+      const pastRaw = hasForeignRules(listed) ? pastRawChains(subnet, isIpv6 ? "ip6" : "ip") : [];
+      await table.set([...uplinkChains(uplinks), ...pastRaw]);
       if (uplinks.length > 0 && !isIpv6) await this.#filterByMark(uplinks);
       return hasChanged;
     });

@@ -26,7 +26,7 @@ export const MAX_UPLINKS = UPLINK_MASK >>> UPLINK_SHIFT;
  * drops these packets, because the way back to their source is another interface.
  */
 export const LOOP_MARK = 0x0400_0000, LOOP_TABLE = "26723";
-const MAIN_TABLE = "254";
+const MAIN_TABLE = "254", MAIN_PRIORITY = 32_766;
 
 /** A rule, as `ip -Numeric -details -json rule` lists it. Rules with further selectors have further keys. */
 export interface ListedRule {
@@ -67,14 +67,16 @@ export function planRules(
   { own, peers }: RoutedSubnets,
 ): { commands: string[]; uplinks: Uplink[] } {
   const foreign = listed.filter(({ protocol }) => protocol !== `${ROUTE_PROTOCOL}`);
-  const present = ownRules(listed, own);
+  const present = ownRules(listed, own), isIpv6 = own.includes(":");
+  // The first rule of IPv4 makes the kernel route every packet by a slower path, until the next boot.
+  if (!isIpv6 && present.length === 0 && !hasForeignRules(listed)) return { commands: [], uplinks: [] };
   const first = Math.min(...foreign.map(({ priority }) => priority || Infinity));
   const priority = Math.max(LOWEST_PRIORITY, Math.min(USUAL_PRIORITY, first - 1));
   const { uplinks, copies } = copySourceRules(foreign);
   const ofPeers = peers === undefined ? present.filter(isOfPeers) : peerRules(peers);
   const wanted = new Set([
     ...[toMain(own), ...ofPeers].map((rule) => ({ ...rule, priority })),
-    ...own.includes(":")
+    ...isIpv6
       ? [{
         priority: priority + 1,
         src: "all",
@@ -92,6 +94,13 @@ export function planRules(
     ...texts.filter((text) => !wanted.has(text)).map((text) => `rule delete ${text}`),
   ];
   return { commands, uplinks };
+}
+
+/** Reports whether another program has added rules that come before the kernel's own for the main table. */
+export function hasForeignRules(listed: readonly ListedRule[]): boolean {
+  return listed.some(({ priority, protocol }) =>
+    protocol !== `${ROUTE_PROTOCOL}` && priority > 0 && priority < MAIN_PRIORITY
+  );
 }
 
 /** Returns the rules of the agent with the subnet `own`. The rule for the subnet of another agent on the machine is not among them. */

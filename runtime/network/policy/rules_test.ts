@@ -12,6 +12,12 @@ const KERNEL = [rule(0, { table: "255" }), rule(32766)];
 const OWN = rule(900, { dst: "192.168.127.0", dstlen: 24, protocol: "104" });
 const PEER = rule(900, { dst: "10.48.1.0", dstlen: 24, suppress_prefixlen: 23, protocol: "104" });
 
+Deno.test("a machine gets rules for IPv4 only once another program has one", () => {
+  const plan = (...rules: ListedRule[]) => planRules([...KERNEL, ...rules], { own, peers: ["10.48.1.0/24"] });
+  assert.deepEqual(plan(rule(32767, { table: "253" })).commands, []);
+  assert.equal(plan(rule(5270, { table: "52" })).commands.length, 2);
+});
+
 Deno.test("the rules of an earlier agent stay, and those of another agent too", () => {
   const listed = [...KERNEL, OWN, PEER, { ...OWN, dst: "192.168.128.0" }];
   for (const peers of [undefined, ["10.48.1.0/24"]]) {
