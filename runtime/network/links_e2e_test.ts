@@ -25,6 +25,8 @@ function watchInside(site: Site): AsyncDisposable {
 Deno.test("links that another program changes are restored", async (t) => {
   await using site = await Site.create();
   const networks = site.networks();
+  // As beside a VPN, so that the agent has routing rules too.
+  await site.host.run("ip", "rule", "add", "priority", "5270", "table", "52");
   await networks.ensureHost();
   const container = await networks.attach(site.id("a"));
   await using _outside = await serve(site.outside.netnsPath);
