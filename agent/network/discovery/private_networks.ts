@@ -58,6 +58,8 @@ export class PrivateNetworks implements AsyncDisposable {
   #cluster?: NetworkCluster;
   /** The networks whose rules are in the kernel. */
   #directory: Directory;
+  /** Its virtual addresses that lead nowhere. */
+  #idle: ReadonlySet<string> = new Set();
   #remembered: readonly NetworkMember[];
   #rememberedPoll?: ReturnType<typeof setInterval>;
   #hasJoined = false;
@@ -108,7 +110,7 @@ export class PrivateNetworks implements AsyncDisposable {
    * name, as a rule synchronously; otherwise the name servers to query. Returns undefined if there is no such container.
    */
   resolve(container: string, name: string): Resolution | Promise<Resolution> {
-    return this.#find(container, name) ?? this.#resolveLater(container, name);
+    return this.#findUsable(container, name) ?? this.#resolveLater(container, name);
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
@@ -121,7 +123,7 @@ export class PrivateNetworks implements AsyncDisposable {
   async #resolveLater(container: string, name: string): Promise<Resolution> {
     const workload = await this.#known(container);
     if (workload === undefined) return undefined;
-    const records = this.#find(container, name) ?? (await this.#updating, this.#find(container, name));
+    const records = this.#findUsable(container, name) ?? (await this.#updating, this.#find(container, name));
     if (records !== undefined) return records;
     const { dns: own, isInternal } = workload.spec, { dns = [] } = this.#options;
     const reversed = reversedAddress(name);
@@ -141,6 +143,14 @@ export class PrivateNetworks implements AsyncDisposable {
 
   #find(container: string, name: string): Resolution {
     return this.#memberAt(container) && this.#directory.resolve(container, name);
+  }
+
+  /** Like `#find`, but without a name that leads nowhere during an update: its workload may already be reported as running. */
+  #findUsable(container: string, name: string): Resolution {
+    const found = this.#find(container, name);
+    const mayBeLate = this.#updating !== undefined && found?.type === "A" &&
+      found.data.every((address) => this.#idle.has(address));
+    return mayBeLate ? undefined : found;
   }
 
   /** Returns the workload with an address if the kernel has the rules of its networks. */
@@ -189,10 +199,12 @@ export class PrivateNetworks implements AsyncDisposable {
       virtualNetwork,
       addresses: isSame ? before.addresses : [],
     });
-    await networks.setPrivateNetworks(directory.rules()).catch((error) =>
+    const rules = directory.rules();
+    await networks.setPrivateNetworks(rules).catch((error) =>
       log.warn("private networks are updated with the next check of the firewall", { error: reasonOf(error) })
     );
     this.#directory = directory;
+    this.#idle = new Set(rules.idle);
     await this.#file.write(directory).catch((error) =>
       log.error("cannot store the addresses of private networks", { error: reasonOf(error) })
     );

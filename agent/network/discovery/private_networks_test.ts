@@ -75,6 +75,20 @@ Deno.test("a workload in internal networks resolves only their names", async () 
   assert.deepEqual(await node.resolve(LOCAL, "example.org"), { type: "unknown" });
 });
 
+Deno.test("the name of a service that has just started resolves once its rules apply", async () => {
+  await using dir = await tempDir();
+  const members = [WEB, { ...DB, copies: [{ ...DB.copies[0], address: "" }] }];
+  await using node = await start(dir.path, { members });
+  await node.settled();
+  const before = node.resolve(LOCAL, "db");
+  assert.ok(!(before instanceof Promise));
+  members[1] = DB;
+  node.changed();
+  const during = node.resolve(LOCAL, "db");
+  assert.ok(during instanceof Promise);
+  assert.deepEqual(await during, before);
+});
+
 Deno.test("an address counts only if it is valid and in the subnet of the node that publishes it", async () => {
   await using dir = await tempDir();
   const wrong = [["n2", "10.48.0.9"], ["n2", "10.48.1.0/24"], ["n2", "10.48.1.3 }"], ["n3", "10.48.2.2"]]
