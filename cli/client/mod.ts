@@ -18,7 +18,7 @@ import {
 import { API_CERT_FILE, pinOf } from "../../agent/api/tls/key_pin.ts";
 import { parseToken } from "../../agent/api/tokens/token_text.ts";
 import { WARNING_HEADER } from "../../agent/rpc/warning_header.ts";
-import { formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
+import { bareHost, formatHostPort, isLoopback } from "../../runtime/lib/hosts.ts";
 import { CommandError, exitCode, UsageError } from "../exit.ts";
 import type { Http2Api } from "./http2_api.ts";
 import { isShortStream, localTransport } from "./local_transport.ts";
@@ -294,8 +294,4 @@ function readCa(path: string, io: Io): string {
   } catch (error) {
     throw new UsageError(`--api-ca: cannot read "${path}": ${(error as Error).message}`, { cause: error });
   }
-}
-
-function bareHost(url: URL): string {
-  return url.hostname.replace(/^\[(.*)\]$/, "$1");
 }

@@ -3,6 +3,7 @@ import net, { BlockList, isIP } from "node:net";
 import { unescape } from "node:querystring";
 import { opened } from "../../agent/api/tls/api_session.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
+import { bareHost } from "../../runtime/lib/hosts.ts";
 import { proxySettingsOf } from "../../runtime/lib/proxy_settings.ts";
 
 /** Number of bytes after which a proxy's response must have ended its header. */
@@ -65,8 +66,4 @@ function covers(entry: string, host: string): boolean {
   const network = new BlockList();
   network.addSubnet(address, Number(prefix), family);
   return network.check(host, family);
-}
-
-function bareHost({ hostname }: URL): string {
-  return hostname.replace(/^\[(.*)\]$/, "$1");
 }

@@ -4,6 +4,7 @@ import net, { isIP } from "node:net";
 import type { Duplex } from "node:stream";
 import tls from "node:tls";
 import { machineAuthorities } from "../../../runtime/deno/machine_authorities.ts";
+import { bareHost } from "../../../runtime/lib/hosts.ts";
 import { pinOf } from "./key_pin.ts";
 import {
   type Http2Call,
@@ -97,7 +98,7 @@ export async function dialApi(
 }
 
 function openTcp(url: URL): Promise<net.Socket> {
-  return opened(net.connect({ host: hostOf(url), port: Number(url.port || 80) }), "connect");
+  return opened(net.connect({ host: bareHost(url), port: Number(url.port || 80) }), "connect");
 }
 
 /** Opens a TLS connection. With `isPinned`, the certificate is not verified, so the caller must compare its key with the pin. */
@@ -105,7 +106,7 @@ async function openTls(
   url: URL,
   { isPinned, ca, tunnel }: Pick<ApiSessionOptions, "ca" | "tunnel"> & { isPinned: boolean },
 ): Promise<tls.TLSSocket> {
-  const host = hostOf(url);
+  const host = bareHost(url);
   const socket = tls.connect({
     host,
     port: Number(url.port || 443),
@@ -127,8 +128,4 @@ export function opened<S extends net.Socket>(socket: S, event: string): Promise<
   socket.once("close", () => reject(new Error("the connection was closed during the handshake")));
   socket.once(event, () => resolve(socket));
   return promise.finally(() => clearTimeout(timer));
-}
-
-function hostOf({ hostname }: URL): string {
-  return hostname.replace(/^\[(.*)\]$/, "$1");
 }
