@@ -4,10 +4,9 @@ import { ClusterService } from "../../../proto/gen/cluster/services/api/cluster_
 import type { Api } from "../../client/mod.ts";
 import { findApplication } from "../../client/names.ts";
 import type { ComposeApplication, Reach } from "../../compose/types.ts";
-import { CommandError, UsageError } from "../../exit.ts";
-import { isConfirmed } from "../../input.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
+import { ask, type Paragraph } from "./question.ts";
 
 /** Something that a deployment reaches outside its project or application. */
 export interface PlannedReach extends Reach {
@@ -42,19 +41,18 @@ export class Consent {
     return this.reaches.some(({ isNew }) => isNew);
   }
 
-  /** Asks the user. Throws {@linkcode CommandError} for a refusal, and {@linkcode UsageError} without a terminal. */
-  async ask(action: string, io: Io): Promise<void> {
-    await io.err(reachesText(this.reaches));
-    if (!io.stdinIsTerminal) {
-      const isTaken = this.reaches.some(({ kind }) => kind === "application");
-      throw new UsageError(
-        `${action}: it needs your consent to the items marked with !, and there is no terminal to ask; --yes allows them` +
-          (isTaken ? ", and -p NAME selects the application" : ""),
-      );
-    }
-    if (!await isConfirmed("Allow the items marked with !, now and for later deployments?", io)) {
-      throw new CommandError(`${action}: nothing was changed`);
-    }
+  get paragraph(): Paragraph {
+    const isTaken = this.reaches.some(({ kind }) => kind === "application");
+    return {
+      text: reachesText(this.reaches),
+      needsConsent: this.isNeeded,
+      alternative: isTaken ? "-p NAME selects the application" : undefined,
+    };
+  }
+
+  /** Asks the user about these reaches alone. Throws like {@linkcode ask}. */
+  ask(action: string, io: Io): Promise<void> {
+    return ask([this.paragraph], { action, io });
   }
 
   /** Stores the consent for later deployments. If that fails, prints a note. */
@@ -90,7 +88,7 @@ const REACHES: Readonly<Record<Reach["kind"], string>> = {
 };
 
 /** Formats reaches, one per line. `!` marks those that need consent. Names are never shortened. */
-export function reachesText(reaches: readonly PlannedReach[]): string {
+function reachesText(reaches: readonly PlannedReach[]): string {
   return reaches.map(({ kind, name, usedBy, isNew }) => {
     const users = `${printable(usedBy.join(", "))}${isNew ? "" : "; allowed before"}`;
     return `${isNew ? "!" : "="} ${REACHES[kind]} ${printable(name, Infinity)} (${users})\n`;

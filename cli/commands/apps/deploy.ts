@@ -9,28 +9,16 @@ import { settleCopies } from "../../compose/volume_copies.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
-import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
-import type { BackupFields } from "../../parse/backup.ts";
 import { printable } from "../../output/mod.ts";
 import { serviceNameOf } from "../../parse/values.ts";
 import { composeInput } from "../project.ts";
 import { printForecast } from "../cluster/check.ts";
-import { Consent, reachesText } from "./consent.ts";
+import { Consent } from "./consent.ts";
+import type { Deployment, DeployOptions, DeployTask } from "./deployment.ts";
 import { ProjectNotes } from "./notes.ts";
+import { ask } from "./question.ts";
 import { followRollout } from "./rollout.ts";
 import { sourceOf } from "./folders/local_folder.ts";
-
-export interface DeployOptions extends ClientOptions, ProjectOptions {
-  deps?: boolean;
-  forceRecreate?: true;
-  backup?: BackupFields;
-  copies?: number;
-  overwrite?: string[];
-  pull?: string;
-  dryRun?: true;
-  yes?: true;
-  json?: true;
-}
 
 /**
  * Runs `hypercore deploy [SERVICE…]`. Asks for consent to what the Compose files reach outside the project or the application, builds the images
@@ -54,69 +42,115 @@ export async function deployProject(
   { services, recreated, ...options }: DeployOptions & { services: string[]; recreated?: string[] },
   io: Io,
 ): Promise<number> {
-  const { application, notes } = project;
-  const { seeds, folderVolumes, builds } = neededBy(services, project);
-  const overwritten = (options.overwrite ?? []).map((folder) => resolve(io.cwd(), folder));
-  const unknown = overwritten.find((path) => !seeds.some((seed) => sourceOf(seed) === path));
-  if (unknown !== undefined) {
-    throw new UsageError(
-      `--overwrite: "${
-        printable(unknown)
-      }" is not a project folder that is synced to a volume; use the path from the warning`,
-    );
+  const { name } = project.application, isDryRun = options.dryRun === true, api = connectApi(options, io);
+  const deployment = { project, services, options, isDryRun, action: `Cannot deploy "${name}"`, api, io };
+  const notes = new ProjectNotes(project, { io, printsAll: isDryRun });
+  const tasks = await plan(deployment, notes);
+  await confirm(tasks, deployment);
+  if (isDryRun) {
+    await prepareData([], deployment);
+    return await rollOut(tasks, { ...deployment, recreated });
   }
-  const { backup, pull: pullPolicy } = options;
+  let code: number = exitCode.failed;
+  try {
+    for (const task of tasks) await task.accept?.();
+    await prepareData(tasks, deployment);
+    code = await rollOut(tasks, { ...deployment, recreated });
+  } finally {
+    if (code !== exitCode.ok) { for (const task of tasks.toReversed()) await task.undo?.(); }
+  }
+  if (code === exitCode.ok) { for (const task of tasks) await task.finish?.(); }
+  await printForecast(name, { api, io, notes, hasFailed: code !== exitCode.ok });
+  if (code === exitCode.ok) await notes.remember();
+  return code;
+}
+
+/** Completes the application, prints its notes, and returns what must be done besides the rollout. Changes nothing. */
+async function plan(deployment: Deployment, notes: ProjectNotes): Promise<DeployTask[]> {
+  const { project, options, api, io } = deployment, { application } = project;
+  overwrittenFolders(deployment);
   settleCopies(application, options.copies);
-  const declaring = application.services.filter(({ template }) => backup && template!.backup);
+  const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
-  const shown = new ProjectNotes(project, { io, printsAll: options.dryRun === true });
-  await shown.print([...notes, ...kept]);
-  const api = connectApi(options, io);
-  const action = `Cannot deploy "${application.name}"`;
-  const isDryRun = options.dryRun === true;
+  await notes.print([...project.notes, ...kept]);
   const consent = await Consent.of(project, { api, io });
-  if (consent.isNeeded && !isDryRun && !options.yes) await consent.ask(action, io);
-  else if (!options.json) await io.out(reachesText(consent.reaches));
-  if (!isDryRun) await consent.remember(io);
+  return [
+    {
+      paragraph: consent.paragraph,
+      json: consent.reaches.length > 0 ? { reaches: consent.reaches } : {},
+      accept: () => consent.remember(io),
+    },
+  ];
+}
+
+/** Asks the one question if a task needs consent. Otherwise only prints what the tasks will do. */
+async function confirm(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
+  const { options, isDryRun, io } = deployment,
+    paragraphs = tasks.flatMap(({ paragraph }) => paragraph ?? []);
+  if (paragraphs.some(({ needsConsent }) => needsConsent) && !isDryRun && !options.yes) {
+    await ask(paragraphs, deployment);
+  } else if (!options.json) await io.out(paragraphs.map(({ text }) => text).join(""));
+}
+
+/** Has the agent validate the application, builds the images, stops what writes the data, and fills the volumes. */
+async function prepareData(tasks: readonly DeployTask[], deployment: Deployment): Promise<void> {
+  const { project, services, options, isDryRun, io } = deployment;
+  const { seeds, folderVolumes, builds } = neededBy(services, project);
   if (isDryRun) {
     await io.err(builds.map(({ image }) => `note: the image ${image} will be built here\n`).join(""));
   }
-  if (builds.length + seeds.length + folderVolumes.length > 0) {
-    using interrupt = untilInterrupted(io);
-    const { prepare } = await import("./prepare.ts");
-    await prepare({ seeds, folderVolumes, builds }, {
-      overwritten,
-      isDryRun,
-      api,
-      action,
-      application,
-      services,
-      pullPolicy,
-      interrupt,
-      io,
-    });
+  const changesData = seeds.length + builds.length > 0 || tasks.some(({ stop, fill }) => stop ?? fill);
+  if (!changesData && folderVolumes.length === 0) return;
+  using interrupt = untilInterrupted(io);
+  const { build, validate } = await import("./prepare.ts");
+  const preparation = {
+    ...deployment,
+    application: project.application,
+    overwritten: overwrittenFolders(deployment),
+    pullPolicy: options.pull,
+    interrupt,
+  };
+  const volumeNodes = changesData && !isDryRun ? await validate(preparation) : {};
+  if (builds.length > 0 && !isDryRun) await build(builds, preparation);
+  for (const task of tasks) await task.stop?.(interrupt);
+  for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });
+  if (seeds.length + folderVolumes.length > 0) {
+    const { sendFolders } = await import("./folders/mod.ts");
+    await sendFolders({ seeds, folderVolumes }, { ...preparation, volumeNodes });
   }
-  const code = await followRollout({
+}
+
+/** Calls `AppService.Deploy`, and follows the rollout. Returns the exit code. */
+function rollOut(
+  tasks: readonly DeployTask[],
+  { project: { application }, services, recreated, options, isDryRun, action, api, io }: Deployment & {
+    recreated?: string[];
+  },
+): Promise<number> {
+  const { backup, pull: pullPolicy, json } = options;
+  const request = { application, services, recreated, backup, pullPolicy, dryRun: isDryRun };
+  return followRollout({
     api,
     application: application.name,
     action,
-    call: (callOptions) =>
-      api.client(AppService).deploy({
-        application,
-        services,
-        recreated,
-        backup,
-        pullPolicy,
-        dryRun: isDryRun,
-      }, callOptions),
-    json: options.json,
+    call: (callOptions) => api.client(AppService).deploy(request, callOptions),
+    json,
     isDryRun,
-    reaches: consent.reaches,
+    fields: Object.assign({}, ...tasks.map(({ json }) => json)),
   }, io);
-  if (isDryRun) return code;
-  await printForecast(application.name, { api, io, notes: shown, hasFailed: code !== exitCode.ok });
-  if (code === exitCode.ok) await shown.remember();
-  return code;
+}
+
+/** Returns the absolute paths that `--overwrite` names. Throws {@linkcode UsageError} for one that is not sent to a volume. */
+function overwrittenFolders({ project, services, options, io }: Deployment): string[] {
+  const { seeds } = neededBy(services, project);
+  const paths = (options.overwrite ?? []).map((folder) => resolve(io.cwd(), folder));
+  const unknown = paths.find((path) => !seeds.some((seed) => sourceOf(seed) === path));
+  if (unknown === undefined) return paths;
+  throw new UsageError(
+    `--overwrite: "${
+      printable(unknown)
+    }" is not a project folder that is synced to a volume; use the path from the warning`,
+  );
 }
 
 /** Reads the Compose files that the options select. */

@@ -35,7 +35,7 @@ export async function prepare(
 }
 
 /** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. */
-async function validate(preparation: Preparation): Promise<Record<string, string>> {
+export async function validate(preparation: Preparation): Promise<Record<string, string>> {
   const { api, action, application, services, pullPolicy, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
   let volumeNodes = {};
@@ -55,7 +55,7 @@ async function validate(preparation: Preparation): Promise<Record<string, string
 }
 
 /** Builds and pushes images. Adds their digests to the application, so that services with changed images are updated. */
-async function build(
+export async function build(
   builds: readonly ImageBuild[],
   { api, action, application, interrupt, io }: Preparation,
 ): Promise<void> {

@@ -5,7 +5,8 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { formatLines } from "../../output/mod.ts";
 import { Consent } from "./consent.ts";
-import { type DeployOptions, readProject, selectServices } from "./deploy.ts";
+import { readProject, selectServices } from "./deploy.ts";
+import type { DeployOptions } from "./deployment.ts";
 
 const STATUS_TEXTS: Readonly<Record<string, string>> = {
   pulled: "pulled; the next deploy uses it",

@@ -12,7 +12,6 @@ import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
 import { printable } from "../../output/mod.ts";
 import { volumesJson, volumesText } from "../../output/volume_outcomes.ts";
-import type { PlannedReach } from "./consent.ts";
 
 /** Maximum length of a printed problem or log line. */
 const MAX_LINE_LENGTH = 2_000;
@@ -27,8 +26,8 @@ export interface Rollout {
   json?: true;
   /** Whether the agent only returns its plan, and changes nothing. */
   isDryRun?: boolean;
-  /** What a deployment reaches outside its project or application, for `--json`. */
-  reaches?: readonly PlannedReach[];
+  /** Further fields for `--json`. */
+  fields?: Record<string, unknown>;
 }
 
 /**
@@ -89,7 +88,7 @@ async function reportFailure(
 }
 
 function resultJson(
-  { application, reaches }: Rollout,
+  { application, fields }: Rollout,
   { plan, outcome }: { plan?: Plan; outcome?: RolloutOutcome },
 ) {
   const warnings = [...plan?.warnings ?? [], ...outcome?.warnings ?? []];
@@ -97,7 +96,7 @@ function resultJson(
     application,
     revision: Number(outcome?.revision || plan?.revision || 0n),
     changes: changesJson(plan?.changes ?? []),
-    reaches: reaches?.length ? reaches : undefined,
+    ...fields,
     notes: plan?.notes.length ? plan.notes : undefined,
     warnings: warnings.length > 0 ? warnings : undefined,
     problem: outcome?.problem || undefined,

@@ -16,7 +16,8 @@ import type { ClientOptions } from "../../options/mod.ts";
 import { formatLines } from "../../output/mod.ts";
 import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { Consent } from "./consent.ts";
-import { type DeployOptions, deployProject, neededBy, readProject, selectServices } from "./deploy.ts";
+import { deployProject, neededBy, readProject, selectServices } from "./deploy.ts";
+import type { DeployOptions } from "./deployment.ts";
 import { prepare } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
 

@@ -1,0 +1,60 @@
+import type { Api } from "../../client/mod.ts";
+import type { ComposeApplication } from "../../compose/types.ts";
+import type { Interrupt } from "../../interrupt.ts";
+import type { Io } from "../../io.ts";
+import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
+import type { BackupFields } from "../../parse/backup.ts";
+import type { Paragraph } from "./question.ts";
+
+/** Flags of `deploy`. */
+export interface DeployOptions extends ClientOptions, ProjectOptions {
+  deps?: boolean;
+  forceRecreate?: true;
+  backup?: BackupFields;
+  copies?: number;
+  overwrite?: string[];
+  pull?: string;
+  dryRun?: true;
+  yes?: true;
+  json?: true;
+}
+
+/** One run of `deploy`. */
+export interface Deployment {
+  /** Planning may still change its application. */
+  project: ComposeApplication;
+  /** Names of the services that are deployed; none for all. */
+  services: string[];
+  options: DeployOptions;
+  isDryRun: boolean;
+  /** Prefix of error messages, such as `Cannot deploy "shop"`. */
+  action: string;
+  api: Api;
+  io: Io;
+}
+
+/**
+ * What one feature adds to a deployment. Planning it changes nothing, and throws for what cannot work. Each method is called on all
+ * tasks before the next one, in the order below, and none in a dry run.
+ */
+export interface DeployTask {
+  paragraph?: Paragraph;
+  /** Fields for the result of `--json`. */
+  json?: Record<string, unknown>;
+  /** Acts on the user's consent, before the agent validates the application and images are built. */
+  accept?(): Promise<void>;
+  /** Stops what writes the data. */
+  stop?(interrupt: Interrupt): Promise<void>;
+  fill?(filling: Filling): Promise<void>;
+  /** Runs after a successful rollout. */
+  finish?(): Promise<void>;
+  /** Runs instead of `finish` after any failure since the question, for the last task first. Must cope with steps that did not run. */
+  undo?(): Promise<void>;
+}
+
+/** Parameters for filling volumes. */
+export interface Filling {
+  interrupt: Interrupt;
+  /** Nodes that the agent plans for new volumes, by name. Whoever creates a volume sets its node here, so that its group can follow. */
+  volumeNodes: Record<string, string>;
+}

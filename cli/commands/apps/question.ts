@@ -1,0 +1,29 @@
+import { CommandError, UsageError } from "../../exit.ts";
+import { isConfirmed } from "../../input.ts";
+import type { Io } from "../../io.ts";
+
+/** A part of the one question that a deployment asks. */
+export interface Paragraph {
+  /** Whole lines. Those that need consent begin with `!`. */
+  text: string;
+  needsConsent: boolean;
+  /** Another way out than `--yes`, for the error without a terminal, such as "-p NAME selects the application". */
+  alternative?: string;
+}
+
+/** Prints the paragraphs, and asks once. Throws {@linkcode CommandError} for a refusal, and {@linkcode UsageError} without a terminal. */
+export async function ask(
+  paragraphs: readonly Paragraph[],
+  { action, io }: { action: string; io: Io },
+): Promise<void> {
+  await io.err(paragraphs.map(({ text }) => text).join(""));
+  if (!io.stdinIsTerminal) {
+    throw new UsageError(
+      `${action}: it needs your consent to the items marked with !, and there is no terminal to ask; --yes allows them` +
+        paragraphs.map(({ alternative }) => alternative ? `, and ${alternative}` : "").join(""),
+    );
+  }
+  if (!await isConfirmed("Allow the items marked with !, now and for later deployments?", io)) {
+    throw new CommandError(`${action}: nothing was changed`);
+  }
+}
