@@ -29,7 +29,7 @@ const PUBLIC = words(
 const READ = words(`
   /list /login /metrics /openapi.json
   AlertService/GetWebhook
-  AppService/List AppService/ListBackups
+  AppService/GetProtection AppService/List AppService/ListBackups
   BeaconService/Attest BeaconService/List
   CertificateService/List
   ClusterAdminService/Members ClusterAdminService/Reachability ClusterAdminService/Rtt ClusterAdminService/WatchCluster

@@ -17,6 +17,7 @@ import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import type { ClusterConfig } from "../../config.ts";
+import type { CopyFiles } from "../../storage/mirrors/copy_files.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { IMAGE_HOLDERS } from "../../storage/images/spare_images.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
@@ -263,6 +264,7 @@ export interface ProbeOptions {
   diskReserve: number;
   engine: Pick<ContainerEngine, "diskLevels">;
   images: Pick<Images, "names">;
+  copyFiles: Pick<CopyFiles, "refusal">;
   manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
   restic: Pick<Restic, "require">;
   membership: Pick<SerfMember, "members" | "serf">;
@@ -279,11 +281,12 @@ export async function probeNode(
 ): Promise<NodeProbe> {
   const { config, diskReserve, images, manager, restic } = options;
   const nowMs = BigInt(Date.now());
-  const [disk, stored, refusal, hasRestic, closed, tunnelPaths] = await Promise.all([
+  const [disk, stored, refusal, hasRestic, copyRefusal, closed, tunnelPaths] = await Promise.all([
     fullestDisk(options),
     imageDigests.length === 0 ? [] : images.names().catch(fallBack(options, "images", [])),
     manager.checkNode().then(() => "", reasonOf),
     restic.require().then(() => true, fallBack(options, "restic", false)),
+    options.copyFiles.refusal(0).catch(reasonOf),
     Promise.all(peerIds.slice(0, MAX_TRIED_PEERS).map((nodeId) => closedPorts(options, nodeId))),
     peerIds.length === 0 ? [] : options.tunnel?.check(peerIds),
   ]);
@@ -295,6 +298,7 @@ export async function probeNode(
     diskReserve,
     needsNoMajority: config.quorum === "any",
     hasRestic,
+    refusesCopies: copyRefusal !== undefined,
     refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
     closedPorts: closed.flat().filter(({ isUdp }) => !isUdp),

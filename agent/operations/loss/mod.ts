@@ -95,6 +95,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     diskReserve,
     engine,
     images,
+    copyFiles,
     manager,
     restic,
     membership,

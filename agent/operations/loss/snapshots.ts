@@ -11,6 +11,7 @@ import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { isOfSlot, slotId, slotPrefix } from "../../../runtime/volumes/names.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
+import { declaredCopies } from "../../scheduling/apps/core/copies.ts";
 import { desiredReplicas } from "../../scheduling/apps/core/situation.ts";
 import { shareData } from "../../scheduling/apps/core/start_plan.ts";
 import { observe, unavailableIds } from "../../scheduling/apps/core/troubles.ts";
@@ -237,7 +238,11 @@ export class Snapshots {
         : volumes.filter(({ register: { name, holder } }) =>
           holder === own[0].register.holder && !names.has(name) && isOfGroup(name, group)
         );
+      const revision = replica &&
+        apps.revision(replica.application, apps.rollout(replica.application)?.value.serving ?? "");
+      const service = revision?.services.find((each) => each.service!.name === replica!.service)?.service;
       return {
+        lacksCopies: service !== undefined && !revision!.copies && declaredCopies(service) === 0,
         name: replica ? replicaName(replica) : published.name || state.id,
         nodeId,
         state,

@@ -13,7 +13,12 @@ Deno.test("the volumes of a group share its fate also if no workload mounts them
   const { workloads } = new Snapshots(fake<SnapshotsOptions>({
     core: { nodes: () => [], list: () => [{ nodeId: "n1", workload }] },
     enrolled: { everyone: [], isDenied: () => false },
-    apps: { names: new Set(), groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }) },
+    apps: {
+      names: new Set(),
+      rollout: () => undefined,
+      revision: () => undefined,
+      groupOf: () => ({ volumes: ["html", "joining", "logs"], slotIds: [] }),
+    },
     volumeRecords: { registers: () => registers },
     backupRecords: { places: () => [] },
     records: { writers: { suspendedKeys: () => new Set() } },

@@ -26,8 +26,8 @@ import { parseBackup } from "../../spec/backup_plan.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
-import { requestedVolumes } from "../../spec/mounts.ts";
-import { overriddenCopies } from "../../storage/volumes/core/mirroring.ts";
+import { checkCopies } from "../../spec/mounts.ts";
+import { AppCopies } from "./app_copies.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
@@ -42,6 +42,7 @@ import {
   refusal,
 } from "./check_application.ts";
 import type { AppsView } from "./core/apps_core.ts";
+import { declaredCopies, isSameCopies, type Undeclared, undeclaredOf } from "./core/copies.ts";
 import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
@@ -55,7 +56,7 @@ import {
   withDependencies,
 } from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
-import { desiredReplicas, slotIdOf } from "./core/situation.ts";
+import { desiredReplicas } from "./core/situation.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
@@ -91,6 +92,8 @@ export interface ChangeOptions extends OnBehalf {
 }
 
 interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
+  /** See `DeployRequest.copies`. */
+  copies?: number;
   pullPolicy?: string;
   /** Names of the services to deploy; the others stay as they are. Empty for the whole application. */
   only?: readonly string[];
@@ -114,6 +117,8 @@ interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "ke
   cause: string;
   /** New backup settings of the services that declare none; a zero interval removes them. */
   backup?: BackupPolicy;
+  /** New number of copies of the services that declare none; 1 converts their volumes back, and zero leaves them as they are. */
+  copies?: number;
   /** Reports whether all replicas of a service must be replaced. */
   isRenewed?: (service: string) => boolean;
   isUsable?: (id: string) => boolean;
@@ -153,14 +158,20 @@ export class AppChanges {
   /** Deploys an application. Replicas of unchanged services are kept. */
   async deploy(
     application: Application,
-    { backup, pullPolicy = "", only = [], recreated = [], ...options }: DeployOptions = {},
+    { backup, copies = 0, pullPolicy = "", only = [], recreated = [], ...options }: DeployOptions = {},
   ): Promise<Change> {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
     const services = checkApplication(application, action).map((service) => ({
       ...service,
       declaredBackup: service.template!.backup,
+      declaredCopies: declaredCopies(service),
     }));
+    // The command of version 0.1.0 writes its --copies into the templates.
+    const mayHideCopies = application.services.some((each) =>
+      each.declaredCopies === undefined && declaredCopies(each) > 0
+    );
+    for (const count of [copies, ...services.map(declaredCopies)]) checkCopies(count);
     checkImages(application, action);
     parseBackup(backup);
     checkPullPolicy(pullPolicy);
@@ -172,16 +183,30 @@ export class AppChanges {
       const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
       const all = [...others, ...services.filter(({ name }) => isChosen(name))];
       if (only.length > 0) checkApplication({ name, services: all, contents: [] }, action);
+      const remembered = new AppCopies(name, this.#options).remembered(
+        baseOf(current),
+        undeclaredOf(services),
+      );
       return {
         services: all,
         contents,
         backup,
+        copies: copies || remembered || (mayHideCopies ? undefined : 0),
         cause: ["deploy", ...only].join(" "),
         policyOf: (service) => isChosen(service.name) ? pullPolicy || service.pullPolicy : undefined,
         isRenewed: (service) => recreated.includes(service),
         isStarted: isChosen,
       };
     });
+  }
+
+  /** Returns the copies and backups that the next deployment of an application has if it gives none. */
+  protection(name: string, undeclared: Undeclared): { copies: number; backup?: BackupPolicy } {
+    const before = baseOf(this.#current(name, `deploy "${name.slice(0, 64)}"`));
+    return {
+      copies: new AppCopies(name, this.#options).remembered(before, undeclared),
+      backup: before?.backup,
+    };
   }
 
   /**
@@ -385,7 +410,12 @@ export class AppChanges {
         isReachable: (id) => core.unreachable([id]).length === 0,
       });
       const plan = create(PlanSchema, { revision: revision.number, changes, ...notes });
-      plan.warnings.push(...images.warnings, ...this.#copyWarnings(name, revision));
+      const copies = new AppCopies(name, this.#options).explain(revision, {
+        before: baseOf(current),
+        given: wanted.copies,
+      });
+      plan.notes.push(...copies.notes);
+      plan.warnings.push(...images.warnings, ...copies.warnings);
       if (options.isDryRun) {
         plan.warnings.push(
           ...await this.#options.preflight.checkRebuilds(name, { key, value: revision, changes, ...options }),
@@ -479,14 +509,17 @@ export class AppChanges {
       { services: next.services, contents: next.contents ?? [] },
       { application: name, key: contentKey },
     );
-    const before = (current?.bases[0] ?? current?.revision)?.backup;
-    const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? before;
-    const services = withBackups(named, backup);
+    const backup = next.backup?.everySeconds === 0 ? undefined : next.backup ?? baseOf(current)?.backup;
+    const asked = next.copies ?? baseOf(current)?.copies, copies = asked === 1 ? 0 : asked;
+    const bases = current?.bases ?? [], earlier = bases.flatMap((base) => base.services);
+    const services = new AppCopies(name, this.#options).apply(withBackups(named, backup), {
+      copies: asked ?? 0,
+      earlier: [...earlier, ...current?.survivors ?? []],
+    });
     const ended = new Set(
       core.replicas(name).filter(({ workload }) => workload.status === "failed")
         .map(({ workload }) => workload.id),
     );
-    const bases = current?.bases ?? [];
     const observed = observe(core.replicas(name), current?.rollout);
     for (const { id, release } of bases.flatMap((base) => desiredReplicas(base))) {
       const isLost = isSuspended(id, observed) && !observed.instances.get(id)?.isLive;
@@ -501,7 +534,6 @@ export class AppChanges {
       liveNodes: this.#options.view.liveNodes(),
       newId,
     });
-    const earlier = bases.flatMap((base) => base.services);
     for (const release of releases) {
       const template = release.service!.template!, isStarted = startsReplicas(release, earlier);
       if (isStarted || changesTemplate(release, earlier)) checkHostRole(template, client);
@@ -509,7 +541,8 @@ export class AppChanges {
       if (isStarted && client !== undefined && !isDryRun) checkPinnedImage(template);
     }
     const isCurrent = current !== undefined && bases[0] === current.revision &&
-      isSameBackups(current.revision, { services, backup });
+      isSameBackups(current.revision, { services, backup }) &&
+      isSameCopies(current.revision, { services, copies });
     if (isCurrent && isNoChange(changesBetween(current.revision.services, releases))) {
       return { revision: current.revision, key: current.key, contents, isNew: false };
     }
@@ -521,30 +554,12 @@ export class AppChanges {
       createdBy: by ?? "",
       cause,
       backup,
+      copies,
       contentKey,
       followsNodes,
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };
-  }
-
-  /** Returns warnings for the volumes that will not get the number of copies that a revision asks for, also of unchanged services. */
-  #copyWarnings(application: string, revision: AppRevision): Set<string> {
-    const { volumeRecords } = this.#options;
-    return new Set(
-      desiredReplicas(revision).flatMap((replica) => {
-        const template = replica.release.service!.template!;
-        if (template.volumeCopies === 0 && template.volumeMinCopies === 0) return [];
-        const names = [
-          ...requestedVolumes(template),
-          ...volumeRecords.declaredBy(slotIdOf(application, replica)),
-        ];
-        return overriddenCopies(
-          names.flatMap((name) => volumeRecords.registers(name)),
-          template,
-        ) ?? [];
-      }),
-    );
   }
 
   #inheritedNames(name: string): InheritedNames {
@@ -593,12 +608,13 @@ function updatePolicy({ pullPolicy }: Service): string {
   return pullPolicy === "never" ? pullPolicy : "always";
 }
 
-/**
- * Returns the services that a change starts from. They belong to the desired revision or, if its rollout has failed, to the serving
- * revision.
- */
-function servicesOf({ bases, revision }: Current): Service[] {
-  return (bases[0] ?? revision).services.map(({ service }) => service!);
+/** Returns the revision that a change starts from: the desired one or, if its rollout has failed, the serving one. */
+function baseOf(current: Current | undefined): AppRevision | undefined {
+  return current?.bases[0] ?? current?.revision;
+}
+
+function servicesOf(current: Current): Service[] {
+  return baseOf(current)!.services.map(({ service }) => service!);
 }
 
 /** Throws `not-found` unless one of the services has this name. */

@@ -21,7 +21,10 @@ import type { ServiceJobs } from "./service_jobs.ts";
 import type { Suspensions } from "./suspensions.ts";
 
 export interface AppServiceOptions {
-  changes: Pick<AppChanges, "deploy" | "rollback" | "scale" | "revive" | "setImage" | "remove">;
+  changes: Pick<
+    AppChanges,
+    "deploy" | "protection" | "rollback" | "scale" | "revive" | "setImage" | "remove"
+  >;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
   backups: Pick<AppBackups, "backUp" | "list" | "restore" | "acknowledge">;
@@ -44,7 +47,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     return followRollout(name, change, { sources: rollouts, starts, signal: context.signal });
   };
   return {
-    async *deploy({ application, dryRun, pullPolicy, backup, services, recreated }, context) {
+    async *deploy({ application, dryRun, pullPolicy, backup, copies, services, recreated }, context) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: there is no application");
       }
@@ -55,10 +58,12 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         recreated,
         pullPolicy,
         backup,
+        copies,
       });
       if (dryRun) yield { event: { case: "plan", value: change.plan } } satisfies RolloutMessage;
       else yield* follow(application.name, change, context, services);
     },
+    getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),
     async *rollback({ application, revision }, context) {
       const scope = scopeOf(context);
       const change = await changes.rollback(application, Number(revision), {

@@ -87,6 +87,7 @@ export class AppStates {
       problem: rollout?.phase === "failed" ? rollout.problem : "",
       services,
       urls: urls.of(name),
+      copies: shown?.copies,
     });
   }
 

@@ -11,6 +11,7 @@ import {
   ContentSchema,
   DependencySchema,
   DeployRequestSchema,
+  GetProtectionRequestSchema,
   ListAppsRequestSchema,
   RemoveAppRequestSchema,
   RestartAppRequestSchema,
@@ -266,6 +267,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
     methods,
     access: {
       deploy: { ...CHANGE, stores: "deploy" },
+      getProtection: { role: "read", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,
       restart: CHANGE,
@@ -292,7 +294,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       ...SPAWN_FIELDS,
       rules(DeployRequestSchema, {
         ...all("nested", "application backup"),
-        ...all("free", "dryRun services recreated"),
+        ...all("free", "dryRun services recreated copies"),
         pullPolicy: "free",
       }),
       rules(ApplicationSchema, {
@@ -302,10 +304,12 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),
         ...all("nested", "template dependsOn declaredBackup"),
-        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes"),
+        ...all("free", "name replicas isDisabled isGlobal stopFirst sticky externalVolumes declaredCopies"),
       }),
       rules(DependencySchema, all("free", "service condition restart optional")),
       rules(ContentSchema, all("free", "digest data")),
+      // Only the application's own volumes count.
+      rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
       rules(RestartAppRequestSchema, {

@@ -27,6 +27,7 @@ import {
   notReceived,
   refusal,
 } from "./check_application.ts";
+import { withCopies } from "./core/copies.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import type { ImageChoice } from "./image_choice.ts";
 
@@ -82,7 +83,12 @@ export class ServiceJobs {
     });
     await store.addContents(name, keyed.contents);
     const id = newId();
-    const request = jobRequest(asFirstReplica(service, releases), {
+    const [mirrored] = withCopies([service], {
+      copies: revision.copies ?? 0,
+      earlier: [],
+      volumesOf: () => undefined,
+    });
+    const request = jobRequest(asFirstReplica(mirrored, releases), {
       id,
       application: name,
       isTemporary,

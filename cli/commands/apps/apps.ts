@@ -92,6 +92,7 @@ function details(application: AppState, nowMs: number): string {
     `${name}: ${statusText(application)}`,
     ...troubles,
     ...(problem === "" ? [] : [`the last rollout failed: ${problem}`]),
+    ...(application.copies > 0 ? [`deployed with --copies ${application.copies}`] : []),
     ...volumeLines(application),
     ...imageLines(application),
     ...urls,
@@ -132,7 +133,7 @@ function revisionRow(revision: RevisionState, nowMs: number): string[] {
   ];
 }
 
-function appJson({ name, revision, status, problem, troubles, services, revisions, urls }: AppState) {
+function appJson({ name, revision, status, problem, troubles, services, revisions, urls, copies }: AppState) {
   return {
     name,
     revision: Number(revision),
@@ -140,6 +141,7 @@ function appJson({ name, revision, status, problem, troubles, services, revision
     problem: problem || undefined,
     troubles: troubles.length > 0 ? troubles : undefined,
     urls,
+    copies: copies || undefined,
     services: services.map((
       { name, image, newerImage, replicas, ready, stopped, workloadIds, volumes, copies, restoredAtMs },
     ) => ({

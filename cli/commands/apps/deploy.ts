@@ -17,6 +17,7 @@ import { Consent } from "./consent.ts";
 import type { Deployment, DeployOptions, DeployTask } from "./deployment.ts";
 import { ProjectNotes } from "./notes.ts";
 import { ask } from "./question.ts";
+import { protectionOf } from "./protection.ts";
 import { followRollout } from "./rollout.ts";
 import { sourceOf } from "./folders/local_folder.ts";
 
@@ -73,6 +74,11 @@ async function plan(deployment: Deployment, notes: ProjectNotes): Promise<Deploy
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
   await notes.print([...project.notes, ...kept]);
+  if (options.copies !== undefined && !(await protectionOf(application, deployment)).isRemembered) {
+    await io.err(
+      "warning: this agent is too old to remember --copies; give it with each deployment, or upgrade the node\n",
+    );
+  }
   const consent = await Consent.of(project, { api, io });
   return [
     {
@@ -108,6 +114,7 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
     application: project.application,
     overwritten: overwrittenFolders(deployment),
     pullPolicy: options.pull,
+    copies: options.copies,
     interrupt,
   };
   const volumeNodes = changesData && !isDryRun ? await validate(preparation) : {};
@@ -127,8 +134,8 @@ function rollOut(
     recreated?: string[];
   },
 ): Promise<number> {
-  const { backup, pull: pullPolicy, json } = options;
-  const request = { application, services, recreated, backup, pullPolicy, dryRun: isDryRun };
+  const { backup, copies, pull: pullPolicy, json } = options;
+  const request = { application, services, recreated, backup, copies, pullPolicy, dryRun: isDryRun };
   return followRollout({
     api,
     application: application.name,

@@ -46,7 +46,7 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
       onlyFlag(
         parsed(
           "--copies <count>",
-          "number of nodes that keep a live copy of each volume, 1 to 3",
+          "keep each volume on 2 or 3 nodes from now on; until --copies 1",
           parseCopies,
         ),
       ),

@@ -17,6 +17,7 @@ export interface Preparation extends FolderOptions {
   /** Names of the services that are deployed; none for all. */
   services?: string[];
   pullPolicy?: string;
+  copies?: number;
   io: Io;
 }
 
@@ -36,13 +37,13 @@ export async function prepare(
 
 /** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. */
 export async function validate(preparation: Preparation): Promise<Record<string, string>> {
-  const { api, action, application, services, pullPolicy, interrupt } = preparation;
+  const { api, action, application, services, pullPolicy, copies, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
   let volumeNodes = {};
   try {
     for await (
       const { event } of api.client(AppService).deploy(
-        { application, services, pullPolicy, dryRun: true },
+        { application, services, pullPolicy, copies, dryRun: true },
         call,
       )
     ) {

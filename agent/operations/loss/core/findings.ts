@@ -8,6 +8,7 @@ import {
   mirrorWarnings,
 } from "../../../storage/volumes/core/mirroring.ts";
 import { majorityOf } from "../../../storage/volumes/core/register.ts";
+import { copiesAdvice } from "./copies_advice.ts";
 import { type Finding, STATUSES } from "./finding.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
 import { networkFindings } from "./network_findings.ts";
@@ -71,7 +72,8 @@ export function ownerFindings(snapshot: Snapshot, fates: readonly Fate[]): Findi
     const down = downOf(snapshot, workloads);
     if (down !== undefined) return { ...line, ...down };
     const worst = worstOf(workloads.flatMap((workload) => fatesOf.get(workload) ?? []));
-    const { outcome = "serves", remedy = "" } = worst.at(0) ?? {};
+    const { outcome = "serves", remedy: own } = worst.at(0) ?? {};
+    const remedy = [copiesAdvice(snapshot, workloads), own].filter(Boolean).join("; or ");
     const text = outcome === "serves" ? "keeps serving if any one node dies" : fateText(snapshot, worst);
     return { ...line, status: statusOf(worst), outcome, maxLossMs: maxLossOf(worst), text, remedy };
   });

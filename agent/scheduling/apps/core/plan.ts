@@ -14,6 +14,7 @@ import {
 import { publishedText } from "../../../spec/ports.ts";
 import { intervalText } from "../../../../runtime/lib/text.ts";
 import { numberOf } from "../../../cluster/state/core/revision_key.ts";
+import { declaredCopies } from "./copies.ts";
 import { replicaCount } from "./releases.ts";
 
 /** Maximum length of a setting in a plan, in characters. Longer settings are truncated. */
@@ -102,7 +103,7 @@ function settingsOf(service: Service): Record<string, string> {
     replicas: String(replicaCount(service)),
   };
   for (const [name, value] of Object.entries({ ...rest, ...fields })) {
-    if (!["name", "replicas", "is_disabled", "declared_backup"].includes(name)) {
+    if (!["name", "replicas", "is_disabled", "declared_backup", "declared_copies"].includes(name)) {
       settings[name] = textOf(value);
     }
   }
@@ -170,11 +171,15 @@ export function earlierRevision(
   )?.value;
 }
 
-/** Returns the services without the application's backup settings and the nodes, which a rollback does not change. */
+/** Returns the services without the application's backup settings and copies, and the nodes, which a rollback does not change. */
 function declared({ services }: AppRevision): ServiceRelease[] {
   return services.map((release) => {
     const service = release.service!;
-    const template = { ...service.template!, backup: service.declaredBackup };
+    const template = {
+      ...service.template!,
+      backup: service.declaredBackup,
+      volumeCopies: declaredCopies(service),
+    };
     return { ...release, replicaIds: [], nodes: [], service: { ...service, template } };
   });
 }

@@ -171,7 +171,7 @@ export function allDependencies(services: readonly Service[], name: string): Dep
  * Reports whether two versions of a service have the same template, so that the replicas can be kept. If `after` has no image
  * digest, the digest of `before` is assumed. Backup settings are changed while the replicas run.
  */
-function isSameTemplate(before: Service, after: Service): boolean {
+export function isSameTemplate(before: Service, after: Service): boolean {
   const known = before.template!;
   const imageDigest = after.template!.imageDigest || known.imageDigest;
   const next = { ...after.template!, imageDigest, backup: known.backup };

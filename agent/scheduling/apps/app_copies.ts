@@ -1,0 +1,96 @@
+import type { AppRevision, Service, ServiceRelease } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ownerByName, slotId } from "../../../runtime/volumes/names.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import { overriddenCopies, PLAIN } from "../../storage/volumes/core/mirroring.ts";
+import type { Register } from "../../storage/volumes/core/register.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import { copiesOfVolumes, declaredCopies, type Undeclared, withCopies } from "./core/copies.ts";
+import { desiredReplicas, slotIdOf } from "./core/situation.ts";
+
+const STARTED = ["running", "sleeping", "stopped", "completed"];
+
+export interface AppCopiesOptions {
+  core: Pick<ClusterCore, "replicas">;
+  volumeRecords: Pick<VolumeRecords, "declaredBy" | "registers">;
+}
+
+/** Applies the rules of core/copies.ts to the volumes and replicas that an application has now. */
+export class AppCopies {
+  readonly #application: string;
+  readonly #options: AppCopiesOptions;
+
+  constructor(application: string, options: AppCopiesOptions) {
+    this.#application = application;
+    this.#options = options;
+  }
+
+  /** Returns the `--copies` that a deployment without that flag has after the revision `before`; zero for none. */
+  remembered(before: AppRevision | undefined, { services, volumes }: Undeclared): number {
+    const application = this.#application, { volumeRecords } = this.#options;
+    return before?.copies ?? copiesOfVolumes(
+      this.#registers([
+        ...volumes.filter((name) => ownerByName(name) === application),
+        ...services.flatMap((service) => volumeRecords.declaredBy(slotId({ application, service, slot: 1 }))),
+      ]).map(({ mirroring }) => mirroring ?? PLAIN),
+    );
+  }
+
+  /** See {@linkcode withCopies}. */
+  apply(
+    services: readonly Service[],
+    options: { copies: number; earlier: readonly ServiceRelease[] },
+  ): Service[] {
+    const instances = this.#options.core.replicas(this.#application);
+    const volumesOf = ({ replicaIds }: ServiceRelease) => {
+      // Unlike the template, the request of a replica that has started includes the volumes that its image declares.
+      const requests = instances.filter(({ workload }) =>
+        replicaIds.includes(workload.id) && STARTED.includes(workload.status)
+      )
+        .map(({ workload }) => workload.sourceRequest!);
+      if (requests.length === 0) return undefined;
+      return requests.flatMap(requestedVolumes).map((name) =>
+        this.#registers([name]).at(0)?.mirroring ?? PLAIN
+      );
+    };
+    return withCopies(services, { ...options, volumesOf });
+  }
+
+  /**
+   * Returns the sentences for the plan of a revision, whose deployment has the flag `given`: what a new `--copies` means, and which volumes
+   * will not get the number that is asked for, also of unchanged services.
+   */
+  explain(
+    revision: AppRevision,
+    { before, given }: { before: AppRevision | undefined; given: number | undefined },
+  ): { notes: string[]; warnings: string[] } {
+    const { copies = 0 } = revision, application = this.#application;
+    const overridden = new Set<string>(), reduced = new Set<string>();
+    for (const replica of desiredReplicas(revision)) {
+      const service = replica.release.service!, template = service.template!;
+      const declared = this.#options.volumeRecords.declaredBy(slotIdOf(application, replica));
+      const registers = this.#registers([...requestedVolumes(template), ...declared]);
+      const volumeCopies = declaredCopies(service) || given || copies;
+      const warning = overriddenCopies(registers, { ...template, volumeCopies });
+      if (warning !== undefined) overridden.add(warning);
+      else if (given === 1 && volumeCopies === 1) {
+        for (const { name, mirroring = PLAIN } of registers) if (mirroring.wanted > 1) reduced.add(name);
+      }
+    }
+    const isChanged = copies !== (before?.copies ?? 0);
+    const note = copies > 0
+      ? `${application} keeps ${copies} copies of its volumes, also in later deployments, until --copies 1`
+      : `${application} no longer has --copies, so its new volumes get the cluster's default`;
+    const losses = Array.from(
+      reduced,
+      (name) => `volume ${name} keeps its data only on the node of its service; its other copies are deleted`,
+    );
+    return { notes: isChanged ? [note] : [], warnings: [...overridden, ...losses] };
+  }
+
+  #registers(names: readonly string[]): Register[] {
+    return names.flatMap((name) => this.#options.volumeRecords.registers(name)).filter(({ holder }) =>
+      holder !== ""
+    );
+  }
+}
