@@ -27,13 +27,7 @@ export function shareCopies(templates: readonly VmSpawnRequest[]): void {
   }
 }
 
-/**
- * Records which copies the services declare, and gives `fallback` to the templates of the others. An agent of version 0.1.0 reads only
- * the templates.
- */
+/** Gives `fallback` to the services that ask for no copies; also to those without mounts, whose images may declare volumes. */
 export function settleCopies({ services }: Application, fallback = 0): void {
-  for (const service of services) {
-    service.declaredCopies ??= service.template!.volumeCopies;
-    service.template!.volumeCopies = service.declaredCopies || fallback;
-  }
+  for (const { template } of services) template!.volumeCopies ||= fallback;
 }

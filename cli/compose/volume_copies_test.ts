@@ -14,7 +14,6 @@ Deno.test("the copies of a volume apply to its group, and --copies to the others
   const { application } = await readFiles({ "compose.yaml": compose("copies: 3, min_copies: 2, size: 1g") });
   settleCopies(application, 2);
   assert.deepEqual(application.services.map(({ template }) => template!.volumeCopies), [3, 3, 2]);
-  assert.deepEqual(application.services.map(({ declaredCopies }) => declaredCopies), [3, 3, 0]);
   assert.deepEqual(application.services.map(({ template }) => template!.volumeMinCopies), [2, 2, 0]);
   assert.deepEqual(application.services[0].template!.mounts.map(({ sizeBytes }) => sizeBytes), [
     1n << 30n,

@@ -42,7 +42,7 @@ import {
   refusal,
 } from "./check_application.ts";
 import type { AppsView } from "./core/apps_core.ts";
-import { declaredCopies, isSameCopies, type Undeclared, undeclaredOf } from "./core/copies.ts";
+import { isSameCopies, type Undeclared, undeclaredOf } from "./core/copies.ts";
 import { type InheritedNames, inheritedNames, withHostnames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
 import { changesBetween, earlierRevision, isNoChange, type Restoring } from "./core/plan.ts";
@@ -165,13 +165,11 @@ export class AppChanges {
     const services = checkApplication(application, action).map((service) => ({
       ...service,
       declaredBackup: service.template!.backup,
-      declaredCopies: declaredCopies(service),
+      declaredCopies: service.template!.volumeCopies,
     }));
-    // The command of version 0.1.0 writes its --copies into the templates.
-    const mayHideCopies = application.services.some((each) =>
-      each.declaredCopies === undefined && declaredCopies(each) > 0
-    );
-    for (const count of [copies, ...services.map(declaredCopies)]) checkCopies(count);
+    // The command of version 0.1.0 writes its --copies into all templates.
+    const mayHideCopies = services.every(({ declaredCopies }) => declaredCopies > 0);
+    checkCopies(copies);
     checkImages(application, action);
     parseBackup(backup);
     checkPullPolicy(pullPolicy);

@@ -5,7 +5,6 @@ import { type Application, AppService, type Service } from "../../../proto/gen/h
 import { connectApi } from "../../client/mod.ts";
 import { readApplication } from "../../compose/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
-import { settleCopies } from "../../compose/volume_copies.ts";
 import { exitCode, UsageError } from "../../exit.ts";
 import { untilInterrupted } from "../../interrupt.ts";
 import type { Io } from "../../io.ts";
@@ -17,7 +16,7 @@ import { Consent } from "./consent.ts";
 import type { Deployment, DeployOptions, DeployTask } from "./deployment.ts";
 import { ProjectNotes } from "./notes.ts";
 import { ask } from "./question.ts";
-import { protectionOf } from "./protection.ts";
+import { adaptToOldAgent } from "./protection.ts";
 import { followRollout } from "./rollout.ts";
 import { sourceOf } from "./folders/local_folder.ts";
 
@@ -47,6 +46,7 @@ export async function deployProject(
   const deployment = { project, services, options, isDryRun, action: `Cannot deploy "${name}"`, api, io };
   const notes = new ProjectNotes(project, { io, printsAll: isDryRun });
   const tasks = await plan(deployment, notes);
+  await adaptToOldAgent(deployment);
   await confirm(tasks, deployment);
   if (isDryRun) {
     await prepareData([], deployment);
@@ -70,15 +70,9 @@ export async function deployProject(
 async function plan(deployment: Deployment, notes: ProjectNotes): Promise<DeployTask[]> {
   const { project, options, api, io } = deployment, { application } = project;
   overwrittenFolders(deployment);
-  settleCopies(application, options.copies);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
   await notes.print([...project.notes, ...kept]);
-  if (options.copies !== undefined && !(await protectionOf(application, deployment)).isRemembered) {
-    await io.err(
-      "warning: this agent is too old to remember --copies; give it with each deployment, or upgrade the node\n",
-    );
-  }
   const consent = await Consent.of(project, { api, io });
   return [
     {

@@ -2,7 +2,9 @@ import { Code, ConnectError } from "@connectrpc/connect";
 import { undeclaredOf } from "../../../agent/scheduling/apps/core/copies.ts";
 import { type Application, AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
+import { settleCopies } from "../../compose/volume_copies.ts";
 import type { BackupFields } from "../../parse/backup.ts";
+import type { Deployment } from "./deployment.ts";
 
 /** What protects the data of the services that set nothing in `x-hypercore`. */
 export interface Protection {
@@ -29,4 +31,15 @@ export async function protectionOf(
     hasBackup: backup !== undefined && backup.everySeconds !== 0,
     isRemembered: known !== undefined,
   };
+}
+
+/** Moves `--copies` into the templates if the agent does not know it as a setting of the application, and warns that it will be forgotten. */
+export async function adaptToOldAgent(deployment: Deployment): Promise<void> {
+  const { project: { application }, options: { copies, ...others }, io } = deployment;
+  if (copies === undefined || (await protectionOf(application, deployment)).isRemembered) return;
+  settleCopies(application, copies);
+  deployment.options = others;
+  await io.err(
+    "warning: this agent is too old to remember --copies; give it with each deployment, or upgrade the node\n",
+  );
 }

@@ -143,7 +143,7 @@ export type Service = Message<"hypercore.v1.Service"> & {
   isGlobal: boolean;
 
   /**
-   * Number of copies that the service itself asks for; zero for that of the application. If absent, its template has that number.
+   * Set in revisions, except by version 0.1.0: the number of copies that the service was deployed with. Its template has the one that applies.
    *
    * @generated from field: optional uint32 declared_copies = 43;
    */
