@@ -14,7 +14,7 @@ import { invalid } from "./invalid.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
 import { isVm } from "./vm.ts";
 
-export { isPublicPath };
+export { isPublicPath, isSystemPath };
 
 /** Maximum number of copies that a volume can be set to have. */
 export const MAX_COPIES = 3;

@@ -4,7 +4,9 @@
  */
 
 import { parseServiceName } from "./replica_name.ts";
-import { slotId, slotVolumeName } from "../../runtime/volumes/names.ts";
+import { isOfSlot, slotId, slotPrefix, slotVolumeName } from "../../runtime/volumes/names.ts";
+
+export { slotId, slotVolumeName };
 
 /** The path has only characters that need no quotes in a shell, and that do not separate the parts of `--volume` or `--mount`. */
 const ALIAS = /^([^:]+):(\/[\w./-]+)(?:@((?:diverged-)?\d{8}-\d{6}[\w-]*))?$/;
@@ -16,4 +18,9 @@ export function storedVolumeName(text: string): string {
   if (service?.slot === undefined) return text;
   const name = slotVolumeName(slotId({ ...service, slot: service.slot }), path);
   return suffix === undefined ? name : `${name}-${suffix}`;
+}
+
+/** Reports whether a volume is one that the image of a slot's replica declares. */
+export function isVolumeOfSlot(name: string, slotId: string): boolean {
+  return isOfSlot(name) && name.startsWith(slotPrefix(slotId));
 }

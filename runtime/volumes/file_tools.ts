@@ -2,6 +2,7 @@ import { type DiskAmount, sumOf } from "../disk_level.ts";
 import { allDone } from "../lib/async.ts";
 import { runCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { COMPLETE } from "../lib/tar_options.ts";
 import { FileHelper } from "./file_helper.ts";
 
 /** Timeout of {@linkcode treeUsage}, milliseconds, so that one workload's files do not hold up the measurement of the others. */
@@ -39,9 +40,6 @@ async function du(
   if (total !== undefined) return Number(total);
   throw new RuntimeError("failed", `Cannot measure "${paths[0]}": du exits with ${code}`);
 }
-
-/** Options of GNU tar that preserve all metadata of a volume's files. */
-const COMPLETE = ["--numeric-owner", "--xattrs", "--xattrs-include=*", "--acls", "--sparse", "--file=-"];
 
 /** Yields a tar archive of a directory's files. Throws if files change during the operation. */
 export async function* packFiles(path: string, signal: AbortSignal): AsyncGenerator<Uint8Array> {

@@ -12,6 +12,7 @@ import {
   type Service,
   type ServiceChange,
   type ServiceRelease,
+  type TakeOver,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
@@ -37,6 +38,7 @@ import {
   checkImages,
   checkPullPolicy,
   checkSecrets,
+  checkTakeOver,
   notFound,
   notReceived,
   refusal,
@@ -57,6 +59,7 @@ import {
 } from "./core/releases.ts";
 import { isSameBackups, joinProblem, tiedGroups, withBackups } from "./core/service_groups.ts";
 import { desiredReplicas } from "./core/situation.ts";
+import { withTakenImage } from "./core/take_over.ts";
 import { isSuspended, observe } from "./core/troubles.ts";
 import { paceNotes } from "./core/update_pace.ts";
 import type { ChoiceRequest, ImageChoice } from "./image_choice.ts";
@@ -89,6 +92,8 @@ export interface ChangeOptions extends OnBehalf {
   isDryRun?: boolean;
   /** Absent if the cluster acts by itself. */
   client?: Principal;
+  /** Only for a deployment. */
+  takeOver?: TakeOver;
 }
 
 interface DeployOptions extends ChangeOptions, Pick<Next, "backup"> {
@@ -163,7 +168,7 @@ export class AppChanges {
     const { name, contents } = application;
     const action = `deploy "${name.slice(0, 64)}"`;
     const services = checkApplication(application, action).map((service) => ({
-      ...service,
+      ...withTakenImage(service, options.takeOver),
       declaredBackup: service.template!.backup,
       declaredCopies: service.template!.volumeCopies,
     }));
@@ -176,6 +181,9 @@ export class AppChanges {
     const { workloadSecrets } = this.#options;
     await checkSecrets(application, { workloadSecrets, action, signal: options.signal });
     for (const service of only) findService(services, service, action);
+    if (options.takeOver !== undefined) {
+      checkTakeOver(application, { ...options, takeOver: options.takeOver, action });
+    }
     const isChosen = (service: string) => only.length === 0 || only.includes(service);
     return await this.#change(name, { action, ...options }, (current) => {
       const others = (current === undefined ? [] : servicesOf(current)).filter(({ name }) => !isChosen(name));
@@ -394,7 +402,7 @@ export class AppChanges {
       }
       const wanted = next(current), before = current === undefined ? [] : servicesOf(current);
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
-      const inherited = this.#inheritedNames(name);
+      const inherited = { ...this.#inheritedNames(name), ...options.takeOver?.hostnames };
       const { revision, key, contents, isNew } = this.#revise(name, {
         inherited,
         current,

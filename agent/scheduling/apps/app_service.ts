@@ -47,7 +47,10 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
     return followRollout(name, change, { sources: rollouts, starts, signal: context.signal });
   };
   return {
-    async *deploy({ application, dryRun, pullPolicy, backup, copies, services, recreated }, context) {
+    async *deploy(
+      { application, dryRun, pullPolicy, backup, copies, services, recreated, takeOver },
+      context,
+    ) {
       if (application === undefined) {
         throw new RuntimeError("invalid", "Cannot deploy: there is no application");
       }
@@ -56,6 +59,7 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
         isDryRun: dryRun,
         only: services,
         recreated,
+        takeOver,
         pullPolicy,
         backup,
         copies,

@@ -1,5 +1,5 @@
 import { createHash } from "node:crypto";
-import type { Application, Content, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Application, Content, Service, TakeOver } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
@@ -13,9 +13,11 @@ import { overlap, parseHostPorts } from "../../spec/ports.ts";
 import { MAX_VALUE_BYTES } from "../../cluster/records/core/limits.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from "../../spec/mod.ts";
+import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { isVm } from "../../spec/vm.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
+import { takeOverProblem } from "./core/take_over.ts";
 
 const SERVICE_NAME = /^[A-Za-z0-9][A-Za-z0-9_.-]{0,62}$/;
 const CONDITIONS = ["started", "healthy", "completed"];
@@ -100,6 +102,22 @@ export function checkImages({ name, services }: Application, action: string): vo
         `build it here too, or send it with "hypercore image push"`,
     );
   }
+}
+
+/** Throws `invalid` for what an application cannot take over, and `denied` if a client that is no administrator chooses versions. */
+export function checkTakeOver(
+  application: Application,
+  { takeOver, client, action }: { takeOver: TakeOver; client?: Principal; action: string },
+): void {
+  const problem = takeOverProblem(application, takeOver);
+  if (problem !== undefined) throw refusal(action, "invalid", problem);
+  if (Object.keys(takeOver.imageDigests).length === 0 || client === undefined || hasRole(client, "admin")) {
+    return;
+  }
+  throw new RuntimeError(
+    "denied",
+    `Cannot ${action}: keeping the versions of its images needs a token with the role admin`,
+  );
 }
 
 /** Throws `invalid` if a service refers to a secret or file content that does not exist. */

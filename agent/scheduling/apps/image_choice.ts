@@ -63,11 +63,18 @@ export class ImageChoice {
       isPullDue(service, { policy: policyOf?.(service) ?? "", known: known(service), nowMs })
     );
     const { digests, failures } = await this.ask(due, signal);
+    for (const service of request.services) {
+      const { imageRef, imageDigest } = service.template!;
+      // A version that is taken over counts as pulled, so that it outlives the application too.
+      if (policyOf?.(service) !== undefined && imageDigest !== "" && this.isRegistryTag(imageRef)) {
+        digests.set(imageRef, imageDigest);
+      }
+    }
     const services = await Promise.all(request.services.map(async (service) => {
       const template = service.template!, { imageRef } = template, policy = policyOf?.(service);
       if (policy === undefined || imageRef.includes("@")) return service;
       const imageDigest = this.isRegistryTag(imageRef)
-        ? (due.includes(service) && digests.get(imageRef)) ||
+        ? template.imageDigest || (due.includes(service) && digests.get(imageRef)) ||
           keptDigest(service, { before, known: known(service) }) ||
           (policy === "never" ? await this.#requirePresent(service, request.action) : "")
         : template.imageDigest || (imageRecords.resolve(imageRef) ?? "");

@@ -1,6 +1,6 @@
 import { create } from "@bufbuild/protobuf";
 import type { VmSpawnRequest } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import type { Plan, Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { Plan, Service, TakeOver } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { PreviewRequestSchema, type PreviewResponse } from "../../../proto/gen/hypercore/v1/peer_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -29,6 +29,7 @@ import {
 } from "./core/rolling_room.ts";
 import { desiredReplicas } from "./core/situation.ts";
 import { followsFolders, inTheWay, replicaRequest } from "./core/start_plan.ts";
+import { takeOverNodes, withoutPorts } from "./core/take_over.ts";
 import { laneCount, paceOf } from "./core/update_pace.ts";
 
 export interface PreflightOptions {
@@ -44,6 +45,8 @@ export interface PreflightOptions {
 interface Subject extends Pick<StoredRevision, "key" | "value"> {
   action: string;
   signal?: AbortSignal;
+  isDryRun?: boolean;
+  takeOver?: TakeOver;
 }
 
 /** A replica that the rollout would start. */
@@ -99,10 +102,15 @@ export class Preflight {
     // Nodes that get no replica still open the host ports.
     const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
     const rooms = new Map<string, Usage>(), warned: { name: string; text: string }[] = [];
+    const takeOver = subject.isDryRun ? subject.takeOver : undefined, nameOf = (id: string) => names.get(id)!;
     for (;;) {
       await Promise.all(
         unasked.splice(0, MAX_ASKED).map(async (nodeId) => {
-          const { room, warnings } = await this.#survey(nodeId, { ...turnover, signal: subject.signal });
+          const { room, warnings } = await this.#survey(nodeId, {
+            ...turnover,
+            vacatedPorts: nodeId === this.#options.nodeId ? takeOver?.ports ?? [] : [],
+            signal: subject.signal,
+          });
           if (room !== undefined) rooms.set(nodeId, room);
           warned.push(...warnings.map((text) => ({ name: names.get(nodeId)!, text })));
         }),
@@ -113,8 +121,12 @@ export class Preflight {
       }));
       // Nodes that were not asked yet may have room for all.
       const predecessors = unasked.length > 0 ? [] : this.#predecessors(application, turnover);
-      const plan = planRollingRoom(replicas, { rooms, predecessors, nameOf: (id) => names.get(id)! });
-      if ("plannedNodes" in plan) return { ...plan, warnings: combined(warned) };
+      const plan = planRollingRoom(replicas, { rooms, predecessors, nameOf });
+      if ("plannedNodes" in plan) {
+        const near = takeOver &&
+          takeOverNodes(replicas, { application, rooms, nameOf, nodeId: this.#options.nodeId });
+        return { ...plan, volumeNodes: near ?? plan.volumeNodes, warnings: combined(warned) };
+      }
       if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
     }
   }
@@ -212,12 +224,14 @@ export class Preflight {
   /** Asks a node, and excludes it for the replicas that it refuses. `room` is absent if it does not answer. */
   async #survey(
     nodeId: string,
-    options: Turnover & { signal?: AbortSignal },
+    options: Turnover & { vacatedPorts: readonly number[]; signal?: AbortSignal },
   ): Promise<{ room?: Usage; warnings: string[] }> {
     const { starts, signal } = options;
     const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
     const services = [...Map.groupBy(own, ({ service }) => service).values()];
-    const requests = services.map(([{ eligibility }]) => withoutSecrets(eligibility.request));
+    const requests = services.map(([{ eligibility }]) =>
+      withoutPorts(withoutSecrets(eligibility.request), options.vacatedPorts)
+    );
     try {
       const answer = await this.#ask(nodeId, { ...options, requests });
       const warnings: string[] = [];

@@ -190,6 +190,8 @@ function mirroredVolumes(
 ): MirroredVolumes {
   return {
     check: (request) => settings.check(request),
+    checkRoom: (request) => settings.checkRoom(request),
+    byDefault: () => settings.byDefault,
     configure: (request, signal) => settings.configure(request, signal),
     async open(name) {
       const volume = held.find(name);

@@ -77,6 +77,14 @@ export class SettingsManager {
     await this.#changesFor(request);
   }
 
+  /** See `MirroredVolumes.checkRoom`. */
+  async checkRoom({ copies, neededBytes }: { copies: number; neededBytes: number }): Promise<void> {
+    const reason = await this.#placementProblem({ count: Math.min(copies, MAX_COPIES) - 1, neededBytes });
+    if (reason !== undefined) {
+      throw new RuntimeError("precondition", `Cannot keep ${copies} copies of the volumes: ${reason}`);
+    }
+  }
+
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
     const { manager, groups, log } = this.#context;

@@ -14,6 +14,10 @@ export interface MirrorRequest {
 export interface MirroredVolumes {
   /** Throws the reason if {@linkcode configure} would refuse. Changes nothing. */
   check(request: MirrorRequest): Promise<void>;
+  /** Throws `precondition` unless other nodes have room for the mirrors of new volumes with this much data. */
+  checkRoom(request: { copies: number; neededBytes: number }): Promise<void>;
+  /** Returns the number of copies of new volumes whose workloads ask for none. */
+  byDefault(): number;
   /** Applies the request of a workload that is about to be created. This node holds its volumes. */
   configure(request: MirrorRequest, signal?: AbortSignal): Promise<void>;
   /** Mounts a volume that this node holds at its data directory. Throws `unavailable` without a majority. */

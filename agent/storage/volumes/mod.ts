@@ -109,6 +109,7 @@ export function serveVolumes(options: LocalVolumesOptions & ClusterVolumesOption
         // Denied to tokens with a scope, because volume names can reveal workloads outside it.
         access: {
           list: READ,
+          checkRoom: READ,
           remove: changes("operate", "name", "node"),
           acknowledge: changes("operate", "name"),
           export: transfer,

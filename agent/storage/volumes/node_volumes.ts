@@ -232,6 +232,29 @@ export class NodeVolumes implements VolumeProvider, AsyncDisposable {
     );
   }
 
+  /**
+   * Throws `exhausted` or `precondition` unless this node can import these volumes, and others can then mirror those with `copies`. The
+   * conversion to a mirrored volume needs its size once more.
+   */
+  async checkRoom(volumes: readonly { sizeBytes: number; copies: number }[]): Promise<void> {
+    const { mirrors } = this.copies;
+    const mirrored = volumes.map(({ sizeBytes, copies }) => ({
+      sizeBytes,
+      copies: copies || mirrors?.byDefault() || 1,
+    }))
+      .filter(({ copies }) => copies > 1);
+    const sum = (some: typeof volumes) => some.reduce((sum, { sizeBytes }) => sum + sizeBytes, 0);
+    await this.#requireFree(
+      sum(volumes) + sum(mirrored),
+      `store the volumes on node "${this.#options.nodeName}"`,
+    );
+    if (mirrored.length === 0) return;
+    await mirrors?.checkRoom({
+      copies: Math.max(...mirrored.map(({ copies }) => copies)),
+      neededBytes: sum(mirrored),
+    });
+  }
+
   /** Returns the volumes of this node, including those whose data is missing. Omits copies that are about to be set aside. */
   async list(): Promise<ListedVolume[]> {
     const { store, nodeId } = this.#options;

@@ -47,7 +47,7 @@ export interface LocalVolumesOptions {
   nodeName: string;
   core: { nodes(): readonly KnownNode[] };
   manager: UsedVolumes;
-  volumes: Pick<NodeVolumes, "create" | "requireRoom" | "giveUp" | "restores" | "copies">;
+  volumes: Pick<NodeVolumes, "create" | "checkRoom" | "requireRoom" | "giveUp" | "restores" | "copies">;
   volumeRecords: Pick<VolumeRecords, "get" | "holders" | "registers">;
 }
 
@@ -87,6 +87,12 @@ export function localVolumes(options: LocalVolumesOptions): Volumes {
       if (isMissing && volume.usedBy === undefined) {
         await options.volumes.giveUp(volume);
       } else await manager.removeVolume(name);
+      return {};
+    },
+    async checkRoom({ volumes }) {
+      await options.volumes.checkRoom(
+        volumes.map(({ sizeBytes, copies }) => ({ sizeBytes: Number(sizeBytes), copies })),
+      );
       return {};
     },
     async acknowledge({ name }) {
@@ -197,6 +203,12 @@ export function clusterVolumes(local: Volumes, options: ClusterVolumesOptions): 
     ...clusterArchives(options, { local, find }),
     list,
     acknowledge: local.acknowledge,
+    checkRoom(request, context) {
+      const node = request.node === "" ? undefined : options.view.node(request.node);
+      return node === undefined || node.isSelf
+        ? local.checkRoom(request, context)
+        : network.client(VolumeService, node.id).checkRoom(request, { signal: context.signal });
+    },
     async remove(request, context) {
       const { node, live } = await find("remove", request, context);
       if (live?.isSelf) return await local.remove(request, context);

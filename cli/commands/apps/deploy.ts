@@ -13,7 +13,8 @@ import { serviceNameOf } from "../../parse/values.ts";
 import { composeInput } from "../project.ts";
 import { printForecast } from "../cluster/check.ts";
 import { Consent } from "./consent.ts";
-import type { Deployment, DeployOptions, DeployTask } from "./deployment.ts";
+import type { DeployFields, Deployment, DeployOptions, DeployTask } from "./deployment.ts";
+import { DockerEngine } from "./docker/engine.ts";
 import { ProjectNotes } from "./notes.ts";
 import { ask } from "./question.ts";
 import { adaptToOldAgent } from "./protection.ts";
@@ -49,7 +50,7 @@ export async function deployProject(
   await adaptToOldAgent(deployment);
   await confirm(tasks, deployment);
   if (isDryRun) {
-    await prepareData([], deployment);
+    await prepareData(tasks.map(({ request, check }) => ({ request, check })), deployment);
     return await rollOut(tasks, { ...deployment, recreated });
   }
   let code: number = exitCode.failed;
@@ -73,6 +74,7 @@ async function plan(deployment: Deployment, notes: ProjectNotes): Promise<Deploy
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
   await notes.print([...project.notes, ...kept]);
+  const move = await planDocker(deployment);
   const consent = await Consent.of(project, { api, io });
   return [
     {
@@ -80,7 +82,17 @@ async function plan(deployment: Deployment, notes: ProjectNotes): Promise<Deploy
       json: consent.reaches.length > 0 ? { reaches: consent.reaches } : {},
       accept: () => consent.remember(io),
     },
+    ...move,
   ];
+}
+
+/** Plans `--from-docker`. Without a flag, asks before the application starts without the data that Docker has of it. */
+async function planDocker(deployment: Deployment): Promise<DeployTask[]> {
+  const { options: { fromDocker }, io } = deployment;
+  if (fromDocker) return [await (await import("./docker/mod.ts")).planMove(deployment)];
+  const engine = fromDocker === undefined ? DockerEngine.find(io) : undefined;
+  if (engine !== undefined) await (await import("./docker/notice.ts")).noticeDockerData(deployment, engine);
+  return [];
 }
 
 /** Asks the one question if a task needs consent. Otherwise only prints what the tasks will do. */
@@ -100,7 +112,8 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
     await io.err(builds.map(({ image }) => `note: the image ${image} will be built here\n`).join(""));
   }
   const changesData = seeds.length + builds.length > 0 || tasks.some(({ stop, fill }) => stop ?? fill);
-  if (!changesData && folderVolumes.length === 0) return;
+  const isValidated = (changesData && !isDryRun) || tasks.some(({ check }) => check);
+  if (!isValidated && !changesData && folderVolumes.length === 0) return;
   using interrupt = untilInterrupted(io);
   const { build, validate } = await import("./prepare.ts");
   const preparation = {
@@ -109,10 +122,13 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
     overwritten: overwrittenFolders(deployment),
     pullPolicy: options.pull,
     copies: options.copies,
+    ...fieldsOf(tasks),
     interrupt,
   };
-  const volumeNodes = changesData && !isDryRun ? await validate(preparation) : {};
+  const volumeNodes = isValidated ? await validate(preparation) : {};
+  for (const task of tasks) await task.check?.({ interrupt, volumeNodes });
   if (builds.length > 0 && !isDryRun) await build(builds, preparation);
+  for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
   for (const task of tasks) await task.stop?.(interrupt);
   for (const task of tasks) await task.fill?.({ interrupt, volumeNodes });
   if (seeds.length + folderVolumes.length > 0) {
@@ -129,7 +145,16 @@ function rollOut(
   },
 ): Promise<number> {
   const { backup, copies, pull: pullPolicy, json } = options;
-  const request = { application, services, recreated, backup, copies, pullPolicy, dryRun: isDryRun };
+  const request = {
+    application,
+    services,
+    recreated,
+    backup,
+    copies,
+    pullPolicy,
+    dryRun: isDryRun,
+    ...fieldsOf(tasks),
+  };
   return followRollout({
     api,
     application: application.name,
@@ -137,8 +162,13 @@ function rollOut(
     call: (callOptions) => api.client(AppService).deploy(request, callOptions),
     json,
     isDryRun,
+    isUndone: request.takeOver !== undefined,
     fields: Object.assign({}, ...tasks.map(({ json }) => json)),
   }, io);
+}
+
+function fieldsOf(tasks: readonly DeployTask[]): DeployFields {
+  return Object.assign({}, ...tasks.map(({ request }) => request));
 }
 
 /** Returns the absolute paths that `--overwrite` names. Throws {@linkcode UsageError} for one that is not sent to a volume. */

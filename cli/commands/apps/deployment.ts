@@ -1,3 +1,4 @@
+import type { DeployRequest } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { Api } from "../../client/mod.ts";
 import type { ComposeApplication } from "../../compose/types.ts";
 import type { Interrupt } from "../../interrupt.ts";
@@ -13,6 +14,8 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   backup?: BackupFields;
   copies?: number;
   overwrite?: string[];
+  /** False to start without Docker's data on purpose. */
+  fromDocker?: boolean;
   pull?: string;
   dryRun?: true;
   yes?: true;
@@ -35,14 +38,20 @@ export interface Deployment {
 
 /**
  * What one feature adds to a deployment. Planning it changes nothing, and throws for what cannot work. Each method is called on all
- * tasks before the next one, in the order below, and none in a dry run.
+ * tasks before the next one, in the order below.
  */
 export interface DeployTask {
   paragraph?: Paragraph;
   /** Fields for the result of `--json`. */
   json?: Record<string, unknown>;
+  /** Fields for the calls of `AppService.Deploy`, also for the dry runs. */
+  request?: DeployFields;
   /** Acts on the user's consent, before the agent validates the application and images are built. */
   accept?(): Promise<void>;
+  /** Throws for what cannot work on the nodes that the agent plans. The only method that a dry run calls too. */
+  check?(filling: Filling): Promise<void>;
+  /** Does what takes long and needs no downtime, after the builds. */
+  prepare?(filling: Filling): Promise<void>;
   /** Stops what writes the data. */
   stop?(interrupt: Interrupt): Promise<void>;
   fill?(filling: Filling): Promise<void>;
@@ -51,6 +60,8 @@ export interface DeployTask {
   /** Runs instead of `finish` after any failure since the question, for the last task first. Must cope with steps that did not run. */
   undo?(): Promise<void>;
 }
+
+export type DeployFields = Partial<Pick<DeployRequest, "takeOver" | "pullPolicy">>;
 
 /** Parameters for filling volumes. */
 export interface Filling {

@@ -66,6 +66,15 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
         ),
       ),
     )
+    .addOption(
+      onlyFlag(
+        new Option("--from-docker", "stop this project in Docker, and take over its volumes and images")
+          .conflicts("pull"),
+      ),
+    )
+    .addOption(
+      onlyFlag(new Option("--no-from-docker", "start without the data that Docker has of this project")),
+    )
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(jsonOption())
     .action(async (services, options) => {

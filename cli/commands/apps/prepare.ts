@@ -7,16 +7,16 @@ import { isOwnVariable } from "../../options/settings.ts";
 import { formatLines, printable } from "../../output/mod.ts";
 import { pushImage } from "../images/send_images.ts";
 import { buildahArguments } from "./buildah_arguments.ts";
+import type { DeployFields } from "./deployment.ts";
 import { sendFolders } from "./folders/mod.ts";
 import type { FolderOptions } from "./folders/send_edits.ts";
 
 /** Parameters for preparing an application's rollout. */
-export interface Preparation extends FolderOptions {
+export interface Preparation extends FolderOptions, DeployFields {
   action: string;
   application: Application;
   /** Names of the services that are deployed; none for all. */
   services?: string[];
-  pullPolicy?: string;
   copies?: number;
   io: Io;
 }
@@ -37,13 +37,13 @@ export async function prepare(
 
 /** Throws if the agent refuses the application. Returns the nodes that it plans for new volumes, by name. */
 export async function validate(preparation: Preparation): Promise<Record<string, string>> {
-  const { api, action, application, services, pullPolicy, copies, interrupt } = preparation;
+  const { api, action, application, services, pullPolicy, copies, takeOver, interrupt } = preparation;
   const call = { signal: interrupt.signal, timeoutMs: CALL_TIMEOUT_MS };
   let volumeNodes = {};
   try {
     for await (
       const { event } of api.client(AppService).deploy(
-        { application, services, pullPolicy, copies, dryRun: true },
+        { application, services, pullPolicy, copies, takeOver, dryRun: true },
         call,
       )
     ) {

@@ -26,6 +26,8 @@ export interface Rollout {
   json?: true;
   /** Whether the agent only returns its plan, and changes nothing. */
   isDryRun?: boolean;
+  /** Whether the caller ends a rollout that it can no longer follow. */
+  isUndone?: boolean;
   /** Further fields for `--json`. */
   fields?: Record<string, unknown>;
 }
@@ -54,7 +56,7 @@ export async function followRollout(rollout: Rollout, io: Io): Promise<number> {
     }
   } catch (error) {
     const failure = interrupt.error(action, () => apiError(action, api, error));
-    if (plan === undefined) throw failure;
+    if (plan === undefined || rollout.isUndone) throw failure;
     const text = `${failure.message}. The rollout continues; see "hypercore apps ${application}"`;
     throw new CommandError(text, failure.code, { cause: error });
   }

@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/app.proto.
  */
 export const file_hypercore_v1_app: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQizAMKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEhoKEnVwZGF0ZV9wYXJhbGxlbGlzbRgpIAEoDRIXCg91cGRhdGVfZGVsYXlfbXMYKiABKA0SDgoGc3RpY2t5GAcgASgIEhMKC3B1bGxfcG9saWN5GBQgASgJEhwKFHB1bGxfcmVmcmVzaF9zZWNvbmRzGBUgASgNEhgKEGV4dGVybmFsX3ZvbHVtZXMYCCADKAkSOwoPZGVjbGFyZWRfYmFja3VwGAkgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhEKCWlzX2dsb2JhbBgoIAEoCBIcCg9kZWNsYXJlZF9jb3BpZXMYKyABKA1IAIgBAUISChBfZGVjbGFyZWRfY29waWVzIlMKCkRlcGVuZGVuY3kSDwoHc2VydmljZRgBIAEoCRIRCgljb25kaXRpb24YAiABKAkSDwoHcmVzdGFydBgDIAEoCBIQCghvcHRpb25hbBgEIAEoCCInCgdDb250ZW50Eg4KBmRpZ2VzdBgBIAEoCRIMCgRkYXRhGAIgASgMIs4BCg1EZXBsb3lSZXF1ZXN0Ei4KC2FwcGxpY2F0aW9uGAEgASgLMhkuaHlwZXJjb3JlLnYxLkFwcGxpY2F0aW9uEg8KB2RyeV9ydW4YAiABKAgSEAoIc2VydmljZXMYBCADKAkSEQoJcmVjcmVhdGVkGAUgAygJEhMKC3B1bGxfcG9saWN5GAogASgJEjIKBmJhY2t1cBgDIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRIOCgZjb3BpZXMYCyABKA0iTgoUR2V0UHJvdGVjdGlvblJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIc2VydmljZXMYAiADKAkSDwoHdm9sdW1lcxgDIAMoCSJQCgpQcm90ZWN0aW9uEg4KBmNvcGllcxgBIAEoDRIyCgZiYWNrdXAYAiABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kiOAoPUm9sbGJhY2tSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHJldmlzaW9uGAIgASgEIpABCgxTY2FsZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSOgoIcmVwbGljYXMYAiADKAsyKC5oeXBlcmNvcmUudjEuU2NhbGVSZXF1ZXN0LlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIncKEVJlc3RhcnRBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSGAoQZnVydGhlcl9zZXJ2aWNlcxgDIAMoCRIVCghncmFjZV9tcxgEIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyJbCg5TdG9wQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghzZXJ2aWNlcxgCIAMoCRIVCghncmFjZV9tcxgDIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyI4Cg9TdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIc2VydmljZXMYAiADKAkiVgoRUnVuU2VydmljZVJlcXVlc3QSLgoLYXBwbGljYXRpb24YASABKAsyGS5oeXBlcmNvcmUudjEuQXBwbGljYXRpb24SEQoJdGVtcG9yYXJ5GAIgASgIIjMKElVwZGF0ZUltYWdlUmVxdWVzdBIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkiPQoTUHVsbEFwcEltYWdlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkiLQoLUHVsbGVkSW1hZ2USDgoGc3RhdHVzGAEgASgJEg4KBmRpZ2VzdBgCIAEoCSI/ChBSZW1vdmVBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhYKDnJlbW92ZV92b2x1bWVzGAIgASgIIicKEEJhY2t1cEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiTQoRQmFja3VwQXBwUmVzcG9uc2USJwoGbW9tZW50GAEgASgLMhcuaHlwZXJjb3JlLnYxLkFwcE1vbWVudBIPCgdmb2xkZXJzGAIgAygJIjoKCUFwcE1vbWVudBINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgAygJEg0KBW5vZGVzGAMgAygJIiwKFUxpc3RBcHBCYWNrdXBzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJXChZMaXN0QXBwQmFja3Vwc1Jlc3BvbnNlEigKB21vbWVudHMYASADKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50EhMKC3VucmVhY2hhYmxlGAIgAygJIjcKEVJlc3RvcmVBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg0KBWF0X21zGAIgASgDIncKElJlc3RvcmVBcHBSZXNwb25zZRINCgVhdF9tcxgBIAEoAxItCgd2b2x1bWVzGAIgAygLMhwuaHlwZXJjb3JlLnYxLlJlcGxhY2VkVm9sdW1lEhEKCXVuY2hhbmdlZBgDIAMoCRIQCghwcm9ibGVtcxgEIAMoCSI9Cg5SZXBsYWNlZFZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDwoHa2VwdF9hcxgDIAEoCSIsChVBY2tub3dsZWRnZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiKQoWQWNrbm93bGVkZ2VBcHBSZXNwb25zZRIPCgd2b2x1bWVzGAEgAygJIpcBCgxSb2xsb3V0RXZlbnQSIgoEcGxhbhgBIAEoCzISLmh5cGVyY29yZS52MS5QbGFuSAASKQoEc3RlcBgCIAEoCzIZLmh5cGVyY29yZS52MS5Sb2xsb3V0U3RlcEgAEi8KB291dGNvbWUYAyABKAsyHC5oeXBlcmNvcmUudjEuUm9sbG91dE91dGNvbWVIAEIHCgVldmVudCLWAQoEUGxhbhIQCghyZXZpc2lvbhgBIAEoBBIsCgdjaGFuZ2VzGAIgAygLMhsuaHlwZXJjb3JlLnYxLlNlcnZpY2VDaGFuZ2USDQoFbm90ZXMYAyADKAkSEAoId2FybmluZ3MYBCADKAkSOQoMdm9sdW1lX25vZGVzGAggAygLMiMuaHlwZXJjb3JlLnYxLlBsYW4uVm9sdW1lTm9kZXNFbnRyeRoyChBWb2x1bWVOb2Rlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiWwoNU2VydmljZUNoYW5nZRIPCgdzZXJ2aWNlGAEgASgJEg4KBmFjdGlvbhgCIAEoCRIpCgZmaWVsZHMYAyADKAsyGS5oeXBlcmNvcmUudjEuRmllbGRDaGFuZ2UiOwoLRmllbGRDaGFuZ2USDQoFZmllbGQYASABKAkSDgoGYmVmb3JlGAIgASgJEg0KBWFmdGVyGAMgASgJIjoKC1JvbGxvdXRTdGVwEg8KB3NlcnZpY2UYASABKAkSDAoEc2xvdBgCIAEoDRIMCgR0ZXh0GAMgASgJIpcBCg5Sb2xsb3V0T3V0Y29tZRIQCghyZXZpc2lvbhgBIAEoBBIPCgdwcm9ibGVtGAIgASgJEgwKBGxvZ3MYAyABKAkSDAoEdXJscxgEIAMoCRI0Cgd2b2x1bWVzGAUgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm9sdW1lT3V0Y29tZRIQCgh3YXJuaW5ncxgGIAMoCSImCg9MaXN0QXBwc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiQAoQTGlzdEFwcHNSZXNwb25zZRIsCgxhcHBsaWNhdGlvbnMYASADKAsyFi5oeXBlcmNvcmUudjEuQXBwU3RhdGUi2QEKCEFwcFN0YXRlEgwKBG5hbWUYASABKAkSEAoIcmV2aXNpb24YAiABKAQSDgoGc3RhdHVzGAMgASgJEg8KB3Byb2JsZW0YBCABKAkSLAoIc2VydmljZXMYBSADKAsyGi5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlEi4KCXJldmlzaW9ucxgGIAMoCzIbLmh5cGVyY29yZS52MS5SZXZpc2lvblN0YXRlEgwKBHVybHMYByADKAkSEAoIdHJvdWJsZXMYCiADKAkSDgoGY29waWVzGAsgASgNItQDCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRITCgtuZXdlcl9pbWFnZRgPIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIPCgdzdG9wcGVkGAggASgNEhQKDHdvcmtsb2FkX2lkcxgFIAMoCRI4Cgd2b2x1bWVzGAYgAygLMicuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5Wb2x1bWVzRW50cnkSRAoOcmVzdG9yZWRfYXRfbXMYByADKAsyLC5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLlJlc3RvcmVkQXRNc0VudHJ5EjYKBmNvcGllcxgeIAMoCzImLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuQ29waWVzRW50cnkaLgoMVm9sdW1lc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaMwoRUmVzdG9yZWRBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ARotCgtDb3BpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqgBCg1SZXZpc2lvblN0YXRlEg4KBm51bWJlchgBIAEoBBIVCg1jcmVhdGVkX2F0X21zGAIgASgDEhIKCmNyZWF0ZWRfYnkYAyABKAkSDQoFY2F1c2UYBCABKAkSDgoGc3RhdHVzGAUgASgJEg8KB3Byb2JsZW0YBiABKAkSLAoHY2hhbmdlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlIocBCglBcHBSZWNvcmQSEAoIcmV2aXNpb24YASABKAkSEwoLaXNfcmVtb3ZpbmcYAiABKAgSFwoPcmVtb3Zlc192b2x1bWVzGAMgASgIEhMKC2J5X21pbm9yaXR5GAQgASgIEhEKCWFkZHJlc3NlcxgFIAMoCRISCgphZG9wdGVkX2lkGAYgASgJIosECgtBcHBSZXZpc2lvbhIOCgZudW1iZXIYASABKAQSLgoIc2VydmljZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuU2VydmljZVJlbGVhc2USFQoNY3JlYXRlZF9hdF9tcxgDIAEoAxISCgpjcmVhdGVkX2J5GAQgASgJEg0KBWNhdXNlGAUgASgJEhAKCHByZXZpb3VzGAYgASgJEjIKBmJhY2t1cBgHIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRITCgtjb250ZW50X2tleRgIIAEoDBJCCg1wbGFubmVkX25vZGVzGAwgAygLMisuaHlwZXJjb3JlLnYxLkFwcFJldmlzaW9uLlBsYW5uZWROb2Rlc0VudHJ5EhUKDWZvbGxvd3Nfbm9kZXMYFCABKAgSQgoNZm9yY2VkX29yZGVycxgVIAMoCzIrLmh5cGVyY29yZS52MS5BcHBSZXZpc2lvbi5Gb3JjZWRPcmRlcnNFbnRyeRITCgZjb3BpZXMYFiABKA1IAIgBARozChFQbGFubmVkTm9kZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEUZvcmNlZE9yZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCCQoHX2NvcGllcyLpAQoOU2VydmljZVJlbGVhc2USJgoHc2VydmljZRgBIAEoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEhMKC3JlcGxpY2FfaWRzGAIgAygJEigKBW5vZGVzGAogAygLMhkuaHlwZXJjb3JlLnYxLlJlcGxpY2FOb2RlEj4KCWhvc3RuYW1lcxgLIAMoCzIrLmh5cGVyY29yZS52MS5TZXJ2aWNlUmVsZWFzZS5Ib3N0bmFtZXNFbnRyeRowCg5Ib3N0bmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIu0CCgpBcHBSb2xsb3V0EhAKCHJldmlzaW9uGAEgASgJEg0KBXBoYXNlGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSDAoEbG9ncxgEIAEoCRIPCgdzZXJ2aW5nGAUgASgJEhMKC3NlcnZpbmdfaWRzGAYgAygJEhUKDWNoYW5nZWRfYXRfbXMYByABKAMSKwoGaGFsdGVkGAggAygLMhsuaHlwZXJjb3JlLnYxLkhhbHRlZFJlcGxpY2ESFQoNY29tcGxldGVkX2lkcxgJIAMoCRIVCg1zdXNwZW5kZWRfaWRzGAwgAygJEi4KCGZhaWx1cmVzGAogAygLMhwuaHlwZXJjb3JlLnYxLkZhaWxlZFJldmlzaW9uEhgKEHNlcnZpbmdfc2VydmljZXMYCyADKAkSFQoNbmV2ZXJfaGVhbHRoeRgPIAMoCRIRCglhZGRlZF9pZHMYECADKAkSEwoLZHJhaW5lZF9pZHMYESADKAkiQAoNSGFsdGVkUmVwbGljYRIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEg8KB25vZGVfaWQYAyABKAkiMwoORmFpbGVkUmV2aXNpb24SEAoIcmV2aXNpb24YASABKAkSDwoHcHJvYmxlbRgCIAEoCSJyCgxBcHBIb3N0bmFtZXMSNAoFbmFtZXMYASADKAsyJS5oeXBlcmNvcmUudjEuQXBwSG9zdG5hbWVzLk5hbWVzRW50cnkaLAoKTmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIjkKCUFwcEltYWdlcxIsCgh2ZXJzaW9ucxgBIAMoCzIaLmh5cGVyY29yZS52MS5JbWFnZVZlcnNpb24icgoMSW1hZ2VWZXJzaW9uEhEKCWltYWdlX3JlZhgBIAEoCRIOCgZkaWdlc3QYAiABKAkSFAoMcHVsbGVkX2F0X21zGAMgASgDEhIKCmlzX3BlbmRpbmcYBCABKAgSFQoNbGF0ZXN0X2RpZ2VzdBgFIAEoCSI1CgtSZXBsaWNhTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEgwKBHNsb3QYAyABKA0yuwkKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESTQoNR2V0UHJvdGVjdGlvbhIiLmh5cGVyY29yZS52MS5HZXRQcm90ZWN0aW9uUmVxdWVzdBoYLmh5cGVyY29yZS52MS5Qcm90ZWN0aW9uEkcKCFJvbGxiYWNrEh0uaHlwZXJjb3JlLnYxLlJvbGxiYWNrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJBCgVTY2FsZRIaLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESSAoHUmVzdGFydBIfLmh5cGVyY29yZS52MS5SZXN0YXJ0QXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlSW1hZ2VSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkIKBFN0b3ASHC5oeXBlcmNvcmUudjEuU3RvcEFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRAoFU3RhcnQSHS5oeXBlcmNvcmUudjEuU3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEk0KA1J1bhIfLmh5cGVyY29yZS52MS5SdW5TZXJ2aWNlUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJGCgZSZW1vdmUSHi5oeXBlcmNvcmUudjEuUmVtb3ZlQXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0QXBwc1Jlc3BvbnNlEkQKBFB1bGwSIS5oeXBlcmNvcmUudjEuUHVsbEFwcEltYWdlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5QdWxsZWRJbWFnZRJJCgZCYWNrdXASHi5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVxdWVzdBofLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXNwb25zZRJYCgtMaXN0QmFja3VwcxIjLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXNwb25zZRJMCgdSZXN0b3JlEh8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXNwb25zZRJYCgtBY2tub3dsZWRnZRIjLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
+  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEibQoLQXBwbGljYXRpb24SDAoEbmFtZRgBIAEoCRInCghzZXJ2aWNlcxgCIAMoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEicKCGNvbnRlbnRzGAMgAygLMhUuaHlwZXJjb3JlLnYxLkNvbnRlbnQizAMKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEhoKEnVwZGF0ZV9wYXJhbGxlbGlzbRgpIAEoDRIXCg91cGRhdGVfZGVsYXlfbXMYKiABKA0SDgoGc3RpY2t5GAcgASgIEhMKC3B1bGxfcG9saWN5GBQgASgJEhwKFHB1bGxfcmVmcmVzaF9zZWNvbmRzGBUgASgNEhgKEGV4dGVybmFsX3ZvbHVtZXMYCCADKAkSOwoPZGVjbGFyZWRfYmFja3VwGAkgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhEKCWlzX2dsb2JhbBgoIAEoCBIcCg9kZWNsYXJlZF9jb3BpZXMYKyABKA1IAIgBAUISChBfZGVjbGFyZWRfY29waWVzIlMKCkRlcGVuZGVuY3kSDwoHc2VydmljZRgBIAEoCRIRCgljb25kaXRpb24YAiABKAkSDwoHcmVzdGFydBgDIAEoCBIQCghvcHRpb25hbBgEIAEoCCInCgdDb250ZW50Eg4KBmRpZ2VzdBgBIAEoCRIMCgRkYXRhGAIgASgMIvkBCg1EZXBsb3lSZXF1ZXN0Ei4KC2FwcGxpY2F0aW9uGAEgASgLMhkuaHlwZXJjb3JlLnYxLkFwcGxpY2F0aW9uEg8KB2RyeV9ydW4YAiABKAgSEAoIc2VydmljZXMYBCADKAkSEQoJcmVjcmVhdGVkGAUgAygJEikKCXRha2Vfb3ZlchgUIAEoCzIWLmh5cGVyY29yZS52MS5UYWtlT3ZlchITCgtwdWxsX3BvbGljeRgKIAEoCRIyCgZiYWNrdXAYAyABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kSDgoGY29waWVzGAsgASgNIk4KFEdldFByb3RlY3Rpb25SZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEg8KB3ZvbHVtZXMYAyADKAkiUAoKUHJvdGVjdGlvbhIOCgZjb3BpZXMYASABKA0SMgoGYmFja3VwGAIgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5IvsBCghUYWtlT3ZlchINCgVwb3J0cxgBIAMoDRI4Cglob3N0bmFtZXMYAiADKAsyJS5oeXBlcmNvcmUudjEuVGFrZU92ZXIuSG9zdG5hbWVzRW50cnkSPwoNaW1hZ2VfZGlnZXN0cxgDIAMoCzIoLmh5cGVyY29yZS52MS5UYWtlT3Zlci5JbWFnZURpZ2VzdHNFbnRyeRowCg5Ib3N0bmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEUltYWdlRGlnZXN0c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiOAoPUm9sbGJhY2tSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHJldmlzaW9uGAIgASgEIpABCgxTY2FsZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSOgoIcmVwbGljYXMYAiADKAsyKC5oeXBlcmNvcmUudjEuU2NhbGVSZXF1ZXN0LlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIncKEVJlc3RhcnRBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSGAoQZnVydGhlcl9zZXJ2aWNlcxgDIAMoCRIVCghncmFjZV9tcxgEIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyJbCg5TdG9wQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghzZXJ2aWNlcxgCIAMoCRIVCghncmFjZV9tcxgDIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyI4Cg9TdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIc2VydmljZXMYAiADKAkiVgoRUnVuU2VydmljZVJlcXVlc3QSLgoLYXBwbGljYXRpb24YASABKAsyGS5oeXBlcmNvcmUudjEuQXBwbGljYXRpb24SEQoJdGVtcG9yYXJ5GAIgASgIIjMKElVwZGF0ZUltYWdlUmVxdWVzdBIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkiPQoTUHVsbEFwcEltYWdlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkiLQoLUHVsbGVkSW1hZ2USDgoGc3RhdHVzGAEgASgJEg4KBmRpZ2VzdBgCIAEoCSI/ChBSZW1vdmVBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhYKDnJlbW92ZV92b2x1bWVzGAIgASgIIicKEEJhY2t1cEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiTQoRQmFja3VwQXBwUmVzcG9uc2USJwoGbW9tZW50GAEgASgLMhcuaHlwZXJjb3JlLnYxLkFwcE1vbWVudBIPCgdmb2xkZXJzGAIgAygJIjoKCUFwcE1vbWVudBINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgAygJEg0KBW5vZGVzGAMgAygJIiwKFUxpc3RBcHBCYWNrdXBzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJXChZMaXN0QXBwQmFja3Vwc1Jlc3BvbnNlEigKB21vbWVudHMYASADKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50EhMKC3VucmVhY2hhYmxlGAIgAygJIjcKEVJlc3RvcmVBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg0KBWF0X21zGAIgASgDIncKElJlc3RvcmVBcHBSZXNwb25zZRINCgVhdF9tcxgBIAEoAxItCgd2b2x1bWVzGAIgAygLMhwuaHlwZXJjb3JlLnYxLlJlcGxhY2VkVm9sdW1lEhEKCXVuY2hhbmdlZBgDIAMoCRIQCghwcm9ibGVtcxgEIAMoCSI9Cg5SZXBsYWNlZFZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDwoHa2VwdF9hcxgDIAEoCSIsChVBY2tub3dsZWRnZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiKQoWQWNrbm93bGVkZ2VBcHBSZXNwb25zZRIPCgd2b2x1bWVzGAEgAygJIpcBCgxSb2xsb3V0RXZlbnQSIgoEcGxhbhgBIAEoCzISLmh5cGVyY29yZS52MS5QbGFuSAASKQoEc3RlcBgCIAEoCzIZLmh5cGVyY29yZS52MS5Sb2xsb3V0U3RlcEgAEi8KB291dGNvbWUYAyABKAsyHC5oeXBlcmNvcmUudjEuUm9sbG91dE91dGNvbWVIAEIHCgVldmVudCLWAQoEUGxhbhIQCghyZXZpc2lvbhgBIAEoBBIsCgdjaGFuZ2VzGAIgAygLMhsuaHlwZXJjb3JlLnYxLlNlcnZpY2VDaGFuZ2USDQoFbm90ZXMYAyADKAkSEAoId2FybmluZ3MYBCADKAkSOQoMdm9sdW1lX25vZGVzGAggAygLMiMuaHlwZXJjb3JlLnYxLlBsYW4uVm9sdW1lTm9kZXNFbnRyeRoyChBWb2x1bWVOb2Rlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiWwoNU2VydmljZUNoYW5nZRIPCgdzZXJ2aWNlGAEgASgJEg4KBmFjdGlvbhgCIAEoCRIpCgZmaWVsZHMYAyADKAsyGS5oeXBlcmNvcmUudjEuRmllbGRDaGFuZ2UiOwoLRmllbGRDaGFuZ2USDQoFZmllbGQYASABKAkSDgoGYmVmb3JlGAIgASgJEg0KBWFmdGVyGAMgASgJIjoKC1JvbGxvdXRTdGVwEg8KB3NlcnZpY2UYASABKAkSDAoEc2xvdBgCIAEoDRIMCgR0ZXh0GAMgASgJIpcBCg5Sb2xsb3V0T3V0Y29tZRIQCghyZXZpc2lvbhgBIAEoBBIPCgdwcm9ibGVtGAIgASgJEgwKBGxvZ3MYAyABKAkSDAoEdXJscxgEIAMoCRI0Cgd2b2x1bWVzGAUgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm9sdW1lT3V0Y29tZRIQCgh3YXJuaW5ncxgGIAMoCSImCg9MaXN0QXBwc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiQAoQTGlzdEFwcHNSZXNwb25zZRIsCgxhcHBsaWNhdGlvbnMYASADKAsyFi5oeXBlcmNvcmUudjEuQXBwU3RhdGUi2QEKCEFwcFN0YXRlEgwKBG5hbWUYASABKAkSEAoIcmV2aXNpb24YAiABKAQSDgoGc3RhdHVzGAMgASgJEg8KB3Byb2JsZW0YBCABKAkSLAoIc2VydmljZXMYBSADKAsyGi5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlEi4KCXJldmlzaW9ucxgGIAMoCzIbLmh5cGVyY29yZS52MS5SZXZpc2lvblN0YXRlEgwKBHVybHMYByADKAkSEAoIdHJvdWJsZXMYCiADKAkSDgoGY29waWVzGAsgASgNItQDCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRITCgtuZXdlcl9pbWFnZRgPIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIPCgdzdG9wcGVkGAggASgNEhQKDHdvcmtsb2FkX2lkcxgFIAMoCRI4Cgd2b2x1bWVzGAYgAygLMicuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5Wb2x1bWVzRW50cnkSRAoOcmVzdG9yZWRfYXRfbXMYByADKAsyLC5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLlJlc3RvcmVkQXRNc0VudHJ5EjYKBmNvcGllcxgeIAMoCzImLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuQ29waWVzRW50cnkaLgoMVm9sdW1lc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaMwoRUmVzdG9yZWRBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ARotCgtDb3BpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqgBCg1SZXZpc2lvblN0YXRlEg4KBm51bWJlchgBIAEoBBIVCg1jcmVhdGVkX2F0X21zGAIgASgDEhIKCmNyZWF0ZWRfYnkYAyABKAkSDQoFY2F1c2UYBCABKAkSDgoGc3RhdHVzGAUgASgJEg8KB3Byb2JsZW0YBiABKAkSLAoHY2hhbmdlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlIocBCglBcHBSZWNvcmQSEAoIcmV2aXNpb24YASABKAkSEwoLaXNfcmVtb3ZpbmcYAiABKAgSFwoPcmVtb3Zlc192b2x1bWVzGAMgASgIEhMKC2J5X21pbm9yaXR5GAQgASgIEhEKCWFkZHJlc3NlcxgFIAMoCRISCgphZG9wdGVkX2lkGAYgASgJIosECgtBcHBSZXZpc2lvbhIOCgZudW1iZXIYASABKAQSLgoIc2VydmljZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuU2VydmljZVJlbGVhc2USFQoNY3JlYXRlZF9hdF9tcxgDIAEoAxISCgpjcmVhdGVkX2J5GAQgASgJEg0KBWNhdXNlGAUgASgJEhAKCHByZXZpb3VzGAYgASgJEjIKBmJhY2t1cBgHIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRITCgtjb250ZW50X2tleRgIIAEoDBJCCg1wbGFubmVkX25vZGVzGAwgAygLMisuaHlwZXJjb3JlLnYxLkFwcFJldmlzaW9uLlBsYW5uZWROb2Rlc0VudHJ5EhUKDWZvbGxvd3Nfbm9kZXMYFCABKAgSQgoNZm9yY2VkX29yZGVycxgVIAMoCzIrLmh5cGVyY29yZS52MS5BcHBSZXZpc2lvbi5Gb3JjZWRPcmRlcnNFbnRyeRITCgZjb3BpZXMYFiABKA1IAIgBARozChFQbGFubmVkTm9kZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEUZvcmNlZE9yZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCCQoHX2NvcGllcyLpAQoOU2VydmljZVJlbGVhc2USJgoHc2VydmljZRgBIAEoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEhMKC3JlcGxpY2FfaWRzGAIgAygJEigKBW5vZGVzGAogAygLMhkuaHlwZXJjb3JlLnYxLlJlcGxpY2FOb2RlEj4KCWhvc3RuYW1lcxgLIAMoCzIrLmh5cGVyY29yZS52MS5TZXJ2aWNlUmVsZWFzZS5Ib3N0bmFtZXNFbnRyeRowCg5Ib3N0bmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIu0CCgpBcHBSb2xsb3V0EhAKCHJldmlzaW9uGAEgASgJEg0KBXBoYXNlGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSDAoEbG9ncxgEIAEoCRIPCgdzZXJ2aW5nGAUgASgJEhMKC3NlcnZpbmdfaWRzGAYgAygJEhUKDWNoYW5nZWRfYXRfbXMYByABKAMSKwoGaGFsdGVkGAggAygLMhsuaHlwZXJjb3JlLnYxLkhhbHRlZFJlcGxpY2ESFQoNY29tcGxldGVkX2lkcxgJIAMoCRIVCg1zdXNwZW5kZWRfaWRzGAwgAygJEi4KCGZhaWx1cmVzGAogAygLMhwuaHlwZXJjb3JlLnYxLkZhaWxlZFJldmlzaW9uEhgKEHNlcnZpbmdfc2VydmljZXMYCyADKAkSFQoNbmV2ZXJfaGVhbHRoeRgPIAMoCRIRCglhZGRlZF9pZHMYECADKAkSEwoLZHJhaW5lZF9pZHMYESADKAkiQAoNSGFsdGVkUmVwbGljYRIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEg8KB25vZGVfaWQYAyABKAkiMwoORmFpbGVkUmV2aXNpb24SEAoIcmV2aXNpb24YASABKAkSDwoHcHJvYmxlbRgCIAEoCSJyCgxBcHBIb3N0bmFtZXMSNAoFbmFtZXMYASADKAsyJS5oeXBlcmNvcmUudjEuQXBwSG9zdG5hbWVzLk5hbWVzRW50cnkaLAoKTmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIjkKCUFwcEltYWdlcxIsCgh2ZXJzaW9ucxgBIAMoCzIaLmh5cGVyY29yZS52MS5JbWFnZVZlcnNpb24icgoMSW1hZ2VWZXJzaW9uEhEKCWltYWdlX3JlZhgBIAEoCRIOCgZkaWdlc3QYAiABKAkSFAoMcHVsbGVkX2F0X21zGAMgASgDEhIKCmlzX3BlbmRpbmcYBCABKAgSFQoNbGF0ZXN0X2RpZ2VzdBgFIAEoCSI1CgtSZXBsaWNhTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEgwKBHNsb3QYAyABKA0yuwkKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESTQoNR2V0UHJvdGVjdGlvbhIiLmh5cGVyY29yZS52MS5HZXRQcm90ZWN0aW9uUmVxdWVzdBoYLmh5cGVyY29yZS52MS5Qcm90ZWN0aW9uEkcKCFJvbGxiYWNrEh0uaHlwZXJjb3JlLnYxLlJvbGxiYWNrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJBCgVTY2FsZRIaLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESSAoHUmVzdGFydBIfLmh5cGVyY29yZS52MS5SZXN0YXJ0QXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlSW1hZ2VSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkIKBFN0b3ASHC5oeXBlcmNvcmUudjEuU3RvcEFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRAoFU3RhcnQSHS5oeXBlcmNvcmUudjEuU3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEk0KA1J1bhIfLmh5cGVyY29yZS52MS5SdW5TZXJ2aWNlUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJGCgZSZW1vdmUSHi5oeXBlcmNvcmUudjEuUmVtb3ZlQXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0QXBwc1Jlc3BvbnNlEkQKBFB1bGwSIS5oeXBlcmNvcmUudjEuUHVsbEFwcEltYWdlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5QdWxsZWRJbWFnZRJJCgZCYWNrdXASHi5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVxdWVzdBofLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXNwb25zZRJYCgtMaXN0QmFja3VwcxIjLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXNwb25zZRJMCgdSZXN0b3JlEh8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXNwb25zZRJYCgtBY2tub3dsZWRnZRIjLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
 
 /**
  * What `hypercore deploy` creates from a Compose file.
@@ -252,6 +252,13 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
   recreated: string[];
 
   /**
+   * Set if the application replaces the containers of another engine.
+   *
+   * @generated from field: hypercore.v1.TakeOver take_over = 20;
+   */
+  takeOver?: TakeOver | undefined;
+
+  /**
    * Replaces the pull policies of the services for this deployment.
    *
    * @generated from field: string pull_policy = 10;
@@ -337,6 +344,41 @@ export const ProtectionSchema: GenMessage<Protection> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 6);
 
 /**
+ * What an application takes over from the containers that it replaces. A dry run plans its volumes on the called node where it can.
+ *
+ * @generated from message hypercore.v1.TakeOver
+ */
+export type TakeOver = Message<"hypercore.v1.TakeOver"> & {
+  /**
+   * Host ports of the called node that are free by the time of the deployment. A dry run does not try to open them there.
+   *
+   * @generated from field: repeated uint32 ports = 1;
+   */
+  ports: number[];
+
+  /**
+   * Default host names by slot id, each of 12 hexadecimal digits. The slots keep them.
+   *
+   * @generated from field: map<string, string> hostnames = 2;
+   */
+  hostnames: { [key: string]: string };
+
+  /**
+   * Versions of the images' tags, by service name. Only for the role admin, because policies judge the tag.
+   *
+   * @generated from field: map<string, string> image_digests = 3;
+   */
+  imageDigests: { [key: string]: string };
+};
+
+/**
+ * Describes the message hypercore.v1.TakeOver.
+ * Use `create(TakeOverSchema)` to create a new message.
+ */
+export const TakeOverSchema: GenMessage<TakeOver> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 7);
+
+/**
  * @generated from message hypercore.v1.RollbackRequest
  */
 export type RollbackRequest = Message<"hypercore.v1.RollbackRequest"> & {
@@ -358,7 +400,7 @@ export type RollbackRequest = Message<"hypercore.v1.RollbackRequest"> & {
  * Use `create(RollbackRequestSchema)` to create a new message.
  */
 export const RollbackRequestSchema: GenMessage<RollbackRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 7);
+  messageDesc(file_hypercore_v1_app, 8);
 
 /**
  * @generated from message hypercore.v1.ScaleRequest
@@ -380,7 +422,7 @@ export type ScaleRequest = Message<"hypercore.v1.ScaleRequest"> & {
  * Use `create(ScaleRequestSchema)` to create a new message.
  */
 export const ScaleRequestSchema: GenMessage<ScaleRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 8);
+  messageDesc(file_hypercore_v1_app, 9);
 
 /**
  * @generated from message hypercore.v1.RestartAppRequest
@@ -416,7 +458,7 @@ export type RestartAppRequest = Message<"hypercore.v1.RestartAppRequest"> & {
  * Use `create(RestartAppRequestSchema)` to create a new message.
  */
 export const RestartAppRequestSchema: GenMessage<RestartAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 9);
+  messageDesc(file_hypercore_v1_app, 10);
 
 /**
  * @generated from message hypercore.v1.StopAppRequest
@@ -447,7 +489,7 @@ export type StopAppRequest = Message<"hypercore.v1.StopAppRequest"> & {
  * Use `create(StopAppRequestSchema)` to create a new message.
  */
 export const StopAppRequestSchema: GenMessage<StopAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 10);
+  messageDesc(file_hypercore_v1_app, 11);
 
 /**
  * @generated from message hypercore.v1.StartAppRequest
@@ -471,7 +513,7 @@ export type StartAppRequest = Message<"hypercore.v1.StartAppRequest"> & {
  * Use `create(StartAppRequestSchema)` to create a new message.
  */
 export const StartAppRequestSchema: GenMessage<StartAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 11);
+  messageDesc(file_hypercore_v1_app, 12);
 
 /**
  * @generated from message hypercore.v1.RunServiceRequest
@@ -497,7 +539,7 @@ export type RunServiceRequest = Message<"hypercore.v1.RunServiceRequest"> & {
  * Use `create(RunServiceRequestSchema)` to create a new message.
  */
 export const RunServiceRequestSchema: GenMessage<RunServiceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 12);
+  messageDesc(file_hypercore_v1_app, 13);
 
 /**
  * @generated from message hypercore.v1.UpdateImageRequest
@@ -521,7 +563,7 @@ export type UpdateImageRequest = Message<"hypercore.v1.UpdateImageRequest"> & {
  * Use `create(UpdateImageRequestSchema)` to create a new message.
  */
 export const UpdateImageRequestSchema: GenMessage<UpdateImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 13);
+  messageDesc(file_hypercore_v1_app, 14);
 
 /**
  * @generated from message hypercore.v1.PullAppImageRequest
@@ -543,7 +585,7 @@ export type PullAppImageRequest = Message<"hypercore.v1.PullAppImageRequest"> & 
  * Use `create(PullAppImageRequestSchema)` to create a new message.
  */
 export const PullAppImageRequestSchema: GenMessage<PullAppImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 14);
+  messageDesc(file_hypercore_v1_app, 15);
 
 /**
  * @generated from message hypercore.v1.PulledImage
@@ -567,7 +609,7 @@ export type PulledImage = Message<"hypercore.v1.PulledImage"> & {
  * Use `create(PulledImageSchema)` to create a new message.
  */
 export const PulledImageSchema: GenMessage<PulledImage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 15);
+  messageDesc(file_hypercore_v1_app, 16);
 
 /**
  * @generated from message hypercore.v1.RemoveAppRequest
@@ -591,7 +633,7 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
  * Use `create(RemoveAppRequestSchema)` to create a new message.
  */
 export const RemoveAppRequestSchema: GenMessage<RemoveAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 16);
+  messageDesc(file_hypercore_v1_app, 17);
 
 /**
  * @generated from message hypercore.v1.BackupAppRequest
@@ -608,7 +650,7 @@ export type BackupAppRequest = Message<"hypercore.v1.BackupAppRequest"> & {
  * Use `create(BackupAppRequestSchema)` to create a new message.
  */
 export const BackupAppRequestSchema: GenMessage<BackupAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 17);
+  messageDesc(file_hypercore_v1_app, 18);
 
 /**
  * @generated from message hypercore.v1.BackupAppResponse
@@ -632,7 +674,7 @@ export type BackupAppResponse = Message<"hypercore.v1.BackupAppResponse"> & {
  * Use `create(BackupAppResponseSchema)` to create a new message.
  */
 export const BackupAppResponseSchema: GenMessage<BackupAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 18);
+  messageDesc(file_hypercore_v1_app, 19);
 
 /**
  * Backups of an application's volumes as of one time.
@@ -663,7 +705,7 @@ export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
  * Use `create(AppMomentSchema)` to create a new message.
  */
 export const AppMomentSchema: GenMessage<AppMoment> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 19);
+  messageDesc(file_hypercore_v1_app, 20);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsRequest
@@ -680,7 +722,7 @@ export type ListAppBackupsRequest = Message<"hypercore.v1.ListAppBackupsRequest"
  * Use `create(ListAppBackupsRequestSchema)` to create a new message.
  */
 export const ListAppBackupsRequestSchema: GenMessage<ListAppBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 20);
+  messageDesc(file_hypercore_v1_app, 21);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsResponse
@@ -706,7 +748,7 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
  * Use `create(ListAppBackupsResponseSchema)` to create a new message.
  */
 export const ListAppBackupsResponseSchema: GenMessage<ListAppBackupsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 21);
+  messageDesc(file_hypercore_v1_app, 22);
 
 /**
  * @generated from message hypercore.v1.RestoreAppRequest
@@ -730,7 +772,7 @@ export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
  * Use `create(RestoreAppRequestSchema)` to create a new message.
  */
 export const RestoreAppRequestSchema: GenMessage<RestoreAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 22);
+  messageDesc(file_hypercore_v1_app, 23);
 
 /**
  * @generated from message hypercore.v1.RestoreAppResponse
@@ -768,7 +810,7 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
  * Use `create(RestoreAppResponseSchema)` to create a new message.
  */
 export const RestoreAppResponseSchema: GenMessage<RestoreAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 23);
+  messageDesc(file_hypercore_v1_app, 24);
 
 /**
  * @generated from message hypercore.v1.ReplacedVolume
@@ -797,7 +839,7 @@ export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
  * Use `create(ReplacedVolumeSchema)` to create a new message.
  */
 export const ReplacedVolumeSchema: GenMessage<ReplacedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 24);
+  messageDesc(file_hypercore_v1_app, 25);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppRequest
@@ -814,7 +856,7 @@ export type AcknowledgeAppRequest = Message<"hypercore.v1.AcknowledgeAppRequest"
  * Use `create(AcknowledgeAppRequestSchema)` to create a new message.
  */
 export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 25);
+  messageDesc(file_hypercore_v1_app, 26);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppResponse
@@ -833,7 +875,7 @@ export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppRespons
  * Use `create(AcknowledgeAppResponseSchema)` to create a new message.
  */
 export const AcknowledgeAppResponseSchema: GenMessage<AcknowledgeAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 26);
+  messageDesc(file_hypercore_v1_app, 27);
 
 /**
  * @generated from message hypercore.v1.RolloutEvent
@@ -874,7 +916,7 @@ export type RolloutEvent = Message<"hypercore.v1.RolloutEvent"> & {
  * Use `create(RolloutEventSchema)` to create a new message.
  */
 export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 27);
+  messageDesc(file_hypercore_v1_app, 28);
 
 /**
  * Differences between the desired and the current revision.
@@ -910,6 +952,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
 
   /**
    * For each volume of a new replica, the name of a node that can run its services. Clients create missing volumes there.
+   * With a TakeOver, it also has the node of each new replica by its slot id, for the volumes that images declare.
    *
    * @generated from field: map<string, string> volume_nodes = 8;
    */
@@ -921,7 +964,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
  * Use `create(PlanSchema)` to create a new message.
  */
 export const PlanSchema: GenMessage<Plan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 28);
+  messageDesc(file_hypercore_v1_app, 29);
 
 /**
  * @generated from message hypercore.v1.ServiceChange
@@ -950,7 +993,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
  * Use `create(ServiceChangeSchema)` to create a new message.
  */
 export const ServiceChangeSchema: GenMessage<ServiceChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 29);
+  messageDesc(file_hypercore_v1_app, 30);
 
 /**
  * A changed setting. Values of environment variables are not included.
@@ -979,7 +1022,7 @@ export type FieldChange = Message<"hypercore.v1.FieldChange"> & {
  * Use `create(FieldChangeSchema)` to create a new message.
  */
 export const FieldChangeSchema: GenMessage<FieldChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 30);
+  messageDesc(file_hypercore_v1_app, 31);
 
 /**
  * @generated from message hypercore.v1.RolloutStep
@@ -1008,7 +1051,7 @@ export type RolloutStep = Message<"hypercore.v1.RolloutStep"> & {
  * Use `create(RolloutStepSchema)` to create a new message.
  */
 export const RolloutStepSchema: GenMessage<RolloutStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 31);
+  messageDesc(file_hypercore_v1_app, 32);
 
 /**
  * @generated from message hypercore.v1.RolloutOutcome
@@ -1060,7 +1103,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
  * Use `create(RolloutOutcomeSchema)` to create a new message.
  */
 export const RolloutOutcomeSchema: GenMessage<RolloutOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 32);
+  messageDesc(file_hypercore_v1_app, 33);
 
 /**
  * @generated from message hypercore.v1.ListAppsRequest
@@ -1079,7 +1122,7 @@ export type ListAppsRequest = Message<"hypercore.v1.ListAppsRequest"> & {
  * Use `create(ListAppsRequestSchema)` to create a new message.
  */
 export const ListAppsRequestSchema: GenMessage<ListAppsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 33);
+  messageDesc(file_hypercore_v1_app, 34);
 
 /**
  * @generated from message hypercore.v1.ListAppsResponse
@@ -1096,7 +1139,7 @@ export type ListAppsResponse = Message<"hypercore.v1.ListAppsResponse"> & {
  * Use `create(ListAppsResponseSchema)` to create a new message.
  */
 export const ListAppsResponseSchema: GenMessage<ListAppsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 34);
+  messageDesc(file_hypercore_v1_app, 35);
 
 /**
  * @generated from message hypercore.v1.AppState
@@ -1168,7 +1211,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
  * Use `create(AppStateSchema)` to create a new message.
  */
 export const AppStateSchema: GenMessage<AppState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 35);
+  messageDesc(file_hypercore_v1_app, 36);
 
 /**
  * @generated from message hypercore.v1.ServiceState
@@ -1242,7 +1285,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
  * Use `create(ServiceStateSchema)` to create a new message.
  */
 export const ServiceStateSchema: GenMessage<ServiceState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 36);
+  messageDesc(file_hypercore_v1_app, 37);
 
 /**
  * @generated from message hypercore.v1.RevisionState
@@ -1293,7 +1336,7 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
  * Use `create(RevisionStateSchema)` to create a new message.
  */
 export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 37);
+  messageDesc(file_hypercore_v1_app, 38);
 
 /**
  * Record "app/NAME", written by each change. Removed with the application.
@@ -1347,7 +1390,7 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
  * Use `create(AppRecordSchema)` to create a new message.
  */
 export const AppRecordSchema: GenMessage<AppRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 38);
+  messageDesc(file_hypercore_v1_app, 39);
 
 /**
  * Record "app-revision/NAME/NUMBER-RANDOM"; sealed, because environment variables can be secrets. Never
@@ -1438,7 +1481,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
  * Use `create(AppRevisionSchema)` to create a new message.
  */
 export const AppRevisionSchema: GenMessage<AppRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 39);
+  messageDesc(file_hypercore_v1_app, 40);
 
 /**
  * @generated from message hypercore.v1.ServiceRelease
@@ -1476,7 +1519,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
  * Use `create(ServiceReleaseSchema)` to create a new message.
  */
 export const ServiceReleaseSchema: GenMessage<ServiceRelease> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 40);
+  messageDesc(file_hypercore_v1_app, 41);
 
 /**
  * Record "app-rollout/NAME", written by the application's controller. Not sealed, because every node reads it at each change.
@@ -1589,7 +1632,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
  * Use `create(AppRolloutSchema)` to create a new message.
  */
 export const AppRolloutSchema: GenMessage<AppRollout> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 41);
+  messageDesc(file_hypercore_v1_app, 42);
 
 /**
  * @generated from message hypercore.v1.HaltedReplica
@@ -1618,7 +1661,7 @@ export type HaltedReplica = Message<"hypercore.v1.HaltedReplica"> & {
  * Use `create(HaltedReplicaSchema)` to create a new message.
  */
 export const HaltedReplicaSchema: GenMessage<HaltedReplica> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 42);
+  messageDesc(file_hypercore_v1_app, 43);
 
 /**
  * @generated from message hypercore.v1.FailedRevision
@@ -1640,7 +1683,7 @@ export type FailedRevision = Message<"hypercore.v1.FailedRevision"> & {
  * Use `create(FailedRevisionSchema)` to create a new message.
  */
 export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 43);
+  messageDesc(file_hypercore_v1_app, 44);
 
 /**
  * Record "app-hostnames/NAME". It outlives the application, as its volumes do.
@@ -1661,7 +1704,7 @@ export type AppHostnames = Message<"hypercore.v1.AppHostnames"> & {
  * Use `create(AppHostnamesSchema)` to create a new message.
  */
 export const AppHostnamesSchema: GenMessage<AppHostnames> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 44);
+  messageDesc(file_hypercore_v1_app, 45);
 
 /**
  * Record "app-images/NAME". It outlives the application.
@@ -1682,7 +1725,7 @@ export type AppImages = Message<"hypercore.v1.AppImages"> & {
  * Use `create(AppImagesSchema)` to create a new message.
  */
 export const AppImagesSchema: GenMessage<AppImages> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 45);
+  messageDesc(file_hypercore_v1_app, 46);
 
 /**
  * @generated from message hypercore.v1.ImageVersion
@@ -1725,7 +1768,7 @@ export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
  * Use `create(ImageVersionSchema)` to create a new message.
  */
 export const ImageVersionSchema: GenMessage<ImageVersion> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 46);
+  messageDesc(file_hypercore_v1_app, 47);
 
 /**
  * The node of a global service's replica.
@@ -1756,7 +1799,7 @@ export type ReplicaNode = Message<"hypercore.v1.ReplicaNode"> & {
  * Use `create(ReplicaNodeSchema)` to create a new message.
  */
 export const ReplicaNodeSchema: GenMessage<ReplicaNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 47);
+  messageDesc(file_hypercore_v1_app, 48);
 
 /**
  * Applications: services that are deployed, updated and removed together. Implemented in agent/scheduling/apps/.

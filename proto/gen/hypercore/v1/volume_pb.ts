@@ -10,7 +10,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/volume.proto.
  */
 export const file_hypercore_v1_volume: GenFile = /*@__PURE__*/
-  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEi5QMKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEAoId2FybmluZ3MYFyADKAkSEgoKbWluX2NvcGllcxgeIAEoDRIRCglkYXRhX3BhdGgYKCABKAkSGAoQZGF0YV9wYXRoX3JlYXNvbhgpIAEoCUINCgtfc2l6ZV9ieXRlcyJhCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESEwoLdG90YWxfYnl0ZXMYCiABKAESDwoHbm9kZV9pZBgLIAEoCSIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgixQEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/ChNSZW1vdmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRsb3N0GAMgASgIIhYKFFJlbW92ZVZvbHVtZVJlc3BvbnNlIigKGEFja25vd2xlZGdlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIhsKGUFja25vd2xlZGdlVm9sdW1lUmVzcG9uc2UiMQoTRXhwb3J0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkiJAoURXhwb3J0Vm9sdW1lUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJxChNJbXBvcnRWb2x1bWVSZXF1ZXN0EjAKBXN0YXJ0GAEgASgLMh8uaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAEg0KA2VuZBgDIAEoCEgAQgkKB3JlcXVlc3QiLwoRSW1wb3J0Vm9sdW1lU3RhcnQSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEltcG9ydFZvbHVtZVJlc3BvbnNlEgwKBG5vZGUYASABKAkiXgoMRm9sZGVyUmVjb3JkEhEKCW5vZGVfbmFtZRgBIAEoCRINCgVvd25lchgCIAEoCRIPCgdzZXJ2aWNlGAMgASgJEgwKBHNsb3QYBCABKA0SDQoFcGF0aHMYBSADKAkyswMKDVZvbHVtZVNlcnZpY2USSwoETGlzdBIgLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1JlcXVlc3QaIS5oeXBlcmNvcmUudjEuTGlzdFZvbHVtZXNSZXNwb25zZRJPCgZSZW1vdmUSIS5oeXBlcmNvcmUudjEuUmVtb3ZlVm9sdW1lUmVxdWVzdBoiLmh5cGVyY29yZS52MS5SZW1vdmVWb2x1bWVSZXNwb25zZRJRCgZFeHBvcnQSIS5oeXBlcmNvcmUudjEuRXhwb3J0Vm9sdW1lUmVxdWVzdBoiLmh5cGVyY29yZS52MS5FeHBvcnRWb2x1bWVSZXNwb25zZTABElEKBkltcG9ydBIhLmh5cGVyY29yZS52MS5JbXBvcnRWb2x1bWVSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVJlc3BvbnNlKAESXgoLQWNrbm93bGVkZ2USJi5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VWb2x1bWVSZXF1ZXN0GicuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlVm9sdW1lUmVzcG9uc2ViBnByb3RvMw");
+  fileDesc("ChloeXBlcmNvcmUvdjEvdm9sdW1lLnByb3RvEgxoeXBlcmNvcmUudjEi5QMKBlZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSEQoJYW5vbnltb3VzGAMgASgIEhAKCHdvcmtsb2FkGAQgASgJEg4KBnRhcmdldBgFIAEoCRIVCg1jcmVhdGVkX2F0X21zGAYgASgDEg8KB3VzZWRfYnkYByABKAkSDAoEcGF0aBgIIAEoCRIXCgpzaXplX2J5dGVzGAkgASgESACIAQESDwoHcHJvYmxlbRgKIAEoCRIrCgdiYWNrdXBzGAsgAygLMhouaHlwZXJjb3JlLnYxLlZvbHVtZUJhY2t1cBIKCgJpZBgMIAEoCRIPCgdub2RlX2lkGA0gASgJEhYKDnJlc3RvcmVkX2F0X21zGA4gASgDEigKBmNvcGllcxgUIAMoCzIYLmh5cGVyY29yZS52MS5Wb2x1bWVDb3B5EhUKDXdhbnRlZF9jb3BpZXMYFSABKA0SFgoOY2FwYWNpdHlfYnl0ZXMYFiABKAQSDQoFZ3Jvd3MYGSABKAgSEAoId2FybmluZ3MYFyADKAkSEgoKbWluX2NvcGllcxgeIAEoDRIRCglkYXRhX3BhdGgYKCABKAkSGAoQZGF0YV9wYXRoX3JlYXNvbhgpIAEoCUINCgtfc2l6ZV9ieXRlcyJhCgpWb2x1bWVDb3B5EgwKBG5vZGUYASABKAkSDQoFc3RhdGUYAiABKAkSEAoIcHJvZ3Jlc3MYAyABKAESEwoLdG90YWxfYnl0ZXMYCiABKAESDwoHbm9kZV9pZBgLIAEoCSIsCgxWb2x1bWVCYWNrdXASDQoFYXRfbXMYASABKAMSDQoFbm9kZXMYAiADKAkiMQoSTGlzdFZvbHVtZXNSZXF1ZXN0EgwKBG5hbWUYASABKAkSDQoFc2l6ZXMYAiABKAgixQEKE0xpc3RWb2x1bWVzUmVzcG9uc2USJQoHdm9sdW1lcxgBIAMoCzIULmh5cGVyY29yZS52MS5Wb2x1bWUSPwoHbWlzc2luZxgCIAMoCzIuLmh5cGVyY29yZS52MS5MaXN0Vm9sdW1lc1Jlc3BvbnNlLk1pc3NpbmdFbnRyeRIWCg5jbG9zZWRfbWlycm9ycxgDIAMoCRouCgxNaXNzaW5nRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI/ChNSZW1vdmVWb2x1bWVSZXF1ZXN0EgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIMCgRsb3N0GAMgASgIIhYKFFJlbW92ZVZvbHVtZVJlc3BvbnNlIigKGEFja25vd2xlZGdlVm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJIhsKGUFja25vd2xlZGdlVm9sdW1lUmVzcG9uc2UiMQoTRXhwb3J0Vm9sdW1lUmVxdWVzdBIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkiJAoURXhwb3J0Vm9sdW1lUmVzcG9uc2USDAoEZGF0YRgBIAEoDCJxChNJbXBvcnRWb2x1bWVSZXF1ZXN0EjAKBXN0YXJ0GAEgASgLMh8uaHlwZXJjb3JlLnYxLkltcG9ydFZvbHVtZVN0YXJ0SAASDgoEZGF0YRgCIAEoDEgAEg0KA2VuZBgDIAEoCEgAQgkKB3JlcXVlc3QiLwoRSW1wb3J0Vm9sdW1lU3RhcnQSDAoEbmFtZRgBIAEoCRIMCgRub2RlGAIgASgJIiQKFEltcG9ydFZvbHVtZVJlc3BvbnNlEgwKBG5vZGUYASABKAkiTgoQQ2hlY2tSb29tUmVxdWVzdBIMCgRub2RlGAEgASgJEiwKB3ZvbHVtZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuUGxhbm5lZFZvbHVtZSIzCg1QbGFubmVkVm9sdW1lEhIKCnNpemVfYnl0ZXMYASABKAQSDgoGY29waWVzGAIgASgNIhMKEUNoZWNrUm9vbVJlc3BvbnNlIl4KDEZvbGRlclJlY29yZBIRCglub2RlX25hbWUYASABKAkSDQoFb3duZXIYAiABKAkSDwoHc2VydmljZRgDIAEoCRIMCgRzbG90GAQgASgNEg0KBXBhdGhzGAUgAygJMoEECg1Wb2x1bWVTZXJ2aWNlEksKBExpc3QSIC5oeXBlcmNvcmUudjEuTGlzdFZvbHVtZXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkxpc3RWb2x1bWVzUmVzcG9uc2USTwoGUmVtb3ZlEiEuaHlwZXJjb3JlLnYxLlJlbW92ZVZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuUmVtb3ZlVm9sdW1lUmVzcG9uc2USUQoGRXhwb3J0EiEuaHlwZXJjb3JlLnYxLkV4cG9ydFZvbHVtZVJlcXVlc3QaIi5oeXBlcmNvcmUudjEuRXhwb3J0Vm9sdW1lUmVzcG9uc2UwARJRCgZJbXBvcnQSIS5oeXBlcmNvcmUudjEuSW1wb3J0Vm9sdW1lUmVxdWVzdBoiLmh5cGVyY29yZS52MS5JbXBvcnRWb2x1bWVSZXNwb25zZSgBEkwKCUNoZWNrUm9vbRIeLmh5cGVyY29yZS52MS5DaGVja1Jvb21SZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkNoZWNrUm9vbVJlc3BvbnNlEl4KC0Fja25vd2xlZGdlEiYuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlVm9sdW1lUmVxdWVzdBonLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZVZvbHVtZVJlc3BvbnNlYgZwcm90bzM");
 
 /**
  * @generated from message hypercore.v1.Volume
@@ -490,6 +490,67 @@ export const ImportVolumeResponseSchema: GenMessage<ImportVolumeResponse> = /*@_
   messageDesc(file_hypercore_v1_volume, 13);
 
 /**
+ * @generated from message hypercore.v1.CheckRoomRequest
+ */
+export type CheckRoomRequest = Message<"hypercore.v1.CheckRoomRequest"> & {
+  /**
+   * Name or id of the node for the volumes; the callee by default.
+   *
+   * @generated from field: string node = 1;
+   */
+  node: string;
+
+  /**
+   * @generated from field: repeated hypercore.v1.PlannedVolume volumes = 2;
+   */
+  volumes: PlannedVolume[];
+};
+
+/**
+ * Describes the message hypercore.v1.CheckRoomRequest.
+ * Use `create(CheckRoomRequestSchema)` to create a new message.
+ */
+export const CheckRoomRequestSchema: GenMessage<CheckRoomRequest> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 14);
+
+/**
+ * @generated from message hypercore.v1.PlannedVolume
+ */
+export type PlannedVolume = Message<"hypercore.v1.PlannedVolume"> & {
+  /**
+   * @generated from field: uint64 size_bytes = 1;
+   */
+  sizeBytes: bigint;
+
+  /**
+   * Number of copies that its workloads will ask for; zero for none.
+   *
+   * @generated from field: uint32 copies = 2;
+   */
+  copies: number;
+};
+
+/**
+ * Describes the message hypercore.v1.PlannedVolume.
+ * Use `create(PlannedVolumeSchema)` to create a new message.
+ */
+export const PlannedVolumeSchema: GenMessage<PlannedVolume> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 15);
+
+/**
+ * @generated from message hypercore.v1.CheckRoomResponse
+ */
+export type CheckRoomResponse = Message<"hypercore.v1.CheckRoomResponse"> & {
+};
+
+/**
+ * Describes the message hypercore.v1.CheckRoomResponse.
+ * Use `create(CheckRoomResponseSchema)` to create a new message.
+ */
+export const CheckRoomResponseSchema: GenMessage<CheckRoomResponse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_volume, 16);
+
+/**
  * Value of the record folder/HASH@NODE_ID: a service or workload has used directories of this node as its data.
  *
  * @generated from message hypercore.v1.FolderRecord
@@ -532,7 +593,7 @@ export type FolderRecord = Message<"hypercore.v1.FolderRecord"> & {
  * Use `create(FolderRecordSchema)` to create a new message.
  */
 export const FolderRecordSchema: GenMessage<FolderRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_volume, 14);
+  messageDesc(file_hypercore_v1_volume, 17);
 
 /**
  * Volumes of the whole cluster. Each belongs to the node that has its data. Implemented in agent/storage/volumes/volume_service.ts.
@@ -577,6 +638,16 @@ export const VolumeService: GenService<{
     methodKind: "client_streaming";
     input: typeof ImportVolumeRequestSchema;
     output: typeof ImportVolumeResponseSchema;
+  },
+  /**
+   * Fails with the reason if the disks have no room for volumes that a client is about to import. Changes nothing.
+   *
+   * @generated from rpc hypercore.v1.VolumeService.CheckRoom
+   */
+  checkRoom: {
+    methodKind: "unary";
+    input: typeof CheckRoomRequestSchema;
+    output: typeof CheckRoomResponseSchema;
   },
   /**
    * Clears the notice that a volume was restored from a backup.

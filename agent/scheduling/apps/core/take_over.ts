@@ -1,0 +1,89 @@
+/** An application that replaces the containers of another engine. See the message `TakeOver`, and docs/decisions/moving-in.md. */
+
+import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Application, Service, TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isDigest } from "../../../../runtime/image/manifest.ts";
+import { slotId } from "../../../../runtime/volumes/names.ts";
+import type { Rooms } from "./packing.ts";
+import { replicaCount } from "./releases.ts";
+import type { Successor } from "./rolling_room.ts";
+import { planRoom } from "./room_plan.ts";
+
+/** Returns why an application cannot take over these host names and images; undefined if it can. */
+export function takeOverProblem(
+  { name: application, services }: Pick<Application, "name" | "services">,
+  { hostnames, imageDigests }: Pick<TakeOver, "hostnames" | "imageDigests">,
+): string | undefined {
+  const slots = new Set(
+    services.flatMap((service) =>
+      Array.from(
+        { length: replicaCount(service) },
+        (_, at) => slotId({ application, service: service.name, slot: at + 1 }),
+      )
+    ),
+  );
+  for (const [name, digest] of Object.entries(imageDigests)) {
+    const imageRef = services.find((each) => each.name === name)?.template?.imageRef;
+    if (imageRef === undefined || imageRef.includes("@") || !isDigest(digest)) {
+      return `"${name.slice(0, 64)}" is not a service with a tag, or "${
+        digest.slice(0, 80)
+      }" is not a digest`;
+    }
+  }
+  for (const [slot, name] of Object.entries(hostnames)) {
+    if (!slots.has(slot)) return `it has no slot "${slot.slice(0, 64)}" for a host name`;
+    if (!/^[0-9a-f]{12}$/.test(name)) {
+      return `the host name "${name.slice(0, 64)}" is not 12 hexadecimal digits`;
+    }
+  }
+}
+
+/** Returns a service with the version of its image that it takes over, if there is one. */
+export function withTakenImage(
+  service: Service,
+  takeOver: Pick<TakeOver, "imageDigests"> | undefined,
+): Service {
+  const imageDigest = Object.entries(takeOver?.imageDigests ?? {}).find(([name]) => name === service.name)
+    ?.[1];
+  return imageDigest === undefined
+    ? service
+    : { ...service, template: { ...service.template!, imageDigest } };
+}
+
+/** Returns a request without these host ports. A range goes as a whole. */
+export function withoutPorts(request: VmSpawnRequest, ports: readonly number[]): VmSpawnRequest {
+  const stays = (first: number, count = 1) => !ports.some((port) => port >= first && port < first + count);
+  return {
+    ...request,
+    ports: Object.fromEntries(Object.entries(request.ports).filter(([port]) => stays(Number(port)))),
+    http2Ports: request.http2Ports.filter((port) => stays(port)),
+    ownPorts: request.ownPorts.filter((port) => stays(port)),
+    publish: request.publish.filter(({ hostPort, count }) => stays(hostPort, count || 1)),
+  };
+}
+
+/**
+ * Returns node names by volume name and by slot id; undefined if the replicas do not fit at once. Prefers `nodeId`, which gets the
+ * data and the images first.
+ */
+export function takeOverNodes(
+  replicas: readonly Successor[],
+  { application, nodeId, rooms, nameOf }: {
+    application: string;
+    nodeId: string;
+    rooms: Rooms;
+    nameOf: (nodeId: string) => string;
+  },
+): Record<string, string> | undefined {
+  const near = replicas.map((replica) => ({
+    ...replica,
+    preferenceOf: (id: string) => Number(id === nodeId),
+  }));
+  const plan = planRoom(near, { rooms, nameOf, plansAll: true });
+  if ("problem" in plan) return undefined;
+  const slots = replicas.map(({ id, service, slot }) => [
+    slotId({ application, service: service.name, slot }),
+    nameOf(plan.plannedNodes[id]),
+  ]);
+  return { ...plan.volumeNodes, ...Object.fromEntries(slots) };
+}

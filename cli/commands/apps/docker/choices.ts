@@ -1,0 +1,187 @@
+/** Decides which of Docker's volumes and host names an application takes, and what forbids the move. Without I/O. */
+
+import { posix } from "node:path";
+import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
+import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
+import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
+import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { DockerContainer, DockerVolume } from "./engine.ts";
+import { type DockerProject, type DockerState, labelOf, nameOf, serviceOf } from "./project.ts";
+
+/** An application, and what Docker has of it. */
+export interface Move {
+  application: Pick<Application, "name" | "services">;
+  project: DockerProject;
+  docker: DockerState;
+}
+
+/** A volume of the application, and the one of Docker from which it is filled. */
+export interface VolumeCopy {
+  volume: string;
+  /** Name for the user; see `storedVolumeName`. */
+  alias: string;
+  source: DockerVolume;
+  service: Service;
+  /** Set if only the image declares the volume. */
+  slotId?: string;
+}
+
+/** Returns the copies to make. A volume is listed several times if it would have several sources. */
+export function volumeCopies(move: Move): VolumeCopy[] {
+  const all = move.application.services.flatMap((service) => [
+    ...service.template!.mounts.flatMap((mount) =>
+      sourcesOf(mount, { ...move, service }).map((source) => ({
+        volume: mount.source,
+        alias: mount.source,
+        source,
+        service,
+      }))
+    ),
+    ...declaredCopies(service, move),
+  ]);
+  return all.filter(({ volume, source }, at) =>
+    all.findIndex((each) => each.volume === volume && each.source === source) === at
+  );
+}
+
+/** Returns Docker's volume that Compose would mount for a mount of the Compose file, or else those that the containers have there. */
+function sourcesOf({ type, source, target }: Mount, move: Move & { service: Service }): DockerVolume[] {
+  const { application: { name }, project, docker, service } = move;
+  // `APP.FOLDER` stands for a folder, and `APP.SERVICE..PATH` for an anonymous volume.
+  if (type !== "volume" || (source.startsWith(`${name}.`) && !source.includes(".."))) return [];
+  const named =
+    project.volumes.find((each) =>
+      each.Name === project.name + source.slice(name.length) && source.startsWith(`${name}_`)
+    ) ??
+      docker.volumes.find(({ Name }) => Name === source);
+  const found = named !== undefined ? [named] : containersOf(service, project)
+    .flatMap((container) => volumesOf(container, docker).get(target) ?? []);
+  return found.filter(({ Options }) => Options?.type !== "tmpfs");
+}
+
+/** Returns the copies of the anonymous volumes that the Compose file does not mention, which the image declares. */
+function declaredCopies(
+  service: Service,
+  { application: { name: application }, project, docker }: Move,
+): VolumeCopy[] {
+  const { mounts } = service.template!;
+  return containersOf(service, project).flatMap((container, at) => {
+    const slot = slotId({ application, service: service.name, slot: at + 1 });
+    return [...volumesOf(container, docker)].filter(([target, source]) =>
+      isAnonymous(source) && !target.startsWith("/sys/") &&
+      !mounts.some((each) => each.target === target)
+    ).map(([target, source]) => ({
+      volume: slotVolumeName(slot, target),
+      alias: `${application}/${service.name}.${at + 1}:${target}`,
+      source,
+      service,
+      slotId: slot,
+    }));
+  });
+}
+
+/** Returns the host names that Docker has chosen for the containers, by slot id. */
+export function hostnamesOf(
+  { application: { name: application, services }, project }: Move,
+): Record<string, string> {
+  const kept = services.filter(({ template, isGlobal }) => usesDefaultHostname(template!) && !isGlobal);
+  return Object.fromEntries(
+    kept.flatMap((service) =>
+      containersOf(service, project).slice(0, replicaCount(service)).map(({ Config }, at) => [
+        slotId({ application, service: service.name, slot: at + 1 }),
+        Config.Hostname,
+      ]).filter(([, hostname]) => /^[0-9a-f]{12}$/.test(hostname))
+    ),
+  );
+}
+
+/** Returns the host ports that the project's running containers hold. */
+export function portsOf({ containers }: DockerProject): number[] {
+  const bindings = containers.filter(({ State }) => State.Running)
+    .flatMap(({ HostConfig }) => Object.values(HostConfig.PortBindings ?? {}).flatMap((each) => each ?? []));
+  // Of a range, Docker and Hypercore both take the first.
+  return [...new Set(bindings.map(({ HostPort }) => parseInt(HostPort)).filter((port) => port > 0))];
+}
+
+/** Returns why a move cannot be made, with the way out; undefined if it can. */
+export function moveProblem(move: Move, copies: readonly VolumeCopy[]): string | undefined {
+  return containerProblem(move, copies) ??
+    copies.map((copy) => copyProblem(copy, { move, copies })).find(Boolean);
+}
+
+function containerProblem(
+  { application, project, docker }: Move,
+  copies: readonly VolumeCopy[],
+): string | undefined {
+  const taken = new Set(copies.map(({ source }) => source.Name));
+  for (const container of docker.containers.filter(({ State }) => State.Running)) {
+    const name = nameOf(container), service = serviceOf(container);
+    if (project.containers.includes(container)) {
+      if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
+      return `Docker runs the service ${service}, which would not run here; add its --profile, or run "docker stop ${name}"`;
+    }
+    const shared = container.Mounts.find(({ Name = "", RW }) => RW && taken.has(Name));
+    if (shared !== undefined) {
+      return `Docker's container ${name} writes to the volume ${shared.Name} too; run "docker stop ${name}"`;
+    }
+    if (labelOf(container, "project") === project.name && labelOf(container, "oneoff") === "True") {
+      return `Docker's container ${name} still runs a command of the project; wait for its end`;
+    }
+  }
+}
+
+function copyProblem(
+  { volume, alias, source, service, slotId }: VolumeCopy,
+  { move: { project }, copies }: { move: Move; copies: readonly VolumeCopy[] },
+): string | undefined {
+  if (source.Driver !== "local" || Object.keys(source.Options ?? {}).length > 0) {
+    const kind = source.Driver === "local" ? "has driver options" : `has the driver ${source.Driver}`;
+    return `Docker's volume ${source.Name} ${kind}, so its files cannot be read; mount its storage on the nodes and give the ` +
+      `path to the service, or bring the files with "hypercore volume import ${alias}" and declare the volume as external`;
+  }
+  if (service.isGlobal) {
+    return `the global service ${service.name} has other volumes on each node, and Docker has only ${source.Name}; remove its mode`;
+  }
+  if (copies.some((each) => each.volume === volume && each.source !== source)) {
+    return `the replicas of ${service.name} would share the volume ${alias}, and in Docker each has its own; ` +
+      `run "docker compose up -d --no-recreate --scale ${
+        labelOf(containersOf(service, project)[0], "service")
+      }=1" to keep the first`;
+  }
+  const { length } = containersOf(service, project);
+  if (slotId !== undefined && length > Math.max(1, replicaCount(service))) {
+    return `Docker has ${length} containers of ${service.name}, each with volumes of its own; give the service ${length} replicas`;
+  }
+}
+
+/** Returns the names of the project's volumes that are not copied. */
+export function volumesLeft({ project, docker }: Move, copies: readonly VolumeCopy[]): string[] {
+  const all = [
+    ...project.volumes,
+    ...project.containers.flatMap((each) => [...volumesOf(each, docker).values()]),
+  ];
+  // One with options is a folder or memory, which the Compose file mounts here too.
+  return [...new Set(all)].filter((volume) =>
+    Object.keys(volume.Options ?? {}).length === 0 && !copies.some(({ source }) => source === volume)
+  ).map(({ Name }) => Name);
+}
+
+export function containersOf(
+  { name }: Pick<Service, "name">,
+  { containers }: DockerProject,
+): DockerContainer[] {
+  return containers.filter((container) => serviceOf(container) === name);
+}
+
+/** Returns the volumes of a container by their paths in it. */
+function volumesOf({ Mounts }: DockerContainer, { volumes }: DockerState): Map<string, DockerVolume> {
+  return new Map(Mounts.flatMap(({ Name, Destination }) => {
+    const volume = volumes.find((each) => each.Name === Name);
+    return volume === undefined ? [] : [[posix.resolve("/", Destination), volume] as const];
+  }));
+}
+
+function isAnonymous({ Name }: DockerVolume): boolean {
+  return /^[0-9a-f]{64}$/.test(Name);
+}

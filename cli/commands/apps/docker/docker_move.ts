@@ -1,0 +1,224 @@
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { findApplication } from "../../../client/names.ts";
+import { readApplication } from "../../../compose/mod.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Interrupt } from "../../../interrupt.ts";
+import { formatBytes, printable } from "../../../output/mod.ts";
+import { composeInput } from "../../project.ts";
+import { importVolume } from "../../volumes/volume.ts";
+import type { Deployment, Filling } from "../deployment.ts";
+import { ProjectContainers } from "./containers.ts";
+import type { DockerEngine } from "./engine.ts";
+import { takeImage } from "./images.ts";
+import { containersOf, moveProblem, type VolumeCopy } from "./choices.ts";
+import { type MovePlan, shortName } from "./plan.ts";
+import { presentVolumes, refuseIfPresent } from "./present.ts";
+import { nameOf, projectsOf } from "./project.ts";
+import { type IdMaps, packVolume } from "./volume_files.ts";
+
+/** The steps of `deploy --from-docker`; see `DeployTask`. They only read Docker's volumes and images. */
+export class DockerMove {
+  readonly #plan: MovePlan;
+  readonly #deployment: Deployment & { engine: DockerEngine };
+  readonly #containers: ProjectContainers;
+  readonly #created = { images: [] as string[], volumes: [] as string[] };
+  /** Whether all volumes are copied. No other move can have got that far, so the application is ours from then on. */
+  #isFilled = false;
+  readonly #listeners = new DisposableStack();
+
+  constructor(plan: MovePlan, deployment: Deployment & { engine: DockerEngine }) {
+    this.#plan = plan;
+    this.#deployment = deployment;
+    this.#containers = new ProjectContainers(deployment.engine, {
+      services: plan.application.services,
+      io: deployment.io,
+    });
+  }
+
+  /** Throws if a node has no room for its volumes, or for their mirrors. */
+  async checkRoom({ volumeNodes, interrupt }: Filling): Promise<void> {
+    const { api, action, options } = this.#deployment;
+    const byNode = Map.groupBy(
+      this.#plan.copies,
+      ({ volume, slotId }) => volumeNodes[slotId ?? volume] ?? "",
+    );
+    // An agent that lacks this call would also drop the host names.
+    for (const [node, copies] of byNode.size > 0 ? byNode : new Map([["", []]])) {
+      const volumes = copies.map(({ sizeBytes, service }) => ({
+        sizeBytes: BigInt(sizeBytes),
+        copies: service.template!.volumeCopies || options.copies,
+      }));
+      await api.client(VolumeService).checkRoom({ node, volumes }, { signal: interrupt.signal })
+        .catch(api.failure(action, interrupt));
+    }
+  }
+
+  /** `digests` are those of the `TakeOver`. */
+  async takeImages(digests: Record<string, string>, interrupt: Interrupt): Promise<void> {
+    const { api, action, io } = this.#deployment;
+    const { images } = await api.client(ImageService).listImages({}, { signal: interrupt.signal })
+      .catch(api.failure(action, interrupt));
+    for (const image of this.#plan.images) {
+      const name = await takeImage(image, { digests, api, interrupt, io });
+      if (!images.some((each) => each.name === name)) this.#created.images.push(name);
+    }
+  }
+
+  async stop(interrupt: Interrupt): Promise<void> {
+    const { engine, action, io } = this.#deployment;
+    try {
+      const containers = await this.#unchangedContainers();
+      interrupt.signal.throwIfAborted();
+      // Neither a lost terminal nor a further ctrl-c may end the command while nothing serves.
+      for (const name of ["SIGHUP", "SIGINT", "SIGTERM"] as const) {
+        this.#listeners.defer(io.onSignal(name, () => {}));
+      }
+      if (containers.some(({ State }) => State.Running)) {
+        await this.#say(`stopping Docker's project ${this.#plan.project.name}`);
+      }
+      await this.#containers.stop(containers, interrupt.signal);
+      const now = await engine.inspect("container", containers.map(({ Id }) => Id));
+      const revived = now.find(({ State }) => State.Running);
+      if (revived !== undefined) {
+        throw new CommandError(`something has started ${nameOf(revived)} again; disable that`);
+      }
+      await this.#readFilesAgain();
+    } catch (error) {
+      const { message } = error as Error;
+      throw interrupt.error(
+        action,
+        () => new CommandError(message.startsWith(action) ? message : `${action}: ${message}`),
+      );
+    }
+  }
+
+  async fill({ volumeNodes, interrupt }: Filling): Promise<void> {
+    const { api, action } = this.#deployment, { application, copies } = this.#plan, { signal } = interrupt;
+    const present = await presentVolumes(application, api).catch(api.failure(action, interrupt));
+    const nodes = new Map(present.map(({ name, node }) => [name, node]));
+    const templates = application.services.map(({ template }) => template!);
+    for (const copy of copies) {
+      const { volume, source, service, slotId } = copy;
+      const { volumes } = groupWith(requestedVolumes(service.template!), templates, requestedVolumes);
+      const node = volumes.map((name) => nodes.get(name)).find(Boolean) ?? volumeNodes[slotId ?? volume];
+      await this.#say(`copying Docker's volume ${shortName(source.Name)} (${formatBytes(copy.sizeBytes)})`);
+      const archive = packVolume(source, { idMaps: this.#idMapsOf(copy), signal });
+      try {
+        nodes.set(
+          volume,
+          volumeNodes[volume] = await importVolume({ name: volume, node, archive }, { api, interrupt }),
+        );
+      } finally {
+        // An interrupt can come just after the agent has created it.
+        if (nodes.has(volume) || signal.aborted) this.#created.volumes.push(volume);
+      }
+    }
+    this.#isFilled = true;
+  }
+
+  async finish(): Promise<void> {
+    this.#listeners.dispose();
+    await this.#say(
+      `note: Docker's project ${this.#plan.project.name} stays stopped, and its volumes are no longer written; ` +
+        "change the backup jobs that read them, and disable whatever starts it with docker compose",
+    );
+  }
+
+  /** Removes the application, starts Docker's containers again, and then deletes the copies. Reports what it cannot do. */
+  async undo(): Promise<void> {
+    const { api } = this.#deployment, { name } = this.#plan.application;
+    const warn = (error: Error) => this.#say(`warning: ${error.message}`);
+    const isRemoved = !this.#isFilled || await this.#removeApplication().catch(async (error) => {
+      await this.#say(`warning: ${error.message}; run "hypercore down ${name} --volumes" as soon as you can`);
+    });
+    if (isRemoved === false) {
+      await this.#say(`warning: "${name}" serves already and may have new data, so it stays here`);
+      return await this.finish();
+    }
+    const problems = await this.#containers.restore(), names = this.#containers.stopped.map(nameOf).sort();
+    for (const problem of problems) {
+      await this.#say(`warning: Cannot bring Docker's project back: ${problem}`);
+    }
+    if (problems.length === 0 && names.length > 0) await this.#say(`Docker runs ${names.join(", ")} again`);
+    this.#listeners.dispose();
+    if (isRemoved === undefined) return;
+    for (const name of await this.#newVolumes().catch(warn) ?? []) {
+      await api.client(VolumeService).remove({ name }, { timeoutMs: 0 })
+        .catch(api.failure(`Cannot remove volume "${name}"`)).catch(warn);
+    }
+    for (const imageRef of this.#created.images) {
+      await api.client(ImageService).removeImage({ imageRef })
+        .catch(api.failure(`Cannot remove image "${imageRef}"`)).catch(warn);
+    }
+  }
+
+  /** Returns the project's containers as they are now. Throws if the plan no longer holds, since the question and the images take time. */
+  async #unchangedContainers() {
+    const { engine } = this.#deployment, { application, project: planned, copies } = this.#plan;
+    await refuseIfPresent(this.#deployment);
+    const docker = { containers: await engine.containers(), volumes: this.#plan.docker.volumes };
+    const project = projectsOf(docker).find(({ name }) => name === planned.name) ??
+      { ...planned, containers: [] };
+    const idsOf = ({ containers }: typeof project) => containers.map(({ Id }) => Id).sort().join();
+    const problem = idsOf(project) === idsOf(planned)
+      ? moveProblem({ application, project, docker }, copies)
+      : "its containers have changed meanwhile; try again";
+    if (problem !== undefined) throw new CommandError(printable(problem, Infinity));
+    return project.containers;
+  }
+
+  /** Replaces the contents of the project's small files, which were read while Docker's containers could still write them. */
+  async #readFilesAgain(): Promise<void> {
+    const { project: { application }, options, io } = this.#deployment;
+    if (application.contents.length === 0) return;
+    const fresh = (await readApplication(composeInput(options, io))).application;
+    for (const { name, template } of application.services) {
+      const files = fresh.services.find((each) => each.name === name)?.template?.files ?? [];
+      if (files.map(({ target }) => target).join() !== template!.files.map(({ target }) => target).join()) {
+        throw new CommandError(`the files that ${name} mounts have changed meanwhile; try again`);
+      }
+      template!.files = files;
+    }
+    application.contents = fresh.contents;
+  }
+
+  #idMapsOf({ service }: VolumeCopy): IdMaps | undefined {
+    const [container] = containersOf(service, this.#plan.project);
+    const mode = container?.HostConfig.UsernsMode ?? service.template!.userns;
+    return mode === "host" ? undefined : this.#plan.idMaps;
+  }
+
+  /** Returns false, and removes nothing, if the application has begun to serve. */
+  async #removeApplication(): Promise<boolean> {
+    const { api } = this.#deployment, { name: application } = this.#plan.application;
+    const action = `Cannot remove "${application}"`, state = await findApplication(api, application);
+    if (state === undefined) return true;
+    if (state.revision > 0n) return false;
+    const events = await Array.fromAsync(api.client(AppService).remove({ application }, { timeoutMs: 0 }))
+      .catch(api.failure(action));
+    const { event } = events.at(-1)!;
+    if (event.case === "outcome" && event.value.problem !== "") {
+      throw new CommandError(`${action}: ${event.value.problem}`);
+    }
+    return true;
+  }
+
+  /** Returns the volumes that were copied, and those that the project's folders and the rollout have added. */
+  async #newVolumes(): Promise<string[]> {
+    const { api } = this.#deployment, { application } = this.#plan;
+    if (!this.#isFilled && this.#created.volumes.length === 0) return [];
+    const present = await presentVolumes(application, api).catch(api.failure("Cannot list the volumes"));
+    const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
+    return present.map(({ name }) => name)
+      .filter((name) => this.#created.volumes.includes(name) || (this.#isFilled && !external.includes(name)));
+  }
+
+  /** Prints a line. The move goes on without its terminal. */
+  #say(text: string): Promise<void> {
+    return this.#deployment.io.err(`${printable(text, Infinity)}\n`).catch(() => {});
+  }
+}

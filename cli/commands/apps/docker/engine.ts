@@ -1,0 +1,144 @@
+import { runCommand } from "../../../../runtime/lib/command.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { CommandError, exitCode } from "../../../exit.ts";
+import type { Io } from "../../../io.ts";
+import { printable } from "../../../output/mod.ts";
+
+/** Time for an answer that needs no work of the engine, milliseconds. */
+const ANSWER_MS = 30_000;
+/** Maximum size of an answer, bytes. */
+const MAX_ANSWER_BYTES = 64 << 20;
+
+/** The part of `docker container inspect` that a move needs. */
+export interface DockerContainer {
+  Id: string;
+  /** With a leading slash. */
+  Name: string;
+  /** Id of its image. */
+  Image: string;
+  /** `Running` is also true while it is paused or waits for a restart. */
+  State: { Running: boolean; Paused: boolean; Health?: { Status: string } };
+  Config: { Hostname: string; Image: string; Labels: Record<string, string> | null };
+  HostConfig: {
+    RestartPolicy: { Name: string; MaximumRetryCount: number };
+    AutoRemove: boolean;
+    UsernsMode: string;
+    PortBindings: Record<string, { HostPort: string }[] | null> | null;
+  };
+  Mounts: { Type: string; Name?: string; Destination: string; RW: boolean }[];
+}
+
+/** The part of `docker volume inspect` that a move needs. */
+export interface DockerVolume {
+  Name: string;
+  Driver: string;
+  Mountpoint: string;
+  Labels: Record<string, string> | null;
+  Options: Record<string, string> | null;
+}
+
+/** The part of `docker image inspect` that a move needs. */
+export interface DockerImage {
+  Id: string;
+  /** `REPOSITORY@DIGEST` for each registry from which it was pulled, or to which it was pushed. */
+  RepoDigests: string[] | null;
+  /** Unpacked size, bytes. */
+  Size: number;
+  Config: { Volumes?: Record<string, unknown> | null };
+}
+
+/** The part of `docker info` that a move needs. */
+export interface DockerInfo {
+  DockerRootDir: string;
+  /** Such as `name=userns`. */
+  SecurityOptions: string[] | null;
+}
+
+/** Docker's engine, through the program `docker`, which knows the user's contexts and DOCKER_HOST. Failures are {@linkcode CommandError}s. */
+export class DockerEngine {
+  private constructor(private readonly env: Record<string, string>) {}
+
+  /** Returns undefined if the user's PATH has no `docker`. Starts no process. */
+  static find(io: Pick<Io, "environment">): DockerEngine | undefined {
+    const env = io.environment();
+    return (env.PATH ?? "").split(":").some((dir) => isFile(`${dir}/docker`))
+      ? new DockerEngine(env)
+      : undefined;
+  }
+
+  /** Returns the engine's address, such as `unix:///var/run/docker.sock`. The engine need not run. */
+  async address(): Promise<string> {
+    return (await this.#run(["context", "inspect", "--format={{.Endpoints.docker.Host}}"])).trim();
+  }
+
+  async info(): Promise<DockerInfo> {
+    return parse(await this.#run(["info", "--format={{json .}}"]));
+  }
+
+  /** Returns all containers, also the stopped ones. */
+  async containers(): Promise<DockerContainer[]> {
+    return await this.inspect("container", await this.#list(["ps", "--all"]));
+  }
+
+  async volumes(): Promise<DockerVolume[]> {
+    return await this.inspect("volume", await this.#list(["volume", "ls"]));
+  }
+
+  /** Returns those of the objects that exist. */
+  inspect(kind: "container", names: readonly string[]): Promise<DockerContainer[]>;
+  inspect(kind: "volume", names: readonly string[]): Promise<DockerVolume[]>;
+  inspect(kind: "image", names: readonly string[]): Promise<DockerImage[]>;
+  async inspect(kind: string, names: readonly string[]): Promise<unknown[]> {
+    if (names.length === 0) return [];
+    return parse(await this.#run([kind, "inspect", "--", ...names], { harmless: /no such|not known/i }));
+  }
+
+  /**
+   * Runs a command that changes containers, without a deadline. Ctrl-C does not reach it: the engine would go on without its client,
+   * and stop a container that we have meanwhile found running.
+   */
+  async change(args: readonly string[]): Promise<void> {
+    await this.#run(args, { isChange: true });
+  }
+
+  async #list(args: readonly string[]): Promise<string[]> {
+    return (await this.#run([...args, "--quiet"])).split("\n").filter((line) => line !== "");
+  }
+
+  async #run(
+    args: readonly string[],
+    { harmless, isChange = false }: { harmless?: RegExp; isChange?: boolean } = {},
+  ): Promise<string> {
+    const [program, ...rest] = [...isChange ? ["setsid", "--wait"] : [], "docker", ...args];
+    const failure = (reason: string) => new CommandError(`docker ${args[0]}: ${printable(reason, 500)}`);
+    const { code, stdout, stderr } = await runCommand({
+      program,
+      args: rest,
+      env: this.env,
+      timeoutMs: isChange ? Infinity : ANSWER_MS,
+      maxOutputBytes: MAX_ANSWER_BYTES,
+    }).catch((error) => {
+      throw failure(reasonOf(error));
+    });
+    const errors = stderr.split("\n").filter((line) => line !== "" && !line.startsWith("WARNING"));
+    const error = errors.find((line) => !harmless?.test(line));
+    if (code === 0 || (error === undefined && errors.length > 0)) return stdout;
+    throw failure(error ?? `it exited with code ${code}`);
+  }
+}
+
+function parse<T>(json: string): T {
+  try {
+    return JSON.parse(json);
+  } catch (cause) {
+    throw new CommandError("the program docker does not answer with JSON", exitCode.failed, { cause });
+  }
+}
+
+function isFile(path: string): boolean {
+  try {
+    return Deno.statSync(path).isFile;
+  } catch {
+    return false; // also a folder of the PATH that the user may not search
+  }
+}

@@ -1,0 +1,122 @@
+/** Keeps the first deployment of a project from starting empty while Docker has its data. */
+
+import { Code, ConnectError } from "@connectrpc/connect";
+import { findApplication } from "../../../client/names.ts";
+import { normalizedName } from "../../../compose/model/project_files.ts";
+import { CommandError, UsageError } from "../../../exit.ts";
+import { isConfirmed } from "../../../input.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { Deployment } from "../deployment.ts";
+import type { DockerEngine } from "./engine.ts";
+import { volumeCopies } from "./choices.ts";
+import { presentVolumes } from "./present.ts";
+import { type DockerProject, projectsIn, projectsNamed, projectsOf } from "./project.ts";
+
+const DAEMON_CONFIG = "/etc/docker/daemon.json", DEFAULT_ROOT = "/var/lib/docker";
+
+/** Data of a project that is in Docker. */
+interface Finding {
+  /** A sentence without its full stop. */
+  text: string;
+  /** How to take it along. */
+  command: string;
+}
+
+/**
+ * Asks before an application starts without the data that Docker has of it. `--yes` is no answer to that. Throws {@linkcode CommandError}
+ * for a refusal, and {@linkcode UsageError} if it cannot ask.
+ */
+export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
+  const { project: { application }, options, isDryRun, action, api, io } = deployment;
+  if (await findApplication(api, application.name) !== undefined) return;
+  const finding = await askEngine(deployment, engine).catch((error) => {
+    if (!(error instanceof CommandError)) throw error;
+    return searchDisk(deployment, error.message);
+  });
+  if (finding === undefined || await hasVolumes(deployment)) return;
+  const text = printable(finding.text, Infinity),
+    ways = `${finding.command} takes it along, and --no-from-docker starts without it`;
+  if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
+  if (!io.stdinIsTerminal || options.yes) throw new UsageError(`${action}: ${text}; ${ways}`);
+  await io.err(`${text}; ${finding.command} takes it along.\n`);
+  if (!await isConfirmed("Start without it?", io)) throw new CommandError(`${action}: nothing was changed`);
+}
+
+/** Returns the paths that Compose may have recorded as the project's folder. It does not resolve symbolic links. */
+export function projectFolders({ project: { folder }, io }: Pick<Deployment, "project" | "io">): string[] {
+  const shell = io.env("PWD");
+  return shell !== undefined && io.cwd() === folder ? [folder, shell] : [folder];
+}
+
+async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<Finding | undefined> {
+  const { project: { application, seeds }, options } = deployment;
+  const [containers, volumes] = await Promise.all([engine.containers(), engine.volumes()]);
+  const docker = { containers, volumes }, projects = projectsOf(docker), folders = projectFolders(deployment);
+  const named = projectsNamed(application.name, { projects, folders });
+  // Who gives another name wants a second instance.
+  const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
+  const dataOf = (project: DockerProject) => [
+    ...volumeCopies({ application, project, docker }).map(({ alias, source: { Name }, slotId }) =>
+      slotId !== undefined || alias.includes("..") ? "anonymous volumes" : `the volume ${Name}`
+    ),
+    // A copy of files that are being written could be damaged.
+    ...project.containers.some(({ State }) => State.Running)
+      ? seeds.filter(({ isReadOnly }) => !isReadOnly).map(({ folder }) => `${folder}, which it still writes`)
+      : [],
+  ];
+  const project = [...named, ...others].find((each) => dataOf(each).length > 0);
+  return project && {
+    text: `Docker has data of this project, in ${[...new Set(dataOf(project))].join(" and ")}`,
+    command: `"hypercore up --from-docker${others.includes(project) ? ` -p ${project.name}` : ""}"`,
+  };
+}
+
+/** Looks for the project's named volumes on the disk, because the engine does not answer. */
+async function searchDisk(
+  { project: { application }, io }: Deployment,
+  reason: string,
+): Promise<Finding | undefined> {
+  const prefix = `${application.name}_`;
+  const keys = application.services.flatMap(({ template }) => template!.mounts)
+    .filter(({ type, source }) => type === "volume" && source.startsWith(prefix))
+    .map(({ source }) => source.slice(prefix.length - 1));
+  if (keys.length === 0) return undefined;
+  try {
+    const entries = await Array.fromAsync(Deno.readDir(`${dataRoot(io)}/volumes`));
+    const found = entries.map(({ name }) => name).filter((name) =>
+      keys.some((key) =>
+        name.endsWith(key) && normalizedName(name.slice(0, -key.length)) === application.name
+      )
+    );
+    return found.length === 0 ? undefined : {
+      text: `Docker does not answer, and has data of this project, in ${
+        found.sort().map((name) => `the volume ${name}`).join(" and ")
+      }`,
+      command: 'once Docker runs, "hypercore up --from-docker"',
+    };
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return undefined;
+    await io.err(
+      formatLines([`warning: Docker may have data of this project, which only root can find out: ${reason}`]),
+    );
+  }
+}
+
+function dataRoot(io: Deployment["io"]): string {
+  try {
+    return JSON.parse(io.readTextFile(DAEMON_CONFIG))["data-root"] || DEFAULT_ROOT;
+  } catch {
+    return DEFAULT_ROOT; // most machines have no such file
+  }
+}
+
+/** Reports whether the application has run here before, and was removed without its volumes. */
+async function hasVolumes({ project: { application }, api }: Deployment): Promise<boolean> {
+  const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
+  const present = await presentVolumes(application, api).catch((error) =>
+    ConnectError.from(error).code === Code.PermissionDenied
+      ? []
+      : api.failure("Cannot list the volumes")(error)
+  );
+  return present.some(({ name }) => !external.includes(name));
+}

@@ -1,0 +1,101 @@
+/** The plan of a move from Docker, and how it is shown. */
+
+import { formatBytes, printable } from "../../../output/mod.ts";
+import type { TakenImage } from "./images.ts";
+import { containersOf, hostnamesOf, type Move, type VolumeCopy, volumesLeft } from "./choices.ts";
+import { foldersOf, nameOf } from "./project.ts";
+import type { IdMaps } from "./volume_files.ts";
+
+/** What a move from Docker will do. */
+export interface MovePlan extends Move {
+  copies: (VolumeCopy & { sizeBytes: number })[];
+  /** Copies that are not made, because the cluster has these external volumes. */
+  kept: VolumeCopy[];
+  images: TakenImage[];
+  /** Set if Docker's containers have user namespaces. */
+  idMaps?: IdMaps;
+}
+
+/** Returns the lines for the question. */
+export function planText(plan: MovePlan): string {
+  const { project, copies, images } = plan,
+    running = runningNames(plan),
+    hostnames = Object.values(hostnamesOf(plan));
+  const place = foldersOf(project).map((folder) => ` in ${folder}`).join(" and");
+  return linesOf([
+    ...running.length > 0 ? [`! stops Docker's project ${project.name}${place} (${running.join(", ")})`] : [],
+    ...copies.map(({ source: { Name }, alias, sizeBytes }) =>
+      `! copies Docker's volume ${shortName(Name)}${Name === alias ? "" : ` to ${alias}`} (${
+        formatBytes(sizeBytes)
+      })`
+    ),
+    ...images.map(imageLine),
+    ...hostnames.length > 0 ? [`= keeps Docker's host names (${hostnames.join(", ")})`] : [],
+  ]);
+}
+
+function imageLine({ imageRef, image, services, version, isBuilt }: TakenImage): string {
+  const users = services.map(({ name }) => name).join(", "), size = formatBytes(image.Size);
+  if (version !== undefined) return `= pulls the version of ${imageRef} that Docker has (${users}; ${size})`;
+  return isBuilt
+    ? `! copies the image that Docker has built (${users}; ${size})`
+    : `! copies Docker's image ${imageRef}, under that name for all applications (${users}; ${size})`;
+}
+
+/** Returns whole lines about data that does not move. */
+export function planWarnings(plan: MovePlan): string {
+  const { application, project, copies, kept, images } = plan;
+  const declared = images.flatMap(({ image, services }) =>
+    services.filter((service) => containersOf(service, project).length === 0).flatMap(({ name, template }) =>
+      Object.keys(image.Config.Volumes ?? {}).map((path) => path.replace(/(.)\/$/, "$1"))
+        .filter((path) => !template!.mounts.some(({ target }) => target === path))
+        .map((path) =>
+          `${path} of ${name} starts empty, because no container tells which anonymous volume it had`
+        )
+    )
+  );
+  const shifted = application.services.some(({ template }) =>
+    template!.mounts.some(({ type, source, readOnly }) =>
+      !readOnly && type !== "tmpfs" && !source.startsWith(`${application.name}_`) &&
+      !copies.some(({ volume }) => volume === source)
+    )
+  );
+  return linesOf([
+    ...kept.map(({ volume }) => `the external volume ${volume} is here already, so Docker's is not copied`),
+    ...volumesLeft(plan, [...copies, ...kept]).map((name) =>
+      `Docker's volume ${shortName(name)} is not copied, because no service here mounts it`
+    ),
+    ...declared,
+    ...plan.idMaps && shifted
+      ? ["files in mounted folders keep the owners to which Docker's userns-remap has shifted them"]
+      : [],
+  ].map((text) => `warning: ${text}`));
+}
+
+/** Returns the plan for `--json`. */
+export function planJson(plan: MovePlan) {
+  return {
+    project: plan.project.name,
+    stopped: runningNames(plan),
+    volumes: plan.copies.map(({ source, alias, sizeBytes }) => ({ from: source.Name, to: alias, sizeBytes })),
+    images: plan.images.map(({ imageRef, image }) => ({
+      name: imageRef,
+      id: image.Id,
+      sizeBytes: image.Size,
+    })),
+    hostnames: Object.values(hostnamesOf(plan)),
+  };
+}
+
+function runningNames({ project }: MovePlan): string[] {
+  return project.containers.filter(({ State }) => State.Running).map(nameOf).sort();
+}
+
+/** Shortens the name of an anonymous volume, as Docker does with ids. */
+export function shortName(name: string): string {
+  return name.replace(/^([0-9a-f]{12})[0-9a-f]{52}$/, "$1…");
+}
+
+function linesOf(lines: readonly string[]): string {
+  return lines.map((line) => `${printable(line, Infinity)}\n`).join("");
+}

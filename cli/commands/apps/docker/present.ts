@@ -1,0 +1,57 @@
+/** What the cluster has of an application already. */
+
+import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { isVolumeOfSlot, slotId } from "../../../../agent/spec/volume_alias.ts";
+import type { Application } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { type Volume, VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { Api } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Deployment } from "../deployment.ts";
+
+/** Returns the volumes of the cluster that an application would mount. Throws the error of the call. */
+export async function presentVolumes(
+  { name: application, services }: Pick<Application, "name" | "services">,
+  api: Api,
+): Promise<Volume[]> {
+  const named = new Set(services.flatMap(({ template }) => requestedVolumes(template!)));
+  const slots = services.flatMap((service) =>
+    Array.from(
+      { length: replicaCount(service) || 1 },
+      (_, at) => slotId({ application, service: service.name, slot: at + 1 }),
+    )
+  );
+  const { volumes } = await api.client(VolumeService).list({});
+  // A deleted volume whose backups remain is listed without a node.
+  return volumes.filter(({ name, node }) =>
+    node !== "" && (named.has(name) || slots.some((slot) => isVolumeOfSlot(name, slot)))
+  );
+}
+
+/**
+ * Throws {@linkcode CommandError} if the cluster has the application or volumes of its own, whose data may be newer than Docker's.
+ * Returns the names of its external volumes that exist, which other applications may share.
+ */
+export async function refuseIfPresent(
+  { project: { application }, api, action }: Deployment,
+): Promise<string[]> {
+  const { name, services } = application;
+  if (await findApplication(api, name) !== undefined) {
+    throw new CommandError(
+      `${action}: it is here already, and its data may be newer than Docker's; deploy without --from-docker, ` +
+        `or first delete it with "hypercore down ${name} --volumes"`,
+    );
+  }
+  const present = (await presentVolumes(application, api).catch(api.failure(action))).map(({ name }) => name);
+  const own = present.filter((volume) =>
+    !services.some(({ externalVolumes }) => externalVolumes.includes(volume))
+  );
+  if (own.length === 0) return present;
+  throw new CommandError(
+    `${action}: the cluster has ${own.length > 1 ? "its volumes" : "its volume"} ${
+      own.join(", ")
+    } already, whose data may be ` +
+      'newer than Docker\'s; deploy without --from-docker, or first delete that data with "hypercore volume remove"',
+  );
+}
