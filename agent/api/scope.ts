@@ -62,9 +62,12 @@ class TokenScope implements Scope {
     if (!this.covers(name)) throw denied(action, name, `the name ${this.#rule}`);
   }
 
+  owns(name: string): boolean {
+    return this.covers(ownerByName(name));
+  }
+
   requireResource(kind: keyof typeof RESOURCE_ACTIONS, name: string): void {
-    const owner = ownerByName(name);
-    if (owner !== undefined && this.covers(owner)) return;
+    if (this.owns(name)) return;
     throw denied(RESOURCE_ACTIONS[kind], name, `a ${kind} ${this.#rule}`);
   }
 

@@ -28,7 +28,9 @@ export interface Scope {
   list(all: NodesStateResponse): NodesStateResponse;
   /** Checks the name of a workload or application. `action` is a verb phrase for the error, such as "spawn workload". */
   requireName(action: string, name: string): void;
-  /** Checks the name of a volume, network or secret. Those of an application begin with its name and `_` or `.`. */
+  /** Reports whether a volume, network or secret is in the scope. Those of an application begin with its name and `_` or `.`. */
+  owns(name: string): boolean;
+  /** Checks the name of a volume, network or secret. */
   requireResource(kind: "volume" | "network" | "secret", name: string): void;
   /** Checks that an image is granted, or was built by an application in the scope. Throws `invalid` if it is malformed. */
   requireImage(text: string): void;

@@ -22,7 +22,7 @@ import { checkConfig, layersToUnpack, registerImage } from "./records.ts";
 import { parseReference } from "./reference.ts";
 import type { Wait } from "./retry.ts";
 import { selectImage } from "./select.ts";
-import { labelLayer, unpackLayer } from "./unpack.ts";
+import { labelLayer, unpackLayer, unpackUntrustedLayer } from "./unpack.ts";
 
 export interface LoadContext {
   client: ContainerdClient;
@@ -39,6 +39,11 @@ export interface LoadOptions {
   /** Replaces the names in the archive; see {@linkcode imageNames}. */
   name?: string;
   signal?: AbortSignal;
+  /**
+   * Set if the sender must not get at the images of others by naming their digests: the diff ids of the layers that it has already, by the
+   * digests of their blobs. The archive must then contain all else, and only the manifest for this platform is kept of an index.
+   */
+  knownLayers?: ReadonlyMap<string, string>;
   /** Called before a name is given to an image. The name keeps that image even if a later one of the archive fails. */
   onName?: (image: { name: string; digest: string }) => void;
 }
@@ -99,7 +104,7 @@ class Load {
    * Registers the images and returns their names. By default, these are the names in the archive; `given` replaces them as in
    * {@linkcode imageNames}.
    */
-  async register({ name: given, onName }: LoadOptions): Promise<string[]> {
+  async register({ name: given, onName, knownLayers }: LoadOptions): Promise<string[]> {
     const layout = this.#files.has("index.json") ? await this.#fromLayout(given !== undefined) : [];
     const images = layout.length > 0 || !this.#files.has("manifest.json") ? layout : await this.#fromDocker();
     const named = given === undefined
@@ -116,7 +121,7 @@ class Load {
     let failure: unknown;
     for (const [i, { top }] of named.entries()) {
       try {
-        for (const name of names[i]) await this.#register(top, { image: name, onName });
+        for (const name of names[i]) await this.#register(top, { image: name, onName, knownLayers });
         registered.push(...names[i]);
       } catch (error) {
         // If the archive has separate images for several platforms, the others are skipped.
@@ -130,7 +135,7 @@ class Load {
 
   async #register(
     top: Document,
-    { image, onName }: Pick<LoadOptions, "onName"> & { image: string },
+    { image, onName, knownLayers }: Pick<LoadOptions, "onName" | "knownLayers"> & { image: string },
   ): Promise<void> {
     const { client, snapshotter, chains, host, wait } = this.context;
     const { leaseId, signal } = this;
@@ -140,21 +145,36 @@ class Load {
         `Cannot load the image archive: the name "${image}" has a digest that does not match the image's, ${top.digest}`,
       );
     }
+    const isSent = ({ digest }: Descriptor) => this.#files.values().some((file) => file.digest === digest);
+    const requireUsable = (blob: Descriptor) => {
+      if (knownLayers?.has(blob.digest) === false && !isSent(blob)) throw lacksBlob(image, blob.digest);
+    };
     const source = {
       document: (descriptor: Descriptor) => this.#document(descriptor, image),
-      config: ({ config }: Manifest) => this.#read(config.digest, MAX_CONFIG_BYTES),
+      config: async ({ config }: Manifest) => {
+        requireUsable(config);
+        return await this.#read(config.digest, MAX_CONFIG_BYTES);
+      },
     };
     const selected = await selectImage(top, { image, host, source });
+    if (knownLayers !== undefined && selected.indexes.length > 0) {
+      // A node of another platform would follow entries that were not checked.
+      return await this.#register(selected.manifest, { image, onName, knownLayers });
+    }
     const { parsed } = selected.manifest;
     for (const blob of [parsed.config, ...parsed.layers]) {
-      if (![...this.#files.values()].some((file) => file.digest === blob.digest)) {
-        await this.#complete(blob, image);
-      }
+      requireUsable(blob);
+      if (!isSent(blob)) await this.#complete(blob, image);
     }
     const config = checkConfig(await source.config(parsed), { image, host, selected });
     for (const layer of layersToUnpack(parsed, config)) {
+      const isTrusted = knownLayers === undefined ||
+        knownLayers.get(layer.descriptor.digest) === layer.diffId;
+      await (isTrusted ? unpackLayer : unpackUntrustedLayer)(
+        { client, snapshotter, chains, leaseId, signal },
+        layer,
+      );
       await labelLayer(client, layer, signal);
-      await unpackLayer({ client, snapshotter, chains, leaseId, signal }, layer);
     }
     const registered = { ...selected, name: image, config, isPulled: false };
     onName?.({ name: image, digest: top.digest });
@@ -178,9 +198,7 @@ class Load {
       await ingest({ client, leaseId, wait, signal, ref: ingestKey(digest), size, digest, source });
     } catch (cause) {
       signal?.throwIfAborted();
-      throw new RuntimeError("invalid", `Cannot load image "${image}": the archive lacks blob ${digest}`, {
-        cause,
-      });
+      throw lacksBlob(image, digest, cause);
     }
   }
 
@@ -224,7 +242,9 @@ class Load {
   }
 
   async #document({ digest, mediaType }: Descriptor, image: string): Promise<Document> {
+    // The path can be a link to any file.
     const bytes = await this.#readPath(`blobs/sha256/${digest.slice(7)}`, MAX_MANIFEST_BYTES);
+    if (digestOf(bytes) !== digest) throw refusal(`the file for ${digest} has digest ${digestOf(bytes)}`);
     return { bytes, digest, mediaType: manifestType(bytes, mediaType, image) };
   }
 
@@ -345,6 +365,12 @@ export function imageNames(images: readonly ArchivedName[], given: string | unde
   const twice = names.find((name, i) => names.indexOf(name) !== i);
   if (twice !== undefined) throw refusal(`several of its images would be called "${twice}"`);
   return names.map((name) => [name]);
+}
+
+function lacksBlob(image: string, digest: string, cause?: unknown): RuntimeError {
+  return new RuntimeError("invalid", `Cannot load image "${image}": the archive lacks blob ${digest}`, {
+    cause,
+  });
 }
 
 function refusal(reason: string): RuntimeError {

@@ -11,6 +11,7 @@ import {
   jsonBlob,
   ociLayoutTar,
   type TarEntry,
+  type TestBlob,
   withManifest,
   writeTar,
 } from "../../tests/support/images.ts";
@@ -282,4 +283,38 @@ Deno.test("a canceled load leaves nothing behind", async () => {
     refusal("canceled", /canceled/),
   );
   await bench.assertEmpty();
+});
+
+Deno.test("a sender with known layers gets no content of other images by their digests", async () => {
+  await using bench = await ImageBench.create();
+  const [other, own] = [fresh(), fresh()];
+  await bench.store.load(pieces(ociLayoutTar([{ image: other, name: "test/other:1" }])));
+  const load = async (top: TestBlob, blobs: TestBlob[], files: Record<string, TarEntry> = {}) => {
+    const index = { schemaVersion: 2, manifests: [{ ...top, bytes: undefined }] };
+    const tar = writeTar({
+      ...Object.fromEntries(blobs.map(({ digest, bytes }) => [blobPath(digest), { bytes }])),
+      "index.json": { content: JSON.stringify(index) },
+      ...files,
+    });
+    const knownLayers = await bench.store.layersOf([NAME]);
+    return (await bench.store.load(pieces(tar), { name: NAME, knownLayers }))[0].digest;
+  };
+  const lacks = refusal("invalid", /lacks blob/);
+  await assert.rejects(load(other.manifest, [other.manifest, other.config]), lacks);
+  await assert.rejects(load(other.manifest, [other.manifest, ...other.layers]), lacks);
+  const linked = {
+    "own": { bytes: own.manifest.bytes },
+    [blobPath(other.manifest.digest)]: { symlink: "../../own" },
+  };
+  await assert.rejects(load(other.manifest, blobsOf(own), linked), refusal("invalid", /has digest/));
+  const mixed = withManifest({ ...own, config: other.config });
+  const differs = refusal("failed", /but the image expects/);
+  await assert.rejects(load(mixed.manifest, blobsOf(mixed)), differs);
+
+  const index = buildIndex([own, { ...other, platform: { os: "linux", architecture: "s390x" } }]);
+  assert.equal(await load(index.manifest, [index.manifest, ...blobsOf(own)]), own.manifest.digest);
+  assert.equal(await load(own.manifest, [own.manifest, own.config]), own.manifest.digest);
+  await assert.rejects(load(mixed.manifest, [mixed.manifest, mixed.config]), differs);
+  // Who has the same layers can share them.
+  assert.equal(await load(other.manifest, blobsOf(other)), other.manifest.digest);
 });

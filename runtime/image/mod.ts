@@ -270,6 +270,19 @@ export class ImageStore implements AsyncDisposable {
     return [...present];
   }
 
+  /** Returns the diff ids of the layers of those of these images that this node has, by the digests of their blobs. */
+  async layersOf(names: readonly string[], signal?: AbortSignal): Promise<Map<string, string>> {
+    const layers = new Map<string, string>();
+    for (const name of names) {
+      const record = await this.#record(name, signal),
+        content = record && await this.#readManifest(record, signal);
+      for (const { descriptor, diffId } of content ? layersToUnpack(content.manifest, content.config) : []) {
+        layers.set(descriptor.digest, diffId);
+      }
+    }
+    return layers;
+  }
+
   async list(signal?: AbortSignal): Promise<Image[]> {
     const { images } = await this.#options.client.images.list({}, { signal });
     return await Promise.all(images.map((record) => this.#describe(record, signal)));

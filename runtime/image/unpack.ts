@@ -43,6 +43,21 @@ export function unpackLayer(context: UnpackContext, layer: LayerToUnpack): Promi
   return context.chains.run(layer.chainId, () => unpackAlone(context, layer), { signal: context.signal });
 }
 
+/** Like {@linkcode unpackLayer}, but compares the blob with its diff id also if the snapshot exists, by unpacking it once more. */
+export function unpackUntrustedLayer(context: UnpackContext, layer: LayerToUnpack): Promise<void> {
+  const { client, snapshotter, chains, signal } = context;
+  return chains.run(layer.chainId, async () => {
+    if (await findLayer(context, layer.chainId) !== undefined) {
+      await withFiles(
+        context,
+        layer,
+        async ({ key }) => void await client.snapshots.remove({ snapshotter, key }),
+      );
+    }
+    await unpackAlone(context, layer);
+  }, { signal });
+}
+
 /** Labels a layer's blob with the digest of its uncompressed content, as containerd's own clients do. */
 export function labelLayer(
   client: ContainerdClient,

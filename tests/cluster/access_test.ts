@@ -6,8 +6,15 @@ import { allMethods } from "../../agent/api/testing/methods.ts";
 import type { ListedInstance } from "../../agent/cluster/state/core/reads.ts";
 import { callName } from "../../agent/rpc/access.ts";
 import { limitRequest, Scope } from "../../agent/rpc/scope.ts";
+import { folderFields } from "../../agent/storage/volumes/volume_scope.ts";
 import { VmSpawnRequestSchema } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { DeployRequestSchema, UpdateImageRequestSchema } from "../../proto/gen/hypercore/v1/app_pb.ts";
+import {
+  GetFolderSummaryRequestSchema,
+  ListFolderFilesRequestSchema,
+  UpdateFolderRequestSchema,
+} from "../../proto/gen/hypercore/v1/folder_pb.ts";
+import { ListVolumesRequestSchema } from "../../proto/gen/hypercore/v1/volume_pb.ts";
 import { ExecRequestSchema } from "../../proto/gen/hypercore/v1/workload_pb.ts";
 import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { startNodes } from "./nodes.ts";
@@ -174,6 +181,11 @@ const CASES: [Fields, Fields[], RegExp][] = [
     /Cannot use image/,
   ],
   [
+    { imageRef: "hypercore.internal/shop/web", imageDigest: DIGEST },
+    [{ imageRef: "hypercore.internal/blog/web", imageDigest: DIGEST }, { imageDigest: DIGEST }],
+    /Cannot use image|except for a built image/,
+  ],
+  [
     volume("shop.data"),
     [volume("blog.shop"), volume("blog_shop"), volume("bank-shop_data")],
     /a volume must/,
@@ -237,6 +249,26 @@ Deno.test("no scope includes the volumes of all slots", () => {
     const name = `slot-0123456789ab-01234567${suffix}`;
     assert.throws(() => spawn(volume(name), "slot"), { code: "denied" });
   }
+});
+
+Deno.test("a scope limits the volumes whose files can be listed and edited", () => {
+  const requests = (volume: string) => [
+    () => limited(GetFolderSummaryRequestSchema, { volume }),
+    () => limited(ListFolderFilesRequestSchema, { volume }),
+    () => limited(UpdateFolderRequestSchema, { request: { case: "start", value: { volume } } }),
+    () => limited(ListVolumesRequestSchema, { name: volume, sizes: true }),
+  ];
+  for (const send of ["shop.data", "shop_x", "shop-eu.data"].flatMap(requests)) send();
+  for (const send of ["", "shops.data", "blog.shop", "blog_shop", "bank-shop.data"].flatMap(requests)) {
+    assert.throws(send, { code: "denied" });
+  }
+  const shared = create(GetFolderSummaryRequestSchema, { volume: "shop.data" });
+  const user = { workload: { id: "ba9876543210" } } as ListedInstance;
+  const fields = folderFields({ withVolume: () => user });
+  assert.throws(
+    () => limitRequest(shared, { schema: GetFolderSummaryRequestSchema, fields, scope: scopeOf("shop") }),
+    /a workload outside the scope has it/,
+  );
 });
 
 Deno.test("an update is limited to the workloads and images of the scope", () => {

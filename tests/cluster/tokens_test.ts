@@ -71,6 +71,12 @@ const OPERATE = words(`
   WorkloadService/Attach WorkloadService/Exec WorkloadService/Restart WorkloadService/Spawn WorkloadService/StreamLogs
 `);
 
+/** Calls with which a token with a scope sends the folders and builds of its applications. */
+const OF_DEPLOYS = words(`
+  FolderService/GetSummary FolderService/ListFiles FolderService/Update
+  ImageService/FindBlobs ImageService/Load VolumeService/Import VolumeService/List
+`);
+
 /** Fields of a spawn request that weaken the containment of a workload, with the error for a token with a scope. */
 const WEAKENING: [MessageInitShape<typeof VmSpawnRequestSchema>, RegExp][] = [
   [{ userns: "host" }, /Cannot use user namespace "host"/],
@@ -236,7 +242,7 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     assert.equal(await statusOf(n2, "ClusterAdminService/Members", shop), 403);
     for (
       const call of Object.keys(access).filter((call) =>
-        /^(Backup|Image|Schedule|Secret|Token|Volume)Service/.test(call)
+        /^(Backup|Folder|Image|Schedule|Secret|Token|Volume)Service/.test(call) && !OF_DEPLOYS.includes(call)
       )
     ) {
       assert.equal(await statusOf(n2, call, shop), 403, call);

@@ -1,5 +1,7 @@
 import * as api from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { parseReference } from "../../../runtime/image/reference.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { ownerOfImage } from "../../storage/images/built_images.ts";
 import type { PolicyFile } from "../../trust/policy/convert.ts";
 import { all, denied, type FieldRules, type Rules, rules } from "../../rpc/scope.ts";
 import { isVm } from "../../spec/vm.ts";
@@ -33,8 +35,12 @@ export const SPAWN_FIELDS: FieldRules = [
     ...contained("privileged", "networkMode", "hostNamespaces", "unconfinedPaths"),
     ...all("nested", "health mounts publish job backup files"),
     ...all("free", "volumeCopies volumeMinCopies"),
-    // Set by nodes, and after builds.
-    ...all("refused", "imageDigest workloadId replica"),
+    // Set by nodes, and after builds. A digest counts only within its repository.
+    imageDigest({ imageRef, imageDigest }, scope) {
+      if (imageDigest === "" || scope.covers(ownerOfImage(parseReference(imageRef)) ?? "")) return;
+      throw denied("set field", "image_digest", "it must be empty, except for a built image");
+    },
+    ...all("refused", "workloadId replica"),
     ...all("free", "cores memory milliCpus pidsLimit shmSizeBytes connectionsLimit openFilesLimit"),
     ...all(
       "free",

@@ -3,10 +3,11 @@ import { ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import { Slots } from "../../../runtime/lib/locks.ts";
 import { callName } from "../../rpc/access.ts";
 import { type Audit, NAMED, NOBODY } from "../../rpc/audit_entry.ts";
-import { CLIENT, slotHolder } from "../../rpc/principal.ts";
+import { CLIENT, scopeOf, slotHolder } from "../../rpc/principal.ts";
 import { streamProgress } from "../../rpc/progress.ts";
 import { parseImage } from "../../spec/mod.ts";
 import { imageMessage, pullProgress } from "../../workloads/convert.ts";
+import type { ScopedImages } from "./scoped_images.ts";
 import type { SharedImages } from "./shared_images.ts";
 
 /** Maximum number of concurrent image transfers by clients. */
@@ -18,7 +19,7 @@ export type ClientImages = Pick<SharedImages, "pull" | "load" | "findBlobs" | "l
 /** Returns the service with which clients pull, load, list and remove images. It records which digest each name gets. */
 export function imageService(
   images: ClientImages,
-  audit: Pick<Audit, "record">,
+  { scoped, audit }: { scoped: Pick<ScopedImages, "load" | "findBlobs">; audit: Pick<Audit, "record"> },
 ): ServiceImpl<typeof ImageService> {
   const transfers = new Slots("image transfers", MAX_IMAGE_TRANSFERS);
   const recordName = (
@@ -56,15 +57,21 @@ export function imageService(
       const messages = requests[Symbol.asyncIterator]();
       const first = await messages.next();
       const name = first.done || first.value.name === "" ? undefined : parseImage(first.value.name);
-      const loaded = await images.load(archive(first, messages), {
+      const data = archive(first, messages), scope = scopeOf(context);
+      const options = {
         name,
         signal,
-        onName: (image) => recordName(image, context),
-      });
+        onName: (image: { name: string; digest: string }) => recordName(image, context),
+      };
+      const loaded = await (scope ? scoped.load(data, { ...options, scope }) : images.load(data, options));
       return { images: loaded.map(imageMessage) };
     },
-    async findBlobs({ digests }, { signal }) {
-      return { digests: await images.findBlobs(digests, signal) };
+    async findBlobs({ digests }, context) {
+      const { signal } = context, scope = scopeOf(context);
+      return {
+        digests:
+          await (scope ? scoped.findBlobs(digests, { scope, signal }) : images.findBlobs(digests, signal)),
+      };
     },
     async listImages(_request, { signal }) {
       return { images: (await images.list(signal)).map(imageMessage) };

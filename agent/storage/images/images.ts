@@ -46,6 +46,8 @@ export interface Images {
    * uploads.
    */
   findBlobs?(digests: readonly string[], signal?: AbortSignal): Promise<string[]>;
+  /** Returns the diff ids of the layers of those of these images that this node has, by the digests of their blobs. */
+  layersOf?(names: readonly string[], signal?: AbortSignal): Promise<Map<string, string>>;
   /** Image blobs that other nodes can download; absent if the store does not share them. */
   readonly blobs?: Pick<LocalBlobs, "present" | "open">;
   /** Makes the other nodes available as sources of images, in addition to registries. */

@@ -6,7 +6,12 @@
 
 import { fromBinary } from "@bufbuild/protobuf";
 import { BlobService } from "../../../proto/gen/hypercore/v1/blob_pb.ts";
-import { ImageRecordSchema, ImageService } from "../../../proto/gen/hypercore/v1/image_pb.ts";
+import {
+  FindImageBlobsRequestSchema,
+  ImageRecordSchema,
+  ImageService,
+  LoadImageRequestSchema,
+} from "../../../proto/gen/hypercore/v1/image_pb.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
@@ -15,6 +20,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
 import type { Audit } from "../../rpc/audit_entry.ts";
 import type { Feature } from "../../rpc/mod.ts";
+import { rules } from "../../rpc/scope.ts";
 import type { RegistryLogins } from "../../cluster/secrets/registry_logins.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { blobService, Fetchers } from "./blob_service.ts";
@@ -23,6 +29,7 @@ import { imageKeyOf, type ImageRecords } from "./image_records.ts";
 import { imageService } from "./image_service.ts";
 import type { Images } from "./images.ts";
 import { MemberImages } from "./member_images.ts";
+import { requireBuiltImage, ScopedImages } from "./scoped_images.ts";
 import { SharedImages } from "./shared_images.ts";
 import { SPARE_INTERVAL_MS, SpareImages, type SpareImagesOptions } from "./spare_images.ts";
 
@@ -50,7 +57,7 @@ export interface ShareImagesOptions extends Pick<SpareImagesOptions, "volumeReco
 export function shareImages(options: ShareImagesOptions): Feature & { garbage: ImageGarbage } {
   const { nodeId, images, imageRecords, registryLogins, network, engine, manager, schedules, required, log } =
     options;
-  const { nodeName, imageDiskLimit } = options.config;
+  const { nodeName, imageDiskLimit, diskReserve } = options.config;
   const { core, view, events, signal, afterLeave } = options.cluster;
   const garbage = new ImageGarbage({
     nodeName,
@@ -92,18 +99,31 @@ export function shareImages(options: ShareImagesOptions): Feature & { garbage: I
     node: { id: nodeId, name: nodeName },
     usersOf: (digest) => view.usersOf(digest),
   });
+  const scoped = new ScopedImages({ shared, images, imageRecords, engine, diskReserve });
   return {
     garbage,
     peerApis,
     clientApis: [clientApi(ImageService, {
-      methods: imageService(shared, options.audit),
+      methods: imageService(shared, { scoped, audit: options.audit }),
       access: {
         pull: { ...changes("operate", "imageRef"), stores: "pull the image" },
-        load: { ...changes("operate", "name"), isOverridable: true, stores: "load the image" },
-        findBlobs: { role: "operate" },
+        load: {
+          ...changes("operate", "name"),
+          scope: "request",
+          isOverridable: true,
+          stores: "load the image",
+        },
+        findBlobs: { role: "operate", scope: "any" },
         listImages: READ,
         removeImage: { ...changes("operate", "imageRef"), freesSpace: true },
       },
+      fields: [
+        rules(LoadImageRequestSchema, {
+          name: ({ name }, scope) => void (name && requireBuiltImage(name, scope)),
+          data: "free",
+        }),
+        rules(FindImageBlobsRequestSchema, { digests: "free" }),
+      ],
     })],
     recordKinds: {
       image({ key, value }) {

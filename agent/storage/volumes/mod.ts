@@ -11,6 +11,7 @@ import type { Log } from "../../../runtime/lib/log.ts";
 import { VOLUMES_DIR, VolumeStore } from "../../../runtime/volumes/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import { RecordFile } from "../../cluster/records/record_file.ts";
 import type { RecordStore } from "../../cluster/records/records.ts";
 import { type AccessRule, changes, clientApi, peerApi, READ } from "../../rpc/access.ts";
@@ -20,6 +21,7 @@ import { clusterFolders, type FoldersOptions, localFolders } from "./folder_serv
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers, type RegistersOptions } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
+import { folderFields, ownVolumes, VOLUME_FIELDS } from "./volume_scope.ts";
 import {
   clusterVolumes,
   type ClusterVolumesOptions,
@@ -96,7 +98,11 @@ export async function openRegisters(
 }
 
 /** Serves the volumes of all nodes to clients, and those of this node to the other members. */
-export function serveVolumes(options: LocalVolumesOptions & ClusterVolumesOptions & FoldersOptions): Feature {
+export function serveVolumes(
+  options: LocalVolumesOptions & ClusterVolumesOptions & FoldersOptions & {
+    view: Pick<ClusterView, "withVolume">;
+  },
+): Feature {
   const { nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups } = options;
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
   const folders = localFolders(options);
@@ -106,23 +112,24 @@ export function serveVolumes(options: LocalVolumesOptions & ClusterVolumesOption
     clientApis: [
       clientApi(VolumeService, {
         methods: clusterVolumes(local, { core, view, network, volumeRecords, locks, backups }),
-        // Denied to tokens with a scope, because volume names can reveal workloads outside it.
         access: {
-          list: READ,
           checkRoom: READ,
+          list: { ...READ, scope: "any", filter: ownVolumes },
           remove: changes("operate", "name", "node"),
           acknowledge: changes("operate", "name"),
           export: transfer,
-          import: transfer,
+          import: { ...transfer, scope: "request" },
         },
+        fields: VOLUME_FIELDS,
       }),
       clientApi(FolderService, {
         methods: clusterFolders(folders, options),
         access: {
-          getSummary: { role: "operate" },
-          listFiles: { role: "operate" },
-          update: { role: "operate", recorded: edit },
+          getSummary: { role: "operate", scope: "request" },
+          listFiles: { role: "operate", scope: "request" },
+          update: { role: "operate", scope: "request", recorded: edit },
         },
+        fields: folderFields(view),
       }),
     ],
     peerApis: [

@@ -29,7 +29,7 @@ export async function sendFolders(
   const { api, application, interrupt, io, volumeNodes } = options;
   const { volumes } = await api.client(VolumeService).list({}, { signal: interrupt.signal }).catch(
     (error) => {
-      // A token with a scope sees no volumes, and may still mount folders that begin empty.
+      // On an agent of version 0.1.0, a token with a scope sees no volumes, and may still mount folders that begin empty.
       if (seeds.length === 0 && ConnectError.from(error).code === Code.PermissionDenied) {
         return { volumes: [] };
       }

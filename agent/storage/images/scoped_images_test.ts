@@ -1,0 +1,79 @@
+import assert from "node:assert/strict";
+import { untilAborted } from "../../../runtime/lib/async.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { FakeTime } from "../../../tests/support/fake_time.ts";
+import { MAX_LOADED_IMAGES, type NamedImage } from "./image_records.ts";
+import { MAX_SCOPE_IMAGES, ScopedImages, type ScopedImagesOptions } from "./scoped_images.ts";
+
+/** Returns a function that loads an image as the scope "shop", on a node with these images and a disk of 100 bytes and inodes. */
+function loader(
+  { names = [] as string[], free = { bytes: 50, inodes: 50 }, work = Promise.resolve() },
+): (name: string) => Promise<string> {
+  const images = new ScopedImages(fake<ScopedImagesOptions>({
+    shared: {
+      load: (_: unknown, { name = "", signal }: { name?: string; signal: AbortSignal }) =>
+        untilAborted(work, signal).then(() => [{ name }]),
+    },
+    images: {},
+    imageRecords: { list: () => names.map((name) => fake<NamedImage>({ name })) },
+    engine: { diskLevels: () => Promise.resolve({ data: { free, total: { bytes: 100, inodes: 100 } } }) },
+    diskReserve: 0.05,
+  }));
+  const scope = { name: "shop", covers: (name: string) => name === "shop" },
+    { signal } = new AbortController();
+  return async (name) => (await images.load(ReadableStream.from([]), { name, scope, signal }))[0].name;
+}
+
+const built = (application: string, length: number) =>
+  Array.from({ length }, (_, at) => `hypercore.internal/${application}/s${at}:latest`);
+
+Deno.test("a scope loads only under the names of its builds", async () => {
+  const load = loader({});
+  assert.equal(await load("hypercore.internal/shop/web"), "hypercore.internal/shop/web:latest");
+  const paths = [
+    "shop",
+    "shop_x/web",
+    "shops/web",
+    "blog/shop",
+    "shop/web:1",
+    "shop/a/b",
+    `shop/web@sha256:${"a".repeat(64)}`,
+  ];
+  for (
+    const name of [
+      "",
+      "shop/web",
+      "example.org/shop/web",
+      ...paths.map((path) => `hypercore.internal/${path}`),
+    ]
+  ) {
+    await assert.rejects(load(name), { code: "denied" }, name);
+  }
+});
+
+Deno.test("the built images of a scope are limited, and evict no others", async () => {
+  for (
+    const names of [built("shop", MAX_SCOPE_IMAGES), [
+      ...built("shop", 1),
+      ...built("blog", MAX_LOADED_IMAGES - 1),
+    ]]
+  ) {
+    await loader({ names })("hypercore.internal/shop/s0");
+    await assert.rejects(loader({ names })("hypercore.internal/shop/new"), { code: "exhausted" });
+  }
+});
+
+Deno.test("a load with a scope ends when the disk is down to its reserve", async () => {
+  using time = new FakeTime();
+  for (const resource of ["bytes", "inodes"] as const) {
+    const free = { bytes: 50, inodes: 50 }, load = loader({ free, work: new Promise(() => {}) });
+    const refused = assert.rejects(load("hypercore.internal/shop/web"), {
+      code: "exhausted",
+      message: /reserve/,
+    });
+    await time.tick(1_000);
+    free[resource] = 4;
+    await time.tick(1_000);
+    await refused;
+  }
+});

@@ -1,0 +1,64 @@
+/**
+ * What a token with a scope can do with volumes: list its own, create them with files, and edit these. That is what `deploy` needs for
+ * the folders of a project, and no more than the token's workloads can do.
+ *
+ * @module
+ */
+import * as folder from "../../../proto/gen/hypercore/v1/folder_pb.ts";
+import * as volume from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import type { ClusterView } from "../../cluster/state/cluster_view.ts";
+import { all, denied, type FieldRules, rules, type Scope } from "../../rpc/scope.ts";
+
+/** Rules for the requests of `VolumeService`. */
+export const VOLUME_FIELDS: FieldRules = [
+  rules(volume.ListVolumesRequestSchema, {
+    name: "free",
+    // Otherwise every node would measure the volumes of others.
+    sizes: ({ sizes, name }, scope) => void (sizes && requireOwn(name, scope)),
+  }),
+  rules(volume.ImportVolumeRequestSchema, { start: "nested", ...all("free", "data end") }),
+  rules(volume.ImportVolumeStartSchema, { name: ({ name }, scope) => requireOwn(name, scope), node: "free" }),
+];
+
+/** Returns the rules for the requests of `FolderService`. */
+export function folderFields(view: Pick<ClusterView, "withVolume">): FieldRules {
+  const ownVolume = ({ volume }: { volume: string }, scope: Scope) => {
+    requireOwn(volume, scope);
+    const user = view.withVolume(volume)?.workload.id;
+    if (user !== undefined && !scope.includes(user)) {
+      throw denied("use volume", volume, "a volume cannot be used while a workload outside the scope has it");
+    }
+  };
+  return [
+    rules(folder.GetFolderSummaryRequestSchema, { volume: ownVolume }),
+    rules(folder.ListFolderFilesRequestSchema, { volume: ownVolume, paths: "free" }),
+    rules(folder.UpdateFolderRequestSchema, { start: "nested", ...all("free", "removed data end") }),
+    rules(folder.UpdateFolderStartSchema, {
+      volume: ownVolume,
+      summary: "nested",
+      ...all("free", "paths stamp node"),
+    }),
+    rules(folder.FolderSummarySchema, { depth: "free", parts: "nested" }),
+    rules(folder.FolderPartSchema, all("free", "stamp content modes")),
+  ];
+}
+
+/** Returns the volumes of a scope, without their paths on the nodes and without the names of other workloads. */
+export function ownVolumes(list: volume.ListVolumesResponse, scope: Scope): volume.ListVolumesResponse {
+  const volumes = list.volumes.filter(({ name }) => scope.owns(name)).map((each) =>
+    each.usedBy !== "" && scope.includes(each.usedBy)
+      ? { ...each, path: "" }
+      : { ...each, path: "", usedBy: "", workload: "", target: "" }
+  );
+  return { ...list, volumes };
+}
+
+function requireOwn(name: string, scope: Scope): void {
+  if (!scope.owns(name)) {
+    throw denied(
+      "use volume",
+      name,
+      `it must belong to an application in the scope, as ${scope.name}_data does`,
+    );
+  }
+}
