@@ -45,7 +45,7 @@ const READ = words(`
   ProofService/Export ProofService/Show ProofService/Verify
   SecretService/List
   StatsService/Read
-  VolumeService/List
+  VolumeService/CheckRoom VolumeService/List
   WorkloadService/Inspect WorkloadService/WatchEvents
 `);
 /** Calls that the role `operate` permits in addition. All others need the role `admin`. */

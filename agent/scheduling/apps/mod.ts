@@ -296,6 +296,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
         ...all("nested", "application backup"),
         ...all("free", "dryRun services recreated copies"),
         pullPolicy: "free",
+        takeOver: "refused",
       }),
       rules(ApplicationSchema, {
         name: ({ name }, scope) => scope.requireName("use application", name),
