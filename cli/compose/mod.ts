@@ -201,8 +201,8 @@ function activeServices(model: Mapping, profiles: readonly string[]): [string, V
 
 /** Keys of a service for which Docker Compose takes an empty text, such as that of `${PLATFORM:-}`, as not given. */
 const OPTIONAL_TEXTS = new Set(
-  ("cgroup_parent cpuset dns domainname hostname image ipc isolation mac_address network_mode pid platform restart runtime " +
-    "stop_signal user userns_mode uts working_dir").split(" "),
+  ("cgroup_parent container_name cpuset dns domainname hostname image ipc isolation mac_address network_mode pid platform " +
+    "restart runtime stop_signal user userns_mode uts working_dir").split(" "),
 );
 
 function withoutEmptyTexts(section: Value): Value {

@@ -40,7 +40,7 @@ const compose = (keys: string, root = "") => ({
 /** Keys that stay within the project and the application, whatever their value is. Variables in values are checked for all keys. */
 const INSIDE = `
   version services
-  image command entrypoint user working_dir hostname init tty stdin_open stop_signal stop_grace_period restart platform pull_policy pull_refresh_after
+  image command entrypoint user working_dir hostname init tty stdin_open stop_signal stop_grace_period restart platform isolation pull_policy pull_refresh_after
   labels cap_drop read_only sysctls mem_limit mem_reservation cpus pids_limit shm_size scale logging deploy ports expose
   container_name extra_hosts links healthcheck tmpfs volumes_from depends_on profiles
   deploy.replicas deploy.mode deploy.endpoint_mode deploy.labels deploy.restart_policy deploy.placement deploy.update_config

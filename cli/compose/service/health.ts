@@ -32,7 +32,7 @@ export function readHealthCheck(value: Value, { project, template }: ServiceDraf
     if (isNull(entry) || key.startsWith("x-")) continue;
     if (Object.hasOwn(TIMES, key)) health[TIMES[key]] = timeOf(entry, project);
     else if (key === "retries") {
-      health.retries = parsedBy(entry, (text) => parseInteger(text, 0, MAX_HEALTH_RETRIES));
+      health.retries = retriesOf(entry, project);
     } else if (key === "test") health.test = testOf(entry);
     else if (key !== "disable") throw invalid(entry, "there is no such key in Compose");
   }
@@ -51,12 +51,22 @@ function testOf(value: Value): HealthCheck["test"] {
   throw invalid(value, "the list must be NONE, or CMD or CMD-SHELL followed by a command");
 }
 
+function retriesOf(value: Value, { notes }: ServiceDraft["project"]): number {
+  const count = parsedBy(value, (text) => parseInteger(text, 0, 2 ** 31));
+  if (count > MAX_HEALTH_RETRIES) notes.add(value, `it is lowered to the maximum of ${MAX_HEALTH_RETRIES}`);
+  return Math.min(count, MAX_HEALTH_RETRIES);
+}
+
 /**
- * Parses a duration of a health check. Returns milliseconds. Zero selects the default. Other durations below the minimum are raised
- * to it, with a note for the user.
+ * Parses a duration of a health check. Returns milliseconds. Zero selects the default. Other durations beyond the bounds become the
+ * nearest one, with a note for the user.
  */
 function timeOf(value: Value, { notes }: ServiceDraft["project"]): number {
-  const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: MAX_HEALTH_MS }));
+  const ms = parsedBy(value, (text) => parseDuration(text, { minMs: 0, maxMs: 366 * 86_400_000 }));
+  if (ms > MAX_HEALTH_MS) {
+    notes.add(value, `it is lowered to the maximum of ${MAX_HEALTH_MS / 3_600_000} h`);
+    return MAX_HEALTH_MS;
+  }
   if (ms === 0 || ms >= MIN_HEALTH_MS) return ms;
   notes.add(value, `it is raised to the minimum of ${MIN_HEALTH_MS / 1000} s`);
   return MIN_HEALTH_MS;

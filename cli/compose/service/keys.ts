@@ -4,12 +4,7 @@ import { MAX_PIDS } from "../../../agent/spec/container_options.ts";
 import { MAX_GRACE_MS, MIN_MEMORY_MIB } from "../../../agent/spec/limits.ts";
 import { parseLabels } from "../../../agent/spec/mod.ts";
 import { RuntimeSelectionSchema, UlimitSchema } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
-import {
-  logLimits,
-  parseSecurityOpt,
-  parseUlimit,
-  securityRequest,
-} from "../../commands/workloads/spawn_options.ts";
+import { parseSecurityOpt, parseUlimit, securityRequest } from "../../commands/workloads/spawn_options.ts";
 import { UsageError } from "../../exit.ts";
 import { printable } from "../../output/mod.ts";
 import { parseDuration } from "../../parse/duration.ts";
@@ -39,6 +34,7 @@ import {
   textsOf,
   type Value,
 } from "../value.ts";
+import { readLogging } from "./logging.ts";
 import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
 import { shellWords } from "./shell_words.ts";
 
@@ -60,6 +56,12 @@ const RESTART_POLICIES: Readonly<Record<string, string>> = {
   no: "no",
 };
 
+/** Architectures of nodes, by the names that Docker accepts for them. */
+const ARCHITECTURES: ReadonlyMap<string, string> = new Map([
+  ...["amd64", "amd64/v1", "x86_64", "x86-64"].map((name) => [name, "amd64"] as const),
+  ...["arm64", "arm64/v8", "aarch64"].map((name) => [name, "arm64"] as const),
+]);
+
 /** Readers for the Compose keys that configure a service's image and main process. */
 export const PROCESS_KEYS: KeyReaders = {
   image(value, { template }) {
@@ -76,14 +78,20 @@ export const PROCESS_KEYS: KeyReaders = {
   env_file(value, draft) {
     if (entryOf(draft.section, "environment") === undefined) readEnvironment(value, draft);
   },
-  user(value, { template }) {
-    template.user = textOf(value);
+  user(value, { project, template }) {
+    const text = textOf(value);
+    // Unset variables in "${UID}:${GID}" leave empty parts.
+    template.user = text.replace(/^:/, "0:").replace(/^([^:]+):$/, "$1");
+    if (text.startsWith(":")) {
+      project.notes.add(value, "the user is empty, so the service runs as root, as in Docker");
+    }
   },
   working_dir(value, { template }) {
     template.workingDir = textOf(value);
   },
-  hostname(value, { template }) {
-    template.hostname = textOf(value);
+  hostname(value, { project, template }) {
+    template.hostname = textOf(value).replace(/^\.|\.$/g, "");
+    if (template.hostname !== textOf(value)) project.notes.add(value, "a dot at either end is left out");
   },
   init(value, { template }) {
     template.init = booleanOf(value);
@@ -105,16 +113,22 @@ export const PROCESS_KEYS: KeyReaders = {
     }
   },
   restart(value, { section, template }) {
-    const policy = parsedBy(value, parseRestart);
+    // Tools that rewrite YAML turn "no" into false. Docker takes 0 attempts as unlimited.
+    const policy = parsedBy(value, (text) => parseRestart(text === "false" ? "no" : text.replace(/:0$/, "")));
     // As in Docker Compose, deploy.restart_policy takes precedence.
     if (entryOf(entryOf(section, "deploy"), "restart_policy") === undefined) template.restart = policy;
   },
   platform(value, { template }) {
-    const [, architecture] = /^linux\/(amd64|arm64)(\/v8)?$/.exec(textOf(value)) ?? [];
+    const name = textOf(value).toLowerCase().replace(/^linux(\/|$)/, "");
+    if (name === "") return;
+    const architecture = ARCHITECTURES.get(name);
     if (architecture === undefined) {
       throw invalid(value, `"${printable(textOf(value))}" is neither linux/amd64 nor linux/arm64`);
     }
     template.constraints.push(`node.arch=${architecture}`);
+  },
+  isolation(value) {
+    if (textOf(value) !== "default") throw invalid(value, "only services for Linux are supported");
   },
   labels: readLabels,
 };
@@ -173,7 +187,7 @@ export const SECURITY_KEYS: KeyReaders = {
   },
   devices(value, { template }) {
     for (const item of itemsOf(value)) {
-      if (item.kind !== "mapping") template.devices.push(textOf(item));
+      if (item.kind !== "mapping") template.devices.push(textOf(item).replace(/\/+(?=:|$)/g, ""));
       else {
         const source = textOf(requiredEntry(item, "source"));
         const target = entryOf(item, "target");
@@ -212,27 +226,7 @@ export const RESOURCE_KEYS: KeyReaders = {
     template.shmSizeBytes = BigInt(sizeOf(value));
   },
   scale: readReplicas,
-  logging(value, { project, template }) {
-    const driver = entryOf(value, "driver");
-    const options = entriesOf(entryOf(value, "options"));
-    const isFile = driver === undefined || ["json-file", "local"].includes(textOf(driver));
-    if (!isFile) {
-      project.notes.add(
-        value,
-        `the nodes keep the log instead of ${textOf(driver!)}; \`hypercore logs\` prints it`,
-      );
-    }
-    const limits = [...options].filter(([key]) => ["max-size", "max-file"].includes(key));
-    const others = [...options.keys()].filter((key) => !["max-size", "max-file"].includes(key));
-    if (isFile && others.length > 0) project.notes.add(value, `${others.join(" and ")} have no effect`);
-    // Without max-size Docker ignores max-file.
-    if (!options.has("max-size")) return;
-    try {
-      Object.assign(template, logLimits(limits.map(([key, entry]) => [key, textOf(entry)])));
-    } catch (error) {
-      throw invalid(value, (error as Error).message.replace(/^--log-opt: /, ""), { cause: error });
-    }
-  },
+  logging: readLogging,
   deploy(value, draft) {
     for (const [key, entry] of entriesOf(value)) {
       if (isNull(entry) || key.startsWith("x-")) continue;
@@ -283,7 +277,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     }
     const policy = RESTART_POLICIES[text];
     template.restart = policy;
-    if (policy === "on-failure" && attempts !== undefined) {
+    if (policy === "on-failure" && attempts !== undefined && textOf(attempts) !== "0") {
       template.restart += `:${parsedBy(attempts, (count) => parseInteger(count, 1, 1_000_000))}`;
     }
     for (const key of ["delay", "window"]) {
@@ -297,7 +291,7 @@ export const DEPLOY_KEYS: KeyReaders = {
     for (const item of itemsOf(entryOf(value, "constraints"))) {
       const constraint = constraintOf(item);
       if (constraint === undefined) {
-        project.notes.add(item, "it has no effect, because there are no manager or worker nodes");
+        project.notes.add(item, "it has no effect: all nodes run Linux, and none is a manager or worker");
       } else template.constraints.push(constraint);
     }
     for (const item of itemsOf(entryOf(value, "preferences"))) {
@@ -363,7 +357,6 @@ const WITHOUT_EFFECT: Readonly<Record<string, string>> = {
 /** Rejected keys, each with the reason. If they were ignored, the service would not work as its author expects. */
 const REFUSED: Readonly<Record<string, string>> = {
   credential_spec: "only services for Linux are supported",
-  isolation: "only services for Linux are supported",
   models: "language models are not supported",
   post_start: "post_start hooks are not supported",
   pre_start: "pre_start hooks are not supported",
@@ -413,6 +406,10 @@ function readEnvironment(_: Value, { section, project, template }: ServiceDraft)
     for (const [name, text] of read) variables.set(name, text);
   }
   for (const [name, value] of own) {
+    if (/\s/.test(name)) {
+      project.notes.add(value, "the variable is left out, because its name has a space; write NAME=VALUE");
+      continue;
+    }
     const text = isNull(value) ? project.variables.get(name, value.path) : textOf(value);
     if (text !== undefined) variables.set(name, text);
     else {
@@ -514,7 +511,7 @@ function readCpus(value: Value, draft: ServiceDraft): void {
   const text = textOf(value);
   if (/^0(\.0*)?$/.test(text)) return;
   const milliCpus = parsedBy(
-    { ...value, kind: "scalar", value: text.replace(/(\.\d{3})\d+$/, "$1") },
+    { ...value, kind: "scalar", value: text.replace(/^\./, "0.").replace(/(\.\d{3})\d+$/, "$1") },
     parseMilliCpus,
   );
   setLimit(draft, "cores", { value, limit: Math.ceil(milliCpus / 1000) });
@@ -538,13 +535,12 @@ function readReplicas(value: Value, { service }: ServiceDraft): void {
 }
 
 /**
- * Converts a placement constraint of Docker Swarm to this cluster's syntax. Returns undefined for `node.role`, because nodes have
- * no roles.
+ * Converts a placement constraint of Docker Swarm to this cluster's syntax. Returns undefined for one that does not tell nodes apart.
  */
 function constraintOf(value: Value): string | undefined {
   const [, key, operator, expected] = /^([\w.-]+)\s*(==|!=)\s*(.*)$/.exec(textOf(value).trim()) ?? [];
   if (key === undefined) throw invalid(value, "it must be KEY==VALUE or KEY!=VALUE");
-  if (key === "node.role") return undefined;
+  if (key === "node.role" || `${key}${operator}${expected}` === "node.platform.os==linux") return undefined;
   const names: Record<string, string> = {
     "node.hostname": "node.name",
     "node.id": "node.id",
@@ -552,5 +548,7 @@ function constraintOf(value: Value): string | undefined {
   };
   const name = names[key] ?? /^(?:node|engine)\.labels\.(.+)$/.exec(key)?.[1];
   if (name === undefined) throw invalid(value, `nodes have no ${key}`);
-  return `${name}${operator === "==" ? "=" : "!="}${expected === "x86_64" ? "amd64" : expected}`;
+  return `${name}${operator === "==" ? "=" : "!="}${
+    name === "node.arch" && ARCHITECTURES.get(expected) || expected
+  }`;
 }

@@ -5,6 +5,7 @@ import { DependencySchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import type { ReadService } from "../dependencies.ts";
 import { entriesOf, entryOf, invalid, itemsOf, textOf, type Value } from "../value.ts";
+import { networkNameOf } from "./network_keys.ts";
 import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 
 /** Devices that are open to all users of a node by default, so that a service can use them from its user namespace. */
@@ -17,6 +18,7 @@ export const NAMESPACE_KEYS: KeyReaders = {
       throw invalid(value, "network_mode and networks cannot be used together");
     }
     template.networkMode = networkModeOf(value, { project, trail: [section] });
+    if (isNetworkName(textOf(value))) template.networks = [networkNameOf(value, textOf(value))];
   },
   pid: namespaceReader("pid", ["private"]),
   ipc: namespaceReader("ipc", ["private", "shareable", "none"]),
@@ -102,19 +104,24 @@ export function linkNetworks(services: readonly ReadService[]): void {
   }
 }
 
+/** Reports whether a value of `network_mode` names a network, as with `docker run --network`. */
+function isNetworkName(mode: string): boolean {
+  return /^[\w.-]+$/.test(mode) && !["bridge", "default", "host", "none"].includes(mode);
+}
+
 /** Returns a network mode in which a service is named by its key. Follows services that have the network of another, or the node's. */
 function networkModeOf(
   value: Value,
   { project, trail }: { project: Project; trail: readonly Value[] },
 ): string {
   const text = textOf(value);
-  if (["", "bridge", "default"].includes(text)) return "";
+  if (["", "bridge", "default"].includes(text) || isNetworkName(text)) return "";
   if (text === "host" || text === "none") return text;
   const [, kind, name] = /^(service|container):(.+)$/.exec(text) ?? [];
   if (kind === undefined) {
     throw invalid(
       value,
-      `"${printable(text)}" is not one of bridge, host, none and service:NAME; name a network in networks`,
+      `"${printable(text)}" is not one of bridge, host, none, service:NAME and the name of a network`,
     );
   }
   const [key, section] = [...entriesOf(entryOf(project.model, "services"))].find(([key, section]) => {

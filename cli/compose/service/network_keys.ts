@@ -21,9 +21,11 @@ import {
 export const NETWORK_KEYS: KeyReaders = {
   ports: readPorts,
   // Only validated. The key has no effect, because services in the same network can reach all of each other's ports.
-  expose(value) {
-    for (const item of itemsOf(value)) {
-      if (!isNull(item) && !/^$|^[0-9]+(-[0-9]+)?(\/(tcp|udp))?$/i.test(textOf(item))) {
+  expose(value, { project }) {
+    for (const item of itemsOf(value).filter((each) => !isNull(each))) {
+      if (/^[0-9]+:[0-9]+(\/(tcp|udp))?$/i.test(textOf(item))) {
+        project.notes.add(item, "it opens no host port, as in Docker; list it in ports for that");
+      } else if (!/^$|^[0-9]+(-[0-9]+)?(\/(tcp|udp))?$/i.test(textOf(item))) {
         throw invalid(item, "it is not a port");
       }
     }
@@ -74,7 +76,7 @@ export function completeNetworks({ section, project, template, service }: Servic
     template.networks = [networkOf(section, "default", project)];
   }
   const keys = [...entriesOf(entryOf(section, "networks")).keys()];
-  template.internal = template.networks.length > 0 &&
+  template.internal = entryOf(section, "network_mode") === undefined && template.networks.length > 0 &&
     (keys.length > 0 ? keys : ["default"]).every((key) => isInternal(key, project));
   for (const other of entriesOf(entryOf(project.model, "services")).values()) {
     for (const link of itemsOf(entryOf(other, "links"))) {
@@ -98,7 +100,7 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
     throw invalid(value, "there is no such network in the top-level networks");
   }
   const own = `${name}_${key.replace(/[^A-Za-z0-9_-]/g, "-")}`;
-  if (definition === undefined || isNull(definition)) return parsedName(value, own);
+  if (definition === undefined || isNull(definition)) return networkNameOf(value, own);
   const given = entryOf(definition, "name");
   for (const [option, entry] of entriesOf(definition)) {
     if (
@@ -108,11 +110,12 @@ function networkOf(value: Value, key: string, { name, model, notes }: Project): 
     if (option === "driver" && ["bridge", "overlay", "default"].includes(textOf(entry))) continue;
     notes.add(entry, "it has no effect; services of a network reach each other by name");
   }
-  if (given !== undefined) return parsedName(given, textOf(given));
-  return parsedName(definition, externalName(definition, key) ?? own);
+  if (given !== undefined) return networkNameOf(given, textOf(given));
+  return networkNameOf(definition, externalName(definition, key) ?? own);
 }
 
-function parsedName(value: Value, name: string): string {
+/** Returns the cluster-wide form of a network's name in Docker. */
+export function networkNameOf(value: Value, name: string): string {
   return parsedBy(
     { ...value, kind: "scalar", value: name.toLowerCase().replaceAll(".", "-") },
     parseNetworkName,
@@ -121,6 +124,6 @@ function parsedName(value: Value, name: string): string {
 
 function addAliases(aliases: string[], names: readonly string[]): void {
   for (const name of names.map((each) => each.toLowerCase())) {
-    if (!aliases.includes(name)) aliases.push(name);
+    if (name !== "" && !aliases.includes(name)) aliases.push(name);
   }
 }

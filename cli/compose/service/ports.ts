@@ -60,7 +60,8 @@ export function readPorts(value: Value, draft: ServiceDraft): void {
     if (!["tcp", "udp"].includes(entry.protocol)) throw invalid(item, "the protocol must be tcp or udp");
     if (entry.address === "*" || isAnyAddress(entry.address)) entry.address = "";
     else if (!isIP(entry.address)) throw invalid(item, `"${printable(entry.address)}" is not an IP address`);
-    if (entry.published !== "") publish(item, entry, draft);
+    // With 0, Docker chooses a host port, as without one.
+    if (entry.published !== "" && entry.published !== "0") publish(item, entry, draft);
     else if (entry.protocol === "udp" || entry.address !== "" || entry.proxyProtocol) {
       notes.add(item, "the port is not opened, because no host port is given");
     } else served.push([item, entry]);
@@ -232,7 +233,7 @@ export function servePortAtDomains(value: Value, { template }: ServiceDraft): vo
 
 function shortForm(item: Value): PortEntry {
   const text = textOf(item);
-  const match = /^(?:(?:(\[[^\]]+\]|[^:[\]]*):)?([0-9-]*):)?([0-9-]+)(?:\/([a-z]+))?$/i.exec(text);
+  const match = /^(?:(?:(\[[^\]]+\]|[^:[\]]*):)?([0-9-]*):)?([0-9-]+)(?:\/([a-z]+)?)?$/i.exec(text);
   if (match === null) {
     throw invalid(item, `"${printable(text)}" is not HOST:CONTAINER, CONTAINER or ADDRESS:HOST:CONTAINER`);
   }

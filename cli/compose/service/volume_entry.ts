@@ -79,7 +79,7 @@ function longForm(item: Value): VolumeEntry {
   return {
     item,
     type: textOf(requiredEntry(item, "type")),
-    source: read("source", textOf),
+    source: read("source", textOf) || undefined,
     target: targetOf(item),
     isReadOnly: read("read_only", booleanOf) ?? false,
     ignored: ["bind.selinux", "bind.recursive", "volume.labels"].filter((path) => read(path, () => true)),
@@ -89,7 +89,10 @@ function longForm(item: Value): VolumeEntry {
       propagation: read("bind.propagation", (value) => parsedBy(value, parsePropagation)),
     },
     tmpfs: {
-      sizeBytes: read("tmpfs.size", (value) => BigInt(parsedBy(value, parseBytes))),
+      sizeBytes: read(
+        "tmpfs.size",
+        (value) => textOf(value) === "0" ? 0n : BigInt(parsedBy(value, parseBytes)),
+      ),
       tmpfsOptions: read("tmpfs.mode", (value) => [`mode=${modeOf(value).toString(8)}`]),
     },
   };

@@ -90,7 +90,7 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
   if (isNull(definition)) return `${name}_${key}`;
   const given = entryOf(definition, "name");
   const driver = entryOf(definition, "driver");
-  if (driver !== undefined && !["local", "default"].includes(textOf(driver))) {
+  if (driver !== undefined && !["", "local", "default"].includes(textOf(driver))) {
     throw invalid(driver, "volumes are folders of the nodes; other drivers are not supported");
   }
   const options = entryOf(definition, "driver_opts");
@@ -98,14 +98,20 @@ function volumeName(definition: Value, key: string, { name, notes }: Project): s
     options !== undefined &&
     [...entriesOf(options).values()].some((value) => !isNull(value) && textOf(value) !== "")
   ) {
-    throw invalid(
-      options,
-      "network file systems are not supported; mount them on the nodes, and give the path to the service",
-    );
+    throw invalid(options, insteadOfMounting(options));
   }
   const labels = entryOf(definition, "labels");
   if (labels !== undefined) notes.add(labels, "they have no effect");
-  return externalName(definition, key) ?? (given === undefined ? `${name}_${key}` : textOf(given));
+  return externalName(definition, key) ?? (given && textOf(given) || `${name}_${key}`);
+}
+
+/** Returns why a volume with these `driver_opts` is refused, and what to do. */
+function insteadOfMounting(options: Value): string {
+  const type = entryOf(options, "type");
+  return type !== undefined && /^(nfs|cifs|smb)/.test(textOf(type))
+    ? "nodes do not mount network file systems; mount the share on each node, such as at /mnt/share, give the service that path " +
+      "instead of the volume, and list it in x-hypercore.shared_folders"
+    : "only those of a bind mount or a tmpfs are supported; mount the file system on a node, and give the service its path";
 }
 
 /**

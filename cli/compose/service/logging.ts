@@ -1,0 +1,40 @@
+import { MAX_LOG_LIMIT_BYTES, MIN_LOG_PART_BYTES } from "../../../agent/spec/container_options.ts";
+import { formatSize } from "../../../runtime/disk_level.ts";
+import { logLimits } from "../../commands/workloads/spawn_options.ts";
+import { entriesOf, entryOf, invalid, textOf, type Value } from "../value.ts";
+import type { ServiceDraft } from "./service_draft.ts";
+
+const LIMITS = ["max-size", "max-file"];
+
+/** Reads `logging`. A size beyond the bounds of the nodes becomes the nearest one within them, with a note. */
+export function readLogging(value: Value, { project: { notes }, template }: ServiceDraft): void {
+  const driver = entryOf(value, "driver");
+  const options = entriesOf(entryOf(value, "options"));
+  const isFile = driver === undefined || ["", "json-file", "local"].includes(textOf(driver));
+  if (!isFile) {
+    notes.add(value, `the nodes keep the log instead of ${textOf(driver!)}; \`hypercore logs\` prints it`);
+  }
+  const others = [...options.keys()].filter((key) => !LIMITS.includes(key));
+  if (isFile && others.length > 0) notes.add(value, `${others.join(" and ")} have no effect`);
+  // Without max-size Docker ignores max-file.
+  const size = options.get("max-size");
+  if (size === undefined) return;
+  const { logMaxBytes, logMaxFiles } = limitsOf(value, options);
+  const mostBytes = Math.floor(MAX_LOG_LIMIT_BYTES / (logMaxFiles + 1));
+  template.logMaxFiles = logMaxFiles;
+  template.logMaxBytes = Math.max(MIN_LOG_PART_BYTES, Math.min(logMaxBytes, mostBytes));
+  if (logMaxBytes > mostBytes) {
+    notes.add(size, `the files of a log together keep at most ${formatSize(MAX_LOG_LIMIT_BYTES)}`);
+  } else if (logMaxBytes < MIN_LOG_PART_BYTES) {
+    notes.add(size, `it is raised to the minimum of ${MIN_LOG_PART_BYTES / 1024} KiB`);
+  }
+}
+
+function limitsOf(value: Value, options: ReadonlyMap<string, Value>): ReturnType<typeof logLimits> {
+  const given = [...options].filter(([key]) => LIMITS.includes(key));
+  try {
+    return logLimits(given.map(([key, entry]) => [key, textOf(entry)]));
+  } catch (error) {
+    throw invalid(value, (error as Error).message.replace(/^--log-opt: /, ""), { cause: error });
+  }
+}
