@@ -1,5 +1,4 @@
 import { MAX_LOG_LIMIT_BYTES, MIN_LOG_PART_BYTES } from "../../../agent/spec/container_options.ts";
-import { formatSize } from "../../../runtime/disk_level.ts";
 import { logLimits } from "../../commands/workloads/spawn_options.ts";
 import { entriesOf, entryOf, invalid, textOf, type Value } from "../value.ts";
 import type { ServiceDraft } from "./service_draft.ts";
@@ -24,7 +23,7 @@ export function readLogging(value: Value, { project: { notes }, template }: Serv
   template.logMaxFiles = logMaxFiles;
   template.logMaxBytes = Math.max(MIN_LOG_PART_BYTES, Math.min(logMaxBytes, mostBytes));
   if (logMaxBytes > mostBytes) {
-    notes.add(size, `the files of a log together keep at most ${formatSize(MAX_LOG_LIMIT_BYTES)}`);
+    notes.add(size, `the files of a log together keep at most ${MAX_LOG_LIMIT_BYTES / 2 ** 30} GiB`);
   } else if (logMaxBytes < MIN_LOG_PART_BYTES) {
     notes.add(size, `it is raised to the minimum of ${MIN_LOG_PART_BYTES / 1024} KiB`);
   }
