@@ -27,6 +27,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
   "agent/proxy": [
     "runtime/deno",
     "gossip/net/unauthenticated_connections.ts",
+    "gossip/regexp.ts",
   ],
   "agent/api/dashboard": ["proto"],
   "agent/cluster/peer/handshake": ["runtime/deno/tls_connect.ts"],

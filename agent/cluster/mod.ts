@@ -165,7 +165,9 @@ export interface GossipOptions {
   };
   images: Partial<Pick<SecretsOptions, "checkLogin">>;
   /** The stored applications and schedules. */
-  desired: Pick<RequestRecordsOptions, "apps"> & { secretUsers(core: ClusterCore): Map<string, string[]> };
+  desired: Pick<RequestRecordsOptions, "apps"> & Pick<ClusterOptions, "apps"> & {
+    secretUsers(core: ClusterCore): Map<string, string[]>;
+  };
   /** The records of volumes and backups. */
   stored: Pick<RequestRecordsOptions, "isBackedUp"> & Pick<ClusterOptions, "voterId">;
 }
@@ -205,6 +207,7 @@ export async function openGossip(node: NodeContext, options: GossipOptions): Pro
       network,
       records,
       requestRecords,
+      apps: desired.apps,
       durable,
       signer,
       verifier: pins.verifier,

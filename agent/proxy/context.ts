@@ -5,6 +5,7 @@ import type { ProxyLimits } from "./limits.ts";
 import type { TrustedProxies } from "./routing/forwarded.ts";
 import type { RouteTable } from "./routing/route_table.ts";
 import type { StaleRoutes } from "./routing/stale_routes.ts";
+import type { PasswordChecks } from "./rules/password_checks.ts";
 import type { Place, Shares } from "./io/shares.ts";
 import type { LocalWorkloads } from "./sleep/local_workloads.ts";
 import type { AccessLog } from "./telemetry/access_log.ts";
@@ -36,6 +37,7 @@ export interface WorkerContext {
   sites: Sites;
   readonly now: () => number;
   readonly isTrustedProxy: TrustedProxies;
+  readonly passwords: PasswordChecks;
 }
 
 /** Properties of an accepted client connection. */

@@ -1,8 +1,13 @@
 /** Reason phrases of the proxy's own responses (RFC 9110 §15). Loading them from `node:http` would delay the start of workers. */
 export const REASON_PHRASES = {
   200: "OK",
+  301: "Moved Permanently",
+  302: "Found",
+  307: "Temporary Redirect",
   308: "Permanent Redirect",
   400: "Bad Request",
+  401: "Unauthorized",
+  403: "Forbidden",
   404: "Not Found",
   405: "Method Not Allowed",
   408: "Request Timeout",
@@ -10,6 +15,7 @@ export const REASON_PHRASES = {
   414: "URI Too Long",
   417: "Expectation Failed",
   421: "Misdirected Request",
+  429: "Too Many Requests",
   431: "Request Header Fields Too Large",
   501: "Not Implemented",
   502: "Bad Gateway",
@@ -28,7 +34,7 @@ export type OwnStatus = keyof typeof REASON_PHRASES;
 export type HopRefusal = "not-here" | "unreachable" | "closed" | "asleep";
 
 export interface HttpErrorOptions extends ErrorOptions {
-  /** Value of Retry-After for status 503, seconds; 1 by default. */
+  /** Value of Retry-After for status 429 and 503, seconds; 1 by default. */
   retryAfterSeconds?: number;
   /** Reason that is reported to the node that forwarded the request. It allows that node to try another upstream. */
   hop?: HopRefusal;

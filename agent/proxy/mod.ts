@@ -11,6 +11,7 @@ import { reasonOf } from "../../runtime/lib/errors.ts";
 import { fingerprintOf } from "./hop/protocol.ts";
 import { DEFAULT_LIMITS, HTTPS_PORT, PLAIN_HTTP_PORT, type ProxyLimits, workerLimits } from "./limits.ts";
 import { PortChecks, portKey, portsOf, without } from "./ports.ts";
+import { PasswordThread } from "./rules/password_thread.ts";
 import { SleepingInWorkers } from "./sleep/sleeping_workloads.ts";
 import { sumStats } from "./telemetry/counters.ts";
 import { CertificateFiles } from "./tls/certificate_files.ts";
@@ -100,6 +101,7 @@ class Supervisor implements Proxy {
   /** Version of the certificates, see `TlsCertificates` in `agent/proxy/tls/sites.ts`. */
   #version = 1;
   readonly #handOvers: HandOvers;
+  readonly #passwords: PasswordThread;
   /** Summed counters of workers that have crashed. */
   #past: ProxyStats[] = [];
   #hop?: HopIdentity;
@@ -112,6 +114,7 @@ class Supervisor implements Proxy {
     this.#slots = Array.from({ length: count }, () => ({ startedMs: 0, restarts: 0 }));
     const limits = { ...DEFAULT_LIMITS, ...options.limits };
     this.#limits = workerLimits(limits, { workers: count, openFiles: options.openFiles ?? Infinity });
+    this.#passwords = new PasswordThread({ createWorker: newWorker, log: options.log });
     this.#handOvers = new HandOvers({
       openMs: limits.replacedListenerMs,
       serially: (action) => this.#queue.runExclusive(action),
@@ -276,6 +279,7 @@ class Supervisor implements Proxy {
       clearTimeout(slot.timer);
       await slot.handle?.stop(this.#limits.shutdownGraceMs);
     }));
+    this.#passwords[Symbol.dispose]();
   }
 
   async requests(): Promise<WorkloadRequests[]> {
@@ -384,6 +388,7 @@ class Supervisor implements Proxy {
           })
         );
       },
+      verify: this.#passwords.verify,
       onAccess: accessLog?.write,
       onWanted: (address) => this.sleeping.requested(address),
       onNotice: ({ level, message, fields }) => this.options.log[level](message, fields),

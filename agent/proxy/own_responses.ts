@@ -41,7 +41,8 @@ async function createApp(): Promise<App> {
     c.status(status);
     c.header("Cache-Control", "no-store");
     if (status === 200) return c.text(message);
-    if (status === 503) c.header("Retry-After", String(retryAfterSeconds));
+    if (status === 401) c.header("WWW-Authenticate", 'Basic realm="Restricted", charset="UTF-8"');
+    if (status === 429 || status === 503) c.header("Retry-After", String(retryAfterSeconds));
     if (location !== undefined) c.header("Location", location);
     const title = REASON_PHRASES[status], json = "application/json";
     if (accepts(c, { header: "Accept", supports: [json, "text/html"], default: json }) === json) {

@@ -1,5 +1,6 @@
 import type { Log } from "../../runtime/lib/log.ts";
 import type { ProxyLimits } from "./limits.ts";
+import type { PathRule } from "./rules/path_rule.ts";
 import type { AccessLogOptions } from "./telemetry/access_log.ts";
 
 export interface ProxyOptions {
@@ -63,6 +64,8 @@ export interface Destination {
    * other workload or service has. The proxy then serves plain HTTP on the port.
    */
   ownsPort?: boolean;
+  /** Whether the workload has no host names of its own, so that only the {@linkcode Service.rules} lead to it. */
+  isHidden?: boolean;
 }
 
 /** A workload's host names on a host port, and the upstreams that serve it. */
@@ -98,6 +101,8 @@ export interface Service extends Destination {
   isStandby?: boolean;
   /** Whether to use sticky sessions: a cookie binds each client to one replica. */
   isSticky?: boolean;
+  /** If present, these are the only ways to the service: its aliases and domains lead to it only by one of them. */
+  rules?: readonly PathRule[];
   /** Replicas that receive requests. `id` is the workload id, `slot` the index of the replica within the service, from 1. */
   replicas: readonly { id: string; slot: number }[];
 }

@@ -26,6 +26,14 @@ export const MAX_LABEL_KEY_LENGTH = 128;
 export const MAX_LABEL_VALUE_LENGTH = 256;
 /** Maximum number of domains of a workload. It bounds the size of the state that a node publishes about the workload. */
 export const MAX_DOMAINS = 10;
+/** Maximum number of routes of a service. */
+export const MAX_ROUTES = 64;
+/** Maximum number of users of a route, of its allowed networks, and of its prefixes to strip. */
+export const MAX_ROUTE_ENTRIES = 64;
+/** Maximum number of redirects of a route. */
+export const MAX_ROUTE_REDIRECTS = 8;
+/** Maximum length of a route's path, and of the pattern and the location of a redirect. */
+export const MAX_ROUTE_TEXT_LENGTH = 256;
 /** Minimum value of a workload's response and idle timeouts in the proxy, milliseconds. */
 export const MIN_PROXY_TIMEOUT_MS = 1_000;
 

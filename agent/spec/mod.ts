@@ -9,6 +9,7 @@ import type { ContainerMount } from "../../runtime/engine.ts";
 import { BUILT_REGISTRY } from "../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError } from "../../runtime/lib/errors.ts";
 import { excerpt } from "../../runtime/lib/text.ts";
+import type { PathRule } from "../proxy/rules/path_rule.ts";
 import { type BackupPlan, parseBackup } from "./backup_plan.ts";
 import { type ContainerOptions, parseContainerOptions, parseEnv } from "./container_options.ts";
 import { parseDomain } from "./domain.ts";
@@ -21,6 +22,7 @@ import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
 import { joinedService } from "./namespaces.ts";
 import { parsePorts, parsePublished, type PortMapping, type PublishedMapping } from "./ports.ts";
 import { parseRestart, type RestartPolicy } from "./restart_policy.ts";
+import { httpPortsOf, parseRouting } from "./routing.ts";
 import {
   type FileSource,
   isSecretName,
@@ -90,6 +92,8 @@ export interface WorkloadSpec extends ContainerOptions {
   isInternal?: boolean;
   /** Custom domains in lower case, in addition to the host name below the cluster's base URL. */
   domains: readonly string[];
+  /** Routes of a service, which has no other host names then; absent if it has none. */
+  rules?: readonly PathRule[];
   /** Timeout for the workload's response headers, in milliseconds; absent for the proxy's default. */
   responseTimeoutMs?: number;
   /** Idle timeout of a request or response, milliseconds; absent for the proxy's default. */
@@ -169,8 +173,12 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
       "only a Compose service can use service:NAME; use container:NAME",
     );
   }
-  const ports = parsePorts(request, context.reservedPorts);
-  const published = parsePublished(request);
+  const rules = parseRouting(request, { isService: context.isService || request.replica !== undefined });
+  const ports = parsePorts(
+    { ports: httpPortsOf(request), http2Ports: request.http2Ports },
+    context.reservedPorts,
+  );
+  const published = parsePublished({ ports: httpPortsOf(request), publish: request.publish });
   const mounts = mountsOf(request);
   const folders = writtenFolders(request);
   checkCopies(request.volumeCopies, request.volumeMinCopies);
@@ -204,6 +212,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     networks: parseNetworks(request.networks),
     ...(request.internal && { isInternal: true }),
     domains: parseDomains(request.domains),
+    ...(rules !== undefined && { rules }),
     responseTimeoutMs: parseTimeout("response_timeout_ms", request.responseTimeoutMs),
     idleTimeoutMs: parseTimeout("idle_timeout_ms", request.idleTimeoutMs),
     sleepAfterMs: parseSleep(request),
@@ -415,12 +424,13 @@ function parseSlot(
  * Validates the idle time after which a workload sleeps. Throws `invalid` for jobs, and for workloads that no request could wake.
  * Also rejects published UDP ports, because the datagram that wakes the workload would be lost.
  */
-function parseSleep({ sleepAfterMs, ports, publish, networks, job }: VmSpawnRequest): number | undefined {
+function parseSleep(request: VmSpawnRequest): number | undefined {
+  const { sleepAfterMs, publish, networks, job } = request;
   if (sleepAfterMs === 0) return undefined;
   const refuse = (reason: string) => invalid("sleep_after_ms", String(sleepAfterMs), reason);
   if (job !== undefined) throw refuse("a job cannot sleep, because it ends by itself");
   if (publish.some(({ protocol }) => protocol === "udp")) throw refuse("a published UDP port cannot wake it");
-  if (Object.keys(ports).length + publish.length + networks.length === 0) {
+  if (Object.keys(httpPortsOf(request)).length + publish.length + networks.length === 0) {
     throw refuse("nothing could wake it, because it has no ports and no private network");
   }
   const bounds = { min: limits.MIN_SLEEP_AFTER_MS, max: limits.MAX_SLEEP_AFTER_MS, unit: "ms" };

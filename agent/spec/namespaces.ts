@@ -30,7 +30,7 @@ export function parseNetworkMode(request: VmSpawnRequest): NetworkMode | undefin
   const conflicts = {
     "ports": Object.keys(ports).length + publish.length > 0,
     "private networks": networks.length > 0 || request.internal,
-    "domains": domains.length > 0,
+    "domains": domains.length > 0 || request.routing !== undefined,
     "a health check by HTTP": Boolean(health?.httpPath),
     "a limit of connections": connectionsLimit > 0,
     "a kernel of its own": hasOwnKernel(runtime?.name ?? ""),

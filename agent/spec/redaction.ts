@@ -1,6 +1,7 @@
 import { create } from "@bufbuild/protobuf";
 import {
   type HealthCheck,
+  type HttpRouting,
   type VmSpawnRequest,
   VmSpawnRequestSchema,
 } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
@@ -11,7 +12,7 @@ import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
 /** Placeholder for secret values in output. */
 export const REDACTED = "***";
 
-/** Returns a request with the default limits that apply to it. Redacts arguments, commands and the values of environment variables. */
+/** Returns a request with the default limits that apply to it. Redacts arguments, commands, hashes and the values of environment variables. */
 export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
   return create(VmSpawnRequestSchema, {
     ...request,
@@ -23,6 +24,7 @@ export function redactRequest(request: VmSpawnRequest): VmSpawnRequest {
     args: request.args.map(() => REDACTED),
     entrypoint: request.entrypoint.map(() => REDACTED),
     health: request.health && redactHealth(request.health),
+    routing: request.routing && redactRouting(request.routing),
   });
 }
 
@@ -40,6 +42,13 @@ export function redactSpec(
   const { args = [], env = [] } = process;
   const shown = args.map((arg, i) => i < args.length - givenArgs ? arg : REDACTED);
   return { ...spec, process: { ...process, args: shown, env: env.map(redactEntry) } };
+}
+
+function redactRouting(routing: HttpRouting): HttpRouting {
+  return {
+    ...routing,
+    routes: routing.routes.map((route) => ({ ...route, users: route.users.map(() => REDACTED) })),
+  };
 }
 
 /** Redacts the command of a health check. */

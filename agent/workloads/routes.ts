@@ -134,6 +134,7 @@ export interface Routable {
     WorkloadSpec,
     | "name"
     | "domains"
+    | "rules"
     | "networks"
     | "ports"
     | "ownPorts"
@@ -170,6 +171,7 @@ export function planRoutes(workloads: Iterable<Routable>): Route[] {
         startedAtMs,
         hostPort,
         ownsPort: spec.replica === undefined && spec.ownPorts.includes(hostPort),
+        ...(spec.rules && { isHidden: true }),
         upstream: { kind: "tcp", hostname: address, port: containerPort },
         isHttp2,
         responseTimeoutMs,
@@ -231,11 +233,16 @@ type ExposedPorts = Pick<WorkloadSpec, "ports" | "ownPorts">;
  *   below the base URL.
  * - Port: 443 if the workload has it with TLS, otherwise 80, otherwise the lowest host port. For 443 alone and without TLS, the result
  *   is `HOST:443`.
+ * - A replica with rules has no host name of its own, and thus no URL.
  */
 export function workloadUrl(
-  { id, domains = [], ...ports }: ExposedPorts & { id: string; domains?: readonly string[] },
+  { id, domains = [], rules, ...ports }:
+    & ExposedPorts
+    & { id: string }
+    & Partial<Pick<WorkloadSpec, "domains" | "rules">>,
   options: UrlOptions,
 ): string {
+  if (rules !== undefined) return "";
   const domain = options.secured === "domains" ? domains.find((each) => !each.startsWith("*")) : undefined;
   const isSecured = domain !== undefined || options.secured === "all";
   return urlAt(domain ?? `${id}.${options.baseUrl}`, ports, { ...options, isSecured });

@@ -23,11 +23,13 @@ import {
   normalizedName,
   parseApplicationName,
 } from "./model/project_files.ts";
+import { readProxyLabels } from "./routes/proxy_labels.ts";
+import { completeRoutes } from "./routes/service_routes.ts";
+import { isTraefik } from "./routes/traefik_service.ts";
 import { readService } from "./service/mod.ts";
 import { linkNetworks } from "./service/namespace_keys.ts";
 import { pinReaders } from "./service/pinned_folders.ts";
 import { settlePorts } from "./service/ports.ts";
-import { readProxyLabels } from "./service/proxy_labels.ts";
 import type { Project } from "./service/service_draft.ts";
 import { addServiceReaches } from "./service_reaches.ts";
 import type { ComposeApplication, ComposeInput, ImageBuild, ProjectOutline } from "./types.ts";
@@ -98,7 +100,9 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
   linkServices(services);
   shareCopies(services.map(({ service }) => service.template!));
   pinReaders(services.map(({ service }) => service));
-  readProxyLabels(services, notes);
+  const inactive = [...entriesOf(entryOf(model, "services"))].filter(([key]) => !new Map(active).has(key));
+  readProxyLabels(services, { proxies: inactive.map(([, section]) => section).filter(isTraefik), notes });
+  completeRoutes(services, notes);
   settlePorts(services, notes);
   noteDefaults(services, notes);
   for (const name of variables.withheld) {

@@ -46,7 +46,7 @@ const INSIDE = `
   deploy.replicas deploy.mode deploy.endpoint_mode deploy.labels deploy.restart_policy deploy.placement deploy.update_config
   deploy.rollback_config
   x-hypercore.domains x-hypercore.backup x-hypercore.sticky x-hypercore.response_timeout x-hypercore.idle_timeout
-  x-hypercore.sleep_after x-hypercore.shared_folders x-hypercore.provider
+  x-hypercore.sleep_after x-hypercore.shared_folders x-hypercore.provider x-hypercore.routes
   build.labels build.target build.shm_size build.ulimits build.no_cache_filter build.provenance build.sbom build.extra_hosts
   build.no_cache build.tags build.pull build.platforms
 `.trim().split(/\s+/);

@@ -8,6 +8,7 @@ import { listedName } from "../../agent/spec/replica_name.ts";
 import type { Member } from "../../proto/gen/hypercore/v1/cluster_pb.ts";
 import type { Image } from "../../proto/gen/hypercore/v1/image_pb.ts";
 import { publishedText } from "../../agent/spec/ports.ts";
+import { httpPortsOf } from "../../agent/spec/routing.ts";
 
 /** A workload in `list --json`. */
 export interface WorkloadJson {
@@ -101,7 +102,7 @@ export function workloadJson(state: WorkloadState, node: string): WorkloadJson {
     url: state.url,
     cpus: request === undefined ? 0 : request.milliCpus > 0 ? request.milliCpus / 1000 : request.cores,
     memoryMib: request?.memory || Number(state.memoryShareBytes >> 20n),
-    ports: request?.ports ?? {},
+    ports: request === undefined ? {} : httpPortsOf(request),
     http2Ports: request?.http2Ports.length ? request.http2Ports : undefined,
     networks: request?.networks ?? [],
     published: (request?.publish ?? []).map(publishedText),

@@ -15,7 +15,7 @@ import { mirrorBench } from "./mirror.ts";
 import { moveBench } from "./move.ts";
 import { peerBench } from "./peer.ts";
 import { peersBench } from "./peers/mod.ts";
-import { honoBench, proxyBench } from "./proxy.ts";
+import { honoBench, proxyBench, proxyChangeBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
 import { resyncBench } from "./failover/resync.ts";
@@ -41,6 +41,7 @@ const BENCHES = {
   deploy: { title: "Deployments", run: () => deployBench() },
   policy: { title: "Policy", run: () => Promise.resolve(policyBench()) },
   proxy: { title: "Proxy", run: () => proxyBench() },
+  requests: { title: "Proxy, compared with an earlier build", run: () => proxyChangeBench() },
   hono: { title: "Proxy, compared with one on Hono", run: () => honoBench() },
   memory: { title: "Memory of the proxy", run: () => proxyMemoryBench() },
   certificates: { title: "Certificates", run: certificatesBench },

@@ -118,6 +118,41 @@ export async function honoBench({ rounds = 5, seconds = 2 }: ProxyBenchOptions =
     rows.map((cells) => `| ${cells.join(" | ")} |`).join("\n") + "\n";
 }
 
+/**
+ * Compares the proxy's workers, which serve all requests, with those of an earlier build, alternating. $HYPERCORE_BUNDLE and
+ * $HYPERCORE_BEFORE are the directories of the two bundles. Returns a Markdown table of medians.
+ */
+export async function proxyChangeBench(
+  { rounds = 15, seconds = 2 }: ProxyBenchOptions = {},
+): Promise<string> {
+  const [now, before] = ["HYPERCORE_BUNDLE", "HYPERCORE_BEFORE"].map((name) => Deno.env.get(name));
+  if (!now || !before) return "Not measured: HYPERCORE_BUNDLE and HYPERCORE_BEFORE must name two bundles.";
+  const effort: Effort = { rounds, seconds, caddy: "", onProgress: () => {} };
+  const header = [...HEADER.slice(0, 5), "÷ before", ...HEADER.slice(6)];
+  const rows = [header, header.map(() => "---")];
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { port: upstreamPort } = stack.use(await serveFiles(dir));
+  for (const tls of [undefined, await writeCertificate(dir, "app.test")]) {
+    await using earlier = await startOurs({ upstreamPort, workers: 1, tls, bundle: before });
+    await using current = await startOurs({ upstreamPort, workers: 1, tls, bundle: now });
+    const peers = [{ ...earlier, name: "before" }, current];
+    rows.push(
+      ...await throughput(
+        tls ? "100 B, TLS" : "100 B",
+        peers,
+        tls ? "https" : "http",
+        "/small",
+        effort,
+        "before",
+      ),
+    );
+  }
+  const load = Deno.loadavg()[0].toFixed(1);
+  return `${CONNECTIONS} kept connections; medians of ${rounds} turns of ${seconds} s; load average ${load} after.\n\n` +
+    rows.map((cells) => `| ${cells.join(" | ")} |`).join("\n") + "\n";
+}
+
 /** Writes {@linkcode FILES} to a directory, and starts the upstream that serves them. */
 async function serveFiles(dir: string): Promise<Peer> {
   await Deno.chmod(dir, 0o755); // readable for nginx's workers
@@ -247,9 +282,11 @@ async function startAll(
 }
 
 async function startOurs(
-  { upstreamPort, workers, tls }: {
+  { upstreamPort, workers, tls, bundle = "" }: {
     upstreamPort: number;
     workers: number;
+    /** Directory of the bundle whose workers it runs; the sources by default. */
+    bundle?: string;
     tls?: { certFile: string; keyFile: string };
   },
 ): Promise<Peer> {
@@ -259,7 +296,7 @@ async function startOurs(
   const args = [script, `${port}`, `${upstreamPort}`, `${workers}`, ...files];
   return await start(
     `hypercore ×${workers}`,
-    [Deno.execPath(), "run", "-A", "--unstable-net", ...args],
+    ["env", `HYPERCORE_WORKERS_OF=${bundle}`, Deno.execPath(), "run", "-A", "--unstable-net", ...args],
     port,
   );
 }

@@ -154,6 +154,11 @@ const CASES: [Fields, Fields[], RegExp][] = [
     /domains are limited to shop.example, \*.shop.example.org; see/,
   ],
   [
+    { routing: { routes: [{ domain: "shop.example", path: "/a" }, { path: "/b" }] } },
+    [{ routing: { routes: [{ domain: "shop.example" }, { domain: "blog.example", path: "/shop" }] } }],
+    /use domain "blog/,
+  ],
+  [
     { publish: [{ hostPort: 9000, port: 1 }] },
     [{ publish: [{ hostPort: 9000, port: 1, count: 1000 }] }],
     /use host port "9\d+"/,

@@ -176,7 +176,7 @@ function requestHeads(): TakeHead {
   const request = new RequestHead(), router = new Http1Router(CONTEXT, CLIENT);
   return (source, end) => {
     request.parse(source.buffer, source.start, end, limits);
-    const route = router.route(request, source.buffer);
+    const route = router.route(request, source.buffer)!;
     const out = new Uint8Array(end - source.start + router.mostForwarding + REWRITE_SLACK_BYTES);
     const upgrade = request.upgrade && !request.hasBody && request.minor === 1;
     const length = rewriteRequest(out, source.buffer, request, {

@@ -1,13 +1,15 @@
-import type { Outage, PeerUpstream, Route, Upstream } from "../../proxy/mod.ts";
+import type { Destination, Outage, PeerUpstream, Route, Upstream } from "../../proxy/mod.ts";
 import type { ClusterCore } from "./core/cluster_core.ts";
 import type { PlannedOutage, RouteTarget } from "./core/route_plan.ts";
 import { isForeign, TAG } from "./core/tags.ts";
 import type { RouteSet } from "./route_set.ts";
 import type { SerfMember } from "./serf_member.ts";
+import { type StoredRules, withRules } from "./service_rules.ts";
 
 export interface ClusterRoutesOptions {
   core: Pick<ClusterCore, "isStopped" | "routePlan" | "routes">;
   membership: Pick<SerfMember, "members">;
+  apps: StoredRules;
 }
 
 /** Builds the routing table of this node's proxy, with routes to the workloads of all nodes. */
@@ -30,13 +32,22 @@ export class ClusterRoutes {
    * - published ports of all workloads
    */
   table(own: RouteSet): RouteSet {
-    const { core } = this.#options;
+    const { core, apps } = this.#options;
     const running = own.routes.filter(({ id }) => !core.isStopped(id));
+    const services = core.routePlan.services().map((each) =>
+      withRules(each, apps.rulesOf(each.id.split("/")[0]))
+    );
+    const ruled = new Set(services.filter(({ rules }) => rules).map(({ id }) => id));
+    // A replica from before a service got its rules loses its own host name too.
+    const hidden = <T extends Destination>(all: T[]) =>
+      ruled.size === 0
+        ? all
+        : all.map((each) => ruled.has(core.routePlan.ownerOf(each.id)) ? { ...each, isHidden: true } : each);
     return {
       ...own,
-      routes: this.#routes(running),
-      outages: core.routePlan.outages().map(outage),
-      services: core.routePlan.services(),
+      routes: hidden(this.#routes(running)),
+      outages: hidden(core.routePlan.outages().map(outage)),
+      services,
       served: core.routePlan.published(),
     };
   }

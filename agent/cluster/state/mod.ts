@@ -33,6 +33,7 @@ import { CoreDriver } from "./core_driver.ts";
 import type { DurableState } from "./durable.ts";
 import type { RequestRecords } from "./request_records.ts";
 import { SerfMember } from "./serf_member.ts";
+import type { StoredRules } from "./service_rules.ts";
 import { StateFetcher } from "./state_fetcher.ts";
 
 /**
@@ -59,6 +60,7 @@ export interface ClusterOptions {
   network: PeerNetwork;
   records: RecordStore;
   requestRecords: RequestRecords;
+  apps: StoredRules;
   durable: DurableState;
   signer: StateSigner;
   verifier: StateVerifier;
@@ -135,7 +137,7 @@ export async function openCluster(options: ClusterOptions): Promise<Cluster> {
     driver,
     view: new ClusterView(core, proofOf),
     states: new StateFetcher({ core, driver, network, signal, log }),
-    routes: new ClusterRoutes({ core, membership }),
+    routes: new ClusterRoutes({ core, membership, apps: options.apps }),
     events,
     recordSync,
     signal,
@@ -175,6 +177,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       ...(config.respawn && { [TAG.respawn]: "1" }),
       [TAG.voter]: voterId,
       [TAG.minCopies]: "1",
+      [TAG.routes]: "1",
       ...(acme && { [TAG.certificates]: "1" }),
     },
     keys: members.gossipKeys,

@@ -46,13 +46,16 @@ export interface HopField extends Origin {
 
 /**
  * Encodes the properties of a forwarded request as header lines: `Hypercore-Hop`, and `X-Forwarded-*` for a host or port that a
- * trusted proxy supplied.
+ * trusted proxy supplied, and for a stripped prefix.
  */
-export function hopLine({ id, hostPort, clientAddress, scheme, host, port, isTunnel }: HopField): string {
+export function hopLine(
+  { id, hostPort, clientAddress, scheme, host, port, prefix, isTunnel }: HopField,
+): string {
   return `Hypercore-Hop: ${id.toLowerCase()} ${hostPort} ${clientAddress} ${scheme}${
     isTunnel ? " tunnel" : ""
   }\r\n` +
     (host === undefined ? "" : `X-Forwarded-Host: ${host}\r\n`) +
+    (prefix === undefined ? "" : `X-Forwarded-Prefix: ${prefix}\r\n`) +
     (port === hostPort ? "" : `X-Forwarded-Port: ${port}\r\n`);
 }
 

@@ -9,6 +9,7 @@ import type { Source } from "../io/source.ts";
 import { tunnel } from "../io/tunnel.ts";
 import { lingerBound } from "../io/closer.ts";
 import { encodeResponse, ownResponse } from "../own_responses.ts";
+import type { Admission } from "../rules/admission.ts";
 import { loggedRequest } from "../telemetry/access_log.ts";
 import { RequestTally } from "../telemetry/request_tally.ts";
 import { Exchange } from "../upstream/exchange.ts";
@@ -21,6 +22,8 @@ import { latin1 } from "./bytes.ts";
 import type { Connection } from "../io/accepting.ts";
 
 const CONSUMED = -1;
+/** Statuses with which well-formed requests are refused, so that their connection can serve the next one. */
+const PARSED_REFUSALS = [401, 403, 404, 421];
 
 type Phase = "idle" | "head" | "exchange" | "body" | "answered" | "linger";
 
@@ -169,11 +172,13 @@ export class Http1Connection implements Connection, Watched {
     const headBytes = headEnd - source.start;
     counters.bytesIn += headBytes;
     this.#requestEnd = headEnd;
-    const route = this.#router.route(request, source.buffer);
+    const direct = this.#router.route(request, source.buffer);
+    const admission = direct ? undefined : await this.#admit();
+    const route = direct ?? admission!.route, target = admission?.target;
     if (request.contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
     this.#idleTimeoutMs = route.idleTimeoutMs ?? this.#idleTimeoutMs;
     const pooled = buffers.takeSmall();
-    const most = headBytes + this.#router.mostForwarding + REWRITE_SLACK_BYTES;
+    const most = headBytes + (target?.length ?? 0) + this.#router.mostForwarding + REWRITE_SLACK_BYTES;
     const out = most <= pooled.length ? pooled : new Uint8Array(most);
     // If the whole body is already buffered, it is sent with the head, so that both can be retried on another upstream.
     const isWhole = this.#isWhole = request.contentLength > 0 && !request.expectsContinue &&
@@ -181,7 +186,7 @@ export class Http1Connection implements Connection, Watched {
     const hasBody = request.hasBody && !isWhole;
     const upgrade = request.upgrade && !hasBody && request.minor === 1;
     const forwarding = this.#router.forwarding(route.upstream, route);
-    const headLength = rewriteRequest(out, source.buffer, request, { forwarding, upgrade });
+    const headLength = rewriteRequest(out, source.buffer, request, { forwarding, upgrade, target });
     source.start = headEnd;
     this.#requestEnd = CONSUMED;
     let length = headLength;
@@ -196,7 +201,7 @@ export class Http1Connection implements Connection, Watched {
       context: this.#context,
       route,
       client: this.#router.clientAddress,
-      currentRoute: this.#client.hop ? undefined : this.#router.current,
+      currentRoute: this.#client.hop ? undefined : admission?.currentRoute ?? this.#router.current,
       requestHead: (upstream, to) => {
         const other = this.#router.forwarding(upstream, to);
         return other === forwarding ? first : splice(first, request.forwardingAt, forwarding, other);
@@ -222,6 +227,15 @@ export class Http1Connection implements Connection, Watched {
       // The buffer must not be reused while a write of the head may be pending.
       if (exchange.isHeadFree) buffers.give(pooled);
     }
+  }
+
+  /** Applies the rules of the request's host name. No read is pending meanwhile, so the head stays in its place in the buffer. */
+  async #admit(): Promise<Admission> {
+    this.#phase = "exchange";
+    this.deadlineMs = Infinity; // the check of a password has its own timeout
+    const admission = await this.#router.admit(this.#request, this.source.buffer);
+    if (this.#closed) throw new DOMException("The client is gone", "AbortError");
+    return admission;
   }
 
   /** Returns the offset after the next request head, or -1 if the client sends no more requests. */
@@ -404,7 +418,7 @@ export class Http1Connection implements Connection, Watched {
   /** Sends a response that the proxy itself generates. Returns whether the connection can be reused. */
   async #answer(failure: HttpError): Promise<boolean> {
     const request = this.#request, { status } = failure;
-    const isParsed = status < 400 || status === 404 || status === 421 || status >= 502;
+    const isParsed = status < 400 || PARSED_REFUSALS.includes(status) || status >= 502;
     const next = isParsed ? this.#nextRequest() : CONSUMED;
     const goesOn = next !== CONSUMED && !request.close && request.minor === 1 && !this.#draining;
     if (goesOn) this.source.start = next;

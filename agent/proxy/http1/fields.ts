@@ -167,10 +167,15 @@ export class Fields {
     }
   }
 
+  /** Excludes a field from forwarding. */
+  omit(i: number): void {
+    this.words[i * WORDS_PER_FIELD] = Field.HopByHop;
+  }
+
   /** Excludes the fields of a kind from forwarding, except for the first `kept` ones. */
   protected drop(kind: number, kept: number): void {
     for (let i = 0; i < this.count; i++) {
-      if (this.kind(i) === kind && --kept < 0) this.words[i * WORDS_PER_FIELD] = Field.HopByHop;
+      if (this.kind(i) === kind && --kept < 0) this.omit(i);
     }
   }
 

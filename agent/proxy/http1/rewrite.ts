@@ -15,6 +15,8 @@ export interface Origin {
   port: number;
   /** Host that the client requested, as reported by a trusted proxy. If absent, the Host field applies. */
   host?: string;
+  /** What a rule has removed from the start of the path. */
+  prefix?: string;
 }
 
 /**
@@ -22,29 +24,32 @@ export interface Origin {
  * validated and contains no quotes or control characters.
  */
 export function forwardingFields(origin: Origin, host: string): string {
-  const { clientAddress, scheme, port } = origin;
+  const { clientAddress, scheme, port, prefix } = origin;
   const asked = origin.host ?? host;
   const node = clientAddress.includes(":") ? `"[${clientAddress}]"` : clientAddress;
   return `X-Forwarded-For: ${clientAddress}\r\nX-Forwarded-Host: ${asked}\r\nX-Forwarded-Port: ${port}\r\n` +
-    `X-Forwarded-Proto: ${scheme}\r\nForwarded: for=${node};host="${asked}";proto=${scheme}\r\n`;
+    `X-Forwarded-Proto: ${scheme}\r\nForwarded: for=${node};host="${asked}";proto=${scheme}\r\n` +
+    (prefix === undefined ? "" : `X-Forwarded-Prefix: ${prefix}\r\n`);
 }
 
-/** Writes the request head for the upstream into `out`, which must be large enough. Returns its length. */
+/** Writes the request head for the upstream into `out`, which must be large enough. Returns its length. `target` replaces that of `head`. */
 export function rewriteRequest(
   out: Uint8Array,
   buffer: Uint8Array,
   head: RequestHead,
-  options: { forwarding: Uint8Array; upgrade: boolean },
+  options: { forwarding: Uint8Array; upgrade: boolean; target?: string },
 ): number {
   let at = putBytes(out, 0, buffer, head.methodStart, head.methodEnd);
   out[at++] = 32;
-  if (head.isAbsoluteForm && buffer[head.targetStart] !== 47) {
+  if (options.target === undefined && head.isAbsoluteForm && buffer[head.targetStart] !== 47) {
     // Absolute-form target without a path. For OPTIONS, it is sent as `*`, which denotes the whole server (RFC 9112 §3.2.4).
     const isOptions = head.targetStart === head.targetEnd &&
       latin1(buffer, head.methodStart, head.methodEnd) === "OPTIONS";
     out[at++] = isOptions ? 42 : 47;
   }
-  at = putBytes(out, at, buffer, head.targetStart, head.targetEnd);
+  at = options.target === undefined
+    ? putBytes(out, at, buffer, head.targetStart, head.targetEnd)
+    : putText(out, at, options.target);
   at = putText(out, at, " HTTP/1.1\r\n");
   if (head.isAbsoluteForm) {
     at = putText(out, at, "Host: ");

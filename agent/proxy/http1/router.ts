@@ -1,6 +1,6 @@
 import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
-import { forwardedOrigin } from "../routing/forwarded.ts";
+import { forwardedOrigin, possibleClients } from "../routing/forwarded.ts";
 import { type HopField, hopLine, parseHopField } from "../hop/protocol.ts";
 import { equalsIgnoreCase, latin1, latin1Bytes } from "./bytes.ts";
 import { Field, type RequestHead } from "./head.ts";
@@ -8,9 +8,12 @@ import { forwardingFields } from "./rewrite.ts";
 import { HttpError } from "../http_error.ts";
 import { type ChosenRoute, newCookie, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
+import { type Admission, admit } from "../rules/admission.ts";
 import type { Upstream } from "../types.ts";
 
 const NOTHING = new Uint8Array(0);
+/** Differs from the forwarding fields of every request. */
+const NOT_CACHED = "-";
 
 /**
  * Routes the requests of one connection, and returns the header lines to add to them. Caches the last result, because the next
@@ -35,14 +38,42 @@ export class Http1Router {
     this.#origin = connectionOrigin(client);
   }
 
-  /** Returns the route of a request that was parsed from `buffer`. Throws {@linkcode HttpError}: 400, 404, 421, 503. */
-  route(head: RequestHead, buffer: Uint8Array): ChosenRoute {
+  /**
+   * Returns the route of a request that was parsed from `buffer`; undefined if its host name has rules, which {@linkcode admit} applies.
+   * Throws {@linkcode HttpError}: 400, 404, 421, 503.
+   */
+  route(head: RequestHead, buffer: Uint8Array): ChosenRoute | undefined {
     const route = this.#route(head, buffer);
-    this.client.place?.assign(this.#origin.clientAddress, workloadOf(route));
+    if (route) this.client.place?.assign(this.#origin.clientAddress, workloadOf(route));
     return route;
   }
 
-  #route(head: RequestHead, buffer: Uint8Array): ChosenRoute {
+  /** Applies the rules of its host name to the request for which {@linkcode route} has returned none. Throws like {@linkcode admit}. */
+  async admit(head: RequestHead, buffer: Uint8Array): Promise<Admission> {
+    const { context, client } = this, origin = this.#origin, host = this.#host;
+    const admission = await admit({
+      hostPort: client.hostPort,
+      authority: this.#authority,
+      method: latin1(buffer, head.methodStart, head.methodEnd),
+      scheme: origin.scheme,
+      host,
+      target: latin1(buffer, head.targetStart, head.targetEnd),
+      clients: possibleClients(fieldsOf(this.#fields), origin, context.isTrustedProxy),
+      authorization: valuesOf(head, buffer, "authorization").join(),
+    }, context);
+    if (admission.removesAuthorization) {
+      for (const i of indexesOf(head, buffer, "authorization")) head.omit(i);
+    }
+    if (admission.prefix !== undefined) {
+      this.#origin = { ...origin, id: "", prefix: admission.prefix };
+      this.#forwarding = latin1Bytes(this.#ownHost + forwardingFields(this.#origin, host));
+      this.#fields = NOT_CACHED;
+    }
+    client.place?.assign(origin.clientAddress, workloadOf(admission.route));
+    return { ...admission, route: this.#stick(admission.route, head, buffer) };
+  }
+
+  #route(head: RequestHead, buffer: Uint8Array): ChosenRoute | undefined {
     const { hostStart, hostEnd, hopStart, hopEnd } = head;
     const isHop = this.client.hop !== undefined;
     const isSameHop = !isHop || (this.#hop !== "" && equalsText(buffer, hopStart, hopEnd, this.#hop));
@@ -69,11 +100,15 @@ export class Http1Router {
       if (answer) throw answer;
     }
     const route = this.current();
-    if (!route) {
-      throw this.context.routes.refusal(this.client.hostPort, this.#authority, Date.now());
-    }
+    if (route) return this.#stick(route, head, buffer);
+    const { context: { routes }, client: { hostPort } } = this;
+    if (routes.rulesOf(hostPort, this.#authority)) return undefined;
+    throw routes.refusal(hostPort, this.#authority, Date.now());
+  }
+
+  #stick(route: ChosenRoute, head: RequestHead, buffer: Uint8Array): ChosenRoute {
     if (!route.replica?.service.isSticky) return route;
-    this.#cookies = cookiesOf(head, buffer);
+    this.#cookies = valuesOf(head, buffer, "cookie").join(";");
     return stick(route, this.#cookies);
   }
 
@@ -120,14 +155,8 @@ export class Http1Router {
     const { client, context } = this;
     const direct = client.hop ? parseHopField(this.#hop) : connectionOrigin(client);
     if (lines === "") return direct;
-    const fields = new Map<string, string>();
-    for (const line of lines.split("\n").slice(1)) {
-      const colon = line.indexOf(":");
-      const [name, value] = [line.slice(0, colon), line.slice(colon + 1)];
-      const before = fields.get(name);
-      fields.set(name, before === undefined ? value : `${before},${value}`);
-    }
-    return { ...direct, ...forwardedOrigin(fields, { ...direct, host }, context.isTrustedProxy) };
+    const fields = fieldsOf(lines), prefix = client.hop && fields.get("x-forwarded-prefix");
+    return { ...direct, prefix, ...forwardedOrigin(fields, { ...direct, host }, context.isTrustedProxy) };
   }
 
   /**
@@ -158,13 +187,29 @@ function forwardingLines(head: RequestHead, buffer: Uint8Array): string {
   return text;
 }
 
-function cookiesOf(head: RequestHead, buffer: Uint8Array): string {
-  const values: string[] = [];
-  for (let i = 0; i < head.count; i++) {
-    if (!equalsIgnoreCase(buffer, head.nameStart(i), head.nameEnd(i), "cookie")) continue;
-    values.push(latin1(buffer, head.valueStart(i), head.valueEnd(i)));
+/** Returns the values of {@linkcode forwardingLines} by name; those of repeated fields are joined by commas. */
+function fieldsOf(lines: string): Map<string, string> {
+  const fields = new Map<string, string>();
+  for (const line of lines.split("\n").slice(1)) {
+    const colon = line.indexOf(":");
+    const [name, value] = [line.slice(0, colon), line.slice(colon + 1)];
+    const before = fields.get(name);
+    fields.set(name, before === undefined ? value : `${before},${value}`);
   }
-  return values.join(";");
+  return fields;
+}
+
+/** Returns the indexes of the fields with a name, which is given in lower case. */
+function indexesOf(head: RequestHead, buffer: Uint8Array, name: string): number[] {
+  const indexes: number[] = [];
+  for (let i = 0; i < head.count; i++) {
+    if (equalsIgnoreCase(buffer, head.nameStart(i), head.nameEnd(i), name)) indexes.push(i);
+  }
+  return indexes;
+}
+
+function valuesOf(head: RequestHead, buffer: Uint8Array, name: string): string[] {
+  return indexesOf(head, buffer, name).map((i) => latin1(buffer, head.valueStart(i), head.valueEnd(i)));
 }
 
 /** Reports whether `buffer[start, end)` equals a Latin-1 text. */

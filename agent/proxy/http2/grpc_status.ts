@@ -4,9 +4,12 @@ import type { HeaderField } from "./hpack.ts";
 /** gRPC status codes by HTTP status, mapped as gRPC clients do. HTTP statuses that are not listed map to UNKNOWN. */
 const GRPC_STATUS: ReadonlyMap<number, number> = new Map([
   [400, 13], // INTERNAL
+  [401, 16], // UNAUTHENTICATED
+  [403, 7], // PERMISSION_DENIED
   [404, 12], // UNIMPLEMENTED
   [501, 12],
   [421, 14], // UNAVAILABLE
+  [429, 14],
   [502, 14],
   [503, 14],
   [504, 14],

@@ -1,8 +1,8 @@
 import type { LoggedRequest } from "../telemetry/access_log.ts";
-import { parseAuthority } from "../routing/authority.ts";
+import { type Authority, parseAuthority } from "../routing/authority.ts";
 import type { ClientInfo, WorkerContext } from "../context.ts";
 import { latin1, latin1Bytes, TARGET, TOKEN } from "../http1/bytes.ts";
-import { forwardedOrigin } from "../routing/forwarded.ts";
+import { forwardedOrigin, possibleClients } from "../routing/forwarded.ts";
 import { type HopField, hopLine } from "../hop/protocol.ts";
 import { HOP_FIELD } from "../http1/fields.ts";
 import { Field, type ResponseHead } from "../http1/head.ts";
@@ -11,6 +11,7 @@ import { isGrpc } from "./grpc_status.ts";
 import { HttpError } from "../http_error.ts";
 import { type ChosenRoute, stick } from "../routing/replica_set.ts";
 import { workloadOf } from "../routing/route_table.ts";
+import { type Admission, admit } from "../rules/admission.ts";
 import type { Upstream } from "../types.ts";
 
 /**
@@ -51,11 +52,14 @@ export interface RoutedRequest {
   head(upstream: Upstream, route: Pick<ChosenRoute, "id">, body: number | "chunked" | undefined): Uint8Array;
 }
 
-/** Validates and routes a request. Throws {@linkcode HttpError}: 400, 404, 413, 414, 421, 431, 501, 503. */
+/**
+ * Validates and routes a request. Returns a promise if its host name has rules. Throws {@linkcode HttpError}: 400, 404, 413, 414, 421, 431,
+ * 501, 503, and like {@linkcode admit}.
+ */
 export function routeRequest(
   request: Request,
   { context, client }: { context: WorkerContext; client: ClientInfo },
-): RoutedRequest {
+): RoutedRequest | Promise<RoutedRequest> {
   const { limits, routes } = context;
   const { method, headers } = request;
   const { authority: host, path } = splitUrl(request.url);
@@ -75,7 +79,44 @@ export function routeRequest(
     if (answer) throw answer;
   }
   const found = routes.lookup(client.hostPort, authority);
-  if (!found) throw routes.refusal(client.hostPort, authority, Date.now());
+  const checked = { context, client, host, authority, path, fields };
+  if (found) return routed(request, checked, found);
+  if (!routes.rulesOf(client.hostPort, authority)) {
+    throw routes.refusal(client.hostPort, authority, Date.now());
+  }
+  return admitted(request, checked);
+}
+
+/** What {@linkcode routeRequest} has found out about a request. */
+interface Checked {
+  context: WorkerContext;
+  client: ClientInfo;
+  host: string;
+  authority: Authority;
+  /** Path and query. */
+  path: string;
+  /** Header lines to forward. */
+  fields: string;
+  admission?: Admission;
+}
+
+async function admitted(request: Request, checked: Checked): Promise<RoutedRequest> {
+  const { context, client, host, authority, path } = checked, { method, headers } = request;
+  const origin = requestOrigin(headers, host, checked);
+  const admission = await admit({
+    ...{ hostPort: client.hostPort, authority, method, scheme: origin.scheme, host, target: path },
+    clients: possibleClients(new Map(client.isTrusted ? headers : []), origin, context.isTrustedProxy),
+    authorization: headers.get("authorization") ?? "",
+  }, context);
+  const fields = admission.removesAuthorization
+    ? checked.fields.replace(/^authorization: .*\r\n/gm, "")
+    : checked.fields;
+  return routed(request, { ...checked, path: admission.target, fields, admission }, admission.route);
+}
+
+function routed(request: Request, checked: Checked, found: ChosenRoute): RoutedRequest {
+  const { context, client, host, authority, path, fields, admission } = checked;
+  const { method, headers } = request, { limits } = context;
   const route = stick(found, headers.get("cookie") ?? "");
   const contentLength = parseLength(headers.get("content-length"));
   if (contentLength > limits.maxBodyBytes) throw new HttpError(413, "the body is too large");
@@ -89,14 +130,15 @@ export function routeRequest(
     );
   }
   const line = `${method} ${
-    path === "/*" && method === "OPTIONS" ? "*" : path
+    path === "/*" && method === "OPTIONS" && !admission ? "*" : path
   } HTTP/1.1\r\nHost: ${host}\r\n`;
   const origin = requestOrigin(headers, host, { context, client });
+  if (admission) origin.prefix = admission.prefix;
   client.place?.assign(origin.clientAddress, workloadOf(route));
   return {
     route,
     client: origin.clientAddress,
-    currentRoute: () => context.routes.lookup(client.hostPort, authority),
+    currentRoute: admission?.currentRoute ?? (() => context.routes.lookup(client.hostPort, authority)),
     contentLength,
     transportSecurity: context.sites.transportSecurity(origin.scheme, authority.hostname),
     head(upstream, { id }, body) {

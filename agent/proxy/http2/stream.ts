@@ -106,7 +106,8 @@ export class Http2Stream implements Watched {
     const { request, options: { isCrowded } } = this;
     if (isCrowded) throw new HttpError(503, "the connection has reached its stream limit");
     if (request.body) this.#requestBody = new RequestBody(request.body);
-    const routed = routeRequest(request, this.options);
+    const found = routeRequest(request, this.options);
+    const routed = found instanceof Promise ? await found : found;
     if (routed.route.isHttp2) throw this.options.refuseHttp2();
     this.#idleTimeoutMs = routed.route.idleTimeoutMs ?? this.#context.limits.idleTimeoutMs;
     const length = await this.#bodyLength(routed.contentLength);

@@ -9,6 +9,7 @@ import { DEFAULT_LIMITS } from "../limits.ts";
 import { RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
 import { Shares } from "./shares.ts";
+import { PasswordChecks } from "../rules/password_checks.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { Counters } from "../telemetry/counters.ts";
 import { Notices } from "../telemetry/notices.ts";
@@ -152,6 +153,7 @@ function relay(): Relay {
     sites: new Sites({ domains: [] }, { plainPorts: [80], httpsPort: 443 }),
     now,
     isTrustedProxy: () => false,
+    passwords: new PasswordChecks(() => Promise.resolve(false)),
   };
   const conn = fake<Deno.Conn>(client);
   const connection = new Http1Connection(conn, new Source(conn, buffers), {

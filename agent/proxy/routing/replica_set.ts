@@ -1,3 +1,4 @@
+import type { PathRule } from "../rules/path_rule.ts";
 import type { Destination, Outage, Route, Service } from "../types.ts";
 import type { Balancer, Load } from "./balancer.ts";
 
@@ -28,6 +29,7 @@ export class ReplicaSet implements Destination {
   readonly hostPort: number;
   readonly ownsPort?: boolean;
   readonly isSticky: boolean;
+  readonly rules?: readonly PathRule[];
   readonly replicas: readonly RoutedReplica[];
   /** Outage of the service; absent if any replica can receive requests. */
   readonly outage?: Outage;
@@ -46,6 +48,7 @@ export class ReplicaSet implements Destination {
     this.hostPort = hostPort;
     this.ownsPort = ownsPort;
     this.isSticky = isSticky;
+    this.rules = service.rules;
     const found = replicas.map(({ id, slot }) => ({ slot, target: find(id) }));
     this.replicas = found.flatMap(({ slot, target }) => {
       if (target === undefined || !("upstream" in target)) return [];

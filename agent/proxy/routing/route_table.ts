@@ -3,6 +3,8 @@ import type { Authority } from "./authority.ts";
 import type { Balancer } from "./balancer.ts";
 import { HttpError } from "../http_error.ts";
 import { type ChosenRoute, ReplicaSet } from "./replica_set.ts";
+import { HostRules } from "../rules/host_rules.ts";
+import { openRule } from "../rules/path_rule.ts";
 import type { Destination, Outage, Route, Service, Upstream } from "../types.ts";
 
 /** Returns all upstreams of a route in the order they are tried. */
@@ -15,14 +17,26 @@ export function workloadOf(route: ChosenRoute): string {
   return route.replica?.service.id ?? route.id;
 }
 
-type Target = Route | Outage | ReplicaSet;
+/** A workload or service to which a host name or a path leads. */
+export type Target = Route | Outage | ReplicaSet;
+
+/** Returns the route for a request to a target; undefined if it is down. For a service, chooses one of its replicas. */
+export function routeOf(found: Target | HostRules<Target> | undefined): ChosenRoute | undefined {
+  if (found === undefined || "upstream" in found) return found;
+  return found instanceof ReplicaSet && found.outage === undefined ? found.choose() : undefined;
+}
+
+/** What a host name leads to: one target for all requests, or rules for its paths. */
+type Hosts = Map<string, Target | HostRules<Target>>;
 
 /** The workloads and services of one host port. */
 interface Port {
+  /** Workloads by id, including the hidden ones. */
+  workloads: Map<string, Route | Outage>;
   /** Targets by the first label of the host name: a workload id, workload name or service name. */
-  labels: Map<string, Target>;
+  labels: Hosts;
   /** Targets by full host name. A wildcard such as `*.example.org` covers exactly one label. */
-  domains: Map<string, Target>;
+  domains: Hosts;
   /** Catch-all target for all other host names. Only set if the port belongs to a workload or service. */
   owner?: Target;
   /** Whether a workload on the port speaks HTTP/2. */
@@ -57,8 +71,10 @@ export class RouteTable {
     this.#baseDomain = baseDomain;
     const [lost, down] = [outages.filter(({ isLost }) => isLost), outages.filter(({ isLost }) => !isLost)];
     const byId = [[...routes, ...down].sort(compareIds), lost.sort(compareIds)].flat();
-    for (const each of byId) claim(this.#port(each).labels, each.id, each);
-    for (const each of byId) {
+    for (const each of byId) claim(this.#port(each).workloads, each.id, each);
+    const named = byId.filter(({ isHidden }) => !isHidden);
+    for (const each of named) claim(this.#port(each).labels, each.id, each);
+    for (const each of named) {
       for (const alias of each.aliases) claim(this.#port(each).labels, alias, each);
     }
     for (const { isHttp2, hostPort } of routes) if (isHttp2) this.#ports.get(hostPort)!.hasHttp2 = true;
@@ -68,17 +84,32 @@ export class RouteTable {
       ).sort(compareAges);
     const [active, standby] = [setsOf(false), setsOf(true)];
     for (const set of [...active, ...standby]) {
-      for (const alias of set.aliases) claim(this.#port(set).labels, alias, set);
+      const target = set.rules === undefined ? set : rulesOfAliases(set);
+      if (target !== undefined) {
+        for (const alias of set.aliases) claim(this.#port(set).labels, alias, target);
+      }
     }
     const byAge = [
       ...[...routes, ...down, ...active].sort(compareAges),
       ...standby,
       ...lost.sort(compareAges),
     ];
-    for (const each of byAge) {
-      for (const domain of each.domains ?? []) claim(this.#port(each).domains, domain, each);
-      if (each.ownsPort) this.#port(each).owner ??= each;
+    for (const set of [...active, ...standby]) {
+      for (const { domain } of set.rules ?? []) {
+        if (domain !== "") claim(this.#port(set).domains, domain, new HostRules());
+      }
     }
+    for (const each of byAge) this.#addDomains(each);
+  }
+
+  #addDomains(target: Target): void {
+    const port = this.#port(target), rules = target instanceof ReplicaSet ? target.rules : undefined;
+    for (const rule of rules ?? target.domains?.map(openRule) ?? []) {
+      const shared = port.domains.get(rule.domain.toLowerCase());
+      if (shared instanceof HostRules) shared.add(rule, target);
+      else if (rules === undefined) claim(port.domains, rule.domain, target);
+    }
+    if (target.ownsPort && rules === undefined) port.owner ??= target;
   }
 
   /** Reports whether a workload on the host port speaks HTTP/2. */
@@ -97,13 +128,17 @@ export class RouteTable {
   }
 
   /**
-   * Returns the route for a request; undefined if there is none or the workload is down. For a service, chooses one of its
-   * replicas.
+   * Returns the route for a request; undefined if there is none, the workload is down, or the host name has rules. For a service,
+   * chooses one of its replicas.
    */
   lookup(hostPort: number, authority: Authority): ChosenRoute | undefined {
+    return routeOf(this.#find(hostPort, authority));
+  }
+
+  /** Returns the rules of a host name; undefined if it has none. See `admit` in rules/admission.ts. */
+  rulesOf(hostPort: number, authority: Authority): HostRules<Target> | undefined {
     const found = this.#find(hostPort, authority);
-    if (found === undefined || "upstream" in found) return found;
-    return found instanceof ReplicaSet && found.outage === undefined ? found.choose() : undefined;
+    return found instanceof HostRules ? found : undefined;
   }
 
   /** Returns the route to the workload with this id; undefined if there is none on the host port or the workload is down. */
@@ -114,11 +149,12 @@ export class RouteTable {
 
   /**
    * Returns the error for a request without a route: 503 while the workload is down, 404 for an unknown name,
-   * 421 for a host name outside this cluster. `nowMs` is the time since the epoch.
+   * 421 for a host name outside this cluster or with rules. `nowMs` is the time since the epoch.
    */
   refusal(hostPort: number, authority: Authority, nowMs: number): HttpError {
     const { hostname, label } = authority;
     const found = this.#find(hostPort, authority);
+    if (found instanceof HostRules) return new HttpError(421, `"${hostname}" needs a connection of its own`);
     const outage = found instanceof ReplicaSet ? found.outage : found;
     if (outage !== undefined && "reason" in outage) return unavailable(hostname, outage, nowMs);
     const baseDomain = this.#baseDomain;
@@ -142,11 +178,10 @@ export class RouteTable {
   }
 
   #workload(hostPort: number, id: string): Route | Outage | undefined {
-    const found = this.#ports.get(hostPort)?.labels.get(id.toLowerCase());
-    return found instanceof ReplicaSet || found?.id.toLowerCase() !== id.toLowerCase() ? undefined : found;
+    return this.#ports.get(hostPort)?.workloads.get(id.toLowerCase());
   }
 
-  #find(hostPort: number, authority: Authority): Target | undefined {
+  #find(hostPort: number, authority: Authority): Target | HostRules<Target> | undefined {
     const port = this.#ports.get(hostPort);
     if (!port) return undefined;
     const found = this.#isName(authority) ? port.labels.get(authority.label) : undefined;
@@ -158,7 +193,12 @@ export class RouteTable {
 
   #port({ hostPort }: Destination): Port {
     let port = this.#ports.get(hostPort);
-    if (!port) this.#ports.set(hostPort, port = { labels: new Map(), domains: new Map(), hasHttp2: false });
+    if (!port) {
+      this.#ports.set(
+        hostPort,
+        port = { workloads: new Map(), labels: new Map(), domains: new Map(), hasHttp2: false },
+      );
+    }
     return port;
   }
 
@@ -173,7 +213,17 @@ export class RouteTable {
   }
 }
 
-function unavailable(hostname: string, { reason, retryAtMs }: Outage, nowMs: number): HttpError {
+/** Returns the rules for the names of a service below the base domain; undefined if it has none, and thus no such names. */
+function rulesOfAliases(service: ReplicaSet): HostRules<Target> | undefined {
+  let rules: HostRules<Target> | undefined;
+  for (const rule of service.rules ?? []) {
+    if (rule.domain === "") (rules ??= new HostRules()).add(rule, service);
+  }
+  return rules;
+}
+
+/** Returns the error for a request to a workload that is down. `nowMs` is the time since the epoch. */
+export function unavailable(hostname: string, { reason, retryAtMs }: Outage, nowMs: number): HttpError {
   const text = `the workload at "${hostname}" ${reason}`;
   if (retryAtMs === undefined) return new HttpError(503, text, { retryAfterSeconds: RETRY_AFTER_SECONDS });
   const retryAfterSeconds = Math.max(1, Math.ceil((retryAtMs - nowMs) / 1000));

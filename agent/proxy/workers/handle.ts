@@ -1,5 +1,7 @@
 import { MainHandshakes } from "../hop/handshake.ts";
 import { fingerprintOf } from "../hop/protocol.ts";
+import type { Verify } from "../rules/password_checks.ts";
+import type { PasswordAnswer, PasswordQuestion } from "../rules/password_thread.ts";
 import type { Notice } from "../telemetry/notices.ts";
 import type { HopIdentity, PortFailure, ProxyStats, StaleRoute } from "../types.ts";
 import type { ProxyWorker, WorkerCall, WorkerMessage, WorkerSettings } from "./proxy_worker.ts";
@@ -23,6 +25,7 @@ export interface WorkerHandleOptions {
   onWanted(address: string): void;
   /** Called when a TLS listener has reached `maxServerNames` (`agent/proxy/limits.ts`). The TLS listeners must then be replaced. */
   onCrowded(): void;
+  verify: Verify;
 }
 
 /** The methods of an object in another thread. A call resolves with undefined if the thread crashes. */
@@ -56,6 +59,7 @@ export class WorkerHandle {
       else if (data.type === "wanted") options.onWanted(data.address);
       else if (data.type === "access") options.onAccess?.(data.lines);
       else if (data.type === "result") this.#waiting.get(data.id)?.(data.result);
+      else if (data.type === "password") void this.#verify(data);
       else this.#handshakes.receive(data);
     });
     this.#worker.addEventListener("error", (event) => {
@@ -99,6 +103,14 @@ export class WorkerHandle {
   async stop(graceMs: number): Promise<void> {
     await this.#remote(graceMs + REPLY_TIMEOUT_MS).stop();
     this.#end("it has been stopped");
+  }
+
+  async #verify({ password, hash }: PasswordQuestion): Promise<void> {
+    const answer: PasswordAnswer = {
+      type: "passwordChecked",
+      isRight: await this.options.verify(password, hash),
+    };
+    if (this.#ended === undefined) this.#worker.postMessage(answer);
   }
 
   #remote(timeoutMs: number): Remote<ProxyWorker> {

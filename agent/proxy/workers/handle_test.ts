@@ -29,6 +29,7 @@ Deno.test("the counters of a worker that crashes while they are fetched are repo
     onNotice() {},
     onWanted() {},
     onCrowded() {},
+    verify: () => Promise.resolve(false),
   });
   await handle.start({
     limits: DEFAULT_LIMITS,

@@ -17,6 +17,8 @@ import { Balancer } from "../routing/balancer.ts";
 import { trustedProxies } from "../routing/forwarded.ts";
 import { candidates, RouteTable } from "../routing/route_table.ts";
 import { StaleRoutes } from "../routing/stale_routes.ts";
+import { PasswordChecks, type Verify } from "../rules/password_checks.ts";
+import type { PasswordQuestion } from "../rules/password_thread.ts";
 import { Shares } from "../io/shares.ts";
 import { LocalWorkloads } from "../sleep/local_workloads.ts";
 import { AccessLog, type AccessLogOptions } from "../telemetry/access_log.ts";
@@ -82,6 +84,7 @@ export type WorkerMessage =
   | { type: "crowded" }
   /** A request has arrived for the sleeping workload with this address, so the agent must wake the workload. */
   | { type: "wanted"; address: string }
+  | PasswordQuestion
   | HandshakeQuestion;
 
 /**
@@ -106,7 +109,11 @@ export class ProxyWorker {
 
   constructor(
     settings: WorkerSettings,
-    { post, beginHandshake }: { post: (message: WorkerMessage) => void; beginHandshake: BeginHandshake },
+    { post, beginHandshake, verify }: {
+      post: (message: WorkerMessage) => void;
+      beginHandshake: BeginHandshake;
+      verify: Verify;
+    },
   ) {
     using slices = new TimeSlices();
     slices.shorten();
@@ -169,6 +176,7 @@ export class ProxyWorker {
       sites: new Sites({ domains: [] }, settings.sites),
       now,
       isTrustedProxy: trustedProxies(settings.trustedProxies),
+      passwords: new PasswordChecks(verify),
     };
     const relays = this.#relays = new Relays({
       context,

@@ -37,6 +37,7 @@ import {
   checkApplication,
   checkImages,
   checkPullPolicy,
+  checkRoutesKnown,
   checkSecrets,
   checkTakeOver,
   notFound,
@@ -438,6 +439,9 @@ export class AppChanges {
         declaredBy: (slotId) => this.#options.volumeRecords.declaredBy(slotId),
       });
       if (problem !== undefined) throw refusal(options.action, "precondition", problem);
+      if (!options.isRepair) {
+        checkRoutesKnown(revision, { before, nodes: this.#options.view.liveNodes(), ...options });
+      }
       const addresses = await this.#lockAddresses(name, revision, { locks, ...options });
       if (!options.isRepair) {
         const { plannedNodes, forcedOrders, volumeNodes, warnings } = await this.#options.preflight.check(
@@ -482,7 +486,7 @@ export class AppChanges {
   async #lockAddresses(
     name: string,
     { services }: AppRevision,
-    { locks, action, signal }: ChangeOptions & { action: string; locks: Lock[] },
+    { locks, action, signal, client }: ChangeOptions & { action: string; locks: Lock[] },
   ): Promise<string[]> {
     const { store, uniqueness } = this.#options;
     let addresses: Address[];
@@ -492,7 +496,8 @@ export class AppChanges {
       throw refusal(action, "invalid", reasonOf(error));
     }
     const known = store.record(name)?.addresses ?? [];
-    const added = addresses.filter(({ kind, value }) => !known.includes(`${kind}/${value}`));
+    const added = addresses.filter(({ kind, value }) => !known.includes(`${kind}/${value}`))
+      .map((address) => ({ ...address, sharesDomain: client?.scope === undefined }));
     try {
       for await (const lock of uniqueness.lockAll(added, applicationId(name), signal)) locks.push(lock);
     } catch (error) {

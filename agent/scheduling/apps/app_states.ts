@@ -211,7 +211,7 @@ export class AppUrls {
   }
 
   /**
-   * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain, and for each service one of its HTTP
+   * Returns the URLs of the revision that serves, or of the first one during its rollout: one per domain or route, and for each service one of its HTTP
    * ports and one of its published TCP ports. If only one service has TCP ports, its host name is the application's name.
    */
   of(application: string): string[] {
@@ -224,17 +224,22 @@ export class AppUrls {
         name: service.name,
       }))
       .filter(({ ports, published }) => ports.length > 0 || published.some(isOpenTcp));
-    return services.flatMap(({ name, domains, ports, ownPorts, published }) => {
+    return services.flatMap(({ name, domains, rules, ports, ownPorts, published }) => {
       const id = services.length === 1 ? application : serviceLabel(application, name);
       const open = published.filter(isOpenTcp);
       const direct = open.length === 0 ? [] : [publishedUrl(`${id}.${this.#options.baseUrl}`, open)];
       if (ports.length === 0) return direct;
       const spec = { ports, ownPorts };
-      return [
-        ...domains.map((domain) => manager.domainUrl(domain, spec)),
-        manager.url({ id, spec }),
-        ...direct,
-      ];
+      const urlOf = (domain: string) =>
+        domain === "" ? manager.url({ id, spec }) : manager.domainUrl(domain, spec);
+      if (rules !== undefined) {
+        const served = rules.filter(({ isRefused, redirects }) => !isRefused || redirects.length > 0);
+        return [
+          ...new Set(served.map(({ domain, path }) => urlOf(domain) + (path === "/" ? "" : path))),
+          ...direct,
+        ];
+      }
+      return [...[...domains, ""].map(urlOf), ...direct];
     });
   }
 }

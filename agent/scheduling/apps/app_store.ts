@@ -19,6 +19,7 @@ import {
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import type { StoredRequests } from "../../cluster/state/core/contract.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
+import type { ApplicationRules, StoredRules } from "../../cluster/state/service_rules.ts";
 import { type Address, type AddressOwners, applicationId, conflicts } from "../placement/uniqueness.ts";
 import type { StoredRecord } from "../../cluster/records/core/record.ts";
 import { NO_VERSION, type Records } from "../../cluster/records/records.ts";
@@ -26,6 +27,7 @@ import type { ServiceGroup, ServiceGroups } from "../../spec/service_groups.ts";
 import { otherMembers, type SetReplica, statefulSets } from "../../storage/volumes/stateful_sets.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { applicationAddresses } from "./check_application.ts";
+import { applicationRules } from "./core/application_rules.ts";
 import type { Origin } from "./core/apps_core.ts";
 import type { InheritedNames } from "./core/host_names.ts";
 import { MAX_APPLICATIONS } from "./core/limits.ts";
@@ -51,7 +53,8 @@ export interface StoredRevision {
 }
 
 /** Typed access to the records of applications, which all members store. */
-export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredRequests, "templateOf"> {
+export class AppStore
+  implements AddressOwners, ServiceGroups, StoredRules, Pick<StoredRequests, "templateOf"> {
   readonly #records: Records;
   readonly #watchers: ((name: string) => void)[] = [];
   readonly #names = new Set<string>();
@@ -60,6 +63,8 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
   readonly #revisions = new Map<StoredRecord, AppRevision | undefined>();
   /** Groups by application, until one of its records changes. */
   readonly #groups = new Map<string, ServiceGroup[]>();
+  /** Rules by application, until one of its records changes. */
+  readonly #rules = new Map<string, ApplicationRules>();
 
   constructor(records: Records) {
     this.#records = records;
@@ -78,6 +83,7 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
     if (key.startsWith(APP) && value === undefined) this.#names.delete(name);
     else if (key.startsWith(APP)) this.#names.add(name);
     this.#groups.delete(name);
+    this.#rules.delete(name);
     for (const changed of this.#watchers) changed(name);
   }
 
@@ -198,6 +204,19 @@ export class AppStore implements AddressOwners, ServiceGroups, Pick<StoredReques
     return [this.record(name)?.revision, this.rollout(name)?.value.serving]
       .flatMap((key) => desiredReplicas(this.revision(name, key ?? "")))
       .find((replica) => replica.id === id)?.release.service?.template;
+  }
+
+  /** Returns the rules of an application's services, as far as this node has its revisions. */
+  rulesOf(name: string): ApplicationRules {
+    const known = this.#rules.get(name);
+    if (known !== undefined) return known;
+    const keys = [this.record(name)?.revision ?? "", this.rollout(name)?.value.serving ?? ""];
+    const [desired, serving] = keys.map((key) => this.revision(name, key));
+    const rules = applicationRules({ desired, serving });
+    // A sealed revision may become readable without a change of its record.
+    const isComplete = desired !== undefined && (serving !== undefined || keys[1] === "");
+    if (isComplete) this.#rules.set(name, rules);
+    return rules;
   }
 
   /** Returns the revisions of an application, newest first. */

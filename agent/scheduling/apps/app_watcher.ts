@@ -8,10 +8,10 @@ import { DependencyWatch } from "./core/dependency_watch.ts";
 import type { ReplicaBackups } from "./replica_backups.ts";
 
 export interface AppWatcherOptions {
-  store: Pick<AppStore, "names" | "record" | "releases" | "rollout" | "watch">;
+  store: Pick<AppStore, "names" | "record" | "releases" | "rollout" | "rulesOf" | "watch">;
   controller: Pick<AppController, "wake">;
   replicaBackups: Pick<ReplicaBackups, "adjust">;
-  core: Pick<ClusterCore, "serve" | "replicas">;
+  core: Pick<ClusterCore, "serve" | "replicas" | "rulesChanged">;
   manager: Pick<WorkloadManager, "endBackoff">;
   driver: Pick<CoreDriver, "input">;
   local: Pick<LocalNode, "changed">;
@@ -25,6 +25,8 @@ export class AppWatcher {
   readonly #options: AppWatcherOptions;
   /** Pending calls of {@linkcode next}, by application. */
   readonly #waiting = new Map<string, Set<() => void>>();
+  /** Applications that had rules at their last change. */
+  readonly #ruled = new Set<string>();
   readonly #dependencies = new DependencyWatch();
 
   constructor(options: AppWatcherOptions) {
@@ -77,11 +79,14 @@ export class AppWatcher {
     if (waiting.size === 0 && this.#waiting.get(application) === waiting) this.#waiting.delete(application);
   }
 
-  /** Sends the application's requests to the replicas that its rollout names. */
+  /** Sends the application's requests to the replicas that its rollout names, by the rules in its revisions. */
   #route(application: string): void {
     const { store, core, driver } = this.#options;
     const rollout = store.rollout(application)?.value;
     driver.input((nowMs) => core.serve(nowMs, application, rollout));
+    const hadRules = this.#ruled.delete(application);
+    if (store.rulesOf(application).ofReplicas.size > 0) this.#ruled.add(application);
+    if (hadRules || this.#ruled.has(application)) driver.input((nowMs) => core.rulesChanged(nowMs));
   }
 
   #wake(application: string): void {

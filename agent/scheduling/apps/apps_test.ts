@@ -12,6 +12,8 @@ import {
 import { type Record as RecordMessage, RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { type Address, applicationId } from "../placement/uniqueness.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { ANN, BOB } from "../../proxy/testing/users.ts";
 import { memoryStore } from "../../cluster/records/testing.ts";
 import { toWire } from "../../cluster/records/wire.ts";
 import { AppChanges, type AppChangesOptions } from "./app_changes.ts";
@@ -26,6 +28,7 @@ import {
   MAX_REVISIONS,
   MAX_SERVICES,
 } from "./core/limits.ts";
+import type { LiveNode } from "./core/global_services.ts";
 import { begin } from "./core/next_steps.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
@@ -49,6 +52,10 @@ function application(services: JsonValue[], name = "shop") {
   return fromJson(ApplicationSchema, { name, services });
 }
 
+function routed(route: JsonValue) {
+  return { name: "web", template: { ...template, routing: { port: 80, routes: [route] } } };
+}
+
 Deno.test("rule 8: the services, replicas and contents of an application are limited", () => {
   const many = (count: number, init: Record<string, JsonValue> = {}) =>
     application(Array.from({ length: count }, (_, i) => ({ name: `s${i}`, template, ...init })));
@@ -68,6 +75,14 @@ Deno.test("an invalid application is refused with the service and the reason", (
   const cases: [JsonValue[], RegExp][] = [
     [[], /it has no services/],
     [[web, web], /two services have the name "web"/],
+    [
+      [routed({ redirects: [{ pattern: "(?=a)", location: "b" }] })],
+      /service "web": the pattern of a redirect is invalid/,
+    ],
+    [
+      [{ ...web, template: { ...routed({}).template, ports: { 8080: 80 } } }],
+      /no other domains or HTTP ports/,
+    ],
     [[{ ...web, name: "a/b" }], /"a\/b" is not a valid service name/],
     [[{ ...web, template: { imageRef: "?" } }], /service "web": image_ref "\?"/],
     [
@@ -131,9 +146,9 @@ Deno.test("rule 8: the number of applications is limited", async () => {
   await assert.rejects(deploy, /Cannot deploy "shop": the limit of 1024 applications is reached/);
 });
 
-function changesOf(store: AppStore): AppChanges {
+function changesOf(store: AppStore, nodes: LiveNode[] = []): AppChanges {
   return new AppChanges(fake<AppChangesOptions>({
-    view: { liveNodes: () => [] },
+    view: { liveNodes: () => nodes },
     store,
     locks: { take: granted },
     core: { isStopped: () => false, replicas: () => [], hasMajority: true },
@@ -152,6 +167,39 @@ function changesOf(store: AppStore): AppChanges {
     nowMs: () => 0,
   }));
 }
+
+Deno.test("a service gets routes only when all nodes know them, and its plan has no hash", async () => {
+  const store = new AppStore(await memoryStore());
+  const on = (tags: Record<string, string>) =>
+    changesOf(store, [{ id: "a", name: "n2", tags, cordoned: false }]);
+  const shop = (user: string) => application([routed({ domain: "a.test", path: "/x", users: [user] })]);
+  await assert.rejects(on({ hc: "1" }).deploy(shop(ANN)), /node "n2" cannot serve; upgrade that node first/);
+  assert.equal(store.record("shop"), undefined);
+  await on({ hc: "1", [TAG.routes]: "1" }).deploy(shop(ANN));
+  const { plan } = await on({ hc: "1" }).deploy(shop(BOB));
+  const fields = plan.changes[0].fields.map(({ field, before, after }) => [field, before, after]);
+  assert.deepEqual(fields, [["passwords", "***", "***"]]);
+  assert.deepEqual([...store.rulesOf("shop").ofReplicas.values()].map(([{ users }]) => users), [[BOB]]);
+});
+
+Deno.test("applications share a domain only by different paths, and only if they may", async () => {
+  const store = new AppStore(await memoryStore());
+  await store.putRecord("shop", { revision: "1-a", addresses: ["domain/a.test", "path/b.test/x"] } as never);
+  const cases: [value: string, isFreeIfShared: boolean][] = [
+    ["a.test", false],
+    ["www.a.test", false],
+    ["b.test/x", false],
+    ["a.test/x", true],
+    ["b.test", true],
+    ["b.test/x/y", true],
+    ["*.test/y", true],
+  ];
+  for (const [value, isFreeIfShared] of cases) {
+    const kind = value.includes("/") ? "path" : "domain";
+    const owners = [true, false].map((sharesDomain) => store.owner({ kind, value, sharesDomain }, "")?.name);
+    assert.deepEqual(owners, [isFreeIfShared ? undefined : "shop", "shop"], value);
+  }
+});
 
 Deno.test("a replica of 0.1.0 is not replaced, and its successors inherit its host name", async () => {
   const id = "0123456789ab",

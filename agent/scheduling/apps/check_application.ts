@@ -1,9 +1,17 @@
 import { createHash } from "node:crypto";
-import type { Application, Content, Service, TakeOver } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { compileRegExp } from "../../../gossip/regexp.ts";
+import type {
+  Application,
+  AppRevision,
+  Content,
+  Service,
+  TakeOver,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { parseReference } from "../../../runtime/image/reference.ts";
 import { reasonOf, RuntimeError, type RuntimeErrorCode } from "../../../runtime/lib/errors.ts";
 import { numberOf } from "../../cluster/state/core/revision_key.ts";
 import { serviceLabel } from "../../cluster/state/core/service_plan.ts";
+import { ignoresRoutes } from "../../cluster/state/core/tags.ts";
 import { ownerOfImage } from "../../storage/images/built_images.ts";
 import { parseConstraints } from "../../cluster/state/constraints.ts";
 import { type Address, addressesOf } from "../placement/uniqueness.ts";
@@ -15,6 +23,7 @@ import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts"
 import { checkClientDigest, isWorkloadName, parseSpawn, type WorkloadSpec } from "../../spec/mod.ts";
 import { hasRole, type Principal } from "../../rpc/principal.ts";
 import { isVm } from "../../spec/vm.ts";
+import type { LiveNode } from "./core/global_services.ts";
 import { MAX_APP_REPLICAS, MAX_CONTENTS, MAX_SERVICES } from "./core/limits.ts";
 import { inOrder, replicaCount } from "./core/releases.ts";
 import { takeOverProblem } from "./core/take_over.ts";
@@ -120,6 +129,24 @@ export function checkTakeOver(
   );
 }
 
+/** Throws `precondition` if a revision gives a service its first routes, and one of the nodes would not serve them. */
+export function checkRoutesKnown(
+  { services }: Pick<AppRevision, "services">,
+  { before, nodes, action }: { before: readonly Service[]; nodes: readonly LiveNode[]; action: string },
+): void {
+  const routed = before.filter(({ template }) => template!.routing).map(({ name }) => name);
+  const added = services.find(({ service }) => service!.template!.routing && !routed.includes(service!.name));
+  const old = nodes.find(({ tags }) => ignoresRoutes(tags));
+  if (added === undefined || old === undefined) return;
+  throw refusal(
+    action,
+    "precondition",
+    `service "${
+      added.service!.name
+    }" has routes, which node "${old.name}" cannot serve; upgrade that node first`,
+  );
+}
+
 /** Throws `invalid` if a service refers to a secret or file content that does not exist. */
 export async function checkSecrets(
   { name, services, contents }: Application,
@@ -192,7 +219,9 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
   ) {
     throw new Error("its template has a name, a request id or a replica");
   }
-  specOf(service);
+  for (const { pattern } of specOf(service).rules?.flatMap(({ redirects }) => redirects) ?? []) {
+    checkPattern(pattern);
+  }
   for (const { service: name, condition, optional } of dependsOn) {
     if (!CONDITIONS.includes(condition)) {
       throw new Error(`the condition "${condition.slice(0, 64)}" is not one of ${CONDITIONS.join(", ")}`);
@@ -200,6 +229,14 @@ function checkService(service: Service, names: ReadonlySet<string>): void {
     if (!names.has(name) && !optional) {
       throw new Error(`it depends on "${name.slice(0, 64)}", which does not exist`);
     }
+  }
+}
+
+function checkPattern(pattern: string): void {
+  try {
+    compileRegExp(pattern);
+  } catch (cause) {
+    throw new Error(`the pattern of a redirect is invalid: ${reasonOf(cause)}`, { cause });
   }
 }
 

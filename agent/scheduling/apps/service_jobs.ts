@@ -144,6 +144,7 @@ function jobRequest(
     http2Ports: [],
     publish: [],
     domains: [],
+    routing: undefined,
     aliases: [],
     sleepAfterMs: 0,
     onePerNode: false,

@@ -19,6 +19,7 @@ export const SPAWN_FIELDS: FieldRules = [
     },
     imageRef: ({ imageRef }, scope) => scope.requireImage(imageRef),
     domains: (request, scope) => scope.requireDomains(request),
+    routing: "nested",
     ports({ ports }, scope) {
       for (const port of Object.keys(ports)) scope.requirePort(Number(port), { isShared: true });
     },
@@ -60,6 +61,13 @@ export const SPAWN_FIELDS: FieldRules = [
     // These apply within its own namespaces and private networks.
     ...all("free", "sysctls hostname extraHosts aliases"),
   }),
+  rules(api.HttpRoutingSchema, { port: "free", routes: "nested" }),
+  rules(api.HttpRouteSchema, {
+    domain: ({ domain }, scope) => scope.requireDomains({ domains: domain === "" ? [] : [domain] }),
+    redirects: "nested",
+    ...all("free", "path match allow users isRefused stripPrefixes removesAuthorization"),
+  }),
+  rules(api.HttpRedirectSchema, all("free", "pattern location isPermanent")),
   rules(api.MountSchema, {
     source({ type, source }, scope) {
       if (type === "volume") scope.requireResource("volume", source);

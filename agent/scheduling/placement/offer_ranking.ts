@@ -18,7 +18,7 @@ import {
   type NodeAttributes,
   parseConstraints,
 } from "../../cluster/state/constraints.ts";
-import { ignoresMinCopies } from "../../cluster/state/core/tags.ts";
+import { ignoresMinCopies, ignoresRoutes } from "../../cluster/state/core/tags.ts";
 
 /** Properties of a placement candidate, as known by gossip. */
 export interface PlacementCandidate extends NodeAttributes {
@@ -265,6 +265,9 @@ export class OfferRanking {
     if (candidate.cordoned) return "it is cordoned";
     if (request.volumeMinCopies > 1 && ignoresMinCopies(candidate.tags)) {
       return "it must be upgraded for min_copies";
+    }
+    if (request.routing !== undefined && ignoresRoutes(candidate.tags)) {
+      return "it must be upgraded for routes";
     }
     const broken = brokenConstraint(constraints, candidate);
     if (broken !== undefined) return `constraint "${broken}" is not met`;

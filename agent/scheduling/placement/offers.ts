@@ -14,6 +14,7 @@ import type { ClusterMember } from "../../cluster/state/core/contract.ts";
 import { GOSSIP, isForeign } from "../../cluster/state/core/tags.ts";
 import type { SerfMember } from "../../cluster/state/serf_member.ts";
 import { decodeClusterMessage, encodeClusterMessage, unwrap } from "../../rpc/cluster_messages.ts";
+import { withoutRoutes } from "../../spec/routing.ts";
 import { LATECOMER_MS } from "./offer_ranking.ts";
 
 /** Timeout of a call that requests an offer from one node, milliseconds, including the connection setup. */
@@ -157,9 +158,16 @@ async function callFor(
   }
 }
 
-/** Returns a request for a dry run, without its commands. They may contain secrets, and offers do not depend on them. */
+/** Returns a request for a dry run, without its commands and routes. They may contain secrets, and offers do not depend on them. */
 function withoutCommands(request: VmSpawnRequest): VmSpawnRequest {
-  return { ...request, dryRun: true, entrypoint: [], args: [], health: undefined };
+  return {
+    ...request,
+    dryRun: true,
+    entrypoint: [],
+    args: [],
+    health: undefined,
+    routing: withoutRoutes(request),
+  };
 }
 
 /** Removes the commands and the values of environment variables from a request. */

@@ -5,6 +5,7 @@ import type { ClusterView } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance } from "../../cluster/state/core/reads.ts";
 import type { StateFetcher } from "../../cluster/state/state_fetcher.ts";
+import { claimOf } from "../../proxy/rules/path_rule.ts";
 import type { ScheduleRecords } from "../cron/schedule_records.ts";
 import { coversDomain, domainsOverlap, withoutWww } from "../../spec/domain.ts";
 import type { WorkloadSpec } from "../../spec/mod.ts";
@@ -85,9 +86,10 @@ export class Uniqueness {
     this.#checkDomains(addresses);
     await this.#check(addresses.filter(({ kind }) => kind.endsWith("port")), id);
     const exclusive = addresses.filter(({ kind }) => kind !== "HTTP port");
-    // Domains with the same key have the same conflicts, and all ports were checked above.
-    for (const [address] of Map.groupBy(exclusive, lockKey).values()) {
+    for (const [address, ...others] of Map.groupBy(exclusive, lockKey).values()) {
       yield await this.lock(address, id, signal);
+      // The paths of a domain have one key, but different owners. All ports were checked above.
+      await this.#check(others.filter(isOfDomain), id);
     }
   }
 
@@ -133,8 +135,8 @@ export class Uniqueness {
   /** Throws `already-exists` for the base domain and the names directly below it, which lead to workloads by their names. */
   #checkDomains(addresses: readonly Address[]): void {
     const { baseUrl } = this.#options;
-    for (const { kind, value } of addresses) {
-      if (kind !== "domain" || !(value === baseUrl || coversDomain(`*.${baseUrl}`, value))) continue;
+    for (const value of addresses.filter(isOfDomain).map(({ value }) => domainIn(value))) {
+      if (value !== baseUrl && !coversDomain(`*.${baseUrl}`, value)) continue;
       throw new RuntimeError(
         "already-exists",
         `Cannot admit the workload: the domain "${value}" belongs to the cluster, whose workloads answer at ` +
@@ -185,7 +187,8 @@ export class Uniqueness {
       case "name":
         return core.named(value);
       case "domain":
-        return view.atDomain(value);
+      case "path":
+        return view.atDomain(domainIn(value));
       case "volume":
         return view.withVolume(value);
       case "host port":
@@ -198,29 +201,46 @@ export class Uniqueness {
 
 /**
  * A name, domain, port or volume that must be unique among workloads and applications. Exception: several workloads can share an
- * `HTTP port`, as long as no workload has it as a `host port`.
+ * `HTTP port`, as long as no workload has it as a `host port`. A `path` is a part of a domain, such as `example.org/api`.
  */
 export interface Address {
-  kind: "name" | "domain" | "volume" | "host port" | "HTTP port";
+  kind: "name" | "domain" | "path" | "volume" | "host port" | "HTTP port";
   /** For ports, see {@linkcode hostPortsText}. */
   value: string;
+  /** Whether other applications may have other paths of the same domain. Workloads never may. */
+  sharesDomain?: boolean;
 }
 
-type Addressed = Pick<WorkloadSpec, "name" | "domains" | "mounts" | "ports" | "ownPorts" | "published">;
+type Addressed = Pick<
+  WorkloadSpec,
+  "name" | "domains" | "rules" | "mounts" | "ports" | "ownPorts" | "published"
+>;
 
 /** Reports whether an address cannot be given to anyone while another owner has `held`, which has the form `KIND/VALUE`. */
-export function conflicts({ kind, value }: Address, held: string): boolean {
+export function conflicts({ kind, value, sharesDomain }: Address, held: string): boolean {
   const [heldKind, heldValue] = held.split(/\/(.*)/);
   if (kind === "host port" || kind === "HTTP port") {
     return (heldKind === "host port" || heldKind === "HTTP port" && kind === "host port") &&
       compete(parseHostPorts(value), parseHostPorts(heldValue));
   }
-  return kind === heldKind && (kind === "domain" ? domainsOverlap(value, heldValue) : value === heldValue);
+  const isSame = kind === heldKind && value === heldValue;
+  if (!isOfDomain({ kind }) || !isOfDomain({ kind: heldKind })) return isSame;
+  if (sharesDomain && (kind === "path" || heldKind === "path")) return isSame;
+  return domainsOverlap(domainIn(value), domainIn(heldValue));
+}
+
+function isOfDomain({ kind }: { kind: string }): boolean {
+  return kind === "domain" || kind === "path";
+}
+
+/** Returns the domain in the value of a `domain` or `path`. */
+function domainIn(value: string): string {
+  return value.split("/")[0];
 }
 
 /** Returns the key of the lease that serializes concurrent locks of an address. */
 function lockKey({ kind, value }: Address): string {
-  if (kind === "domain") return `${kind}/${withoutWww(value)}`;
+  if (isOfDomain({ kind })) return `domain/${withoutWww(domainIn(value))}`;
   if (kind !== "host port") return `${kind}/${value}`;
   const ports = parseHostPorts(value);
   return `${kind}/${hasWebPort(ports) ? "web" : ports.hostPort}/${ports.protocol}`;
@@ -233,12 +253,13 @@ export function applicationId(name: string): string {
 
 /** Returns the name, domains, volumes and ports of a workload, in the order in which they are locked. */
 export function addressesOf(
-  { name, domains, mounts, published, ports: httpPorts, ownPorts }: Addressed,
+  { name, domains, rules = [], mounts, published, ports: httpPorts, ownPorts }: Addressed,
 ): Address[] {
   const ports = [...published, ...ownPorts.map(tcpPort)].sort((a, b) => a.hostPort - b.hostPort);
   const shared = httpPorts.map(({ hostPort }) => hostPort).filter((port) => !ownPorts.includes(port));
+  const claims = [...domains, ...rules.filter(({ domain }) => domain !== "").map(claimOf)];
   const addresses = [
-    ...domains.toSorted().map((value): Address => ({ kind: "domain", value })),
+    ...claims.sort().map((value): Address => ({ kind: value.includes("/") ? "path" : "domain", value })),
     ...volumeNames(mounts).sort().map((value): Address => ({ kind: "volume", value })),
     ...ports.map((port): Address => ({ kind: "host port", value: hostPortsText(port) })),
     ...shared.map((port): Address => ({ kind: "HTTP port", value: String(port) })),
@@ -246,9 +267,11 @@ export function addressesOf(
   return name === undefined ? addresses : [{ kind: "name", value: name }, ...addresses];
 }
 
-function taken({ kind, value }: Address, holder: string): RuntimeError {
+function taken({ kind, value, sharesDomain }: Address, holder: string): RuntimeError {
   const rule = kind === "domain"
     ? " (a domain includes its www name, and a wildcard the names below it)"
+    : kind === "path" && !sharesDomain
+    ? " (with this token, so do all paths of a domain that another application uses)"
     : kind.endsWith("port") && hasWebPort(parseHostPorts(value))
     ? " (80 and 443 count as one port)"
     : "";

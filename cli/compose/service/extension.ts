@@ -3,6 +3,7 @@ import { BackupPolicySchema } from "../../../proto/gen/cluster/services/api/clus
 import { parseVmSelection, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../../parse/values.ts";
+import { readRoutes } from "../routes/service_routes.ts";
 import { readSharedFolders } from "./pinned_folders.ts";
 import { servePortAtDomains } from "./ports.ts";
 import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
@@ -14,6 +15,7 @@ export const EXTENSION_KEYS: KeyReaders = {
     draft.template.domains = itemsOf(value).map((item) => parsedBy(item, parseDomainName));
     servePortAtDomains(value, draft);
   },
+  routes() {}, // see readExtension
   backup(value, { template }) {
     // Converts a mapping to the syntax of the flag --backup. Both have the same keys.
     const text = value.kind === "scalar"
@@ -52,6 +54,8 @@ export function readExtension(value: Value, draft: ServiceDraft): void {
     }
     if (!isNull(entry)) EXTENSION_KEYS[key](entry, draft);
   }
+  const routes = entriesOf(value).get("routes");
+  if (routes !== undefined) readRoutes(routes, draft);
 }
 
 /** Returns the reader of an option of the service's virtual machine. */

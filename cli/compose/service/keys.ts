@@ -35,6 +35,7 @@ import {
   type Value,
 } from "../value.ts";
 import { readLogging } from "./logging.ts";
+import { hasCredentials } from "../routes/labels.ts";
 import { type KeyReaders, type ServiceDraft, setLimit } from "./service_draft.ts";
 import { shellWords } from "./shell_words.ts";
 
@@ -457,6 +458,7 @@ function readFile(
 /** Reads `labels`. Omits invalid labels, with a note for the user. */
 function readLabels(value: Value, { project, template }: ServiceDraft): void {
   for (const [name, entry] of entriesOf(value)) {
+    if (hasCredentials(name)) continue; // every client can read the labels of a workload
     const label = { [name]: isNull(entry) ? "" : textOf(entry) };
     try {
       parseLabels({ ...template.labels, ...label });

@@ -90,6 +90,7 @@ const KEYS_OF_FIELDS: Readonly<Record<string, string>> = {
   image_ref: "image",
   mounts: "volumes",
   publish: "ports",
+  routing: "x-hypercore",
   seccomp: "security_opt",
   apparmor: "security_opt",
 };

@@ -10,6 +10,7 @@ import {
   publishedText,
   tcpPort,
 } from "../../../agent/spec/ports.ts";
+import { httpPortsOf } from "../../../agent/spec/routing.ts";
 import {
   type PublishedPort,
   PublishedPortSchema,
@@ -207,7 +208,7 @@ function notePorts(read: ReadService, notes: Notes): void {
       "no other application can have URLs or domains on the ports 80 and 443; to share them, give the container's port alone",
     );
   }
-  if (read.service.sticky && Object.keys(template.ports).length === 0) {
+  if (read.service.sticky && Object.keys(httpPortsOf(template)).length === 0) {
     note("sticky has no effect without a domain or a port with app_protocol: http");
   }
 }

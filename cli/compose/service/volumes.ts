@@ -18,6 +18,7 @@ import {
   textOf,
   type Value,
 } from "../value.ts";
+import { isTraefik, WITHOUT_TRAEFIK } from "../routes/traefik_service.ts";
 import { readVolumeCopies } from "../volume_copies.ts";
 import { externalName } from "./external.ts";
 import type { Project, ServiceDraft } from "./service_draft.ts";
@@ -25,8 +26,7 @@ import { addMount, type VolumeEntry, volumeEntry } from "./volume_entry.ts";
 
 /** Sockets of container engines. Through one, a service would control its node. */
 const ENGINE_SOCKET = /\/(docker|podman|containerd|crio)\.sock(\.raw)?$/;
-const INSTEAD_OF_SOCKET =
-  "remove the mount or the service: host labels of Traefik and Caddy become domains, " +
+const INSTEAD_OF_SOCKET = "remove the mount or the service: labels of Traefik and Caddy become routes, " +
   "`deploy --pull` updates images, and `dashboard`, `logs` and `stats` show the containers";
 /** Paths in /dev that are no devices. */
 const NO_DEVICE = /^\/dev\/(shm|log|disk|hugepages|mqueue)(\/|$)/;
@@ -165,7 +165,9 @@ async function mountPath(entry: VolumeEntry, draft: ServiceDraft): Promise<void>
       item,
       `with the socket ${
         printable(path)
-      } the service would control its node, yet see none of Hypercore's containers; ${INSTEAD_OF_SOCKET}`,
+      } the service would control its node, yet see none of Hypercore's containers; ${
+        isTraefik(draft.section) ? WITHOUT_TRAEFIK : INSTEAD_OF_SOCKET
+      }`,
     );
   }
   if (!isBeside(source, { item, path }) && !TIME_ZONE_FILES.includes(path)) {

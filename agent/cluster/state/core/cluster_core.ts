@@ -227,6 +227,11 @@ export class ClusterCore {
     });
   }
 
+  /** Has the routes applied again after a change of the records that contain the rules of services. */
+  rulesChanged(nowMs: number): ClusterEffect[] {
+    return this.#input(nowMs, () => this.#routes.servingChanged());
+  }
+
   /** Records that a request to stop a workload was sent to a node that runs the Go original. */
   stopAsked(nowMs: number, id: string): ClusterEffect[] {
     return this.#input(nowMs, () => this.#originals.stopAsked(id));
@@ -323,7 +328,7 @@ export class ClusterCore {
   }
 
   /** Services, published ports, and workloads that cannot receive requests (`outages`). A `routes` effect announces changes. */
-  get routePlan(): Pick<RoutePlan, "isServing" | "outages" | "published" | "services"> {
+  get routePlan(): Pick<RoutePlan, "isServing" | "outages" | "ownerOf" | "published" | "services"> {
     return this.#routes;
   }
 

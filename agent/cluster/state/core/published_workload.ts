@@ -6,6 +6,7 @@ import {
   WorkloadStateSchema,
 } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { isPinned } from "../../../spec/folders.ts";
+import { withoutRoutes } from "../../../spec/routing.ts";
 import { isVm, providerOf } from "../../../spec/vm.ts";
 import { MAX_REASON_LENGTH, MAX_WORKLOAD_BYTES } from "./limits.ts";
 import { workloadDigest } from "./state_digest.ts";
@@ -20,8 +21,8 @@ export interface PublishedWorkload {
 
 /**
  * Returns the published form of a workload's state, with at most {@linkcode MAX_WORKLOAD_BYTES}. Omits the fields that are needed
- * only to start the workload: entrypoint, arguments, values of environment variables, health check command, policy and seccomp
- * profile. `requestIsCut` marks an incomplete request. Labels are included if they fit, because placement policies use them to
+ * only to start the workload: entrypoint, arguments, values of environment variables, health check command, policy, seccomp
+ * profile and routes. `requestIsCut` marks an incomplete request. Labels are included if they fit, because placement policies use them to
  * count workloads.
  */
 export function publishedWorkload(given: WorkloadState): PublishedWorkload {
@@ -59,7 +60,7 @@ export function completeRequest({ sourceRequest, requestIsCut }: WorkloadState):
 function hasSecrets(request: VmSpawnRequest | undefined): boolean {
   return request !== undefined &&
     (request.env.length > 0 || request.args.length > 0 || request.entrypoint.length > 0 ||
-      request.policyJson !== "" || request.seccomp !== "" ||
+      request.policyJson !== "" || request.seccomp !== "" || request.routing !== undefined ||
       (request.health?.test.length ?? 0) > 1);
 }
 
@@ -90,6 +91,7 @@ function essentials(source: VmSpawnRequest): MessageInitShape<typeof VmSpawnRequ
     publish: source.publish,
     http2Ports: source.http2Ports,
     domains,
+    routing: withoutRoutes(source),
     responseTimeoutMs,
     idleTimeoutMs,
     sleepAfterMs,
@@ -114,6 +116,7 @@ function publishedRequest(request: VmSpawnRequest): VmSpawnRequest {
     seccomp: "",
     args: [],
     entrypoint: [],
+    routing: withoutRoutes(request),
     health: request.health && { ...request.health, test: request.health.test.slice(0, 1) },
     env: request.env.map((entry) => `${entry.split("=", 1)[0]}=***`),
   });

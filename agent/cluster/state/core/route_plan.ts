@@ -2,6 +2,7 @@ import { isIPv4 } from "node:net";
 import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { publishedDomains } from "../../../spec/domain.ts";
 import { overlap, parsePublished, type PublishedMapping } from "../../../spec/ports.ts";
+import { httpPortsOf } from "../../../spec/routing.ts";
 import type { ServedPort } from "../route_set.ts";
 import { type Instance, type InstanceIndex, isHealthy, isServing, servesUnchecked } from "./instances.ts";
 import {
@@ -35,6 +36,8 @@ export interface PlannedDestination {
    * replica, because the port belongs to its service.
    */
   ownsPort: boolean;
+  /** Set if only the rules of its service lead to the workload. */
+  isHidden?: boolean;
 }
 
 /** Route for requests to a workload: the nodes that serve it, and its proxy settings. */
@@ -168,6 +171,11 @@ export class RoutePlan {
   /** Reports whether a replica of an application receives requests; see {@linkcode Serving.has}. */
   isServing(application: string, id: string): boolean {
     return this.#serving.has(application, id);
+  }
+
+  /** Returns the id of a replica's service, `APPLICATION/SERVICE`; for another workload, its own id. */
+  ownerOf(id: string): string {
+    return ownerOf(id, this.#plans.get(id)?.replica);
   }
 
   /** Returns all outages, unordered. The result is cached until a change. */
@@ -312,11 +320,12 @@ function replicaOf(
 ): PlannedReplica | undefined {
   if (sourceRequest?.replica === undefined) return undefined;
   const { application, service, revision, slot, sticky: isSticky } = sourceRequest.replica;
-  const { ports, ownPorts } = sourceRequest;
+  const { ownPorts, routing } = sourceRequest, ports = httpPortsOf(sourceRequest);
   const domains = publishedDomains(sourceRequest);
   return {
     ...{ id, application, service, revision, slot, isSticky, isRunning, isHealthy },
     ...{ createdAtMs: Number(createdAtMs), domains, hostPorts: Object.keys(ports).map(Number), ownPorts },
+    ...(routing !== undefined && { hasRules: true }),
   };
 }
 
@@ -326,11 +335,17 @@ function destinations(
   request: VmSpawnRequest,
   createdAtMs: bigint,
 ): PlannedDestination[] {
-  const { name, ports, ownPorts, replica } = request;
+  const { name, ownPorts, replica, routing } = request;
   const aliases = name === "" ? [] : [name];
   const domains = replica === undefined ? publishedDomains(request) : [];
-  const common = { id, aliases, domains, createdAtMs: Number(createdAtMs) };
-  return Object.keys(ports).map(Number).sort((a, b) => a - b)
+  const common = {
+    id,
+    aliases,
+    domains,
+    createdAtMs: Number(createdAtMs),
+    ...(routing && { isHidden: true }),
+  };
+  return Object.keys(httpPortsOf(request)).map(Number).sort((a, b) => a - b)
     .map((hostPort) => ({
       ...common,
       hostPort,

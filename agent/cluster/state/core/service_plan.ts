@@ -14,6 +14,8 @@ export interface PlannedReplica extends ServiceReplica {
   hostPorts: readonly number[];
   /** Subset of `hostPorts` that the service uses exclusively. */
   ownPorts: readonly number[];
+  /** Set if its request has routes. */
+  hasRules?: boolean;
 }
 
 /** Route from a service's host names on one host port to the replicas that receive the requests. */
@@ -36,6 +38,8 @@ export interface PlannedService {
   isStandby: boolean;
   /** Replicas that receive the requests, in order of their slots. `id` is the workload id. */
   replicas: readonly { id: string; slot: number }[];
+  /** Ids of those replicas that have routes, of the newest revision first; absent if there are none. */
+  ruledIds?: readonly string[];
 }
 
 /** The services of all applications. */
@@ -108,7 +112,10 @@ function planService(
   const createdAtMs = Math.min(...replicas.map((replica) => replica.createdAtMs));
   const { application, service, isSticky } = replicas[0];
   const domains = [...new Set(replicas.flatMap((replica) => replica.domains))];
+  const ruledIds = replicas.filter(({ hasRules }) => hasRules)
+    .sort((a, b) => numberOf(b.revision) - numberOf(a.revision)).map(({ id }) => id);
   return hostPorts.map((hostPort) => ({
+    ...(ruledIds.length > 0 && { ruledIds }),
     id: `${application}/${service}`,
     aliases,
     domains,

@@ -18,6 +18,8 @@ export const TAG = {
   voter: "vt",
   /** "1" if the agent knows `min_copies`. Version 0.1.0 would ignore that field of a volume, and drop it. */
   minCopies: "hc.min",
+  /** "1" if the agent knows the `routing` of services. Version 0.1.0 serves nothing for such a service. */
+  routes: "hc.rt",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
@@ -61,4 +63,9 @@ export function isBeingRemoved(
 /** Reports whether a member with these tags runs an agent that does not know `min_copies`. */
 export function ignoresMinCopies(tags: Readonly<Record<string, string>> = {}): boolean {
   return !isForeign({ tags }) && tags[TAG.minCopies] === undefined;
+}
+
+/** Reports whether a member with these tags runs an agent that does not know the `routing` of services. */
+export function ignoresRoutes(tags: Readonly<Record<string, string>> = {}): boolean {
+  return !isForeign({ tags }) && tags[TAG.routes] === undefined;
 }

@@ -1,5 +1,9 @@
-import { create, toJson } from "@bufbuild/protobuf";
-import type { BackupPolicy } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { create, type JsonObject, toJson } from "@bufbuild/protobuf";
+import {
+  type BackupPolicy,
+  HttpRouteSchema,
+  type HttpRouting,
+} from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
   type AppRevision,
   type AppRollout,
@@ -95,7 +99,7 @@ function settingsOf(service: Service): Record<string, string> {
     string,
     unknown
   >;
-  const { env = [], files = [], ...fields } = template as Record<string, unknown> & {
+  const { env = [], files = [], routing, ...fields } = template as Record<string, unknown> & {
     env?: string[];
     files?: { target: string }[];
   };
@@ -109,9 +113,28 @@ function settingsOf(service: Service): Record<string, string> {
   }
   if (service.template!.backup !== undefined) settings.backup = backupText(service.template!.backup);
   if ("publish" in settings) settings.publish = service.template!.publish.map(publishedText).join(" ");
+  if (routing !== undefined) {
+    const { users, routes } = routingTexts(service.template!.routing!);
+    Object.assign(settings, { routes }, users !== "" && { passwords: users });
+  }
   for (const entry of env) settings[`env ${entry.split("=", 1)[0]}`] = entry;
   for (const file of files) settings[`file ${file.target}`] = textOf(file);
   return settings;
+}
+
+/** Formats routes. Their users are apart, because they contain hashes. */
+function routingTexts({ port, routes }: HttpRouting): { routes: string; users: string } {
+  const texts = routes.map((route) => {
+    const { domain = "", path = "/", users, ...rest } = toJson(HttpRouteSchema, route, {
+      useProtoFieldName: true,
+    }) as JsonObject;
+    return [`${domain}${path}`, users && "password", textOf(rest)].filter(Boolean).join(" ");
+  });
+  const users = routes.map(({ users }) => users);
+  return {
+    routes: `${texts.join(", ")} to port ${port}`,
+    users: users.flat().length > 0 ? JSON.stringify(users) : "",
+  };
 }
 
 /** Formats backup settings as `--backup` takes them. */
@@ -134,7 +157,9 @@ function textOf(value: unknown): string {
 
 /** Returns a setting for output: redacted if it can contain secrets, otherwise truncated. */
 function shown(field: string, text = ""): string {
-  if (text === "" || !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$)/.test(field)) {
+  if (
+    text === "" || !/^(env |file |args$|entrypoint$|health$|seccomp$|policy_json$|passwords$)/.test(field)
+  ) {
     return text.slice(0, MAX_TEXT);
   }
   return HIDDEN;

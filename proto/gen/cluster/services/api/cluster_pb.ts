@@ -15,7 +15,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file cluster/services/api/cluster.proto.
  */
 export const file_cluster_services_api_cluster: GenFile = /*@__PURE__*/
-  fileDesc("CiJjbHVzdGVyL3NlcnZpY2VzL2FwaS9jbHVzdGVyLnByb3RvEhRjbHVzdGVyLnNlcnZpY2VzLmFwaSJxCg5DbHVzdGVyTWVzc2FnZRIxCgVldmVudBgBIAEoDjIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkNsdXN0ZXJFdmVudBIsCg53cmFwcGVkTWVzc2FnZRgCIAEoCzIULmdvb2dsZS5wcm90b2J1Zi5BbnkitREKDlZtU3Bhd25SZXF1ZXN0Eg0KBWNvcmVzGAEgASgNEg4KBm1lbW9yeRgCIAEoDRIRCglpbWFnZV9yZWYYAyABKAkSPgoFcG9ydHMYBCADKAsyLy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5Qb3J0c0VudHJ5Eg8KB2RyeV9ydW4YBSABKAgSCwoDZW52GAYgAygJEgwKBG5hbWUYZCABKAkSNwoHcnVudGltZRhlIAEoCzImLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJ1bnRpbWVTZWxlY3Rpb24SDgoGcG9saWN5GGYgASgJEgwKBG5vZGUYZyABKAkSDAoEYXJncxhoIAMoCRILCgN0dHkYaSABKAgSDQoFc3RkaW4YaiABKAgSEgoKbWlsbGlfY3B1cxhrIAEoDRISCgpwaWRzX2xpbWl0GGwgASgNEkAKBmxhYmVscxhtIAMoCzIwLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0LkxhYmVsc0VudHJ5EhMKC3BvbGljeV9qc29uGG4gASgJEhIKCnJlcXVlc3RfaWQYbyABKAkSEwoLY29uc3RyYWludHMYcCADKAkSDgoGc3ByZWFkGHEgASgJEhMKC3dvcmtsb2FkX2lkGHIgASgJEg8KB3Jlc3RhcnQYcyABKAkSFgoOc2htX3NpemVfYnl0ZXMYdCABKAQSCwoDZG5zGHUgAygJEhsKE3Jlc3BvbnNlX3RpbWVvdXRfbXMYdiABKA0SFwoPaWRsZV90aW1lb3V0X21zGHcgASgNEhYKDnNsZWVwX2FmdGVyX21zGH4gASgNEg8KB2RvbWFpbnMYeCADKAkSGQoRY29ubmVjdGlvbnNfbGltaXQYeiABKA0SGAoQb3Blbl9maWxlc19saW1pdBh7IAEoDRIdChVkaXNrX2J5dGVzX3Blcl9zZWNvbmQYfCABKAQSEgoKZGlza19ieXRlcxh9IAEoBBIOCgZ1c2VybnMYeSABKAkSFQoMaW1hZ2VfZGlnZXN0GIIBIAEoCRIyCgZoZWFsdGgYjAEgASgLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSGVhbHRoQ2hlY2sSLAoGbW91bnRzGJYBIAMoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50EhMKCmVudHJ5cG9pbnQYoAEgAygJEg0KBHVzZXIYoQEgASgJEhQKC3dvcmtpbmdfZGlyGKIBIAEoCRINCgRpbml0GKMBIAEoCBIUCgtzdG9wX3NpZ25hbBikASABKAkSGwoNc3RvcF9ncmFjZV9tcxilASABKA1IAIgBARIQCgdjYXBfYWRkGKYBIAMoCRIRCghjYXBfZHJvcBinASADKAkSEgoJcmVhZF9vbmx5GKgBIAEoCBIXCg5uZXdfcHJpdmlsZWdlcxipASABKAgSEAoHc2VjY29tcBiqASABKAkSEQoIYXBwYXJtb3IYqwEgASgJEi4KB3VsaW1pdHMYrAEgAygLMhwuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVWxpbWl0EkMKB3N5c2N0bHMYrQEgAygLMjEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QuU3lzY3Rsc0VudHJ5EhEKCGhvc3RuYW1lGK4BIAEoCRIUCgtleHRyYV9ob3N0cxivASADKAkSIQoYbWVtb3J5X3Jlc2VydmF0aW9uX2J5dGVzGLABIAEoBBIQCgdkZXZpY2VzGLEBIAMoCRIWCg1sb2dfbWF4X2J5dGVzGLIBIAEoDRIWCg1sb2dfbWF4X2ZpbGVzGLMBIAEoDRIRCghuZXR3b3Jrcxi0ASADKAkSEQoIaW50ZXJuYWwYvQEgASgIEjUKB3B1Ymxpc2gYtQEgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUHVibGlzaGVkUG9ydBIUCgtodHRwMl9wb3J0cxi5ASADKA0SJwoDam9iGL4BIAEoCzIZLmNsdXN0ZXIuc2VydmljZXMuYXBpLkpvYhIzCgZiYWNrdXAYwwEgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhYKDXZvbHVtZV9jb3BpZXMYhAIgASgNEhoKEXZvbHVtZV9taW5fY29waWVzGIUCIAEoDRIvCgdyZXBsaWNhGMgBIAEoCzIdLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJlcGxpY2ESMQoFZmlsZXMYyQEgAygLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQ29udGVudEZpbGUSSAoKc2VjcmV0X2VudhjKASADKAsyMy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5TZWNyZXRFbnZFbnRyeRISCglvd25fcG9ydHMYywEgAygNEhAKB2FsaWFzZXMYzAEgAygJEhkKEGV4Y2VlZHNfZGVmYXVsdHMYzQEgASgIEhUKDG9uZV9wZXJfbm9kZRjOASABKAgSEwoKcHJpdmlsZWdlZBjcASABKAgSFQoMbmV0d29ya19tb2RlGN0BIAEoCRIYCg9ob3N0X25hbWVzcGFjZXMY3gEgAygJEhkKEHVuY29uZmluZWRfcGF0aHMY3wEgASgIGiwKClBvcnRzRW50cnkSCwoDa2V5GAEgASgNEg0KBXZhbHVlGAIgASgNOgI4ARotCgtMYWJlbHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGi4KDFN5c2N0bHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjAKDlNlY3JldEVudkVudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCEAoOX3N0b3BfZ3JhY2VfbXMizgEKB1JlcGxpY2ESEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCRIMCgRzbG90GAMgASgNEg8KB3Nsb3RfaWQYBCABKAkSDgoGc3RpY2t5GAUgASgIEhAKCHJldmlzaW9uGAYgASgJEg8KB3NoYXJlcnMYByADKAkSGgoSaGVhbHRoX2lzX29wdGlvbmFsGAogASgIEhEKCWlzX2dsb2JhbBgUIAEoCBIcChRoYXNfZGVmYXVsdF9ob3N0bmFtZRgVIAEoCCJrCgtDb250ZW50RmlsZRIOCgZyZWNvcmQYASABKAkSDgoGdGFyZ2V0GAIgASgJEgsKA3VpZBgDIAEoDRILCgNnaWQYBCABKA0SDAoEbW9kZRgFIAEoDRIUCgxpc19kaXJlY3RvcnkYBiABKAgifwoNUHVibGlzaGVkUG9ydBIRCglob3N0X3BvcnQYASABKA0SDAoEcG9ydBgCIAEoDRIQCghwcm90b2NvbBgDIAEoCRINCgVjb3VudBgEIAEoDRIUCgxob3N0X2FkZHJlc3MYBSABKAkSFgoOcHJveHlfcHJvdG9jb2wYBiABKAgiZAoDSm9iEhAKCGF0dGFjaGVkGAEgASgIEhEKCXRlbXBvcmFyeRgCIAEoCBITCgtzY2hlZHVsZV9pZBgDIAEoCRIOCgZkdWVfbXMYBCABKAMSEwoLYXBwbGljYXRpb24YBSABKAkiYgoMQmFja3VwUG9saWN5EhUKDWV2ZXJ5X3NlY29uZHMYASABKA0SDgoGc3RvcmVzGAIgASgNEgwKBGtlZXAYAyABKA0SHQoVcmVzdG9yZV9hZnRlcl9zZWNvbmRzGAQgASgNIrABCgtIZWFsdGhDaGVjaxIMCgR0ZXN0GAEgAygJEhEKCWh0dHBfcGF0aBgCIAEoCRITCgtpbnRlcnZhbF9tcxgDIAEoDRISCgp0aW1lb3V0X21zGAQgASgNEg8KB3JldHJpZXMYBSABKA0SFwoPc3RhcnRfcGVyaW9kX21zGAYgASgNEhkKEXN0YXJ0X2ludGVydmFsX21zGAcgASgNEhIKCm9uX2ZhaWx1cmUYCCABKAkiMgoGVWxpbWl0EgwKBG5hbWUYASABKAkSDAoEc29mdBgCIAEoAxIMCgRoYXJkGAMgASgDIuEBCgVNb3VudBIMCgR0eXBlGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSEQoJcmVhZF9vbmx5GAQgASgIEhIKCnNpemVfYnl0ZXMYBSABKAQSEwoGcGlubmVkGAYgASgISACIAQESDwoHc3VicGF0aBgHIAEoCRIPCgdub19jb3B5GAggASgIEhUKDWNyZWF0ZV9zb3VyY2UYCSABKAgSEwoLcHJvcGFnYXRpb24YCiABKAkSFQoNdG1wZnNfb3B0aW9ucxgLIAMoCUIJCgdfcGlubmVkIpYBChBSdW50aW1lU2VsZWN0aW9uEgwKBG5hbWUYASABKAkSRAoHb3B0aW9ucxgCIAMoCzIzLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJ1bnRpbWVTZWxlY3Rpb24uT3B0aW9uc0VudHJ5Gi4KDE9wdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqYBCg9WbVNwYXduUmVzcG9uc2USCgoCaWQYASABKAkSCwoDdXJsGAIgASgJEgwKBG5vZGUYZCABKAkSKgoFb2ZmZXIYZSABKAsyGy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5PZmZlchIQCgh3YXJuaW5ncxhmIAMoCRIYChBoYXNfaGVhbHRoX2NoZWNrGGcgASgIEhQKDHRvb2tfdm9sdW1lcxh4IAEoCCKKAQoFT2ZmZXISDwoHbm9kZV9pZBgBIAEoCRIXCg9mcmVlX21pbGxpX2NwdXMYAiABKA0SGQoRZnJlZV9tZW1vcnlfYnl0ZXMYAyABKAQSEQoJd29ya2xvYWRzGAQgASgNEhUKDWltYWdlX3ByZXNlbnQYBSABKAgSEgoKc2FtZV9pbWFnZRgGIAEoDSJXCg1WbVN0b3BSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGGQgASgNSACIAQESFgoOcmVtb3ZlX3ZvbHVtZXMYZSABKAhCCwoJX2dyYWNlX21zIikKDVZtTG9nc1JlcXVlc3QSCgoCaWQYASABKAkSDAoEdGFpbBhkIAEoDSIeCg5WbUxvZ3NSZXNwb25zZRIMCgRsb2dzGAEgASgJIhAKDlZtUXVlcnlSZXF1ZXN0IqABCg9WbVF1ZXJ5UmVzcG9uc2USOwoDdm1zGAEgAygLMi4uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1RdWVyeVJlc3BvbnNlLlZtc0VudHJ5GlAKCFZtc0VudHJ5EgsKA2tleRgBIAEoCRIzCgV2YWx1ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0OgI4ASJiCgROb2RlEgoKAmlkGAEgASgJEgoKAmlwGAIgASgJEgwKBG5hbWUYZCABKAkSNAoHdm9sdW1lcxhlIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUiTAoNVm9sdW1lT3V0Y29tZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDwoHZGVsZXRlZBgDIAEoCBIOCgZyZWFzb24YBCABKAkiugUKDVdvcmtsb2FkU3RhdGUSCgoCaWQYASABKAkSPAoOc291cmNlX3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIyCgVwcm9vZhgDIAEoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLldvcmtsb2FkUHJvb2YSDgoGc3RhdHVzGGQgASgJEhIKCmdlbmVyYXRpb24YZSABKAQSEAoIcmVzdGFydHMYZiABKA0SCwoDdXJsGGcgASgJEhUKDWNyZWF0ZWRfYXRfbXMYaCABKAMSFQoNc3RhcnRlZF9hdF9tcxhpIAEoAxIWCglleGl0X2NvZGUYaiABKA1IAIgBARIOCgZyZWFzb24YayABKAkSFQoNY2hhbmdlZF9hdF9tcxhsIAEoAxIWCg5yZXF1ZXN0X2lzX2N1dBhtIAEoCBITCgtleGl0X3JlYXNvbhh1IAEoCRIOCgZub3RpY2UYdiABKAkSFQoNcmVzdGFydF9hdF9tcxh3IAEoAxIPCgZoZWFsdGgYjAEgASgJEhYKDWhlYWx0aF9yZWFzb24YjQEgASgJEhAKB2FkZHJlc3MYjgEgASgJEhsKEm1lbW9yeV9zaGFyZV9ieXRlcxiqASABKAQSHAoTaGFzX2hvc3RfcHJpdmlsZWdlcxirASABKAgSFQoMYmFja3VwX2F0X21zGJsBIAEoAxIXCg5iYWNrdXBfcHJvYmxlbRicASABKAkSEQoIbWlycm9yZWQYhAIgASgIEigKBHJhbmsYbyABKA4yGi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5SYW5rEjYKCHNjaGVkdWxlGJYBIAEoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlNjaGVkdWxlU3RhdGVCDAoKX2V4aXRfY29kZSKZAQoNU2NoZWR1bGVTdGF0ZRIMCgRjcm9uGAEgASgJEhEKCXRpbWVfem9uZRgCIAEoCRITCgtuZXh0X3J1bl9tcxgDIAEoAxITCgtsYXN0X3J1bl9tcxgEIAEoAxITCgtsYXN0X3N0YXR1cxgFIAEoCRIUCgxsYXN0X3Byb2JsZW0YBiABKAkSEgoKY3JlYXRlZF9ieRgHIAEoCSJCCglUb21ic3RvbmUSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCg1zdG9wcGVkX2F0X21zGAMgASgDImgKCENhcGFjaXR5EhIKCm1pbGxpX2NwdXMYASABKA0SFAoMbWVtb3J5X2J5dGVzGAIgASgEEhcKD3VzZWRfbWlsbGlfY3B1cxgDIAEoDRIZChF1c2VkX21lbW9yeV9ieXRlcxgEIAEoBCLBBQoRTm9kZVN0YXRlUmVzcG9uc2USKAoEbm9kZRgBIAEoCzIaLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGUSNgoJd29ya2xvYWRzGAIgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRI0CgZiZWFjb24YAyABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CZWFjb25NZXRhZGF0YRIzCgZwb2xpY3kYBCABKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Qb2xpY3lDb250ZXh0EhcKD3N0YXRlX3NpZ25hdHVyZRgFIAEoCRITCgtpbmNhcm5hdGlvbhhkIAEoBBIPCgd2ZXJzaW9uGGUgASgEEhQKDHN0YXRlZF9hdF9tcxhmIAEoAxIzCgp0b21ic3RvbmVzGGcgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEjAKCGNhcGFjaXR5GGggASgLMh4uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQ2FwYWNpdHkSEAoIY29yZG9uZWQYaSABKAgSPwoEdGFncxhqIAMoCzIxLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlLlRhZ3NFbnRyeRIVCg1hZ2VudF92ZXJzaW9uGGsgASgJEhIKCnB1YmxpY19rZXkYbCABKAwSEQoJcm90YXRpb25zGG0gAygJEjsKDG9ic2VydmF0aW9ucxhuIAMoCzIlLmNsdXN0ZXIuc2VydmljZXMuYXBpLlBlZXJPYnNlcnZhdGlvbhIoCgRyYW5rGG8gASgOMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUmFuaxorCglUYWdzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJBCg9QZWVyT2JzZXJ2YXRpb24SDwoHbm9kZV9pZBgBIAEoDBINCgVzY29yZRgCIAEoDRIOCgZ3ZWlnaHQYAyABKA0iTQoSTm9kZXNTdGF0ZVJlc3BvbnNlEjcKBnN0YXRlcxgBIAMoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlIiwKDUVycm9yUmVzcG9uc2USDQoFZXJyb3IYASABKAkSDAoEbm9kZRhkIAEoCSKMAgoOQmVhY29uTWV0YWRhdGESFgoOYmVhY29uX25vZGVfaWQYASABKAkSFgoObm9kZV9zaWduYXR1cmUYAiABKAwSEQoJdGltZXN0YW1wGAMgASgDEhgKEHJlcHV0YXRpb25fc2NvcmUYBCABKAkSGQoRbm9kZV9jYXBhYmlsaXRpZXMYBSADKAkSEgoKbGF0ZW5jeV9tcxgGIAEoARIRCglqaXR0ZXJfbXMYByABKAESEwoLcGFja2V0X2xvc3MYCCABKAESEwoLcXVldWVfZGVwdGgYCSABKA0SFAoMcHJpY2VfcGVyX2diGAogASgBEhsKE3N0YXJ0aW5nX3JlcHV0YXRpb24YZCABKAEiWAoRQmVhY29uQXR0ZXN0YXRpb24SDwoHbm9kZV9pZBgBIAEoCRIYChBhdHRlc3RhdGlvbl90eXBlGAIgASgJEhgKEGF0dGVzdGF0aW9uX2RhdGEYAyABKAwiSwoNUG9saWN5Q29udGV4dBIRCglwb2xpY3lfaWQYASABKAkSDAoEdGFncxgCIAMoCRIZChFlbmZvcmNlbWVudF9sZXZlbBgDIAEoCSKoAQoLUG9saWN5UXVlcnkSEwoLd29ya2xvYWRfaWQYASABKAkSEwoLcG9saWN5X3R5cGUYAiABKAkSPwoHY29udGV4dBgDIAMoCzIuLmNsdXN0ZXIuc2VydmljZXMuYXBpLlBvbGljeVF1ZXJ5LkNvbnRleHRFbnRyeRouCgxDb250ZXh0RW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASLhAQoNV29ya2xvYWRQcm9vZhISCgpwcm9vZl9oYXNoGAEgASgJEhcKD3Byb29mX3NpZ25hdHVyZRgCIAEoDBJBCgdtZXRyaWNzGAMgAygLMjAuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRQcm9vZi5NZXRyaWNzRW50cnkSFwoPcHJvb2ZfdGltZXN0YW1wGAQgASgDEhcKD2h5cGVydmlzb3JfdHlwZRgFIAEoCRouCgxNZXRyaWNzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKYAQoRUHJvb2ZWZXJpZmljYXRpb24SEwoLd29ya2xvYWRfaWQYASABKAkSEgoKcHJvb2ZfaGFzaBgCIAEoCRIbChN2ZXJpZmljYXRpb25fcmVzdWx0GAMgASgJEhwKFGJlYWNvbl9yZWdpc3RyeV9oYXNoGAQgASgJEg4KBnJlYXNvbhhkIAEoCRIPCgdiYWRfc2VxGGUgASgEKmUKDENsdXN0ZXJFdmVudBIJCgVFUlJPUhAAEgkKBVNQQVdOEAESCAoEU1RPUBACEhEKDUJFQUNPTl9BVFRFU1QQAxIQCgxQT0xJQ1lfUVVFUlkQBBIQCgxQUk9PRl9WRVJJRlkQBSpUCgRSYW5rEhQKEFJBTktfVU5TUEVDSUZJRUQQABIRCg1SQU5LX01BSk9SSVRZEAESEQoNUkFOS19NSU5PUklUWRACEhAKDFJBTktfUkVTVU1FRBADMtoCCg5DbHVzdGVyU2VydmljZRJUCgVTcGF3bhIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkcKBFN0b3ASIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVN0b3BSZXF1ZXN0GhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRJWCgRMaXN0EiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1RdWVyeVJlcXVlc3QaKC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ob2Rlc1N0YXRlUmVzcG9uc2USUQoETG9ncxIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtTG9nc1JlcXVlc3QaJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbUxvZ3NSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_any]);
+  fileDesc("CiJjbHVzdGVyL3NlcnZpY2VzL2FwaS9jbHVzdGVyLnByb3RvEhRjbHVzdGVyLnNlcnZpY2VzLmFwaSJxCg5DbHVzdGVyTWVzc2FnZRIxCgVldmVudBgBIAEoDjIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkNsdXN0ZXJFdmVudBIsCg53cmFwcGVkTWVzc2FnZRgCIAEoCzIULmdvb2dsZS5wcm90b2J1Zi5Bbnki6hEKDlZtU3Bhd25SZXF1ZXN0Eg0KBWNvcmVzGAEgASgNEg4KBm1lbW9yeRgCIAEoDRIRCglpbWFnZV9yZWYYAyABKAkSPgoFcG9ydHMYBCADKAsyLy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5Qb3J0c0VudHJ5Eg8KB2RyeV9ydW4YBSABKAgSCwoDZW52GAYgAygJEgwKBG5hbWUYZCABKAkSNwoHcnVudGltZRhlIAEoCzImLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJ1bnRpbWVTZWxlY3Rpb24SDgoGcG9saWN5GGYgASgJEgwKBG5vZGUYZyABKAkSDAoEYXJncxhoIAMoCRILCgN0dHkYaSABKAgSDQoFc3RkaW4YaiABKAgSEgoKbWlsbGlfY3B1cxhrIAEoDRISCgpwaWRzX2xpbWl0GGwgASgNEkAKBmxhYmVscxhtIAMoCzIwLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0LkxhYmVsc0VudHJ5EhMKC3BvbGljeV9qc29uGG4gASgJEhIKCnJlcXVlc3RfaWQYbyABKAkSEwoLY29uc3RyYWludHMYcCADKAkSDgoGc3ByZWFkGHEgASgJEhMKC3dvcmtsb2FkX2lkGHIgASgJEg8KB3Jlc3RhcnQYcyABKAkSFgoOc2htX3NpemVfYnl0ZXMYdCABKAQSCwoDZG5zGHUgAygJEhsKE3Jlc3BvbnNlX3RpbWVvdXRfbXMYdiABKA0SFwoPaWRsZV90aW1lb3V0X21zGHcgASgNEhYKDnNsZWVwX2FmdGVyX21zGH4gASgNEg8KB2RvbWFpbnMYeCADKAkSGQoRY29ubmVjdGlvbnNfbGltaXQYeiABKA0SGAoQb3Blbl9maWxlc19saW1pdBh7IAEoDRIdChVkaXNrX2J5dGVzX3Blcl9zZWNvbmQYfCABKAQSEgoKZGlza19ieXRlcxh9IAEoBBIOCgZ1c2VybnMYeSABKAkSFQoMaW1hZ2VfZGlnZXN0GIIBIAEoCRIyCgZoZWFsdGgYjAEgASgLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSGVhbHRoQ2hlY2sSLAoGbW91bnRzGJYBIAMoCzIbLmNsdXN0ZXIuc2VydmljZXMuYXBpLk1vdW50EhMKCmVudHJ5cG9pbnQYoAEgAygJEg0KBHVzZXIYoQEgASgJEhQKC3dvcmtpbmdfZGlyGKIBIAEoCRINCgRpbml0GKMBIAEoCBIUCgtzdG9wX3NpZ25hbBikASABKAkSGwoNc3RvcF9ncmFjZV9tcxilASABKA1IAIgBARIQCgdjYXBfYWRkGKYBIAMoCRIRCghjYXBfZHJvcBinASADKAkSEgoJcmVhZF9vbmx5GKgBIAEoCBIXCg5uZXdfcHJpdmlsZWdlcxipASABKAgSEAoHc2VjY29tcBiqASABKAkSEQoIYXBwYXJtb3IYqwEgASgJEi4KB3VsaW1pdHMYrAEgAygLMhwuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVWxpbWl0EkMKB3N5c2N0bHMYrQEgAygLMjEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QuU3lzY3Rsc0VudHJ5EhEKCGhvc3RuYW1lGK4BIAEoCRIUCgtleHRyYV9ob3N0cxivASADKAkSIQoYbWVtb3J5X3Jlc2VydmF0aW9uX2J5dGVzGLABIAEoBBIQCgdkZXZpY2VzGLEBIAMoCRIWCg1sb2dfbWF4X2J5dGVzGLIBIAEoDRIWCg1sb2dfbWF4X2ZpbGVzGLMBIAEoDRIRCghuZXR3b3Jrcxi0ASADKAkSEQoIaW50ZXJuYWwYvQEgASgIEjUKB3B1Ymxpc2gYtQEgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUHVibGlzaGVkUG9ydBIUCgtodHRwMl9wb3J0cxi5ASADKA0SJwoDam9iGL4BIAEoCzIZLmNsdXN0ZXIuc2VydmljZXMuYXBpLkpvYhIzCgZiYWNrdXAYwwEgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhYKDXZvbHVtZV9jb3BpZXMYhAIgASgNEhoKEXZvbHVtZV9taW5fY29waWVzGIUCIAEoDRIvCgdyZXBsaWNhGMgBIAEoCzIdLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJlcGxpY2ESMQoFZmlsZXMYyQEgAygLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQ29udGVudEZpbGUSSAoKc2VjcmV0X2VudhjKASADKAsyMy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdC5TZWNyZXRFbnZFbnRyeRISCglvd25fcG9ydHMYywEgAygNEhAKB2FsaWFzZXMYzAEgAygJEhkKEGV4Y2VlZHNfZGVmYXVsdHMYzQEgASgIEhUKDG9uZV9wZXJfbm9kZRjOASABKAgSEwoKcHJpdmlsZWdlZBjcASABKAgSFQoMbmV0d29ya19tb2RlGN0BIAEoCRIYCg9ob3N0X25hbWVzcGFjZXMY3gEgAygJEhkKEHVuY29uZmluZWRfcGF0aHMY3wEgASgIEjMKB3JvdXRpbmcYmAIgASgLMiEuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuSHR0cFJvdXRpbmcaLAoKUG9ydHNFbnRyeRILCgNrZXkYASABKA0SDQoFdmFsdWUYAiABKA06AjgBGi0KC0xhYmVsc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaLgoMU3lzY3Rsc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaMAoOU2VjcmV0RW52RW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIQCg5fc3RvcF9ncmFjZV9tcyJMCgtIdHRwUm91dGluZxIMCgRwb3J0GAEgASgNEi8KBnJvdXRlcxgCIAMoCzIfLmNsdXN0ZXIuc2VydmljZXMuYXBpLkh0dHBSb3V0ZSLYAQoJSHR0cFJvdXRlEg4KBmRvbWFpbhgBIAEoCRIMCgRwYXRoGAIgASgJEg0KBW1hdGNoGAMgASgJEg0KBWFsbG93GAQgAygJEg0KBXVzZXJzGAUgAygJEjUKCXJlZGlyZWN0cxgGIAMoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkh0dHBSZWRpcmVjdBISCgppc19yZWZ1c2VkGAcgASgIEhYKDnN0cmlwX3ByZWZpeGVzGAggAygJEh0KFXJlbW92ZXNfYXV0aG9yaXphdGlvbhgJIAEoCCJHCgxIdHRwUmVkaXJlY3QSDwoHcGF0dGVybhgBIAEoCRIQCghsb2NhdGlvbhgCIAEoCRIUCgxpc19wZXJtYW5lbnQYAyABKAgizgEKB1JlcGxpY2ESEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCRIMCgRzbG90GAMgASgNEg8KB3Nsb3RfaWQYBCABKAkSDgoGc3RpY2t5GAUgASgIEhAKCHJldmlzaW9uGAYgASgJEg8KB3NoYXJlcnMYByADKAkSGgoSaGVhbHRoX2lzX29wdGlvbmFsGAogASgIEhEKCWlzX2dsb2JhbBgUIAEoCBIcChRoYXNfZGVmYXVsdF9ob3N0bmFtZRgVIAEoCCJrCgtDb250ZW50RmlsZRIOCgZyZWNvcmQYASABKAkSDgoGdGFyZ2V0GAIgASgJEgsKA3VpZBgDIAEoDRILCgNnaWQYBCABKA0SDAoEbW9kZRgFIAEoDRIUCgxpc19kaXJlY3RvcnkYBiABKAgifwoNUHVibGlzaGVkUG9ydBIRCglob3N0X3BvcnQYASABKA0SDAoEcG9ydBgCIAEoDRIQCghwcm90b2NvbBgDIAEoCRINCgVjb3VudBgEIAEoDRIUCgxob3N0X2FkZHJlc3MYBSABKAkSFgoOcHJveHlfcHJvdG9jb2wYBiABKAgiZAoDSm9iEhAKCGF0dGFjaGVkGAEgASgIEhEKCXRlbXBvcmFyeRgCIAEoCBITCgtzY2hlZHVsZV9pZBgDIAEoCRIOCgZkdWVfbXMYBCABKAMSEwoLYXBwbGljYXRpb24YBSABKAkiYgoMQmFja3VwUG9saWN5EhUKDWV2ZXJ5X3NlY29uZHMYASABKA0SDgoGc3RvcmVzGAIgASgNEgwKBGtlZXAYAyABKA0SHQoVcmVzdG9yZV9hZnRlcl9zZWNvbmRzGAQgASgNIrABCgtIZWFsdGhDaGVjaxIMCgR0ZXN0GAEgAygJEhEKCWh0dHBfcGF0aBgCIAEoCRITCgtpbnRlcnZhbF9tcxgDIAEoDRISCgp0aW1lb3V0X21zGAQgASgNEg8KB3JldHJpZXMYBSABKA0SFwoPc3RhcnRfcGVyaW9kX21zGAYgASgNEhkKEXN0YXJ0X2ludGVydmFsX21zGAcgASgNEhIKCm9uX2ZhaWx1cmUYCCABKAkiMgoGVWxpbWl0EgwKBG5hbWUYASABKAkSDAoEc29mdBgCIAEoAxIMCgRoYXJkGAMgASgDIuEBCgVNb3VudBIMCgR0eXBlGAEgASgJEg4KBnNvdXJjZRgCIAEoCRIOCgZ0YXJnZXQYAyABKAkSEQoJcmVhZF9vbmx5GAQgASgIEhIKCnNpemVfYnl0ZXMYBSABKAQSEwoGcGlubmVkGAYgASgISACIAQESDwoHc3VicGF0aBgHIAEoCRIPCgdub19jb3B5GAggASgIEhUKDWNyZWF0ZV9zb3VyY2UYCSABKAgSEwoLcHJvcGFnYXRpb24YCiABKAkSFQoNdG1wZnNfb3B0aW9ucxgLIAMoCUIJCgdfcGlubmVkIpYBChBSdW50aW1lU2VsZWN0aW9uEgwKBG5hbWUYASABKAkSRAoHb3B0aW9ucxgCIAMoCzIzLmNsdXN0ZXIuc2VydmljZXMuYXBpLlJ1bnRpbWVTZWxlY3Rpb24uT3B0aW9uc0VudHJ5Gi4KDE9wdGlvbnNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqYBCg9WbVNwYXduUmVzcG9uc2USCgoCaWQYASABKAkSCwoDdXJsGAIgASgJEgwKBG5vZGUYZCABKAkSKgoFb2ZmZXIYZSABKAsyGy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5PZmZlchIQCgh3YXJuaW5ncxhmIAMoCRIYChBoYXNfaGVhbHRoX2NoZWNrGGcgASgIEhQKDHRvb2tfdm9sdW1lcxh4IAEoCCKKAQoFT2ZmZXISDwoHbm9kZV9pZBgBIAEoCRIXCg9mcmVlX21pbGxpX2NwdXMYAiABKA0SGQoRZnJlZV9tZW1vcnlfYnl0ZXMYAyABKAQSEQoJd29ya2xvYWRzGAQgASgNEhUKDWltYWdlX3ByZXNlbnQYBSABKAgSEgoKc2FtZV9pbWFnZRgGIAEoDSJXCg1WbVN0b3BSZXF1ZXN0EgoKAmlkGAEgASgJEhUKCGdyYWNlX21zGGQgASgNSACIAQESFgoOcmVtb3ZlX3ZvbHVtZXMYZSABKAhCCwoJX2dyYWNlX21zIikKDVZtTG9nc1JlcXVlc3QSCgoCaWQYASABKAkSDAoEdGFpbBhkIAEoDSIeCg5WbUxvZ3NSZXNwb25zZRIMCgRsb2dzGAEgASgJIhAKDlZtUXVlcnlSZXF1ZXN0IqABCg9WbVF1ZXJ5UmVzcG9uc2USOwoDdm1zGAEgAygLMi4uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1RdWVyeVJlc3BvbnNlLlZtc0VudHJ5GlAKCFZtc0VudHJ5EgsKA2tleRgBIAEoCRIzCgV2YWx1ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0OgI4ASJiCgROb2RlEgoKAmlkGAEgASgJEgoKAmlwGAIgASgJEgwKBG5hbWUYZCABKAkSNAoHdm9sdW1lcxhlIAMoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZvbHVtZU91dGNvbWUiTAoNVm9sdW1lT3V0Y29tZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDwoHZGVsZXRlZBgDIAEoCBIOCgZyZWFzb24YBCABKAkiugUKDVdvcmtsb2FkU3RhdGUSCgoCaWQYASABKAkSPAoOc291cmNlX3JlcXVlc3QYAiABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVNwYXduUmVxdWVzdBIyCgVwcm9vZhgDIAEoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLldvcmtsb2FkUHJvb2YSDgoGc3RhdHVzGGQgASgJEhIKCmdlbmVyYXRpb24YZSABKAQSEAoIcmVzdGFydHMYZiABKA0SCwoDdXJsGGcgASgJEhUKDWNyZWF0ZWRfYXRfbXMYaCABKAMSFQoNc3RhcnRlZF9hdF9tcxhpIAEoAxIWCglleGl0X2NvZGUYaiABKA1IAIgBARIOCgZyZWFzb24YayABKAkSFQoNY2hhbmdlZF9hdF9tcxhsIAEoAxIWCg5yZXF1ZXN0X2lzX2N1dBhtIAEoCBITCgtleGl0X3JlYXNvbhh1IAEoCRIOCgZub3RpY2UYdiABKAkSFQoNcmVzdGFydF9hdF9tcxh3IAEoAxIPCgZoZWFsdGgYjAEgASgJEhYKDWhlYWx0aF9yZWFzb24YjQEgASgJEhAKB2FkZHJlc3MYjgEgASgJEhsKEm1lbW9yeV9zaGFyZV9ieXRlcxiqASABKAQSHAoTaGFzX2hvc3RfcHJpdmlsZWdlcxirASABKAgSFQoMYmFja3VwX2F0X21zGJsBIAEoAxIXCg5iYWNrdXBfcHJvYmxlbRicASABKAkSEQoIbWlycm9yZWQYhAIgASgIEigKBHJhbmsYbyABKA4yGi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5SYW5rEjYKCHNjaGVkdWxlGJYBIAEoCzIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlNjaGVkdWxlU3RhdGVCDAoKX2V4aXRfY29kZSKZAQoNU2NoZWR1bGVTdGF0ZRIMCgRjcm9uGAEgASgJEhEKCXRpbWVfem9uZRgCIAEoCRITCgtuZXh0X3J1bl9tcxgDIAEoAxITCgtsYXN0X3J1bl9tcxgEIAEoAxITCgtsYXN0X3N0YXR1cxgFIAEoCRIUCgxsYXN0X3Byb2JsZW0YBiABKAkSEgoKY3JlYXRlZF9ieRgHIAEoCSJCCglUb21ic3RvbmUSCgoCaWQYASABKAkSEgoKZ2VuZXJhdGlvbhgCIAEoBBIVCg1zdG9wcGVkX2F0X21zGAMgASgDImgKCENhcGFjaXR5EhIKCm1pbGxpX2NwdXMYASABKA0SFAoMbWVtb3J5X2J5dGVzGAIgASgEEhcKD3VzZWRfbWlsbGlfY3B1cxgDIAEoDRIZChF1c2VkX21lbW9yeV9ieXRlcxgEIAEoBCLBBQoRTm9kZVN0YXRlUmVzcG9uc2USKAoEbm9kZRgBIAEoCzIaLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGUSNgoJd29ya2xvYWRzGAIgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRTdGF0ZRI0CgZiZWFjb24YAyABKAsyJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CZWFjb25NZXRhZGF0YRIzCgZwb2xpY3kYBCABKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Qb2xpY3lDb250ZXh0EhcKD3N0YXRlX3NpZ25hdHVyZRgFIAEoCRITCgtpbmNhcm5hdGlvbhhkIAEoBBIPCgd2ZXJzaW9uGGUgASgEEhQKDHN0YXRlZF9hdF9tcxhmIAEoAxIzCgp0b21ic3RvbmVzGGcgAygLMh8uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVG9tYnN0b25lEjAKCGNhcGFjaXR5GGggASgLMh4uY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQ2FwYWNpdHkSEAoIY29yZG9uZWQYaSABKAgSPwoEdGFncxhqIAMoCzIxLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlLlRhZ3NFbnRyeRIVCg1hZ2VudF92ZXJzaW9uGGsgASgJEhIKCnB1YmxpY19rZXkYbCABKAwSEQoJcm90YXRpb25zGG0gAygJEjsKDG9ic2VydmF0aW9ucxhuIAMoCzIlLmNsdXN0ZXIuc2VydmljZXMuYXBpLlBlZXJPYnNlcnZhdGlvbhIoCgRyYW5rGG8gASgOMhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuUmFuaxorCglUYWdzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJBCg9QZWVyT2JzZXJ2YXRpb24SDwoHbm9kZV9pZBgBIAEoDBINCgVzY29yZRgCIAEoDRIOCgZ3ZWlnaHQYAyABKA0iTQoSTm9kZXNTdGF0ZVJlc3BvbnNlEjcKBnN0YXRlcxgBIAMoCzInLmNsdXN0ZXIuc2VydmljZXMuYXBpLk5vZGVTdGF0ZVJlc3BvbnNlIiwKDUVycm9yUmVzcG9uc2USDQoFZXJyb3IYASABKAkSDAoEbm9kZRhkIAEoCSKMAgoOQmVhY29uTWV0YWRhdGESFgoOYmVhY29uX25vZGVfaWQYASABKAkSFgoObm9kZV9zaWduYXR1cmUYAiABKAwSEQoJdGltZXN0YW1wGAMgASgDEhgKEHJlcHV0YXRpb25fc2NvcmUYBCABKAkSGQoRbm9kZV9jYXBhYmlsaXRpZXMYBSADKAkSEgoKbGF0ZW5jeV9tcxgGIAEoARIRCglqaXR0ZXJfbXMYByABKAESEwoLcGFja2V0X2xvc3MYCCABKAESEwoLcXVldWVfZGVwdGgYCSABKA0SFAoMcHJpY2VfcGVyX2diGAogASgBEhsKE3N0YXJ0aW5nX3JlcHV0YXRpb24YZCABKAEiWAoRQmVhY29uQXR0ZXN0YXRpb24SDwoHbm9kZV9pZBgBIAEoCRIYChBhdHRlc3RhdGlvbl90eXBlGAIgASgJEhgKEGF0dGVzdGF0aW9uX2RhdGEYAyABKAwiSwoNUG9saWN5Q29udGV4dBIRCglwb2xpY3lfaWQYASABKAkSDAoEdGFncxgCIAMoCRIZChFlbmZvcmNlbWVudF9sZXZlbBgDIAEoCSKoAQoLUG9saWN5UXVlcnkSEwoLd29ya2xvYWRfaWQYASABKAkSEwoLcG9saWN5X3R5cGUYAiABKAkSPwoHY29udGV4dBgDIAMoCzIuLmNsdXN0ZXIuc2VydmljZXMuYXBpLlBvbGljeVF1ZXJ5LkNvbnRleHRFbnRyeRouCgxDb250ZXh0RW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASLhAQoNV29ya2xvYWRQcm9vZhISCgpwcm9vZl9oYXNoGAEgASgJEhcKD3Byb29mX3NpZ25hdHVyZRgCIAEoDBJBCgdtZXRyaWNzGAMgAygLMjAuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuV29ya2xvYWRQcm9vZi5NZXRyaWNzRW50cnkSFwoPcHJvb2ZfdGltZXN0YW1wGAQgASgDEhcKD2h5cGVydmlzb3JfdHlwZRgFIAEoCRouCgxNZXRyaWNzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASKYAQoRUHJvb2ZWZXJpZmljYXRpb24SEwoLd29ya2xvYWRfaWQYASABKAkSEgoKcHJvb2ZfaGFzaBgCIAEoCRIbChN2ZXJpZmljYXRpb25fcmVzdWx0GAMgASgJEhwKFGJlYWNvbl9yZWdpc3RyeV9oYXNoGAQgASgJEg4KBnJlYXNvbhhkIAEoCRIPCgdiYWRfc2VxGGUgASgEKmUKDENsdXN0ZXJFdmVudBIJCgVFUlJPUhAAEgkKBVNQQVdOEAESCAoEU1RPUBACEhEKDUJFQUNPTl9BVFRFU1QQAxIQCgxQT0xJQ1lfUVVFUlkQBBIQCgxQUk9PRl9WRVJJRlkQBSpUCgRSYW5rEhQKEFJBTktfVU5TUEVDSUZJRUQQABIRCg1SQU5LX01BSk9SSVRZEAESEQoNUkFOS19NSU5PUklUWRACEhAKDFJBTktfUkVTVU1FRBADMtoCCg5DbHVzdGVyU2VydmljZRJUCgVTcGF3bhIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkcKBFN0b3ASIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbVN0b3BSZXF1ZXN0GhouY2x1c3Rlci5zZXJ2aWNlcy5hcGkuTm9kZRJWCgRMaXN0EiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1RdWVyeVJlcXVlc3QaKC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Ob2Rlc1N0YXRlUmVzcG9uc2USUQoETG9ncxIjLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtTG9nc1JlcXVlc3QaJC5jbHVzdGVyLnNlcnZpY2VzLmFwaS5WbUxvZ3NSZXNwb25zZWIGcHJvdG8z", [file_google_protobuf_any]);
 
 /**
  * @generated from message cluster.services.api.ClusterMessage
@@ -566,6 +566,14 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
    * @generated from field: bool unconfined_paths = 223;
    */
   unconfinedPaths: boolean;
+
+  /**
+   * Makes a service reachable through the HTTP proxy only by routes. `ports` and `domains` must then be empty, so that an agent that
+   * does not know this field serves nothing.
+   *
+   * @generated from field: cluster.services.api.HttpRouting routing = 280;
+   */
+  routing?: HttpRouting | undefined;
 };
 
 /**
@@ -574,6 +582,144 @@ export type VmSpawnRequest = Message<"cluster.services.api.VmSpawnRequest"> & {
  */
 export const VmSpawnRequestSchema: GenMessage<VmSpawnRequest> = /*@__PURE__*/
   messageDesc(file_cluster_services_api_cluster, 1);
+
+/**
+ * The ways to a service on the host ports 80 and 443.
+ *
+ * @generated from message cluster.services.api.HttpRouting
+ */
+export type HttpRouting = Message<"cluster.services.api.HttpRouting"> & {
+  /**
+   * Port of the container.
+   *
+   * @generated from field: uint32 port = 1;
+   */
+  port: number;
+
+  /**
+   * A request takes the route with the longest path, among those of all services. Published states leave them out.
+   *
+   * @generated from field: repeated cluster.services.api.HttpRoute routes = 2;
+   */
+  routes: HttpRoute[];
+};
+
+/**
+ * Describes the message cluster.services.api.HttpRouting.
+ * Use `create(HttpRoutingSchema)` to create a new message.
+ */
+export const HttpRoutingSchema: GenMessage<HttpRouting> = /*@__PURE__*/
+  messageDesc(file_cluster_services_api_cluster, 2);
+
+/**
+ * What the proxy does with the requests for a path of a domain, in the order of the fields.
+ *
+ * @generated from message cluster.services.api.HttpRoute
+ */
+export type HttpRoute = Message<"cluster.services.api.HttpRoute"> & {
+  /**
+   * Empty for the service's names below the base URL, which it has only by such a route.
+   *
+   * @generated from field: string domain = 1;
+   */
+  domain: string;
+
+  /**
+   * "/" by default.
+   *
+   * @generated from field: string path = 2;
+   */
+  path: string;
+
+  /**
+   * "segments" (default) for the path and all below it, "prefix" for all paths that begin with this text, or "exact".
+   *
+   * @generated from field: string match = 3;
+   */
+  match: string;
+
+  /**
+   * Addresses or networks of the clients that are admitted; all by default.
+   *
+   * @generated from field: repeated string allow = 4;
+   */
+  allow: string[];
+
+  /**
+   * Lines of an htpasswd file, "NAME:HASH", with bcrypt, apr1 or SHA-1. If there are any, a password is needed.
+   *
+   * @generated from field: repeated string users = 5;
+   */
+  users: string[];
+
+  /**
+   * The first one that applies answers the request.
+   *
+   * @generated from field: repeated cluster.services.api.HttpRedirect redirects = 6;
+   */
+  redirects: HttpRedirect[];
+
+  /**
+   * Answers 403 instead of forwarding.
+   *
+   * @generated from field: bool is_refused = 7;
+   */
+  isRefused: boolean;
+
+  /**
+   * The first of these that the path begins with is removed from it, and sent as X-Forwarded-Prefix.
+   *
+   * @generated from field: repeated string strip_prefixes = 8;
+   */
+  stripPrefixes: string[];
+
+  /**
+   * Keeps the Authorization field from the service.
+   *
+   * @generated from field: bool removes_authorization = 9;
+   */
+  removesAuthorization: boolean;
+};
+
+/**
+ * Describes the message cluster.services.api.HttpRoute.
+ * Use `create(HttpRouteSchema)` to create a new message.
+ */
+export const HttpRouteSchema: GenMessage<HttpRoute> = /*@__PURE__*/
+  messageDesc(file_cluster_services_api_cluster, 3);
+
+/**
+ * @generated from message cluster.services.api.HttpRedirect
+ */
+export type HttpRedirect = Message<"cluster.services.api.HttpRedirect"> & {
+  /**
+   * Regular expression (RE2) for the request's URL. Without one, the rest of the path and the query are appended to `location`.
+   *
+   * @generated from field: string pattern = 1;
+   */
+  pattern: string;
+
+  /**
+   * URL or path. With a pattern it replaces the match, and can name its groups as $1 or ${name}.
+   *
+   * @generated from field: string location = 2;
+   */
+  location: string;
+
+  /**
+   * 301 or 308 instead of 302 or 307.
+   *
+   * @generated from field: bool is_permanent = 3;
+   */
+  isPermanent: boolean;
+};
+
+/**
+ * Describes the message cluster.services.api.HttpRedirect.
+ * Use `create(HttpRedirectSchema)` to create a new message.
+ */
+export const HttpRedirectSchema: GenMessage<HttpRedirect> = /*@__PURE__*/
+  messageDesc(file_cluster_services_api_cluster, 4);
 
 /**
  * The place of a workload in its application.
@@ -653,7 +799,7 @@ export type Replica = Message<"cluster.services.api.Replica"> & {
  * Use `create(ReplicaSchema)` to create a new message.
  */
 export const ReplicaSchema: GenMessage<Replica> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 2);
+  messageDesc(file_cluster_services_api_cluster, 5);
 
 /**
  * A read-only file or directory whose content is in a record.
@@ -705,7 +851,7 @@ export type ContentFile = Message<"cluster.services.api.ContentFile"> & {
  * Use `create(ContentFileSchema)` to create a new message.
  */
 export const ContentFileSchema: GenMessage<ContentFile> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 3);
+  messageDesc(file_cluster_services_api_cluster, 6);
 
 /**
  * A port of the nodes that leads to a port of a workload.
@@ -757,7 +903,7 @@ export type PublishedPort = Message<"cluster.services.api.PublishedPort"> & {
  * Use `create(PublishedPortSchema)` to create a new message.
  */
 export const PublishedPortSchema: GenMessage<PublishedPort> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 4);
+  messageDesc(file_cluster_services_api_cluster, 7);
 
 /**
  * Properties of a command that runs once.
@@ -804,7 +950,7 @@ export type Job = Message<"cluster.services.api.Job"> & {
  * Use `create(JobSchema)` to create a new message.
  */
 export const JobSchema: GenMessage<Job> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 5);
+  messageDesc(file_cluster_services_api_cluster, 8);
 
 /**
  * How often volumes are backed up, and how many backups are kept.
@@ -847,7 +993,7 @@ export type BackupPolicy = Message<"cluster.services.api.BackupPolicy"> & {
  * Use `create(BackupPolicySchema)` to create a new message.
  */
 export const BackupPolicySchema: GenMessage<BackupPolicy> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 6);
+  messageDesc(file_cluster_services_api_cluster, 9);
 
 /**
  * A periodic check of a workload. Unset fields have the image's values, then Docker's defaults.
@@ -917,7 +1063,7 @@ export type HealthCheck = Message<"cluster.services.api.HealthCheck"> & {
  * Use `create(HealthCheckSchema)` to create a new message.
  */
 export const HealthCheckSchema: GenMessage<HealthCheck> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 7);
+  messageDesc(file_cluster_services_api_cluster, 10);
 
 /**
  * Resource limit of a process, as in setrlimit(2). -1 means unlimited.
@@ -948,7 +1094,7 @@ export type Ulimit = Message<"cluster.services.api.Ulimit"> & {
  * Use `create(UlimitSchema)` to create a new message.
  */
 export const UlimitSchema: GenMessage<Ulimit> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 8);
+  messageDesc(file_cluster_services_api_cluster, 11);
 
 /**
  * A mount in a container.
@@ -1038,7 +1184,7 @@ export type Mount = Message<"cluster.services.api.Mount"> & {
  * Use `create(MountSchema)` to create a new message.
  */
 export const MountSchema: GenMessage<Mount> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 9);
+  messageDesc(file_cluster_services_api_cluster, 12);
 
 /**
  * A containerd runtime and its options.
@@ -1066,7 +1212,7 @@ export type RuntimeSelection = Message<"cluster.services.api.RuntimeSelection"> 
  * Use `create(RuntimeSelectionSchema)` to create a new message.
  */
 export const RuntimeSelectionSchema: GenMessage<RuntimeSelection> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 10);
+  messageDesc(file_cluster_services_api_cluster, 13);
 
 /**
  * @generated from message cluster.services.api.VmSpawnResponse
@@ -1123,7 +1269,7 @@ export type VmSpawnResponse = Message<"cluster.services.api.VmSpawnResponse"> & 
  * Use `create(VmSpawnResponseSchema)` to create a new message.
  */
 export const VmSpawnResponseSchema: GenMessage<VmSpawnResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 11);
+  messageDesc(file_cluster_services_api_cluster, 14);
 
 /**
  * Facts about a node that could run a workload.
@@ -1171,7 +1317,7 @@ export type Offer = Message<"cluster.services.api.Offer"> & {
  * Use `create(OfferSchema)` to create a new message.
  */
 export const OfferSchema: GenMessage<Offer> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 12);
+  messageDesc(file_cluster_services_api_cluster, 15);
 
 /**
  * @generated from message cluster.services.api.VmStopRequest
@@ -1202,7 +1348,7 @@ export type VmStopRequest = Message<"cluster.services.api.VmStopRequest"> & {
  * Use `create(VmStopRequestSchema)` to create a new message.
  */
 export const VmStopRequestSchema: GenMessage<VmStopRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 13);
+  messageDesc(file_cluster_services_api_cluster, 16);
 
 /**
  * @generated from message cluster.services.api.VmLogsRequest
@@ -1226,7 +1372,7 @@ export type VmLogsRequest = Message<"cluster.services.api.VmLogsRequest"> & {
  * Use `create(VmLogsRequestSchema)` to create a new message.
  */
 export const VmLogsRequestSchema: GenMessage<VmLogsRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 14);
+  messageDesc(file_cluster_services_api_cluster, 17);
 
 /**
  * @generated from message cluster.services.api.VmLogsResponse
@@ -1243,7 +1389,7 @@ export type VmLogsResponse = Message<"cluster.services.api.VmLogsResponse"> & {
  * Use `create(VmLogsResponseSchema)` to create a new message.
  */
 export const VmLogsResponseSchema: GenMessage<VmLogsResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 15);
+  messageDesc(file_cluster_services_api_cluster, 18);
 
 /**
  * @generated from message cluster.services.api.VmQueryRequest
@@ -1256,7 +1402,7 @@ export type VmQueryRequest = Message<"cluster.services.api.VmQueryRequest"> & {
  * Use `create(VmQueryRequestSchema)` to create a new message.
  */
 export const VmQueryRequestSchema: GenMessage<VmQueryRequest> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 16);
+  messageDesc(file_cluster_services_api_cluster, 19);
 
 /**
  * @generated from message cluster.services.api.VmQueryResponse
@@ -1273,7 +1419,7 @@ export type VmQueryResponse = Message<"cluster.services.api.VmQueryResponse"> & 
  * Use `create(VmQueryResponseSchema)` to create a new message.
  */
 export const VmQueryResponseSchema: GenMessage<VmQueryResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 17);
+  messageDesc(file_cluster_services_api_cluster, 20);
 
 /**
  * @generated from message cluster.services.api.Node
@@ -1307,7 +1453,7 @@ export type Node = Message<"cluster.services.api.Node"> & {
  * Use `create(NodeSchema)` to create a new message.
  */
 export const NodeSchema: GenMessage<Node> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 18);
+  messageDesc(file_cluster_services_api_cluster, 21);
 
 /**
  * Whether the removal of a workload or application has deleted a volume or kept it.
@@ -1345,7 +1491,7 @@ export type VolumeOutcome = Message<"cluster.services.api.VolumeOutcome"> & {
  * Use `create(VolumeOutcomeSchema)` to create a new message.
  */
 export const VolumeOutcomeSchema: GenMessage<VolumeOutcome> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 19);
+  messageDesc(file_cluster_services_api_cluster, 22);
 
 /**
  * @generated from message cluster.services.api.WorkloadState
@@ -1531,7 +1677,7 @@ export type WorkloadState = Message<"cluster.services.api.WorkloadState"> & {
  * Use `create(WorkloadStateSchema)` to create a new message.
  */
 export const WorkloadStateSchema: GenMessage<WorkloadState> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 20);
+  messageDesc(file_cluster_services_api_cluster, 23);
 
 /**
  * Times are in milliseconds since the epoch.
@@ -1588,7 +1734,7 @@ export type ScheduleState = Message<"cluster.services.api.ScheduleState"> & {
  * Use `create(ScheduleStateSchema)` to create a new message.
  */
 export const ScheduleStateSchema: GenMessage<ScheduleState> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 21);
+  messageDesc(file_cluster_services_api_cluster, 24);
 
 /**
  * Record of a permanently stopped workload, which prevents its return. It expires.
@@ -1617,7 +1763,7 @@ export type Tombstone = Message<"cluster.services.api.Tombstone"> & {
  * Use `create(TombstoneSchema)` to create a new message.
  */
 export const TombstoneSchema: GenMessage<Tombstone> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 22);
+  messageDesc(file_cluster_services_api_cluster, 25);
 
 /**
  * Total and allocated resources of a node.
@@ -1651,7 +1797,7 @@ export type Capacity = Message<"cluster.services.api.Capacity"> & {
  * Use `create(CapacitySchema)` to create a new message.
  */
 export const CapacitySchema: GenMessage<Capacity> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 23);
+  messageDesc(file_cluster_services_api_cluster, 26);
 
 /**
  * @generated from message cluster.services.api.NodeStateResponse
@@ -1765,7 +1911,7 @@ export type NodeStateResponse = Message<"cluster.services.api.NodeStateResponse"
  * Use `create(NodeStateResponseSchema)` to create a new message.
  */
 export const NodeStateResponseSchema: GenMessage<NodeStateResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 24);
+  messageDesc(file_cluster_services_api_cluster, 27);
 
 /**
  * A node's score by the observations of another.
@@ -1800,7 +1946,7 @@ export type PeerObservation = Message<"cluster.services.api.PeerObservation"> & 
  * Use `create(PeerObservationSchema)` to create a new message.
  */
 export const PeerObservationSchema: GenMessage<PeerObservation> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 25);
+  messageDesc(file_cluster_services_api_cluster, 28);
 
 /**
  * @generated from message cluster.services.api.NodesStateResponse
@@ -1817,7 +1963,7 @@ export type NodesStateResponse = Message<"cluster.services.api.NodesStateRespons
  * Use `create(NodesStateResponseSchema)` to create a new message.
  */
 export const NodesStateResponseSchema: GenMessage<NodesStateResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 26);
+  messageDesc(file_cluster_services_api_cluster, 29);
 
 /**
  * @generated from message cluster.services.api.ErrorResponse
@@ -1841,7 +1987,7 @@ export type ErrorResponse = Message<"cluster.services.api.ErrorResponse"> & {
  * Use `create(ErrorResponseSchema)` to create a new message.
  */
 export const ErrorResponseSchema: GenMessage<ErrorResponse> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 27);
+  messageDesc(file_cluster_services_api_cluster, 30);
 
 /**
  * @generated from message cluster.services.api.BeaconMetadata
@@ -1910,7 +2056,7 @@ export type BeaconMetadata = Message<"cluster.services.api.BeaconMetadata"> & {
  * Use `create(BeaconMetadataSchema)` to create a new message.
  */
 export const BeaconMetadataSchema: GenMessage<BeaconMetadata> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 28);
+  messageDesc(file_cluster_services_api_cluster, 31);
 
 /**
  * @generated from message cluster.services.api.BeaconAttestation
@@ -1939,7 +2085,7 @@ export type BeaconAttestation = Message<"cluster.services.api.BeaconAttestation"
  * Use `create(BeaconAttestationSchema)` to create a new message.
  */
 export const BeaconAttestationSchema: GenMessage<BeaconAttestation> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 29);
+  messageDesc(file_cluster_services_api_cluster, 32);
 
 /**
  * @generated from message cluster.services.api.PolicyContext
@@ -1966,7 +2112,7 @@ export type PolicyContext = Message<"cluster.services.api.PolicyContext"> & {
  * Use `create(PolicyContextSchema)` to create a new message.
  */
 export const PolicyContextSchema: GenMessage<PolicyContext> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 30);
+  messageDesc(file_cluster_services_api_cluster, 33);
 
 /**
  * @generated from message cluster.services.api.PolicyQuery
@@ -1995,7 +2141,7 @@ export type PolicyQuery = Message<"cluster.services.api.PolicyQuery"> & {
  * Use `create(PolicyQuerySchema)` to create a new message.
  */
 export const PolicyQuerySchema: GenMessage<PolicyQuery> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 31);
+  messageDesc(file_cluster_services_api_cluster, 34);
 
 /**
  * @generated from message cluster.services.api.WorkloadProof
@@ -2032,7 +2178,7 @@ export type WorkloadProof = Message<"cluster.services.api.WorkloadProof"> & {
  * Use `create(WorkloadProofSchema)` to create a new message.
  */
 export const WorkloadProofSchema: GenMessage<WorkloadProof> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 32);
+  messageDesc(file_cluster_services_api_cluster, 35);
 
 /**
  * @generated from message cluster.services.api.ProofVerification
@@ -2080,7 +2226,7 @@ export type ProofVerification = Message<"cluster.services.api.ProofVerification"
  * Use `create(ProofVerificationSchema)` to create a new message.
  */
 export const ProofVerificationSchema: GenMessage<ProofVerification> = /*@__PURE__*/
-  messageDesc(file_cluster_services_api_cluster, 33);
+  messageDesc(file_cluster_services_api_cluster, 36);
 
 /**
  * @generated from enum cluster.services.api.ClusterEvent

@@ -1,0 +1,115 @@
+import type { WorkerContext } from "../context.ts";
+import { HttpError } from "../http_error.ts";
+import type { Authority } from "../routing/authority.ts";
+import { type ChosenRoute, ReplicaSet } from "../routing/replica_set.ts";
+import { routeOf, type Target, unavailable } from "../routing/route_table.ts";
+import type { RuleMatch } from "./host_rules.ts";
+import { normalPath } from "./path.ts";
+import type { PathRule } from "./path_rule.ts";
+import { redirectOf } from "./redirects.ts";
+
+/** A request for a host name without a direct route. */
+export interface RuledRequest {
+  hostPort: number;
+  authority: Authority;
+  method: string;
+  scheme: "http" | "https";
+  /** Host field. */
+  host: string;
+  /** Path and query as the client has sent them, one character per byte. */
+  target: string;
+  /** IP address of the client, followed by any other that a trusted proxy may have meant. */
+  clients: readonly string[];
+  /** Authorization field, repeated ones joined by commas; empty if absent. */
+  authorization: string;
+}
+
+/** How to forward a request that has passed the rules of its host name. */
+export interface Admission {
+  route: ChosenRoute;
+  /** Returns the route for another attempt; undefined if there is none under the rules that the request has passed. */
+  currentRoute(): ChosenRoute | undefined;
+  /** The path that was matched, without `prefix`, and the query. */
+  target: string;
+  /** What was removed from the start of the path. */
+  prefix?: string;
+  removesAuthorization: boolean;
+}
+
+type Context = Pick<WorkerContext, "routes" | "passwords">;
+
+/**
+ * Applies the rules of a host name to a request. This is the only way to a service with rules, because `RouteTable.lookup` returns none.
+ * Throws {@linkcode HttpError}: a redirect, 400, 401, 403, 404, 421, 429, 503.
+ */
+export async function admit(request: RuledRequest, context: Context): Promise<Admission> {
+  const { hostPort, authority, target } = request;
+  const rules = context.routes.rulesOf(hostPort, authority);
+  if (rules === undefined) throw context.routes.refusal(hostPort, authority, Date.now());
+  const queryAt = target.includes("?") ? target.indexOf("?") : target.length;
+  const path = normalPath(target.slice(0, queryAt) || "/"), query = target.slice(queryAt);
+  const match = rules.match(path);
+  if (match === undefined) {
+    throw new HttpError(404, `no service answers at this path of "${authority.hostname}"`);
+  }
+  await checkClient(request, match, context);
+  const { rule } = match.chosen;
+  const redirect = await redirectOf(rule, { ...request, path, query });
+  if (redirect !== undefined) throw redirect;
+  if (match.guards.some((guard) => guard.rule.isRefused)) throw new HttpError(403, "this path is not served");
+  const { rest, prefix } = stripped(rule, path);
+  // The routes can change while a password is checked.
+  const currentTarget = () => {
+    const current = context.routes.rulesOf(hostPort, authority);
+    return current === rules ? match.chosen.target : sameTarget(match, current?.match(path));
+  };
+  const currentRoute = () => routeOf(currentTarget());
+  const route = currentRoute();
+  if (route === undefined) throw outageOf(currentTarget(), authority);
+  return {
+    route,
+    currentRoute,
+    target: rest + query,
+    prefix,
+    removesAuthorization: rule.removesAuthorization,
+  };
+}
+
+/** Throws unless the client has an allowed address and a password. The addresses come first, because they cost less. */
+async function checkClient(
+  { clients, authorization }: RuledRequest,
+  { guards, chosen }: RuleMatch<Target>,
+  { passwords }: Context,
+): Promise<void> {
+  if (guards.some(({ rule, allows }) => rule.allow.length > 0 && !clients.every(allows))) {
+    throw new HttpError(403, `the address ${clients[0]} is not allowed here`);
+  }
+  for (const { rule: { users } } of guards) {
+    const holder = { client: clients[0], workload: chosen.target.id };
+    if (users.length === 0 || await passwords.accepts(authorization, { users, holder })) continue;
+    throw new HttpError(401, "a user name and a password are needed");
+  }
+}
+
+/** Returns the target of a later match, if that has the same rules. */
+function sameTarget(before: RuleMatch<Target>, after: RuleMatch<Target> | undefined): Target | undefined {
+  const textOf = ({ chosen, guards }: RuleMatch<Target>) =>
+    JSON.stringify([chosen, ...guards].map(({ rule }) => rule));
+  return after !== undefined && textOf(after) === textOf(before) ? after.chosen.target : undefined;
+}
+
+function stripped({ stripPrefixes }: PathRule, path: string): { rest: string; prefix?: string } {
+  const prefix = stripPrefixes.find((each) => path.startsWith(each));
+  if (prefix === undefined) return { rest: path };
+  const rest = path.slice(prefix.length).replace(/^\/?/, "/");
+  // A prefix can end within a segment, and leave a dot segment.
+  if (normalPath(rest) !== rest) throw new HttpError(400, "the path is ambiguous");
+  return { rest, prefix };
+}
+
+function outageOf(target: Target | undefined, { hostname }: Authority): HttpError {
+  const outage = target instanceof ReplicaSet ? target.outage : target;
+  return outage !== undefined && "reason" in outage
+    ? unavailable(hostname, outage, Date.now())
+    : new HttpError(503, `the routes of "${hostname}" have just changed`);
+}

@@ -1,0 +1,112 @@
+import { networkOf } from "../../../gossip/net/unauthenticated_connections.ts";
+import { nodeModule } from "../../../runtime/deno/modules.ts";
+import { latin1 } from "../http1/bytes.ts";
+import { HttpError } from "../http_error.ts";
+import { type Holder, Shares } from "../io/shares.ts";
+
+/** Maximum number of passwords that wait for their check in one worker. */
+export const MAX_WAITING_CHECKS = 64;
+/** Maximum number of accepted passwords that a worker remembers. */
+export const MAX_REMEMBERED = 4_096;
+/** Credentials of the Basic scheme (RFC 7617). Their length is limited, because the time of apr1 grows with it. */
+const BASIC = /^basic +([+/a-z0-9]{1,1024}={0,2})$/i;
+
+/** Checks a password against a hash in another thread. Resolves with undefined if that thread has failed. */
+export type Verify = (password: string, hash: string) => Promise<boolean | undefined>;
+
+/**
+ * Checks the passwords of one worker's requests. A password is verified once, and then recognized by a salted SHA-256. Clients take turns,
+ * so that one that guesses delays the first request of another by one check.
+ */
+export class PasswordChecks {
+  readonly #salt = crypto.randomUUID();
+  /** Digests of accepted credentials with their hashes, oldest first. */
+  readonly #accepted = new Set<string>();
+  /** Checks in progress by digest, because a browser sends many requests at once. */
+  readonly #pending = new Map<string, Promise<boolean>>();
+  readonly #places = new Shares(MAX_WAITING_CHECKS);
+  /** Waiting checks by client, in the order of the clients' turns. */
+  readonly #turns = new Map<string, Set<() => Promise<void>>>();
+  #isRunning = false;
+
+  constructor(private readonly verify: Verify) {}
+
+  /**
+   * Reports whether an Authorization field has the name and password of one of `users`, which are lines of an htpasswd file. Throws
+   * {@linkcode HttpError}: 429 if too many checks wait, 503 if the check has failed.
+   */
+  async accepts(
+    authorization: string,
+    { users, holder }: { users: readonly string[]; holder: Holder },
+  ): Promise<boolean> {
+    const credentials = credentialsOf(authorization);
+    if (credentials === undefined) return false;
+    const { name, password } = credentials;
+    const user = users.find((line) => line.startsWith(`${name}:`));
+    // An unknown name gets the check of another user, so that the time does not tell which names exist.
+    const line = user ?? users[0], hash = line.slice(line.indexOf(":") + 1);
+    const digest = nodeModule("node:crypto").createHash("sha256")
+      .update(JSON.stringify([this.#salt, line, name, password])).digest("base64");
+    if (this.#accepted.has(digest)) return true;
+    if (!this.#pending.has(digest)) {
+      const check = this.#inTurn(holder, () => this.verify(password, hash));
+      this.#pending.set(digest, check.finally(() => this.#pending.delete(digest)));
+    }
+    if (!await this.#pending.get(digest) || user === undefined) return false;
+    this.#accepted.add(digest);
+    if (this.#accepted.size > MAX_REMEMBERED) this.#accepted.delete(this.#accepted.values().next().value!);
+    return true;
+  }
+
+  async #inTurn(holder: Holder, verify: () => ReturnType<Verify>): Promise<boolean> {
+    const { promise, resolve, reject } = Promise.withResolvers<boolean | undefined>();
+    const crowded = () => new HttpError(429, "too many passwords wait for their check");
+    const client = networkOf(holder.client).network, check = () => verify().then(resolve, reject);
+    using place = this.#places.take(holder, {
+      evict: () => {
+        const checks = this.#turns.get(client);
+        if (checks?.delete(check) && checks.size === 0) this.#turns.delete(client);
+        reject(crowded());
+      },
+    });
+    if (place === undefined) throw crowded();
+    this.#turns.set(client, (this.#turns.get(client) ?? new Set()).add(check));
+    if (!this.#isRunning) void this.#run();
+    const isRight = await promise;
+    if (isRight === undefined) throw new HttpError(503, "the password cannot be checked");
+    return isRight;
+  }
+
+  /** Runs the waiting checks, one at a time. Never rejects. */
+  async #run(): Promise<void> {
+    this.#isRunning = true;
+    // The iteration of a map also visits the entries that are added during it.
+    for (const [client, checks] of this.#turns) {
+      const [check] = checks;
+      checks.delete(check);
+      await check();
+      const left = this.#turns.get(client);
+      this.#turns.delete(client);
+      if (left?.size) this.#turns.set(client, left);
+    }
+    this.#isRunning = false;
+  }
+}
+
+/** Returns the user's name, and the password with one character per byte; undefined if the field is malformed. */
+function credentialsOf(authorization: string): { name: string; password: string } | undefined {
+  const encoded = BASIC.exec(authorization)?.[1];
+  if (encoded === undefined) return undefined;
+  let bytes: Uint8Array;
+  try {
+    bytes = Uint8Array.fromBase64(encoded);
+  } catch {
+    return undefined;
+  }
+  const colon = bytes.indexOf(58);
+  if (colon < 0) return undefined;
+  return {
+    name: new TextDecoder().decode(bytes.subarray(0, colon)),
+    password: latin1(bytes, colon + 1, bytes.length),
+  };
+}

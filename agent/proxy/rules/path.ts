@@ -1,0 +1,87 @@
+import { HttpError } from "../http_error.ts";
+
+/** Number of times that a path is percent-decoded to find what an application may take it for. One that needs more is refused. */
+const MAX_DECODINGS = 3;
+
+const ESCAPE = /%[0-9a-f]{2}/gi;
+/** Characters that mean the same with and without percent-encoding (RFC 3986 §2.3). */
+const UNRESERVED = /[\w.~-]/;
+/** Parameters of a segment, as in `/a;x=1/b`, and what would begin a query or fragment after decoding. */
+const PARAMETERS = /[;?#][^/]*/g;
+
+const utf8 = new TextDecoder();
+
+/**
+ * Returns the normal form of a path (RFC 3986 §6.2.2): unreserved characters decoded, other escapes in upper case, bytes above ASCII and
+ * backslashes encoded, and without dot segments and repeated slashes. `path` has one character per byte, and no query. Throws
+ * {@linkcode HttpError} 400 if it is malformed.
+ *
+ * @example
+ * ```ts
+ * import { normalPath } from "./path.ts";
+ * if (normalPath("//a/../%62%2f/") !== "/b%2F/") throw new Error("unexpected");
+ * ```
+ */
+export function normalPath(path: string): string {
+  if (!path.startsWith("/") || /#|%(?![0-9a-f]{2})|%00/i.test(path)) {
+    throw new HttpError(400, "malformed path");
+  }
+  const encoded = path.replace(/%[0-9a-f]{2}|[\\\x80-\xff]/gi, (text) => {
+    const code = text.length === 1 ? text.charCodeAt(0) : parseInt(text.slice(1), 16);
+    const character = String.fromCharCode(code);
+    return UNRESERVED.test(character) ? character : `%${code.toString(16).toUpperCase().padStart(2, "0")}`;
+  });
+  return /\/[./]/.test(encoded) ? resolved(encoded.split("/")) : encoded;
+}
+
+/**
+ * Returns the paths for which a lenient application may take a normal path: it may decode it repeatedly, drop the parameters of
+ * segments before or after that, take backslashes for slashes, and ignore letter case, accents, and dots and spaces at the end of a
+ * segment. Throws {@linkcode HttpError} 400 if that reveals a `..`, because applications resolve it in too many ways.
+ */
+export function lenientReadings(path: string): string[] {
+  if (!/[%;]|\.(\/|$)/.test(path)) return [path.toLowerCase()];
+  const stages = decodings(path);
+  const withoutParameters = stages.map((stage) => decodings(stage.replace(PARAMETERS, "")).at(-1)!);
+  return [...new Set([stages.at(-1)!, ...withoutParameters])].map(folded);
+}
+
+/** Returns a path, followed by the result of each percent-decoding. */
+function decodings(path: string): string[] {
+  const stages = [path];
+  for (;;) {
+    const last = stages.at(-1)!;
+    const next = last.replace(ESCAPE, (text) => String.fromCharCode(parseInt(text.slice(1), 16)));
+    if (next === last) return stages;
+    if (stages.push(next) > 1 + MAX_DECODINGS) throw ambiguous();
+  }
+}
+
+function folded(bytes: string): string {
+  const text = utf8.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)))
+    .normalize("NFKD").replace(/\p{M}/gu, "").toUpperCase().toLowerCase();
+  return resolved(text.replaceAll("\\", "/").replace(PARAMETERS, "").split("/").map(trimmed));
+}
+
+function trimmed(segment: string): string {
+  let name = segment.replace(/\p{Cc}/gu, "").trim();
+  if (name === "..") throw ambiguous();
+  // Not a regular expression, which would take quadratic time.
+  while (name.endsWith(".")) name = name.slice(0, -1).trimEnd();
+  return name;
+}
+
+/** Joins the segments of a path, without empty ones and with dot segments resolved (RFC 3986 §5.2.4). */
+function resolved(segments: readonly string[]): string {
+  const kept: string[] = [];
+  for (const segment of segments) {
+    if (segment === "..") kept.pop();
+    else if (segment !== "" && segment !== ".") kept.push(segment);
+  }
+  const isFolder = kept.length > 0 && ["", ".", ".."].includes(segments.at(-1)!);
+  return `/${kept.join("/")}${isFolder ? "/" : ""}`;
+}
+
+function ambiguous(): HttpError {
+  return new HttpError(400, "the path is ambiguous");
+}

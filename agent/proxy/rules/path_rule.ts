@@ -1,0 +1,59 @@
+/** What the proxy does with the requests for a path of a host name. The steps follow in the order of the fields. */
+export interface PathRule {
+  /** Host name or wildcard; empty for the names of the rule's service below the base domain. */
+  domain: string;
+  /** Path in its normal form. With `segments`, only the root ends with a slash. */
+  path: string;
+  /** `segments` matches `/api` and `/api/x`; `prefix` also matches `/api-docs`, as in Traefik; `exact` only `/api`. */
+  match: "segments" | "prefix" | "exact";
+  /** Networks of the clients that are admitted, in CIDR notation; empty for all. */
+  allow: readonly string[];
+  /** Lines of an htpasswd file, `NAME:HASH`; empty if no password is needed. */
+  users: readonly string[];
+  /** The first one that applies answers the request. */
+  redirects: readonly Redirect[];
+  /** Whether no request reaches the service. */
+  isRefused: boolean;
+  /** The first of these prefixes that the path has is removed from it. */
+  stripPrefixes: readonly string[];
+  /** Whether the service does not get the Authorization field. */
+  removesAuthorization: boolean;
+}
+
+export interface Redirect {
+  /** Regular expression (RE2) for the request's URL. If empty, the rest of the path and the query are appended to `location`. */
+  pattern: string;
+  /** URL or path. With a pattern it replaces each match, and can contain groups as `$1`, `${1}` or `${name}`. */
+  location: string;
+  isPermanent: boolean;
+}
+
+/** Returns a rule that forwards all requests for a domain. */
+export function openRule(domain: string): PathRule {
+  const lists = { allow: [], users: [], redirects: [], stripPrefixes: [] };
+  return { domain, path: "/", match: "segments", isRefused: false, removesAuthorization: false, ...lists };
+}
+
+/** Reports whether a rule keeps any client from its service. */
+export function isProtected(
+  { allow, users, isRefused }: Pick<PathRule, "allow" | "users" | "isRefused">,
+): boolean {
+  return isRefused || allow.length + users.length > 0;
+}
+
+/** Reports whether a rule applies to a path in its normal form. */
+export function matchesPath({ path: own, match }: Pick<PathRule, "path" | "match">, path: string): boolean {
+  if (path === own) return true;
+  if (match === "exact" || !path.startsWith(own)) return false;
+  return match === "prefix" || own.endsWith("/") || path[own.length] === "/";
+}
+
+/** Orders the rules of a host name by precedence: longer paths first, and an exact one before a prefix. */
+export function compareRules(...[a, b]: Pick<PathRule, "path" | "match">[]): number {
+  return b.path.length - a.path.length || Number(b.match === "exact") - Number(a.match === "exact");
+}
+
+/** Returns what a rule claims, such as `example.org/api`. No two rules may claim the same. */
+export function claimOf({ domain, path, match }: Pick<PathRule, "domain" | "path" | "match">): string {
+  return match === "exact" ? `${domain}${path} (exact)` : `${domain}${path === "/" ? "" : path}`;
+}

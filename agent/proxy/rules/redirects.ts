@@ -1,0 +1,73 @@
+import type { RE2JS } from "re2js";
+import { HttpError } from "../http_error.ts";
+import type { PathRule, Redirect } from "./path_rule.ts";
+
+/** The parts of a request that redirects depend on. `path` is in its normal form, and `query` is empty or begins with `?`. */
+interface Requested {
+  method: string;
+  scheme: string;
+  host: string;
+  path: string;
+  query: string;
+}
+
+/** Maximum length of a URL to which a pattern is applied, bytes. It bounds the time for which a request occupies the worker. */
+export const MAX_MATCHED_URL_BYTES = 4_096;
+/** Maximum number of matches that are replaced in a URL. Each search can read the whole URL. */
+const MAX_REPLACEMENTS = 4;
+
+const expressions = new WeakMap<Redirect, RE2JS>();
+
+/** Returns the response of the first of a rule's redirects that applies; undefined if none does. Throws {@linkcode HttpError} 414. */
+export async function redirectOf(rule: PathRule, request: Requested): Promise<HttpError | undefined> {
+  for (const redirect of rule.redirects) {
+    const location = redirect.pattern === ""
+      ? appended(
+        redirect.location,
+        request.path.slice(rule.path === "/" ? 0 : rule.path.length),
+        request.query,
+      )
+      : await replaced(redirect, request);
+    if (location === undefined) continue;
+    // Clients may change other methods to GET after 301 and 302 (RFC 9110 §15.4).
+    const [permanent, temporary] = request.method === "GET" ? [301, 302] as const : [308, 307] as const;
+    return new HttpError(redirect.isPermanent ? permanent : temporary, `this is served at ${location}`, {
+      location,
+    });
+  }
+}
+
+function appended(location: string, rest: string, query: string): string {
+  if (rest === "" || rest === "/") return location + query;
+  return location.replace(/\/$/, "") + rest.replace(/^\/?/, "/") + query;
+}
+
+/** Replaces each match in the request's URL, as Go's `Regexp.ReplaceAllString` does. Returns undefined if that changes nothing. */
+async function replaced(
+  redirect: Redirect,
+  { scheme, host, path, query }: Requested,
+): Promise<string | undefined> {
+  const url = `${scheme}://${host.toLowerCase().replace(/\.?(:(80|443)?)?$/, "")}${path}${query}`;
+  if (url.length > MAX_MATCHED_URL_BYTES) {
+    throw new HttpError(414, `the URL is longer than ${MAX_MATCHED_URL_BYTES} bytes`);
+  }
+  if (!expressions.has(redirect)) {
+    // Loaded late, because most workers never need it.
+    const { compileRegExp } = await import("../../../gossip/regexp.ts");
+    expressions.set(redirect, compileRegExp(redirect.pattern));
+  }
+  const expression = expressions.get(redirect)!, matcher = expression.matcher(url);
+  const group = (name: string) => {
+    const index = /^\d+$/.test(name) ? Number(name) : expression.namedGroups()[name];
+    return index <= expression.groupCount() ? matcher.group(index) ?? "" : "";
+  };
+  let location = "", end = -1;
+  for (let count = 0; count < MAX_REPLACEMENTS && matcher.find(); count++) {
+    if (matcher.end() === end) continue; // an empty match directly after another
+    location += url.slice(Math.max(0, end), matcher.start()) +
+      redirect.location.replace(/\$(?:\$|(\w+)|\{(\w+)\})/g, (_, a, b) => a ?? b ? group(a ?? b) : "$");
+    end = matcher.end();
+  }
+  location += url.slice(Math.max(0, end));
+  return location === url ? undefined : location;
+}

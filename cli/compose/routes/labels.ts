@@ -1,0 +1,76 @@
+import type { PathRule } from "../../../agent/proxy/rules/path_rule.ts";
+import type { ReadService } from "../dependencies.ts";
+import { entriesOf, entryOf, isNull, textOf, type Value } from "../value.ts";
+
+/** Labels of a service for Traefik and Caddy, by their names in lower case. */
+export type Labels = ReadonlyMap<string, Value>;
+
+/** What labels ask for one path of one host. */
+export interface LabelRoute {
+  /** The label with the host names. */
+  label: Value;
+  /** Absent if the labels lead to no service of the application. */
+  target?: ReadService;
+  /** Its domain is empty if the labels name none that is valid. */
+  rule: PathRule;
+  /** Port of the service; absent if the labels name none. */
+  port?: number;
+  /** Why the rule would serve other clients or requests than the labels do; absent if it would serve the same. */
+  obstacle?: string;
+  /** `protection` if the proxy may turn clients away, `condition` if it leaves some of them to other routes. */
+  restriction?: "protection" | "condition";
+  /** Among the routes that match a request, the proxy takes the one with the highest priority. */
+  priority: number;
+  /** Whether the labels state the priority. */
+  hasPriority?: boolean;
+  isTls?: boolean;
+  /** Whether it only redirects from HTTP to HTTPS, as the nodes do by themselves. */
+  leadsToHttps?: boolean;
+}
+
+/** Reports whether a label of Traefik or Caddy can contain hashes of passwords. */
+export function hasCredentials(name: string): boolean {
+  return /^(traefik|caddy)[._].*(basic_?auth|digestauth|auth\.(basic|digest))/i.test(name);
+}
+
+export function labelsOf(section: Value): Labels {
+  return new Map(
+    [section, entryOf(section, "deploy")].flatMap((parent) => [...entriesOf(entryOf(parent, "labels"))])
+      .map(([name, value]) => [name.toLowerCase(), value] as const)
+      .filter(([name]) => /^(traefik\.|caddy(_\d+)?(\.|$))/.test(name)),
+  );
+}
+
+/** Returns the texts of the labels whose names begin with `prefix`, by the rest of their names. The items of a list are joined by commas. */
+export function optionsBelow(labels: Labels, prefix: string): Map<string, string> {
+  const options = new Map<string, string>();
+  for (const [name, value] of labels) {
+    if (!name.startsWith(prefix)) continue;
+    const key = name.slice(prefix.length).replace(/\[\d+\]$/, "");
+    options.set(key, options.has(key) ? `${options.get(key)},${text(value)}` : text(value));
+  }
+  return options;
+}
+
+export function portOf(digits: string): number | undefined {
+  return /^[1-9]\d*$/.test(digits) && Number(digits) <= 0xffff ? Number(digits) : undefined;
+}
+
+export function text(value: Value | undefined): string {
+  return value === undefined || isNull(value) ? "" : textOf(value).trim();
+}
+
+/** Splits a list at its commas. */
+export function listOf(list = ""): string[] {
+  return list.split(",").map((item) => item.trim()).filter(Boolean);
+}
+
+/** Reports whether Go reads a text as true. */
+export function isTrue(text = ""): boolean {
+  return /^(true|t|1)$/i.test(text);
+}
+
+/** Returns the name of a middleware or service in lower case, and without the provider if that is Docker. */
+export function localName(name: string): string {
+  return name.toLowerCase().replace(/@(docker|swarm)$/, "");
+}

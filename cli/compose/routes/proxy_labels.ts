@@ -1,0 +1,136 @@
+import { isDeepStrictEqual } from "node:util";
+import { claimOf, openRule, type PathRule } from "../../../agent/proxy/rules/path_rule.ts";
+import { MAX_DOMAINS, MAX_ROUTES } from "../../../agent/spec/limits.ts";
+import type { ReadService } from "../dependencies.ts";
+import { ownsUrlPort, URL_PORTS } from "../service/ports.ts";
+import { entryOf, invalid, itemsOf, type Notes, textOf, type Value } from "../value.ts";
+import { caddyRoutes } from "./caddy_sites.ts";
+import { type LabelRoute, labelsOf, portOf, text } from "./labels.ts";
+import { settleRoutes } from "./precedence.ts";
+import { useRoutes } from "./service_routes.ts";
+import { traefikRoutes } from "./traefik_routers.ts";
+
+const DEFAULT_PORT = 80;
+const WAY_OUT = "x-hypercore: {routes: […]} replaces the labels of a service";
+
+/**
+ * Gives services the domains and routes of their labels for Traefik or caddy-docker-proxy, with a note for each. What cannot be translated
+ * is not served. `proxies` are the inactive services that would run Traefik. Throws if two services claim the same path.
+ */
+export function readProxyLabels(
+  services: readonly ReadService[],
+  { proxies, notes }: { proxies: readonly Value[]; notes: Notes },
+): void {
+  const all = [...traefikRoutes(services, proxies), ...services.flatMap(caddyRoutes)];
+  const owner = services.find(({ service }) => ownsUrlPort(service.template!));
+  const own = all.filter((route) => !isReplaced(route, notes));
+  const { served, refused } = settleRoutes(own.map((route) => withObstacle(route, { all: own, owner })));
+  for (const { label, obstacle, rule, target } of refused) {
+    const what = rule.domain === ""
+      ? "no domain is created from this label"
+      : `${claimOf(rule)} is not served`;
+    notes.add(
+      label,
+      `${what}, because ${obstacle}${target && !obstacleOf(target, owner) ? `; ${WAY_OUT}` : ""}`,
+    );
+  }
+  for (const read of services) {
+    const isRestricted = own.some(({ target, restriction }) => target === read && restriction !== undefined);
+    const routes = served.filter(({ target }) => target === read);
+    if (routes.length > 0) serve(read, routes, { isRestricted, notes });
+    else if (isRestricted) closeUrl(read, notes);
+    const [first] = labelsOf(read.section).values();
+    if (first) {
+      notes.add(first, "only HTTP routes and their protections are taken from Traefik and Caddy labels");
+    }
+  }
+}
+
+/** Reports whether `x-hypercore` replaces a route. Throws if that would drop a protection without a word about it. */
+function isReplaced({ target, label, restriction }: LabelRoute, notes: Notes): boolean {
+  const extension = target && entryOf(target.section, "x-hypercore");
+  const key = ["routes", "domains"].find((each) => entryOf(extension, each));
+  if (key === undefined) return false;
+  if (key === "domains" && restriction !== undefined) {
+    throw invalid(
+      label,
+      "x-hypercore.domains would serve the service without this restriction; remove one of them, or add x-hypercore.routes",
+    );
+  }
+  notes.add(label, `no domain is created from this label, because x-hypercore names the service's ${key}`);
+  return true;
+}
+
+function withObstacle(
+  route: LabelRoute,
+  { all, owner }: { all: readonly LabelRoute[]; owner?: ReadService },
+): LabelRoute {
+  const { target } = route;
+  if (target === undefined) return route;
+  const usable = all.filter((each) => each.target === target && each.obstacle === undefined);
+  const port = usable.find((each) => each.port !== undefined)?.port ?? declaredPort(target);
+  const obstacle = obstacleOf(target, owner) ?? route.obstacle ??
+    ((route.port ?? port) === port ? undefined : "all routes of a service must use the same port");
+  return { ...route, port, obstacle };
+}
+
+/** Returns why a service gets no domains from labels at all. `owner` is the service that publishes port 80 or 443. */
+function obstacleOf({ section }: ReadService, owner: ReadService | undefined): string | undefined {
+  if (owner) return `the service ${owner.key} publishes port 80 or 443`;
+  const mode = entryOf(section, "network_mode");
+  if (mode && !["bridge", "default"].includes(textOf(mode))) return "the service has no network of its own";
+}
+
+function serve(
+  read: ReadService,
+  routes: readonly LabelRoute[],
+  { isRestricted, notes }: { isRestricted: boolean; notes: Notes },
+): void {
+  const template = read.service.template!, [{ port, label }] = routes, rules = routes.map(({ rule }) => rule);
+  if (rules.length > MAX_ROUTES) throw invalid(label, `the service has more than ${MAX_ROUTES} routes`);
+  const isPlain = rules.every((rule) => isDeepStrictEqual(rule, openRule(rule.domain)));
+  if (isPlain && !isRestricted && rules.length <= MAX_DOMAINS) {
+    template.domains = rules.map(({ domain }) => domain);
+    for (const hostPort of URL_PORTS) template.ports[hostPort] = port ?? DEFAULT_PORT;
+  } else useRoutes(template, { rules, port: port ?? DEFAULT_PORT });
+  const target = `port ${port ?? `${DEFAULT_PORT} (name another in expose)`}`;
+  for (const [label, group] of Map.groupBy(routes, (route) => route.label)) {
+    const places = group.map(({ rule }) => claimOf(rule)).join(", ");
+    notes.add(label, describe(group[0].rule, { target, places }));
+  }
+}
+
+function describe(
+  { users, allow, isRefused, redirects }: PathRule,
+  { target, places }: { target: string; places: string },
+): string {
+  if (isRefused) return `${places} ${redirects.length > 0 ? "only redirects" : "answers 403"}`;
+  const limits = [allow.length > 0 && `from ${allow.join(", ")}`, users.length > 0 && "with a password"]
+    .filter(Boolean);
+  return `${target} is ${limits.length === 0 ? "publicly " : ""}reachable at ${
+    [places, ...limits].join(" ")
+  }`;
+}
+
+/** Takes a service's URL from it, because that would lack the restrictions of its labels. */
+function closeUrl({ service, section }: ReadService, notes: Notes): void {
+  const { ports, ownPorts } = service.template!;
+  for (const port of URL_PORTS.filter((each) => each in ports && !ownPorts.includes(each))) {
+    delete ports[port];
+    notes.add(
+      entryOf(section, "ports") ?? section,
+      "the service gets no URL, which would lack the restrictions of its labels",
+    );
+  }
+}
+
+/** Returns the lowest TCP port in `expose` and `ports`, which Traefik uses by default. */
+function declaredPort({ section, service }: ReadService): number | undefined {
+  const { ports, publish } = service.template!;
+  const declared = [
+    ...itemsOf(entryOf(section, "expose")).flatMap((item) => portOf(text(item).replace(/\/tcp$/i, "")) ?? []),
+    ...Object.values(ports),
+    ...publish.filter(({ protocol }) => protocol === "tcp").map(({ port }) => port),
+  ];
+  return declared.length > 0 ? Math.min(...declared) : undefined;
+}

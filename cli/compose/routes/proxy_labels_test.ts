@@ -1,0 +1,258 @@
+import assert from "node:assert/strict";
+import { ANN, BOB } from "../../../agent/proxy/testing/users.ts";
+import { readServices } from "./testing.ts";
+import { MAX_RULE_LENGTH, parseRule } from "./traefik_rule.ts";
+
+const ROUTER = "traefik.http.routers.web", HOST = { [`${ROUTER}.rule`]: "Host(`a.example.org`)" };
+const PORT = "traefik.http.services.web.loadbalancer.server.port";
+const CADDY = { caddy: "a.example.org", "caddy.reverse_proxy": "{{upstreams 3000}}" };
+const A = "Host(`a.test`)", ADMIN = `${A} && PathPrefix(\`/admin\`)`;
+
+function router(name: string, rule: string, options: Record<string, unknown> = {}) {
+  return prefixed(`traefik.http.routers.${name}`, { rule, ...options });
+}
+
+function middleware(name: string, options: Record<string, unknown>) {
+  return prefixed(`traefik.http.middlewares.${name}`, options);
+}
+
+function prefixed(prefix: string, options: Record<string, unknown>) {
+  return Object.fromEntries(Object.entries(options).map(([key, value]) => [`${prefix}.${key}`, value]));
+}
+
+const AUTH = middleware("auth", { "basicAuth.users": `${ANN}, ${BOB}` });
+
+async function read(web: object, other: object = {}) {
+  const { templates: [{ domains, ports }], routes, notes } = await readServices({ web, other });
+  return { domains, ports, routes, notes };
+}
+
+Deno.test("host labels of Traefik and Caddy become domains", async () => {
+  const compressed = { [`${ROUTER}.middlewares`]: "gz@docker", "traefik.http.middlewares.gz.compress": true };
+  const cases: [object, number][] = [
+    [{ labels: { ...HOST, [PORT]: 3000, [`${ROUTER}.entryPoints`]: "web,websecure" }, ports: ["81"] }, 3000],
+    [{ deploy: { labels: HOST }, expose: [9000, "53/udp"], ports: ["1:8080"] }, 8080],
+    [{ labels: { ...HOST, ...compressed } }, 80],
+    [{ labels: { ...CADDY, "caddy.encode": "gzip" } }, 3000],
+    [{ labels: { caddy_1: "https://a.example.org", "caddy_1.reverse_proxy": "{{upstreams}}" } }, 80],
+  ];
+  for (const [web, port] of cases) {
+    const { domains, ports, notes } = await read(web);
+    assert.deepEqual([domains, ports], [["a.example.org"], { 80: port, 443: port }], notes);
+    assert.match(notes, new RegExp(`port ${port} .*is publicly reachable at a.example.org`));
+  }
+  const rule = "(Host(`a.test`, `B.test`) || Host(`c.test`)) && PathPrefix(`/`)";
+  assert.deepEqual((await read({ labels: { [`${ROUTER}.rule`]: rule } })).domains, [
+    "a.test",
+    "b.test",
+    "c.test",
+  ]);
+});
+
+Deno.test("a host is not served if its proxy would do more than routes can", async () => {
+  const cases: [labels: object, note: RegExp, other?: object][] = [
+    [{ ...HOST, "traefik.enable": false }, /only HTTP routes and their protections/],
+    [{ ...HOST, [PORT]: 70_000 }, /70000 is not a port/],
+    [{ [`${ROUTER}.rule`]: "Host(`a..b`)" }, /because of "a\.\.b"/],
+    [{ [`${ROUTER}.rule`]: "PathPrefix(`/a`)" }, /it names no host/],
+    [{ ...CADDY, "caddy.basic_auth.admin": "hash" }, /basic_auth.admin would not be applied/],
+    [HOST, /other publishes port 80 or 443/, { ports: ["443:443"] }],
+  ];
+  for (const [labels, note, other] of cases) {
+    const { domains, ports, routes, notes } = await read({ labels }, other);
+    assert.deepEqual([domains, ports, routes], [[], {}, []], notes);
+    assert.match(notes, note);
+  }
+});
+
+Deno.test("paths and middlewares become routes, wherever they are defined", async () => {
+  const { routes, templates, notes } = await readServices({
+    web: {
+      labels: {
+        ...router("http", A, { entrypoints: "web", middlewares: "secure" }),
+        ...router("https", `${A} || Host("www.a.test")`, { tls: true, middlewares: "bare", priority: 1 }),
+        ...middleware("secure", { "redirectscheme.scheme": "https" }),
+        ...middleware("bare", {
+          "redirectregex.regex": "^https://www\\.(.*)",
+          "redirectregex.replacement": "https://${1}",
+        }),
+        ...middleware("lan", {
+          "ipWhiteList.sourceRange[0]": "10.0.0.0/8",
+          "ipWhiteList.sourceRange[1]": "::1",
+        }),
+        ...AUTH,
+      },
+    },
+    api: {
+      labels: {
+        ...router("api", `${A} && (PathPrefix(\`/Api\`) || Path(\`/spec\`))`, {
+          middlewares: "both@docker,strip",
+        }),
+        ...middleware("both", { "chain.middlewares": "lan, auth" }),
+        ...middleware("strip", { "stripprefix.prefixes": "/Api" }),
+        [PORT]: 3000,
+      },
+    },
+    blog: { labels: router("blog", "Host(`www.a.test`) && PathPrefix(`/blog/`)") },
+  });
+  assert.deepEqual(routes, [
+    "web a.test/ redirect",
+    "web www.a.test/ redirect",
+    "api a.test/Api prefix allow 10.0.0.0/8,::1 users 2 strip /Api",
+    "api a.test/spec exact allow 10.0.0.0/8,::1 users 2 strip /Api",
+    "blog www.a.test/blog/ prefix",
+  ]);
+  assert.equal(templates[1].routing?.port, 3000);
+  assert.match(
+    notes,
+    /port 3000 is reachable at a.test\/Api, a.test\/spec \(exact\) from 10.0.0.0\/8, ::1 with a password/,
+  );
+  assert.doesNotMatch(notes + JSON.stringify(templates.map(({ labels }) => labels)), /\$2y\$|SHA/);
+});
+
+Deno.test("a protection that cannot be translated refuses its route, and the service's URL", async () => {
+  const using = (options: Record<string, unknown>) => ({
+    ...router("x", ADMIN, { middlewares: "m" }),
+    ...middleware("m", options),
+  });
+  const cases: [object, RegExp][] = [
+    [using({ "forwardauth.address": "http://sso" }), /forwardauth is not supported/],
+    [using({ "digestauth.users": "a:b:c" }), /digestauth is not supported/],
+    [using({ "plugin.geo.allow": "de" }), /plugin is not supported/],
+    [using({ "basicauth.usersfile": "/users" }), /basicauth.usersfile is not supported/],
+    [using({ "basicauth.users": ANN, "basicauth.headerfield": "X-User" }), /headerfield is not/],
+    [using({ "basicauth.users": "" }), /its list is empty/],
+    [using({ "basicauth.users": "ann:plain" }), /a user is NAME:HASH(?![^]*plain)/],
+    [using({ "ipallowlist.sourcerange": "::1", "ipallowlist.ipstrategy.depth": 1 }), /depth is not/],
+    [using({ "ipallowlist.sourcerange": "lan" }), /"lan" is not an IP network/],
+    [using({ "headers.customrequestheaders.X-User": "" }), /x-user is not supported/],
+    [using({ "chain.middlewares": "m" }), /too many middlewares/],
+    [using({ "compress": true, "basicauth.users": ANN }), /in different ways/],
+    [
+      { ...using({ "basicauth.users": BOB }), ...AUTH, ...router("x", ADMIN, { middlewares: "m,auth" }) },
+      /another one of its kind/,
+    ],
+    [
+      { ...AUTH, ...router("x", ADMIN, { middlewares: "auth@file" }) },
+      /auth@file would not be applied \(no label/,
+    ],
+    [router("x", ADMIN, { entrypoints: "vpn" }), /vpn may be private/],
+    [router("x", ADMIN, { "tls.options": "clients@file" }), /TLS options/],
+    [router("x", ADMIN, { middleware: "auth" }), /its option middleware/],
+    [router("x", `${ADMIN} && ClientIP(\`10.0.0.0/8\`)`), /the condition ClientIP/],
+    [router("x", `${ADMIN} && Header(\`a\`, \`b\`)`), /the condition Header/],
+    [router("x", `${ADMIN} && !Path(\`/admin/a\`)`), /the condition !/],
+    [router("x", `${A} && Path(\`/admin{rest:.*}\`)`), /Path with a pattern/],
+    [{ ...AUTH, ...router("x", "PathPrefix(`/admin`)", { middlewares: "auth" }) }, /it names no host/],
+  ];
+  for (const [labels, note] of cases) {
+    const alone = await read({ labels, ports: ["3000"] });
+    assert.deepEqual([alone.domains, alone.ports, alone.routes], [[], {}, []], alone.notes);
+    assert.match(alone.notes, note);
+    const beside = await read({
+      labels: { ...router("all", A, { priority: 1 }), ...labels },
+      ports: ["3000"],
+    });
+    assert.deepEqual(
+      [beside.ports, beside.routes],
+      [{}, ["web a.test/", "web a.test/admin prefix refused"]],
+      beside.notes,
+    );
+  }
+  for (
+    const labels of [
+      { "traefik.frontend.auth.basic.users": ANN },
+      router("x", "Host(", { middlewares: "sso" }),
+    ]
+  ) {
+    const { domains, ports, routes } = await read({ labels: { ...HOST, ...labels }, ports: ["3000"] });
+    assert.deepEqual([domains, ports, routes], [[], {}, []]);
+  }
+});
+
+Deno.test("among routers for the same requests, the protected one wins", async () => {
+  const guarded = (rule: string, options = {}) => ({
+    ...AUTH,
+    ...router("guarded", rule, { middlewares: "auth", ...options }),
+  });
+  const toHttps = {
+    ...router("http", A, { entrypoints: "web", middlewares: "s" }),
+    ...middleware("s", { "redirectscheme.scheme": "https" }),
+  };
+  const cases: [object, string[]][] = [
+    [{ ...router("open", A, { priority: 99 }), ...guarded(A) }, ["web a.test/ users 2"]],
+    [{ ...router("lan", `${A} && ClientIP(\`::1\`)`), ...guarded(A) }, ["web a.test/ users 2"]],
+    [{ ...router("open", ADMIN), ...guarded(A, { priority: 99 }) }, ["web a.test/ users 2"]],
+    [{ ...router("open", ADMIN), ...guarded(A) }, ["web a.test/admin prefix", "web a.test/ users 2"]],
+    [{ ...router("open", A, { priority: 99 }), ...guarded(ADMIN) }, [
+      "web a.test/",
+      "web a.test/admin prefix users 2",
+    ]],
+    [{ ...router("open", A), ...guarded(`${A} && Method(\`POST\`)`) }, []],
+    [{ ...toHttps, ...guarded(ADMIN) }, ["web a.test/admin prefix users 2"]],
+  ];
+  for (const [labels, expected] of cases) {
+    const { routes, domains, notes } = await read({ labels });
+    assert.deepEqual([routes, domains], [expected, []], notes);
+  }
+});
+
+Deno.test("two services cannot have the same path, and domains drop no protection", async () => {
+  await assert.rejects(
+    read({ labels: HOST }, { labels: CADDY }),
+    /a.example.org is also a route of the service web/,
+  );
+  const second = { "x-hypercore": { routes: [{ domain: "a.test", path: "/admin/" }] }, ports: ["80"] };
+  await assert.rejects(
+    read({ labels: router("x", ADMIN) }, second),
+    /a.test\/admin is also a route of the service web/,
+  );
+  const labels = { ...AUTH, ...router("x", A, { middlewares: "auth" }) };
+  await assert.rejects(
+    read({ labels, ports: ["80"], "x-hypercore": { domains: ["a.test"] } }),
+    /without this restriction/,
+  );
+});
+
+Deno.test("Traefik's own service needs a profile, and its labels and flags still count", async () => {
+  const traefik = {
+    image: "traefik:v3",
+    volumes: ["/var/run/docker.sock:/var/run/docker.sock:ro"],
+    ports: ["443:8443", "10.0.0.1:80:80"],
+    command: [
+      "--providers.docker.exposedByDefault=false",
+      "--entryPoints.tls.address=:8443",
+      "--entryPoints.tls.http.middlewares=auth@docker",
+      "--entryPoints.web.address=:80",
+    ],
+    labels: {
+      "traefik.enable": true,
+      ...AUTH,
+      ...router("ui", "Host(`ui.test`)", { service: "api@internal" }),
+    },
+  };
+  const on = (host: string, options = {}) => ({
+    labels: { "traefik.enable": true, ...router(host, `Host(\`${host}\`)`, options) },
+  });
+  const services = {
+    a: on("a"),
+    b: on("b", { entrypoints: "web" }),
+    c: { labels: router("c", "Host(`c`)") },
+  };
+  await assert.rejects(readServices({ ...services, traefik }), /add `profiles: \[traefik\]` to this service/);
+  const { routes, templates } = await readServices({
+    ...services,
+    traefik: { ...traefik, profiles: ["traefik"] },
+  });
+  assert.deepEqual([routes, templates.flatMap(({ domains }) => domains)], [["a a/ users 2"], []]);
+});
+
+Deno.test("a rule's && binds before its ||, and its size is limited", () => {
+  const terms = parseRule("Host(`a`) || Host(`b`) && Path(`/x/y`, `/z`) && PathPrefix(`/x`)");
+  assert.deepEqual(terms.map(({ host, path }) => host + path), ["a/", "b/x/y"]);
+  for (const rule of ["", "Host(a)", "Host(`a`) Host(`b`)", "(Host(`a`)", "Host(`a`) &"]) {
+    assert.throws(() => parseRule(rule), /malformed/, rule);
+  }
+  assert.throws(() => parseRule("(".repeat(MAX_RULE_LENGTH + 1)), /too long/);
+  assert.throws(() => parseRule(Array(9).fill("Method(`A`,`B`)").join("&&")), /too many alternatives/);
+});

@@ -1,0 +1,167 @@
+import { create } from "@bufbuild/protobuf";
+import { claimOf, isProtected, openRule, type PathRule } from "../../../agent/proxy/rules/path_rule.ts";
+import { parseRoute } from "../../../agent/spec/routing.ts";
+import {
+  HttpRedirectSchema,
+  type HttpRoute,
+  HttpRouteSchema,
+  HttpRoutingSchema,
+  PublishedPortSchema,
+  type VmSpawnRequest,
+} from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
+import { isLoopback } from "../../../runtime/lib/hosts.ts";
+import { parseDomainName } from "../../parse/values.ts";
+import type { ReadService } from "../dependencies.ts";
+import { ownsUrlPort, servePortAtDomains, URL_PORTS } from "../service/ports.ts";
+import type { ServiceDraft } from "../service/service_draft.ts";
+import {
+  booleanOf,
+  entriesOf,
+  entryOf,
+  invalid,
+  itemsOf,
+  type Notes,
+  parsedBy,
+  textOf,
+  textsOf,
+  type Value,
+} from "../value.ts";
+
+/** Keys of an item of `x-hypercore.routes`. */
+const ROUTE_KEYS = ["domain", "path", "exact", "strip", "basic_auth", "allow", "redirect", "permanent"];
+
+/**
+ * Reads `x-hypercore.routes`, after `domains`. A route without a domain is for the service's domains or, if it has none, for its URL; their
+ * other paths stay open.
+ */
+export function readRoutes(value: Value, draft: ServiceDraft): void {
+  const { template } = draft, given = itemsOf(value).map(ruleOf);
+  if (given.length === 0) throw invalid(value, "there is no route");
+  const own = template.domains.length > 0 || given.every(({ domain }) => domain !== "")
+    ? template.domains
+    : [""];
+  const rules = given.flatMap((rule) =>
+    rule.domain === "" ? own.map((domain) => ({ ...rule, domain })) : rule
+  );
+  const rest = own.filter((domain) => !rules.some((rule) => claimOf(rule) === domain)).map(openRule);
+  servePortAtDomains(value, draft);
+  if (!URL_PORTS.every((port) => port in template.ports)) {
+    throw invalid(value, "routes need port 443, which the service publishes");
+  }
+  if (template.http2Ports.some((port) => URL_PORTS.includes(port))) {
+    throw invalid(
+      value,
+      "routes reach a service by HTTP/1.1, so its port cannot have the app_protocol h2c or grpc",
+    );
+  }
+  useRoutes(template, { rules: [...rules, ...rest], port: template.ports[URL_PORTS[0]] });
+}
+
+function ruleOf(item: Value): PathRule {
+  for (const [key, entry] of entriesOf(item)) {
+    if (!ROUTE_KEYS.includes(key)) throw invalid(entry, `it is not one of ${ROUTE_KEYS.join(", ")}`);
+  }
+  const [domain, path, redirect] = ["domain", "path", "redirect"].map((key) => entryOf(item, key));
+  const isSet = (key: string) => entryOf(item, key) !== undefined && booleanOf(entryOf(item, key)!);
+  const route = create(HttpRouteSchema, {
+    domain: domain && parsedBy(domain, parseDomainName),
+    path: path && textOf(path),
+    match: isSet("exact") ? "exact" : "",
+    users: protectionOf(item, "basic_auth"),
+    allow: protectionOf(item, "allow"),
+    redirects: redirect && [{ location: textOf(redirect), isPermanent: isSet("permanent") }],
+  });
+  try {
+    const rule = parseRoute(route);
+    return isSet("strip") && rule.path !== "/" ? { ...rule, stripPrefixes: [rule.path] } : rule;
+  } catch (cause) {
+    throw invalid(item, (cause as Error).message, { cause });
+  }
+}
+
+/** Returns the items of a protection. Throws if it is empty, as after a variable that is not set. */
+function protectionOf(item: Value, key: string): string[] {
+  const value = entriesOf(item).get(key);
+  if (value === undefined) return [];
+  const texts = textsOf(value).flatMap((text) => text.split(/[,\n]/)).map((text) => text.trim()).filter(
+    Boolean,
+  );
+  if (texts.length === 0) throw invalid(value, "it is empty; leave it out to admit everybody");
+  return texts;
+}
+
+/** Makes rules the only way to a service through the HTTP proxy. Its other host ports are then forwarded unchanged, as by Docker. */
+export function useRoutes(
+  template: VmSpawnRequest,
+  { rules, port }: { rules: readonly PathRule[]; port: number },
+): void {
+  for (const hostPort of template.ownPorts.filter((each) => !URL_PORTS.includes(each))) {
+    template.publish.push(
+      create(PublishedPortSchema, { hostPort, port: template.ports[hostPort], protocol: "tcp" }),
+    );
+  }
+  Object.assign(template, { ports: {}, ownPorts: [], http2Ports: [], domains: [] });
+  template.routing = create(HttpRoutingSchema, { port, routes: rules.map(messageOf) });
+}
+
+function messageOf({ path, match, allow, users, stripPrefixes, redirects, ...rest }: PathRule): HttpRoute {
+  return create(HttpRouteSchema, {
+    ...rest,
+    ...{ path, match: match === "segments" ? "" : match, allow: [...allow], users: [...users] },
+    stripPrefixes: [...stripPrefixes],
+    redirects: redirects.map((redirect) => create(HttpRedirectSchema, redirect)),
+  });
+}
+
+/**
+ * Completes the routes of an application. A service that shares a domain with routes gets routes too, so that a node that knows none does
+ * not send it the requests of the others. Throws if two services claim the same path, or one has the ports that routes need.
+ */
+export function completeRoutes(services: readonly ReadService[], notes: Notes): void {
+  const routed = services.filter(({ service }) => service.template!.routing);
+  const owner = services.find(({ service }) => ownsUrlPort(service.template!));
+  if (routed.length > 0 && owner !== undefined) {
+    throw invalid(
+      routed[0].section,
+      `its routes need the ports 80 and 443, of which the service ${owner.key} publishes one`,
+    );
+  }
+  const shared = new Set(
+    routed.flatMap(({ service }) => service.template!.routing!.routes.map(({ domain }) => domain)),
+  );
+  const owners = new Map<string, string>();
+  for (const read of services) {
+    const template = read.service.template!;
+    if (template.domains.some((domain) => shared.has(domain))) {
+      useRoutes(template, {
+        rules: [...template.domains, ""].map(openRule),
+        port: template.ports[URL_PORTS[0]],
+      });
+    }
+    const rules = template.routing?.routes.map(parseRoute) ?? [];
+    for (const claim of rules.filter(({ domain }) => domain !== "").map(claimOf)) {
+      if (owners.has(claim)) {
+        throw invalid(
+          read.section,
+          `${claim} is also a route of the service ${owners.get(claim)}; give one of them another path`,
+        );
+      }
+      owners.set(claim, read.key);
+    }
+    if (rules.some(isProtected)) noteBypasses(read, notes);
+  }
+}
+
+function noteBypasses({ service, section }: ReadService, notes: Notes): void {
+  const { publish, routing } = service.template!;
+  for (const { protocol, hostAddress, hostPort, port, count } of publish) {
+    const offset = routing!.port - port;
+    if (protocol !== "tcp" || isLoopback(hostAddress) || offset < 0 || offset >= (count || 1)) continue;
+    notes.add(
+      entryOf(section, "ports") ?? section,
+      `host port ${
+        hostPort + offset
+      } reaches the service without the protections of its routes; give the container's port alone`,
+    );
+  }
+}

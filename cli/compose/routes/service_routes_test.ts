@@ -1,0 +1,75 @@
+import assert from "node:assert/strict";
+import { ANN } from "../../../agent/proxy/testing/users.ts";
+import { MAX_ROUTE_ENTRIES, MAX_ROUTE_TEXT_LENGTH, MAX_ROUTES } from "../../../agent/spec/limits.ts";
+import { readServices } from "./testing.ts";
+
+const service = (extension: object, ports: unknown[] = ["3000"]) => ({ ports, "x-hypercore": extension });
+
+Deno.test("routes refine the domains or the URL of a service, or name a domain", async () => {
+  const { routes, templates } = await readServices({
+    web: service({
+      routes: [{ path: "/admin/", basic_auth: ANN, allow: ["10.0.0.0/8"] }],
+      domains: ["a.test"],
+    }),
+    api: service({
+      routes: [{ domain: "b.test", path: "/api", strip: true }, {
+        domain: "c.test",
+        exact: true,
+        redirect: "/x",
+      }],
+    }),
+    front: service({ domains: ["b.test"] }),
+    staging: service({ routes: [{ basic_auth: [ANN] }] }),
+  });
+  assert.deepEqual(routes, [
+    "web a.test/admin allow 10.0.0.0/8 users 1",
+    "web a.test/",
+    "api b.test/api strip /api",
+    "api c.test/ exact redirect",
+    "front b.test/",
+    "front /",
+    "staging / users 1",
+  ]);
+  // An agent of 0.1.0 sees only these fields.
+  for (const { ports, domains, routing } of templates) {
+    assert.deepEqual([ports, domains, routing?.port], [{}, [], 3000]);
+  }
+});
+
+Deno.test("a host port of a service with routes is no way through the proxy, and gets a note", async () => {
+  const ports = [{ published: 8080, target: 3000, app_protocol: "http" }];
+  const { templates: [{ ownPorts, publish }], notes } = await readServices({
+    web: service({ routes: [{ basic_auth: ANN }] }, ports),
+  });
+  assert.deepEqual([ownPorts, publish.map(({ hostPort }) => hostPort)], [[], [8080]]);
+  assert.match(notes, /host port 8080 reaches the service without the protections of its routes/);
+});
+
+Deno.test("an invalid route is refused with its position and the reason", async () => {
+  const many = (length: number) => Array.from({ length }, (_, i) => `10.0.0.${i}`);
+  const cases: [unknown, RegExp, ports?: unknown[]][] = [
+    [null, /routes: there is no route/],
+    [[{ password: "x" }], /password: it is not one of domain, path/],
+    [[{ basic_auth: "" }], /basic_auth: it is empty/],
+    [[{ allow: null }], /allow: it is empty/],
+    [[{ basic_auth: "ann:sesame" }], /a user is NAME:HASH(?!.*sesame)/],
+    [[{ allow: "10.0.0.0/33" }], /is not an IP network/],
+    [[{ allow: many(MAX_ROUTE_ENTRIES + 1) }], /more than 64 allowed networks/],
+    [many(MAX_ROUTES + 1).map((name) => ({ path: `/${name}` })), /more than 64 routes/],
+    [[{ path: "api" }], /"api" is not a path/],
+    [[{ path: "/api/*" }], /contain no pattern/],
+    [[{ path: "/".repeat(MAX_ROUTE_TEXT_LENGTH + 1) }], /more than 256 bytes/],
+    [[{ redirect: "b.test" }], /cannot redirect to "b.test"/],
+    [[{ path: "/a" }, { path: "/%61/" }], /two routes have the path "\/a"/],
+    [[{ path: "/a" }], /needs a TCP port/, []],
+    [[{ path: "/a" }], /routes need port 443/, ["443:3000"]],
+    [[{ path: "/a" }], /by HTTP\/1.1/, [{ published: 80, target: 3000, app_protocol: "grpc" }]],
+  ];
+  for (const [routes, reason, ports] of cases) {
+    await assert.rejects(readServices({ web: service({ routes }, ports) }), (error: Error) => {
+      assert.match(error.message, /^compose.yaml:1:\d+: services.web.x-hypercore/);
+      assert.match(error.message, reason);
+      return true;
+    });
+  }
+});
