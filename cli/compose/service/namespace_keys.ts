@@ -11,6 +11,13 @@ import type { KeyReaders, Project, ServiceDraft } from "./service_draft.ts";
 /** Devices that are open to all users of a node by default, so that a service can use them from its user namespace. */
 const OPEN_DEVICES = /^\/dev\/(net\/tun|fuse|null|zero|full|u?random)(:|$)/;
 
+/** Capabilities that many files ask for just in case, as for WireGuard and Pi-hole, with what the node can do instead. */
+const LEFT_TO_NODE: ReadonlyMap<string, string> = new Map([
+  ["SYS_MODULE", "load missing kernel modules on the nodes"],
+  ["SYS_TIME", "the nodes set their own clocks"],
+]);
+const KERNEL_MODULES = /^(\/usr)?\/lib\/modules\/?$/;
+
 /** Readers for the Compose keys by which a service shares namespaces with its node or with another service. */
 export const NAMESPACE_KEYS: KeyReaders = {
   network_mode(value, { section, project, template }) {
@@ -61,12 +68,42 @@ export function completeNamespaces(draft: ServiceDraft): void {
     );
     delete template.sysctls[name];
   }
+  leaveToNode(draft);
   if (!hasHostUsers(template)) settleUsers(draft);
+}
+
+/** Leaves out the capabilities of {@linkcode LEFT_TO_NODE} if only they would give a service control of its node. */
+function leaveToNode({ section, project: { notes }, template }: ServiceDraft): void {
+  const nameOf = (text: string) => text.toUpperCase().replace(/^CAP_/, "");
+  const capAdd = template.capAdd.filter((each) => !LEFT_TO_NODE.has(nameOf(each)));
+  if (!hasHostUsers(template) || hasHostUsers({ ...template, capAdd }) || needsNodeUsers(template)) return;
+  for (const item of itemsOf(entryOf(section, "cap_add"))) {
+    const instead = LEFT_TO_NODE.get(nameOf(textOf(item)));
+    if (instead === undefined) continue;
+    notes.add(
+      item,
+      `this capability controls the node, and is granted only with userns_mode: host; ${instead}`,
+    );
+  }
+  const modules = template.mounts.find(({ type, source }) => type === "bind" && KERNEL_MODULES.test(source));
+  if (modules !== undefined && template.capAdd.some((each) => nameOf(each) === "SYS_MODULE")) {
+    template.mounts = template.mounts.filter((each) => each !== modules);
+    notes.add(
+      entryOf(section, "volumes") ?? section,
+      `${modules.source} is not mounted after all, because it needs SYS_MODULE`,
+    );
+  }
+  template.capAdd = capAdd;
+}
+
+/** Reports whether a service has a device that it cannot open from a user namespace. */
+function needsNodeUsers({ devices }: ServiceDraft["template"]): boolean {
+  return devices.some((device) => device.startsWith("/") && !OPEN_DEVICES.test(device));
 }
 
 /** Gives a service the node's users if its devices need them. Otherwise leaves out the capabilities that do. */
 function settleUsers({ section, project: { notes }, template }: ServiceDraft): void {
-  if (template.devices.some((device) => device.startsWith("/") && !OPEN_DEVICES.test(device))) {
+  if (needsNodeUsers(template)) {
     template.userns = "host";
     notes.add(
       entryOf(section, "devices") ?? section,

@@ -5,7 +5,7 @@ Deno.test("services that join a network wait for its owner, and share its constr
   const { application: { services: [vpn, ...others] } } = await readFiles({
     "compose.yaml": `
 services:
-  my_vpn: {image: x, container_name: tunnel, cap_add: [SYS_MODULE]}
+  my_vpn: {image: x, container_name: tunnel, cap_add: [SYS_RAWIO]}
   app: {image: x, network_mode: "container:tunnel", deploy: {placement: {constraints: [node.hostname == n2]}}}
   helper: {image: x, network_mode: "service:app"}
 `,
@@ -40,5 +40,31 @@ Deno.test("a note says how services reach the ports of their node", async () => 
   for (const key of ["network_mode: host", 'extra_hosts: ["node:host-gateway"]']) {
     const { notes } = await readFiles({ "compose.yaml": `services: {a: {image: x, ${key}}}` });
     assert.match(notes.join(), /node allow port:NUMBER/);
+  }
+});
+
+Deno.test("modules and the clock are left to the node, unless a service has more of it", async () => {
+  const read = async (more: string) => {
+    const keys =
+      `cap_add: [NET_ADMIN, SYS_MODULE, cap_sys_time], volumes: ["/lib/modules:/lib/modules"], ${more}`;
+    const { application, notes } = await readFiles({
+      "compose.yaml": `services: {vpn: {image: x, ${keys}}}`,
+    });
+    const { capAdd, mounts } = application.services[0].template!;
+    return { kept: [capAdd.length, mounts.length], capAdd, notes: notes.join("\n") };
+  };
+  const { kept, capAdd, notes } = await read("devices: [/dev/net/tun]");
+  assert.deepEqual([kept, capAdd], [[1, 0], ["NET_ADMIN"]]);
+  assert.match(notes, /cap_add\[1\]: .*userns_mode: host.*\n.*cap_add\[2\]: .*\n.*modules is not mounted/);
+  for (
+    const more of [
+      "userns_mode: host",
+      "network_mode: host",
+      "privileged: true",
+      "devices: [/dev/rtc0]",
+      "runtime: vm",
+    ]
+  ) {
+    assert.deepEqual((await read(more)).kept, [3, 1], more);
   }
 });
