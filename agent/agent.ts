@@ -5,6 +5,7 @@ import { shimCgroup } from "../runtime/containerd/shim_cgroup.ts";
 import { TimeSlices } from "../runtime/deno/time_slices.ts";
 import { returnFreeMemory } from "../runtime/deno/free_memory.ts";
 import { dockerConfigCredentials, type ImageStore } from "../runtime/image/mod.ts";
+import { exists } from "../runtime/lib/files.ts";
 import type { Log } from "../runtime/lib/log.ts";
 import { SHUTDOWN_FLUSH_MS } from "../runtime/mirror/contract.ts";
 import { QemuBlockStore } from "../runtime/mirror/mod.ts";
@@ -17,6 +18,7 @@ import { IDENTITY_FILE, LiveIdentity } from "./trust/beacon/identity_file.ts";
 import { DOMAIN_NETWORK } from "./network/certificates/domain_check.ts";
 import type { AgentConfig } from "./config.ts";
 import { NameServer } from "./network/discovery/name_server.ts";
+import { checkEntry, newEntry } from "./network/entry/first_use.ts";
 import type { Images } from "./storage/images/images.ts";
 import { lockAgent } from "./node/agent_lock.ts";
 import { markDataFormat } from "./node/data_format.ts";
@@ -30,6 +32,7 @@ import { classifyRoutes } from "./cluster/subnets/core/ranges.ts";
 import { hostRoutes } from "./cluster/subnets/host_routes.ts";
 import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./cluster/subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
+import { SECRETS_FILE } from "./cluster/members/cluster_secrets.ts";
 import { refuseRemoved } from "./cluster/members/removal_mark.ts";
 
 export { BUILD_CHECKS } from "./node/build_checks.ts";
@@ -118,6 +121,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const { signal, log, version, onReload = () => () => {}, stop = () => {}, restart = () => {} } = options;
   const { dataDir, stateDir, containerdNamespace } = config;
   refuseRemoved(dataDir);
+  await checkNewEntry(config);
   // containerd inherits this umask. With a stricter one, only root could enter the root directories of containers.
   Deno.umask(0o022);
   await using stack = new AsyncDisposableStack();
@@ -203,7 +207,11 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     ),
   );
   const { membership } = node.cluster;
-  const membersAre = () => access.membersAre([...membership.participants().values()], node.knownHosts());
+  const membersAre = () =>
+    access.membersAre([...membership.participants().values()], [
+      ...node.knownHosts(),
+      ...config.entry?.addresses ?? [],
+    ]);
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
   stack.use(collectPeriodically(engine, log));
@@ -234,6 +242,14 @@ export async function stopLeftWorkloads(config: AgentConfig, log: Log): Promise<
     const deadline = AbortSignal.timeout(SHUTDOWN_FLUSH_MS);
     await Promise.all((await blocks.active()).map((id) => blocks.end(id, deadline)));
   }
+}
+
+/** Throws if the node has a new floating address or entry command that cannot work. Changes nothing. */
+async function checkNewEntry({ entry, dataDir, cluster }: AgentConfig): Promise<void> {
+  if (entry === undefined) return;
+  // Only the states of its cluster tell a node whether a member has the address: see `Entry.start`.
+  const hasCluster = cluster.joins.length > 0 || await exists(`${dataDir}/${SECRETS_FILE}`);
+  await checkEntry(await newEntry(entry, dataDir), { mayBeHeld: () => hasCluster });
 }
 
 /** If the node has a new subnet, ends the processes of its workloads and removes the former one from the machine. */

@@ -37,6 +37,8 @@ export interface AgentConfig {
   hstsSeconds?: number;
   /** Local addresses on which the proxy listens for requests to workloads' host ports. */
   proxyBindHosts: readonly string[];
+  /** How clients find a live node; absent if this node has no part in that. */
+  entry?: EntryConfig;
   /** Proxy threads; 0 means one per CPU. */
   proxyWorkers: number;
   /** Networks (CIDR) of load balancers whose `X-Forwarded-*` and `Forwarded` headers are trusted; none by default. */
@@ -140,6 +142,14 @@ export interface ClusterConfig {
   allowsOriginals: boolean;
   /** Whether to reject unsigned states of other nodes. */
   requireSigned: boolean;
+}
+
+/** The way in. Each address, and the program, has one holder among the nodes that are configured with it. */
+export interface EntryConfig {
+  /** Floating addresses, in the notation of RFC 5952. */
+  addresses: readonly string[];
+  /** Absolute path of the program that points DNS records or a cloud's address at live nodes. */
+  command?: string;
 }
 
 /** ACME configuration: certificate authority, account and challenge type. */

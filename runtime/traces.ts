@@ -12,6 +12,7 @@ import { silentLog } from "./lib/log.ts";
 import { type RunCommand, runCommand } from "./lib/command.ts";
 import { readMounts } from "./lib/mounts.ts";
 import { QemuBlockStore } from "./mirror/mod.ts";
+import { LanAddress } from "./network/floating/mod.ts";
 import { Forwarding } from "./network/forwarding.ts";
 import { portLoopNames, TUNNEL_INTERFACE } from "./network/interface_names.ts";
 import { Ipv6Routing } from "./network/ipv6/routing.ts";
@@ -77,6 +78,21 @@ export async function findTraces(options: TraceOptions): Promise<Trace[]> {
     const dir = Deno.realPathSync(stateDir);
     const hasData = `${existsSync(dataDir) ? Deno.realPathSync(dataDir) : dataDir}/`.startsWith(`${dir}/`);
     if (OWN_STATE_DIR.test(dir) && !hasData) add(dir, () => removeWithMounts(dir, must));
+  }
+  return traces;
+}
+
+/** Returns those of these floating addresses that an ended agent has left, because no other node could take over. */
+export async function findFloatingTraces(addresses: readonly string[]): Promise<Trace[]> {
+  const traces: Trace[] = [];
+  for (const address of addresses) {
+    const lan = new LanAddress(address);
+    if (await lan.isAssigned()) {
+      traces.push({
+        name: `floating address ${address}`,
+        remove: () => lan.remove(),
+      });
+    }
   }
   return traces;
 }

@@ -48,7 +48,7 @@ const WINGS: Record<string, readonly string[]> = {
   operations: ["monitoring", "alerts", "removal", "loss", "connectivity", "admin", "offsite"],
   scheduling: ["apps", "forwarding", "moves", "placement", "cron"],
   storage: ["mirrors", "backups", "images", "volumes"],
-  network: ["certificates", "tunnel", "discovery", "ports"],
+  network: ["entry", "certificates", "tunnel", "discovery", "ports"],
   trust: ["proof", "beacon", "policy"],
   workloads: [],
   cluster: ["state", "secrets", "members", "subnets", "peer", "records"],
@@ -204,7 +204,7 @@ Deno.test("the policy engine has no side effects", () => {
 
 Deno.test("the cores of the agent are synchronous and have no side effects", () => {
   const cores = code.filter(({ path }) =>
-    /^agent\/\w+\/(apps|state|loss|records|volumes|moves|placement)\/core\//.test(path)
+    /^agent\/\w+\/(apps|entry|state|loss|records|volumes|moves|placement)\/core\//.test(path)
   );
   assert.ok(cores.length > 0);
   const wrong = cores.filter(({ text }) =>

@@ -18,6 +18,7 @@ jobs:
           clusters,
           cycles,
           docker,
+          entry,
           faults,
           fuzz,
           layouts,

@@ -1,6 +1,6 @@
 /**
  * The network of workloads: published ports (ports/), private networks with their names (discovery/), the way of packets to other
- * nodes (tunnel/), and TLS certificates for domains (certificates/).
+ * nodes (tunnel/), TLS certificates for domains (certificates/), and the address at which clients find a live node (entry/).
  * No packet passes this wing: it writes the kernel's rules and routes (runtime/network), and the tables of the proxy.
  */
 
@@ -16,6 +16,7 @@ import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates } from "./certificates/mod.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
+import { Entry, type EntryOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
 
@@ -55,9 +56,15 @@ export interface NetworkOptions {
   manager: WorkloadManager;
   ports: PublishedPorts;
   discovery: PrivateNetworks;
+  /** `failure` is the reason why this node cannot start containers. */
+  runtimeCheck: { readonly failure: string | undefined };
+  addresses: { read: EntryOptions["machineNetwork"] };
+  /** `onChange` publishes this node's state. */
+  later: { onChange: () => void };
 }
 
 export interface NetworkWing {
+  entry: Entry;
   tunnel: NodeTunnel | undefined;
   discovery: PrivateNetworks;
   /** Returns the routes to the workloads of all nodes, with HTTPS where there is a certificate, given those of this node. */
@@ -107,7 +114,23 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       log,
     }),
   );
+  const addressesChanged = async () => {
+    if (ports.addressesChanged()) await manager.syncRoutes();
+  };
+  const entry = stack.add(
+    new Entry({
+      config,
+      nodeId,
+      cluster,
+      isHealthy: () => (options.runtimeCheck.failure ?? tunnel?.failure) === undefined,
+      machineNetwork: () => options.addresses.read(),
+      publish: options.later.onChange,
+      onMoved: addressesChanged,
+      log,
+    }),
+  );
   return {
+    entry,
     tunnel,
     discovery,
     routes: (own) => certificates.complete(cluster.routes.table(own)),
@@ -116,15 +139,12 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       cluster.driver.input((nowMs) => core.beginServing(nowMs));
       // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
       stack.use(ports);
-      for (const source of [addresses, subnets]) {
-        stack.defer(source.listen(() => {
-          if (ports.addressesChanged()) void manager.syncRoutes();
-        }));
-      }
+      for (const source of [addresses, subnets]) stack.defer(source.listen(addressesChanged));
     },
     async serve() {
       discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });
       await manager.syncRoutes();
+      await entry.serve();
     },
   };
 }

@@ -46,7 +46,8 @@ export interface NodeAddressesOptions {
  */
 export class NodeAddresses implements AsyncDisposable {
   readonly #log: Log;
-  readonly #gateway: string | undefined;
+  /** The addresses that the agent itself gives to the machine: the gateway, and floating ones. They never become the node's. */
+  readonly #assigned: readonly string[];
   /** Absent if the node's address is configured. */
   readonly #own: OwnAddress | undefined;
   /** Configured addresses. `isPresent` is undefined while the machine has never had the address, as behind NAT. */
@@ -66,7 +67,7 @@ export class NodeAddresses implements AsyncDisposable {
     this.#hasIpv6 = bind.host === "::";
     this.#stored = options.proven;
     this.#log = log;
-    this.#gateway = gateway;
+    this.#assigned = [gateway ?? [], config.entry?.addresses ?? []].flat();
     this.#fixed = fixedAddresses(config).filter(({ host }) => host !== gateway);
     try {
       // Subscribes first, so that no change after the first look is missed.
@@ -74,7 +75,7 @@ export class NodeAddresses implements AsyncDisposable {
     } catch (error) {
       log.warn("the addresses of this machine are checked periodically", { error: reasonOf(error) });
     }
-    const network = this.#read();
+    const network = this.read();
     if (isAutomatic(config.cluster)) this.#own = new OwnAddress(network, options);
     this.#checkFixed(network);
     if (this.#fixed.some(({ flag, isPresent }) => flag === ADVERTISE && !isPresent)) {
@@ -95,16 +96,21 @@ export class NodeAddresses implements AsyncDisposable {
     return this.#own?.address;
   }
 
+  /** Returns the present network of this machine, without the addresses that the agent gives to it. */
+  read(): MachineNetwork {
+    return readMachineNetwork(this.#assigned);
+  }
+
   /** Returns the addresses that a joining node should try; empty if that is only the announced one. */
   offered(): string[] {
     if (!this.#mayLearn()) return [];
-    return offeredAddresses(this.#read()).filter((host) => this.#hasIpv6 || !host.includes(":"));
+    return offeredAddresses(this.read()).filter((host) => this.#hasIpv6 || !host.includes(":"));
   }
 
   /** Returns the address that this node takes if a joiner reaches it at the local address `host`; undefined if it keeps its own. */
   learnable(host: string): InterfaceAddress | undefined {
     if (!this.#mayLearn()) return undefined;
-    const network = this.#read();
+    const network = this.read();
     return lastingAddress(host, network) ?? lastingAddress(this.#own!.address, network);
   }
 
@@ -132,7 +138,7 @@ export class NodeAddresses implements AsyncDisposable {
     };
     check();
     const timer = setInterval(() => {
-      if ((this.#events?.changed(this.#gateway) ?? true) || this.#own?.isLost) check();
+      if ((this.#events?.changed(this.#assigned) ?? true) || this.#own?.isLost) check();
     }, POLL_MS);
     return { [Symbol.dispose]: () => clearInterval(timer) };
   }
@@ -171,7 +177,7 @@ export class NodeAddresses implements AsyncDisposable {
   }
 
   #check(cluster: AddressedCluster): void {
-    const network = this.#read();
+    const network = this.read();
     if (this.#checkFixed(network)) cluster.reconnect();
     const own = this.#own;
     if (own !== undefined) {
@@ -207,10 +213,6 @@ export class NodeAddresses implements AsyncDisposable {
       if (isPresent || fixed.isPresent) fixed.isPresent = isPresent;
     }
     return hasReturned;
-  }
-
-  #read(): MachineNetwork {
-    return readMachineNetwork(this.#gateway);
   }
 }
 

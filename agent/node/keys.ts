@@ -62,7 +62,7 @@ export async function openKeys(config: AgentConfig, options: NodeKeysOptions): P
   }
   if (cluster.joinToken !== undefined) {
     const enrolment = await askMembers(config, options);
-    const proven = lastingAddress(enrolment.ownHost!, readMachineNetwork());
+    const proven = lastingAddress(enrolment.ownHost!, readMachineNetwork(config.entry?.addresses));
     if (isAutomatic(cluster) && proven !== undefined) await rememberAddress(dataDir, proven);
     for (const reason of enrolment.warnings) options.log.warn("a port of this node is closed", { reason });
     options.log.info("became a member of the cluster", { enrolledBy: enrolment.nodeId });

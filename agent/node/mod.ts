@@ -156,7 +156,7 @@ export async function startNode(
 
   // 3. The wings that need the cluster, from the bottom up. Nothing is awaited: no timer may fire before step 4 has connected them.
   const trust = openTrust(node, { cluster, manager, localTrust, proofs });
-  const network = openNetwork(node, { ...machine, cluster, manager, ports, discovery });
+  const network = openNetwork(node, { ...machine, cluster, manager, ports, discovery, addresses, later });
   const local = { ...machine, localTrust, disk, manager };
   const storage = openStorage(node, { ...local, cluster, stored, desired, audit, later });
   const scheduling = openScheduling(node, {
@@ -168,6 +168,7 @@ export async function startNode(
     desired,
     audit,
     discovery,
+    entry: network.entry,
   });
   openOperations(node, {
     ...machine,
@@ -207,6 +208,8 @@ export async function startNode(
   const api = openApi(node, { ...machine, cluster, scheduling, tokens, audit, addresses, ready, metrics });
   later.opened.api = api;
   const { apiAddress, httpAddress } = stack.use(await api);
+  // First of all at the end, while this node still serves.
+  stack.defer(() => network.entry.resign());
 
   const owned = stack.move();
   return {
@@ -220,6 +223,7 @@ export async function startNode(
     knownHosts: () => cluster.members.knownAddresses.map(({ host }) => host),
     endWorkloads,
     async shutDown() {
+      await network.entry.resign();
       await scheduling.moves.handOver();
       await manager.shutDown();
       await storage.shutDown();

@@ -6,6 +6,7 @@
 
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
+import type { DomainNetwork } from "../network/certificates/domain_check.ts";
 import type { NetworkWing } from "../network/mod.ts";
 import type { Proxy } from "../proxy/types.ts";
 import type { SchedulingWing } from "../scheduling/mod.ts";
@@ -31,6 +32,7 @@ export interface OperationsOptions
   proxy: Proxy;
   /** Clock for offsite backups, milliseconds since the epoch. */
   scheduleClock: () => number;
+  domainNetwork: DomainNetwork;
   cluster: ClusterWing;
   manager: WorkloadManager;
   network: Pick<NetworkWing, "tunnel">;
@@ -93,6 +95,7 @@ export function openOperations(node: NodeContext, options: OperationsOptions): v
   const { snapshots } = stack.add(openLoss({
     survey,
     prober,
+    domainNetwork: options.domainNetwork,
     config,
     copyFiles: options.storage.copyFiles,
     nodeId,

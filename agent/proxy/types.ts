@@ -184,6 +184,8 @@ export interface RelayTable {
    * workload must stay in the table, even if it is unhealthy.
    */
   workloads: readonly { id: string; address: string }[];
+  /** Number of changes of the node's addresses. After each, UDP ports open sockets for the new ones. */
+  addressChanges?: number;
 }
 
 /** Certificate for the domains of workloads. */

@@ -7,6 +7,7 @@
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
+import type { Entry } from "../network/entry/mod.ts";
 import type { PrivateNetworks } from "../network/discovery/private_networks.ts";
 import type { Audit } from "../rpc/audit_entry.ts";
 import type { RequiredImages } from "../storage/images/image_garbage.ts";
@@ -63,6 +64,7 @@ export interface SchedulingOptions {
   trust: TrustWing;
   storage: StorageWing;
   discovery: PrivateNetworks;
+  entry: Entry;
 }
 
 export interface SchedulingWing {
@@ -181,6 +183,7 @@ function openPlacementAndMoves({ config, stack, log }: NodeContext, options: Sch
     policies,
     receiver: transfers.receiver,
     discovery: options.discovery,
+    entry: options.entry,
     volumeFailover,
     log,
   }));

@@ -181,6 +181,8 @@ export function memberJson(member: Member) {
     rttMs,
     isSelf,
     ...member.tunnel && { tunnel: pathJson(member.tunnel) },
+    ...member.entry.length > 0 &&
+      { entry: member.entry.map(({ subject, isHolder, problem }) => ({ subject, isHolder, problem })) },
   };
 }
 

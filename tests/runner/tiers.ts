@@ -18,6 +18,7 @@ export const LONG_TASKS = [
   "clusters",
   "cycles",
   "docker",
+  "entry",
   "faults",
   "fuzz",
   "layouts",

@@ -110,11 +110,18 @@ export class TestLan implements AsyncDisposable {
     });
   }
 
-  /** Disconnects hosts at the same moment, until {@linkcode replace}. Their own interfaces stay up. */
+  /** Disconnects hosts at the same moment, until {@linkcode plug} or {@linkcode replace}. Their own interfaces stay up. */
   async unplug(hosts: readonly number[]): Promise<void> {
     await this.#lock.run("", async () => {
       const stdin = hosts.map((i) => `link set port${i} nomaster\n`).join("");
       await this.wire.run("sh", "-c", 'printf %s "$0" | ip -batch -', stdin);
+    });
+  }
+
+  /** Undoes {@linkcode unplug}. */
+  async plug(hosts: readonly number[]): Promise<void> {
+    await this.#lock.run("", async () => {
+      for (const i of hosts) await this.wire.run("ip", "link", "set", `port${i}`, "master", "br0");
     });
   }
 

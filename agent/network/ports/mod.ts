@@ -76,6 +76,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   #failures: PortFailure[] = [];
   #ownTcpPorts: readonly ServedPort[] = [];
   #isStale = false;
+  #addressChanges = 0;
   #isDisposed = false;
 
   constructor(options: PublishedPortsOptions) {
@@ -133,7 +134,12 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
     const published = this.#besideHttp(this.#relayed);
     const open = async () => {
       const { relays, failures } = await this.#sourcePorts.narrow(published);
-      return { closed: await this.#options.proxy.applyRelays({ published: relays, workloads }), failures };
+      const table = {
+        published: relays,
+        workloads,
+        ...this.#addressChanges > 0 && { addressChanges: this.#addressChanges },
+      };
+      return { closed: await this.#options.proxy.applyRelays(table), failures };
     };
     let result = await open(), isExplained = false;
     for (const { hostPort, protocol = "tcp", reason } of result.closed) {
@@ -147,6 +153,7 @@ export class PublishedPorts implements WorkloadPorts, Disposable {
   /** Makes the next {@linkcode apply} read this node's addresses and the subnets of the others again. Returns whether that can matter. */
   addressesChanged(): boolean {
     this.#isStale = true;
+    this.#addressChanges++;
     return this.#applied?.served.length !== 0;
   }
 

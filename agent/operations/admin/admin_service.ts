@@ -1,12 +1,13 @@
-import type { MessageInitShape } from "@bufbuild/protobuf";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
 import type { HandlerContext, ServiceImpl } from "@connectrpc/connect";
 import type { KeyResult } from "../../../gossip/mod.ts";
-import type {
-  ClusterAdminService,
-  ManageKeysRequest,
-  MemberSchema,
-  QueryEventSchema,
-  QueryRequest,
+import {
+  type ClusterAdminService,
+  EntryRoleSchema,
+  type ManageKeysRequest,
+  type MemberSchema,
+  type QueryEventSchema,
+  type QueryRequest,
 } from "../../../proto/gen/hypercore/v1/cluster_pb.ts";
 import { Channel } from "../../../runtime/lib/channel.ts";
 import { RuntimeError } from "../../../runtime/lib/errors.ts";
@@ -22,6 +23,7 @@ import { MAX_JOIN_ADDRESSES, parseGossipKey, parseJoin } from "../../cluster/mem
 import { joinTokenText } from "../../cluster/members/join_token.ts";
 import type { Mover } from "../../scheduling/moves/mover.ts";
 import { clientName } from "../../rpc/principal.ts";
+import { entryNodes, entryRoles } from "../../network/entry/core/published.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { Revocation } from "./revocation.ts";
 
@@ -47,6 +49,8 @@ export interface AdminServiceOptions {
   events: Pick<ClusterEvents, "watch">;
   enrolled: EnrolledNodes;
   tunnel?: Pick<NodeTunnel, "pathTo" | "failure">;
+  /** Value of `--entry-command`. */
+  entryCommand?: string;
   revocation: Pick<Revocation, "revoke" | "rotate" | "unconfirmed">;
   /** `offered` returns the IP addresses that a joining node should try; none if that is only the announced one. */
   addresses: { offered(): string[] };
@@ -62,13 +66,16 @@ export function adminService(options: AdminServiceOptions): ServiceImpl<typeof C
   return {
     members() {
       const nodes = new Map(core.nodes().map((node) => [node.id, node]));
+      const roles = entryRoles(entryNodes([...nodes.values()]));
       return {
         members: [...membership.participants().values()].map((member) => ({
           ...memberMessage(member, { membership, node: nodes.get(member.id) }),
           tunnel: options.tunnel?.pathTo(member.id),
+          entry: (roles.get(member.id) ?? []).map((role) => create(EntryRoleSchema, role)),
         })),
         encrypted: membership.isEncrypted,
         tunnelFailure: options.tunnel?.failure,
+        entryCommand: options.entryCommand,
       };
     },
     async join({ addresses }, { signal }) {

@@ -96,6 +96,7 @@ export function openAdmin(options: AdminOptions): Feature & { revocation: Revoca
           enrolled,
           revocation,
           tunnel: options.tunnel,
+          entryCommand: options.config.entry?.command,
           addresses: options.addresses,
           prepareJoin,
           stop,

@@ -1,5 +1,6 @@
 import { setImmediate } from "node:timers/promises";
 import { create } from "@bufbuild/protobuf";
+import { machineAddresses, usableAddresses } from "../../../gossip/mod.ts";
 import {
   LossPeerService,
   type NodeProbe,
@@ -23,6 +24,7 @@ import { IMAGE_HOLDERS } from "../../storage/images/spare_images.ts";
 import type { PeerNetwork } from "../../cluster/peer/mod.ts";
 import type { ClusterPolicies } from "../../scheduling/placement/cluster_policies.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
+import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Ports } from "../../../runtime/network/firewall/mod.ts";
@@ -30,11 +32,13 @@ import type { PortProber, PortTarget } from "../../../runtime/network/probe/port
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";
+import { entryFindings } from "./core/entry_findings.ts";
 import type { Finding } from "./core/finding.ts";
 import { type Failure, failuresOf, firewallFindings } from "./core/network_findings.ts";
 import { compareFindings, nodeFinding, ownerFindings, ownerOf, problemsOf } from "./core/findings.ts";
 import { type Fate, Forecast } from "./core/forecast.ts";
 import { liveMirrors, type NodeInfo, type Snapshot, type WorkloadInfo } from "./core/snapshot.ts";
+import { resolveDomains } from "./domain_addresses.ts";
 import type { Snapshots } from "./snapshots.ts";
 
 /** Maximum number of nodes that are probed at once. In a cluster of this size, the check of one application probes all too. */
@@ -46,6 +50,8 @@ const PROBE_MS = 10_000;
 export const MAX_JUDGED = 5_000_000;
 /** Maximum number of members whose ports one node tries. */
 const MAX_TRIED_PEERS = 4;
+/** Maximum number of addresses that a node reports. */
+const MAX_OWN_ADDRESSES = 64;
 
 export interface ClusterCheckOptions extends ProbeOptions {
   nodeId: string;
@@ -54,6 +60,7 @@ export interface ClusterCheckOptions extends ProbeOptions {
   policies: Pick<ClusterPolicies, "judges">;
   network: Pick<PeerNetwork, "client">;
   survey: Pick<Survey, "probe" | "blocks">;
+  domainNetwork: Pick<DomainNetwork, "resolve">;
 }
 
 /** Collects what `hypercore check` needs from the nodes. The code in `core/` draws the conclusions. */
@@ -69,15 +76,17 @@ export class ClusterCheck {
     const { snapshots } = this.#options;
     const snapshot = snapshots.take();
     const live = liveNodes(snapshot);
-    const [, sampling] = await Promise.all([
+    const [, sampling, domains] = await Promise.all([
       snapshots.addBackups(snapshot, snapshot.volumes, signal),
       this.#probeNetwork(snapshot, signal),
+      resolveDomains(snapshot, { network: this.#options.domainNetwork, signal }),
     ]);
     const { fates, omissions } = await this.#forecast(snapshot, live, signal);
     return [
       ...live.map(({ name }, at) => nodeFinding(name, fates[at])),
       ...ownerFindings(snapshot, fates.flat()),
       ...problemsOf(snapshot),
+      ...entryFindings(snapshot, domains),
       ...omissions,
       ...sampling,
     ].sort(compareFindings);
@@ -267,7 +276,7 @@ export interface ProbeOptions {
   copyFiles: Pick<CopyFiles, "refusal">;
   manager: Pick<WorkloadManager, "checkNode" | "portFailures">;
   restic: Pick<Restic, "require">;
-  membership: Pick<SerfMember, "members" | "serf">;
+  membership: Pick<SerfMember, "members" | "self" | "serf">;
   prober: Pick<PortProber, "probe">;
   subnets?: Pick<Subnets, "clashes">;
   tunnel?: Pick<NodeTunnel, "check" | "failure">;
@@ -309,7 +318,13 @@ export async function probeNode(
     tunnelPaths,
     addressClashes: [...options.subnets?.clashes ?? []],
     tunnelFailure: options.tunnel?.failure,
+    addresses: peerIds.length === 0 ? [] : ownAddresses(options),
   });
+}
+
+function ownAddresses({ membership }: ProbeOptions): string[] {
+  const addresses = usableAddresses(machineAddresses()).map(({ address }) => address);
+  return [membership.self.address.host, ...addresses].slice(0, MAX_OWN_ADDRESSES);
 }
 
 /** Returns the level of the fullest among the file systems of the data directory, the containers and the volumes. */

@@ -26,6 +26,7 @@ import { clientApi, peerApi } from "../../rpc/access.ts";
 import type { Feature } from "../../rpc/mod.ts";
 import { ownApplication, rules, type Scope } from "../../rpc/scope.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
+import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
 import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
 import type { Registers } from "../../storage/volumes/registers.ts";
@@ -63,6 +64,7 @@ export interface LossOptions {
   tunnel: NodeTunnel | undefined;
   prober: PortProber;
   survey: Survey;
+  domainNetwork: DomainNetwork;
   log: Log;
 }
 
@@ -109,6 +111,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     snapshots,
     apps,
     policies,
+    domainNetwork: options.domainNetwork,
   });
   const loss = new NodeLoss({
     nodeId,

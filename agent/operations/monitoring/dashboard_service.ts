@@ -14,6 +14,8 @@ import type { ClusterEventInit, ClusterEvents } from "../../cluster/state/cluste
 import { UNREACHABLE } from "../../cluster/state/cluster_view.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { parseEntry } from "../../network/entry/core/published.ts";
 import { scopeOf } from "../../rpc/principal.ts";
 import { Scope } from "../../rpc/scope.ts";
 import { ClusterMetrics } from "./cluster_metrics.ts";
@@ -202,7 +204,7 @@ class ClusterFeed {
 }
 
 function nodeView({ id, name, life, isSelf, member, header }: NodeSummary): NodeView {
-  const { capacity } = header ?? {};
+  const { capacity } = header ?? {}, { standings = {} } = parseEntry(header?.tags[TAG.entry]) ?? {};
   return create(NodeViewSchema, {
     id,
     name,
@@ -210,6 +212,9 @@ function nodeView({ id, name, life, isSelf, member, header }: NodeSummary): Node
     status: life,
     isSelf,
     cordoned: header?.cordoned ?? false,
+    entry: Object.keys(standings).filter((subject) =>
+      life === "live" && standings[subject].term !== undefined
+    ),
     agentVersion: header?.agentVersion ?? "",
     milliCpus: capacity?.milliCpus ?? 0,
     usedMilliCpus: capacity?.usedMilliCpus ?? 0,

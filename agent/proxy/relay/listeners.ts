@@ -17,7 +17,9 @@ export interface RelayListenersOptions {
 export class RelayListeners {
   /** Functions that close the open ports, by port, protocol and addresses. */
   readonly #open = new Map<string, () => Promise<unknown>>();
+  readonly #udpPorts = new Set<PublishedUdp>();
   #published = new Map<string, RelayedPort>();
+  #addressChanges: number | undefined;
 
   constructor(private readonly options: RelayListenersOptions) {}
 
@@ -25,9 +27,11 @@ export class RelayListeners {
    * Replaces the relay table: opens and closes listeners, and routes new connections by the new table. Returns the ports that could
    * not be opened.
    */
-  async apply({ published }: RelayTable): Promise<PortFailure[]> {
+  async apply({ published, addressChanges }: RelayTable): Promise<PortFailure[]> {
     this.#published = new Map(published.map((one) => [`${portKey(one)} ${one.hosts ?? ""}`, one]));
     await this.#closeExcept(this.#published);
+    if (addressChanges !== this.#addressChanges) { for (const port of this.#udpPorts) port.bindAddresses(); }
+    this.#addressChanges = addressChanges;
     const failures: PortFailure[] = [];
     for (const [key, { hostPort, protocol, hosts = this.options.bindHosts }] of this.#published) {
       if (this.#open.has(key)) continue;
@@ -73,7 +77,7 @@ export class RelayListeners {
 
   async #listenUdp(key: string, addresses: Endpoint[]): Promise<() => Promise<unknown>> {
     const ports: PublishedUdp[] = [];
-    const close = () => Promise.all(ports.map((port) => port.close()));
+    const close = () => Promise.all(ports.map((port) => (this.#udpPorts.delete(port), port.close())));
     const serve = (client: ClientDatagrams) => {
       void this.options.relays.serveDatagrams(client, {
         address: client.hostname,
@@ -88,6 +92,7 @@ export class RelayListeners {
       await close();
       throw error;
     }
+    for (const port of ports) this.#udpPorts.add(port);
     return close;
   }
 

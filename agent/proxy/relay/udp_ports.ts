@@ -153,7 +153,7 @@ const WILDCARDS: Record<string, readonly string[]> = { "0.0.0.0": ["IPv4"], "::"
  * Deno cannot set the source address of a datagram (IP_PKTINFO of ip(7)). On a wildcard address, the port therefore has an
  * additional socket for each address of the node, which the kernel prefers to the wildcard socket. When the node gets a new
  * address, the first datagram to it arrives at the wildcard socket, which opens the new socket. Only the response to this datagram
- * may come from another address.
+ * may come from another address, unless {@linkcode bindAddresses} was called in time.
  */
 export class PublishedUdp {
   /** Sockets of the node's addresses; empty unless the port listens on a wildcard address. */
@@ -166,10 +166,10 @@ export class PublishedUdp {
   constructor(private readonly address: Endpoint, private readonly serve: (client: ClientDatagrams) => void) {
     this.#families = WILDCARDS[address.hostname] ?? [];
     this.#main = new UdpPort(address, (client) => {
-      this.#bindAddresses(); // the client may have sent to a new address
+      this.bindAddresses(); // the client may have sent to a new address
       serve(client);
     });
-    this.#bindAddresses();
+    this.bindAddresses();
   }
 
   async close(): Promise<void> {
@@ -177,7 +177,7 @@ export class PublishedUdp {
   }
 
   /** Opens sockets for new addresses of the node, and closes those of removed addresses. */
-  #bindAddresses(): void {
+  bindAddresses(): void {
     if (this.#families.length === 0) return;
     // The kernel itself selects the right source for link-local addresses, which have a scope.
     const present = new Set(

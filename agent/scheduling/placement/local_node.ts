@@ -20,6 +20,7 @@ import type { LocalState } from "../../cluster/state/core/contract.ts";
 import { cordonNote } from "../../cluster/state/core/state_tracker.ts";
 import type { CoreDriver } from "../../cluster/state/core_driver.ts";
 import type { DurableState } from "../../cluster/state/durable.ts";
+import type { Entry } from "../../network/entry/mod.ts";
 import type { Images } from "../../storage/images/images.ts";
 import { hasData, namedNode } from "../../spec/folders.ts";
 import { workloadState } from "../../workloads/convert.ts";
@@ -46,6 +47,7 @@ export interface LocalNodeOptions {
   receiver: IncomingVolumes;
   volumeFailover: VolumeFailover;
   apps: Adopters;
+  entry: Pick<Entry, "tags" | "handOver">;
 }
 
 /** Looks up workloads that applications have adopted as replicas. */
@@ -166,13 +168,14 @@ export class LocalNode {
     });
   }
 
-  /** Cordons or uncordons this node; persists across restarts. */
+  /** Cordons or uncordons this node; persists across restarts. A cordoned node hands over the way in before this resolves. */
   async setCordoned(cordoned: boolean): Promise<void> {
     const { nodeName, durable, events } = this.#options;
     if (cordoned === durable.isCordoned) return;
     await durable.setCordoned(cordoned);
     events.emit(nodeName, { case: "note", value: cordonNote(nodeName, cordoned) });
     this.changed();
+    if (cordoned) await this.#options.entry.handOver();
   }
 
   /** Returns this node's offer to run a workload. Throws the reason if the node refuses. */
@@ -285,7 +288,11 @@ export class LocalNode {
         usedMemoryBytes: BigInt(usage.memoryBytes),
       },
       cordoned: this.isCordoned,
-      tags: { ...config.tags, ...(this.#isBeingRemoved && this.isCordoned && { [TAG.removing]: "1" }) },
+      tags: {
+        ...config.tags,
+        ...this.#options.entry.tags,
+        ...(this.#isBeingRemoved && this.isCordoned && { [TAG.removing]: "1" }),
+      },
       policy: policyContext(),
       beacon: beacon.metadata(),
       observations: beacon.observations(),

@@ -12,6 +12,7 @@ import type { NodeBeacon } from "../../trust/beacon/node_beacon.ts";
 import type { SignedCalls } from "../../trust/beacon/signed_calls.ts";
 import type { DurableState } from "../../cluster/state/durable.ts";
 import type { Cluster } from "../../cluster/state/mod.ts";
+import type { Entry } from "../../network/entry/mod.ts";
 import type { AgentConfig } from "../../config.ts";
 import type { ImageRecords } from "../../storage/images/image_records.ts";
 import type { Images } from "../../storage/images/images.ts";
@@ -61,6 +62,7 @@ export interface PlacementOptions {
   beacon: NodeBeacon;
   policies: Policies;
   receiver: LocalNodeOptions["receiver"];
+  entry: Entry;
   volumeFailover: VolumeFailover;
   discovery: EvictionsOptions["discovery"];
   log: Log;
@@ -102,6 +104,7 @@ export function openPlacement(options: PlacementOptions): Placement {
     receiver,
     volumeFailover,
     apps,
+    entry: options.entry,
   });
   const requests = new RequestFinder({ manager, view, network });
   const selfCandidate = () => ownCandidate({ config, nodeId, manager, beacon, isCordoned: local.isCordoned });

@@ -7,6 +7,7 @@ import {
 } from "../../../agent/cluster/members/join_address.ts";
 import { MAX_DNS_SERVERS } from "../../../agent/spec/container_options.ts";
 import { UsageError } from "../../exit.ts";
+import { entryConfig } from "./entry_options.ts";
 import { type AgentOptions, DEFAULT_BASE_URL } from "./options.ts";
 
 /** Directories of CNI plugins: Debian's, then the upstream default. */
@@ -31,6 +32,7 @@ export function agentConfig(
   if (!/^[a-zA-Z0-9]([a-zA-Z0-9_.-]{0,74}[a-zA-Z0-9])?$/.test(options.containerdNs)) {
     throw new UsageError(`--containerd-ns: "${options.containerdNs}" is not a containerd namespace`);
   }
+  const entry = entryConfig(options);
   const apiTls = tlsFiles("--api-tls", options.apiTlsCert, options.apiTlsKey);
   if (options.token !== undefined && !/^[\x21-\x7e]{16,512}$/.test(options.token)) {
     throw new UsageError("--token: must be 16 to 512 printable characters without spaces");
@@ -38,6 +40,7 @@ export function agentConfig(
   if (options.dns !== undefined && options.dns.length > MAX_DNS_SERVERS) {
     throw new UsageError(`--dns: at most ${MAX_DNS_SERVERS} name servers`);
   }
+  checkFloatingAddresses(options);
   return {
     nodeName: options.nodeName ?? hostName,
     dataDir: options.dataDir,
@@ -52,6 +55,7 @@ export function agentConfig(
     acme: acmeConfig(options, readTextFile),
     hstsSeconds: options.hsts && Math.round(options.hsts / 1000),
     proxyBindHosts: options.proxyBindAddr ?? [ipv6Sockets(readTextFile) === "none" ? "0.0.0.0" : "::"],
+    ...entry && { entry },
     proxyWorkers: options.proxyWorkers,
     trustedProxies: options.trustedProxy ?? [],
     accessLog: options.accessLog === undefined
@@ -94,6 +98,28 @@ export function agentConfig(
     logLevel: options.logLevel,
     logFormat: options.logFormat,
   };
+}
+
+/** Throws {@linkcode UsageError} if another flag does not fit an address that the machine has only at times. */
+function checkFloatingAddresses(options: AgentOptions): void {
+  const { floatingAddress = [], proxyBindAddr = ["::"], advertiseAddr, clusterBindAddr } = options;
+  for (const address of floatingAddress) {
+    const wildcards = address.includes(":") ? ["::"] : ["::", "0.0.0.0"];
+    if (!proxyBindAddr.some((host) => wildcards.includes(host))) {
+      throw new UsageError(
+        `--floating-address: the proxy would not listen on ${address}; omit --proxy-bind-addr, which allows only fixed addresses`,
+      );
+    }
+    if (
+      [advertiseAddr, clusterBindAddr, options.grpcBindAddr, options.httpBindAddr].some((each) =>
+        each?.host === address
+      )
+    ) {
+      throw new UsageError(
+        `--floating-address: ${address} moves between nodes, so no other flag can have it`,
+      );
+    }
+  }
 }
 
 function clusterConfig(

@@ -28,6 +28,7 @@ import {
   parsePair,
   parseSubnet,
 } from "../../parse/values.ts";
+import { entryCommandOption, floatingAddressOption } from "./entry_options.ts";
 
 /** Default bind address of gossip. */
 export const DEFAULT_CLUSTER_BIND = ":7946";
@@ -310,6 +311,8 @@ function addProxyOptions(command: Command) {
         parseHost,
       ),
     )
+    .addOption(floatingAddressOption())
+    .addOption(entryCommandOption())
     .addOption(
       collected(
         "--trusted-proxy <cidr>",

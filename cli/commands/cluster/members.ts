@@ -30,11 +30,13 @@ export async function members(
     await io.out(`${JSON.stringify(wanted.map(memberJson), null, 2)}\n`);
     return exitCode.ok;
   }
+  const hasEntry = answer.members.some(({ entry }) => entry.length > 0);
   const header = [
     "NAME",
     "ID",
     "ADDRESS",
     "STATUS",
+    ...hasEntry ? ["ENTRY"] : [],
     "KIND",
     "VERSION",
     "VERIFIED",
@@ -49,6 +51,7 @@ export async function members(
       member.id,
       member.address,
       member.cordoned ? `${member.status},cordoned` : member.status,
+      ...hasEntry ? [entryText(member)] : [],
       member.kind,
       member.agentVersion,
       member.verified ? "yes" : "no",
@@ -65,6 +68,13 @@ export async function members(
   if (!answer.encrypted) await io.err("gossip is not encrypted\n");
   if (answer.tunnelFailure) await io.err(`warning: ${printable(answer.tunnelFailure, MAX_LINE)}\n`);
   return exitCode.ok;
+}
+
+/** Returns what a member holds of the way in, or else whether it could. */
+function entryText({ entry, status }: Member): string {
+  const held = entry.filter(({ isHolder }) => isHolder).map(({ subject }) => subject).join(",");
+  if (held !== "" || entry.length === 0 || status !== "alive") return held;
+  return entry.some(({ problem }) => problem !== "") ? "failing" : "standby";
 }
 
 function tunnelText({ tunnel }: Member): string {

@@ -16,6 +16,7 @@ import { versionInfo } from "../../version.ts";
 import { ownExecutable, readCandidate } from "../install/executable.ts";
 import { assignments } from "../install/proxy.ts";
 import { joinText } from "./join.ts";
+import { entryFlagsForNode } from "./node_entry.ts";
 import { proxyForNode } from "./node_proxy.ts";
 import { SshLogin } from "./ssh_login.ts";
 
@@ -125,7 +126,8 @@ async function installAndJoin(executable: Uint8Array, addition: Addition): Promi
   await send(`cat >${dir}/hypercore && chmod 700 ${dir}/hypercore`, executable);
   // As a file, because all users of both machines can read the arguments of ssh and sudo.
   await send(`cat >${dir}/join`, new TextEncoder().encode(joinText(created)));
-  const install = `${dir}/hypercore install --join @${dir}/join${installFlags(options)}`;
+  const entry = await entryFlagsForNode(await cluster.members({}), addition);
+  const install = `${dir}/hypercore install --join @${dir}/join${installFlags(options)}${entry}`;
   const proxy = await proxyForNode(login, { io, signal });
   if (proxy !== undefined) await send(`cat >${dir}/proxy`, new TextEncoder().encode(assignments(proxy)));
   const command = proxy === undefined ? install : `sh -ac '. ${dir}/proxy; exec "$@"' sh ${install}`;

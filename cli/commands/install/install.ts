@@ -28,7 +28,9 @@ import {
   stage,
   versionOf,
 } from "./executable.ts";
+import { entryConfig, type EntryFlags } from "../agent/entry_options.ts";
 import { WARNING } from "../agent/options.ts";
+import { checkGivenEntry } from "./entry.ts";
 import { networkAdvice, networkManagerFiles } from "./host_network.ts";
 import {
   DEFAULT_LAYOUT,
@@ -62,7 +64,7 @@ export interface InstallOptions extends Layout {
  * is missing or outdated.
  */
 export async function install(
-  given: InstallOptions & {
+  given: InstallOptions & EntryFlags & {
     advertiseAddr?: AdvertiseAddress;
     binary?: string;
     join?: string;
@@ -80,8 +82,19 @@ export async function install(
   const settings = read(SETTINGS_PATH), agent = await readAgentSettings(read);
   const { join, advertiseAddr: address } = options;
   // With the port, which version 0.1.0 needs.
-  const flags = { join, advertiseAddr: address && formatHostPort({ port: agent.clusterPort, ...address }) };
-  const newSettings = changedSettings(flags, { machine, dataDir: agent.dataDir });
+  const advertiseAddr = address && formatHostPort({ port: agent.clusterPort, ...address });
+  const entry = entryConfig(options), { dataDir } = agent;
+  const flags = {
+    join,
+    advertiseAddr,
+    floatingAddress: entry?.addresses.join() || undefined,
+    entryCommand: entry?.command,
+  };
+  const newSettings = changedSettings(flags, { machine, dataDir });
+  if (entry !== undefined && machine.root === "" && Deno.uid() === 0) {
+    const isNode = existsSync(`${dataDir}/${SECRETS_FILE}`);
+    await checkGivenEntry(entry, { dataDir, isNode, isJoining: join !== undefined, io });
+  }
   const binary = options.binary === undefined
     ? ownExecutable(io, versionInfo().build)
     : resolve(options.binary);
@@ -241,13 +254,15 @@ async function forPackage<T extends Layout>(
  * new cluster to join if the machine has the keys of one, with which its agent would ignore the token.
  */
 function changedSettings(
-  { join, advertiseAddr }: GivenSettings,
+  { join, advertiseAddr, floatingAddress, entryCommand }: GivenSettings,
   { machine, dataDir }: { machine: Machine; dataDir: string },
 ): string | undefined {
   const present = reader(machine)(SETTINGS_PATH);
   const having = (text: string | undefined, flag: string, value: string | undefined) =>
     text === undefined || value === undefined ? text : withSetting(text, { flag, value });
-  const joining = having(present, "join", join), wanted = having(joining, "advertise-addr", advertiseAddr);
+  const joining = having(present, "join", join);
+  let wanted = having(joining, "advertise-addr", advertiseAddr);
+  wanted = having(having(wanted, "floating-address", floatingAddress), "entry-command", entryCommand);
   const isNewJoin = join !== undefined && (present === undefined || joining !== present);
   if (!isNewJoin || !existsSync(`${machine.root}${dataDir}/${SECRETS_FILE}`)) {
     return wanted === present ? undefined : wanted;

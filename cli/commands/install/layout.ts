@@ -37,6 +37,9 @@ export interface InstalledFile {
 export interface GivenSettings {
   join?: string;
   advertiseAddr?: string;
+  /** Separated by commas. */
+  floatingAddress?: string;
+  entryCommand?: string;
 }
 
 export function executablePath({ prefix }: Layout): string {
@@ -68,7 +71,9 @@ export function installedFiles(layout: Layout, given: GivenSettings = {}): Insta
   ];
 }
 
-function settings({ join, advertiseAddr }: GivenSettings): string {
+function settings({ join, advertiseAddr, floatingAddress, entryCommand }: GivenSettings): string {
+  const line = (flag: string, value: string | undefined, example: string) =>
+    value === undefined ? `#${envName(flag)}=${example}` : `${envName(flag)}=${value}`;
   return `# Settings of the Hypercore agent, also used by commands on this machine. After a change: systemctl restart hypercore
 # "hypercore agent --help" lists all of them; --log-level is HYPERCORE_LOG_LEVEL. Several values are separated by commas.
 
@@ -77,14 +82,14 @@ function settings({ join, advertiseAddr }: GivenSettings): string {
 HYPERCORE_CLUSTER_BASE_URL=localhost
 
 # Cluster to join. "hypercore join-token create" on one of its nodes prints TOKEN@ADDRESS.
-${join === undefined ? "#HYPERCORE_JOIN=TOKEN@10.0.0.1:7946" : `HYPERCORE_JOIN=${join}`}
+${line("join", join, "TOKEN@10.0.0.1:7946")}
 
 # Address at which the other nodes reach this one. Only needed behind NAT.
-${
-    advertiseAddr === undefined
-      ? "#HYPERCORE_ADVERTISE_ADDR=203.0.113.7"
-      : `HYPERCORE_ADVERTISE_ADDR=${advertiseAddr}`
-  }
+${line("advertise-addr", advertiseAddr, "203.0.113.7")}
+
+# How clients find a live node: an unused address of the LAN, or a program that changes DNS records or a cloud's floating address.
+${line("floating-address", floatingAddress, "10.0.0.100")}
+${line("entry-command", entryCommand, "/etc/hypercore/entry")}
 
 # Start a failed node's workloads of "hypercore spawn" on others, like the replicas of applications. Use the same value on all nodes.
 HYPERCORE_RESPAWN_ON_NODE_FAILURE=true

@@ -8,12 +8,13 @@ import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/fil
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
 import { subnetInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
-import { findTraces, hasContainers } from "../../../runtime/traces.ts";
+import { findFloatingTraces, findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
 import type { Io } from "../../io.ts";
 import { DEFAULT_DATA_DIR } from "../../options/mod.ts";
 import { envName, SETTINGS_PATH } from "../../options/settings.ts";
 import { parseHostPort } from "../../parse/host_port.ts";
+import { parseFloatingAddress } from "../agent/entry_options.ts";
 import { DEFAULT_CLUSTER_BIND, DEFAULT_CONTAINERD_NS, DEFAULT_STATE_DIR } from "../agent/options.ts";
 import { SERVICE } from "./layout.ts";
 import { CACHE_DIR, type ServiceState, type Step } from "./plan.ts";
@@ -203,6 +204,8 @@ export interface AgentSettings {
   tunnel?: string;
   /** Value of `--vm-kernel`. */
   vmKernel?: string;
+  /** Values of `--floating-address`. */
+  floatingAddresses?: string[];
 }
 
 /**
@@ -223,6 +226,7 @@ export async function readAgentSettings(read: (path: string) => string | undefin
       clusterPort: parseHostPort(setting("cluster-bind-addr", DEFAULT_CLUSTER_BIND)).port,
       tunnel: setting("tunnel", "") || undefined,
       vmKernel: setting("vm-kernel", "") || undefined,
+      floatingAddresses: setting("floating-address", "").match(/[^,\s]+/g)?.map(parseFloatingAddress),
     };
   } catch (error) {
     if (error instanceof CommandError) throw error;
@@ -252,7 +256,7 @@ export function reader({ root }: Machine): (path: string) => string | undefined 
 
 /**
  * Removes what the stopped agent has left in the kernel and in `/run`, and prints each removal. While an agent or containers still
- * run, removes nothing and says so. With `dryRun` only prints; `stopsAgent` then says whether the real run would stop the agent
+ * run, removes at most floating addresses, and says so. With `dryRun` only prints; `stopsAgent` then says whether the real run would stop the agent
  * first. Returns whether anything was found. Throws {@linkcode CommandError}.
  */
 export async function removeTraces(
@@ -260,12 +264,11 @@ export async function removeTraces(
   { io, dryRun = false, stopsAgent }: { io: Io; dryRun?: boolean; stopsAgent: boolean },
 ): Promise<boolean> {
   const pid = dryRun && stopsAgent ? undefined : runningAgent(settings.stateDir);
-  if (pid !== undefined || await hasContainers(settings.containerdNamespace)) {
-    const user = pid === undefined ? "workloads still run" : `an agent still runs (pid ${pid})`;
-    await io.out(`${user}, so firewall rules, addresses and cgroups remain until the next boot\n`);
-    return true;
-  }
-  const traces = await findTraces({ ...settings, subnet: await subnetInUse(settings) });
+  const isInUse = pid !== undefined || await hasContainers(settings.containerdNamespace);
+  const traces = [
+    ...pid === undefined ? await findFloatingTraces(settings.floatingAddresses ?? []) : [],
+    ...isInUse ? [] : await findTraces({ ...settings, subnet: await subnetInUse(settings) }),
+  ];
   for (const { name, remove } of traces) {
     try {
       if (!dryRun) await remove();
@@ -274,5 +277,9 @@ export async function removeTraces(
     }
     await io.out(`remove ${name}\n`);
   }
-  return traces.length > 0;
+  if (isInUse) {
+    const user = pid === undefined ? "workloads still run" : `an agent still runs (pid ${pid})`;
+    await io.out(`${user}, so firewall rules, addresses and cgroups remain until the next boot\n`);
+  }
+  return isInUse || traces.length > 0;
 }

@@ -111,6 +111,7 @@ function NodeCard({ cluster, node, workloads }: { cluster: Cluster; node: NodeVi
         text={formatMib(metrics.memoryMib)}
       />
       <small>{formatCount(workloads, "workload")} · {formatRate(metrics.requests)}</small>
+      {node.entry.length > 0 && <small>Entry: {node.entry.join(", ")}</small>}
     </li>
   );
 }

@@ -24,6 +24,8 @@ export const TAG = {
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
   removing: "hc.removing",
+  /** The node's standing in the elections for the way in, as JSON. It too is only in the signed state. */
+  entry: "hc.entry",
 } as const;
 
 /** Protocol version that this agent announces in the tag {@linkcode TAG.protocol}. */

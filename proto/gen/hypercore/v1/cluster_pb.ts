@@ -15,7 +15,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/cluster.proto.
  */
 export const file_hypercore_v1_cluster: GenFile = /*@__PURE__*/
-  fileDesc("ChpoeXBlcmNvcmUvdjEvY2x1c3Rlci5wcm90bxIMaHlwZXJjb3JlLnYxIhAKDk1lbWJlcnNSZXF1ZXN0ItUCCgZNZW1iZXISDAoEbmFtZRgBIAEoCRIKCgJpZBgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEg4KBnN0YXR1cxgEIAEoCRIsCgR0YWdzGAUgAygLMh4uaHlwZXJjb3JlLnYxLk1lbWJlci5UYWdzRW50cnkSDAoEa2luZBgGIAEoCRIVCg1hZ2VudF92ZXJzaW9uGAcgASgJEhAKCGNvcmRvbmVkGAggASgIEhEKCXdvcmtsb2FkcxgJIAEoDRITCgZydHRfbXMYCiABKAFIAIgBARIPCgdpc19zZWxmGAsgASgIEhAKCHZlcmlmaWVkGAwgASgIEigKBnR1bm5lbBgOIAEoCzIYLmh5cGVyY29yZS52MS5UdW5uZWxQYXRoGisKCVRhZ3NFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBQgkKB19ydHRfbXMiYwoPTWVtYmVyc1Jlc3BvbnNlEiUKB21lbWJlcnMYASADKAsyFC5oeXBlcmNvcmUudjEuTWVtYmVyEhEKCWVuY3J5cHRlZBgCIAEoCBIWCg50dW5uZWxfZmFpbHVyZRgDIAEoCSIgCgtKb2luUmVxdWVzdBIRCglhZGRyZXNzZXMYASADKAkiHgoMSm9pblJlc3BvbnNlEg4KBmpvaW5lZBgBIAEoDSIOCgxMZWF2ZVJlcXVlc3QiDwoNTGVhdmVSZXNwb25zZSIwChFGb3JjZUxlYXZlUmVxdWVzdBIMCgRub2RlGAEgASgJEg0KBXBydW5lGAIgASgIIhQKEkZvcmNlTGVhdmVSZXNwb25zZSJDChBTZW5kRXZlbnRSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBIQCghjb2FsZXNjZRgDIAEoCCITChFTZW5kRXZlbnRSZXNwb25zZSLcAQoMUXVlcnlSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBINCgVub2RlcxgDIAMoCRIyCgR0YWdzGAQgAygLMiQuaHlwZXJjb3JlLnYxLlF1ZXJ5UmVxdWVzdC5UYWdzRW50cnkSEwoLcmVxdWVzdF9hY2sYBSABKAgSFAoMcmVsYXlfZmFjdG9yGAYgASgNEhIKCnRpbWVvdXRfbXMYByABKA0aKwoJVGFnc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiUQoKUXVlcnlFdmVudBINCgNhY2sYASABKAlIABIrCgZhbnN3ZXIYAiABKAsyGS5oeXBlcmNvcmUudjEuUXVlcnlBbnN3ZXJIAEIHCgVldmVudCIsCgtRdWVyeUFuc3dlchIMCgRmcm9tGAEgASgJEg8KB3BheWxvYWQYAiABKAwiMwoRTWFuYWdlS2V5c1JlcXVlc3QSEQoJb3BlcmF0aW9uGAEgASgJEgsKA2tleRgCIAEoCSLYAQoSTWFuYWdlS2V5c1Jlc3BvbnNlEg8KB21lbWJlcnMYASABKA0SDwoHYW5zd2VycxgCIAEoDRI8CgZlcnJvcnMYAyADKAsyLC5oeXBlcmNvcmUudjEuTWFuYWdlS2V5c1Jlc3BvbnNlLkVycm9yc0VudHJ5EiUKBGtleXMYBCADKAsyFy5oeXBlcmNvcmUudjEuR29zc2lwS2V5EgwKBHN0ZXAYBSABKAkaLQoLRXJyb3JzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI7CglHb3NzaXBLZXkSCwoDa2V5GAEgASgJEg0KBW5vZGVzGAIgASgNEhIKCnByaW1hcnlfb24YAyABKA0iNgoWQ3JlYXRlSm9pblRva2VuUmVxdWVzdBIOCgZ0dGxfbXMYASABKAMSDAoEdXNlcxgCIAEoDSJYChdDcmVhdGVKb2luVG9rZW5SZXNwb25zZRIKCgJpZBgBIAEoCRINCgV0b2tlbhgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEhEKCWFkZHJlc3NlcxgEIAMoCSIXChVMaXN0Sm9pblRva2Vuc1JlcXVlc3QiQQoWTGlzdEpvaW5Ub2tlbnNSZXNwb25zZRInCgZ0b2tlbnMYASADKAsyFy5oeXBlcmNvcmUudjEuSm9pblRva2VuIk0KCUpvaW5Ub2tlbhIKCgJpZBgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3VzZWRfYnkYAyADKAkSFQoNZXhwaXJlc19hdF9tcxgEIAEoAyIkChZSZW1vdmVKb2luVG9rZW5SZXF1ZXN0EgoKAmlkGAEgASgJIhkKF1JlbW92ZUpvaW5Ub2tlblJlc3BvbnNlIh0KDVJldm9rZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSLRAQoOUmV2b2tlUmVzcG9uc2USDwoHbm9kZV9pZBgBIAEoCRIPCgdtaXNzaW5nGAIgAygJEiwKB2V4cG9zZWQYAyADKAsyGy5oeXBlcmNvcmUudjEuRXhwb3NlZFNlY3JldBIsCghlbnJvbGxlZBgEIAMoCzIaLmh5cGVyY29yZS52MS5FbnJvbGxlZE5vZGUSLgoLdW5jb25maXJtZWQYBSADKAsyGS5oeXBlcmNvcmUudjEuVW5jb25maXJtZWQSEQoJd29ya2xvYWRzGAYgAygJIjAKDUV4cG9zZWRTZWNyZXQSDwoHc3ViamVjdBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiTwoLVW5jb25maXJtZWQSDAoEbm9kZRgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg4KBmRldGFpbBgDIAEoCRIRCglzdXNwZW5kZWQYBCABKAgiHQoNUmV2aWV3UmVxdWVzdBIMCgRub2RlGAEgASgJIi8KDURlY2lkZVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIQCghzdWJqZWN0cxgCIAMoCSJACg5SZXZpZXdSZXNwb25zZRIuCgt1bmNvbmZpcm1lZBgBIAMoCzIZLmh5cGVyY29yZS52MS5VbmNvbmZpcm1lZCIoCgxFbnJvbGxlZE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSImCgpSdHRSZXF1ZXN0EgwKBGZyb20YASABKAkSCgoCdG8YAiABKAkiHQoLUnR0UmVzcG9uc2USDgoGcnR0X21zGAEgASgBIhUKE1JlYWNoYWJpbGl0eVJlcXVlc3QiRwoUUmVhY2hhYmlsaXR5UmVzcG9uc2USDwoHbWVtYmVycxgBIAEoDRINCgVhY2tlZBgCIAMoCRIPCgdtaXNzaW5nGAMgAygJIjMKEUNvcmRvbk5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkSEAoIY29yZG9uZWQYAiABKAgiFAoSQ29yZG9uTm9kZVJlc3BvbnNlIkoKDERyYWluUmVxdWVzdBIMCgRub2RlGAEgASgJEhoKDW1pbl91cHRpbWVfbXMYAiABKA1IAIgBAUIQCg5fbWluX3VwdGltZV9tcyJTCgtNb3ZlUmVxdWVzdBIKCgJpZBgBIAEoCRIKCgJ0bxgCIAEoCRIaCg1taW5fdXB0aW1lX21zGAMgASgNSACIAQFCEAoOX21pbl91cHRpbWVfbXMigQEKCU1vdmVFdmVudBIKCgJpZBgBIAEoCRIMCgRzdGVwGAIgASgJEgwKBG5vZGUYAyABKAkSDgoGZGV0YWlsGAQgASgJEg0KBWJ5dGVzGAUgASgEEhMKC3RvdGFsX2J5dGVzGAYgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYByABKAQiFQoTV2F0Y2hDbHVzdGVyUmVxdWVzdCKwAQoMQ2x1c3RlckV2ZW50Eg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSEAoGbWVtYmVyGAMgASgJSAASLwoId29ya2xvYWQYBCABKAsyGy5oeXBlcmNvcmUudjEuV29ya2xvYWRFdmVudEgAEicKBHVzZXIYBSABKAsyFy5oeXBlcmNvcmUudjEuVXNlckV2ZW50SAASDgoEbm90ZRgGIAEoCUgAQgcKBWV2ZW50IioKCVVzZXJFdmVudBIMCgRuYW1lGAEgASgJEg8KB3BheWxvYWQYAiABKAwy8QsKE0NsdXN0ZXJBZG1pblNlcnZpY2USRgoHTWVtYmVycxIcLmh5cGVyY29yZS52MS5NZW1iZXJzUmVxdWVzdBodLmh5cGVyY29yZS52MS5NZW1iZXJzUmVzcG9uc2USPQoESm9pbhIZLmh5cGVyY29yZS52MS5Kb2luUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Kb2luUmVzcG9uc2USQAoFTGVhdmUSGi5oeXBlcmNvcmUudjEuTGVhdmVSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkxlYXZlUmVzcG9uc2USTwoKRm9yY2VMZWF2ZRIfLmh5cGVyY29yZS52MS5Gb3JjZUxlYXZlUmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb3JjZUxlYXZlUmVzcG9uc2USTAoJU2VuZEV2ZW50Eh4uaHlwZXJjb3JlLnYxLlNlbmRFdmVudFJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2VuZEV2ZW50UmVzcG9uc2USPwoFUXVlcnkSGi5oeXBlcmNvcmUudjEuUXVlcnlSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlF1ZXJ5RXZlbnQwARJPCgpNYW5hZ2VLZXlzEh8uaHlwZXJjb3JlLnYxLk1hbmFnZUtleXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLk1hbmFnZUtleXNSZXNwb25zZRJeCg9DcmVhdGVKb2luVG9rZW4SJC5oeXBlcmNvcmUudjEuQ3JlYXRlSm9pblRva2VuUmVxdWVzdBolLmh5cGVyY29yZS52MS5DcmVhdGVKb2luVG9rZW5SZXNwb25zZRJbCg5MaXN0Sm9pblRva2VucxIjLmh5cGVyY29yZS52MS5MaXN0Sm9pblRva2Vuc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEpvaW5Ub2tlbnNSZXNwb25zZRJeCg9SZW1vdmVKb2luVG9rZW4SJC5oeXBlcmNvcmUudjEuUmVtb3ZlSm9pblRva2VuUmVxdWVzdBolLmh5cGVyY29yZS52MS5SZW1vdmVKb2luVG9rZW5SZXNwb25zZRJDCgZSZXZva2USGy5oeXBlcmNvcmUudjEuUmV2b2tlUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXZva2VSZXNwb25zZRJDCgZSZXZpZXcSGy5oeXBlcmNvcmUudjEuUmV2aWV3UmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXZpZXdSZXNwb25zZRJECgdDb25maXJtEhsuaHlwZXJjb3JlLnYxLkRlY2lkZVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuUmV2aWV3UmVzcG9uc2USRAoHRGlzY2FyZBIbLmh5cGVyY29yZS52MS5EZWNpZGVSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLlJldmlld1Jlc3BvbnNlEjoKA1J0dBIYLmh5cGVyY29yZS52MS5SdHRSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlJ0dFJlc3BvbnNlElUKDFJlYWNoYWJpbGl0eRIhLmh5cGVyY29yZS52MS5SZWFjaGFiaWxpdHlSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlYWNoYWJpbGl0eVJlc3BvbnNlEksKBkNvcmRvbhIfLmh5cGVyY29yZS52MS5Db3Jkb25Ob2RlUmVxdWVzdBogLmh5cGVyY29yZS52MS5Db3Jkb25Ob2RlUmVzcG9uc2USPgoFRHJhaW4SGi5oeXBlcmNvcmUudjEuRHJhaW5SZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk1vdmVFdmVudDABEjwKBE1vdmUSGS5oeXBlcmNvcmUudjEuTW92ZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTW92ZUV2ZW50MAESTwoMV2F0Y2hDbHVzdGVyEiEuaHlwZXJjb3JlLnYxLldhdGNoQ2x1c3RlclJlcXVlc3QaGi5oeXBlcmNvcmUudjEuQ2x1c3RlckV2ZW50MAFiBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_tunnel, file_hypercore_v1_workload]);
+  fileDesc("ChpoeXBlcmNvcmUvdjEvY2x1c3Rlci5wcm90bxIMaHlwZXJjb3JlLnYxIhAKDk1lbWJlcnNSZXF1ZXN0Iv0CCgZNZW1iZXISDAoEbmFtZRgBIAEoCRIKCgJpZBgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEg4KBnN0YXR1cxgEIAEoCRIsCgR0YWdzGAUgAygLMh4uaHlwZXJjb3JlLnYxLk1lbWJlci5UYWdzRW50cnkSDAoEa2luZBgGIAEoCRIVCg1hZ2VudF92ZXJzaW9uGAcgASgJEhAKCGNvcmRvbmVkGAggASgIEhEKCXdvcmtsb2FkcxgJIAEoDRITCgZydHRfbXMYCiABKAFIAIgBARIPCgdpc19zZWxmGAsgASgIEhAKCHZlcmlmaWVkGAwgASgIEigKBnR1bm5lbBgOIAEoCzIYLmh5cGVyY29yZS52MS5UdW5uZWxQYXRoEiYKBWVudHJ5GA8gAygLMhcuaHlwZXJjb3JlLnYxLkVudHJ5Um9sZRorCglUYWdzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIJCgdfcnR0X21zIkAKCUVudHJ5Um9sZRIPCgdzdWJqZWN0GAEgASgJEhEKCWlzX2hvbGRlchgCIAEoCBIPCgdwcm9ibGVtGAMgASgJInoKD01lbWJlcnNSZXNwb25zZRIlCgdtZW1iZXJzGAEgAygLMhQuaHlwZXJjb3JlLnYxLk1lbWJlchIRCgllbmNyeXB0ZWQYAiABKAgSFgoOdHVubmVsX2ZhaWx1cmUYAyABKAkSFQoNZW50cnlfY29tbWFuZBgEIAEoCSIgCgtKb2luUmVxdWVzdBIRCglhZGRyZXNzZXMYASADKAkiHgoMSm9pblJlc3BvbnNlEg4KBmpvaW5lZBgBIAEoDSIOCgxMZWF2ZVJlcXVlc3QiDwoNTGVhdmVSZXNwb25zZSIwChFGb3JjZUxlYXZlUmVxdWVzdBIMCgRub2RlGAEgASgJEg0KBXBydW5lGAIgASgIIhQKEkZvcmNlTGVhdmVSZXNwb25zZSJDChBTZW5kRXZlbnRSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBIQCghjb2FsZXNjZRgDIAEoCCITChFTZW5kRXZlbnRSZXNwb25zZSLcAQoMUXVlcnlSZXF1ZXN0EgwKBG5hbWUYASABKAkSDwoHcGF5bG9hZBgCIAEoDBINCgVub2RlcxgDIAMoCRIyCgR0YWdzGAQgAygLMiQuaHlwZXJjb3JlLnYxLlF1ZXJ5UmVxdWVzdC5UYWdzRW50cnkSEwoLcmVxdWVzdF9hY2sYBSABKAgSFAoMcmVsYXlfZmFjdG9yGAYgASgNEhIKCnRpbWVvdXRfbXMYByABKA0aKwoJVGFnc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiUQoKUXVlcnlFdmVudBINCgNhY2sYASABKAlIABIrCgZhbnN3ZXIYAiABKAsyGS5oeXBlcmNvcmUudjEuUXVlcnlBbnN3ZXJIAEIHCgVldmVudCIsCgtRdWVyeUFuc3dlchIMCgRmcm9tGAEgASgJEg8KB3BheWxvYWQYAiABKAwiMwoRTWFuYWdlS2V5c1JlcXVlc3QSEQoJb3BlcmF0aW9uGAEgASgJEgsKA2tleRgCIAEoCSLYAQoSTWFuYWdlS2V5c1Jlc3BvbnNlEg8KB21lbWJlcnMYASABKA0SDwoHYW5zd2VycxgCIAEoDRI8CgZlcnJvcnMYAyADKAsyLC5oeXBlcmNvcmUudjEuTWFuYWdlS2V5c1Jlc3BvbnNlLkVycm9yc0VudHJ5EiUKBGtleXMYBCADKAsyFy5oeXBlcmNvcmUudjEuR29zc2lwS2V5EgwKBHN0ZXAYBSABKAkaLQoLRXJyb3JzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI7CglHb3NzaXBLZXkSCwoDa2V5GAEgASgJEg0KBW5vZGVzGAIgASgNEhIKCnByaW1hcnlfb24YAyABKA0iNgoWQ3JlYXRlSm9pblRva2VuUmVxdWVzdBIOCgZ0dGxfbXMYASABKAMSDAoEdXNlcxgCIAEoDSJYChdDcmVhdGVKb2luVG9rZW5SZXNwb25zZRIKCgJpZBgBIAEoCRINCgV0b2tlbhgCIAEoCRIPCgdhZGRyZXNzGAMgASgJEhEKCWFkZHJlc3NlcxgEIAMoCSIXChVMaXN0Sm9pblRva2Vuc1JlcXVlc3QiQQoWTGlzdEpvaW5Ub2tlbnNSZXNwb25zZRInCgZ0b2tlbnMYASADKAsyFy5oeXBlcmNvcmUudjEuSm9pblRva2VuIk0KCUpvaW5Ub2tlbhIKCgJpZBgBIAEoCRIMCgR1c2VzGAIgASgNEg8KB3VzZWRfYnkYAyADKAkSFQoNZXhwaXJlc19hdF9tcxgEIAEoAyIkChZSZW1vdmVKb2luVG9rZW5SZXF1ZXN0EgoKAmlkGAEgASgJIhkKF1JlbW92ZUpvaW5Ub2tlblJlc3BvbnNlIh0KDVJldm9rZVJlcXVlc3QSDAoEbm9kZRgBIAEoCSLRAQoOUmV2b2tlUmVzcG9uc2USDwoHbm9kZV9pZBgBIAEoCRIPCgdtaXNzaW5nGAIgAygJEiwKB2V4cG9zZWQYAyADKAsyGy5oeXBlcmNvcmUudjEuRXhwb3NlZFNlY3JldBIsCghlbnJvbGxlZBgEIAMoCzIaLmh5cGVyY29yZS52MS5FbnJvbGxlZE5vZGUSLgoLdW5jb25maXJtZWQYBSADKAsyGS5oeXBlcmNvcmUudjEuVW5jb25maXJtZWQSEQoJd29ya2xvYWRzGAYgAygJIjAKDUV4cG9zZWRTZWNyZXQSDwoHc3ViamVjdBgBIAEoCRIOCgZyZW1lZHkYAiABKAkiTwoLVW5jb25maXJtZWQSDAoEbm9kZRgBIAEoCRIPCgdzdWJqZWN0GAIgASgJEg4KBmRldGFpbBgDIAEoCRIRCglzdXNwZW5kZWQYBCABKAgiHQoNUmV2aWV3UmVxdWVzdBIMCgRub2RlGAEgASgJIi8KDURlY2lkZVJlcXVlc3QSDAoEbm9kZRgBIAEoCRIQCghzdWJqZWN0cxgCIAMoCSJACg5SZXZpZXdSZXNwb25zZRIuCgt1bmNvbmZpcm1lZBgBIAMoCzIZLmh5cGVyY29yZS52MS5VbmNvbmZpcm1lZCIoCgxFbnJvbGxlZE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSImCgpSdHRSZXF1ZXN0EgwKBGZyb20YASABKAkSCgoCdG8YAiABKAkiHQoLUnR0UmVzcG9uc2USDgoGcnR0X21zGAEgASgBIhUKE1JlYWNoYWJpbGl0eVJlcXVlc3QiRwoUUmVhY2hhYmlsaXR5UmVzcG9uc2USDwoHbWVtYmVycxgBIAEoDRINCgVhY2tlZBgCIAMoCRIPCgdtaXNzaW5nGAMgAygJIjMKEUNvcmRvbk5vZGVSZXF1ZXN0EgwKBG5vZGUYASABKAkSEAoIY29yZG9uZWQYAiABKAgiFAoSQ29yZG9uTm9kZVJlc3BvbnNlIkoKDERyYWluUmVxdWVzdBIMCgRub2RlGAEgASgJEhoKDW1pbl91cHRpbWVfbXMYAiABKA1IAIgBAUIQCg5fbWluX3VwdGltZV9tcyJTCgtNb3ZlUmVxdWVzdBIKCgJpZBgBIAEoCRIKCgJ0bxgCIAEoCRIaCg1taW5fdXB0aW1lX21zGAMgASgNSACIAQFCEAoOX21pbl91cHRpbWVfbXMigQEKCU1vdmVFdmVudBIKCgJpZBgBIAEoCRIMCgRzdGVwGAIgASgJEgwKBG5vZGUYAyABKAkSDgoGZGV0YWlsGAQgASgJEg0KBWJ5dGVzGAUgASgEEhMKC3RvdGFsX2J5dGVzGAYgASgEEhgKEGJ5dGVzX3Blcl9zZWNvbmQYByABKAQiFQoTV2F0Y2hDbHVzdGVyUmVxdWVzdCKwAQoMQ2x1c3RlckV2ZW50Eg0KBWF0X21zGAEgASgDEgwKBG5vZGUYAiABKAkSEAoGbWVtYmVyGAMgASgJSAASLwoId29ya2xvYWQYBCABKAsyGy5oeXBlcmNvcmUudjEuV29ya2xvYWRFdmVudEgAEicKBHVzZXIYBSABKAsyFy5oeXBlcmNvcmUudjEuVXNlckV2ZW50SAASDgoEbm90ZRgGIAEoCUgAQgcKBWV2ZW50IioKCVVzZXJFdmVudBIMCgRuYW1lGAEgASgJEg8KB3BheWxvYWQYAiABKAwy8QsKE0NsdXN0ZXJBZG1pblNlcnZpY2USRgoHTWVtYmVycxIcLmh5cGVyY29yZS52MS5NZW1iZXJzUmVxdWVzdBodLmh5cGVyY29yZS52MS5NZW1iZXJzUmVzcG9uc2USPQoESm9pbhIZLmh5cGVyY29yZS52MS5Kb2luUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Kb2luUmVzcG9uc2USQAoFTGVhdmUSGi5oeXBlcmNvcmUudjEuTGVhdmVSZXF1ZXN0GhsuaHlwZXJjb3JlLnYxLkxlYXZlUmVzcG9uc2USTwoKRm9yY2VMZWF2ZRIfLmh5cGVyY29yZS52MS5Gb3JjZUxlYXZlUmVxdWVzdBogLmh5cGVyY29yZS52MS5Gb3JjZUxlYXZlUmVzcG9uc2USTAoJU2VuZEV2ZW50Eh4uaHlwZXJjb3JlLnYxLlNlbmRFdmVudFJlcXVlc3QaHy5oeXBlcmNvcmUudjEuU2VuZEV2ZW50UmVzcG9uc2USPwoFUXVlcnkSGi5oeXBlcmNvcmUudjEuUXVlcnlSZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlF1ZXJ5RXZlbnQwARJPCgpNYW5hZ2VLZXlzEh8uaHlwZXJjb3JlLnYxLk1hbmFnZUtleXNSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLk1hbmFnZUtleXNSZXNwb25zZRJeCg9DcmVhdGVKb2luVG9rZW4SJC5oeXBlcmNvcmUudjEuQ3JlYXRlSm9pblRva2VuUmVxdWVzdBolLmh5cGVyY29yZS52MS5DcmVhdGVKb2luVG9rZW5SZXNwb25zZRJbCg5MaXN0Sm9pblRva2VucxIjLmh5cGVyY29yZS52MS5MaXN0Sm9pblRva2Vuc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEpvaW5Ub2tlbnNSZXNwb25zZRJeCg9SZW1vdmVKb2luVG9rZW4SJC5oeXBlcmNvcmUudjEuUmVtb3ZlSm9pblRva2VuUmVxdWVzdBolLmh5cGVyY29yZS52MS5SZW1vdmVKb2luVG9rZW5SZXNwb25zZRJDCgZSZXZva2USGy5oeXBlcmNvcmUudjEuUmV2b2tlUmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXZva2VSZXNwb25zZRJDCgZSZXZpZXcSGy5oeXBlcmNvcmUudjEuUmV2aWV3UmVxdWVzdBocLmh5cGVyY29yZS52MS5SZXZpZXdSZXNwb25zZRJECgdDb25maXJtEhsuaHlwZXJjb3JlLnYxLkRlY2lkZVJlcXVlc3QaHC5oeXBlcmNvcmUudjEuUmV2aWV3UmVzcG9uc2USRAoHRGlzY2FyZBIbLmh5cGVyY29yZS52MS5EZWNpZGVSZXF1ZXN0GhwuaHlwZXJjb3JlLnYxLlJldmlld1Jlc3BvbnNlEjoKA1J0dBIYLmh5cGVyY29yZS52MS5SdHRSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlJ0dFJlc3BvbnNlElUKDFJlYWNoYWJpbGl0eRIhLmh5cGVyY29yZS52MS5SZWFjaGFiaWxpdHlSZXF1ZXN0GiIuaHlwZXJjb3JlLnYxLlJlYWNoYWJpbGl0eVJlc3BvbnNlEksKBkNvcmRvbhIfLmh5cGVyY29yZS52MS5Db3Jkb25Ob2RlUmVxdWVzdBogLmh5cGVyY29yZS52MS5Db3Jkb25Ob2RlUmVzcG9uc2USPgoFRHJhaW4SGi5oeXBlcmNvcmUudjEuRHJhaW5SZXF1ZXN0GhcuaHlwZXJjb3JlLnYxLk1vdmVFdmVudDABEjwKBE1vdmUSGS5oeXBlcmNvcmUudjEuTW92ZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTW92ZUV2ZW50MAESTwoMV2F0Y2hDbHVzdGVyEiEuaHlwZXJjb3JlLnYxLldhdGNoQ2x1c3RlclJlcXVlc3QaGi5oeXBlcmNvcmUudjEuQ2x1c3RlckV2ZW50MAFiBnByb3RvMw", [file_cluster_services_api_cluster, file_hypercore_v1_tunnel, file_hypercore_v1_workload]);
 
 /**
  * @generated from message hypercore.v1.MembersRequest
@@ -110,6 +110,13 @@ export type Member = Message<"hypercore.v1.Member"> & {
    * @generated from field: hypercore.v1.TunnelPath tunnel = 14;
    */
   tunnel?: TunnelPath | undefined;
+
+  /**
+   * Its part in the way in: one for each of its floating addresses, and one for its entry command.
+   *
+   * @generated from field: repeated hypercore.v1.EntryRole entry = 15;
+   */
+  entry: EntryRole[];
 };
 
 /**
@@ -118,6 +125,39 @@ export type Member = Message<"hypercore.v1.Member"> & {
  */
 export const MemberSchema: GenMessage<Member> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_cluster, 1);
+
+/**
+ * @generated from message hypercore.v1.EntryRole
+ */
+export type EntryRole = Message<"hypercore.v1.EntryRole"> & {
+  /**
+   * A floating address, or "command".
+   *
+   * @generated from field: string subject = 1;
+   */
+  subject: string;
+
+  /**
+   * True if the member holds the address, or runs the program.
+   *
+   * @generated from field: bool is_holder = 2;
+   */
+  isHolder: boolean;
+
+  /**
+   * Why it cannot; empty if it can.
+   *
+   * @generated from field: string problem = 3;
+   */
+  problem: string;
+};
+
+/**
+ * Describes the message hypercore.v1.EntryRole.
+ * Use `create(EntryRoleSchema)` to create a new message.
+ */
+export const EntryRoleSchema: GenMessage<EntryRole> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_cluster, 2);
 
 /**
  * @generated from message hypercore.v1.MembersResponse
@@ -141,6 +181,13 @@ export type MembersResponse = Message<"hypercore.v1.MembersResponse"> & {
    * @generated from field: string tunnel_failure = 3;
    */
   tunnelFailure: string;
+
+  /**
+   * Path of the answering node's entry command; empty if it has none.
+   *
+   * @generated from field: string entry_command = 4;
+   */
+  entryCommand: string;
 };
 
 /**
@@ -148,7 +195,7 @@ export type MembersResponse = Message<"hypercore.v1.MembersResponse"> & {
  * Use `create(MembersResponseSchema)` to create a new message.
  */
 export const MembersResponseSchema: GenMessage<MembersResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 2);
+  messageDesc(file_hypercore_v1_cluster, 3);
 
 /**
  * @generated from message hypercore.v1.JoinRequest
@@ -165,7 +212,7 @@ export type JoinRequest = Message<"hypercore.v1.JoinRequest"> & {
  * Use `create(JoinRequestSchema)` to create a new message.
  */
 export const JoinRequestSchema: GenMessage<JoinRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 3);
+  messageDesc(file_hypercore_v1_cluster, 4);
 
 /**
  * @generated from message hypercore.v1.JoinResponse
@@ -182,7 +229,7 @@ export type JoinResponse = Message<"hypercore.v1.JoinResponse"> & {
  * Use `create(JoinResponseSchema)` to create a new message.
  */
 export const JoinResponseSchema: GenMessage<JoinResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 4);
+  messageDesc(file_hypercore_v1_cluster, 5);
 
 /**
  * @generated from message hypercore.v1.LeaveRequest
@@ -195,7 +242,7 @@ export type LeaveRequest = Message<"hypercore.v1.LeaveRequest"> & {
  * Use `create(LeaveRequestSchema)` to create a new message.
  */
 export const LeaveRequestSchema: GenMessage<LeaveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 5);
+  messageDesc(file_hypercore_v1_cluster, 6);
 
 /**
  * @generated from message hypercore.v1.LeaveResponse
@@ -208,7 +255,7 @@ export type LeaveResponse = Message<"hypercore.v1.LeaveResponse"> & {
  * Use `create(LeaveResponseSchema)` to create a new message.
  */
 export const LeaveResponseSchema: GenMessage<LeaveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 6);
+  messageDesc(file_hypercore_v1_cluster, 7);
 
 /**
  * @generated from message hypercore.v1.ForceLeaveRequest
@@ -230,7 +277,7 @@ export type ForceLeaveRequest = Message<"hypercore.v1.ForceLeaveRequest"> & {
  * Use `create(ForceLeaveRequestSchema)` to create a new message.
  */
 export const ForceLeaveRequestSchema: GenMessage<ForceLeaveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 7);
+  messageDesc(file_hypercore_v1_cluster, 8);
 
 /**
  * @generated from message hypercore.v1.ForceLeaveResponse
@@ -243,7 +290,7 @@ export type ForceLeaveResponse = Message<"hypercore.v1.ForceLeaveResponse"> & {
  * Use `create(ForceLeaveResponseSchema)` to create a new message.
  */
 export const ForceLeaveResponseSchema: GenMessage<ForceLeaveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 8);
+  messageDesc(file_hypercore_v1_cluster, 9);
 
 /**
  * @generated from message hypercore.v1.SendEventRequest
@@ -270,7 +317,7 @@ export type SendEventRequest = Message<"hypercore.v1.SendEventRequest"> & {
  * Use `create(SendEventRequestSchema)` to create a new message.
  */
 export const SendEventRequestSchema: GenMessage<SendEventRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 9);
+  messageDesc(file_hypercore_v1_cluster, 10);
 
 /**
  * @generated from message hypercore.v1.SendEventResponse
@@ -283,7 +330,7 @@ export type SendEventResponse = Message<"hypercore.v1.SendEventResponse"> & {
  * Use `create(SendEventResponseSchema)` to create a new message.
  */
 export const SendEventResponseSchema: GenMessage<SendEventResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 10);
+  messageDesc(file_hypercore_v1_cluster, 11);
 
 /**
  * @generated from message hypercore.v1.QueryRequest
@@ -330,7 +377,7 @@ export type QueryRequest = Message<"hypercore.v1.QueryRequest"> & {
  * Use `create(QueryRequestSchema)` to create a new message.
  */
 export const QueryRequestSchema: GenMessage<QueryRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 11);
+  messageDesc(file_hypercore_v1_cluster, 12);
 
 /**
  * @generated from message hypercore.v1.QueryEvent
@@ -361,7 +408,7 @@ export type QueryEvent = Message<"hypercore.v1.QueryEvent"> & {
  * Use `create(QueryEventSchema)` to create a new message.
  */
 export const QueryEventSchema: GenMessage<QueryEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 12);
+  messageDesc(file_hypercore_v1_cluster, 13);
 
 /**
  * @generated from message hypercore.v1.QueryAnswer
@@ -383,7 +430,7 @@ export type QueryAnswer = Message<"hypercore.v1.QueryAnswer"> & {
  * Use `create(QueryAnswerSchema)` to create a new message.
  */
 export const QueryAnswerSchema: GenMessage<QueryAnswer> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 13);
+  messageDesc(file_hypercore_v1_cluster, 14);
 
 /**
  * @generated from message hypercore.v1.ManageKeysRequest
@@ -410,7 +457,7 @@ export type ManageKeysRequest = Message<"hypercore.v1.ManageKeysRequest"> & {
  * Use `create(ManageKeysRequestSchema)` to create a new message.
  */
 export const ManageKeysRequestSchema: GenMessage<ManageKeysRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 14);
+  messageDesc(file_hypercore_v1_cluster, 15);
 
 /**
  * @generated from message hypercore.v1.ManageKeysResponse
@@ -449,7 +496,7 @@ export type ManageKeysResponse = Message<"hypercore.v1.ManageKeysResponse"> & {
  * Use `create(ManageKeysResponseSchema)` to create a new message.
  */
 export const ManageKeysResponseSchema: GenMessage<ManageKeysResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 15);
+  messageDesc(file_hypercore_v1_cluster, 16);
 
 /**
  * @generated from message hypercore.v1.GossipKey
@@ -476,7 +523,7 @@ export type GossipKey = Message<"hypercore.v1.GossipKey"> & {
  * Use `create(GossipKeySchema)` to create a new message.
  */
 export const GossipKeySchema: GenMessage<GossipKey> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 16);
+  messageDesc(file_hypercore_v1_cluster, 17);
 
 /**
  * @generated from message hypercore.v1.CreateJoinTokenRequest
@@ -500,7 +547,7 @@ export type CreateJoinTokenRequest = Message<"hypercore.v1.CreateJoinTokenReques
  * Use `create(CreateJoinTokenRequestSchema)` to create a new message.
  */
 export const CreateJoinTokenRequestSchema: GenMessage<CreateJoinTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 17);
+  messageDesc(file_hypercore_v1_cluster, 18);
 
 /**
  * @generated from message hypercore.v1.CreateJoinTokenResponse
@@ -538,7 +585,7 @@ export type CreateJoinTokenResponse = Message<"hypercore.v1.CreateJoinTokenRespo
  * Use `create(CreateJoinTokenResponseSchema)` to create a new message.
  */
 export const CreateJoinTokenResponseSchema: GenMessage<CreateJoinTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 18);
+  messageDesc(file_hypercore_v1_cluster, 19);
 
 /**
  * @generated from message hypercore.v1.ListJoinTokensRequest
@@ -551,7 +598,7 @@ export type ListJoinTokensRequest = Message<"hypercore.v1.ListJoinTokensRequest"
  * Use `create(ListJoinTokensRequestSchema)` to create a new message.
  */
 export const ListJoinTokensRequestSchema: GenMessage<ListJoinTokensRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 19);
+  messageDesc(file_hypercore_v1_cluster, 20);
 
 /**
  * @generated from message hypercore.v1.ListJoinTokensResponse
@@ -568,7 +615,7 @@ export type ListJoinTokensResponse = Message<"hypercore.v1.ListJoinTokensRespons
  * Use `create(ListJoinTokensResponseSchema)` to create a new message.
  */
 export const ListJoinTokensResponseSchema: GenMessage<ListJoinTokensResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 20);
+  messageDesc(file_hypercore_v1_cluster, 21);
 
 /**
  * @generated from message hypercore.v1.JoinToken
@@ -602,7 +649,7 @@ export type JoinToken = Message<"hypercore.v1.JoinToken"> & {
  * Use `create(JoinTokenSchema)` to create a new message.
  */
 export const JoinTokenSchema: GenMessage<JoinToken> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 21);
+  messageDesc(file_hypercore_v1_cluster, 22);
 
 /**
  * @generated from message hypercore.v1.RemoveJoinTokenRequest
@@ -619,7 +666,7 @@ export type RemoveJoinTokenRequest = Message<"hypercore.v1.RemoveJoinTokenReques
  * Use `create(RemoveJoinTokenRequestSchema)` to create a new message.
  */
 export const RemoveJoinTokenRequestSchema: GenMessage<RemoveJoinTokenRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 22);
+  messageDesc(file_hypercore_v1_cluster, 23);
 
 /**
  * @generated from message hypercore.v1.RemoveJoinTokenResponse
@@ -632,7 +679,7 @@ export type RemoveJoinTokenResponse = Message<"hypercore.v1.RemoveJoinTokenRespo
  * Use `create(RemoveJoinTokenResponseSchema)` to create a new message.
  */
 export const RemoveJoinTokenResponseSchema: GenMessage<RemoveJoinTokenResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 23);
+  messageDesc(file_hypercore_v1_cluster, 24);
 
 /**
  * @generated from message hypercore.v1.RevokeRequest
@@ -651,7 +698,7 @@ export type RevokeRequest = Message<"hypercore.v1.RevokeRequest"> & {
  * Use `create(RevokeRequestSchema)` to create a new message.
  */
 export const RevokeRequestSchema: GenMessage<RevokeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 24);
+  messageDesc(file_hypercore_v1_cluster, 25);
 
 /**
  * @generated from message hypercore.v1.RevokeResponse
@@ -701,7 +748,7 @@ export type RevokeResponse = Message<"hypercore.v1.RevokeResponse"> & {
  * Use `create(RevokeResponseSchema)` to create a new message.
  */
 export const RevokeResponseSchema: GenMessage<RevokeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 25);
+  messageDesc(file_hypercore_v1_cluster, 26);
 
 /**
  * @generated from message hypercore.v1.ExposedSecret
@@ -727,7 +774,7 @@ export type ExposedSecret = Message<"hypercore.v1.ExposedSecret"> & {
  * Use `create(ExposedSecretSchema)` to create a new message.
  */
 export const ExposedSecretSchema: GenMessage<ExposedSecret> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 26);
+  messageDesc(file_hypercore_v1_cluster, 27);
 
 /**
  * Something that a revoked node was the last to write.
@@ -769,7 +816,7 @@ export type Unconfirmed = Message<"hypercore.v1.Unconfirmed"> & {
  * Use `create(UnconfirmedSchema)` to create a new message.
  */
 export const UnconfirmedSchema: GenMessage<Unconfirmed> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 27);
+  messageDesc(file_hypercore_v1_cluster, 28);
 
 /**
  * @generated from message hypercore.v1.ReviewRequest
@@ -788,7 +835,7 @@ export type ReviewRequest = Message<"hypercore.v1.ReviewRequest"> & {
  * Use `create(ReviewRequestSchema)` to create a new message.
  */
 export const ReviewRequestSchema: GenMessage<ReviewRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 28);
+  messageDesc(file_hypercore_v1_cluster, 29);
 
 /**
  * @generated from message hypercore.v1.DecideRequest
@@ -814,7 +861,7 @@ export type DecideRequest = Message<"hypercore.v1.DecideRequest"> & {
  * Use `create(DecideRequestSchema)` to create a new message.
  */
 export const DecideRequestSchema: GenMessage<DecideRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 29);
+  messageDesc(file_hypercore_v1_cluster, 30);
 
 /**
  * @generated from message hypercore.v1.ReviewResponse
@@ -833,7 +880,7 @@ export type ReviewResponse = Message<"hypercore.v1.ReviewResponse"> & {
  * Use `create(ReviewResponseSchema)` to create a new message.
  */
 export const ReviewResponseSchema: GenMessage<ReviewResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 30);
+  messageDesc(file_hypercore_v1_cluster, 31);
 
 /**
  * @generated from message hypercore.v1.EnrolledNode
@@ -855,7 +902,7 @@ export type EnrolledNode = Message<"hypercore.v1.EnrolledNode"> & {
  * Use `create(EnrolledNodeSchema)` to create a new message.
  */
 export const EnrolledNodeSchema: GenMessage<EnrolledNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 31);
+  messageDesc(file_hypercore_v1_cluster, 32);
 
 /**
  * @generated from message hypercore.v1.RttRequest
@@ -879,7 +926,7 @@ export type RttRequest = Message<"hypercore.v1.RttRequest"> & {
  * Use `create(RttRequestSchema)` to create a new message.
  */
 export const RttRequestSchema: GenMessage<RttRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 32);
+  messageDesc(file_hypercore_v1_cluster, 33);
 
 /**
  * @generated from message hypercore.v1.RttResponse
@@ -896,7 +943,7 @@ export type RttResponse = Message<"hypercore.v1.RttResponse"> & {
  * Use `create(RttResponseSchema)` to create a new message.
  */
 export const RttResponseSchema: GenMessage<RttResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 33);
+  messageDesc(file_hypercore_v1_cluster, 34);
 
 /**
  * @generated from message hypercore.v1.ReachabilityRequest
@@ -909,7 +956,7 @@ export type ReachabilityRequest = Message<"hypercore.v1.ReachabilityRequest"> & 
  * Use `create(ReachabilityRequestSchema)` to create a new message.
  */
 export const ReachabilityRequestSchema: GenMessage<ReachabilityRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 34);
+  messageDesc(file_hypercore_v1_cluster, 35);
 
 /**
  * @generated from message hypercore.v1.ReachabilityResponse
@@ -936,7 +983,7 @@ export type ReachabilityResponse = Message<"hypercore.v1.ReachabilityResponse"> 
  * Use `create(ReachabilityResponseSchema)` to create a new message.
  */
 export const ReachabilityResponseSchema: GenMessage<ReachabilityResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 35);
+  messageDesc(file_hypercore_v1_cluster, 36);
 
 /**
  * @generated from message hypercore.v1.CordonNodeRequest
@@ -958,7 +1005,7 @@ export type CordonNodeRequest = Message<"hypercore.v1.CordonNodeRequest"> & {
  * Use `create(CordonNodeRequestSchema)` to create a new message.
  */
 export const CordonNodeRequestSchema: GenMessage<CordonNodeRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 36);
+  messageDesc(file_hypercore_v1_cluster, 37);
 
 /**
  * @generated from message hypercore.v1.CordonNodeResponse
@@ -971,7 +1018,7 @@ export type CordonNodeResponse = Message<"hypercore.v1.CordonNodeResponse"> & {
  * Use `create(CordonNodeResponseSchema)` to create a new message.
  */
 export const CordonNodeResponseSchema: GenMessage<CordonNodeResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 37);
+  messageDesc(file_hypercore_v1_cluster, 38);
 
 /**
  * @generated from message hypercore.v1.DrainRequest
@@ -995,7 +1042,7 @@ export type DrainRequest = Message<"hypercore.v1.DrainRequest"> & {
  * Use `create(DrainRequestSchema)` to create a new message.
  */
 export const DrainRequestSchema: GenMessage<DrainRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 38);
+  messageDesc(file_hypercore_v1_cluster, 39);
 
 /**
  * @generated from message hypercore.v1.MoveRequest
@@ -1026,7 +1073,7 @@ export type MoveRequest = Message<"hypercore.v1.MoveRequest"> & {
  * Use `create(MoveRequestSchema)` to create a new message.
  */
 export const MoveRequestSchema: GenMessage<MoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 39);
+  messageDesc(file_hypercore_v1_cluster, 40);
 
 /**
  * @generated from message hypercore.v1.MoveEvent
@@ -1081,7 +1128,7 @@ export type MoveEvent = Message<"hypercore.v1.MoveEvent"> & {
  * Use `create(MoveEventSchema)` to create a new message.
  */
 export const MoveEventSchema: GenMessage<MoveEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 40);
+  messageDesc(file_hypercore_v1_cluster, 41);
 
 /**
  * @generated from message hypercore.v1.WatchClusterRequest
@@ -1094,7 +1141,7 @@ export type WatchClusterRequest = Message<"hypercore.v1.WatchClusterRequest"> & 
  * Use `create(WatchClusterRequestSchema)` to create a new message.
  */
 export const WatchClusterRequestSchema: GenMessage<WatchClusterRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 41);
+  messageDesc(file_hypercore_v1_cluster, 42);
 
 /**
  * @generated from message hypercore.v1.ClusterEvent
@@ -1149,7 +1196,7 @@ export type ClusterEvent = Message<"hypercore.v1.ClusterEvent"> & {
  * Use `create(ClusterEventSchema)` to create a new message.
  */
 export const ClusterEventSchema: GenMessage<ClusterEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 42);
+  messageDesc(file_hypercore_v1_cluster, 43);
 
 /**
  * @generated from message hypercore.v1.UserEvent
@@ -1171,7 +1218,7 @@ export type UserEvent = Message<"hypercore.v1.UserEvent"> & {
  * Use `create(UserEventSchema)` to create a new message.
  */
 export const UserEventSchema: GenMessage<UserEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_cluster, 43);
+  messageDesc(file_hypercore_v1_cluster, 44);
 
 /**
  * Membership and administration of the cluster. Implemented in agent/operations/admin/admin_service.ts.

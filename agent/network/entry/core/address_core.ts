@@ -1,0 +1,177 @@
+import { type Ballot, elect, FITNESS, holderAmong, nextTerm, type Role, type Standing } from "./election.ts";
+import {
+  ANNOUNCE_MS,
+  ASSIGN_RETRY_MS,
+  CONFIRMING_PROBES,
+  LIFETIME_S,
+  LONE_LIFETIME_S,
+  PROBE_MS,
+  RENEW_MS,
+  TICK_MS,
+  UNUSED_PROBES,
+} from "./limits.ts";
+
+/** What the driver must do, in order. All but `roll-call` are methods of `FloatingAddress`. */
+export type AddressEffect =
+  /** Result, if it fails: `assignFailed`. */
+  | { kind: "assign"; lifetimeS: number }
+  | { kind: "remove" }
+  | { kind: "announce" }
+  | { kind: "ask"; mac?: string }
+  /** Finds out whether the machines of a majority answer now. Result, if they do: `majorityAnswered`. */
+  | { kind: "roll-call" };
+
+/** What a node sees of an address on its LAN. */
+export interface LanView {
+  /** Its interface, or why it has none that works. */
+  link: { mac: string } | { problem: string };
+  /** MAC addresses of the other machines that have answered for the address since the last tick. */
+  answers: readonly string[];
+}
+
+/** The probes of a node that is elected or next. */
+interface Watch {
+  /** Id and term of the holder that is watched; empty if there is none. */
+  subject: string;
+  askedMs: number;
+  /** Number of probes since the last answer. */
+  unanswered: number;
+  /** MAC address in the last answer; absent before the first. */
+  mac?: string;
+  /** Value of `unanswered` when a majority last answered a roll call. */
+  reachedAt?: number;
+}
+
+/**
+ * One node's part in the election for one floating address, as a state machine without I/O. Times are on a monotonic clock.
+ *
+ * A node takes no address that a stranger answers for. The successor probes the address all the time, and takes it when it falls silent,
+ * which is sooner than gossip reports a dead machine, and much sooner than a frozen agent.
+ */
+export class AddressCore {
+  #standing: Standing = { fitness: FITNESS.unfit };
+  #term: number | undefined;
+  #isLeftOver = false;
+  #renewal = { atMs: -Infinity, lifetimeS: 0 };
+  #announcement = { dueMs: 0, intervalMs: TICK_MS };
+  /** Ids of the other live nodes that said at the last tick that they are holders. */
+  #rivals = "";
+  #watch: Watch | undefined;
+  #stranger: { mac: string; untilMs: number } | undefined;
+  #failure: { problem: string; untilMs: number } | undefined;
+
+  /** What this node publishes, as of the last tick. */
+  get standing(): Standing {
+    return this.#standing;
+  }
+
+  /** Notes that the machine still has the address from an earlier agent. This node keeps it unless another one has taken over. */
+  foundAssigned(): void {
+    this.#isLeftOver = true;
+  }
+
+  assignFailed(nowMs: number, problem: string): void {
+    this.#failure = { problem, untilMs: nowMs + ASSIGN_RETRY_MS };
+  }
+
+  majorityAnswered(): void {
+    if (this.#watch !== undefined && this.#watch.unanswered > UNUSED_PROBES) {
+      this.#watch.reachedAt ??= this.#watch.unanswered;
+    }
+  }
+
+  /** Call it every {@linkcode TICK_MS}. */
+  tick(nowMs: number, ballot: Ballot, { link, answers }: LanView): AddressEffect[] {
+    if (nowMs >= (this.#failure?.untilMs ?? Infinity)) this.#failure = undefined;
+    const obstacle = "problem" in link ? link.problem : this.#failure?.problem;
+    const fitness = obstacle === undefined ? ballot.fitness : FITNESS.unfit;
+    const hadAddress = this.#term !== undefined || this.#isLeftOver;
+    // After a stall of this agent, the address has expired, and what it knows of the others is outdated.
+    const hasExpired = nowMs - this.#renewal.atMs >= this.#renewal.lifetimeS * 1_000;
+    if (obstacle !== undefined || hasExpired) this.#term = undefined;
+    if (this.#isLeftOver && obstacle === undefined && holderAmong(ballot.others) === undefined) {
+      this.#term = nextTerm(ballot.others);
+    }
+    this.#isLeftOver = false;
+    this.#noteStranger(nowMs, ballot, answers);
+    const effects: AddressEffect[] = [];
+    let role = elect({ fitness, term: this.#term }, ballot);
+    if (role.kind !== "elected" && role.kind !== "successor") this.#watch = undefined;
+    else if (this.#mayTake(nowMs, { role, ballot, answers, effects })) {
+      this.#take(role.term);
+      role = elect({ fitness, term: this.#term }, ballot);
+    }
+    if (role.kind === "holder") effects.push(...this.#hold(nowMs, role, ballot));
+    else this.#term = undefined;
+    if (hadAddress && this.#term === undefined) effects.unshift({ kind: "remove" });
+    const problem = obstacle ?? (this.#stranger && strangerProblem(this.#stranger.mac));
+    this.#standing = { fitness, term: this.#term, mac: "mac" in link ? link.mac : undefined, problem };
+    return effects;
+  }
+
+  #noteStranger(nowMs: number, { others }: Ballot, answers: readonly string[]): void {
+    const isMember = (answer: string) => others.some(({ mac }) => mac === answer);
+    if (this.#stranger && (nowMs >= this.#stranger.untilMs || isMember(this.#stranger.mac))) {
+      this.#stranger = undefined;
+    }
+    const mac = answers.find((answer) => !isMember(answer));
+    // Beside a live holder, only that one reports it. It asks with each announcement.
+    if (mac === undefined || (this.#term === undefined && holderAmong(others) !== undefined)) return;
+    this.#stranger = { mac, untilMs: nowMs + 2 * ANNOUNCE_MS };
+  }
+
+  /** Reports whether this node becomes the holder now. Otherwise adds its probes to `effects`. */
+  #mayTake(nowMs: number, { role, ballot, answers, effects }: {
+    role: Role & { kind: "elected" | "successor" };
+    ballot: Ballot;
+    answers: readonly string[];
+    effects: AddressEffect[];
+  }): boolean {
+    if (role.kind === "elected" && role.isHandOver) return true;
+    const subject = role.kind === "successor" ? `${role.holder.id} ${role.holder.term}` : "";
+    if (this.#watch?.subject !== subject) this.#watch = { subject, askedMs: -Infinity, unanswered: 0 };
+    const watch = this.#watch;
+    // A member that was declared dead has lost its right, even if its machine, or a switch in its name, still answers.
+    const mac = answers.find((answer) => !ballot.others.some(({ mac, isLive }) => mac === answer && !isLive));
+    if (mac !== undefined) Object.assign(watch, { mac, unanswered: 0, reachedAt: undefined });
+    if (nowMs - watch.askedMs < (watch.unanswered === 0 ? PROBE_MS : TICK_MS)) return false;
+    if (role.kind === "elected" && watch.unanswered >= UNUSED_PROBES) return true;
+    if (watch.unanswered >= (watch.reachedAt ?? Infinity) + CONFIRMING_PROBES) return true;
+    effects.push({ kind: "ask", mac: watch.unanswered === 0 ? watch.mac : undefined });
+    watch.askedMs = nowMs;
+    // Silence proves nothing if the holder has never answered, or if this node's own cable is out.
+    if (++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined && watch.reachedAt === undefined) {
+      effects.push({ kind: "roll-call" });
+    }
+    return false;
+  }
+
+  #take(term: number): void {
+    this.#term = term;
+    this.#watch = this.#stranger = undefined;
+    this.#renewal = { atMs: -Infinity, lifetimeS: 0 };
+    this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
+  }
+
+  #hold(nowMs: number, { hasSuccessor }: { hasSuccessor: boolean }, { others }: Ballot): AddressEffect[] {
+    const effects: AddressEffect[] = [], lifetimeS = hasSuccessor ? LIFETIME_S : LONE_LIFETIME_S;
+    if (nowMs - this.#renewal.atMs >= RENEW_MS || lifetimeS !== this.#renewal.lifetimeS) {
+      this.#renewal = { atMs: nowMs, lifetimeS };
+      effects.push({ kind: "assign", lifetimeS });
+    }
+    // Another holder may have led clients to itself.
+    const rivals = others.filter(({ isLive, term }) => isLive && term !== undefined).map(({ id }) => id)
+      .join();
+    if (rivals !== this.#rivals) this.#announcement = { dueMs: 0, intervalMs: TICK_MS };
+    this.#rivals = rivals;
+    const { dueMs, intervalMs } = this.#announcement;
+    if (nowMs < dueMs) return effects;
+    this.#announcement = { dueMs: nowMs + intervalMs, intervalMs: Math.min(2 * intervalMs, ANNOUNCE_MS) };
+    return [...effects, { kind: "announce" }, { kind: "ask" }];
+  }
+}
+
+/** Returns the reason why a node does not use an address for which the machine with this MAC address answers. */
+export function strangerProblem(mac: string): string {
+  return `another machine has it (MAC address ${mac})`;
+}

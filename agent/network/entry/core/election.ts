@@ -1,0 +1,87 @@
+import { compareTexts } from "../../../../runtime/lib/text.ts";
+
+/** How well a node can be the holder. A holder hands over to a node with a higher value. */
+export const FITNESS = {
+  /** It starts or stops, or has no majority or no link. */
+  unfit: 0,
+  /** It serves, but is drained or has trouble. */
+  lastResort: 1,
+  ready: 2,
+} as const;
+
+/** What a node publishes for one election. */
+export interface Standing {
+  /** A value of {@linkcode FITNESS}. */
+  fitness: number;
+  /** Present while it is a holder: a number above those of all earlier holders that it knew of. */
+  term?: number;
+  /** Whether it is a holder that has yet to lead clients to itself. */
+  isPending?: boolean;
+  /** MAC address of its interface for a floating address. */
+  mac?: string;
+  /** Why it cannot do the holder's work. */
+  problem?: string;
+}
+
+/** A node that takes part in an election. */
+export interface Candidate extends Standing {
+  id: string;
+  isLive: boolean;
+}
+
+/** What a node knows at one moment, apart from the state of its own core. */
+export interface Ballot {
+  selfId: string;
+  /** This node's {@linkcode FITNESS}, as far as it is the same in all elections. */
+  fitness: number;
+  /** Whether this node sees a majority, or needs none. */
+  hasQuorum: boolean;
+  /** The other nodes with their last known standings. */
+  others: readonly Candidate[];
+}
+
+/** What a node is in an election. */
+export type Role =
+  /** It stays the holder. `hasSuccessor` says whether another node could take over. */
+  | { kind: "holder"; hasSuccessor: boolean }
+  /** It is to become the holder, because no live node is, or because the one that is wants to hand over. */
+  | { kind: "elected"; term: number; isHandOver: boolean }
+  /** It is next after `holder`, and would begin `term`. */
+  | { kind: "successor"; term: number; holder: Candidate }
+  | { kind: "none" };
+
+/**
+ * Decides the role of a node with the standing `own`. A holder stays as long as no node is fitter, so a node that returns changes
+ * nothing. There is no lease: two holders for a moment damage no data, and {@linkcode holderAmong} ends that when they see each other.
+ */
+export function elect(own: Standing, { selfId, hasQuorum, others }: Ballot): Role {
+  if (!hasQuorum) return { kind: "none" };
+  const self = { ...own, id: selfId, isLive: true }, holder = holderAmong([self, ...others]);
+  const [next] = [self, ...others].filter((each) =>
+    each.isLive && each !== holder && each.fitness > FITNESS.unfit
+  )
+    .sort((a, b) => b.fitness - a.fitness || compareTexts(a.id, b.id));
+  if (holder === self) return { kind: "holder", hasSuccessor: next !== undefined };
+  if (next !== self || own.term !== undefined) return { kind: "none" };
+  const term = nextTerm(others);
+  return holder === undefined || holder.fitness < own.fitness
+    ? { kind: "elected", term, isHandOver: holder !== undefined }
+    : { kind: "successor", term, holder };
+}
+
+/** Returns the live holder with the highest term, and among equals the one with the lowest id; undefined if there is none. */
+export function holderAmong<T extends Candidate>(candidates: readonly T[]): T | undefined {
+  return candidates.filter(({ isLive, term }) => isLive && term !== undefined)
+    .sort((a, b) => b.term! - a.term! || compareTexts(a.id, b.id)).at(0);
+}
+
+/** Returns the term of a node that becomes the holder now. */
+export function nextTerm(others: readonly Candidate[]): number {
+  return others.reduce((highest, { term = 0 }) => Math.max(highest, term), 0) + 1;
+}
+
+/** Reports whether a node with the standing `own` must wait before it stops, because another one is about to take over from it. */
+export function isHandingOver(own: Standing, { others }: Ballot): boolean {
+  if (own.term === undefined) return holderAmong(others)?.isPending === true;
+  return others.some(({ isLive, fitness }) => isLive && fitness > own.fitness);
+}

@@ -1,0 +1,37 @@
+/** Limits, intervals and timeouts of the way in. */
+
+/** Maximum number of floating addresses of a node. */
+export const MAX_FLOATING_ADDRESSES = 8;
+/** Maximum length of a problem in a node's state, characters. */
+export const MAX_PROBLEM_LENGTH = 300;
+/** Interval at which a node evaluates the elections, and repeats an unanswered probe, milliseconds. */
+export const TICK_MS = 250;
+
+/** Lifetime of a floating address, seconds. The kernel takes it from a holder whose agent has not renewed it for so long. */
+export const LIFETIME_S = 5;
+/** The same while no other node could take over. Published ports then work through a restart of the agent. */
+export const LONE_LIFETIME_S = 120;
+/** Interval at which the holder renews an address, and every node looks for its interface, milliseconds. */
+export const RENEW_MS = 1_000;
+/** Time for which a node that has failed to add an address leaves it to others, milliseconds. */
+export const ASSIGN_RETRY_MS = 10_000;
+/** Longest interval between announcements, milliseconds. After a change it doubles from {@linkcode TICK_MS}. */
+export const ANNOUNCE_MS = 16_000;
+/** Interval at which the successor probes an address that answers, milliseconds. */
+export const PROBE_MS = 500;
+/** Number of unanswered probes after which an address counts as unused. */
+export const UNUSED_PROBES = 3;
+/** Number of further unanswered probes after which a successor that is not cut off itself takes the address of a live holder. */
+export const CONFIRMING_PROBES = 2;
+
+/** Timeout of the operator's program, milliseconds. */
+export const COMMAND_TIMEOUT_MS = 30_000;
+/** Interval at which the holder repeats its call, milliseconds. */
+export const UPDATE_MS = 60_000;
+/** Delay before a failed call is repeated, milliseconds. It doubles up to {@linkcode UPDATE_MS}. */
+export const COMMAND_RETRY_MS = 2_000;
+/** Interval at which the other nodes check their program, milliseconds. */
+export const CHECK_MS = 600_000;
+
+/** Longest time by which a hand-over delays a drain or the agent's stop, milliseconds. systemd waits 30 s for the whole stop. */
+export const HAND_OVER_MS = 10_000;

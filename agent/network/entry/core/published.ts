@@ -1,0 +1,111 @@
+import { isIP } from "node:net";
+import type { NodeSummary } from "../../../cluster/state/core/reads.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
+import { type Candidate, holderAmong, type Standing } from "./election.ts";
+import { MAX_FLOATING_ADDRESSES, MAX_PROBLEM_LENGTH } from "./limits.ts";
+
+/** Subject of the election for `--entry-command`. That of any other election is its floating address. */
+export const COMMAND = "command";
+
+/** What a node publishes in the tag {@linkcode TAG.entry} of its signed state, as JSON. */
+export interface PublishedEntry {
+  /** Its standings, by subject. */
+  standings: Readonly<Record<string, Standing>>;
+  /** With {@linkcode COMMAND}: its public addresses, unless it takes no clients. */
+  addresses: readonly string[];
+  /** With {@linkcode COMMAND}: whether it should get clients only if no other node can. */
+  isLastResort?: boolean;
+}
+
+/** A node that has a floating address or a program. */
+export interface EntryNode extends PublishedEntry {
+  id: string;
+  name: string;
+  isSelf: boolean;
+  isLive: boolean;
+}
+
+/** Returns the nodes that take part in any election. Ignores what is malformed in their states. */
+export function entryNodes(
+  nodes: readonly Pick<NodeSummary, "id" | "name" | "isSelf" | "life" | "header">[],
+): EntryNode[] {
+  return nodes.flatMap(({ id, name, isSelf, life, header }) => {
+    const published = parseEntry(header?.tags[TAG.entry]);
+    return published === undefined ? [] : { ...published, id, name, isSelf, isLive: life === "live" };
+  });
+}
+
+/** Returns the nodes that take part in one election. */
+export function candidatesFor(
+  subject: string,
+  nodes: readonly EntryNode[],
+): (Candidate & { name: string })[] {
+  return nodes.flatMap(({ id, name, isLive, standings }) =>
+    subject in standings ? { ...standings[subject], id, name, isLive } : []
+  );
+}
+
+/** Returns the subjects of all elections, sorted. */
+export function subjectsOf(nodes: readonly EntryNode[]): string[] {
+  return [...new Set(nodes.flatMap(({ standings }) => Object.keys(standings)))].sort();
+}
+
+/** Returns what each node is in each of its elections, by its id; see the message `EntryRole`. */
+export function entryRoles(
+  nodes: readonly EntryNode[],
+): Map<string, { subject: string; isHolder: boolean; problem: string }[]> {
+  const holders = new Map(
+    subjectsOf(nodes).map((each) => [each, holderAmong(candidatesFor(each, nodes))?.id]),
+  );
+  return new Map(nodes.map(({ id, isLive, standings }) => [
+    id,
+    Object.entries(standings).map(([subject, { problem = "" }]) => ({
+      subject,
+      isHolder: holders.get(subject) === id,
+      problem: isLive ? problem : "",
+    })),
+  ]));
+}
+
+/** Returns the public addresses of the nodes that should get clients: those of `own` first, and the others sorted. */
+export function servingAddresses(own: PublishedEntry, others: readonly EntryNode[]): string[] {
+  const serving = [own, ...others.filter(({ isLive }) => isLive)].filter(({ addresses }) =>
+    addresses.length > 0
+  );
+  const ready = serving.filter(({ isLastResort }) => !isLastResort),
+    chosen = ready.length > 0 ? ready : serving;
+  const rest = chosen.filter((each) => each !== own).flatMap(({ addresses }) => addresses).sort();
+  return [...new Set([...chosen.includes(own) ? own.addresses : [], ...rest])];
+}
+
+/** Parses the tag {@linkcode TAG.entry}. Returns undefined if it is absent or malformed. */
+export function parseEntry(text: string | undefined): PublishedEntry | undefined {
+  if (text === undefined) return undefined;
+  try {
+    const { standings, addresses, isLastResort } = JSON.parse(text);
+    const known = Object.entries<Record<string, unknown>>(standings)
+      .filter(([subject]) => subject === COMMAND || isAddress(subject)).slice(0, MAX_FLOATING_ADDRESSES + 1);
+    return {
+      standings: Object.fromEntries(known.map(([subject, standing]) => [subject, parseStanding(standing)])),
+      // They become arguments of the operator's program.
+      addresses: (addresses as unknown[]).filter(isAddress).slice(0, 2),
+      isLastResort: isLastResort === true,
+    };
+  } catch {
+    return undefined;
+  }
+}
+
+function parseStanding({ fitness, term, isPending, mac, problem }: Record<string, unknown>): Standing {
+  return {
+    fitness: typeof fitness === "number" ? fitness : 0,
+    term: Number.isSafeInteger(term) ? term as number : undefined,
+    isPending: isPending === true,
+    mac: typeof mac === "string" ? mac : undefined,
+    problem: typeof problem === "string" ? problem.slice(0, MAX_PROBLEM_LENGTH) : undefined,
+  };
+}
+
+function isAddress(text: unknown): text is string {
+  return typeof text === "string" && isIP(text) !== 0 && !text.includes("%");
+}

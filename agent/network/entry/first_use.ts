@@ -1,0 +1,74 @@
+/**
+ * Refuses a floating address or a program that cannot work, when a node gets it. Later starts of the agent do not check it again, so
+ * that no passing trouble keeps a node down after a reboot; the elections report that instead.
+ *
+ * @module
+ */
+import { sleep } from "../../../runtime/lib/async.ts";
+import { RuntimeError } from "../../../runtime/lib/errors.ts";
+import { readIfExists, removeAll, writeAtomically } from "../../../runtime/lib/files.ts";
+import type { FloatingAddress } from "../../../runtime/network/floating/contract.ts";
+import { LanAddress } from "../../../runtime/network/floating/mod.ts";
+import type { EntryConfig } from "../../config.ts";
+import { strangerProblem } from "./core/address_core.ts";
+import { TICK_MS, UNUSED_PROBES } from "./core/limits.ts";
+import { runEntryCommand } from "./entry_command.ts";
+
+/** File in the data directory with the addresses and the program with which an agent has last started, one in each line. */
+const ACCEPTED_FILE = "entry";
+
+/** Returns the part of `entry` with which no agent has started on this data directory last time. */
+export async function newEntry(entry: EntryConfig | undefined, dataDir: string): Promise<EntryConfig> {
+  const accepted = (await readIfExists(`${dataDir}/${ACCEPTED_FILE}`))?.split("\n") ?? [];
+  return {
+    addresses: entry?.addresses.filter((address) => !accepted.includes(address)) ?? [],
+    command: accepted.includes(entry?.command ?? "") ? undefined : entry?.command,
+  };
+}
+
+/** Stores that an agent has started with `entry`. */
+export async function acceptEntry(entry: EntryConfig | undefined, dataDir: string): Promise<void> {
+  const file = `${dataDir}/${ACCEPTED_FILE}`;
+  const text = [...entry?.addresses ?? [], entry?.command ?? []].flat().join("\n");
+  if (text === (await readIfExists(file) ?? "")) return;
+  await (text === "" ? removeAll(file) : writeAtomically(file, text));
+}
+
+/**
+ * Throws `precondition` if this machine cannot use a part of `entry`. Changes nothing. `mayBeHeld` reports whether a member of the
+ * cluster may have an address; for any other one, no machine may answer.
+ */
+export async function checkEntry(
+  { addresses, command }: EntryConfig,
+  { mayBeHeld }: { mayBeHeld: (address: string) => boolean },
+): Promise<void> {
+  for (const address of addresses) {
+    using lan = new LanAddress(address);
+    const link = await lan.isConfigured() ? { problem: "it is this machine's own address" } : lan.locate();
+    if ("problem" in link) throw refusal(address, link.problem);
+    if (!mayBeHeld(address)) await requireUnused(address, lan);
+  }
+  const problem = command && await runEntryCommand(command, { args: ["check"] });
+  if (!problem) return;
+  throw new RuntimeError(
+    "precondition",
+    `Cannot use the entry command "${command}": ${problem}; correct the program, or --entry-command`,
+  );
+}
+
+/** Throws `precondition` if another machine answers for an address that has been located. */
+export async function requireUnused(address: string, lan: FloatingAddress): Promise<void> {
+  for (let probes = 0; probes < UNUSED_PROBES; probes++) {
+    lan.ask();
+    await sleep(TICK_MS);
+    for (const mac of lan.answers()) throw refusal(address, strangerProblem(mac));
+  }
+}
+
+function refusal(address: string, problem: string): RuntimeError {
+  return new RuntimeError(
+    "precondition",
+    `Cannot use the floating address "${address}": ${problem}; choose an unused address of the nodes' LAN, ` +
+      "or in a cloud use --entry-command",
+  );
+}

@@ -1,0 +1,216 @@
+/**
+ * The way in: one node at a time holds a floating address, or runs the operator's program that leads clients to the cluster.
+ * core/ decides without I/O, elections.ts acts, and first_use.ts refuses settings that cannot work. See docs/decisions/entry.md.
+ */
+
+import { Mutex } from "async-mutex";
+import { sleep } from "../../../runtime/lib/async.ts";
+import type { Log } from "../../../runtime/lib/log.ts";
+import { LanAddress } from "../../../runtime/network/floating/mod.ts";
+import type { ClusterWing } from "../../cluster/mod.ts";
+import { isMajority } from "../../cluster/state/core/rank.ts";
+import { TAG } from "../../cluster/state/core/tags.ts";
+import { measureLoss } from "../../cluster/state/machine_probe.ts";
+import type { MachineNetwork } from "../../cluster/state/own_address.ts";
+import type { AgentConfig } from "../../config.ts";
+import type { Feature } from "../../rpc/mod.ts";
+import { type Ballot, FITNESS, isHandingOver, type Standing } from "./core/election.ts";
+import { HAND_OVER_MS, RENEW_MS, TICK_MS } from "./core/limits.ts";
+import { publicAddresses } from "./core/public_addresses.ts";
+import {
+  candidatesFor,
+  COMMAND,
+  type EntryNode,
+  entryNodes,
+  type PublishedEntry,
+  servingAddresses,
+  subjectsOf,
+} from "./core/published.ts";
+import { AddressElection, CommandElection, type Election } from "./elections.ts";
+import { acceptEntry, newEntry, requireUnused } from "./first_use.ts";
+
+/** Maximum number of other machines that a roll call tries. */
+const MAX_ROLL_CALL = 6;
+/** Interval at which a hand-over looks whether it is done, milliseconds. */
+const HAND_OVER_POLL_MS = 25;
+
+export interface EntryOptions {
+  config: Pick<AgentConfig, "entry" | "nodeName" | "dataDir">;
+  nodeId: string;
+  cluster: Pick<ClusterWing, "core" | "membership" | "members" | "durable" | "events">;
+  /** Reports whether this node can start containers, and reach those of other nodes. */
+  isHealthy: () => boolean;
+  /** Returns the machine's addresses, without floating ones. */
+  machineNetwork: () => MachineNetwork;
+  /** Publishes this node's state, with {@linkcode Entry.tags}. */
+  publish: () => void;
+  /** Called when the machine has got or lost a floating address. Resolves when the ports follow that. Never throws. */
+  onMoved: (address: string, isAssigned: boolean) => Promise<void>;
+  log: Log;
+}
+
+/** This node's part in the elections. It has none, and does nothing, without a floating address and a program. */
+export class Entry implements Feature {
+  readonly #options: EntryOptions;
+  readonly #stack = new DisposableStack();
+  readonly #signal = this.#stack.adopt(new AbortController(), (each) => each.abort()).signal;
+  readonly #ticks = new Mutex();
+  /** By subject. */
+  readonly #elections = new Map<string, Election>();
+  #published: PublishedEntry = { standings: {}, addresses: [] };
+  #others: readonly EntryNode[] = [];
+  #ownAddresses = { list: [] as string[], atMs: -Infinity };
+  #phase: "starting" | "serving" | "stopping" = "starting";
+
+  constructor(options: EntryOptions) {
+    const { config: { entry, nodeName }, onMoved, log } = this.#options = options;
+    for (const address of entry?.addresses ?? []) {
+      const election = new AddressElection({
+        address,
+        lan: this.#stack.use(new LanAddress(address)),
+        reachesMajority: () => this.#reachesMajority(),
+        onMoved: (isAssigned) => onMoved(address, isAssigned),
+        log,
+      });
+      this.#elections.set(address, election);
+    }
+    if (entry?.command !== undefined) {
+      const addresses = () => servingAddresses(this.#own(), this.#others);
+      const election = new CommandElection({
+        program: entry.command,
+        nodeName,
+        addresses,
+        signal: this.#signal,
+      });
+      this.#elections.set(COMMAND, election);
+    }
+    this.#published = this.#own();
+  }
+
+  /** The tags that this node adds to its state. */
+  get tags(): Record<string, string> {
+    return this.#elections.size === 0 ? {} : { [TAG.entry]: JSON.stringify(this.#published) };
+  }
+
+  /** Throws `precondition` if a stranger has a floating address that is new to this node and to its cluster. */
+  async start(): Promise<void> {
+    const { config: { entry, dataDir }, cluster } = this.#options;
+    const known = subjectsOf(entryNodes(cluster.core.nodes()).filter(({ isSelf }) => !isSelf));
+    for (const address of (await newEntry(entry, dataDir)).addresses) {
+      using lan = new LanAddress(address);
+      if (!known.includes(address) && "mac" in lan.locate()) await requireUnused(address, lan);
+    }
+    await acceptEntry(entry, dataDir);
+  }
+
+  /** Begins to take part in the elections. Call it once the proxy and the published ports serve clients. */
+  async serve(): Promise<void> {
+    if (this.#elections.size === 0) return;
+    this.#phase = "serving";
+    const tick = () => void (this.#ticks.isLocked() || this.#tick());
+    this.#stack.adopt(setInterval(tick, TICK_MS), clearInterval);
+    await this.#tick();
+  }
+
+  /** Waits until fitter nodes have taken over what this one holds, for {@linkcode HAND_OVER_MS} at most. Never throws. */
+  async handOver(): Promise<void> {
+    if (this.#phase === "starting") return;
+    const held = [...this.#elections].filter(([, { standing }]) => standing.term !== undefined);
+    const endMs = performance.now() + HAND_OVER_MS;
+    while (!this.#signal.aborted) {
+      await this.#tick();
+      if (!held.some(([subject, { standing }]) => isHandingOver(standing, this.#ballot(subject)))) return;
+      if (performance.now() >= endMs) return this.#options.log.warn("no node has taken over the way in yet");
+      await sleep(HAND_OVER_POLL_MS);
+    }
+  }
+
+  /** Hands over for good, because the agent or the machine stops. Without a successor, an address stays for a while. Never throws. */
+  async resign(): Promise<void> {
+    if (this.#phase !== "serving") return;
+    this.#phase = "stopping";
+    await this.handOver();
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#ticks.runExclusive(() => this.#stack.dispose());
+  }
+
+  #tick(): Promise<void> {
+    return this.#ticks.runExclusive(async () => {
+      if (this.#signal.aborted) return;
+      this.#others = entryNodes(this.#options.cluster.core.nodes()).filter(({ isSelf }) => !isSelf);
+      await Promise.all(this.#elections.entries().map(([subject, each]) => each.tick(this.#ballot(subject))));
+      const before = this.#published, now = this.#published = this.#own();
+      if (JSON.stringify(before) === JSON.stringify(now)) return;
+      this.#options.publish();
+      for (const subject of this.#elections.keys()) {
+        this.#report(subject, { before: before.standings[subject], now: now.standings[subject] });
+      }
+    });
+  }
+
+  #ballot(subject: string): Ballot {
+    const others = candidatesFor(subject, this.#others);
+    return { selfId: this.#options.nodeId, fitness: this.#fitness, hasQuorum: this.#hasQuorum, others };
+  }
+
+  get #hasQuorum(): boolean {
+    const { core, membership, members: { enrolled } } = this.#options.cluster;
+    if (membership.self.status !== "alive") return false;
+    // A node that has just started knows no others, however many there are.
+    return core.hasMajority || core.headcount.known === 2 ||
+      (core.headcount.known === 1 && enrolled.everyone.filter(({ id }) => enrolled.isMember(id)).length <= 2);
+  }
+
+  get #fitness(): number {
+    const { cluster: { durable }, isHealthy } = this.#options;
+    if (this.#phase !== "serving" || !this.#hasQuorum) return FITNESS.unfit;
+    return durable.isCordoned || !isHealthy() ? FITNESS.lastResort : FITNESS.ready;
+  }
+
+  #own(): PublishedEntry {
+    const standings = Object.fromEntries(
+      this.#elections.entries().map(([key, { standing }]) => [key, standing]),
+    );
+    if (!this.#elections.has(COMMAND) || this.#fitness === FITNESS.unfit) return { standings, addresses: [] };
+    const { machineNetwork, cluster: { membership } } = this.#options, nowMs = performance.now();
+    if (nowMs - this.#ownAddresses.atMs >= RENEW_MS) {
+      this.#ownAddresses = {
+        list: publicAddresses(machineNetwork(), membership.self.address.host),
+        atMs: nowMs,
+      };
+    }
+    const isLastResort = this.#fitness === FITNESS.lastResort || undefined;
+    return { standings, addresses: this.#ownAddresses.list, isLastResort };
+  }
+
+  /** Tries the machines of live members, whose kernels answer even if their agents do not. Of many, a sample stands for all. */
+  async #reachesMajority(): Promise<boolean> {
+    const { core, membership } = this.#options.cluster;
+    const others = core.nodes().filter(({ isSelf, life }) => !isSelf && life === "live").slice(
+      0,
+      MAX_ROLL_CALL,
+    );
+    const count = { alive: 1, known: Math.min(core.headcount.known, MAX_ROLL_CALL + 1) };
+    const { promise, resolve } = Promise.withResolvers<boolean>();
+    void Promise.all(others.map(async ({ id }) => {
+      const address = membership.locate(id), probes = { count: 1, intervalMs: 0, signal: this.#signal };
+      if (address !== undefined && await measureLoss(address, probes) === 0) count.alive++;
+      if (isMajority(count)) resolve(true);
+    })).then(() => resolve(false));
+    return await promise;
+  }
+
+  #report(subject: string, { before, now }: { before: Standing; now: Standing }): void {
+    const { config: { nodeName }, cluster: { events }, log } = this.#options;
+    if (now.problem !== undefined && now.problem !== before.problem) {
+      log.warn("the way in has a problem", { subject, reason: now.problem });
+    }
+    if ((now.term === undefined) === (before.term === undefined)) return;
+    const what = subject === COMMAND ? "runs the entry command" : `holds the floating address ${subject}`;
+    const text = `Node "${nodeName}" ${now.term === undefined ? "no longer " : ""}${what}`;
+    log.info("cluster", { node: nodeName, note: text });
+    events.emit(nodeName, { case: "note", value: text });
+  }
+}

@@ -1,0 +1,111 @@
+import { FITNESS, holderAmong } from "../../../network/entry/core/election.ts";
+import {
+  candidatesFor,
+  COMMAND,
+  type EntryNode,
+  parseEntry,
+  subjectsOf,
+} from "../../../network/entry/core/published.ts";
+import { TAG } from "../../../cluster/state/core/tags.ts";
+import type { Finding } from "./finding.ts";
+import { type NodeInfo, type Snapshot, someOf } from "./snapshot.ts";
+
+/** The addresses in a domain's A and AAAA records. */
+export interface DomainAddresses {
+  domain: string;
+  ipv4: readonly string[];
+  ipv6: readonly string[];
+}
+
+/** Returns the state of each floating address and of the entry command, and the domains that depend on one machine. */
+export function entryFindings(
+  { nodes }: Pick<Snapshot, "nodes">,
+  domains: readonly DomainAddresses[],
+): Finding[] {
+  const members = [...nodes.values()].filter(({ life }) => life !== "revoked");
+  const entries = members.flatMap(({ id, name, life, tags }): EntryNode | [] => {
+    const published = parseEntry(tags[TAG.entry]);
+    return published === undefined ? [] : { ...published, id, name, isSelf: false, isLive: life === "live" };
+  });
+  // What only absent nodes have may be a setting that was given up.
+  const subjects = subjectsOf(entries.filter(({ isLive }) => isLive));
+  const isAlone = members.length === 1;
+  return [
+    ...subjects.map((subject) => electionFinding(subject, { entries, isAlone })),
+    ...isAlone ? [] : domains.flatMap((domain) => domainFindings(domain, { members, entries })),
+  ];
+}
+
+function electionFinding(
+  subject: string,
+  { entries, isAlone }: { entries: EntryNode[]; isAlone: boolean },
+): Finding {
+  const all = candidatesFor(subject, entries), live = all.filter(({ isLive }) => isLive);
+  const holder = holderAmong(live), isCommand = subject === COMMAND;
+  const [does, flag] = isCommand
+    ? ["runs", "--entry-command FILE"]
+    : ["holds", `--floating-address ${subject}`];
+  const line = { topic: "entry", subject }, state = `${holder?.name ?? "no node"} ${does} it`;
+  const failing = live.filter(({ problem }) => problem !== undefined);
+  if (failing.length > 0 || holder === undefined) {
+    const reasons = Array.from(
+      Map.groupBy(failing, ({ problem }) => problem),
+      ([problem, nodes]) => `; on ${someOf(nodes.map(({ name }) => name))}, ${problem}`,
+    );
+    return {
+      ...line,
+      status: holder === undefined || holder.problem !== undefined ? "critical" : "warning",
+      text: state + reasons.slice(0, 3).join(""),
+      remedy: failing.length === 0
+        ? "a node needs a majority of the members for that; start the missing ones"
+        : `correct ${isCommand ? "the program or its credentials" : "that"}; the agents keep trying`,
+    };
+  }
+  const standby = live.filter((each) => each !== holder && each.fitness > FITNESS.unfit).map(({ name }) =>
+    name
+  );
+  if (standby.length > 0) {
+    return { ...line, status: "ok", text: `${state}; ${someOf(standby)} can take over`, remedy: "" };
+  }
+  if (isAlone) return { ...line, status: "ok", text: state, remedy: "" };
+  const absent = all.filter((each) => each !== holder).map(({ name }) => name);
+  return {
+    ...line,
+    status: "warning",
+    text: `${state}, and no other node can take over`,
+    remedy: absent.length > 0
+      ? `bring back ${someOf(absent)}`
+      : `run "hypercore install ${flag}" on the other nodes`,
+  };
+}
+
+function domainFindings(
+  { domain, ipv4, ipv6 }: DomainAddresses,
+  { members, entries }: { members: readonly NodeInfo[]; entries: readonly EntryNode[] },
+): Finding[] {
+  const runner = holderAmong(candidatesFor(COMMAND, entries)), floating = subjectsOf(entries);
+  const line = { topic: "domain", subject: domain };
+  for (const addresses of [ipv4, ipv6]) {
+    const owners = addresses.map((address) =>
+      members.filter(({ probe }) => probe?.addresses.includes(address))
+    );
+    const [only, ...more] = new Set(owners.flat());
+    if (only === undefined || more.length > 0 || owners.some(({ length }) => length === 0)) continue;
+    // A floating address has a finding of its own, and the entry command may name only the node that runs it.
+    if (addresses.some((address) => floating.includes(address)) || only.id === runner?.id) continue;
+    const sameVersion = floating.filter((each) =>
+      each !== COMMAND && each.includes(":") === (addresses === ipv6)
+    );
+    return [{
+      ...line,
+      status: "warning",
+      text: `it leads only to ${only.name} (${
+        addresses.join(", ")
+      }), so clients cannot reach it if that machine dies`,
+      remedy: sameVersion.length > 0
+        ? `point it at the floating address ${sameVersion[0]}`
+        : "point it at a --floating-address or a load balancer, or let an --entry-command change its records",
+    }];
+  }
+  return [];
+}

@@ -1,0 +1,28 @@
+import { AbortScope } from "../../../runtime/lib/async.ts";
+import type { DomainNetwork } from "../../network/certificates/domain_check.ts";
+import type { DomainAddresses } from "./core/entry_findings.ts";
+import type { Snapshot } from "./core/snapshot.ts";
+
+/** Maximum number of domains that one check looks up. */
+export const MAX_RESOLVED_DOMAINS = 64;
+/** Timeout of all lookups together, milliseconds. */
+const RESOLVE_MS = 3_000;
+
+/** Looks up the domains of the workloads, except wildcards. One whose lookup fails has no addresses. Never throws. */
+export async function resolveDomains(
+  { workloads }: Pick<Snapshot, "workloads">,
+  { network, signal }: { network: Pick<DomainNetwork, "resolve">; signal: AbortSignal },
+): Promise<DomainAddresses[]> {
+  const domains = new Set(
+    workloads.flatMap(({ request }) => request.domains).filter((name) => !name.startsWith("*")),
+  );
+  using scope = new AbortScope([signal], { timeoutMs: RESOLVE_MS });
+  return await Promise.all(
+    [...domains].sort().slice(0, MAX_RESOLVED_DOMAINS).map(async (domain) => {
+      const [ipv4, ipv6] = await Promise.all(
+        (["A", "AAAA"] as const).map((type) => network.resolve(domain, type, scope.signal).catch(() => [])),
+      );
+      return { domain, ipv4, ipv6 };
+    }),
+  );
+}

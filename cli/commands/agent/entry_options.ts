@@ -1,0 +1,59 @@
+import ipaddr from "ipaddr.js";
+import type { EntryConfig } from "../../../agent/config.ts";
+import { MAX_FLOATING_ADDRESSES } from "../../../agent/network/entry/core/limits.ts";
+import { formatAddress, parseAddress } from "../../../runtime/lib/ip_address.ts";
+import { UsageError } from "../../exit.ts";
+import { collected, parsed } from "../../options/mod.ts";
+
+/** Ranges of ipaddr.js whose addresses lead no client of a LAN to one machine. */
+const UNUSABLE = ["unspecified", "broadcast", "multicast", "linkLocal", "loopback"];
+
+/** The values of {@linkcode floatingAddressOption} and {@linkcode entryCommandOption}. */
+export interface EntryFlags {
+  floatingAddress?: readonly string[];
+  entryCommand?: string;
+}
+
+/** Returns the option `--floating-address`. */
+export function floatingAddressOption() {
+  return collected(
+    "--floating-address <ip>",
+    "unused address of the LAN, which one live node at a time holds for clients",
+    parseFloatingAddress,
+  );
+}
+
+/** Returns the option `--entry-command`. */
+export function entryCommandOption() {
+  return parsed(
+    "--entry-command <file>",
+    "program that points DNS records or a cloud's floating address at live nodes",
+    (text) => {
+      // The path goes into the service's settings, and into a command of `node add`.
+      if (/^\/[\w./+@:-]+$/.test(text)) return text;
+      throw new Error(`"${text}" is not an absolute path without spaces and special characters`);
+    },
+  );
+}
+
+/** Returns the configuration for the flags; undefined without any. Throws {@linkcode UsageError}. */
+export function entryConfig({ floatingAddress = [], entryCommand }: EntryFlags): EntryConfig | undefined {
+  const addresses = [...new Set(floatingAddress)];
+  if (addresses.length > MAX_FLOATING_ADDRESSES) {
+    throw new UsageError(`--floating-address: at most ${MAX_FLOATING_ADDRESSES} addresses`);
+  }
+  return addresses.length === 0 && entryCommand === undefined
+    ? undefined
+    : { addresses, command: entryCommand };
+}
+
+/** Returns an address in the notation of RFC 5952, so that all nodes spell it alike. Throws an Error with the reason. */
+export function parseFloatingAddress(text: string): string {
+  const bytes = parseAddress(text);
+  if (bytes === undefined) throw new Error(`"${text}" is not an IP address without a prefix length`);
+  const address = formatAddress(bytes);
+  if (UNUSABLE.includes(ipaddr.parse(address).range())) {
+    throw new Error(`"${text}" is not an address of a LAN`);
+  }
+  return address;
+}

@@ -1,0 +1,120 @@
+/**
+ * Floating addresses: addresses of a LAN that one machine after another has. networks.ts finds their interface, and neighbor_socket.ts
+ * speaks ARP and Neighbor Discovery. See docs/decisions/entry.md.
+ */
+
+import { isIPv6 } from "node:net";
+import { type RunCommand, runCommand } from "../../lib/command.ts";
+import { reasonOf, RuntimeError } from "../../lib/errors.ts";
+import type { FloatingAddress } from "./contract.ts";
+import { type Link, NeighborSocket } from "./neighbor_socket.ts";
+import { networkOf } from "./networks.ts";
+
+const TIMEOUT_MS = 10_000;
+
+/** An interface in the output of `ip -json address`. */
+interface ListedInterface {
+  ifname: string;
+  addr_info: { local?: string; prefixlen?: number; dynamic?: boolean; deprecated?: boolean }[];
+}
+
+/** A {@linkcode FloatingAddress} of the real machine. Disposal leaves the address until it expires. */
+export class LanAddress implements FloatingAddress {
+  readonly #address: string;
+  readonly #cidr: string;
+  readonly #run: RunCommand;
+  #socket: NeighborSocket | undefined;
+
+  /** `address` is in the notation of RFC 5952. */
+  constructor(address: string, run = runCommand) {
+    this.#address = address;
+    this.#cidr = `${address}/${isIPv6(address) ? 128 : 32}`;
+    this.#run = run;
+  }
+
+  locate(): { mac: string } | { problem: string } {
+    const found = networkOf(this.#address, Deno.networkInterfaces());
+    if ("problem" in found) {
+      this[Symbol.dispose]();
+      return found;
+    }
+    // An IPv4 address can have a label such as "eth0:1".
+    const link = { name: found.name.split(":")[0], mac: found.mac };
+    try {
+      const state = this.#socketOn(link).state();
+      if (state === "up") return link;
+      return { problem: `${link.name} ${state === "without-neighbors" ? "is no Ethernet" : "has no link"}` };
+    } catch (error) {
+      return { problem: reasonOf(error) };
+    }
+  }
+
+  async isAssigned(): Promise<boolean> {
+    return (await this.#holdingInterfaces({ isFloating: true })).length > 0;
+  }
+
+  /** Reports whether another program, or the machine's configuration, has given it the address. Throws `failed`. */
+  async isConfigured(): Promise<boolean> {
+    return (await this.#holdingInterfaces({ isFloating: false })).length > 0;
+  }
+
+  async assign(lifetimeS: number): Promise<void> {
+    if (this.#socket === undefined) throw new RuntimeError("failed", "its interface is gone");
+    // A host prefix and `preferred_lft 0` keep the machine's own connections from using the address.
+    const lifetimes = ["valid_lft", String(lifetimeS), "preferred_lft", "0"];
+    const flags = isIPv6(this.#address) ? ["nodad", "noprefixroute"] : [];
+    await this.#ip("address", "replace", this.#cidr, "dev", this.#socket.link.name, ...lifetimes, ...flags);
+  }
+
+  async remove(): Promise<void> {
+    for (const name of await this.#holdingInterfaces({ isFloating: true })) {
+      await this.#ip("address", "delete", this.#cidr, "dev", name).catch(async (error) => {
+        if (await this.isAssigned()) throw error;
+      });
+    }
+  }
+
+  announce(): void {
+    this.#socket?.announce();
+  }
+
+  ask(mac?: string): void {
+    this.#socket?.ask(mac);
+  }
+
+  answers(): string[] {
+    return this.#socket?.answers() ?? [];
+  }
+
+  [Symbol.dispose](): void {
+    this.#socket?.[Symbol.dispose]();
+    this.#socket = undefined;
+  }
+
+  #socketOn(link: Link): NeighborSocket {
+    const { name, mac } = this.#socket?.link ?? {};
+    if (name !== link.name || mac !== link.mac || this.#socket?.state() === "replaced") {
+      this[Symbol.dispose]();
+    }
+    return this.#socket ??= new NeighborSocket(this.#address, link);
+  }
+
+  /** Returns the names of the interfaces that have the address as {@linkcode assign} adds it, or else in another way. */
+  async #holdingInterfaces({ isFloating }: { isFloating: boolean }): Promise<string[]> {
+    const listed: ListedInterface[] = JSON.parse(
+      await this.#ip("-json", "address", "show", "to", this.#cidr),
+    );
+    return listed.filter(({ addr_info = [] }) =>
+      addr_info.some(({ local, prefixlen, dynamic = false, deprecated = false }) =>
+        local === this.#address &&
+        isFloating === (`${local}/${prefixlen}` === this.#cidr && dynamic && deprecated)
+      )
+    ).map(({ ifname }) => ifname);
+  }
+
+  async #ip(...args: string[]): Promise<string> {
+    const { code, stdout, stderr } = await this.#run({ program: "ip", args, timeoutMs: TIMEOUT_MS });
+    if (code === 0) return stdout;
+    throw new RuntimeError("failed", `ip: ${stderr.trim() || `exit code ${code}`}`);
+  }
+}
