@@ -18,6 +18,7 @@ const MAY_IMPORT: Record<string, readonly string[]> = {
     "runtime/image/archive.ts",
     "runtime/mirror/requirements.ts",
     "runtime/network/firewall/mod.ts",
+    "runtime/network/floating/networks.ts",
     "runtime/network/interface_names.ts",
     "runtime/traces.ts",
     "runtime/vm/host.ts",

@@ -9,12 +9,16 @@ import { LiveCluster, step } from "./live_cluster.ts";
 import { sshMachine } from "./ssh_machine.ts";
 
 const ADDRESS = TestLan.address(1);
+const FLOATING = "10.77.0.100";
 const LOGIN = `root@${ADDRESS}`;
 /** A proxy that does not exist, and that neither ssh:// nor the traffic between nodes may use. */
 const PROXY = "http://ann:s3cret@proxy.test:3128";
 
 Deno.test("a machine is added and used over ssh", async (t) => {
-  await using cluster = await LiveCluster.start(1, { spareHosts: 1 });
+  await using cluster = await LiveCluster.start(1, {
+    spareHosts: 1,
+    flags: ["--floating-address", FLOATING],
+  });
   const [n1] = cluster.agents;
   await using n2 = await LiveAgent.prepare({ host: cluster.lan.hosts[1], name: "n2" });
   const machine = await sshMachine(n2);
@@ -56,7 +60,13 @@ Deno.test("a machine is added and used over ssh", async (t) => {
     const before = { join: join(), logins: logins() };
     const adding = add(LOGIN, { https_proxy: PROXY });
     await until("the settings have a new token", () => join() !== before.join);
-    n2.wrapper = ["env", `HYPERCORE_JOIN=${join()}`, `ALL_PROXY=${PROXY}`];
+    assert.equal(parseEnv(read("default/hypercore")).HYPERCORE_FLOATING_ADDRESS, FLOATING);
+    n2.wrapper = [
+      "env",
+      `HYPERCORE_JOIN=${join()}`,
+      `HYPERCORE_FLOATING_ADDRESS=${FLOATING}`,
+      `ALL_PROXY=${PROXY}`,
+    ];
     // With TLS, which the remote end of ssh:// must verify.
     n2.flags = ["--cluster-bind-addr", `${ADDRESS}:7946`, "--http-bind-addr", "0.0.0.0:8001"];
     await n2.run();
@@ -66,6 +76,23 @@ Deno.test("a machine is added and used over ssh", async (t) => {
     assert.doesNotMatch(out + read("arguments"), /s3cret/);
     assert.match(out, /n2 has joined, at .*:7946\n$/);
     await assertTidy();
+  });
+  await step(t, "the new node takes over the floating address from a cordoned one", async () => {
+    const having = () =>
+      Promise.all(
+        [n1, n2].map(async ({ host }) =>
+          (await host.run("ip", "address", "show", "to", FLOATING)).stdout !== ""
+        ),
+      );
+    await until(
+      "n2 can take over",
+      async () => /^ok +entry .* n1 holds it; n2 can/m.test((await n1.cli(["check"])).out),
+    );
+    assert.deepEqual(await having(), [true, false]);
+    await n1.ok("cordon", "n1");
+    assert.deepEqual(await having(), [false, true]);
+    await n1.ok("uncordon", "n1");
+    assert.match(await n1.ok("members"), /^n1\* .* standby .*\nn2 .* 10.77.0.100 /m);
   });
   await step(t, "ssh:// carries calls, streams and exit codes with one login", async () => {
     await n1.load(busyboxImage(), "test/web:1");

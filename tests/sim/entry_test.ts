@@ -1,0 +1,144 @@
+import assert from "node:assert/strict";
+import { LONE_LIFETIME_S } from "../../agent/network/entry/core/limits.ts";
+import { seededRandom } from "../../gossip/random.ts";
+import { SEED } from "../support/seed.ts";
+import { EntryWorld, type Machine } from "./entry_world.ts";
+
+const SEEDS = Number(Deno.env.get("HYPERCORE_ENTRY_SEEDS") ?? 6);
+/** Time for the failure detection, a slow call of the program and its repetition, milliseconds. */
+const SETTLE_MS = 100_000;
+
+interface Fault {
+  begin(world: EntryWorld, machine: Machine): unknown;
+  end(world: EntryWorld, machine: Machine): unknown;
+  /** Longest time for which it may keep the client from a machine with the address, milliseconds. */
+  maxGapMs: number;
+}
+
+const restart = (world: EntryWorld, machine: Machine) => world.start(machine);
+const setting = (during: Partial<Machine>, after: Partial<Machine>) => ({
+  begin: (_: EntryWorld, machine: Machine) => Object.assign(machine, during),
+  end: (_: EntryWorld, machine: Machine) => Object.assign(machine, after),
+});
+const FAULTS: Record<string, Fault> = {
+  power: { begin: (world, machine) => world.cutPower(machine), end: restart, maxGapMs: 2_500 },
+  cable: { ...setting({ isPlugged: false }, { isPlugged: true }), maxGapMs: 2_500 },
+  freeze: { ...setting({ isFrozen: true }, { isFrozen: false }), maxGapMs: 2_500 },
+  kill: { begin: (_, machine) => machine.agent = undefined, end: restart, maxGapMs: 2_500 },
+  partition: { ...setting({ side: 1 }, { side: 0 }), maxGapMs: 2_500 },
+  drain: { ...setting({ isCordoned: true }, { isCordoned: false }), maxGapMs: 0 },
+  stop: { begin: (world, machine) => world.stop(machine), end: restart, maxGapMs: 0 },
+};
+
+function forSeeds(play: (world: EntryWorld, what: string) => void, sizes: readonly number[]): void {
+  for (let seed = SEED; seed < SEED + SEEDS; seed++) {
+    const world = new EntryWorld(sizes[seed % sizes.length], seededRandom(seed));
+    world.run(SETTLE_MS);
+    play(world, `SEED=${seed}`);
+  }
+}
+
+/** Asserts that exactly one of `live` has the address, that the client knows it, and that the records name them all. Returns it. */
+function assertSettled(world: EntryWorld, live: readonly Machine[], what: string): Machine {
+  const { having, target, records } = world;
+  assert.deepEqual(having.map(({ id }) => id), [target?.id], what);
+  assert.ok(live.includes(target!), what);
+  assert.equal(records, live.map(({ id }) => id).sort().join(), what);
+  return target!;
+}
+
+Deno.test("the address leaves a troubled holder soon, and stays when that returns", () => {
+  forSeeds((world, seed) => {
+    for (const [name, { begin, end, maxGapMs }] of Object.entries(FAULTS)) {
+      for (const hitsHolder of [true, false]) {
+        const what = `${seed}, ${name} of ${hitsHolder ? "the holder" : "another node"}`;
+        const first = assertSettled(world, world.machines, what);
+        const others = world.machines.filter((each) => each !== first);
+        const hit = hitsHolder ? first : others[world.random.int(others.length)];
+        world.longestGapMs = 0;
+        begin(world, hit);
+        world.run(SETTLE_MS + world.random.int(1_000));
+        const second = assertSettled(world, world.machines.filter((each) => each !== hit), what);
+        if (!hitsHolder) assert.equal(second, first, what);
+        end(world, hit);
+        world.run(SETTLE_MS);
+        assert.equal(world.target, second, what);
+        assert.ok(
+          world.longestGapMs <= (hitsHolder ? maxGapMs : 0),
+          `${what}: a gap of ${world.longestGapMs} ms`,
+        );
+      }
+    }
+  }, [3, 4, 5]);
+});
+
+Deno.test("after overlapping faults of any length there is one holder again", () => {
+  forSeeds((world, what) => {
+    const { random, machines } = world, faults = Object.values(FAULTS);
+    world.loss = 0.05;
+    for (let round = 0; round < 5; round++) {
+      const active = new Map<Machine, Fault>();
+      for (let change = 0; change < 12; change++) {
+        const machine = machines[random.int(machines.length)], fault = active.get(machine);
+        if (active.delete(machine)) fault!.end(world, machine);
+        else active.set(machine, faults[random.int(faults.length)]).get(machine)!.begin(world, machine);
+        world.run(random.int([500, 5_000, 30_000][random.int(3)]));
+      }
+      for (const [machine, fault] of active) fault.end(world, machine);
+      world.run(SETTLE_MS);
+      assertSettled(world, machines, `${what}, round ${round}`);
+    }
+  }, [1, 2, 3, 4, 5, 6]);
+});
+
+Deno.test("a minority holds no address, but one of two nodes does", () => {
+  forSeeds((world, what) => {
+    const last = world.machines[0];
+    for (const machine of world.machines.slice(1)) world.cutPower(machine);
+    world.run(SETTLE_MS);
+    assert.deepEqual(world.having, world.machines.length === 2 ? [last] : [], what);
+  }, [2, 3]);
+});
+
+Deno.test("a successor whose cable was out for a moment does not take the address", () => {
+  forSeeds((world, what) => {
+    const holder = world.target;
+    for (const machine of world.machines.filter((each) => each !== holder)) {
+      machine.isPlugged = false;
+      world.run(4_000);
+      machine.isPlugged = true;
+      world.run(20_000);
+      assert.deepEqual([world.having, world.target], [[holder], holder], what);
+    }
+  }, [2, 3]);
+});
+
+Deno.test("an only node keeps the address through a restart, but not for ever", () => {
+  const world = new EntryWorld(1, seededRandom(SEED)), [only] = world.machines;
+  world.run(10_000);
+  world.longestGapMs = 0;
+  for (const { begin } of [FAULTS.stop, FAULTS.kill]) {
+    begin(world, only);
+    world.run(60_000);
+    world.start(only);
+    world.run(200_000);
+  }
+  assert.equal(world.longestGapMs, 0);
+  world.stop(only);
+  world.run(LONE_LIFETIME_S * 1_000 + 1_000);
+  assert.deepEqual(world.having, []);
+});
+
+Deno.test("no node takes an address while a stranger answers for it", () => {
+  const world = new EntryWorld(3, seededRandom(SEED));
+  const problems = () => world.machines.flatMap(({ agent }) => agent!.address.standing.problem ?? []);
+  world.hasStranger = true;
+  world.run(60_000);
+  assert.deepEqual([world.having, problems()], [[], ["another machine has it (MAC address stranger)"]]);
+  world.hasStranger = false;
+  world.run(2_000);
+  assert.deepEqual([world.having.length, problems()], [1, []]);
+  world.hasStranger = true;
+  world.run(20_000);
+  assert.deepEqual([world.having.length, problems().length], [1, 1]);
+});

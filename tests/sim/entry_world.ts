@@ -1,0 +1,213 @@
+// The shipping cores of the way in, on a simulated LAN with a client, a delayed gossip and a slow name server.
+import { AddressCore, type AddressEffect } from "../../agent/network/entry/core/address_core.ts";
+import { CommandCore } from "../../agent/network/entry/core/command_core.ts";
+import {
+  type Ballot,
+  FITNESS,
+  isHandingOver,
+  type Standing,
+} from "../../agent/network/entry/core/election.ts";
+import { COMMAND_TIMEOUT_MS, HAND_OVER_MS, TICK_MS } from "../../agent/network/entry/core/limits.ts";
+import type { Random } from "../../gossip/random.ts";
+
+const STEP_MS = 50;
+/** Times after which gossip gives up a silent machine, and a silent agent on a machine that answers, milliseconds. */
+const [SILENT_MACHINE_MS, SILENT_AGENT_MS] = [6_000, 16_000];
+const START_MS = 2_000;
+/** Interval at which the client asks again who has the address, milliseconds. */
+const CLIENT_CACHE_MS = 20_000;
+
+type Subject = "address" | "command";
+
+/** What an agent knows of another node. */
+interface Known extends Record<Subject, Standing> {
+  takesClients: boolean;
+  hasLeft: boolean;
+  heardMs: number;
+}
+
+interface Agent {
+  address: AddressCore;
+  command: CommandCore;
+  known: Map<Machine, Known>;
+  answers: string[];
+  servesMs: number;
+  tickMs: number;
+  /** Set while it hands over before its stop. */
+  stopsMs?: number;
+}
+
+/** A machine, whose id is also its MAC address. */
+export class Machine {
+  agent?: Agent;
+  isOn = true;
+  isPlugged = true;
+  isFrozen = false;
+  isCordoned = false;
+  /** Machines hear each other's gossip only within a side. The LAN is not affected. */
+  side = 0;
+  /** Time at which the kernel removes the address. */
+  expiresMs = 0;
+
+  constructor(readonly id: string) {}
+}
+
+export class EntryWorld {
+  nowMs = 0;
+  readonly machines: Machine[];
+  /** The ids that the last call of the program has written. */
+  records = "";
+  /** Longest time for which the client's packets have reached no machine with the address; set it to 0 to begin anew. */
+  longestGapMs = 0;
+  /** The machine to which the client sends. */
+  target?: Machine;
+  /** Whether a machine that is no member answers for the address. */
+  hasStranger = false;
+  /** Share of lost ARP packets. */
+  loss = 0;
+  #servedMs = 0;
+  #cachedMs = 0;
+  #timers: { atMs: number; run: () => void }[] = [];
+
+  constructor(size: number, readonly random: Random) {
+    this.machines = Array.from({ length: size }, (_, at) => new Machine(`${random.int(10)}-n${at + 1}`));
+    for (const machine of this.machines) this.start(machine);
+  }
+
+  /** The machines on the LAN that have the address. */
+  get having(): Machine[] {
+    return this.machines.filter((each) => each.isOn && each.isPlugged && each.expiresMs > this.nowMs);
+  }
+
+  start(machine: Machine): void {
+    const servesMs = this.nowMs + START_MS, tickMs = servesMs + this.random.int(TICK_MS);
+    Object.assign(machine, { isOn: true, isFrozen: false });
+    machine.agent = {
+      address: new AddressCore(),
+      command: new CommandCore(),
+      known: new Map(),
+      answers: [],
+      servesMs,
+      tickMs,
+    };
+    this.#later(
+      START_MS - STEP_MS,
+      () => machine.expiresMs > this.nowMs && machine.agent?.address.foundAssigned(),
+    );
+  }
+
+  stop(machine: Machine): void {
+    machine.agent!.stopsMs = this.nowMs + HAND_OVER_MS;
+  }
+
+  cutPower(machine: Machine): void {
+    Object.assign(machine, { isOn: false, agent: undefined, expiresMs: 0 });
+  }
+
+  run(ms: number): void {
+    for (const endMs = this.nowMs + ms; this.nowMs < endMs;) {
+      this.nowMs += STEP_MS;
+      const due = this.#timers.filter(({ atMs }) => atMs <= this.nowMs);
+      this.#timers = this.#timers.filter(({ atMs }) => atMs > this.nowMs);
+      for (const { run } of due) run();
+      for (const machine of this.machines) {
+        if (machine.agent && !machine.isFrozen && this.nowMs >= machine.agent.tickMs) {
+          this.#tick(machine, machine.agent);
+        }
+      }
+      const { having } = this;
+      if (this.nowMs - this.#cachedMs >= CLIENT_CACHE_MS) {
+        [this.target, this.#cachedMs] = [having[this.random.int(having.length)], this.nowMs];
+      }
+      if (having.includes(this.target!)) this.#servedMs = this.nowMs;
+      this.longestGapMs = Math.max(this.longestGapMs, this.nowMs - this.#servedMs);
+    }
+  }
+
+  #tick(machine: Machine, agent: Agent): void {
+    agent.tickMs = this.nowMs + TICK_MS;
+    const ballots = { address: this.#ballot(machine, "address"), command: this.#ballot(machine, "command") };
+    const lan = { link: { mac: machine.id }, answers: agent.answers.splice(0) };
+    for (const effect of agent.address.tick(this.nowMs, ballots.address, lan)) this.#perform(machine, effect);
+    const takesClients = ballots.command.fitness === FITNESS.ready;
+    const others = ballots.command.others.filter(({ isLive }) => isLive).map(({ id }) => id)
+      .filter((id) => [...agent.known].some(([other, known]) => other.id === id && known.takesClients));
+    const call = agent.command.tick(this.nowMs, ballots.command, [
+      ...takesClients ? [machine.id] : [],
+      ...others.sort(),
+    ]);
+    if (call !== undefined) {
+      // One call in ten takes almost as long as it may.
+      this.#later(this.random.int(10) === 0 ? COMMAND_TIMEOUT_MS - 1_000 : 200, () => {
+        const works = machine.isOn && machine.isPlugged;
+        if (works && call.verb === "update") this.records = call.addresses.toSorted().join();
+        agent.command.ended(this.nowMs, works ? undefined : "timed out");
+      });
+    }
+    const standings = { address: agent.address.standing, command: agent.command.standing };
+    const hasLeft = agent.stopsMs !== undefined && (this.nowMs >= agent.stopsMs ||
+      (["address", "command"] as const).every((each) => !isHandingOver(standings[each], ballots[each])));
+    if (hasLeft) machine.agent = undefined;
+    const heardMs = this.nowMs;
+    for (const other of this.machines.filter((other) => this.#reaches(machine, other))) {
+      const receiver = other.agent;
+      this.#later(STEP_MS + this.random.int(400), () => {
+        if (other.isFrozen || heardMs < (receiver?.known.get(machine)?.heardMs ?? 0)) return;
+        receiver?.known.set(machine, { ...standings, takesClients, hasLeft, heardMs });
+      });
+    }
+  }
+
+  #ballot(machine: Machine, subject: Subject): Ballot {
+    const { known, stopsMs } = machine.agent!;
+    const others = [...known].map(([other, { heardMs, hasLeft, [subject]: standing }]) => {
+      const limitMs = this.#reaches(machine, other) && other.isOn ? SILENT_AGENT_MS : SILENT_MACHINE_MS;
+      return { ...standing, id: other.id, isLive: !hasLeft && this.nowMs - heardMs < limitMs };
+    });
+    const alive = 1 + others.filter(({ isLive }) => isLive).length, size = this.#size(machine);
+    const hasQuorum = size <= 2 || 2 * alive > size;
+    const fitness = !hasQuorum || stopsMs
+      ? FITNESS.unfit
+      : machine.isCordoned
+      ? FITNESS.lastResort
+      : FITNESS.ready;
+    return { selfId: machine.id, fitness, hasQuorum, others };
+  }
+
+  #size({ agent }: Machine): number {
+    return this.machines.length - [...agent!.known.values()].filter(({ hasLeft }) => hasLeft).length;
+  }
+
+  #perform(machine: Machine, effect: AddressEffect): void {
+    const arrives = () => machine.isPlugged && this.random.float() >= this.loss;
+    const agent = machine.agent!,
+      others = this.machines.filter((other) => other !== machine && other.isPlugged);
+    switch (effect.kind) {
+      case "assign":
+        return void (machine.expiresMs = this.nowMs + effect.lifetimeS * 1_000);
+      case "remove":
+        return void (machine.expiresMs = 0);
+      case "announce":
+        if (arrives()) [this.target, this.#cachedMs] = [machine, this.nowMs];
+        for (const other of others) if (arrives()) other.agent?.answers.push(machine.id);
+        return;
+      case "ask": {
+        const ids = [...this.having.map(({ id }) => id), ...this.hasStranger ? ["stranger"] : []];
+        const asked = ids.filter((id) => id !== machine.id && id === (effect.mac ?? id) && arrives());
+        return void agent.answers.push(...asked);
+      }
+      case "roll-call": {
+        const alive = 1 + others.filter((other) => other.isOn && this.#reaches(machine, other)).length;
+        if (2 * alive > this.#size(machine)) this.#later(STEP_MS, () => agent.address.majorityAnswered());
+      }
+    }
+  }
+
+  #reaches(from: Machine, to: Machine): boolean {
+    return from !== to && from.isPlugged && to.isPlugged && from.side === to.side;
+  }
+
+  #later(delayMs: number, run: () => void): void {
+    this.#timers.push({ atMs: this.nowMs + delayMs, run });
+  }
+}
