@@ -6,6 +6,7 @@ import {
   isPublicPath,
   isSystemPath,
   isVolumeName,
+  isWithin,
   MAX_MOUNTS,
   targetProblem,
   VOLUME_NAME_RULE,
@@ -14,7 +15,7 @@ import { invalid } from "./invalid.ts";
 import type { Containment } from "../../runtime/volumes/node_paths.ts";
 import { isVm } from "./vm.ts";
 
-export { isPublicPath, isSystemPath };
+export { isPublicPath, isSystemPath, isWithin };
 
 /** Maximum number of copies that a volume can be set to have. */
 export const MAX_COPIES = 3;

@@ -4,9 +4,11 @@
  * After the death of a node, {@linkcode VolumeFailover} brings its volumes here.
  */
 
+import { Allowlist } from "../../runtime/allowlist.ts";
 import type { Fence } from "../../runtime/container/fence.ts";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { BlockStore } from "../../runtime/mirror/contract.ts";
+import { NodeSources } from "../../runtime/volumes/node_sources.ts";
 import type { ClusterWing, Member } from "../cluster/mod.ts";
 import type { ClusterCore } from "../cluster/state/core/cluster_core.ts";
 import type { SerfMember } from "../cluster/state/serf_member.ts";
@@ -210,6 +212,7 @@ export function openStorage(node: NodeContext, options: StorageOptions): Storage
     network,
     locks,
     backups,
+    sources: stack.use(new NodeSources({ allowlist: new Allowlist(config), dataDir: config.dataDir })),
   }));
   // The state of a workload tells whether its volumes were restored.
   cluster.afterLeave.defer(volumeRecords.listen(({ holder }) => holder === nodeId && later.onChange()));

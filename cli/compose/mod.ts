@@ -80,6 +80,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     contents,
     seeds: new Map(),
     folderVolumes: [],
+    excludedFolders: [],
   };
   const services: ReadService[] = [];
   const builds: ImageBuild[] = [];
@@ -119,6 +120,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
     }),
     notes: notes.texts,
     folderVolumes: project.folderVolumes,
+    excludedFolders: project.excludedFolders,
     seeds: [...project.seeds.values()],
     builds,
     folder: reaches.folder,

@@ -29,6 +29,8 @@ export interface ComposeApplication {
   /** Volumes to create and fill from a local folder, unless they already exist. */
   seeds: readonly VolumeSeed[];
   folderVolumes: readonly FolderVolume[];
+  /** Paths of the nodes that `x-hypercore.excluded_folders` keeps from becoming volumes. */
+  excludedFolders: readonly string[];
   /** Images to build and push before the deployment. */
   builds: readonly ImageBuild[];
   /** Real path of the project's folder. */

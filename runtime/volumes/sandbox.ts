@@ -15,14 +15,14 @@ export const OPENED_DIRECTORY = "/opened";
 const CAPABILITIES = "-all,+chown,+dac_override,+fowner,+fsetid,+setfcap,+mknod";
 
 /**
- * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` if it starts in
+ * Shell script that builds a root directory, enters it, and runs a command. $0 is the working directory. Its arguments are `.` and mount options if it starts in
  * {@linkcode Access.opened}, pairs of mount options and a path, then `--` and the command. It needs a new mount namespace, in which it covers /sys, since no data is there. The node's mounts are
  * detached, so that a long backup keeps none of them busy. /proc, which umount needs, stays only in a new pid namespace.
  * A failure has the exit code 125, which none of the programs uses.
  */
 const ENTER = `trap 'exit 125' EXIT; set -e
 mount -nci -t tmpfs -o nosuid,nodev,noexec,mode=755,size=${ROOT_SIZE} sandbox /sys
-if [ "$1" = . ]; then mkdir /sys${OPENED_DIRECTORY}; mount -nci -o bind,nosuid,nodev,noexec . /sys${OPENED_DIRECTORY}; shift; fi
+if [ "$1" = . ]; then mkdir /sys${OPENED_DIRECTORY}; mount -nci -o "$2,nosuid,nodev,noexec" . /sys${OPENED_DIRECTORY}; shift 2; fi
 cd /sys
 mkdir -p dev old proc tmp usr "./$0"; ln -s usr/bin usr/lib usr/lib64 usr/sbin .; : >dev/null
 mount -nci -o bind,ro,nosuid,nodev /usr usr
@@ -42,6 +42,8 @@ export interface Access {
   writable?: readonly string[];
   /** A directory inside a foreign tree, which it can write at {@linkcode OPENED_DIRECTORY}. */
   opened?: ForeignFile;
+  /** Whether it reads `opened` instead, with the file systems that are mounted in it. */
+  isOpenedReadOnly?: boolean;
   /** Working directory; `/` by default. It is empty except for the paths above. */
   cwd?: string;
   /**
@@ -67,7 +69,7 @@ export interface Command {
  */
 export function sandboxed(
   command: Command,
-  { readable = [], writable = [], opened, cwd = "/", isOnNetwork }: Access,
+  { readable = [], writable = [], opened, isOpenedReadOnly, cwd = "/", isOnNetwork }: Access,
 ): Command {
   const path = findProgram(command.program);
   if (path === undefined || Deno.uid() !== 0) return command;
@@ -75,7 +77,7 @@ export function sandboxed(
   // Run it by name if possible, so that its error messages do not begin with a path.
   const program = path === `/usr/bin/${command.program}` ? command.program : path;
   const mounts = [
-    ...opened === undefined ? [] : ["."],
+    ...opened === undefined ? [] : [".", isOpenedReadOnly ? "rbind,ro" : "bind"],
     ...isInUsr ? [] : ["ro", path],
     ...readable.flatMap((each) => ["ro,noexec", resolve(each)]),
     ...writable.flatMap((each) => ["rw,noexec", resolve(each)]),
@@ -85,6 +87,11 @@ export function sandboxed(
   if (opened === undefined) return { program: "unshare", args };
   // A descriptor cannot be mounted in a new namespace, but the working directory moves there with the process.
   return { program: "env", args: [`--chdir=${opened.path}`, "unshare", ...args] };
+}
+
+/** Returns the path at which a {@linkcode sandboxed} command finds {@linkcode Access.opened}. */
+export function openedPath(opened: ForeignFile): string {
+  return Deno.uid() === 0 ? OPENED_DIRECTORY : opened.path;
 }
 
 /** Returns the real path of a program on the PATH; undefined if there is none. */

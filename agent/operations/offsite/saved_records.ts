@@ -19,6 +19,7 @@ const COPIED = [
   "registry/",
   "sent-folder/",
   "app-hostnames/",
+  "app-folders/",
   "acme-account/",
   "domain-certificate/",
   "api-token/",

@@ -7,6 +7,8 @@ import {
   AppRevisionSchema,
   type AppRollout,
   type Content,
+  type GetFoldersResponse,
+  GetFoldersResponseSchema,
   type Plan,
   PlanSchema,
   type Service,
@@ -24,11 +26,13 @@ import { type Address, applicationId, type Uniqueness } from "../placement/uniqu
 import type { OnBehalf, Principal } from "../../rpc/principal.ts";
 import type { WorkloadSecrets } from "../../cluster/secrets/workload_secrets.ts";
 import { parseBackup } from "../../spec/backup_plan.ts";
+import { withFolderVolumes } from "../../spec/folder_volumes.ts";
 import { commonFolder, namedNode, pinnedFolders, writtenFolders } from "../../spec/folders.ts";
 import { checkHostRole, checkPinnedImage } from "../../spec/host_privileges.ts";
 import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
 import { checkCopies } from "../../spec/mounts.ts";
 import { AppCopies } from "./app_copies.ts";
+import { AppFolders, sourceNodes } from "./app_folders.ts";
 import type { AppLocks } from "./app_locks.ts";
 import type { AppStore } from "./app_store.ts";
 import type { AppVolumes, Removal } from "./app_volumes.ts";
@@ -120,6 +124,7 @@ export interface Change {
 interface Next extends Pick<ChoiceRequest, "policyOf">, Pick<ReleaseOptions, "keepsDependents"> {
   services: readonly Service[];
   contents?: readonly Content[];
+  folders?: Application["folders"];
   cause: string;
   /** New backup settings of the services that declare none; a zero interval removes them. */
   backup?: BackupPolicy;
@@ -197,6 +202,7 @@ export class AppChanges {
       return {
         services: all,
         contents,
+        folders: application.folders,
         backup,
         copies: copies || remembered || (mayHideCopies ? undefined : 0),
         cause: ["deploy", ...only].join(" "),
@@ -239,6 +245,21 @@ export class AppChanges {
       change.plan.notes.push(`${reason}, so this only drops the failed update; ${advice}`);
     }
     return change;
+  }
+
+  /** Returns an application's folders of nodes, and the nodes on which it has used them. */
+  async folders(name: string, options: ChangeOptions): Promise<GetFoldersResponse> {
+    // The lock fetches what the last change has written on another node.
+    const lock = await this.#options.locks.take(name, { action: `deploy "${name}"`, ...options });
+    try {
+      const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
+      return create(GetFoldersResponseSchema, {
+        folders: new AppFolders(this.#options).of(name),
+        homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),
+      });
+    } finally {
+      await lock.release();
+    }
   }
 
   /** Changes the number of replicas of the services in `replicas`. */
@@ -366,6 +387,7 @@ export class AppChanges {
         await this.#options.imageChoice.keep(name, serving.map(({ service }) => service!));
       }
       await store.putHostnames(name, this.#inheritedNames(name));
+      await store.putFolders(name, new AppFolders(this.#options).of(name));
       await store.putRecord(name, {
         ...record,
         isRemoving: true,
@@ -401,7 +423,16 @@ export class AppChanges {
           `the limit of ${MAX_APPLICATIONS} applications is reached`,
         );
       }
-      const wanted = next(current), before = current === undefined ? [] : servicesOf(current);
+      const asked = next(current), before = current === undefined ? [] : servicesOf(current);
+      // Neither a rollback nor an older client may lead back to a folder that has become a volume.
+      const moved = new AppFolders(this.#options).after(name, {
+        given: asked.folders,
+        action: options.action,
+      });
+      const wanted = {
+        ...asked,
+        services: asked.services.map((each) => withFolderVolumes(each, moved.volumes)),
+      };
       const images = await this.#options.imageChoice.choose(name, { ...options, ...wanted, before });
       const inherited = { ...this.#inheritedNames(name), ...options.takeOver?.hostnames };
       const { revision, key, contents, isNew } = this.#revise(name, {
@@ -429,7 +460,8 @@ export class AppChanges {
         );
       }
       if (!isNew) {
-        isChanged = !options.isDryRun && await images.commit();
+        if (!options.isDryRun) await store.putFolders(name, moved);
+        isChanged = !options.isDryRun && (await images.commit() || asked.folders !== undefined);
         return { plan, revision: key };
       }
       const problem = joinProblem(revision.services.map(({ service }) => service!), {
@@ -449,6 +481,7 @@ export class AppChanges {
           {
             key,
             value: revision,
+            sourceNodes: sourceNodes(wanted.services, asked.folders),
             ...options,
           },
         );
@@ -461,6 +494,7 @@ export class AppChanges {
       if (options.isDryRun) return { plan, revision: key };
       isChanged = true;
       await store.putHostnames(name, inherited);
+      await store.putFolders(name, moved);
       await store.addRevision(name, { key, value: revision }, contents);
       const byMinority = !core.hasMajority;
       // Wakes the controller, which starts the replicas.

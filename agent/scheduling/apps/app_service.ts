@@ -14,6 +14,7 @@ import type { AppBackups } from "./app_backups.ts";
 import type { AppChanges, Change } from "./app_changes.ts";
 import type { AppStates } from "./app_states.ts";
 import { checkAppName } from "./check_application.ts";
+import { awaitFirstCopies, type FirstCopiesOptions } from "./first_copies.ts";
 import type { ImageUpdates } from "./image_updates.ts";
 import type { Restarts } from "./restarts.ts";
 import { followRemoval, followRollout, type RolloutMessage, type RolloutSources } from "./rollout_stream.ts";
@@ -23,7 +24,7 @@ import type { Suspensions } from "./suspensions.ts";
 export interface AppServiceOptions {
   changes: Pick<
     AppChanges,
-    "deploy" | "protection" | "rollback" | "scale" | "revive" | "setImage" | "remove"
+    "deploy" | "protection" | "rollback" | "scale" | "revive" | "setImage" | "remove" | "folders"
   >;
   adoption: Pick<Adoption, "serviceOf">;
   states: Pick<AppStates, "list">;
@@ -33,6 +34,7 @@ export interface AppServiceOptions {
   suspensions: Suspensions;
   restarts: Restarts;
   jobs: ServiceJobs;
+  copies: FirstCopiesOptions;
 }
 
 /**
@@ -68,6 +70,13 @@ export function appService(options: AppServiceOptions): ServiceImpl<typeof AppSe
       else yield* follow(application.name, change, context, services);
     },
     getProtection: ({ application, ...undeclared }) => changes.protection(application, undeclared),
+    getFolders({ application }, context) {
+      checkAppName(application, `deploy "${application.slice(0, 64)}"`);
+      return changes.folders(application, optionsOf(context));
+    },
+    awaitCopies: async ({ application }, { signal }) => ({
+      problems: await awaitFirstCopies(application, { ...options.copies, signal }),
+    }),
     async *rollback({ application, revision }, context) {
       const scope = scopeOf(context);
       const change = await changes.rollback(application, Number(revision), {

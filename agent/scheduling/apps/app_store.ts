@@ -6,6 +6,8 @@ import {
   type VmSpawnRequest,
 } from "../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import {
+  type AppFolders,
+  AppFoldersSchema,
   AppHostnamesSchema,
   type AppRecord,
   AppRecordSchema,
@@ -42,6 +44,7 @@ const REVISION = "app-revision/";
 const ROLLOUT = "app-rollout/";
 const HOSTNAMES = "app-hostnames/";
 const CONTENT = "content/";
+const FOLDERS = "app-folders/";
 
 /** Maximum number of decoded revisions in the cache. A revision can be large. */
 const MAX_CACHED = 64;
@@ -332,6 +335,18 @@ export class AppStore
     }
   }
 
+  /** Returns an application's folders of nodes as they were stored, also after its removal. app_folders.ts tells which still count. */
+  folders(name: string): AppFolders {
+    return fromBinary(AppFoldersSchema, this.#records.get(`${FOLDERS}${name}`)?.value ?? new Uint8Array());
+  }
+
+  /** Stores them if they have changed. */
+  async putFolders(name: string, folders: AppFolders): Promise<void> {
+    const key = `${FOLDERS}${name}`, value = toBinary(AppFoldersSchema, folders);
+    if (value.toHex() === (this.#records.get(key)?.value?.toHex() ?? "")) return;
+    await (value.length === 0 ? this.#records.remove(key) : this.#records.put(key, value));
+  }
+
   async removeRevision(name: string, key: string): Promise<void> {
     await this.#records.remove(`${REVISION}${name}/${key}`);
   }
@@ -355,7 +370,7 @@ export class AppStore
 
   /** Returns the keys of an application's mutable records. */
   keysOf(name: string): string[] {
-    return [`${APP}${name}`, `${ROLLOUT}${name}`, `${VERSIONS_PREFIX}${name}`, `${HOSTNAMES}${name}`];
+    return [APP, ROLLOUT, VERSIONS_PREFIX, HOSTNAMES, FOLDERS].map((prefix) => prefix + name);
   }
 
   /** Returns the record keys of the desired and the serving revision, without those that this node has already received. */

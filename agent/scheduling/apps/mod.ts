@@ -8,9 +8,11 @@ import type { ServiceImpl } from "@connectrpc/connect";
 import {
   ApplicationSchema,
   AppService,
+  AwaitCopiesRequestSchema,
   ContentSchema,
   DependencySchema,
   DeployRequestSchema,
+  GetFoldersRequestSchema,
   GetProtectionRequestSchema,
   ListAppsRequestSchema,
   RemoveAppRequestSchema,
@@ -244,6 +246,7 @@ export function openApps(options: AppsOptions): Apps {
       newId,
     }),
     rollouts,
+    copies: { nodeId, store, core, appVolumes, volumeRecords, volumes, recordSync, network },
   });
   const describe: RecordKinds[string] = ({ name }) => ({
     subject: `app/${name.split("/")[0]}`,
@@ -268,6 +271,8 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
     access: {
       deploy: { ...CHANGE, stores: "deploy" },
       getProtection: { role: "read", scope: "request" },
+      getFolders: { role: "operate", scope: "request" },
+      awaitCopies: { role: "operate", scope: "request" },
       rollback: CHANGE,
       scale: CHANGE,
       restart: CHANGE,
@@ -301,6 +306,7 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ApplicationSchema, {
         name: ({ name }, scope) => scope.requireName("use application", name),
         ...all("nested", "services contents"),
+        folders: "refused",
       }),
       rules(ServiceSchema, {
         ...all("free", "pullPolicy pullRefreshSeconds updateParallelism updateDelayMs"),
@@ -311,6 +317,8 @@ function appApi(methods: ServiceImpl<typeof AppService>): ClientApi {
       rules(ContentSchema, all("free", "digest data")),
       // Only the application's own volumes count.
       rules(GetProtectionRequestSchema, { application: ownApplication, ...all("free", "services volumes") }),
+      rules(GetFoldersRequestSchema, { application: ownApplication }),
+      rules(AwaitCopiesRequestSchema, { application: ownApplication }),
       rules(RollbackRequestSchema, { application: ownApplication, revision: "free" }),
       rules(ScaleRequestSchema, { application: ownApplication, replicas: "free" }),
       rules(RestartAppRequestSchema, {

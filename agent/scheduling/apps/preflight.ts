@@ -22,6 +22,7 @@ import { newId } from "../../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
 import { refusal, specOf } from "./check_application.ts";
 import {
+  planAtSources,
   planRollingRoom,
   type Predecessor,
   type RollingRoomPlan,
@@ -47,6 +48,8 @@ interface Subject extends Pick<StoredRevision, "key" | "value"> {
   signal?: AbortSignal;
   isDryRun?: boolean;
   takeOver?: TakeOver;
+  /** By service name, the name of the node whose folders are about to be copied into its volumes. */
+  sourceNodes?: ReadonlyMap<string, string>;
 }
 
 /** A replica that the rollout would start. */
@@ -121,7 +124,9 @@ export class Preflight {
       }));
       // Nodes that were not asked yet may have room for all.
       const predecessors = unasked.length > 0 ? [] : this.#predecessors(application, turnover);
-      const plan = planRollingRoom(replicas, { rooms, predecessors, nameOf });
+      const cluster = { rooms, predecessors, nameOf };
+      const plan = planAtSources(replicas, { ...cluster, sourceNodes: subject.sourceNodes }) ??
+        planRollingRoom(replicas, cluster);
       if ("plannedNodes" in plan) {
         const near = takeOver &&
           takeOverNodes(replicas, { application, rooms, nameOf, nodeId: this.#options.nodeId });

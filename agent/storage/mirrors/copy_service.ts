@@ -73,6 +73,9 @@ export function copyService(
       refusal: copyId === "" ? await files.refusal(neededBytes) : "",
       ...await files.room(copyId),
     }),
+    awaitSync: async ({ volumes }, { signal }) => ({
+      problems: await directories.mirrors?.awaitCopies(volumes, signal),
+    }),
     async create(copy, call) {
       const value = await learn(copy);
       if (value.holder !== callerOf(call).nodeId || !isMirrored(value)) throw outdated(value);

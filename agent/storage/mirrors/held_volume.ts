@@ -151,6 +151,10 @@ export class HeldVolume {
       const count = mirrorsInSync(mount.value).length + 1;
       return `volume "${mount.name}" has only ${count} of ${wanted} copies, and gets the rest when that is possible: ${reason}`;
     };
+    // The next round of the upkeep would do that. A failure is in `conversions.problem`.
+    if (!isMirrored(mount.value) && conversions.problem === undefined && !this.#isBusy) {
+      await conversions.convertIfDue().catch(() => {});
+    }
     if (!isMirrored(mount.value)) return problem(conversions.problem ?? "it is not converted yet");
     try {
       await repairs.complete({ signal });
@@ -158,6 +162,15 @@ export class HeldVolume {
       signal.throwIfAborted();
       return problem(repairs.problem ?? reasonOf(error));
     }
+  }
+
+  /** Whether a conversion would disturb a start or a move. */
+  get #isBusy(): boolean {
+    const { directories, manager } = this.#context, { name } = this.mount;
+    return this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
+      manager.usersOf(name).some(({ phase, record }) =>
+        phase === "starting" || record.takenFrom !== undefined
+      );
   }
 
   get #mayRepair(): boolean {
@@ -339,8 +352,7 @@ export class HeldVolume {
   }
 
   async #keepUp(): Promise<void> {
-    const { directories, manager } = this.#context;
-    const { mount, mount: { name }, conversions } = this;
+    const { mount, conversions } = this;
     this.usage = mount.isOpen ? await mount.copy.usage() : undefined;
     const isLow = this.usage?.level && isNearlyFull(this.usage.level, capacityOf(mount.value.mirroring!));
     if (isLow !== undefined && isLow !== mount.value.mirroring!.isNearlyFull) {
@@ -351,11 +363,7 @@ export class HeldVolume {
       await mount.change(amend(mount.primary, { isDamaged }));
     }
     if (this.usage !== undefined && this.#mayRepair && !this.isLeaving) await this.sizing.review(this.usage);
-    const isBusy = this.isLeaving || this.#blocked !== undefined || directories.reserved.has(name) ||
-      manager.usersOf(name).some(({ phase, record }) =>
-        phase === "starting" || record.takenFrom !== undefined
-      );
-    if (!isBusy) await conversions.convertIfDue();
+    if (!this.#isBusy) await conversions.convertIfDue();
   }
 
   async #compareIfDue(): Promise<void> {

@@ -87,7 +87,7 @@ export class SettingsManager {
 
   /** See `MirroredVolumes.configure`. A volume that other workloads have is converted later, when all can be stopped. */
   async configure(request: MirrorRequest, signal?: AbortSignal): Promise<void> {
-    const { manager, groups, log } = this.#context;
+    const { manager, groups, store, log } = this.#context;
     const recovered = volumeNames(request.mounts).filter((name) => mayHaveLostSettings(groups.own(name)));
     const { changes, minimums } = await this.#changesFor(request);
     await this.#apply(changes, async () => {
@@ -96,10 +96,13 @@ export class SettingsManager {
           const volume = this.#held.find(name);
           if (volume === undefined || !await volume.conversions.isDue()) return;
           const isNew = await this.#isNew(name);
-          if (isNew || (changes.has(name) && manager.usersOf(name).length === 1)) {
+          // Another workload of the group may have changed the settings of a volume that was just filled.
+          const isFilled = !isMirrored(volume.mount.value) && volume.conversions.problem === undefined &&
+            (await store.get(name))?.workload === "";
+          if (isNew || ((changes.has(name) || isFilled) && manager.usersOf(name).length === 1)) {
             await volume.conversions.convertUnused().catch((error) => {
-              if (!recovered.includes(name)) throw error;
-              log.warn("cannot mirror a restored volume yet", { volume: name, reason: reasonOf(error) });
+              if (!recovered.includes(name) && (isNew || changes.has(name))) throw error;
+              log.warn("cannot mirror a volume yet", { volume: name, reason: reasonOf(error) });
             });
           }
           // Even the first write to a new volume must survive the loss of this node.

@@ -5,6 +5,7 @@
  */
 
 import { FolderService } from "../../../proto/gen/hypercore/v1/folder_pb.ts";
+import { NodeFolderService } from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { RegisterService } from "../../../proto/gen/hypercore/v1/register_pb.ts";
 import { VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
@@ -18,6 +19,7 @@ import { type AccessRule, changes, clientApi, peerApi, READ } from "../../rpc/ac
 import type { Feature } from "../../rpc/mod.ts";
 import { LEASE_MS } from "./leases.ts";
 import { clusterFolders, type FoldersOptions, localFolders } from "./folder_service.ts";
+import { clusterNodeFolders, localNodeFolders, type NodeFoldersOptions } from "./node_folder_service.ts";
 import { NodeVolumes, type NodeVolumesOptions } from "./node_volumes.ts";
 import { Registers, type RegistersOptions } from "./registers.ts";
 import { VolumeRecords } from "./volume_records.ts";
@@ -99,19 +101,21 @@ export async function openRegisters(
 
 /** Serves the volumes of all nodes to clients, and those of this node to the other members. */
 export function serveVolumes(
-  options: LocalVolumesOptions & ClusterVolumesOptions & FoldersOptions & {
+  options: LocalVolumesOptions & ClusterVolumesOptions & FoldersOptions & NodeFoldersOptions & {
     view: Pick<ClusterView, "withVolume">;
   },
 ): Feature {
   const { nodeId, nodeName, manager, volumes, volumeRecords, core, view, network, locks, backups } = options;
   const local = localVolumes({ nodeId, nodeName, core, manager, volumes, volumeRecords });
-  const folders = localFolders(options);
+  const all = clusterVolumes(local, { core, view, network, volumeRecords, locks, backups });
+  const folders = localFolders(options), nodeFolders = localNodeFolders(options, all);
+  const fill = { fields: ["volume", "path"] };
   const edit = { fields: ["volume"], isSession: true } as const;
   const transfer: AccessRule = { role: "operate", recorded: { fields: ["name", "node"], isSession: true } };
   return {
     clientApis: [
       clientApi(VolumeService, {
-        methods: clusterVolumes(local, { core, view, network, volumeRecords, locks, backups }),
+        methods: all,
         access: {
           checkRoom: READ,
           list: { ...READ, scope: "any", filter: ownVolumes },
@@ -131,8 +135,14 @@ export function serveVolumes(
         },
         fields: folderFields(view),
       }),
+      // Denied to tokens with a scope, which cannot mount folders either.
+      clientApi(NodeFolderService, {
+        methods: clusterNodeFolders(nodeFolders, options),
+        access: { survey: { role: "operate" }, fill: { role: "operate", recorded: fill } },
+      }),
     ],
     peerApis: [
+      peerApi(NodeFolderService, { methods: nodeFolders, recorded: { fill } }),
       peerApi(FolderService, { methods: folders, recorded: { update: edit } }),
       peerApi(VolumeService, {
         methods: local,

@@ -12,13 +12,16 @@ import { printable } from "../../output/mod.ts";
 import { serviceNameOf } from "../../parse/values.ts";
 import { composeInput } from "../project.ts";
 import { printForecast } from "../cluster/check.ts";
+import { awaitCopies } from "./await_copies.ts";
 import { Consent } from "./consent.ts";
 import type { DeployFields, Deployment, DeployOptions, DeployTask } from "./deployment.ts";
 import { DockerEngine } from "./docker/engine.ts";
+import { planNodeFolders } from "./node_folders/mod.ts";
 import { ProjectNotes } from "./notes.ts";
 import { ask } from "./question.ts";
 import { adaptToOldAgent } from "./protection.ts";
 import { followRollout } from "./rollout.ts";
+import { Room } from "./room.ts";
 import { sourceOf } from "./folders/local_folder.ts";
 
 /**
@@ -50,7 +53,10 @@ export async function deployProject(
   await adaptToOldAgent(deployment);
   await confirm(tasks, deployment);
   if (isDryRun) {
-    await prepareData(tasks.map(({ request, check }) => ({ request, check })), deployment);
+    await prepareData(
+      tasks.map((task) => ({ request: task.request, check: task.check?.bind(task) })),
+      deployment,
+    );
     return await rollOut(tasks, { ...deployment, recreated });
   }
   let code: number = exitCode.failed;
@@ -61,7 +67,10 @@ export async function deployProject(
   } finally {
     if (code !== exitCode.ok) { for (const task of tasks.toReversed()) await task.undo?.(); }
   }
-  if (code === exitCode.ok) { for (const task of tasks) await task.finish?.(); }
+  if (code === exitCode.ok) {
+    for (const task of tasks) await task.finish?.();
+    await awaitCopies(deployment);
+  }
   await printForecast(name, { api, io, notes, hasFailed: code !== exitCode.ok });
   if (code === exitCode.ok) await notes.remember();
   return code;
@@ -73,6 +82,7 @@ async function plan(deployment: Deployment, notes: ProjectNotes): Promise<Deploy
   overwrittenFolders(deployment);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
+  const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment);
   const consent = await Consent.of(project, { api, io });
@@ -82,6 +92,7 @@ async function plan(deployment: Deployment, notes: ProjectNotes): Promise<Deploy
       json: consent.reaches.length > 0 ? { reaches: consent.reaches } : {},
       accept: () => consent.remember(io),
     },
+    ...folders,
     ...move,
   ];
 }
@@ -126,7 +137,8 @@ async function prepareData(tasks: readonly DeployTask[], deployment: Deployment)
     interrupt,
   };
   const volumeNodes = isValidated ? await validate(preparation) : {};
-  for (const task of tasks) await task.check?.({ interrupt, volumeNodes });
+  const room = new Room(deployment.api);
+  for (const task of tasks) await task.check?.({ interrupt, volumeNodes, room });
   if (builds.length > 0 && !isDryRun) await build(builds, preparation);
   for (const task of tasks) await task.prepare?.({ interrupt, volumeNodes });
   for (const task of tasks) await task.stop?.(interrupt);

@@ -6,6 +6,7 @@ import type { Io } from "../../io.ts";
 import type { ClientOptions, ProjectOptions } from "../../options/mod.ts";
 import type { BackupFields } from "../../parse/backup.ts";
 import type { Paragraph } from "./question.ts";
+import type { Room } from "./room.ts";
 
 /** Flags of `deploy`. */
 export interface DeployOptions extends ClientOptions, ProjectOptions {
@@ -16,6 +17,8 @@ export interface DeployOptions extends ClientOptions, ProjectOptions {
   overwrite?: string[];
   /** False to start without Docker's data on purpose. */
   fromDocker?: boolean;
+  excludeFolder?: string[];
+  includeFolder?: string[];
   pull?: string;
   dryRun?: true;
   yes?: true;
@@ -49,7 +52,7 @@ export interface DeployTask {
   /** Acts on the user's consent, before the agent validates the application and images are built. */
   accept?(): Promise<void>;
   /** Throws for what cannot work on the nodes that the agent plans. The only method that a dry run calls too. */
-  check?(filling: Filling): Promise<void>;
+  check?(filling: Filling & { room: Room }): Promise<void>;
   /** Does what takes long and needs no downtime, after the builds. */
   prepare?(filling: Filling): Promise<void>;
   /** Stops what writes the data. */

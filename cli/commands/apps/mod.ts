@@ -75,6 +75,16 @@ export function addAppCommands(program: Command, io: Io, finish: Finish): void {
     .addOption(
       onlyFlag(new Option("--no-from-docker", "start without the data that Docker has of this project")),
     )
+    .addOption(
+      onlyFlag(
+        collected(
+          "--exclude-folder <path>",
+          "leave this folder on its node from now on, without copies and backups",
+          String,
+        ),
+      ),
+    )
+    .addOption(onlyFlag(collected("--include-folder <path>", "undo an earlier --exclude-folder", String)))
     .option("--dry-run", "print the changes, and change nothing")
     .addOption(jsonOption())
     .action(async (services, options) => {

@@ -4,7 +4,7 @@ import { parseVmSelection, VM_RUNTIME } from "../../../runtime/vm/selection.ts";
 import { parseBackupPolicy } from "../../parse/backup.ts";
 import { parseDomainName, parseProxyTimeout, parseSleepAfter } from "../../parse/values.ts";
 import { readRoutes } from "../routes/service_routes.ts";
-import { readSharedFolders } from "./pinned_folders.ts";
+import { readExcludedFolders, readSharedFolders } from "./pinned_folders.ts";
 import { servePortAtDomains } from "./ports.ts";
 import type { KeyReaders, ServiceDraft } from "./service_draft.ts";
 import { booleanOf, entriesOf, invalid, isNull, itemsOf, parsedBy, textOf, type Value } from "../value.ts";
@@ -42,6 +42,7 @@ export const EXTENSION_KEYS: KeyReaders = {
     template.sleepAfterMs = parsedBy(value, parseSleepAfter);
   },
   shared_folders: readSharedFolders,
+  excluded_folders: readExcludedFolders,
   provider: vmOption("provider"),
   kernel: vmOption("kernel"),
 };

@@ -1,5 +1,5 @@
 import { posix } from "node:path";
-import { commonFolder, isPinned, writtenFolders } from "../../../agent/spec/folders.ts";
+import { commonFolder, isPinned, overlaps, writtenFolders } from "../../../agent/spec/folders.ts";
 import type { Service } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { printable } from "../../output/mod.ts";
 import type { ServiceDraft } from "./service_draft.ts";
@@ -14,6 +14,20 @@ export function readSharedFolders(value: Value, { template }: ServiceDraft): voi
       throw invalid(item, `the service mounts no folder "${printable(textOf(item))}" of its node`);
     }
     for (const mount of mounts) mount.pinned = false;
+  }
+}
+
+/** Reads `x-hypercore.excluded_folders`: folders that stay on their node, for all services, despite copies and backups. */
+export function readExcludedFolders(value: Value, { template, project }: ServiceDraft): void {
+  for (const item of itemsOf(value)) {
+    const path = posix.resolve("/", textOf(item));
+    if (!template.mounts.some(({ type, source }) => type === "bind" && overlaps(source, path))) {
+      throw invalid(
+        item,
+        `the service mounts no folder of its node at, in or around "${printable(textOf(item))}"`,
+      );
+    }
+    project.excludedFolders.push(path);
   }
 }
 

@@ -18,6 +18,7 @@ export interface Project {
   notes: Notes;
   contents: Contents;
   folderVolumes: FolderVolume[];
+  excludedFolders: string[];
   seeds: Map<string, VolumeSeed>;
 }
 

@@ -266,11 +266,16 @@ function isDevice(path: string, { section }: ServiceDraft): boolean {
 function mountFromNode(entry: VolumeEntry & { source: string }, draft: ServiceDraft): void {
   const { item, source, bind } = entry;
   if (!isPublicPath(source)) {
-    draft.project.notes.add(item, `it mounts ${printable(source)} from the node that runs the service`);
+    draft.project.notes.add(item, nodeMountNote(source));
   }
   // A folder in the place of a socket would keep its server from starting.
   const createSource = bind.createSource && !/[._]sock(et)?$/.test(source);
   addMount(draft, entry, { type: "bind", source, ...bind, createSource });
+}
+
+/** Returns the end of the note about a bind mount. */
+export function nodeMountNote(path: string): string {
+  return `it mounts ${printable(path)} from the node that runs the service`;
 }
 
 /** Sends a file with the application. If a service can write to it, it is the first content of a file in a volume. */
@@ -298,7 +303,9 @@ function sendFile(
     addMount(draft, entry, { type: "volume", source: volume, subpath: basename(path) });
     project.notes.add(
       entry.item,
-      `the file is kept in the volume ${volume}; with :ro the service needs no volume, and is updated without downtime`,
+      `the file is kept in the volume ${volume}; with :ro the service needs no volume, and is updated without downtime${
+        staleWarning("file")
+      }`,
     );
   } else if (!entry.isReadOnly && !TIME_ZONE_FILES.includes(path)) {
     project.notes.add(entry.item, "the file is sent to each replica; the service cannot change it");
@@ -316,7 +323,9 @@ function keepLargeFile(path: string, { entry, draft }: { entry: VolumeEntry; dra
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name], isReadOnly });
   project.notes.add(
     entry.item,
-    `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart`,
+    `the file is kept in the volume ${volume}; the service sees a deployed edit after a restart${
+      entry.isReadOnly ? "" : staleWarning("file")
+    }`,
   );
 }
 
@@ -363,7 +372,10 @@ function keepFolder(
   if (root !== undefined) project.folderVolumes.push({ folder: path, volume, candidates: around(path) });
   const part = subpath === "" ? "" : `${printable(subpath)} in `;
   if (statOf(folder) === undefined) {
-    return project.notes.add(entry.item, `it becomes ${part}the new volume ${volume}`);
+    return project.notes.add(
+      entry.item,
+      `it becomes ${part}the new volume ${volume}; nothing is written to the folder here`,
+    );
   }
   const mode = entryOf(entryOf(draft.section, "deploy"), "mode");
   if (mode !== undefined && textOf(mode).startsWith("global")) {
@@ -376,8 +388,14 @@ function keepFolder(
   project.seeds.set(volume, { ...seed, services: [...seed.services, service.name] });
   project.notes.add(
     entry.item,
-    `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy`,
+    `it becomes ${part}the volume ${volume}, which is filled from the folder and receives your edits on each deploy${
+      root === undefined ? "" : staleWarning("folder")
+    }`,
   );
+}
+
+function staleWarning(original: "file" | "folder"): string {
+  return `; the ${original} here is no longer written, so a backup job that reads it would save stale data`;
 }
 
 /** The name is relative to the project directory, because included files in different folders can have folders of the same name. */

@@ -27,6 +27,7 @@ const TREATMENTS: ReadonlyMap<string, Treatment> = new Map([
     .map((kind) => [kind, "kept"] as const),
   ...[
     "alert",
+    "app-folders",
     "app-hostnames",
     "webhook/problem",
     "certificate-order",

@@ -63,6 +63,25 @@ export function planRollingRoom(
   return best;
 }
 
+/**
+ * Like {@linkcode planRollingRoom}, but keeps services on the nodes whose folders are about to be copied into their volumes: a copy to
+ * another node would keep them stopped for longer. `sourceNodes` has node names by service name. Undefined if that is not possible.
+ */
+export function planAtSources(
+  replicas: readonly Successor[],
+  { sourceNodes, ...cluster }: Cluster & { sourceNodes?: ReadonlyMap<string, string> },
+): RollingRoomPlan | undefined {
+  if (!sourceNodes?.size) return undefined;
+  const near = replicas.map((replica) => {
+    const nodeIds = replica.nodeIds.filter((id) =>
+      cluster.nameOf(id) === sourceNodes.get(replica.service.name)
+    );
+    return nodeIds.length > 0 ? { ...replica, nodeIds } : replica;
+  });
+  const plan = planRollingRoom(near, cluster);
+  return "problem" in plan ? undefined : plan;
+}
+
 /** Gives each replica of a rolled service the room of one that has stopped before it, and packs what it needs beyond that. */
 function planInTurns(
   replicas: readonly Successor[],

@@ -191,8 +191,13 @@ export class StartPlan {
     const hasRunAgain = halt !== undefined &&
       (instances.get(before)?.workload.generation ?? 0n) > halt.generation;
     const haltedOn = hasRunAgain ? undefined : halt?.nodeId;
-    // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
-    if (requestedVolumes(template).length > 0) return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
+    if (requestedVolumes(template).length > 0) {
+      const earlier = this.#templates.get(before)!;
+      // The volume that takes the place of a folder may have been filled on another node.
+      if (pinnedFolders(earlier).length > 0 && !shareData(template, earlier)) return undefined;
+      // The placement knows whether the volumes of an unreachable node are still there, or were restored or given up.
+      return haltedOn && isLive(haltedOn) ? haltedOn : undefined;
+    }
     return followsFolders(replica, this.#templates.get(before)!)
       ? haltedOn ?? instances.get(before)?.nodeId
       : undefined;

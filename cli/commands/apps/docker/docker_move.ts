@@ -11,6 +11,7 @@ import { formatBytes, printable } from "../../../output/mod.ts";
 import { composeInput } from "../../project.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import type { Deployment, Filling } from "../deployment.ts";
+import type { Room } from "../room.ts";
 import { ProjectContainers } from "./containers.ts";
 import type { DockerEngine } from "./engine.ts";
 import { takeImage } from "./images.ts";
@@ -40,7 +41,7 @@ export class DockerMove {
   }
 
   /** Throws if a node has no room for its volumes, or for their mirrors. */
-  async checkRoom({ volumeNodes, interrupt }: Filling): Promise<void> {
+  async checkRoom({ volumeNodes, interrupt, room }: Filling & { room: Room }): Promise<void> {
     const { api, action, options } = this.#deployment;
     const byNode = Map.groupBy(
       this.#plan.copies,
@@ -49,10 +50,10 @@ export class DockerMove {
     // An agent that lacks this call would also drop the host names.
     for (const [node, copies] of byNode.size > 0 ? byNode : new Map([["", []]])) {
       const volumes = copies.map(({ sizeBytes, service }) => ({
-        sizeBytes: BigInt(sizeBytes),
+        sizeBytes,
         copies: service.template!.volumeCopies || options.copies,
       }));
-      await api.client(VolumeService).checkRoom({ node, volumes }, { signal: interrupt.signal })
+      await room.require(node, { volumes, signal: interrupt.signal })
         .catch(api.failure(action, interrupt));
     }
   }

@@ -1,0 +1,98 @@
+import { posix } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import {
+  type AppFolders as Folders,
+  AppFoldersSchema,
+  type FolderVolume,
+  type Service,
+} from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isVolumeName } from "../../../runtime/volumes/names.ts";
+import { MAX_FOLDERS, nearest } from "../../spec/folder_volumes.ts";
+import { requestedVolumes } from "../../spec/mounts.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppStore } from "./app_store.ts";
+import { refusal } from "./check_application.ts";
+
+export interface AppFoldersOptions {
+  store: Pick<AppStore, "releases" | "folders">;
+  volumeRecords: Pick<VolumeRecords, "holders">;
+}
+
+/**
+ * Tells which folders of nodes an application keeps in volumes, and which it leaves out. The record outlives the application, as
+ * the volumes do. Callers hold the application's lock. See docs/decisions/node-folders.md.
+ */
+export class AppFolders {
+  readonly #options: AppFoldersOptions;
+
+  constructor(options: AppFoldersOptions) {
+    this.#options = options;
+  }
+
+  /**
+   * Returns the folders that count now. Omits one whose volume was removed, and one that the services still use themselves because
+   * the rollout of its volume has failed.
+   */
+  of(application: string): Folders {
+    const { store, volumeRecords } = this.#options;
+    const stored = store.folders(application);
+    if (stored.volumes.length === 0) return stored;
+    const templates = store.releases(application).map(({ service }) => service!.template!);
+    const used = new Set(templates.flatMap(requestedVolumes));
+    const bound = templates.flatMap(({ mounts }) => mounts).filter(({ type }) => type === "bind")
+      .map(({ source }) => nearest(posix.resolve("/", source), stored.volumes)?.volume);
+    const kept = stored.volumes.filter(({ volume }) =>
+      volume !== "" &&
+      (used.has(volume) || (!bound.includes(volume) && volumeRecords.holders(volume).length > 0))
+    );
+    const volumes = stored.volumes.filter((each) =>
+      each.volume === "" ? nearest(each.path, kept) !== undefined : kept.includes(each)
+    );
+    return { ...stored, volumes };
+  }
+
+  /**
+   * Returns the folders after a change that adds the volumes of `given`, and replaces the excluded paths. Throws `precondition` if
+   * another change has moved one of the folders to another volume.
+   */
+  after(application: string, { given, action }: { given: Folders | undefined; action: string }): Folders {
+    const before = this.of(application);
+    if (given === undefined) return before;
+    for (const each of given.volumes) checkFolder(each, { application, action, before });
+    const kept = before.volumes.filter(({ path }) => !given.volumes.some((each) => each.path === path));
+    const volumes = [...kept, ...given.volumes];
+    if (volumes.length + given.excluded.length > MAX_FOLDERS) {
+      throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders of nodes`);
+    }
+    return create(AppFoldersSchema, { volumes, excluded: given.excluded });
+  }
+}
+
+/** Returns the names of the nodes from which the volumes of services are filled, by service name. */
+export function sourceNodes(services: readonly Service[], folders: Folders | undefined): Map<string, string> {
+  return new Map(services.flatMap(({ name, template }) => {
+    const node = folders?.volumes.find(({ volume }) => requestedVolumes(template!).includes(volume))?.node;
+    return node ? [[name, node]] : [];
+  }));
+}
+
+function checkFolder(
+  { path, volume }: FolderVolume,
+  { application, action, before }: { application: string; action: string; before: Folders },
+): void {
+  const isOwn = volume === "" || (isVolumeName(volume) && volume.startsWith(`${application}.`));
+  if (posix.resolve("/", path) !== path || !isOwn) {
+    throw refusal(
+      action,
+      "invalid",
+      `the folder "${path.slice(0, 256)}" needs a normalized path, and a volume of the application`,
+    );
+  }
+  const other = before.volumes.find((each) => each.path === path && each.volume !== "");
+  if (other === undefined || other.volume === volume) return;
+  throw refusal(
+    action,
+    "precondition",
+    `the folder "${path}" has become the volume ${other.volume} meanwhile; deploy again`,
+  );
+}

@@ -1,0 +1,55 @@
+import { CopyService } from "../../../proto/gen/hypercore/v1/mirror_pb.ts";
+import { NO_TIMEOUT } from "../../cluster/peer/client.ts";
+import type { PeerNetwork } from "../../cluster/peer/network.ts";
+import type { RecordSync } from "../../cluster/records/record_sync.ts";
+import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
+import { copiesOf, mirrorsInSync } from "../../storage/volumes/core/mirroring.ts";
+import type { NodeVolumes } from "../../storage/volumes/node_volumes.ts";
+import type { VolumeRecords } from "../../storage/volumes/volume_records.ts";
+import type { AppStore } from "./app_store.ts";
+import type { AppVolumes } from "./app_volumes.ts";
+
+export interface FirstCopiesOptions {
+  nodeId: string;
+  store: Pick<AppStore, "releases">;
+  core: Pick<ClusterCore, "unreachable" | "replicas">;
+  appVolumes: Pick<AppVolumes, "used">;
+  volumeRecords: Pick<VolumeRecords, "get">;
+  volumes: Pick<NodeVolumes, "copies">;
+  recordSync: Pick<RecordSync, "catchUpAll">;
+  network: Pick<PeerNetwork, "client">;
+}
+
+/**
+ * Waits until each volume of an application that is to be mirrored has a mirror in sync. Returns a sentence for each that cannot get
+ * one now. Does not wait for a volume that has lost a copy with its node: a deployment must be possible during an outage.
+ */
+export async function awaitFirstCopies(
+  application: string,
+  { nodeId: selfId, signal, ...options }: FirstCopiesOptions & { signal: AbortSignal },
+): Promise<string[]> {
+  const { store, core, appVolumes, volumeRecords, volumes, recordSync, network } = options;
+  if (store.releases(application).every(({ service }) => service!.template!.volumeCopies < 2)) return [];
+  // The holders have just written the settings of their volumes.
+  const hosts = new Set(
+    core.replicas(application).filter(({ isLive, isSelf }) => isLive && !isSelf).map(({ nodeId }) => nodeId),
+  );
+  const catchUp = () => Promise.all(Array.from(hosts, (id) => recordSync.catchUpAll(id)));
+  await catchUp();
+  const lacking = () =>
+    appVolumes.used(application).filter(({ id, nodeId }) => {
+      const register = volumeRecords.get(id)!,
+        nodeIds = [nodeId, ...copiesOf(register).map((copy) => copy.nodeId)];
+      return (register.mirroring?.wanted ?? 1) > 1 && mirrorsInSync(register).length === 0 &&
+        core.unreachable(nodeIds).length === 0;
+    });
+  const holders = Map.groupBy(lacking(), ({ nodeId }) => nodeId);
+  const problems = await Promise.all(Array.from(holders, async ([nodeId, held]) => {
+    const names = held.map(({ name }) => name);
+    if (nodeId === selfId) return await volumes.copies.mirrors?.awaitCopies(names, signal) ?? [];
+    const call = { signal, timeoutMs: NO_TIMEOUT };
+    return (await network.client(CopyService, nodeId).awaitSync({ volumes: names }, call)).problems;
+  }));
+  if (holders.size > 0) await catchUp();
+  return problems.flat();
+}

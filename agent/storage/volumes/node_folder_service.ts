@@ -1,0 +1,142 @@
+import { posix } from "node:path";
+import { create } from "@bufbuild/protobuf";
+import type { ServiceImpl } from "@connectrpc/connect";
+import {
+  NodeFolderService,
+  type NodeSurvey,
+  NodeSurveySchema,
+  type SourceUser,
+  SourceUserSchema,
+} from "../../../proto/gen/hypercore/v1/node_folder_pb.ts";
+import { ImportVolumeRequestSchema, VolumeService } from "../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { Slots } from "../../../runtime/lib/locks.ts";
+import { isSystemPath } from "../../../runtime/volumes/names.ts";
+import type { NodeSources, SourceFacts } from "../../../runtime/volumes/node_sources.ts";
+import { askNodes } from "../../rpc/ask_nodes.ts";
+import { forwarded, slotHolder } from "../../rpc/principal.ts";
+import { commonFolder } from "../../spec/folders.ts";
+import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
+import type { Workload } from "../../workloads/workload.ts";
+import { type ClusterVolumesOptions, MAX_ARCHIVES } from "./volume_service.ts";
+
+type NodeFolders = ServiceImpl<typeof NodeFolderService>;
+
+export interface NodeFoldersOptions extends Pick<ClusterVolumesOptions, "view" | "network"> {
+  nodeId: string;
+  nodeName: string;
+  core: ClusterVolumesOptions["core"];
+  manager: { list(): readonly Pick<Workload, "id" | "record">[] };
+  sources: Pick<NodeSources, "inspect" | "measure" | "pack">;
+}
+
+/** Returns the service for clients, which asks all nodes, or passes a call to the node that it names. */
+export function clusterNodeFolders(
+  local: NodeFolders,
+  { core, view, network }: NodeFoldersOptions,
+): NodeFolders {
+  return {
+    async survey(request, context) {
+      const only = request.measuringNode === "" ? undefined : view.node(request.measuringNode);
+      const nodes: NodeSurvey[] = [];
+      const missing = await askNodes(core, {
+        isWanted: ({ id }) => only === undefined || id === only.id,
+        async ask({ id, isSelf }) {
+          // Only measuring takes long.
+          const call = only === undefined ? { signal: context.signal } : forwarded(context);
+          const answer = isSelf
+            ? await local.survey(request, context)
+            : await network.client(NodeFolderService, id).survey(request, call);
+          nodes.push({ ...answer.nodes![0] as NodeSurvey, isCalled: isSelf });
+        },
+        signal: context.signal,
+      });
+      for (const { id, name, life } of core.nodes()) {
+        if (life !== "live" && life !== "left" && id === (only?.id ?? id)) {
+          missing[name] = "it is unreachable";
+        }
+      }
+      return { nodes: nodes.sort((a, b) => a.node < b.node ? -1 : 1), missing };
+    },
+    fill(request, context) {
+      const { id, isSelf } = view.node(request.node);
+      return isSelf
+        ? local.fill(request, context)
+        : network.client(NodeFolderService, id).fill(request, forwarded(context));
+    },
+  };
+}
+
+/** Returns the service for this node's folders. `volumes` imports an archive to any node. */
+export function localNodeFolders(
+  options: NodeFoldersOptions,
+  volumes: Pick<ServiceImpl<typeof VolumeService>, "import">,
+): NodeFolders {
+  const { nodeId, nodeName, sources } = options;
+  const slots = new Slots("readers of folders", MAX_ARCHIVES);
+  return {
+    async survey(request, context) {
+      if (request.sources.length > MAX_FOLDERS) {
+        throw new RuntimeError("invalid", `Cannot look at more than ${MAX_FOLDERS} folders`);
+      }
+      using _slot = request.measuringNode === "" ? undefined : slots.take(slotHolder(context));
+      const found: SourceFacts[] = [];
+      for (const source of request.sources) {
+        const facts = await sources.inspect(source.path);
+        if (request.measuringNode !== "" && ["folder", "file"].includes(facts.kind)) {
+          facts.sizeBytes = await sources.measure(source, context.signal);
+        }
+        found.push(facts);
+      }
+      const survey = create(NodeSurveySchema, {
+        node: nodeName,
+        nodeId,
+        sources: found,
+        users: usersOf(
+          request.sources.flatMap(({ path }, at) => [path, found[at].realPath || path]),
+          options,
+        ),
+      });
+      return { nodes: [survey] };
+    },
+    async fill({ path, excluded, volume, volumeNode }, context) {
+      using _slot = slots.take(slotHolder(context));
+      let failure: unknown;
+      async function* messages() {
+        const start = { case: "start", value: { name: volume, node: volumeNode } } as const;
+        yield create(ImportVolumeRequestSchema, { request: start });
+        try {
+          for await (const value of sources.pack({ path, excluded }, context.signal)) {
+            yield create(ImportVolumeRequestSchema, { request: { case: "data", value } });
+          }
+        } catch (error) {
+          // Without its last message, the import creates nothing.
+          return void (failure = error);
+        }
+        yield create(ImportVolumeRequestSchema, { request: { case: "end", value: true } });
+      }
+      const archive = messages();
+      try {
+        await volumes.import(archive, context);
+      } catch (error) {
+        const reason = reasonOf(failure ?? error).replace(/^Cannot \w+ (volume )?".*?": /, "");
+        const message = `Cannot copy "${path.slice(0, 256)}" to volume "${volume.slice(0, 128)}": ${reason}`;
+        throw new RuntimeError("precondition", message, { cause: failure ?? error });
+      } finally {
+        await archive.return(undefined);
+      }
+      return {};
+    },
+  };
+}
+
+/** Returns the mounts of this node's workloads that overlap these paths. */
+function usersOf(paths: readonly string[], { manager }: NodeFoldersOptions): SourceUser[] {
+  return manager.list().flatMap(({ id, record: { request: { mounts, name, replica } } }) => {
+    const user = { workload: name || id, application: replica?.application, service: replica?.service };
+    return mounts.filter(({ type }) => type === "bind")
+      .map(({ source, readOnly }) => ({ path: posix.resolve("/", source), readOnly }))
+      .filter(({ path }) => !isSystemPath(path) && commonFolder([path], paths) !== undefined)
+      .map((mount) => create(SourceUserSchema, { ...mount, ...user }));
+  });
+}

@@ -1,0 +1,25 @@
+import { Code, ConnectError } from "@connectrpc/connect";
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { CommandError } from "../../exit.ts";
+import { untilInterrupted } from "../../interrupt.ts";
+import { printable } from "../../output/mod.ts";
+import type { Deployment } from "./deployment.ts";
+
+/** Time after which the user learns what the command waits for, milliseconds. */
+const QUIET_MS = 2_000;
+
+/** Waits until the data that is to be mirrored is on a second node. Throws {@linkcode CommandError} if it cannot get there now. */
+export async function awaitCopies(
+  { project: { application: { name } }, api, io }: Deployment,
+): Promise<void> {
+  using interrupt = untilInterrupted(io);
+  const action = `"${name}" is deployed, but its data is not mirrored yet`;
+  const timer = setTimeout(() => void io.err("waiting until the volumes have a second copy\n"), QUIET_MS);
+  const { problems } = await api.client(AppService).awaitCopies({ application: name }, interrupt.callOptions)
+    .catch((error) =>
+      ConnectError.from(error).code === Code.Unimplemented
+        ? { problems: [] }
+        : api.failure(action, interrupt)(error)
+    ).finally(() => clearTimeout(timer));
+  if (problems.length > 0) throw new CommandError(`${action}: ${printable(problems.join("; "), Infinity)}`);
+}

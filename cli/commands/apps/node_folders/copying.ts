@@ -1,0 +1,145 @@
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { NodeFolderService } from "../../../../proto/gen/hypercore/v1/node_folder_pb.ts";
+import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { reasonOf } from "../../../../runtime/lib/errors.ts";
+import { apiError } from "../../../client/mod.ts";
+import { findApplication } from "../../../client/names.ts";
+import { CommandError, exitCode } from "../../../exit.ts";
+import type { Interrupt } from "../../../interrupt.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
+import type { DeployTask, Filling } from "../deployment.ts";
+import { followRollout } from "../rollout.ts";
+import type { Room } from "../room.ts";
+import { copiesOf, type Wanted } from "./binds.ts";
+import { type Conversion, hasSource, usersOf } from "./conversions.ts";
+import { entriesToRead, type Surveyor } from "./survey.ts";
+
+/** Stops the services that use folders, and copies these into their volumes. After a failure, the services use the folders again. */
+export class Copying implements DeployTask {
+  readonly #deployment: Surveyor & { wanted: Wanted };
+  readonly #conversions: readonly Conversion[];
+  #stopped: string[] = [];
+  readonly #filled: string[] = [];
+
+  constructor(conversions: readonly Conversion[], deployment: Surveyor & { wanted: Wanted }) {
+    this.#conversions = conversions.filter(hasSource);
+    this.#deployment = deployment;
+  }
+
+  async check({ interrupt, volumeNodes, room }: Filling & { room: Room }): Promise<void> {
+    const { api, action } = this.#deployment;
+    for (
+      const [node, all] of Map.groupBy(
+        this.#conversions,
+        ({ volume, source }) => volumeNodes[volume] ?? source.node,
+      )
+    ) {
+      const volumes = all.map((each) => ({ sizeBytes: each.facts.sizeBytes, copies: this.#copiesOf(each) }));
+      await room.require(node, { volumes, signal: interrupt.signal }).catch((error) => {
+        const [{ path }] = all.toSorted((a, b) => b.facts.sizeBytes - a.facts.sizeBytes);
+        const { message } = apiError(action, api, error);
+        const advice = / (is|are) free/.test(message)
+          ? `; free some space, or leave out a folder: --exclude-folder ${printable(path)}`
+          : "";
+        throw interrupt.error(action, () => new CommandError(message + advice));
+      });
+    }
+  }
+
+  async stop(interrupt: Interrupt): Promise<void> {
+    const { project: { application: { name: application } }, api, action } = this.#deployment;
+    const users = this.#conversions.flatMap(usersOf).filter((user) => user.application === application);
+    if (users.length === 0) return;
+    const present = (await findApplication(api, application, interrupt.signal))?.services ?? [];
+    const all = present.filter(({ name }) => users.some(({ service }) => service === name));
+    if (all.length === 0) return;
+    this.#stopped = all.filter(({ stopped, replicas }) => stopped < replicas).map(({ name }) => name);
+    if (await this.#switch("stop", all.map(({ name }) => name)) === exitCode.ok) return;
+    throw new CommandError(`${action}: its services must stop before their folders are copied`);
+  }
+
+  async fill({ interrupt, volumeNodes }: Filling): Promise<void> {
+    const { project, api, action, root, io } = this.#deployment;
+    const templates = project.application.services.map(({ template }) => template!);
+    const own = this.#conversions.filter(({ source }) => source.isCalled).map(({ path }) => path);
+    const entries = root === undefined ? [] : await entriesToRead(own, root);
+    await using stack = new AsyncDisposableStack();
+    if (entries.length > 0) stack.defer(await root!.allow(entries));
+    for (const { path, excluded, volume, source } of this.#conversions) {
+      const { volumes } = groupWith([volume], templates, requestedVolumes);
+      const volumeNode = volumeNodes[volume] ?? source.node;
+      await io.err(formatLines([`copying ${path} of ${source.node} to the volume ${volume}`]));
+      // Before the call, which may succeed although it is interrupted.
+      this.#filled.push(volume);
+      await api.client(NodeFolderService)
+        .fill({ path, excluded, node: source.nodeId, volume, volumeNode }, interrupt.callOptions)
+        .catch(api.failure(action, interrupt));
+      for (const name of volumes) volumeNodes[name] ??= volumeNode;
+    }
+  }
+
+  /** Takes the first backup of data that has no copies, so that it is protected when the command ends. */
+  async finish(): Promise<void> {
+    const { project: { application: { name: application } }, api } = this.#deployment;
+    if (this.#conversions.every((each) => this.#copiesOf(each) > 1)) return;
+    await api.client(AppService).backup({ application }, { timeoutMs: 0 })
+      .catch((error) => {
+        const { message } = apiError(`Cannot back up "${application}"`, api, error);
+        throw new CommandError(
+          `"${application}" is deployed, but its folders have no backup yet. ${message}`,
+        );
+      });
+  }
+
+  async undo(): Promise<void> {
+    const { io } = this.#deployment;
+    try {
+      if (this.#filled.length + this.#stopped.length === 0) return;
+      const used = await this.#usedVolumes(), unused = this.#filled.filter((name) => !used.includes(name));
+      if (this.#stopped.length > 0 && used.length === 0) await this.#switch("start", this.#stopped);
+      for (const name of unused) await this.#remove(name);
+    } catch (error) {
+      await io.err(formatLines([`warning: ${reasonOf(error)}`]));
+    }
+  }
+
+  /** Returns those of the new volumes that the application keeps: during its rollout, or if it has no earlier revision to go back to. */
+  async #usedVolumes(): Promise<string[]> {
+    const { project: { application: { name } }, api } = this.#deployment;
+    if (await findApplication(api, name) === undefined) return [];
+    const { folders } = await api.client(AppService).getFolders({ application: name })
+      .catch(api.failure(`Cannot find out whether "${name}" uses its new volumes`));
+    return this.#filled.filter((each) => folders?.volumes.some(({ volume }) => volume === each));
+  }
+
+  async #remove(name: string): Promise<void> {
+    const { api, io } = this.#deployment, client = api.client(VolumeService);
+    const fail = api.failure(`Cannot remove the unused volume "${name}"`);
+    const { volumes } = await client.list({ name }).catch(fail);
+    if (volumes.length === 0) return;
+    // A replica of the failed rollout may still be stopping.
+    await client.remove({ name }, { timeoutMs: 0 }).catch(() =>
+      io.err(
+        formatLines([
+          `note: no later deployment uses the volume ${name}; to delete it: hypercore volume remove ${name}`,
+        ]),
+      )
+    );
+  }
+
+  #copiesOf({ binds }: Conversion): number {
+    return Math.max(...binds.map(({ service }) => copiesOf(service, this.#deployment.wanted)));
+  }
+
+  #switch(verb: "stop" | "start", services: string[]): Promise<number> {
+    const { project: { application: { name: application } }, api, io } = this.#deployment;
+    return followRollout({
+      api,
+      application,
+      action: `Cannot ${verb} the services of "${application}" that use its folders`,
+      call: (options) => api.client(AppService)[verb]({ application, services }, options),
+    }, { ...io, out: () => Promise.resolve() });
+  }
+}

@@ -1,0 +1,135 @@
+/** Tells for each piece of an application's data what protects it. */
+
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
+import { groupWith } from "../../../../agent/spec/service_groups.ts";
+import type { FolderVolume, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import type { ComposeApplication } from "../../../compose/types.ts";
+import { formatBytes } from "../../../output/mod.ts";
+import { listFolder, sourceOf } from "../folders/local_folder.ts";
+import { type Bind, copiesOf, type Wanted } from "./binds.ts";
+import { type Conversion, hasSource, nameOf, usersOf } from "./conversions.ts";
+
+/** An entry of `data` in the result of `deploy --json`. */
+export interface DataItem {
+  /** A `system path`, a socket, or a path that services only read is no data of theirs. */
+  kind: "volume" | "project folder" | "node folder" | "read-only path" | "system path";
+  path?: string;
+  /** Absent if it stays on its node. */
+  volume?: string;
+  services: string[];
+  /** Only of what is about to be copied. */
+  sizeBytes?: number;
+  mirrored: boolean;
+  copies: number;
+  backedUp: boolean;
+  excluded?: true;
+}
+
+/** What a deployment has decided about its folders. */
+export interface FolderPlan {
+  wanted: Wanted;
+  conversions: readonly Conversion[];
+  /** Those of earlier deployments. */
+  converted: readonly FolderVolume[];
+  /** The mounts that stay. */
+  staying: readonly (Bind & { reason: "excluded" | "system" | "read-only" | "unprotected" })[];
+}
+
+/** Returns the volumes and paths of nodes that the services mount. Not the volumes that images declare, which get the same protection. */
+export function dataOf(
+  project: ComposeApplication,
+  { wanted, conversions, converted, staying }: FolderPlan,
+): DataItem[] {
+  const { services } = project.application,
+    volumesOf = ({ template }: Service) => requestedVolumes(template!);
+  const volumes = [...new Set(services.flatMap(volumesOf))].map((volume): DataItem => {
+    const { members } = groupWith([volume], services, volumesOf);
+    const copies = Math.max(...members.map((each) => copiesOf(each, wanted)));
+    const conversion = conversions.find((each) => each.volume === volume);
+    const seed = project.seeds.find((each) => each.volume === volume);
+    const ofNode = conversion?.path ?? converted.find((each) => each.volume === volume)?.path;
+    const ofProject = seed
+      ? sourceOf(seed)
+      : project.folderVolumes.find((each) => each.volume === volume)?.folder;
+    return {
+      kind: ofNode ? "node folder" : ofProject ? "project folder" : "volume",
+      path: ofNode ?? ofProject,
+      volume,
+      services: services.filter((each) => volumesOf(each).includes(volume)).map(({ name }) => name),
+      sizeBytes: conversion?.facts.sizeBytes ?? (seed && sizeOf(seed)),
+      mirrored: copies > 1,
+      copies,
+      backedUp: wanted.hasBackup || members.some(({ template }) => template!.backup !== undefined),
+    };
+  });
+  const paths = Array.from(Map.groupBy(staying, ({ path }) => path), ([path, binds]): DataItem => ({
+    kind: binds[0].reason === "system"
+      ? "system path"
+      : binds.every(({ mount }) => mount.readOnly)
+      ? "read-only path"
+      : "node folder",
+    path,
+    services: namesOf(binds),
+    mirrored: false,
+    copies: 1,
+    backedUp: false,
+    excluded: binds[0].reason === "excluded" || undefined,
+  }));
+  return [...volumes, ...paths];
+}
+
+/** Formats an item as a line of a dry run. */
+export function dataLine({ kind, path, volume, sizeBytes, copies, backedUp, services }: DataItem): string {
+  const protection = [
+    copies > 1 ? `mirrored, ${copies} copies` : "not mirrored",
+    ...backedUp ? ["backed up"] : [],
+  ];
+  const size = sizeBytes === undefined ? "" : `, ${formatBytes(sizeBytes)}`;
+  return `  ${kind} ${path ?? volume} (${services.join(", ")}${size}): ${protection.join(", ")}`;
+}
+
+/** Returns the lines of the question about a folder that becomes a volume. */
+export function conversionLines(conversion: Conversion, application: string): string[] {
+  const { path, volume, facts, source: { node }, binds, excluded } = conversion;
+  const users = namesOf(binds).join(", ");
+  if (!hasSource(conversion)) {
+    return [
+      `! keeps ${path} (${users}; not on ${node}, so it begins empty) in the volume ${volume}, and writes nothing to the node's folder`,
+    ];
+  }
+  const what = facts.kind === "file" ? "file" : "folder";
+  const own = usersOf(conversion).filter((user) => user.application === application).map(({ service }) =>
+    service
+  );
+  const readers = usersOf(conversion).filter((user) => user.application !== application && user.readOnly).map(
+    nameOf,
+  );
+  const mounts = Object.entries(facts.networkMounts)
+    .filter(([point]) => !excluded.some((each) => `${point}/`.startsWith(`${facts.realPath}/${each}/`)));
+  return [
+    `! copies ${path} of ${node} (${users}; ${formatBytes(facts.sizeBytes)}) to the volume ${volume}`,
+    `    the ${what} stays, but is no longer written: a backup job that reads it would save stale data`,
+    ...own.length > 0 ? [`    stops ${[...new Set(own)].join(", ")} until it is copied`] : [],
+    ...readers.length > 0
+      ? [`    ${[...new Set(readers)].join(", ")} will go on reading the stale ${what}`]
+      : [],
+    ...mounts.map(([point, type]) =>
+      `    it has files of the network mount ${point} (${type}); --exclude-folder leaves a path out`
+    ),
+  ];
+}
+
+/** Returns the names of the services with these mounts. */
+export function namesOf(binds: readonly Bind[]): string[] {
+  return [...new Set(binds.map(({ service }) => service.name))];
+}
+
+/** Returns undefined if the user cannot read all of it. */
+function sizeOf(seed: ComposeApplication["seeds"][number]): number | undefined {
+  try {
+    const files = listFolder(seed).filter(({ type }) => type === "f");
+    return files.reduce((sum, { path }) => sum + Deno.lstatSync(`${seed.folder}/${path}`).size, 0);
+  } catch {
+    return undefined;
+  }
+}

@@ -1,0 +1,163 @@
+import assert from "node:assert/strict";
+import { existsSync } from "node:fs";
+import { dirname } from "node:path";
+import { runCli } from "../../cli/testing/run_cli.ts";
+import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
+import { Allowlist } from "../../runtime/allowlist.ts";
+import { mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
+import { until } from "../support/until.ts";
+import { MirroredShop } from "./mirrored_shop.ts";
+import { clientOf, type TestNode, untilRecordsAgree } from "./nodes.ts";
+
+function write(path: string, text: string): void {
+  Deno.mkdirSync(dirname(path), { recursive: true });
+  Deno.writeTextFileSync(path, text);
+}
+
+Deno.test("with copies, the folders of a node become volumes for good", async ({ step }) => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const shop = stack.use(new MirroredShop());
+  await shop.start();
+  const [n1, n2, n3] = shop.nodes, srv = `${await Deno.realPath(dir)}/srv`, file = `${dir}/site/compose.yaml`;
+  const define = (volumesOf: Record<string, string[]>, image = "web:1") => {
+    const healthcheck = { test: ["CMD", "true"], start_interval: "1s" };
+    const services = Object.entries(volumesOf).map((
+      [name, volumes],
+    ) => [name, { image, healthcheck, volumes }]);
+    write(file, JSON.stringify({ services: Object.fromEntries(services) }));
+  };
+  const cli = async (node: TestNode, args: string[], { isRoot = false } = {}) => {
+    const env = {
+      HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+      HYPERCORE_DATA_DIR: node.dataDir,
+    };
+    const result = await runCli(args, { env, files: isRoot ? { [`${node.dataDir}/token`]: "root" } : {} });
+    await untilRecordsAgree(shop.nodes);
+    return result;
+  };
+  const up = async (node: TestNode, flags: string[], { isRoot = false, code = 0 } = {}) => {
+    const result = await cli(node, ["up", "-f", file, ...flags], { isRoot });
+    assert.equal(result.code, code, result.out + result.err);
+    return result;
+  };
+  const allowed = ({ dataDir }: TestNode) => new Allowlist({ dataDir }).list().stored;
+  const volumes = () =>
+    n1.running.volumeRecords.registers().filter(({ name, holder }) => holder && name.startsWith("site."));
+  const volumeOf = (part: string) => volumes().find(({ name }) => name.includes(part))!;
+  const dataOf = (part: string) => {
+    const { holderName, name } = volumeOf(part);
+    return `${shop.nodes.find((node) => node.name === holderName)!.dataDir}/volumes/${name}/data`;
+  };
+  const mountsOf = (service: string) =>
+    n1.running.cluster.core.replicas("site").map(({ workload }) => workload)
+      .filter(({ status, sourceRequest }) =>
+        status === "running" && sourceRequest!.replica!.service === service
+      )
+      .flatMap(({ sourceRequest }) => sourceRequest!.mounts)
+      .map(({ type, target, subpath }) => `${target} ${type} ${subpath}`.trim());
+  const site = {
+    web: [`${srv}/uploads:/up`, `${srv}/state.db:/state.db`],
+    thumbs: [`${srv}/uploads/images:/in:ro`],
+  };
+  write(`${srv}/uploads/images/a`, "first");
+  write(`${srv}/uploads/films/large`, "film");
+  write(`${srv}/state.db`, "state");
+  define(site);
+
+  await step("only root on the node gets a plan for a folder that is not allowed", async () => {
+    const flags = ["--copies", "2", "--yes", "--dry-run", "--json"];
+    assert.match(
+      (await up(n2, flags, { code: 1 })).err,
+      /n2 cannot read .*uploads: .*sudo hypercore node allow/,
+    );
+    const { data } = JSON.parse((await up(n2, flags, { isRoot: true })).out);
+    assert.deepEqual(data.map(({ path, mirrored }: Record<string, unknown>) => [path, mirrored]), [
+      [`${srv}/uploads`, true],
+      [`${srv}/state.db`, true],
+    ]);
+    assert.ok(data[0].sizeBytes > 0);
+    const client = clientOf(n1, NodeFolderService), path = `${srv}/uploads`;
+    const { nodes } = await client.survey({
+      sources: [{ path }, { path: `${srv}/absent` }],
+      measuringNode: "n2",
+    });
+    assert.deepEqual(nodes[0].sources.map(({ kind, sizeBytes }) => [kind, sizeBytes]), [["refused", 0], [
+      "refused",
+      0,
+    ]]);
+    await assert.rejects(client.fill({ path, node: "n2", volume: "site.stolen" }), /does not allow it/);
+    assert.deepEqual([allowed(n2), volumes()], [[], []]);
+  });
+
+  await step("without copies, root allows the folders within the question", async () => {
+    assert.match((await up(n2, [], { isRoot: true, code: 2 })).err, /^! allows .* node allow .*state\.db/m);
+    assert.deepEqual(allowed(n2), []);
+    await up(n2, ["--yes"], { isRoot: true });
+    assert.deepEqual(allowed(n2), [`${srv}/state.db`, `${srv}/uploads`, `${srv}/uploads/images:ro`]);
+    await up(n3, ["--yes"], { isRoot: true });
+    assert.deepEqual(allowed(n3), []);
+  });
+
+  await step("after a failed rollout the services use their folders again", async () => {
+    for (const { engine } of shop.nodes) {
+      engine.images = new Set(["web:1", "db:1"]);
+    }
+    define(site, "broken:1");
+    await up(n1, ["--copies", "2", "--yes"], { code: 1 });
+    await until("the folder is in use", () => mountsOf("web").join() === "/up bind,/state.db bind");
+    write(`${srv}/uploads/images/a`, "later");
+    define(site);
+  });
+
+  await step(
+    "a running application is converted through another node, except for a part",
+    async () => {
+      const { out, err } = await up(n1, [
+        "--copies",
+        "2",
+        "--yes",
+        "--exclude-folder",
+        `${srv}/uploads/films`,
+      ]);
+      assert.match(out, /^! copies .*uploads of n2 \(web, thumbs; .*B\) .*\n.* no longer written/m);
+      assert.match(err, /web\.1: stopped on n2\n(.*\n)*copying /);
+      assert.deepEqual(mountsOf("web"), ["/up volume", "/up/films bind", "/state.db volume state.db"]);
+      assert.deepEqual(mountsOf("thumbs"), ["/in volume images"]);
+      const uploads = dataOf("uploads");
+      assert.equal(Deno.readTextFileSync(`${uploads}/images/a`), "later");
+      assert.equal(Deno.readTextFileSync(`${dataOf("state")}/state.db`), "state");
+      assert.deepEqual([existsSync(`${uploads}/films`), existsSync(`${uploads}/films/large`)], [true, false]);
+      assert.equal(mirrorsInSync(volumeOf("uploads")).length, 1);
+    },
+  );
+
+  await step("later deployments, a rollback and a removal lead back to no folder", async () => {
+    write(`${dataOf("uploads")}/images/a`, "newest");
+    assert.match(
+      (await up(n3, ["--yes"])).out,
+      /^= keeps .*uploads in the volume(.*\n)*= web +keep\n= thumbs +keep/m,
+    );
+    await cli(n3, ["rollback", "site", "1"]);
+    assert.deepEqual(mountsOf("thumbs"), ["/in volume images"]);
+    const refused = await up(n3, ["--yes", "--exclude-folder", `${srv}/uploads`], { code: 2 });
+    assert.match(refused.err, /is in the volume .* which has newer data/);
+    await cli(n3, ["down", "--volumes", "site"]);
+    assert.doesNotMatch((await up(n2, ["--yes"], { isRoot: true })).err, /copying/);
+    assert.equal(Deno.readTextFileSync(`${dataOf("uploads")}/images/a`), "newest");
+  });
+
+  await step(
+    "a folder that is added later is protected, and allowed only for its copy",
+    async () => {
+      write(`${srv}/rows/1`, "row");
+      define({ ...site, db: [`${srv}/rows:/rows`, `${srv}/new:/new`] });
+      await up(n3, ["--yes"], { isRoot: true });
+      assert.deepEqual([mountsOf("db"), allowed(n3)], [["/rows volume", "/new volume"], []]);
+      assert.deepEqual([Deno.readTextFileSync(`${dataOf("rows")}/1`), existsSync(`${srv}/new`)], [
+        "row",
+        false,
+      ]);
+    },
+  );
+});
