@@ -10,7 +10,7 @@ import { HTTPS_PORT, PLAIN_HTTP_PORT } from "../proxy/limits.ts";
 import { parseNetwork } from "../proxy/routing/forwarded.ts";
 import { checkUser } from "../proxy/rules/password_hash.ts";
 import { lenientReadings, normalPath } from "../proxy/rules/path.ts";
-import { claimOf, type PathRule, type Redirect } from "../proxy/rules/path_rule.ts";
+import { claimOf, type PathRule, type Redirect, stripPrefix } from "../proxy/rules/path_rule.ts";
 import { parseDomain } from "./domain.ts";
 import { MAX_ROUTE_ENTRIES, MAX_ROUTE_REDIRECTS, MAX_ROUTE_TEXT_LENGTH, MAX_ROUTES } from "./limits.ts";
 
@@ -57,13 +57,15 @@ export function parseRoute(route: HttpRoute): PathRule {
   limited(users, MAX_ROUTE_ENTRIES, "users").forEach(checkUser);
   limited(allow, MAX_ROUTE_ENTRIES, "allowed networks").forEach((text) => parseNetwork(excerpt(text, 64)));
   const path = parsePath(route.path || "/");
-  return {
+  const rule: PathRule = {
     domain: route.domain && parseRouteDomain(route.domain),
     path: match === "segments" ? path.replace(/(?<=.)\/$/, "") : path,
     ...{ match, allow, users, isRefused, removesAuthorization },
     redirects: limited(route.redirects, MAX_ROUTE_REDIRECTS, "redirects").map(parseRedirect),
     stripPrefixes: limited(route.stripPrefixes, MAX_ROUTE_ENTRIES, "prefixes to strip").map(parsePath),
   };
+  parsePath(stripPrefix(rule, rule.path).rest);
+  return rule;
 }
 
 function parseRouteDomain(text: string): string {

@@ -5,7 +5,7 @@ import { type ChosenRoute, ReplicaSet } from "../routing/replica_set.ts";
 import { routeOf, type Target, unavailable } from "../routing/route_table.ts";
 import type { RuleMatch } from "./host_rules.ts";
 import { normalPath } from "./path.ts";
-import type { PathRule } from "./path_rule.ts";
+import { stripPrefix } from "./path_rule.ts";
 import { redirectOf } from "./redirects.ts";
 
 /** A request for a host name without a direct route. */
@@ -57,7 +57,9 @@ export async function admit(request: RuledRequest, context: Context): Promise<Ad
   const redirect = await redirectOf(rule, { ...request, path, query });
   if (redirect !== undefined) throw redirect;
   if (match.guards.some((guard) => guard.rule.isRefused)) throw new HttpError(403, "this path is not served");
-  const { rest, prefix } = stripped(rule, path);
+  const { rest, prefix } = stripPrefix(rule, path);
+  // A prefix can end within a segment, and leave a dot segment.
+  if (prefix !== undefined && normalPath(rest) !== rest) throw new HttpError(400, "the path is ambiguous");
   // The routes can change while a password is checked.
   const currentTarget = () => {
     const current = context.routes.rulesOf(hostPort, authority);
@@ -96,15 +98,6 @@ function sameTarget(before: RuleMatch<Target>, after: RuleMatch<Target> | undefi
   const textOf = ({ chosen, guards }: RuleMatch<Target>) =>
     JSON.stringify([chosen, ...guards].map(({ rule }) => rule));
   return after !== undefined && textOf(after) === textOf(before) ? after.chosen.target : undefined;
-}
-
-function stripped({ stripPrefixes }: PathRule, path: string): { rest: string; prefix?: string } {
-  const prefix = stripPrefixes.find((each) => path.startsWith(each));
-  if (prefix === undefined) return { rest: path };
-  const rest = path.slice(prefix.length).replace(/^\/?/, "/");
-  // A prefix can end within a segment, and leave a dot segment.
-  if (normalPath(rest) !== rest) throw new HttpError(400, "the path is ambiguous");
-  return { rest, prefix };
 }
 
 function outageOf(target: Target | undefined, { hostname }: Authority): HttpError {

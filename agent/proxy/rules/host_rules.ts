@@ -1,6 +1,8 @@
 import { trustedProxies } from "../routing/forwarded.ts";
 import { lenientReadings } from "./path.ts";
-import { compareRules, isProtected, matchesPath, type PathRule } from "./path_rule.ts";
+import { compareRules, isProtected, matchesPath, type PathRule, stripPrefix } from "./path_rule.ts";
+
+type Paths = Pick<PathRule, "path" | "match">;
 
 /** A rule, prepared for requests, with the workload or service to which it leads. */
 export interface BoundRule<Target> {
@@ -8,15 +10,16 @@ export interface BoundRule<Target> {
   target: Target;
   /** Reports whether an IP address is in one of the rule's networks. */
   allows(address: string): boolean;
-  /** The rule's path as a lenient application reads it. */
-  lenient: Pick<PathRule, "path" | "match">;
+  /** The rule's paths as a lenient application reads them: as they are requested, and as they are forwarded. */
+  requested: Paths;
+  forwarded: Paths;
 }
 
 /** The rules that apply to a request. */
 export interface RuleMatch<Target> {
   /** The rule with the longest matching path. */
   chosen: BoundRule<Target>;
-  /** The rules whose protections the request must pass: the chosen one, and those whose paths it spells in another way. */
+  /** The rules whose protections the request must pass: the chosen one, and those whose paths it reaches in another way. */
   guards: readonly BoundRule<Target>[];
 }
 
@@ -29,17 +32,14 @@ export class HostRules<Target> {
   /** Adds a rule. Among rules for the same path, the first one counts. */
   add(rule: PathRule, target: Target): void {
     let allows: BoundRule<Target>["allows"] | undefined;
-    const [path] = lenientReadings(rule.path);
-    this.#rules.push({
+    const bound = {
       rule,
       target,
-      allows: (address) => (allows ??= trustedProxies(rule.allow))(address),
-      // Many applications take /admin and /admin/ for the same.
-      lenient: path.length > 1 && path.endsWith("/")
-        ? { path: path.slice(0, -1), match: rule.match === "exact" ? "exact" : "segments" }
-        : { path, match: rule.match },
-    });
-    this.#rules.sort((a, b) => compareRules(a.rule, b.rule));
+      allows: (address: string) => (allows ??= trustedProxies(rule.allow))(address),
+      requested: lenient(rule),
+      forwarded: lenient({ ...rule, path: stripPrefix(rule, rule.path).rest }),
+    };
+    this.#rules.splice(this.#rules.findLastIndex((each) => compareRules(each.rule, rule) <= 0) + 1, 0, bound);
     this.#hasProtections ||= isProtected(rule);
   }
 
@@ -49,10 +49,27 @@ export class HostRules<Target> {
     if (index < 0) return undefined;
     const chosen = this.#rules[index];
     if (!this.#hasProtections) return { chosen, guards: [] };
-    const readings = lenientReadings(path).flatMap((reading) => [reading, reading.replace(/\/$/, "")]);
-    const respelled = this.#rules.slice(0, index).filter(({ lenient }) =>
-      readings.some((reading) => matchesPath(lenient, reading))
+    const { rest } = stripPrefix(chosen.rule, path);
+    const mayBeRequested = matcherOf(path), mayBeForwarded = rest === path ? mayBeRequested : matcherOf(rest);
+    const guards = this.#rules.filter(({ rule, target, requested, forwarded }, at) =>
+      isProtected(rule) && (at === index || (at < index && mayBeRequested(requested)) ||
+        // With a stripped prefix, the service gets the same path by two routes.
+        (target === chosen.target && compareRules(forwarded, chosen.forwarded) < 0 &&
+          mayBeForwarded(forwarded)))
     );
-    return { chosen, guards: [...respelled, chosen].filter(({ rule }) => isProtected(rule)) };
+    return { chosen, guards };
   }
+}
+
+/** Returns a function that reports whether a lenient application may take a path for one of some paths. */
+function matcherOf(path: string): (paths: Paths) => boolean {
+  const readings = lenientReadings(path).flatMap((reading) => [reading, reading.replace(/\/$/, "")]);
+  return (paths) => readings.some((reading) => matchesPath(paths, reading));
+}
+
+function lenient({ path: given, match }: Paths): Paths {
+  const [path] = lenientReadings(given);
+  if (path === "/" || !path.endsWith("/")) return { path, match };
+  // Many applications take /admin and /admin/ for the same.
+  return { path: path.slice(0, -1), match: match === "exact" ? match : "segments" };
 }

@@ -48,6 +48,14 @@ export function matchesPath({ path: own, match }: Pick<PathRule, "path" | "match
   return match === "prefix" || own.endsWith("/") || path[own.length] === "/";
 }
 
+/** Returns the path that a rule forwards, and the prefix that it has removed, if any. */
+export function stripPrefix({ stripPrefixes }: PathRule, path: string): { rest: string; prefix?: string } {
+  const prefix = stripPrefixes.find((each) => path.startsWith(each));
+  return prefix === undefined
+    ? { rest: path }
+    : { rest: path.slice(prefix.length).replace(/^\/?/, "/"), prefix };
+}
+
 /** Orders the rules of a host name by precedence: longer paths first, and an exact one before a prefix. */
 export function compareRules(...[a, b]: Pick<PathRule, "path" | "match">[]): number {
   return b.path.length - a.path.length || Number(b.match === "exact") - Number(a.match === "exact");

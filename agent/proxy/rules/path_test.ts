@@ -91,3 +91,17 @@ Deno.test("every spelling of a protected path needs its protection", () => {
     assert.deepEqual(rulesOf({ path: "/" }).match(path)?.guards, [], "nothing is at stake");
   }
 });
+
+Deno.test("a stripped prefix is no way around the protection of a service's path", () => {
+  const rules = new HostRules<string>();
+  const add = (target: string, rule: Partial<PathRule>) =>
+    rules.add({ ...openRule("a.test"), ...rule }, target);
+  add("api", { path: "/api", match: "prefix", stripPrefixes: ["/api"] });
+  add("api", { path: "/api/desk", stripPrefixes: ["/api"], isRefused: true });
+  add("api", { path: "/api/desk/open", stripPrefixes: ["/api"] });
+  add("api", { path: "/v1", stripPrefixes: ["/v1"] });
+  add("web", { path: "/" });
+  const isGuarded = (path: string) => rules.match(path)!.guards.length > 0;
+  for (const path of ["/api/desk", "/apidesk", "/v1/desk", "/v1/Desk;x/y"]) assert(isGuarded(path), path);
+  for (const path of ["/api/x", "/api/desk/open", "/v1/x", "/desk"]) assert(!isGuarded(path), path);
+});
