@@ -1,4 +1,5 @@
 import assert from "node:assert/strict";
+import { BOB } from "../../agent/proxy/testing/users.ts";
 import type { TestHost } from "../support/host.ts";
 import { LARGE_FILE } from "../../runtime/ballast.ts";
 import { busyboxImage } from "../support/images.ts";
@@ -32,8 +33,21 @@ Deno.test("domains have valid certificates on every node, also when the ordering
     await n1.load(busyboxImage(), IMAGE);
     await n1.spawn(
       ...["--image-ref", IMAGE, "--mem", "64", "--ports", "80:8080"],
-      ...names.flatMap((domain) => ["--domain", domain]),
+      ...["--domain", "one.test", "--domain", "all.test"],
     );
+    // Two services share the third name, and a password protects it, also where the challenges are.
+    const at = (path: string) => ({
+      image: IMAGE,
+      ports: ["8080"],
+      healthcheck: { test: "true", interval: "1s" },
+      stop_grace_period: "0s",
+      "x-hypercore": { routes: [{ domain: "two.test", path, strip: true, basic_auth: BOB }] },
+    });
+    await Deno.writeTextFile(
+      `${n1.dir}/two.yaml`,
+      JSON.stringify({ name: "two", services: { web: at("/"), api: at("/api") } }),
+    );
+    await n1.ok("deploy", "-f", `${n1.dir}/two.yaml`);
     await Deno.writeTextFile(rootFile, await pebble.root());
     await cluster.until("there are certificates", async () => {
       return (await Promise.all(names.map((name) => expiryOf(n1, name)))).every((expiry) =>
@@ -46,7 +60,12 @@ Deno.test("domains have valid certificates on every node, also when the ordering
           n3.curl(
             ...["-L", "-o", "/dev/null", "-w", "%{http_code} %{scheme}", "--cacert", rootFile],
             ...[80, 443].flatMap((port) => ["--resolve", `${domain}:${port}:${address}`]),
-            `http://${domain}/`,
+            ...[
+              "--user",
+              "bob:builder",
+              "--location-trusted",
+              `http://${domain}/${domain === "two.test" ? "api/" : ""}`,
+            ],
           )
         )
       ));
