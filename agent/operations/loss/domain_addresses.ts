@@ -8,13 +8,17 @@ export const MAX_RESOLVED_DOMAINS = 64;
 /** Timeout of all lookups together, milliseconds. */
 const RESOLVE_MS = 3_000;
 
-/** Looks up the domains of the workloads, except wildcards. One whose lookup fails has no addresses. Never throws. */
+/** Looks up the domains of the workloads and their routes, except wildcards. One whose lookup fails has no addresses. Never throws. */
 export async function resolveDomains(
   { workloads }: Pick<Snapshot, "workloads">,
   { network, signal }: { network: Pick<DomainNetwork, "resolve">; signal: AbortSignal },
 ): Promise<DomainAddresses[]> {
   const domains = new Set(
-    workloads.flatMap(({ request }) => request.domains).filter((name) => !name.startsWith("*")),
+    workloads.flatMap((
+      { request },
+    ) => [...request.domains, ...request.routing?.routes.map(({ domain }) => domain) ?? []]).filter((name) =>
+      name !== "" && !name.startsWith("*")
+    ),
   );
   using scope = new AbortScope([signal], { timeoutMs: RESOLVE_MS });
   return await Promise.all(

@@ -1,3 +1,4 @@
+import { latin1Bytes } from "../http1/bytes.ts";
 import { HttpError } from "../http_error.ts";
 
 /** Number of times that a path is percent-decoded to find what an application may take it for. One that needs more is refused. */
@@ -58,8 +59,10 @@ function decodings(path: string): string[] {
 }
 
 function folded(bytes: string): string {
-  const text = utf8.decode(Uint8Array.from(bytes, (byte) => byte.charCodeAt(0)))
-    .normalize("NFKD").replace(/\p{M}/gu, "").toUpperCase().toLowerCase();
+  const plain = /[\x80-\xff]/.test(bytes)
+    ? utf8.decode(latin1Bytes(bytes)).normalize("NFKD").replace(/\p{M}/gu, "")
+    : bytes;
+  const text = plain.toUpperCase().toLowerCase();
   return resolved(text.replaceAll("\\", "/").replace(PARAMETERS, "").split("/").map(trimmed));
 }
 

@@ -30,6 +30,7 @@ import {
 } from "./core/limits.ts";
 import type { LiveNode } from "./core/global_services.ts";
 import { begin } from "./core/next_steps.ts";
+import { withoutPorts } from "./core/take_over.ts";
 import { ImageChoice } from "./image_choice.ts";
 import { ImageVersionRecords } from "./image_version_records.ts";
 import { followRollout } from "./rollout_stream.ts";
@@ -180,6 +181,14 @@ Deno.test("a service gets routes only when all nodes know them, and its plan has
   const fields = plan.changes[0].fields.map(({ field, before, after }) => [field, before, after]);
   assert.deepEqual(fields, [["passwords", "***", "***"]]);
   assert.deepEqual([...store.rulesOf("shop").ofReplicas.values()].map(([{ users }]) => users), [[BOB]]);
+});
+
+Deno.test("routes are left out of a check while another engine has one of their ports", () => {
+  const request = application([routed({})]).services[0].template!;
+  assert.deepEqual([[8080], [443]].map((ports) => withoutPorts(request, ports).routing?.port), [
+    80,
+    undefined,
+  ]);
 });
 
 Deno.test("applications share a domain only by different paths, and only if they may", async () => {

@@ -12,7 +12,11 @@ export const WITHOUT_TRAEFIK =
 /** Reports whether a service of a Compose file is Traefik itself. */
 export function isTraefik(section: Value): boolean {
   const image = section.kind === "mapping" ? entryOf(section, "image") : undefined;
-  return image?.kind === "scalar" && /(^|\/)traefik([:@]|$)/.test(text(image));
+  return image?.kind === "scalar" && isTraefikImage(text(image));
+}
+
+export function isTraefikImage(imageRef: string): boolean {
+  return /(^|\/)traefik([:@]|$)/.test(imageRef);
 }
 
 /** The static configuration of Traefik, as far as the flags and variables of its service show it. */

@@ -4,6 +4,7 @@ import type { VmSpawnRequest } from "../../../../proto/gen/cluster/services/api/
 import type { Application, Service, TakeOver } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isDigest } from "../../../../runtime/image/manifest.ts";
 import { slotId } from "../../../../runtime/volumes/names.ts";
+import { httpPortsOf } from "../../../spec/routing.ts";
 import type { Rooms } from "./packing.ts";
 import { replicaCount } from "./releases.ts";
 import type { Successor } from "./rolling_room.ts";
@@ -56,6 +57,9 @@ export function withoutPorts(request: VmSpawnRequest, ports: readonly number[]):
   return {
     ...request,
     ports: Object.fromEntries(Object.entries(request.ports).filter(([port]) => stays(Number(port)))),
+    routing: Object.keys(httpPortsOf(request)).every((port) => stays(Number(port)))
+      ? request.routing
+      : undefined,
     http2Ports: request.http2Ports.filter((port) => stays(port)),
     ownPorts: request.ownPorts.filter((port) => stays(port)),
     publish: request.publish.filter(({ hostPort, count }) => stays(hostPort, count || 1)),

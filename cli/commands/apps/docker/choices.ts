@@ -6,6 +6,7 @@ import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts
 import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
+import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
 import type { DockerContainer, DockerVolume } from "./engine.ts";
 import { type DockerProject, type DockerState, labelOf, nameOf, serviceOf } from "./project.ts";
 
@@ -119,6 +120,7 @@ function containerProblem(
     const name = nameOf(container), service = serviceOf(container);
     if (project.containers.includes(container)) {
       if (application.services.some((each) => each.name === service && !each.isDisabled)) continue;
+      if (isTraefikImage(container.Config.Image)) continue; // the nodes do its work
       return `Docker runs the service ${service}, which would not run here; add its --profile, or run "docker stop ${name}"`;
     }
     const shared = container.Mounts.find(({ Name = "", RW }) => RW && taken.has(Name));

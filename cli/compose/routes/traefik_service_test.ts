@@ -1,0 +1,19 @@
+import assert from "node:assert/strict";
+import { fake } from "../../../tests/support/fake.ts";
+import { type Move, moveProblem } from "../../commands/apps/docker/choices.ts";
+import type { DockerContainer } from "../../commands/apps/docker/engine.ts";
+
+Deno.test("a move from Docker ends the project's Traefik, but no other inactive service", () => {
+  const problemWith = (Image: string) => {
+    const Labels = { "com.docker.compose.service": "proxy" };
+    const containers = [
+      fake<DockerContainer>({ Name: "/proxy", State: { Running: true }, Config: { Image, Labels } }),
+    ];
+    return moveProblem(
+      fake<Move>({ application: { services: [] }, project: { containers }, docker: { containers } }),
+      [],
+    );
+  };
+  assert.equal(problemWith("docker.io/library/traefik:v3"), undefined);
+  assert.match(problemWith("traefik/whoami")!, /would not run here/);
+});
