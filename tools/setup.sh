@@ -15,7 +15,7 @@ case $(os_release VERSION_CODENAME) in bookworm | jammy) ;; *) vm_packages+=" vi
 if [ "$(os_release ID)" = ubuntu ]; then browser=chromium-browser; else browser=chromium; fi
 test_packages="$run_packages crun runsc apparmor btrfs-progs docker-registry apache2-utils skopeo jq strace openssl serf procps util-linux postgresql catatonit ruby-grpc redis-server python3-psycopg2 python3-redis python3-sqlalchemy python3-pycares gcc musl-tools libc6-dev nginx-light $browser debian-archive-keyring pebble dnsmasq-base tinyproxy-bin tcpdump patchelf openssh-client openssh-server zsh fish $vm_packages"
 machine_packages="qemu-system-x86 mmdebstrap debian-archive-keyring apt-utils e2fsprogs openssh-client iproute2 curl busybox-static docker-registry nginx-light"
-bench_packages="$run_packages nginx-light haproxy caddy wrk redis-server postgresql $vm_packages"
+bench_packages="$run_packages nginx-light haproxy keepalived caddy wrk redis-server postgresql $vm_packages"
 entry_packages="$run_packages bind9 bind9-dnsutils openssl socat"
 quorums_packages="$run_packages redis-server etcd-server etcd-client"
 rabbitmq_packages="$run_packages rabbitmq-server python3-minimal python3-pika"

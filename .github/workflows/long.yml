@@ -34,6 +34,7 @@ jobs:
           seeds,
           sid,
           "sim:long",
+          site,
           soak,
           stalls,
           trees,

@@ -21,6 +21,7 @@ import { pullsBench } from "./pulls.ts";
 import { resyncBench } from "./failover/resync.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
+import { entryBench } from "./failover/entry.ts";
 import { failoversBench } from "./failover/failovers.ts";
 import { gapsBench } from "./gaps.ts";
 import { takeoverBench } from "./failover/takeover.ts";
@@ -51,6 +52,7 @@ const BENCHES = {
   takeover: { title: "Switch and failover of a mirrored volume", run: takeoverBench },
   resync: { title: "Return of a copy", run: resyncBench },
   failovers: { title: "Many failovers on weak machines", run: failoversBench },
+  entry: { title: "The floating address, beside keepalived", run: entryBench },
   gaps: { title: "Gaps of updates and moves", run: () => gapsBench() },
   image: { title: "Images between nodes", run: () => imageBench() },
   load: { title: "First load of an image", run: () => loadBench() },

@@ -1,6 +1,9 @@
+import assert from "node:assert/strict";
+import { parseEnv } from "node:util";
 import { startSshd } from "../support/sshd.ts";
+import { until } from "../support/until.ts";
 import { invocation } from "./deno_args.ts";
-import type { LiveAgent } from "./live_agent.ts";
+import type { LiveAgent, Outcome } from "./live_agent.ts";
 
 /** Gives a program its own home, /etc, /usr/local and /var/lib, and the mark of a running systemd. `$0` is the machine's directory. */
 const OWN_FILES = `set -e
@@ -61,4 +64,23 @@ export async function sshMachine(agent: LiveAgent): Promise<SshMachine> {
       }),
   });
   return { dir, executable: `${dir}/bin/hypercore`, env: { PATH, XDG_CONFIG_HOME: `${dir}/config` } };
+}
+
+/** Starts an agent as systemd would, once `installing` has written the settings of its machine. Throws unless that command succeeds. */
+export async function startWhenInstalled(
+  agent: LiveAgent,
+  { dir }: SshMachine,
+  installing: Promise<Outcome>,
+): Promise<void> {
+  let hasEnded = false;
+  const outcome = installing.finally(() => hasEnded = true);
+  const isStarted = () => /^enable --now /m.test(Deno.readTextFileSync(`${dir}/arguments`));
+  await Deno.writeTextFile(`${dir}/arguments`, "", { append: true });
+  await until("the service is started", () => hasEnded || isStarted());
+  if (!isStarted()) assert.fail(JSON.stringify(await outcome));
+  const settings = parseEnv(await Deno.readTextFile(`${dir}/default/hypercore`));
+  agent.wrapper = ["env", ...Object.entries(settings).map((setting) => setting.join("="))];
+  await agent.run();
+  const { code, err } = await outcome;
+  assert.deepEqual([code, err], [0, ""]);
 }

@@ -36,7 +36,7 @@ const SPAWN_DATABASE = commandsOf("docs/postgresql.md").find((command) => comman
 
 const TUTORIALS: Record<string, Tutorial> = {
   "README.md": {
-    omitted: /install|node add|agent --join|chmod|make /,
+    omitted: /install|node add|--from-docker|agent --join|chmod|make /,
     before: { "hypercore up": `echo '${COMPOSE_FILE}' >compose.yaml` },
     prints: { "curl ": /"web"/, " ps": /db\.1 .* running/, "ssh://": /^n3 .* alive/m },
     after: "curl -f http://10.77.0.2/ http://10.77.0.3:8080/; hypercore down -v; rm compose.yaml",

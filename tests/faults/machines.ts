@@ -30,6 +30,8 @@ export interface MachinesOptions {
   spareSlots?: number;
   /** Whether the agents are services of a stand-in for systemd, which {@linkcode Machines.shutDown} needs. */
   hasSystemd?: boolean;
+  /** Further flags of each agent. */
+  flags?: readonly string[];
   /** Directory for the logs of the agents, which continue across reboots. */
   logDir: string;
   /** Returns further options of a machine's agent. */
@@ -198,13 +200,13 @@ export class Machines implements AsyncDisposable {
 
   /** Gives a machine without power an empty disk, and boots it. `join` is the value of `--join`. */
   async install(node: number, join?: string): Promise<void> {
-    const { image, otherImages, logDir, diskBytes } = this.#options;
+    const { image, otherImages, logDir, diskBytes, flags = [] } = this.#options;
     const address = ["--cluster-bind-addr", `${TestLan.address(node)}:7946`];
     await this.#change(async () => {
       await this.#nodes.get(node)?.[Symbol.asyncDispose]();
       const machine = await DiskNode.create({
         name: nodeName(node),
-        flags: [...FLAGS, ...address, ...join === undefined ? [] : ["--join", join]],
+        flags: [...FLAGS, ...flags, ...address, ...join === undefined ? [] : ["--join", join]],
         logFile: `${logDir}/${nodeName(node)}.log`,
         isUrgent: true,
         sizeBytes: diskBytes,

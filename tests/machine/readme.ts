@@ -13,9 +13,11 @@ export const INSTALLED_PACKAGES = [
   ...["restic", "catatonit", "qemu-system-common", "qemu-utils"],
 ];
 
-/** Returns the first command of the README that contains a text. */
-export function readmeCommand(text: string): string {
-  return commandsOf("README.md").find((command) => command.includes(text)) ??
+/** Returns the first command of the README that contains a text, or matches a pattern. */
+export function readmeCommand(text: string | RegExp): string {
+  return commandsOf("README.md").find((command) =>
+    typeof text === "string" ? command.includes(text) : text.test(command)
+  ) ??
     assert.fail(`the README has no "${text}"`);
 }
 
@@ -37,7 +39,7 @@ export async function installFile(machine: Machine): Promise<void> {
   await machine.put(["hypercore-linux-amd64"], { from: RELEASE, to: "/root" });
   const screen = await machine.run(
     `${readmeCommand("chmod")}; ${
-      answeringYes(readmeCommand("hypercore install"))
+      answeringYes(readmeCommand(/hypercore install$/))
     } || { journalctl -u hypercore; exit 1; }`,
   );
   assert.match(screen, /required: containerd[^]*\[y\/N\][^]*the agent is ready/);

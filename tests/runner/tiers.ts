@@ -34,6 +34,7 @@ export const LONG_TASKS = [
   "seeds",
   "sid",
   "sim:long",
+  "site",
   "soak",
   "stalls",
   "trees",

@@ -1,7 +1,6 @@
 import assert from "node:assert/strict";
 import { createHash } from "node:crypto";
 import { isIPv6 } from "node:net";
-import { parseEnv } from "node:util";
 import type { TestHost } from "../../support/host.ts";
 import { busyboxImage } from "../../support/images.ts";
 import { DEADLINE_MS, until } from "../../support/until.ts";
@@ -9,7 +8,7 @@ import { listedMembers } from "../listed.ts";
 import { LiveAgent } from "../live_agent.ts";
 import { isWhole, joinAddress, step } from "../live_cluster.ts";
 import { volumesOn } from "../mirrored_volumes.ts";
-import { sshMachine } from "../ssh_machine.ts";
+import { sshMachine, startWhenInstalled } from "../ssh_machine.ts";
 import { buildProvider } from "./provider.ts";
 import type { Layout } from "./table.ts";
 
@@ -121,17 +120,9 @@ async function addOverSsh(
   agent: LiveAgent,
   { from, args }: { from: LiveAgent; args: string[] },
 ): Promise<void> {
-  const { dir, executable, env } = await sshMachine(agent);
-  let hasEnded = false;
-  const adding = from.cli(["node", "add", ...args, "--binary", executable], { env })
-    .finally(() => hasEnded = true);
-  const settings = async () => parseEnv(await Deno.readTextFile(`${dir}/default/hypercore`).catch(() => ""));
-  await until("the settings are installed", async () => hasEnded || "HYPERCORE_JOIN" in await settings());
-  if (hasEnded) assert.fail((await adding).err);
-  agent.wrapper = ["env", ...Object.entries(await settings()).map((setting) => setting.join("="))];
-  await agent.run();
-  const { code, err } = await adding;
-  assert.deepEqual([code, err], [0, ""]);
+  const machine = await sshMachine(agent);
+  const adding = from.cli(["node", "add", ...args, "--binary", machine.executable], { env: machine.env });
+  await startWhenInstalled(agent, machine, adding);
 }
 
 /** Waits until both copies of the volume are in sync. Returns the name of its holder. */
