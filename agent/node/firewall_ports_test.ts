@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { silentLog } from "../../runtime/lib/log.ts";
-import { agentPorts, portNumbers } from "../spec/agent_ports.ts";
+import { EXPORT_PORTS } from "../../runtime/mirror/requirements.ts";
+import { agentPorts } from "../spec/agent_ports.ts";
 import { PORT_SETTINGS } from "../network/ports/testing.ts";
 import { FirewallPorts, MAX_NODE_PORTS, nodePorts } from "./firewall_ports.ts";
 
@@ -17,7 +18,7 @@ Deno.test("the proxy's ports are open to containers, those between nodes are clo
   access.proxyListens([443]);
   access.membersAre([member(7946, 7947), member(7946, 8443)], ["10.0.0.2", "fd00:0::3", "fe80::4%eth0"]);
   access.proxyListens([443, 8443]);
-  const nodePorts = [7946, 7947, ...portNumbers({ hostPort: 7700, count: 200 })];
+  const nodePorts = [7946, 7947, ...EXPORT_PORTS];
   const known = { nodePorts, nodeAddresses: ["10.0.0.1", "10.0.0.2", "fd00::3"], allowedPorts: [9100] };
   assert.deepEqual(set, [
     { openPorts: [443], nodePorts },

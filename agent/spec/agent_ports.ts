@@ -1,5 +1,5 @@
 import { isIP, isIPv4 } from "node:net";
-import { MIRROR_PORTS } from "../../runtime/mirror/requirements.ts";
+import { EXPORT_PORTS } from "../../runtime/mirror/requirements.ts";
 import type { AgentConfig, HostPort } from "../config.ts";
 import { canonicalAddress, type HostPorts, isAnyAddress } from "./ports.ts";
 
@@ -21,7 +21,7 @@ export type PortSettings = Pick<AgentConfig, "grpcBindAddr" | "httpBindAddr"> & 
  * `hopPort` is the port for forwarded requests and the tunnel, once it is open: it differs from its default if that was in use.
  */
 export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts[] {
-  const { grpcBindAddr, httpBindAddr, cluster: { bind } } = settings, { first, last } = MIRROR_PORTS;
+  const { grpcBindAddr, httpBindAddr, cluster: { bind } } = settings;
   const ofCluster = new Set(bind.port === 0 ? [] : [bind.port, bind.port + 1]);
   if (hopPort !== undefined) ofCluster.add(hopPort);
   return [
@@ -31,13 +31,9 @@ export function agentPorts(settings: PortSettings, hopPort?: number): AgentPorts
         { protocol, hostPort, count: 1, purpose: "communication between nodes", isForNodes: true }
       ))
     ),
-    {
-      protocol: "tcp",
-      hostPort: first,
-      count: last - first + 1,
-      purpose: "the mirrors of volumes",
-      isForNodes: true,
-    },
+    ...rangesOf(EXPORT_PORTS).map((range): AgentPorts => (
+      { protocol: "tcp", ...range, purpose: "the mirrors of volumes", isForNodes: true }
+    )),
   ];
 }
 
@@ -61,6 +57,12 @@ export function tcpPortNumbers(ports: readonly HostPorts[]): number[] {
 /** Returns each port of a range. */
 export function portNumbers({ hostPort, count }: Pick<HostPorts, "hostPort" | "count">): number[] {
   return Array.from({ length: count }, (_, index) => hostPort + index);
+}
+
+/** Joins the neighbors among ascending ports. */
+function rangesOf(ports: readonly number[]): Pick<HostPorts, "hostPort" | "count">[] {
+  const runs = Map.groupBy(ports, (port, index) => port - index);
+  return Array.from(runs.values(), (run) => ({ hostPort: run[0], count: run.length }));
 }
 
 function apiPort({ host, port }: HostPort): AgentPorts {

@@ -23,7 +23,7 @@ import {
 } from "./contract.ts";
 import { Daemon, faultReason, FIRST_INHERITED_FD } from "./daemon.ts";
 import { checkSize, type Image } from "./image.ts";
-import { MIRROR_PORTS } from "./requirements.ts";
+import { EXPORT_PORTS, MIRROR_PORTS } from "./requirements.ts";
 import { SpaceGuard } from "./space_guard.ts";
 import { decodeStamp, encodeStamp, isSameStamp } from "./stamp.ts";
 
@@ -162,7 +162,7 @@ export class MirrorExport implements Mirror {
 
   async #listen(key: string, addresses: ExportAddresses): Promise<number> {
     const { inNetwork, sockets } = this.#context;
-    using socket = inNetwork(() => sockets.listen(addresses, MIRROR_PORTS));
+    using socket = inNetwork(() => sockets.listen(addresses, EXPORT_PORTS));
     if (socket === undefined) {
       throw refusal("exhausted", `the ports ${MIRROR_PORTS.first} to ${MIRROR_PORTS.last} are in use`);
     }

@@ -40,14 +40,11 @@ export interface ExportSocket extends Disposable {
 export class ExportSockets implements Disposable {
   #opened: Deno.DynamicLibrary<typeof SYMBOLS> | undefined;
 
-  /** Listens on a random free port of a range; undefined if none is free. Throws `failed`. */
-  listen(
-    addresses: ExportAddresses,
-    { first, last }: { first: number; last: number },
-  ): ExportSocket | undefined {
-    const count = last - first + 1, start = randomInt(count);
-    for (let tried = 0; tried < count; tried++) {
-      const socket = this.#listen(addresses, first + (start + tried) % count);
+  /** Listens on a random free one of the ports; undefined if none is free. Throws `failed`. */
+  listen(addresses: ExportAddresses, ports: readonly number[]): ExportSocket | undefined {
+    const start = randomInt(ports.length);
+    for (const port of [...ports.slice(start), ...ports.slice(0, start)]) {
+      const socket = this.#listen(addresses, port);
       if (socket !== undefined) return socket;
     }
   }

@@ -10,7 +10,7 @@ import { isIP } from "node:net";
 import { type CallBack, CallBack_Purpose as Purpose } from "../../../proto/gen/hypercore/v1/member_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { formatHostPort } from "../../../runtime/lib/hosts.ts";
-import { MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
+import { EXPORT_PORTS, MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import type { HostPort } from "../../config.ts";
 import { isAnyAddress } from "../../spec/ports.ts";
@@ -74,7 +74,7 @@ export class CallBackPorts implements Disposable {
 
   /** `transcript` is that of the request's connection. Throws {@linkcode JoinNetworkError} if the gossip port cannot be opened. */
   constructor(addresses: JoinerAddresses, transcript: Uint8Array) {
-    const { bind, announced } = this.#addresses = addresses, { first, last } = MIRROR_PORTS;
+    const { bind, announced } = this.#addresses = addresses;
     this.#mark = markOf(transcript);
     try {
       for (const purpose of [Purpose.GOSSIP_TCP, Purpose.GOSSIP_UDP] as const) {
@@ -89,7 +89,7 @@ export class CallBackPorts implements Disposable {
       });
     }
     const next = bind.port === 0 ? 0 : bind.port + 1;
-    const mirror = randomInt(first, last + 1);
+    const mirror = EXPORT_PORTS[randomInt(EXPORT_PORTS.length)];
     for (const [purpose, port] of [[Purpose.HOP, next], [Purpose.TUNNEL, next], [Purpose.MIRRORS, mirror]]) {
       try {
         this.#listen(purpose, port);

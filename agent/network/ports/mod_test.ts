@@ -148,16 +148,18 @@ Deno.test("the API keeps its port under any spelling of its address", async () =
 Deno.test("no range takes the ports of mirrors, or a hop port other than the default", async () => {
   const { apply, forwarded, ports } = node({}, 40_100);
   const served = [port({ hostPort: 7000, count: 801 }), port({ hostPort: 40_000, count: 500 })];
-  await assert.rejects(ports.check(served), /"7700\/tcp": .* 7700-7899 for the mirrors of volumes/);
+  await assert.rejects(ports.check(served), /"7700\/tcp": .* 7700-7744 for the mirrors of volumes/);
   await ports.check([
     port({ hostPort: 7777, protocol: "udp" }),
-    port({ hostPort: 7699 }),
+    ...[7699, 7777, 7878].map((hostPort) => port({ hostPort })),
     port({ hostPort: 7900 }),
   ]);
-  assert.equal((await apply(served)).length, 2);
-  assert.deepEqual(forwarded().map(({ except }) => except), [portNumbers({ hostPort: 7700, count: 101 }), [
-    40_100,
-  ]]);
+  // Three ranges of the mirrors, and the hop port.
+  assert.equal((await apply(served)).length, 4);
+  const ofMirrors = portNumbers({ hostPort: 7700, count: 101 }).filter((each) =>
+    ![7745, 7777].includes(each)
+  );
+  assert.deepEqual(forwarded().map(({ except }) => except), [ofMirrors, [40_100]]);
 });
 
 Deno.test("the HTTP proxy opens none of the agent's ports for a workload of another node", async () => {

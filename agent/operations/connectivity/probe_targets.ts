@@ -3,13 +3,12 @@ import { create } from "@bufbuild/protobuf";
 import { type ProbeTargets, ProbeTargetsSchema } from "../../../proto/gen/hypercore/v1/connectivity_pb.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { MIRROR_PORTS } from "../../../runtime/mirror/requirements.ts";
+import { EXPORT_PORTS } from "../../../runtime/mirror/requirements.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import type { PortProber } from "../../../runtime/network/probe/port_prober.ts";
 import { PROBE_PORT, type ProbeNetwork } from "../../../runtime/network/probe/probe_network.ts";
 import type { NameServer } from "../../network/discovery/name_server.ts";
 import type { PublishedPorts } from "../../network/ports/mod.ts";
-import { portNumbers } from "../../spec/agent_ports.ts";
 
 /** Maximum number of a node's published ports to which one check sends packets. */
 export const MAX_PROBED_PORTS = 4;
@@ -80,12 +79,8 @@ export class OpenTargets implements AsyncDisposable {
     const { nodeId, networks, nameServer, prober, mirrorHost } = this.#options;
     await using stack = new AsyncDisposableStack();
     const targets = create(ProbeTargetsSchema, { nodeId });
-    const range = portNumbers({
-      hostPort: MIRROR_PORTS.first,
-      count: MIRROR_PORTS.last - MIRROR_PORTS.first + 1,
-    });
     // Both ends, because a rule may cover only a part of the range.
-    for (const ports of [range, range.toReversed()]) {
+    for (const ports of [EXPORT_PORTS, EXPORT_PORTS.toReversed()]) {
       const listener = stack.use(listenOnFirstFree(mirrorHost(), ports));
       if (listener !== undefined) targets.mirrorPorts.push(listener.addr.port);
     }
