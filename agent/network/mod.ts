@@ -4,6 +4,8 @@
  * No packet passes this wing: it writes the kernel's rules and routes (runtime/network), and the tables of the proxy.
  */
 
+import { Mutex } from "async-mutex";
+import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
@@ -16,6 +18,7 @@ import type { DomainNetwork } from "./certificates/domain_check.ts";
 import { Certificates } from "./certificates/mod.ts";
 import { type DiscoveryOptions, openDiscovery } from "./discovery/mod.ts";
 import type { PrivateNetworks } from "./discovery/private_networks.ts";
+import { withBypasses } from "./entry/core/bypass.ts";
 import { Entry, type EntryOptions } from "./entry/mod.ts";
 import { openPorts, type PublishedPorts, type PublishedPortsOptions } from "./ports/mod.ts";
 import { NodeTunnel, type NodeTunnelOptions } from "./tunnel/mod.ts";
@@ -46,7 +49,7 @@ export async function openPrivateNetworks(
 export interface NetworkOptions {
   identity: NodeIdentity;
   proxy: Proxy;
-  networks: NodeTunnelOptions["networks"];
+  networks: NodeTunnelOptions["networks"] & Pick<ContainerNetworks, "resetClients">;
   /** Absent for nodes that share one network. */
   tunnel?: Tunnel;
   domainNetwork: DomainNetwork;
@@ -73,6 +76,8 @@ export interface NetworkWing {
   followAddresses(addresses: { listen(listener: () => void): () => void }): Promise<void>;
   /** Lets names and routes lead to the workloads of all nodes. Call it after the features have started. */
   serve(): Promise<void>;
+  /** Hands over the way in, and lets the proxies of other nodes reach this node's containers without it. Call it while the node still serves. */
+  prepareStop(): Promise<void>;
 }
 
 /** Connects this node's workloads with those of the other nodes. */
@@ -117,6 +122,8 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
   const addressesChanged = async () => {
     if (ports.addressesChanged()) await manager.syncRoutes();
   };
+  const resets = new Mutex();
+  stack.defer(() => resets.waitForUnlock());
   const entry = stack.add(
     new Entry({
       config,
@@ -125,15 +132,30 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       isHealthy: () => (options.runtimeCheck.failure ?? tunnel?.failure) === undefined,
       machineNetwork: () => options.addresses.read(),
       publish: options.later.onChange,
-      onMoved: addressesChanged,
+      onMoved(address, isAssigned) {
+        if (!isAssigned) {
+          resets.runExclusive(() => networks.resetClients(address)).catch((error) =>
+            log.warn("cannot end the connections to a floating address", { address, reason: reasonOf(error) })
+          );
+        }
+        return addressesChanged();
+      },
       log,
     }),
   );
+  // Requests would leave the TLS of the hop, so only an encrypted tunnel may take them.
+  const hasBypasses = tunnel !== undefined && config.cluster.tunnel !== "vxlan";
+  const isAddressOf = (nodeId: string, address: string) => subnets.isAddressOf(nodeId, address);
+  let ownRoutes: RouteSet["routes"] = [];
   return {
     entry,
     tunnel,
     discovery,
-    routes: (own) => certificates.complete(cluster.routes.table(own)),
+    routes(own) {
+      ownRoutes = own.routes;
+      const all = cluster.routes.table(own);
+      return certificates.complete(hasBypasses ? withBypasses(all, { core, isAddressOf }) : all);
+    },
     async followAddresses(addresses) {
       stack.use(await subnets.follow(cluster));
       cluster.driver.input((nowMs) => core.beginServing(nowMs));
@@ -145,6 +167,12 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       discovery.follow({ selfId: nodeId, core, subnets, joined: cluster.joined });
       await manager.syncRoutes();
       await entry.serve();
+    },
+    async prepareStop() {
+      await entry.resign();
+      if (!hasBypasses || config.entry === undefined) return;
+      ports.expose(ownRoutes.flatMap(({ upstream }) => upstream.kind === "tcp" ? upstream : []));
+      await manager.syncRoutes();
     },
   };
 }

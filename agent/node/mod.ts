@@ -62,6 +62,7 @@ export interface NodeOptions {
     | "hasIpv6"
     | "ports"
     | "readFirewall"
+    | "resetClients"
     | "resetConnections"
     | "setPeerSubnets"
     | "setPrivateNetworks"
@@ -209,7 +210,7 @@ export async function startNode(
   later.opened.api = api;
   const { apiAddress, httpAddress } = stack.use(await api);
   // First of all at the end, while this node still serves.
-  stack.defer(() => network.entry.resign());
+  stack.defer(() => network.prepareStop());
 
   const owned = stack.move();
   return {

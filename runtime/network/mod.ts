@@ -47,7 +47,7 @@ import { PolicyRouting } from "./policy/mod.ts";
 import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { PROBE_ID_PREFIX, type ProbeNetwork, probeRules } from "./probe/probe_network.ts";
 import { PortForwarding } from "./published_ports.ts";
-import { resetConnections } from "./resets.ts";
+import { resetClients, resetConnections } from "./resets.ts";
 import { RestingAddresses } from "./resting_addresses.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
@@ -323,6 +323,13 @@ export class ContainerNetworks implements Network {
   resetConnections(cidr: string): Promise<void> {
     return this.#resets.runExclusive(() =>
       resetConnections(cidr, { run: this.#run, table: this.table("resets") })
+    );
+  }
+
+  /** Ends the forwarded connections to an address that this machine no longer has, at both ends. Throws `failed`. */
+  resetClients(address: string): Promise<void> {
+    return this.#resets.runExclusive(() =>
+      resetClients(address, { run: this.#run, table: this.table("resets") })
     );
   }
 

@@ -1,13 +1,24 @@
-import { BlockList } from "node:net";
+import { BlockList, isIPv4 } from "node:net";
 import { errnoOf, openCLibrary } from "../deno/c_library.ts";
+import { sleep } from "../lib/async.ts";
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { ipv4Bytes } from "../lib/ipv4.ts";
 import { conntrack } from "./forwarding.ts";
-import type { Table } from "./tables.ts";
+import type { Chain, Table } from "./tables.ts";
 
 /** Packet mark of the segments that {@linkcode resetConnections} sends. They must not be tracked. */
 export const PROBE_MARK = 0x0400_0000;
+
+const UNTRACKED_PROBES: Chain = {
+  name: "probes",
+  hook: "type filter hook output priority raw",
+  rules: [`meta mark ${PROBE_MARK} notrack`],
+};
+/** Time for which {@linkcode resetClients} waits for the answers of servers, milliseconds. */
+const ANSWER_MS = 300;
+/** Flags of TCP. */
+const SYN = 0x02, ACK = 0x10;
 
 const AF_INET = 2, SOCK_RAW = 3, SOCK_CLOEXEC = 0o2000000, IPPROTO_RAW = 255, IPPROTO_TCP = 6;
 const SOL_SOCKET = 1, SO_MARK = 36, MSG_DONTWAIT = 0x40;
@@ -46,10 +57,39 @@ export async function resetConnections(
     for (const { original } of establishedIn(deleted)) ends.push(original);
   }
   if (ends.length === 0) return;
-  const rules = [`meta mark ${PROBE_MARK} notrack`];
-  await table.set([{ name: "probes", hook: "type filter hook output priority raw", rules }]);
-  send(ends);
+  await table.set([UNTRACKED_PROBES]);
+  send(ends, ACK);
   await table.set([]);
+}
+
+/**
+ * Ends the connections that this machine has forwarded from clients of an IPv4 `address`, which another machine has now. Otherwise a
+ * database would keep the locks of an idle client. Does nothing for IPv6. Calls with the same `table` must not overlap. Throws `failed`.
+ *
+ * A client answers its probe to the new machine, which resets it. A server gets a SYN, because the firewall of its node would drop a
+ * segment outside of the window. It answers with an acknowledgment (RFC 5961 §4.2), which is rejected here.
+ */
+export async function resetClients(
+  address: string,
+  { run, table }: { run: RunCommand; table: Table },
+): Promise<void> {
+  if (!isIPv4(address)) return;
+  const flows = ["-p", "tcp", "--orig-dst", address, "--dst-nat"];
+  const connections = establishedIn(await conntrack(run, ["-L", ...flows]));
+  if (connections.length === 0) return;
+  const rules = [`meta l4proto tcp ct direction reply ct original ip daddr ${address} reject with tcp reset`];
+  await table.set([UNTRACKED_PROBES, {
+    name: "answers",
+    hook: "type filter hook prerouting priority mangle - 2",
+    rules,
+  }]);
+  try {
+    send(connections.map(({ reply }) => reply), SYN);
+    send(connections.map(({ original }) => original), ACK);
+    await sleep(ANSWER_MS);
+  } finally {
+    await table.set([]);
+  }
 }
 
 /** Returns the addresses in `cidr` to which connections lead. conntrack takes no prefix for them. */
@@ -74,7 +114,7 @@ function establishedIn(listing: string): { original: Tuple; reply: Tuple }[] {
   });
 }
 
-function send(ends: readonly Tuple[]): void {
+function send(ends: readonly Tuple[], flags: number): void {
   using stack = new DisposableStack();
   const library = stack.adopt(openCLibrary(SYMBOLS), (library) => library.close());
   const { socket, setsockopt, sendto, close } = library.symbols;
@@ -92,15 +132,18 @@ function send(ends: readonly Tuple[]): void {
     address.set([AF_INET, 0, 0, 0, ...end.source]);
     // A window is at most 2^30 bytes wide, so it has at most one of these. If both are lost, the end's next packet is rejected.
     for (const sequence of [0, 2 ** 31]) {
-      const packet = acknowledgment(end, sequence);
+      const packet = emptySegment(end, { sequence, flags });
       sendto(raw, packet, BigInt(packet.length), MSG_DONTWAIT, address, address.length);
     }
   }
 }
 
 /** Returns an IPv4 packet with an empty TCP segment to the sender of a tuple. The kernel adds the packet's length and checksum. */
-function acknowledgment(to: Tuple, sequence: number): Uint8Array<ArrayBuffer> {
-  const [versionAndLength, timeToLive, tcpBytes, offsetAndAck] = [0x45, 64, 20, 0x5010];
+function emptySegment(
+  to: Tuple,
+  { sequence, flags }: { sequence: number; flags: number },
+): Uint8Array<ArrayBuffer> {
+  const [versionAndLength, timeToLive, tcpBytes, dataOffset] = [0x45, 64, 20, 0x5000];
   const packet = new Uint8Array(20 + tcpBytes), view = new DataView(packet.buffer);
   packet[0] = versionAndLength;
   packet.set([timeToLive, IPPROTO_TCP], 8);
@@ -108,7 +151,7 @@ function acknowledgment(to: Tuple, sequence: number): Uint8Array<ArrayBuffer> {
   view.setUint16(20, to.destinationPort);
   view.setUint16(22, to.sourcePort);
   view.setUint32(24, sequence);
-  view.setUint16(32, offsetAndAck);
+  view.setUint16(32, dataOffset | flags);
   // The checksum covers protocol, length, both addresses and the segment (RFC 9293 §3.1).
   let sum = IPPROTO_TCP + tcpBytes;
   for (let at = 12; at < packet.length; at += 2) sum += view.getUint16(at);

@@ -269,6 +269,7 @@ export function fakeMachine(): Omit<NodeOptions, "ownSubnet"> {
       hasIpv6: false,
       attachProbe: () => Promise.reject(new Error("its containers have no network")),
       readFirewall: () => Promise.resolve({ chains: [], nftablesConf: "" }),
+      resetClients: done,
       resetConnections: done,
       setPeerSubnets: done,
       setPrivateNetworks: done,

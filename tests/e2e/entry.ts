@@ -15,7 +15,7 @@ const [IPV4, IPV6] = ["10.77.0.100", "fd77::100"];
 const CLIENT = 3;
 const DOMAIN = "shop.example.org";
 
-/** Echoes at the published ports 7 of TCP and UDP, and serves a page through the proxy, over HTTP at port 80 and HTTPS at 8443. */
+/** Echoes at the published port 7 of TCP and UDP on each node, and at port 8 on n3. */
 const COMPOSE = `
 services:
   echo:
@@ -24,6 +24,12 @@ services:
     stop_signal: SIGKILL
     deploy: { mode: global }
     ports: ["7:7", "7:7/udp"]
+  far:
+    image: test/socat:1
+    command: [/usr/bin/socat, "TCP4-LISTEN:8,fork,reuseaddr", PIPE]
+    stop_signal: SIGKILL
+    deploy: { placement: { constraints: [node.hostname == n3] } }
+    ports: ["8:8"]
 `;
 
 /** Starts BIND with a zone that a key may update. Returns the documented program with that server and key. */
@@ -129,6 +135,22 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     }
   };
 
+  /** Opens a connection to a published port, and waits for an echo. */
+  const connect = async (port: number) => {
+    const options = { stdin: "piped", stdout: "piped", stderr: "piped" } as const;
+    const socat = client.spawn("timeout", ["120", "socat", "-d", "-", `TCP:${IPV4}:${port}`], options);
+    const input = socat.stdin.getWriter(), output = socat.stdout.getReader();
+    const send = () => input.write(Uint8Array.of(1));
+    await send();
+    await output.read();
+    output.releaseLock();
+    const isReset = async () => {
+      assert.match(new TextDecoder().decode((await socat.output()).stderr), /reset by peer/);
+      await input.close().catch(() => {});
+    };
+    return { send, isReset };
+  };
+
   await step(t, "a setting that cannot work gets one error, and changes nothing", async () => {
     await Deno.writeTextFile(`${dir}/failing`, "#!/bin/sh\necho no such zone >&2\nexit 3\n", { mode: 0o755 });
     for (
@@ -199,9 +221,18 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     }
   });
 
-  await step(t, "a drain hands over before it ends, and the node's record goes", async () => {
+  await step(t, "a cordon hands over, ends idle connections, and removes the record", async () => {
+    const idle = [await connect(7), await connect(8)];
+    const serverEnds = async () => {
+      const ids = (await n1.list()).map(({ id }) => String(id));
+      return (await Promise.all(ids.map((id) => n1.ok("exec", id, "busybox", "netstat", "-tn")))).join()
+        .match(/:[78] .*ESTABLISHED/g) ?? [];
+    };
+    assert.equal((await serverEnds()).length, 2);
     await n1.ok("cordon", "n1");
     assert.equal(await has(n1), false);
+    for (const connection of idle) await connection.isReset();
+    await until("the servers have closed their ends", async () => (await serverEnds()).length === 0);
     const holder = await holderAmong(agents);
     assert.equal(await echo(client, `UDP:[${IPV6}]:7`), "hi", "the first datagram to the new holder");
     await recordsAre(others(n1));
@@ -224,6 +255,14 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     await serves();
   });
 
+  await step(t, "HTTP reaches a workload whose own agent is stopped", async () => {
+    await agents[2].end("SIGTERM");
+    await serves();
+    await agents[2].run();
+    await recordsAre(agents);
+    await serves();
+  });
+
   await step(t, "a frozen agent loses the addresses, also after it continues", async () => {
     const first = await holderAmong(agents);
     first.signal("SIGSTOP");
@@ -234,20 +273,11 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
 
   await step(t, "a dead node's connections are reset, and its record goes and returns", async () => {
     const first = await holderAmong(agents), index = agents.indexOf(first);
-    const open = client.spawn("socat", ["-d", "-", `TCP:${IPV4}:7`], {
-      stdin: "piped",
-      stdout: "piped",
-      stderr: "piped",
-    });
-    const input = open.stdin.getWriter(), output = open.stdout.getReader();
-    await input.write(Uint8Array.of(1));
-    await output.read();
-    output.releaseLock();
+    const open = await connect(7);
     await lan.unplug([index]);
-    await input.write(Uint8Array.of(2));
+    await open.send();
     const second = await holderAmong(others(first));
-    assert.match(new TextDecoder().decode((await open.output()).stderr), /reset by peer/);
-    await input.close().catch(() => {});
+    await open.isReset();
     await recordsAre(others(first));
     await until("the node that is cut off drops the address", async () => !await has(first));
     await lan.plug([index]);
