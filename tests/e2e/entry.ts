@@ -172,9 +172,29 @@ Deno.test("clients reach the cluster at one address or name, whichever node fail
     }
   });
 
-  await step(t, "the first node holds the addresses, and keeps them when others join", async () => {
+  await step(t, "a conflict keeps a node from starting only if the address is new to it", async () => {
     n1.flags = flags;
     await n1.run();
+    await holderAmong([n1]);
+    const install = await n1.cli(["install", "--dry-run", "--floating-address", TestLan.address(CLIENT)]);
+    assert.match(install.err, /^hypercore: Cannot use the floating address .*: another machine has it .*\n$/);
+    await n1.end("SIGTERM");
+    assert.ok(await has(n1), "without a successor it stays");
+    await n1.host.run("ip", "address", "delete", `${IPV4}/32`, "dev", "lan0");
+    await client.run("ip", "address", "add", `${IPV4}/32`, "dev", "lan0");
+    n1.flags = [...flags, "--floating-address", TestLan.address(CLIENT)];
+    assert.match((await n1.runToEnd()).err, /10.77.0.4\S+ another machine has it/);
+    n1.flags = flags;
+    await n1.run();
+    await until(
+      "check reports it",
+      async () => /^critical +entry .* on n1, another machine has it/m.test((await n1.cli(["check"])).out),
+    );
+    assert.equal(await has(n1), false);
+    await client.run("ip", "address", "delete", `${IPV4}/32`, "dev", "lan0");
+  });
+
+  await step(t, "the first node holds the addresses, and keeps them when others join", async () => {
     await holderAmong([n1]);
     const join = await joinAddress(n1, { uses: 2 });
     await Promise.all(others(n1).map((agent) => (agent.flags = [...flags, "--join", join], agent.run())));

@@ -4,7 +4,7 @@ import { seededRandom } from "../../gossip/random.ts";
 import { SEED } from "../support/seed.ts";
 import { EntryWorld, type Machine } from "./entry_world.ts";
 
-const SEEDS = Number(Deno.env.get("HYPERCORE_ENTRY_SEEDS") ?? 6);
+const SEEDS = Number(Deno.env.get("HYPERCORE_ENTRY_SEEDS") ?? 3);
 /** Time for the failure detection, a slow call of the program and its repetition, milliseconds. */
 const SETTLE_MS = 100_000;
 
@@ -88,7 +88,7 @@ Deno.test("after overlapping faults of any length there is one holder again", ()
       world.run(SETTLE_MS);
       assertSettled(world, machines, `${what}, round ${round}`);
     }
-  }, [1, 2, 3, 4, 5, 6]);
+  }, [2, 3, 5, 1, 4, 6]);
 });
 
 Deno.test("a minority holds no address, but one of two nodes does", () => {

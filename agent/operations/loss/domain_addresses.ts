@@ -4,7 +4,7 @@ import type { DomainAddresses } from "./core/entry_findings.ts";
 import type { Snapshot } from "./core/snapshot.ts";
 
 /** Maximum number of domains that one check looks up. */
-export const MAX_RESOLVED_DOMAINS = 64;
+const MAX_RESOLVED_DOMAINS = 64;
 /** Timeout of all lookups together, milliseconds. */
 const RESOLVE_MS = 3_000;
 

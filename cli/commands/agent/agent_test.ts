@@ -56,3 +56,19 @@ Deno.test("the agent listens on both IP versions, where the kernel can", () => {
   assert.deepEqual(hostsOf("1\n"), ["0.0.0.0", "::"]);
   assert.deepEqual(hostsOf(undefined), ["0.0.0.0", "0.0.0.0"]);
 });
+
+Deno.test("floating addresses are spelled alike, and must fit the other flags", () => {
+  const entryOf = (...flags: string[]) => {
+    const command = new Command().exitOverride().configureOutput({ writeErr() {} });
+    const options = addAgentOptions(command);
+    command.parse(["--floating-address", ...flags], { from: "user" });
+    return agentConfig(undefined, options(), "n1", () => "").entry;
+  };
+  assert.deepEqual(entryOf("FD00:0::1", "--floating-address", "fd00::1")?.addresses, ["fd00::1"]);
+  assert.throws(() => entryOf("10.0.0.100/24"), /not an IP address without a prefix length/);
+  assert.throws(() => entryOf("224.0.0.1"), /not an address of a LAN/);
+  assert.throws(() => entryOf("10.0.0.100", "--proxy-bind-addr", "10.0.0.1"), /would not listen/);
+  assert.throws(() => entryOf("10.0.0.100", "--advertise-addr", "10.0.0.100"), /no other flag can have it/);
+  const nine = Array.from({ length: 9 }, (_, at) => `10.0.0.${at + 1}`).join(" --floating-address ");
+  assert.throws(() => entryOf(...nine.split(" ")), /at most 8 addresses/);
+});

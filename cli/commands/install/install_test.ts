@@ -360,6 +360,20 @@ Deno.test("install --advertise-addr sets the address, with the port of the clust
   assert.match(await machine.run(install, { binary }), /nothing to change/);
 });
 
+Deno.test("install sets the way in, also on an installed node, and keeps it", async () => {
+  using machine = new FakeMachine();
+  const binary = machine.build("1.0.0");
+  const lines = () => machine.read("/etc/default/hypercore").match(/^HYPERCORE_(FLOATING|ENTRY).*/gm);
+  await machine.run(install, { binary, floatingAddress: ["10.0.0.100", "fd00::100"] });
+  await machine.run(install, { binary, entryCommand: "/etc/entry" });
+  assert.equal(machine.calls.at(-1), "restart hypercore.service");
+  assert.match(await machine.run(install, { binary }), /nothing to change/);
+  assert.deepEqual(lines(), [
+    "HYPERCORE_FLOATING_ADDRESS=10.0.0.100,fd00::100",
+    "HYPERCORE_ENTRY_COMMAND=/etc/entry",
+  ]);
+});
+
 Deno.test("install prints why a join has failed, and its warnings", async () => {
   using machine = new FakeMachine();
   const binary = machine.build("1.0.0");
