@@ -90,6 +90,13 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     assert.deepEqual([allowed(n2), volumes()], [[], []]);
   });
 
+  await step("a dry run fails for a missing path that would not be created", async () => {
+    define({ web: [`${srv}/db.sock:/db.sock`] });
+    const { err } = await up(n2, ["--yes", "--dry-run"], { isRoot: true, code: 1 });
+    assert.match(err, /"web" mounts .*db\.sock, which does not exist on n2/);
+    define(site);
+  });
+
   await step("without copies, root allows the folders within the question", async () => {
     assert.match((await up(n2, [], { isRoot: true, code: 2 })).err, /^! allows .* node allow .*state\.db/m);
     assert.deepEqual(allowed(n2), []);

@@ -1,7 +1,8 @@
 import { commonFolder, namedNode } from "../../../../agent/spec/folders.ts";
 import type { FolderHome } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { allowCommand, subjectOf } from "../../../../agent/node/root_access.ts";
-import { formatLines } from "../../../output/mod.ts";
+import { CommandError } from "../../../exit.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
 import type { DeployTask } from "../deployment.ts";
 import type { Bind } from "./binds.ts";
 import type { NodeView } from "./conversions.ts";
@@ -27,6 +28,16 @@ export async function planAllowances(
   const { nodes } = await survey(refused.map(({ path }) => path), deployment);
   const lacking = refused.filter((bind) => isNeededHere(bind, { nodes, homes }));
   if (lacking.length === 0) return [];
+  const { node, facts } = nodes.find(({ isCalled }) => isCalled)!;
+  // The agent would refuse it too, but not in a dry run.
+  const absent = lacking.find(({ path, mount }) => !mount.createSource && facts.get(path)!.kind === "absent");
+  if (absent !== undefined) {
+    throw new CommandError(
+      `${deployment.action}: service "${absent.service.name}" mounts ${
+        printable(absent.path)
+      }, which does not exist on ${node}; create it`,
+    );
+  }
   // Of two entries for one path, the writable one is the shorter, and counts.
   const sorted = lacking.map(({ entry }) => entry!).sort((a, b) => b.length - a.length);
   const entries = [...new Map(sorted.map((entry) => [subjectOf(entry), entry])).values()].sort();
