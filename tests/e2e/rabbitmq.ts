@@ -2,10 +2,12 @@
 import assert from "node:assert/strict";
 import { globSync } from "node:fs";
 import { debianLayer } from "../support/debian_layer.ts";
+import { TestDocker } from "../support/docker.ts";
 import type { TestHost } from "../support/host.ts";
 import { busyboxImage } from "../support/images.ts";
 import { TestLan } from "../support/lan.ts";
 import { until } from "../support/until.ts";
+import { DockerProject } from "./docker_project.ts";
 import { listOn, LiveCluster, step } from "./live_cluster.ts";
 import { untilInSync } from "./mirrored_volumes.ts";
 
@@ -106,11 +108,17 @@ Deno.test("RabbitMQ keeps every confirmed durable message", async (t) => {
     console.log(`all ${confirmed.length} confirmed messages are there`);
   };
 
-  await step(t, "it is deployed with two copies", async () => {
+  await step(t, "it moves in from Docker, with two copies", async () => {
     const layer = await rabbitLayer();
-    for (const version of ["1", "2"]) await via.load(imageOf(layer, version), `test/rabbitmq:${version}`);
-    await Deno.mkdir(dir);
-    await deploy("1");
+    await using docker = await TestDocker.start(via.host);
+    await docker.load(imageOf(layer, "1"), "test/rabbitmq:1");
+    await via.load(imageOf(layer, "2"), "test/rabbitmq:2");
+    const shop = await DockerProject.create("shop", { agent: via, docker, files: { "compose.yaml": composeFile("1") } });
+    await shop.compose("up", "--detach");
+    await keepsMessages(async () => {
+      const { code, err } = await shop.hypercore(["up", "--from-docker", "--copies", "2", "--yes"], { deadlineMs: LONG_MS });
+      assert.equal(code, 0, err);
+    });
     await inSync();
   });
 

@@ -29,7 +29,6 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
   if (deployment.services.length > 0) {
     throw new UsageError(`${action}: --from-docker moves a whole project; name no services`);
   }
-  const kept = await refuseIfPresent({ ...deployment, action });
   const isLocal = isLocalApi(deployment), folder = isLocal ? undefined : nodeFolder(deployment);
   if (folder !== undefined) {
     throw refusal(
@@ -37,6 +36,7 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
         "make this machine a node, and run the command without --api and --context",
     );
   }
+  const kept = await refuseIfPresent({ ...deployment, action });
   const engine = DockerEngine.find(io);
   if (engine === undefined) throw refusal("there is no program docker in the PATH");
   const plan = await survey(deployment, { engine, kept }).catch((error) => {
