@@ -11,8 +11,10 @@ import { volumesOn } from "./mirrored_volumes.ts";
 
 const MOVE = ["up", "--from-docker", "--yes"], REGISTRY = "127.0.0.1:5000";
 const BOX = "image: test/box:1, init: true";
-/** A job that succeeds only in Docker. */
-const MIGRATE = `migrate: { ${BOX}, command: [sh, -c, "test -e /.dockerenv || { sleep 2; false; }"] }`;
+/** A job that cannot start, unless JOB is its command. */
+const MIGRATE =
+  'migrate: { image: test/box:1, command: "${JOB:-/missing}", stop_grace_period: 0s, depends_on: [db] }';
+const JOB = { JOB: "true" };
 const AFTER_MIGRATE = "depends_on: { migrate: { condition: service_completed_successfully } }";
 /** Its `web` takes two seconds to stop. */
 const FRAGILE = `
@@ -25,6 +27,13 @@ services:
 volumes: { data: }
 `;
 
+async function start({ docker, dir }: DockerProject): Promise<void> {
+  const { code, stderr } = await docker.cli(["compose", "--project-directory", dir, "up", "--detach"], {
+    env: JOB,
+  });
+  assert.equal(code, 0, stderr);
+}
+
 Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => {
   await using agent = await LiveAgent.start();
   await using docker = await TestDocker.start(agent.host);
@@ -32,7 +41,7 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
   const create = (name: string, compose: string, files = {}) =>
     DockerProject.create(name, { agent, docker, files: { "compose.yaml": compose, ...files } });
   const shop = await create("shop", FRAGILE, { "files/a": "a" });
-  await shop.compose("up", "--detach");
+  await start(shop);
   await shop.compose("pause", "paused");
   await shop.compose("stop", "stopped");
   await docker.ok("exec", "shop-db-1", "dd", "if=/dev/urandom", "of=/data/rows", "bs=1M", "count=20");
@@ -41,7 +50,9 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
   const assertUndone = async () => {
     assert.deepEqual(await shop.containers(), before);
     assert.deepEqual(await volumesOn(agent), []);
-    for (const command of [["apps"], ["image", "list"]]) assert.deepEqual(JSON.parse(await agent.ok(...command, "--json")), []);
+    for (const command of [["apps"], ["image", "list"]]) {
+      assert.deepEqual(JSON.parse(await agent.ok(...command, "--json")), []);
+    }
     await until("Docker serves the port", async () => (await agent.request({ port: 8090 })).text === "box");
   };
   const assertRefused = async (pattern: RegExp, { args = MOVE, env = {} } = {}) => {
@@ -61,37 +72,73 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
 
   await t.step("each obstacle is one error, before anything stops", async () => {
     await assertRefused(/needs your consent/, { args: ["up", "--from-docker"] });
-    await assertRefused(/Docker has this folder as the project shop; add -p shop$/m, { args: [...MOVE, "-p", "other"] });
+    await assertRefused(/Docker has this folder as the project shop; add -p shop$/m, {
+      args: [...MOVE, "-p", "other"],
+    });
     await assertRefused(/its engine is at ssh:\/\/elsewhere;/, { env: { DOCKER_HOST: "ssh://elsewhere" } });
-    await assertRefused(/Cannot connect to the Docker daemon.*; start Docker$/m, { env: { DOCKER_HOST: "unix:///none" } });
+    await assertRefused(/Cannot connect to the Docker daemon.*; start Docker$/m, {
+      env: { DOCKER_HOST: "unix:///none" },
+    });
     await assertRefused(/that takes 3 reachable nodes/, { args: [...MOVE, "--copies", "2"] });
     await docker.ok("run", "--detach", "--name=guest", "--volume=shop_data:/data", "test/box:1");
     await assertRefused(/container guest writes to the volume shop_data too/);
     await docker.ok("rm", "--force", "guest");
     const dir = `${agent.dataDir}/volumes`;
     await agent.host.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=10m,mode=700", "tmpfs", dir);
-    await assertRefused(/on node "n1": 2\d MiB are needed, \d+ MiB are free/).finally(() => agent.host.run("umount", dir));
+    await assertRefused(/on node "n1": 2\d MiB are needed, \d+ MiB are free/).finally(() =>
+      agent.host.run("umount", dir)
+    );
   });
 
   await t.step("after a failed rollout, exactly the containers that ran run again", async () => {
     const { code, err } = await shop.hypercore(MOVE);
-    assert.match(err, /Cannot deploy "shop".*migrate[^]*Docker runs shop-db-1, shop-paused-1, shop-web-1 again/);
+    assert.match(
+      err,
+      /Cannot deploy "shop".*migrate[^]*Docker runs shop-db-1, shop-paused-1, shop-web-1 again/,
+    );
     assert.equal(code, 1);
     await assertUndone();
   });
 
-  for (const [phase, after] of [["Docker stops", /stopping Docker's/], ["the rollout runs", /db +running/]] as const) {
+  for (
+    const [phase, after] of [["Docker stops", /stopping Docker's/], [
+      "the rollout runs",
+      /migrate +running/,
+    ]] as const
+  ) {
     await t.step(`ctrl-c while ${phase} brings Docker's project back`, async () => {
-      const { out } = await shop.terminal(`trap : INT; hypercore ${MOVE.join(" ")}; echo code $?`, [{ after, type: "\x03" }]);
+      const { out } = await shop.terminal(
+        `trap : INT; export JOB="sleep 1d"; hypercore ${MOVE.join(" ")}; echo code $?`,
+        [{ after, type: "\x03" }],
+      );
       assert.match(out, /Docker runs .* again[^]*: interrupted\r\ncode 130/);
       await assertUndone();
     });
   }
 
+  await t.step("no client reaches the copies before the rollout has succeeded", async () => {
+    const child = agent.spawnCli(MOVE, { cwd: shop.dir, env: { ...shop.env, JOB: "sleep 1d" } }),
+      output = child.output();
+    await until(
+      "the job runs",
+      async () => (await agent.list()).filter(({ status }) => status === "running").length === 4,
+    );
+    const { status } = await agent.request({ port: 8090 });
+    child.kill("SIGTERM");
+    assert.equal((await output).code, 130);
+    assert.equal(status, 0);
+    await assertUndone();
+  });
+
   await t.step("a terminal asks before an empty start, and later deployments do not", async () => {
-    const blog = await create("blog", `services: { db: { ${BOX}, volumes: ["data:/data"] } }\nvolumes: { data: }`);
+    const blog = await create(
+      "blog",
+      `services: { db: { ${BOX}, volumes: ["data:/data"] } }\nvolumes: { data: }`,
+    );
     await blog.compose("create");
-    const answer = (type: string) => blog.terminal("hypercore up", [{ after: /blog_data[^]*Start without it\?/, type }]);
+    await agent.load(busyboxImage(), "test/box:1");
+    const answer = (type: string) =>
+      blog.terminal("hypercore up", [{ after: /blog_data[^]*Start without it\?/, type }]);
     assert.match((await answer("\r")).out, /nothing was changed/);
     assert.equal((await answer("y\r")).code, 0);
     await agent.ok("down", "blog");
@@ -102,35 +149,49 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
     await agent.ok("down", "blog", "--volumes");
   });
 
-  await t.step("after docker compose down, the named volumes move, with the version of the image", async () => {
-    await using registry = await startRegistry();
-    await using _served = await registry.serveOn(agent.host, REGISTRY);
-    await registry.push(busyboxImage({ text: "16" }), "db:stable");
-    const wiki = await create("my_wiki", `
+  await t.step(
+    "after docker compose down, the named volumes move, with the version of the image",
+    async () => {
+      await using registry = await startRegistry();
+      await using _served = await registry.serveOn(agent.host, REGISTRY);
+      await registry.push(busyboxImage({ text: "16" }), "db:stable");
+      const wiki = await create(
+        "my_wiki",
+        `
 services: { db: { image: "${REGISTRY}/db:stable", init: true, volumes: ["own:/a", "named:/b", "shared:/c"] } }
-volumes: { own: , named: { name: pages }, shared: { external: true } }`);
-    await docker.ok("volume", "create", "shared");
-    await wiki.compose("run", "--rm", "--no-TTY", "db", "sh", "-c", "for each in a b c; do echo $each >/$each/row; done");
-    await wiki.compose("down");
-    await registry.push(busyboxImage({ text: "17" }), "db:stable");
-    const read = () => agent.ok("exec", "my-wiki/db", "cat", "/a/row", "/b/row", "/c/row", "/www/index.html");
-    const succeeds = async (...args: string[]) => {
-      const { code, err } = await wiki.hypercore(args);
-      assert.equal(code, 0, err);
-    };
-    await succeeds(...MOVE);
-    assert.equal(await read(), "a\nb\nc\n16");
-    await succeeds("down");
-    await succeeds("up");
-    assert.equal(await read(), "a\nb\nc\n16");
-    await succeeds("up", "--pull");
-    assert.equal(await read(), "a\nb\nc\n17");
-    await succeeds("down");
-  });
+volumes: { own: , named: { name: pages }, shared: { external: true } }`,
+      );
+      await docker.ok("volume", "create", "shared");
+      await wiki.compose(
+        "run",
+        "--rm",
+        "--no-TTY",
+        "db",
+        "sh",
+        "-c",
+        "for each in a b c; do echo $each >/$each/row; done",
+      );
+      await wiki.compose("down");
+      await registry.push(busyboxImage({ text: "17" }), "db:stable");
+      const read = () =>
+        agent.ok("exec", "my-wiki/db", "cat", "/a/row", "/b/row", "/c/row", "/www/index.html");
+      const succeeds = async (...args: string[]) => {
+        const { code, err } = await wiki.hypercore(args);
+        assert.equal(code, 0, err);
+      };
+      await succeeds(...MOVE);
+      assert.equal(await read(), "a\nb\nc\n16");
+      await succeeds("down");
+      await succeeds("up");
+      assert.equal(await read(), "a\nb\nc\n16");
+      await succeeds("up", "--pull");
+      assert.equal(await read(), "a\nb\nc\n17");
+      await succeeds("down");
+    },
+  );
 
   await t.step("after a move, a restart of dockerd starts none of the containers", async () => {
-    await Deno.writeTextFile(`${shop.dir}/compose.yaml`, FRAGILE.replace("false", "true"));
-    const { code, err } = await shop.hypercore(MOVE);
+    const { code, err } = await shop.hypercore(MOVE, { env: JOB });
     assert.equal(code, 0, err);
     await docker.restart();
     assert.deepEqual((await shop.containers()).filter((line) => !line.includes(" exited ")), []);
@@ -151,11 +212,13 @@ services:
   queue: { ${BOX}, ${AFTER_MIGRATE}, deploy: { placement: { constraints: [node.hostname != n1] } } }
 volumes: { data: }`;
   const shop = await DockerProject.create("shop", { agent, docker, files: { "compose.yaml": compose } });
-  await shop.compose("up", "--detach");
-  const write = (text: string) => docker.ok("exec", "shop-db-1", "sh", "-c", `echo ${text} | tee /data/a /uploads/a /queue/a`);
+  await start(shop);
+  const write = (text: string) =>
+    docker.ok("exec", "shop-db-1", "sh", "-c", `echo ${text} | tee /data/a /uploads/a /queue/a`);
   await write("old");
   await docker.ok("exec", "shop-queue-1", "sh", "-c", "echo queued >/queue/a");
-  const move = () => shop.hypercore([...MOVE, "--copies", "2", "--backup", "every=1h"], { deadlineMs: 300_000 });
+  const move = (env = {}) =>
+    shop.hypercore([...MOVE, "--copies", "2", "--backup", "every=1h"], { env, deadlineMs: 300_000 });
 
   await t.step("a failure leaves no volume", async () => {
     const { code, err } = await move();
@@ -166,13 +229,34 @@ volumes: { data: }`;
 
   await t.step("the next attempt has the newer data, and ends when all of it is mirrored", async () => {
     await write("new");
-    await Deno.writeTextFile(`${shop.dir}/compose.yaml`, compose.replace("false", "true"));
-    const { code, err } = await move();
+    const { code, err } = await move(JOB);
     assert.equal(code, 0, err);
     const volumes = (await volumesOn(agent)).filter(({ node }) => node !== "");
-    assert.deepEqual(volumes.map(({ copies }) => copies?.filter(({ state }) => state === "in sync").length), [2, 2, 2, 2, 2]);
-    assert.equal(await agent.ok("exec", "shop/db", "cat", "/data/a", "/uploads/a", "/queue/a"), "new\nnew\nnew\n");
+    assert.deepEqual(volumes.map(({ copies }) => copies?.filter(({ state }) => state === "in sync").length), [
+      2,
+      2,
+      2,
+      2,
+      2,
+    ]);
+    assert.equal(
+      await agent.ok("exec", "shop/db", "cat", "/data/a", "/uploads/a", "/queue/a"),
+      "new\nnew\nnew\n",
+    );
     assert.equal(await agent.ok("exec", "shop/queue", "cat", "/queue/a"), "queued\n");
     assert.equal(volumes.find(({ name }) => name === "shop_data")!.node, "n1");
+  });
+
+  await t.step("without copies, a service stays with the folder that it wrote", async () => {
+    await agent.ok("down", "shop");
+    const text = `services: { web: { ${BOX}, volumes: ["${folder}:/uploads"] } }`;
+    const site = await DockerProject.create("site", { agent, docker, files: { "compose.yaml": text } });
+    await start(site);
+    // Here all nodes see the folder, as if each had one of that name.
+    for (const each of cluster.agents) await each.ok("node", "allow", folder);
+    await agent.spawn("test/box:1", "--node", "n1", "--memory", "512");
+    const { code, err } = await site.hypercore(MOVE);
+    assert.equal(code, 0, err);
+    assert.match(err, /^web\.1: running on n1$/m);
   });
 });

@@ -113,10 +113,16 @@ Deno.test("RabbitMQ keeps every confirmed durable message", async (t) => {
     await using docker = await TestDocker.start(via.host);
     await docker.load(imageOf(layer, "1"), "test/rabbitmq:1");
     await via.load(imageOf(layer, "2"), "test/rabbitmq:2");
-    const shop = await DockerProject.create("shop", { agent: via, docker, files: { "compose.yaml": composeFile("1") } });
+    const shop = await DockerProject.create("shop", {
+      agent: via,
+      docker,
+      files: { "compose.yaml": composeFile("1") },
+    });
     await shop.compose("up", "--detach");
     await keepsMessages(async () => {
-      const { code, err } = await shop.hypercore(["up", "--from-docker", "--copies", "2", "--yes"], { deadlineMs: LONG_MS });
+      const { code, err } = await shop.hypercore(["up", "--from-docker", "--copies", "2", "--yes"], {
+        deadlineMs: LONG_MS,
+      });
       assert.equal(code, 0, err);
     });
     await inSync();

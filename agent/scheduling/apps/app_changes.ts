@@ -545,7 +545,7 @@ export class AppChanges {
   #revise(
     name: string,
     next: Next & { current: Current | undefined; inherited: InheritedNames },
-    { by, client, isDryRun }: ChangeOptions,
+    { by, client, isDryRun, takeOver }: ChangeOptions,
   ) {
     const { core, newId, nowMs } = this.#options;
     const { current, cause, isRenewed, followsNodes, keepsDependents, inherited } = next;
@@ -602,6 +602,7 @@ export class AppChanges {
       copies,
       contentKey,
       followsNodes,
+      isWithheld: takeOver !== undefined,
       previous: current?.key ?? "",
     });
     return { revision, key: revisionKey(number, newId()), contents, isNew: true };

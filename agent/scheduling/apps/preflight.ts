@@ -13,6 +13,7 @@ import type { PeerNetwork } from "../../cluster/peer/network.ts";
 import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
+import { pinnedFolders } from "../../spec/folders.ts";
 import { allocatedBytes } from "../../spec/memory_limit.ts";
 import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
@@ -99,6 +100,7 @@ export class Preflight {
     }
     const nodes = this.#options.core.nodes().filter((node) => couldTake(node) && node.kind === "hypercore");
     const names = new Map(nodes.map(({ id, name }) => [id, name]));
+    const pinned = subject.takeOver ? this.#pinHere(turnover.starts) : {};
     const scarcestFirst = newReplicas(turnover.starts, subject).map(({ nodeIds }) => nodeIds).sort((a, b) =>
       a.length - b.length
     );
@@ -130,7 +132,8 @@ export class Preflight {
       if ("plannedNodes" in plan) {
         const near = takeOver &&
           takeOverNodes(replicas, { application, rooms, nameOf, nodeId: this.#options.nodeId });
-        return { ...plan, volumeNodes: near ?? plan.volumeNodes, warnings: combined(warned) };
+        const plannedNodes = { ...plan.plannedNodes, ...pinned };
+        return { ...plan, plannedNodes, volumeNodes: near ?? plan.volumeNodes, warnings: combined(warned) };
       }
       if (unasked.length === 0) throw refusal(subject.action, "exhausted", plan.problem);
     }
@@ -204,6 +207,18 @@ export class Preflight {
       starts.push({ id: replica.id, slot: replica.slot, lanes, service, eligibility });
     }
     return { starts, replaced, ending: [...ending], yielding };
+  }
+
+  /** Keeps the replicas of a `TakeOver` that have pinned folders on this node, where their data is. Returns its id by their ids. */
+  #pinHere(starts: readonly Start[]): Record<string, string> {
+    const { nodeId, core } = this.#options, others = core.nodes().filter(({ id }) => id !== nodeId);
+    const pinned = starts.filter(({ service: { isGlobal, template }, slot }) =>
+      !isGlobal && pinnedFolders(template!).length > 0 && (slot === 1 || !template!.onePerNode)
+    );
+    for (const { eligibility } of pinned) {
+      for (const { id } of others) eligibility.refuse(id, "its folders were written on another node");
+    }
+    return Object.fromEntries(pinned.map(({ id }) => [id, nodeId]));
   }
 
   /** Returns the replaced replicas whose room the nodes do not report as free. */

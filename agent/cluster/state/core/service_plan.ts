@@ -143,7 +143,7 @@ export interface ServiceReplica {
 /** The part of a rollout that determines which replicas of the application receive requests. */
 export type ServingRevision =
   & Pick<AppRollout, "serving" | "servingIds" | "servingServices">
-  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds">>;
+  & Partial<Pick<AppRollout, "phase" | "addedIds" | "drainedIds" | "isWithheld">>;
 
 /**
  * Returns the ids of the replicas that a rollout selects to receive requests. The phase decides which lists count, because a controller
@@ -155,6 +155,8 @@ export function receiverIds({ phase, servingIds, addedIds = [], drainedIds }: Se
 }
 
 interface Selection {
+  /** Whether no replica receives requests yet; see `AppRollout.is_withheld`. */
+  isWithheld: boolean;
   ids: ReadonlySet<string>;
   /** Services of the selected replicas. */
   services: ReadonlySet<string>;
@@ -175,12 +177,14 @@ export class Serving {
     if (revision === undefined) return this.#selections.delete(application);
     const { serving, servingServices } = revision;
     const after = {
+      isWithheld: revision.isWithheld === true && serving === "",
       ids: receiverIds(revision),
       services: new Set(servingServices),
       revision: numberOf(serving),
     };
     this.#selections.set(application, after);
     return before === undefined || before.revision !== after.revision ||
+      before.isWithheld !== after.isWithheld ||
       before.ids.symmetricDifference(after.ids).size > 0;
   }
 
@@ -196,9 +200,11 @@ export class Serving {
    * Returns the replicas that receive a service's requests: the healthy replicas; if there are none, the running ones; otherwise
    * all. If the rollout has selected any replicas of this group, returns only the selected ones.
    *
-   * Returns an empty list if the service was removed or scaled to zero, even while its old replicas are running.
+   * Returns an empty list if the service was removed or scaled to zero, even while its old replicas are running, and while the
+   * application is withheld.
    */
   choose<T extends ServiceReplica>(application: string, replicas: readonly T[]): readonly T[] {
+    if (this.#selections.get(application)?.isWithheld) return [];
     const candidates = replicas.filter((replica) => !this.hasEnded(application, replica));
     const groups = [
       candidates.filter(({ isHealthy }) => isHealthy),

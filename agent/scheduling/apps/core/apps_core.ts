@@ -155,7 +155,9 @@ export class AppsCore {
     }
     if (target === undefined) return [];
     const isBegun = known?.revision === record.revision;
-    const rollout = isBegun ? known : begin(known, record.revision, nowMs);
+    const rollout = isBegun
+      ? known
+      : { ...begin(known, record.revision, nowMs), isWithheld: target.isWithheld };
     const steps = nextSteps({
       nowMs,
       application,

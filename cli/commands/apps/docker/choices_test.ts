@@ -6,12 +6,20 @@ import type { DockerContainer, DockerVolume } from "./engine.ts";
 import { projectsNamed, projectsOf } from "./project.ts";
 import { dockerContainer, dockerVolume } from "./testing.ts";
 
-const [DATA, ONE, TWO] = [dockerVolume("shop_data", { project: "shop" }), dockerVolume("1"), dockerVolume("2")];
+const [DATA, ONE, TWO] = [
+  dockerVolume("shop_data", { project: "shop" }),
+  dockerVolume("1"),
+  dockerVolume("2"),
+];
 
 /** `db` has the keys of that service besides its image. */
 async function moveOf(
   db: string,
-  { containers = [], volumes = [DATA, ONE, TWO], data = "" }: { containers?: DockerContainer[]; volumes?: DockerVolume[]; data?: string },
+  { containers = [], volumes = [DATA, ONE, TWO], data = "" }: {
+    containers?: DockerContainer[];
+    volumes?: DockerVolume[];
+    data?: string;
+  },
 ): Promise<Move> {
   const text = `services: {db: {image: db, ${db}}}\nvolumes: {data: {${data}}}`;
   const { application } = await readFiles({ "compose.yaml": text }), docker = { containers, volumes };
@@ -37,35 +45,57 @@ Deno.test("named volumes are found by their names, and others by their paths", a
 
 Deno.test("a volume that the file has named since gets the data at its path", async () => {
   const containers = [dockerContainer("shop-db-1", { "/data": ONE })];
-  assert.deepEqual(pairsOf(await moveOf('volumes: ["data:/data"]', { containers, volumes: [ONE] })), ["111111111 shop_data"]);
+  assert.deepEqual(pairsOf(await moveOf('volumes: ["data:/data"]', { containers, volumes: [ONE] })), [
+    "111111111 shop_data",
+  ]);
 });
 
 Deno.test("a volume whose path has become a folder is reported as left", async () => {
-  const move = await moveOf('volumes: ["./data:/data"]', { containers: [dockerContainer("shop-db-1", { "/data": DATA })] });
+  const move = await moveOf('volumes: ["./data:/data"]', {
+    containers: [dockerContainer("shop-db-1", { "/data": DATA })],
+  });
   assert.deepEqual(volumesLeft(move, volumeCopies(move)), ["shop_data"]);
 });
 
 Deno.test("each replica takes the volumes and the host name of one container", async () => {
-  const containers = [dockerContainer("shop-db-7", { "/a": TWO }), dockerContainer("shop-db-3", { "/a": ONE })];
-  const move = await moveOf("scale: 2", { containers }), slot = (slot: number) => slotId({ application: "shop", service: "db", slot });
+  const containers = [
+    dockerContainer("shop-db-7", { "/a": TWO }),
+    dockerContainer("shop-db-3", { "/a": ONE }),
+  ];
+  const move = await moveOf("scale: 2", { containers }),
+    slot = (slot: number) => slotId({ application: "shop", service: "db", slot });
   assert.deepEqual(pairsOf(move), ["111111111 shop/db.1:/a", "222222222 shop/db.2:/a"]);
   assert.deepEqual(hostnamesOf(move), { [slot(1)]: "3".repeat(12), [slot(2)]: "7".repeat(12) });
   assert.equal(problemOf(move), "");
   assert.deepEqual(hostnamesOf(await moveOf("hostname: db", { containers })), {});
   assert.match(problemOf(await moveOf("", { containers })), /give the service 2 replicas/);
-  assert.match(problemOf(await moveOf("scale: 2, volumes: [/a]", { containers })), /would share.*--scale db=1/);
+  assert.match(
+    problemOf(await moveOf("scale: 2, volumes: [/a]", { containers })),
+    /would share.*--scale db=1/,
+  );
 });
 
 Deno.test("a volume with a driver or with options is refused", async () => {
-  for (const [fields, pattern] of [[{ Driver: "rclone" }, /the driver rclone/], [{ Options: { type: "nfs" } }, /driver options/]] as const) {
+  for (
+    const [fields, pattern] of [[{ Driver: "rclone" }, /the driver rclone/], [
+      { Options: { type: "nfs" } },
+      /driver options/,
+    ]] as const
+  ) {
     const volumes = [DATA, dockerVolume("data", fields)];
-    assert.match(problemOf(await moveOf('volumes: ["data:/a"]', { volumes, data: "external: true" })), pattern);
+    assert.match(
+      problemOf(await moveOf('volumes: ["data:/a"]', { volumes, data: "external: true" })),
+      pattern,
+    );
   }
 });
 
 Deno.test("a running container that nothing would replace is refused", async () => {
   const other = dockerContainer("shop-admin-1");
-  assert.match(problemOf(await moveOf("", { containers: [other] })), /add its --profile, or run "docker stop shop-admin-1"/);
+  assert.match(
+    problemOf(await moveOf("", { containers: [other] })),
+    /add its --profile, or run "docker stop shop-admin-1"/,
+  );
   other.Config.Labels!["com.docker.compose.oneoff"] = "True";
   assert.match(problemOf(await moveOf("", { containers: [other] })), /still runs a command/);
   other.State.Running = false;
@@ -73,7 +103,11 @@ Deno.test("a running container that nothing would replace is refused", async () 
 });
 
 Deno.test("of projects with like names, the one from this folder counts", () => {
-  const projects = projectsOf({ containers: [dockerContainer("my_shop-db-1")], volumes: [dockerVolume("a", { project: "my-shop" })] });
-  const found = (folder: string) => projectsNamed("my-shop", { projects, folders: [folder] }).map(({ name }) => name);
+  const projects = projectsOf({
+    containers: [dockerContainer("my_shop-db-1")],
+    volumes: [dockerVolume("a", { project: "my-shop" })],
+  });
+  const found = (folder: string) =>
+    projectsNamed("my-shop", { projects, folders: [folder] }).map(({ name }) => name);
   assert.deepEqual([found("/srv/my_shop"), found("/elsewhere")], [["my_shop"], ["my-shop", "my_shop"]]);
 });

@@ -10,18 +10,22 @@ async function setUp(problem: string, compose = COMPOSE) {
   stack.defer(() => Deno.remove(dir, { recursive: true }));
   await Deno.mkdir(`${dir}/my_shop`);
   await Deno.writeTextFile(`${dir}/my_shop/compose.yaml`, compose);
-  const script = `#!/bin/sh\n[ "$1" = context ] && echo unix:///run/docker.sock && exit\necho '${problem}' >&2; exit 1\n`;
+  const script =
+    `#!/bin/sh\n[ "$1" = context ] && echo unix:///run/docker.sock && exit\necho '${problem}' >&2; exit 1\n`;
   await Deno.writeTextFile(`${dir}/docker`, script, { mode: 0o755 });
-  const { address } = stack.use(await serveFakeApi({
-    volumes: { list: () => ({}) },
-    apps: {
-      async *deploy() {
-        yield await Promise.resolve({ event: { case: "outcome" as const, value: {} } });
+  const { address } = stack.use(
+    await serveFakeApi({
+      volumes: { list: () => ({}) },
+      apps: {
+        async *deploy() {
+          yield await Promise.resolve({ event: { case: "outcome" as const, value: {} } });
+        },
       },
-    },
-  }));
+    }),
+  );
   const files = { "/etc/docker/daemon.json": JSON.stringify({ "data-root": dir }) };
-  const up = (...flags: string[]) => runCli(["up", "--api", address, ...flags], { cwd: `${dir}/my_shop`, env: { PATH: dir }, files });
+  const up = (...flags: string[]) =>
+    runCli(["up", "--api", address, ...flags], { cwd: `${dir}/my_shop`, env: { PATH: dir }, files });
   return Object.assign(stack, { dir, up });
 }
 
@@ -35,7 +39,10 @@ Deno.test("a first deployment finds the volumes of a stopped Docker on its disk"
   await Deno.mkdir(`${shop.dir}/volumes/my_shop_data`);
   const refused = await shop.up("--yes");
   assert.equal(refused.code, 2);
-  assert.match(refused.err, /in the volume my_shop_data; once Docker runs, .*--from-docker.*--no-from-docker/);
+  assert.match(
+    refused.err,
+    /in the volume my_shop_data; once Docker runs, .*--from-docker.*--no-from-docker/,
+  );
   assert.match((await shop.up("--dry-run")).err, /^warning: Docker does not answer, and has data/m);
   assert.equal((await shop.up("--no-from-docker")).code, 0);
 });
@@ -45,12 +52,18 @@ Deno.test("a user who may not ask Docker gets a warning, and no move", async () 
   // Root can read every folder, but not a file as one.
   await Deno.writeTextFile(`${shop.dir}/volumes`, "");
   assert.match((await shop.up()).err, /^warning: Docker may have data of this project.*permission denied/m);
-  assert.match((await shop.up("--from-docker")).err, /permission denied while trying to connect; run this command as root\n$/);
+  assert.match(
+    (await shop.up("--from-docker")).err,
+    /permission denied while trying to connect; run this command as root\n$/,
+  );
   assert.match((await shop.up("--from-docker", "db")).err, /moves a whole project/);
 });
 
 Deno.test("a folder of this machine does not move to an agent elsewhere", async () => {
   await using shop = await setUp("", 'services: {db: {image: db, volumes: ["/srv/uploads:/data"]}}');
   const { err } = await shop.up("--from-docker", "--api", "192.0.2.1:8000");
-  assert.match(err, /it mounts \/srv\/uploads of this machine, and the agent at 192\.0\.2\.1:8000 may be on another/);
+  assert.match(
+    err,
+    /it mounts \/srv\/uploads of this machine, and the agent at 192\.0\.2\.1:8000 may be on another/,
+  );
 });

@@ -1,15 +1,31 @@
 import type { DockerContainer, DockerVolume } from "./engine.ts";
 
 /** Returns a volume that Compose has created for `project`, or an anonymous one if `name` is a digit. */
-export function dockerVolume(name: string, { project, ...rest }: Partial<DockerVolume> & { project?: string } = {}): DockerVolume {
+export function dockerVolume(
+  name: string,
+  { project, ...rest }: Partial<DockerVolume> & { project?: string } = {},
+): DockerVolume {
   const Labels = project === undefined ? null : { "com.docker.compose.project": project };
-  return { Name: /^\d$/.test(name) ? name.repeat(64) : name, Driver: "local", Mountpoint: "", Labels, Options: null, ...rest };
+  return {
+    Name: /^\d$/.test(name) ? name.repeat(64) : name,
+    Driver: "local",
+    Mountpoint: "",
+    Labels,
+    Options: null,
+    ...rest,
+  };
 }
 
 /** Returns a running container by a name such as `shop-db-1`, with volumes by their paths. */
 export function dockerContainer(name: string, volumes: Record<string, DockerVolume> = {}): DockerContainer {
   const [project, service, number] = name.split("-");
-  const labels = { project, service, "container-number": number, oneoff: "False", "project.working_dir": `/srv/${project}` };
+  const labels = {
+    project,
+    service,
+    "container-number": number,
+    oneoff: "False",
+    "project.working_dir": `/srv/${project}`,
+  };
   return {
     Id: name,
     Name: `/${name}`,
@@ -18,9 +34,21 @@ export function dockerContainer(name: string, volumes: Record<string, DockerVolu
     Config: {
       Hostname: number.repeat(12),
       Image: service,
-      Labels: Object.fromEntries(Object.entries(labels).map(([key, value]) => [`com.docker.compose.${key}`, value])),
+      Labels: Object.fromEntries(
+        Object.entries(labels).map(([key, value]) => [`com.docker.compose.${key}`, value]),
+      ),
     },
-    HostConfig: { RestartPolicy: { Name: "no", MaximumRetryCount: 0 }, AutoRemove: false, UsernsMode: "", PortBindings: null },
-    Mounts: Object.entries(volumes).map(([Destination, { Name }]) => ({ Type: "volume", Name, Destination, RW: true })),
+    HostConfig: {
+      RestartPolicy: { Name: "no", MaximumRetryCount: 0 },
+      AutoRemove: false,
+      UsernsMode: "",
+      PortBindings: null,
+    },
+    Mounts: Object.entries(volumes).map(([Destination, { Name }]) => ({
+      Type: "volume",
+      Name,
+      Destination,
+      RW: true,
+    })),
   };
 }

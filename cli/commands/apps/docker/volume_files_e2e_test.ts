@@ -12,7 +12,11 @@ Deno.test("files of a Docker with userns-remap get the ids that its containers s
     await Deno.mkdir(`${dir}/copy`);
     const ranges = "anna:100000:65536\ndockremap:231072:65536\n";
     const idMaps = idMapsOf("/var/lib/docker/231072.231072", { subuid: ranges, subgid: ranges });
-    await unpackFiles(`${dir}/copy`, packVolume(dockerVolume("data", { Mountpoint: `${dir}/shifted` }), { idMaps, signal }), signal);
+    await unpackFiles(
+      `${dir}/copy`,
+      packVolume(dockerVolume("data", { Mountpoint: `${dir}/shifted` }), { idMaps, signal }),
+      signal,
+    );
     assert.equal(await describeFiles(`${dir}/copy`), await describeFiles(`${dir}/expected`));
     assert.equal(idMapsOf("/var/lib/docker/1.1", { subuid: ranges, subgid: ranges }), undefined);
   } finally {
