@@ -15,6 +15,7 @@ services:
     image: test/db:1
     restart: always
     stop_signal: SIGUSR1
+    healthcheck: { test: "true", interval: 300ms }
     command: [sh, -c, "trap 'echo stopped | tee -a /data/log /state >>/uploads/log; exit' USR1; touch /queue/$$(hostname); sleep 1d & wait"]
     volumes: ["data:/data", "./uploads:/uploads", "./state:/state"]
   web:

@@ -83,6 +83,11 @@ Deno.test("a move from Docker refuses or undoes what cannot work", async (t) => 
     await docker.ok("run", "--detach", "--name=guest", "--volume=shop_data:/data", "test/box:1");
     await assertRefused(/container guest writes to the volume shop_data too/);
     await docker.ok("rm", "--force", "guest");
+    const clone = await create("clone", FRAGILE);
+    assert.match(
+      (await clone.hypercore([...MOVE, "-p", "shop"])).err,
+      /keeps data in \S+\/shop; run this command in that folder/,
+    );
     const dir = `${agent.dataDir}/volumes`;
     await agent.host.run("mount", "--mkdir", "-t", "tmpfs", "-o", "size=10m,mode=700", "tmpfs", dir);
     await assertRefused(/on node "n1": 2\d MiB are needed, \d+ MiB are free/).finally(() =>
@@ -252,6 +257,10 @@ volumes: { data: }`;
     const text = `services: { web: { ${BOX}, volumes: ["${folder}:/uploads"] } }`;
     const site = await DockerProject.create("site", { agent, docker, files: { "compose.yaml": text } });
     await start(site);
+    assert.match(
+      (await site.hypercore(["up", "--yes"])).err,
+      /Docker has data of this project, in anonymous volumes and \S+, which it can still write/,
+    );
     // Here all nodes see the folder, as if each had one of that name.
     for (const each of cluster.agents) await each.ok("node", "allow", folder);
     await agent.spawn("test/box:1", "--node", "n1", "--memory", "512");

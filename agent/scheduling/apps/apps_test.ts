@@ -8,8 +8,10 @@ import {
   AppRolloutSchema,
   FailedRevisionSchema,
   type Service,
+  TakeOverSchema,
 } from "../../../proto/gen/hypercore/v1/app_pb.ts";
 import { type Record as RecordMessage, RecordSchema } from "../../../proto/gen/hypercore/v1/record_pb.ts";
+import { slotId } from "../../../runtime/volumes/names.ts";
 import { fake } from "../../../tests/support/fake.ts";
 import { type Address, applicationId } from "../placement/uniqueness.ts";
 import { TAG } from "../../cluster/state/core/tags.ts";
@@ -168,6 +170,27 @@ function changesOf(store: AppStore, nodes: LiveNode[] = []): AppChanges {
     nowMs: () => 0,
   }));
 }
+
+Deno.test("only an administrator takes over the version of a tag, and later revisions keep it", async () => {
+  const store = new AppStore(await memoryStore()), changes = changesOf(store);
+  const wiki = (replicas: number) => application([{ name: "web", template, replicas }], "wiki");
+  const digest = `sha256:${"1".repeat(64)}`, slot = slotId({ application: "wiki", service: "web", slot: 1 });
+  const move = (role: "operate" | "admin", hostnames = { [slot]: "0123456789ab" }) =>
+    changes.deploy(wiki(1), {
+      client: { name: "ann", role },
+      takeOver: create(TakeOverSchema, { imageDigests: { web: digest }, hostnames }),
+    });
+  await assert.rejects(move("operate"), /needs a token with the role admin/);
+  await assert.rejects(move("admin", { [slot]: "db" }), /is not 12 hexadecimal digits/);
+  await assert.rejects(move("admin", { other: "0123456789ab" }), /it has no slot "other"/);
+  assert(store.revision("wiki", (await move("admin")).revision)!.isWithheld);
+  const { isWithheld, services: [web] } = store.revision("wiki", (await changes.deploy(wiki(2))).revision)!;
+  assert.deepEqual([isWithheld, web.service!.template!.imageDigest, web.hostnames[web.replicaIds[0]]], [
+    false,
+    digest,
+    "0123456789ab",
+  ]);
+});
 
 Deno.test("a service gets routes only when all nodes know them, and its plan has no hash", async () => {
   const store = new AppStore(await memoryStore());

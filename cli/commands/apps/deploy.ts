@@ -82,6 +82,7 @@ async function plan(deployment: Deployment, notes: ProjectNotes): Promise<Deploy
   overwrittenFolders(deployment);
   const declaring = application.services.filter(({ template }) => options.backup && template!.backup);
   const kept = declaring.map(({ name }) => `${name} ignores --backup, because it sets x-hypercore.backup`);
+  if (options.fromDocker) (await import("./docker/mod.ts")).checkMove(deployment);
   const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
   const move = await planDocker(deployment);

@@ -35,6 +35,14 @@ Deno.test("the replicas of a service have common host names on each of their por
   ]);
 });
 
+Deno.test("a withheld application receives nothing until a revision serves", () => {
+  const serving = new Serving(), replicas = [replica("a")];
+  serving.set("shop", { serving: "", servingIds: [], servingServices: [], isWithheld: true });
+  assert.deepEqual(planServices(replicas, serving), { services: [], receivers: new Map() });
+  serving.set("shop", { ...servingRevision("a"), isWithheld: true });
+  assert.deepEqual(receivers(replicas, serving), { "shop/web": ["a"] });
+});
+
 Deno.test("the name of an application leads to its only public service, also while a revision adds one", () => {
   const serving = new Serving();
   const aliases = (...replicas: PlannedReplica[]) =>

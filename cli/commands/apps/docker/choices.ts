@@ -7,8 +7,8 @@ import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
 import type { Mount } from "../../../../proto/gen/cluster/services/api/cluster_pb.ts";
 import type { Application, Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { isTraefikImage } from "../../../compose/routes/traefik_service.ts";
-import type { DockerContainer, DockerVolume } from "./engine.ts";
-import { type DockerProject, type DockerState, labelOf, nameOf, serviceOf } from "./project.ts";
+import type { DockerContainer, DockerState, DockerVolume } from "./engine.ts";
+import { type DockerProject, labelOf, nameOf, serviceOf } from "./project.ts";
 
 /** An application, and what Docker has of it. */
 export interface Move {

@@ -3,6 +3,7 @@ import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
+import { apiError } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { readApplication } from "../../../compose/mod.ts";
 import { CommandError } from "../../../exit.ts";
@@ -11,6 +12,8 @@ import { formatBytes, printable } from "../../../output/mod.ts";
 import { composeInput } from "../../project.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import type { Deployment, Filling } from "../deployment.ts";
+import { copiesOf, isProtected } from "../node_folders/binds.ts";
+import { protectionOf } from "../protection.ts";
 import type { Room } from "../room.ts";
 import { ProjectContainers } from "./containers.ts";
 import type { DockerEngine } from "./engine.ts";
@@ -74,10 +77,8 @@ export class DockerMove {
     try {
       const containers = await this.#unchangedContainers();
       interrupt.signal.throwIfAborted();
-      // Neither a lost terminal nor a further ctrl-c may end the command while nothing serves.
-      for (const name of ["SIGHUP", "SIGINT", "SIGTERM"] as const) {
-        this.#listeners.defer(io.onSignal(name, () => {}));
-      }
+      // A lost terminal must not end the command while nothing serves.
+      this.#listeners.defer(io.onSignal("SIGHUP", () => {}));
       if (containers.some(({ State }) => State.Running)) {
         await this.#say(`stopping Docker's project ${this.#plan.project.name}`);
       }
@@ -121,7 +122,25 @@ export class DockerMove {
     this.#isFilled = true;
   }
 
+  /** Takes the first backup if that is all that protects the data. */
   async finish(): Promise<void> {
+    await this.#end();
+    const { api, project: { application } } = this.#deployment,
+      wanted = await protectionOf(application, this.#deployment);
+    if (
+      !this.#plan.copies.some(({ service }) =>
+        isProtected(service, wanted) && copiesOf(service, wanted) === 1
+      )
+    ) return;
+    await api.client(AppService).backup({ application: application.name }, { timeoutMs: 0 }).catch(
+      (error) => {
+        const { message } = apiError(`Cannot back up "${application.name}"`, api, error);
+        throw new CommandError(`"${application.name}" has moved in, but has no backup yet. ${message}`);
+      },
+    );
+  }
+
+  async #end(): Promise<void> {
     this.#listeners.dispose();
     await this.#say(
       `note: Docker's project ${this.#plan.project.name} stays stopped, and its volumes are no longer written; ` +
@@ -131,14 +150,16 @@ export class DockerMove {
 
   /** Removes the application, starts Docker's containers again, and then deletes the copies. Reports what it cannot do. */
   async undo(): Promise<void> {
-    const { api } = this.#deployment, { name } = this.#plan.application;
+    const { api, io } = this.#deployment, { name } = this.#plan.application;
+    // A further ctrl-c must not end the command before Docker serves again.
+    for (const signal of ["SIGINT", "SIGTERM"] as const) this.#listeners.defer(io.onSignal(signal, () => {}));
     const warn = (error: Error) => this.#say(`warning: ${error.message}`);
     const isRemoved = !this.#isFilled || await this.#removeApplication().catch(async (error) => {
       await this.#say(`warning: ${error.message}; run "hypercore down ${name} --volumes" as soon as you can`);
     });
     if (isRemoved === false) {
       await this.#say(`warning: "${name}" serves already and may have new data, so it stays here`);
-      return await this.finish();
+      return await this.#end();
     }
     const problems = await this.#containers.restore(), names = this.#containers.stopped.map(nameOf).sort();
     for (const problem of problems) {
@@ -161,7 +182,7 @@ export class DockerMove {
   async #unchangedContainers() {
     const { engine } = this.#deployment, { application, project: planned, copies } = this.#plan;
     await refuseIfPresent(this.#deployment);
-    const docker = { containers: await engine.containers(), volumes: this.#plan.docker.volumes };
+    const docker = await engine.state();
     const project = projectsOf(docker).find(({ name }) => name === planned.name) ??
       { ...planned, containers: [] };
     const idsOf = ({ containers }: typeof project) => containers.map(({ Id }) => Id).sort().join();

@@ -8,6 +8,14 @@ import { printable } from "../../../output/mod.ts";
 const ANSWER_MS = 30_000;
 /** Maximum size of an answer, bytes. */
 const MAX_ANSWER_BYTES = 64 << 20;
+/** Maximum number of objects in one command line. */
+const MAX_NAMES = 500;
+
+/** All containers and volumes of an engine. */
+export interface DockerState {
+  containers: readonly DockerContainer[];
+  volumes: readonly DockerVolume[];
+}
 
 /** The part of `docker container inspect` that a move needs. */
 export interface DockerContainer {
@@ -21,11 +29,10 @@ export interface DockerContainer {
   Config: { Hostname: string; Image: string; Labels: Record<string, string> | null };
   HostConfig: {
     RestartPolicy: { Name: string; MaximumRetryCount: number };
-    AutoRemove: boolean;
     UsernsMode: string;
     PortBindings: Record<string, { HostPort: string }[] | null> | null;
   };
-  Mounts: { Type: string; Name?: string; Destination: string; RW: boolean }[];
+  Mounts: { Type: string; Name?: string; Source: string; Destination: string; RW: boolean }[];
 }
 
 /** The part of `docker volume inspect` that a move needs. */
@@ -44,7 +51,7 @@ export interface DockerImage {
   RepoDigests: string[] | null;
   /** Unpacked size, bytes. */
   Size: number;
-  Config: { Volumes?: Record<string, unknown> | null };
+  Config: { Volumes?: Record<string, unknown> | null; Labels?: Record<string, string> | null };
 }
 
 /** The part of `docker info` that a move needs. */
@@ -75,13 +82,18 @@ export class DockerEngine {
     return parse(await this.#run(["info", "--format={{json .}}"]));
   }
 
-  /** Returns all containers, also the stopped ones. */
-  async containers(): Promise<DockerContainer[]> {
-    return await this.inspect("container", await this.#list(["ps", "--all"]));
+  async state(): Promise<DockerState> {
+    const [containers, volumes] = await Promise.all([
+      this.#list(["ps", "--all"]).then((ids) => this.inspect("container", ids)),
+      this.#list(["volume", "ls"]).then((names) => this.inspect("volume", names)),
+    ]);
+    return { containers, volumes };
   }
 
-  async volumes(): Promise<DockerVolume[]> {
-    return await this.inspect("volume", await this.#list(["volume", "ls"]));
+  /** Returns the tagged images that Compose has built for a project, the newest first. */
+  async builtImages(project: string): Promise<DockerImage[]> {
+    const filters = ["--filter=dangling=false", `--filter=label=com.docker.compose.project=${project}`];
+    return await this.inspect("image", await this.#list(["image", "ls", ...filters]));
   }
 
   /** Returns those of the objects that exist. */
@@ -89,8 +101,12 @@ export class DockerEngine {
   inspect(kind: "volume", names: readonly string[]): Promise<DockerVolume[]>;
   inspect(kind: "image", names: readonly string[]): Promise<DockerImage[]>;
   async inspect(kind: string, names: readonly string[]): Promise<unknown[]> {
-    if (names.length === 0) return [];
-    return parse(await this.#run([kind, "inspect", "--", ...names], { harmless: /no such|not known/i }));
+    const found: unknown[] = [];
+    for (let at = 0; at < names.length; at += MAX_NAMES) {
+      const args = [kind, "inspect", "--", ...names.slice(at, at + MAX_NAMES)];
+      found.push(...parse<unknown[]>(await this.#run(args, { harmless: /no such|not known/i })));
+    }
+    return found;
   }
 
   /**

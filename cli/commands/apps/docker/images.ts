@@ -11,6 +11,7 @@ import { formatLines } from "../../../output/mod.ts";
 import { pushImage, savedImage } from "../../images/send_images.ts";
 import type { DockerEngine, DockerImage } from "./engine.ts";
 import { containersOf, type Move } from "./choices.ts";
+import { serviceOf } from "./project.ts";
 
 /** An image of Docker, and the services that get it. */
 export interface TakenImage {
@@ -29,7 +30,7 @@ export async function findImages(
   { application, project }: Move,
   engine: DockerEngine,
 ): Promise<TakenImage[]> {
-  const taken = new Map<string, TakenImage>();
+  const taken = new Map<string, TakenImage>(), built = await engine.builtImages(project.name);
   for (const service of application.services) {
     const { imageRef } = service.template!, reference = parseImageName(imageRef)!;
     const isBuilt = ownerOfImage(reference) !== undefined;
@@ -38,7 +39,7 @@ export async function findImages(
       isBuilt || parseImageName(Config.Image)?.name === reference.name
     );
     const names = isBuilt
-      ? ["-", "_"].map((joint) => project.name + joint + reference.repository.split("/")[1])
+      ? built.filter((each) => serviceOf(each) === reference.repository.split("/")[1]).map(({ Id }) => Id)
       : [imageRef];
     const [image] = await engine.inspect("image", [...ran.map(({ Image }) => Image), ...names]);
     if (image === undefined) continue;

@@ -8,9 +8,10 @@ import { isConfirmed } from "../../../input.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment } from "../deployment.ts";
 import type { DockerEngine } from "./engine.ts";
+import { belongsToNode } from "../node_folders/system_paths.ts";
 import { volumeCopies } from "./choices.ts";
 import { presentVolumes } from "./present.ts";
-import { type DockerProject, projectsIn, projectsNamed, projectsOf } from "./project.ts";
+import { type DockerProject, projectsIn, projectsNamed, projectsOf, writtenPaths } from "./project.ts";
 
 const DAEMON_CONFIG = "/etc/docker/daemon.json", DEFAULT_ROOT = "/var/lib/docker";
 
@@ -49,9 +50,8 @@ export function projectFolders({ project: { folder }, io }: Pick<Deployment, "pr
 }
 
 async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<Finding | undefined> {
-  const { project: { application, seeds }, options } = deployment;
-  const [containers, volumes] = await Promise.all([engine.containers(), engine.volumes()]);
-  const docker = { containers, volumes }, projects = projectsOf(docker), folders = projectFolders(deployment);
+  const { project: { application }, options } = deployment;
+  const docker = await engine.state(), projects = projectsOf(docker), folders = projectFolders(deployment);
   const named = projectsNamed(application.name, { projects, folders });
   // Who gives another name wants a second instance.
   const others = named.length > 0 || options.projectName !== undefined ? [] : projectsIn(folders, projects);
@@ -59,10 +59,11 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
     ...volumeCopies({ application, project, docker }).map(({ alias, source: { Name }, slotId }) =>
       slotId !== undefined || alias.includes("..") ? "anonymous volumes" : `the volume ${Name}`
     ),
-    // A copy of files that are being written could be damaged.
-    ...project.containers.some(({ State }) => State.Running)
-      ? seeds.filter(({ isReadOnly }) => !isReadOnly).map(({ folder }) => `${folder}, which it still writes`)
-      : [],
+    // A copy of such files could be damaged, and so could the files if a second database opens them.
+    ...writtenPaths(project.containers.filter(({ State }) => State.Running)).filter((path) =>
+      !belongsToNode(path)
+    )
+      .map((path) => `${path}, which it can still write`),
   ];
   const project = [...named, ...others].find((each) => dataOf(each).length > 0);
   return project && {

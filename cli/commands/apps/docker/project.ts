@@ -2,13 +2,7 @@
 
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { serviceNameOf } from "../../../parse/values.ts";
-import type { DockerContainer, DockerVolume } from "./engine.ts";
-
-/** All containers and volumes of an engine. */
-export interface DockerState {
-  containers: readonly DockerContainer[];
-  volumes: readonly DockerVolume[];
-}
+import type { DockerContainer, DockerImage, DockerState, DockerVolume } from "./engine.ts";
 
 /** What Docker has of a Compose project. */
 export interface DockerProject {
@@ -58,9 +52,16 @@ export function foldersOf({ containers }: DockerProject): string[] {
   return [...new Set(containers.flatMap((each) => labelOf(each, "project.working_dir") ?? []))];
 }
 
-/** Returns the name that a container's service has in an application. */
-export function serviceOf(container: DockerContainer): string {
-  return serviceNameOf(labelOf(container, "service") ?? "");
+/** Returns the folders and files of this machine to which containers can write. */
+export function writtenPaths(containers: readonly DockerContainer[]): string[] {
+  return containers.flatMap(({ Mounts }) => Mounts).filter(({ Type, RW }) => Type === "bind" && RW).map((
+    { Source },
+  ) => Source);
+}
+
+/** Returns the name that the service of a container or built image has in an application. */
+export function serviceOf(object: DockerContainer | DockerImage): string {
+  return serviceNameOf(labelOf(object, "service") ?? "");
 }
 
 export function nameOf({ Name }: DockerContainer): string {
@@ -68,6 +69,9 @@ export function nameOf({ Name }: DockerContainer): string {
 }
 
 /** Returns the label `com.docker.compose.KEY`. */
-export function labelOf(object: DockerContainer | DockerVolume, key: string): string | undefined {
+export function labelOf(
+  object: DockerContainer | DockerImage | DockerVolume,
+  key: string,
+): string | undefined {
   return ("Config" in object ? object.Config.Labels : object.Labels)?.[`com.docker.compose.${key}`];
 }

@@ -40,13 +40,13 @@ export function dockerContainer(name: string, volumes: Record<string, DockerVolu
     },
     HostConfig: {
       RestartPolicy: { Name: "no", MaximumRetryCount: 0 },
-      AutoRemove: false,
       UsernsMode: "",
       PortBindings: null,
     },
     Mounts: Object.entries(volumes).map(([Destination, { Name }]) => ({
       Type: "volume",
       Name,
+      Source: "",
       Destination,
       RW: true,
     })),

@@ -1,0 +1,102 @@
+/** Asks Docker and the disk what a move would take. Changes nothing. */
+
+import { existsSync } from "node:fs";
+import { isWithin } from "../../../../agent/spec/mounts.ts";
+import { CommandError } from "../../../exit.ts";
+import type { Deployment } from "../deployment.ts";
+import { listFolder } from "../folders/local_folder.ts";
+import { type Move, moveProblem, volumeCopies } from "./choices.ts";
+import type { DockerEngine } from "./engine.ts";
+import { findImages } from "./images.ts";
+import { projectFolders } from "./notice.ts";
+import type { MovePlan } from "./plan.ts";
+import {
+  type DockerProject,
+  foldersOf,
+  projectsIn,
+  projectsNamed,
+  projectsOf,
+  writtenPaths,
+} from "./project.ts";
+import { type IdMaps, idMapsOf, sizeOf } from "./volume_files.ts";
+
+/** Returns the plan of a move. `kept` are volumes that the cluster has already. Throws {@linkcode CommandError} with a reason. */
+export async function survey(
+  deployment: Deployment,
+  { engine, kept }: { engine: DockerEngine; kept: readonly string[] },
+): Promise<MovePlan> {
+  const address = await engine.address();
+  if (!address.startsWith("unix://")) {
+    throw new CommandError(`its engine is at ${address}; run this command on that machine, with its socket`);
+  }
+  const [info, docker] = await Promise.all([engine.info(), engine.state()]).catch((error) => {
+    const advice = /permission denied/i.test(error.message) ? "run this command as root" : "start Docker";
+    throw new CommandError(`${error.message.replace(/[.?]$/, "")}; ${advice}`);
+  });
+  const { application } = deployment.project;
+  const move: Move = { application, docker, project: chooseProject(projectsOf(docker), deployment) };
+  const all = volumeCopies(move), copies = all.filter(({ volume }) => !kept.includes(volume));
+  const problem = moveProblem(move, copies) ?? folderProblem(move.project, deployment);
+  if (problem !== undefined) throw new CommandError(problem);
+  const has = (option: string) => info.SecurityOptions?.some((each) => each.startsWith(`name=${option}`));
+  if (has("rootless") && copies.length > 0) {
+    throw new CommandError(
+      'the owners of files are shifted in rootless Docker; pack each volume with tar in a container, and give it to "hypercore volume import"',
+    );
+  }
+  return {
+    ...move,
+    copies: await Promise.all(
+      copies.map(async (copy) => ({ ...copy, sizeBytes: await sizeOf(copy.source) })),
+    ),
+    kept: all.filter((copy) => !copies.includes(copy)),
+    images: await findImages(move, engine),
+    idMaps: has("userns") ? readIdMaps(info.DockerRootDir, deployment) : undefined,
+  };
+}
+
+function chooseProject(projects: readonly DockerProject[], deployment: Deployment): DockerProject {
+  const { name } = deployment.project.application, folders = projectFolders(deployment);
+  const named = projectsNamed(name, { projects, folders });
+  if (named.length === 1) return named[0];
+  const namesOf = (some: readonly DockerProject[]) => some.map(({ name }) => name).join(", ");
+  if (named.length > 1) {
+    const given = named.find(({ name }) => name === deployment.options.projectName);
+    if (given !== undefined) return given;
+    throw new CommandError(`Docker has the projects ${namesOf(named)}; choose one with -p`);
+  }
+  const [other] = projectsIn(folders, projects);
+  if (other !== undefined) {
+    throw new CommandError(`Docker has this folder as the project ${other.name}; add -p ${other.name}`);
+  }
+  const others = projects.length === 0 ? "" : `, only of ${namesOf(projects)}; -p NAME selects one`;
+  throw new CommandError(`Docker has no containers or volumes of such a project${others}`);
+}
+
+/** Returns why the project's folders would not arrive with what Docker's containers have written; undefined if they would. */
+function folderProblem(
+  project: DockerProject,
+  { project: { folder, seeds } }: Deployment,
+): string | undefined {
+  const other = foldersOf(project).find((each) =>
+    writtenPaths(project.containers).some((path) => isWithin(path, each)) && existsSync(each) &&
+    Deno.realPathSync(each) !== folder
+  );
+  if (other !== undefined) return `Docker's project keeps data in ${other}; run this command in that folder`;
+  try {
+    for (const seed of Deno.uid() === 0 ? [] : seeds) listFolder(seed);
+  } catch (error) {
+    return `${(error as Error).message}; run this command as root`;
+  }
+}
+
+function readIdMaps(rootDir: string, { io }: Deployment): IdMaps {
+  const maps = idMapsOf(rootDir, {
+    subuid: io.readTextFile("/etc/subuid"),
+    subgid: io.readTextFile("/etc/subgid"),
+  });
+  if (maps !== undefined) return maps;
+  throw new CommandError(
+    `Docker shifts the owners of files, and /etc/subuid and /etc/subgid have no ranges for ${rootDir}`,
+  );
+}
