@@ -42,7 +42,9 @@ export class DockerProject {
 
   /** Runs Hypercore's command line in this folder, as a user who has Docker. */
   hypercore(args: readonly string[], options: CliOptions = {}): Promise<Outcome> {
-    return this.agent.cli(args, { cwd: this.dir, ...options, env: { ...this.env, ...options.env } });
+    // A host with its own mounts, as in a cluster, starts programs in its root folder.
+    const env = { ...this.env, COMPOSE_FILE: `${this.dir}/compose.yaml`, ...options.env };
+    return this.agent.cli(args, { cwd: this.dir, ...options, env });
   }
 
   /** Runs a shell script in this folder, in a terminal; see `LiveAgent.terminal`. */

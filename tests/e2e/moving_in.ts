@@ -195,6 +195,20 @@ volumes: { own: , named: { name: pages }, shared: { external: true } }`,
     },
   );
 
+  await t.step("after docker compose down, the image that Docker has built is not built again", async () => {
+    const app = await create("app", "services: { my_web: { build: ., image: mine, init: true } }", {
+      Dockerfile: "FROM test/box:1\nENV V=1",
+    });
+    await app.compose("create");
+    await app.compose("down");
+    await docker.ok("volume", "create", "--label=com.docker.compose.project=app", "app_unused");
+    await Deno.writeTextFile(`${app.dir}/Dockerfile`, "FROM test/box:1\nENV V=2");
+    const { code, err } = await app.hypercore(MOVE);
+    assert.equal(code, 0, err);
+    assert.match(err, /^warning: Docker's volume app_unused is not copied/m);
+    assert.equal(await agent.ok("exec", "app/my-web", "sh", "-c", "echo $V"), "1\n");
+  });
+
   await t.step("after a move, a restart of dockerd starts none of the containers", async () => {
     const { code, err } = await shop.hypercore(MOVE, { env: JOB });
     assert.equal(code, 0, err);
