@@ -87,11 +87,12 @@ export class ProjectContainers {
     ));
   }
 
-  /** Groups the containers that ran, dependencies first. */
+  /** Groups the containers that ran, dependencies first. Those that no service replaces, such as Traefik, come last. */
   #stages(): DockerContainer[][] {
-    return inStages(this.#services)
-      .map((stage) => this.stopped.filter((each) => stage.some(({ name }) => name === serviceOf(each))))
-      .filter((stage) => stage.length > 0);
+    const stages = inStages(this.#services)
+      .map((stage) => this.stopped.filter((each) => stage.some(({ name }) => name === serviceOf(each))));
+    const others = this.stopped.filter((each) => !stages.flat().includes(each));
+    return [...stages, others].filter((stage) => stage.length > 0);
   }
 }
 
