@@ -60,6 +60,11 @@ export class Allowlist {
     return { stored: readLines(this.#file), flags: readLines(`${this.#file}-by-flags`) };
   }
 
+  /** Like {@linkcode paths}, for a caller that does not know the agent's flags. */
+  recordedPaths(): AllowedPath[] {
+    return Object.values(this.list()).flat().flatMap((entry) => allowedPath(entry) ?? []);
+  }
+
   /** Records the agent's flags for {@linkcode list}. Writes only after a change, so that an agent can start on a full disk. */
   async recordFlags(): Promise<void> {
     if (this.list().flags.join("\n") === this.#flags.join("\n")) return;

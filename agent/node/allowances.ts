@@ -59,7 +59,6 @@ export function firstAllowlist(dataDir: string): { path: string; text: string } 
 async function resolved(entry: string, allowlist: Allowlist): Promise<string> {
   const given = allowedPath(entry);
   if (given === undefined) return entry;
-  const allowed = Object.values(allowlist.list()).flat().flatMap((each) => allowedPath(each) ?? []);
-  const { path } = await follow(given.path, allowed);
+  const { path } = await follow(given.path, allowlist.recordedPaths());
   return parseAllowance(pathEntry({ ...given, path }));
 }

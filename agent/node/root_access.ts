@@ -58,8 +58,6 @@ export class RootAccess {
   }
 
   #paths(): AllowedPath[] {
-    return Object.values(new Allowlist({ dataDir: this.dataDir }).list()).flat().flatMap((each) =>
-      allowedPath(each) ?? []
-    );
+    return new Allowlist({ dataDir: this.dataDir }).recordedPaths();
   }
 }

@@ -1,7 +1,7 @@
 import { posix } from "node:path";
 import type { Mount, VmSpawnRequest } from "../../proto/gen/cluster/services/api/cluster_pb.ts";
 import { requestedVolumes } from "./mounts.ts";
-import { isSystemPath } from "../../runtime/volumes/names.ts";
+import { isPublicPath, isSystemPath } from "../../runtime/volumes/names.ts";
 
 type Mounting = Pick<VmSpawnRequest, "mounts">;
 
@@ -18,6 +18,12 @@ export function pinnedFolders({ mounts }: Mounting): string[] {
 /** Returns the pinned folders to which a workload can write. Its successor must not start before it has stopped. */
 export function writtenFolders({ mounts }: Mounting): string[] {
   return pinnedFolders({ mounts: mounts.filter(({ readOnly }) => !readOnly) });
+}
+
+/** Returns the paths that a workload needs on any node to which it goes, besides those that all nodes allow. */
+export function unpinnedPaths({ mounts }: Mounting): string[] {
+  return mounts.filter((mount) => mount.type === "bind" && !isPinned(mount) && !isPublicPath(mount.source))
+    .map(({ source }) => source);
 }
 
 /** Reports whether a workload has data that outlives it: a volume, or a pinned folder to which it can write. */

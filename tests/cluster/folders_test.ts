@@ -242,7 +242,7 @@ Deno.test("a removal reports all volumes, and keeps those that Docker Compose ke
     "deleted shop_pg",
     "deleted slot",
     "kept other its name does not begin with shop_",
-    "kept shop.data it is a folder of the project",
+    "kept shop.data it takes the place of a folder",
     "kept shop_old no service uses it any more",
     "kept shop_outer it is external",
     "kept slot no service uses it any more",

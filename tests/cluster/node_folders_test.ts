@@ -167,4 +167,22 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       ]);
     },
   );
+
+  await step("small configuration is sent along, and check names what stays on one node", async () => {
+    write(`${srv}/conf/sub/site.conf`, "first");
+    write(`${srv}/media/film`, "x".repeat(1 << 20));
+    const [db, proxy] = [[`${srv}/rows:/rows`, `${srv}/conf:/conf:ro`], [`${srv}/media:/media:ro`]];
+    define({ ...site, db, proxy });
+    const { out } = await up(n3, ["--yes"], { isRoot: true });
+    assert.match(out, /^! sends .*conf of n3 \(db\) to all nodes/m);
+    assert.deepEqual([mountsOf("db"), allowed(n3)], [["/rows volume"], [`${srv}/media:ro`]]);
+    write(`${srv}/conf/sub/site.conf`, "second");
+    assert.match((await up(n1, ["--yes"], { isRoot: true })).out, /^= keeps .*conf of n3(.*\n)*= db +keep/m);
+    assert.match(
+      (await up(n3, ["--yes", "--dry-run"], { isRoot: true })).out,
+      /^~ db +update +file \/conf changed/m,
+    );
+    define({ proxy });
+    assert.match((await up(n3, ["--yes"])).err, /if n3 dies, proxy stays down: .* does not allow .*media/);
+  });
 });

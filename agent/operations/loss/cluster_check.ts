@@ -7,11 +7,13 @@ import {
   NodeProbeSchema,
   type ProbeRequest,
 } from "../../../proto/gen/hypercore/v1/loss_pb.ts";
+import { Allowlist } from "../../../runtime/allowlist.ts";
 import { type DiskLevel, diskLevelOf } from "../../../runtime/disk_level.ts";
 import type { ContainerEngine } from "../../../runtime/engine.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { Semaphore } from "../../../runtime/lib/locks.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
+import { findSources, missingEntries } from "../../../runtime/volumes/node_paths.ts";
 import type { AppStore } from "../../scheduling/apps/app_store.ts";
 import type { Restic } from "../../storage/backups/restic.ts";
 import { Rendezvous } from "../../cluster/state/core/rendezvous.ts";
@@ -29,6 +31,8 @@ import type { NodeTunnel } from "../../network/tunnel/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Ports } from "../../../runtime/network/firewall/mod.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
+import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
+import { unpinnedPaths } from "../../spec/folders.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";
@@ -177,12 +181,16 @@ export class ClusterCheck {
     const { nodeId, network } = this.#options;
     const kept = workloads.filter(({ hasLoadedImage, state }) => hasLoadedImage || state.mirrored);
     const imageDigests = [...new Set(kept.map(({ request }) => request.imageDigest))];
+    const paths = [...new Set(workloads.flatMap(({ request }) => unpinnedPaths(request)))].slice(
+      0,
+      MAX_FOLDERS,
+    );
     const tried = triesPorts ? Math.min(MAX_TRIED_PEERS, nodes.length - 1) : 0;
     const calls = new Semaphore(MAX_PROBED);
     await Promise.all(nodes.map((node, at) =>
       calls.run(async () => {
         const peerIds = Array.from({ length: tried }, (_, next) => nodes[(at + next + 1) % nodes.length].id);
-        const request = { imageDigests, peerIds };
+        const request = { paths, imageDigests, peerIds };
         const askedMs = Date.now();
         try {
           const { nowMs, ...probe } = node.id === nodeId
@@ -286,7 +294,7 @@ export interface ProbeOptions {
 /** Returns what gossip does not tell about this node. */
 export async function probeNode(
   options: ProbeOptions,
-  { imageDigests, peerIds }: Pick<ProbeRequest, "imageDigests" | "peerIds">,
+  { imageDigests, peerIds, paths }: Pick<ProbeRequest, "imageDigests" | "peerIds" | "paths">,
 ): Promise<NodeProbe> {
   const { config, diskReserve, images, manager, restic } = options;
   const nowMs = BigInt(Date.now());
@@ -307,6 +315,7 @@ export async function probeNode(
     diskReserve,
     needsNoMajority: config.quorum === "any",
     hasRestic,
+    ...await lackingPaths(paths.slice(0, MAX_FOLDERS), options.dataDir),
     refusesCopies: copyRefusal !== undefined,
     refusal,
     imageDigests: imageDigests.filter((digest) => present.has(digest)),
@@ -325,6 +334,24 @@ export async function probeNode(
 function ownAddresses({ membership }: ProbeOptions): string[] {
   const addresses = usableAddresses(machineAddresses()).map(({ address }) => address);
   return [membership.self.address.host, ...addresses].slice(0, MAX_OWN_ADDRESSES);
+}
+
+/** Returns the paths that this node does not allow, and the others at which it has no files. */
+async function lackingPaths(
+  paths: readonly string[],
+  dataDir: string,
+): Promise<Pick<NodeProbe, "refusedPaths" | "emptyPaths">> {
+  const refusedPaths = [], emptyPaths = [];
+  const allowed = paths.length === 0 ? [] : new Allowlist({ dataDir }).recordedPaths();
+  for (const source of paths) {
+    const isAllowed = await missingEntries([{ source, isReadOnly: true }], allowed).then(
+      ({ length }) => length === 0,
+      () => false,
+    );
+    if (!isAllowed) refusedPaths.push(source);
+    else if ((await findSources([source], allowed)).length === 0) emptyPaths.push(source);
+  }
+  return { refusedPaths, emptyPaths };
 }
 
 /** Returns the level of the fullest among the file systems of the data directory, the containers and the volumes. */

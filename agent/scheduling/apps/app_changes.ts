@@ -253,8 +253,13 @@ export class AppChanges {
     const lock = await this.#options.locks.take(name, { action: `deploy "${name}"`, ...options });
     try {
       const uses = this.#options.folders.uses().filter(({ owner }) => owner === name);
+      const folders = new AppFolders(this.#options).of(name);
+      const releases = folders.sent.length > 0 ? this.#options.store.releases(name) : [];
       return create(GetFoldersResponseSchema, {
-        folders: new AppFolders(this.#options).of(name),
+        folders,
+        files: releases.flatMap(({ service }) =>
+          service!.template!.files.map((file) => ({ service: service!.name, file }))
+        ),
         homes: uses.map(({ nodeName, paths }) => ({ node: nodeName, paths })),
       });
     } finally {

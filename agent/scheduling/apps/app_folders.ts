@@ -52,7 +52,7 @@ export class AppFolders {
   }
 
   /**
-   * Returns the folders after a change that adds the volumes of `given`, and replaces the excluded paths. Throws `precondition` if
+   * Returns the folders after a change that adds the volumes of `given`, and replaces the other paths. Throws `precondition` if
    * another change has moved one of the folders to another volume.
    */
   after(application: string, { given, action }: { given: Folders | undefined; action: string }): Folders {
@@ -61,10 +61,10 @@ export class AppFolders {
     for (const each of given.volumes) checkFolder(each, { application, action, before });
     const kept = before.volumes.filter(({ path }) => !given.volumes.some((each) => each.path === path));
     const volumes = [...kept, ...given.volumes];
-    if (volumes.length + given.excluded.length > MAX_FOLDERS) {
+    if (volumes.length + given.excluded.length + given.sent.length > MAX_FOLDERS) {
       throw refusal(action, "exhausted", `it has more than ${MAX_FOLDERS} folders of nodes`);
     }
-    return create(AppFoldersSchema, { volumes, excluded: given.excluded });
+    return create(AppFoldersSchema, { ...given, volumes });
   }
 }
 

@@ -122,11 +122,11 @@ export class AppVolumes {
 
 /**
  * Returns why a volume is kept, by its name from the Compose file: `APP_NAME` for a named volume, `APP.SERVICE..PATH` for an
- * anonymous one, and `APP.FOLDER` for a folder of the project. Application names contain neither `.` nor `_`.
+ * anonymous one, and `APP.FOLDER` for a folder of the project or a node. Application names contain neither `.` nor `_`.
  */
 function reasonByName(application: string, volume: string): string | undefined {
   if (!hasPrefix(application, volume)) return `its name does not begin with ${application}_`;
-  if (volume.startsWith(`${application}.`) && !volume.includes("..")) return "it is a folder of the project";
+  if (volume.startsWith(`${application}.`) && !volume.includes("..")) return "it takes the place of a folder";
 }
 
 function hasPrefix(application: string, volume: string): boolean {

@@ -143,7 +143,7 @@ Deno.test("an interrupt ends the command, but not the rollout", async () => {
 
 Deno.test("remove prints each deleted volume, and each kept one with its command", async () => {
   const volumes = [
-    { name: "shop.data", node: "n1", deleted: false, reason: "it is a folder of the project" },
+    { name: "shop.data", node: "n1", deleted: false, reason: "it takes the place of a folder" },
     { name: "shop_cache", node: "n2", deleted: true },
   ];
   await using api = await serveFakeApi({
@@ -159,7 +159,7 @@ Deno.test("remove prints each deleted volume, and each kept one with its command
   const removeCommand = "hypercore volume remove shop.data";
   assert.equal(
     (await runCli(args)).out,
-    `kept volume shop.data on n1 (it is a folder of the project); to delete it: ${removeCommand}\n` +
+    `kept volume shop.data on n1 (it takes the place of a folder); to delete it: ${removeCommand}\n` +
       "deleted volume shop_cache on n2\n",
   );
   const json = JSON.parse((await runCli([...args, "--json"])).out);

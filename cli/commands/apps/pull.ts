@@ -7,6 +7,7 @@ import { formatLines } from "../../output/mod.ts";
 import { Consent } from "./consent.ts";
 import { readProject, selectServices } from "./deploy.ts";
 import type { DeployOptions } from "./deployment.ts";
+import { useDeployedFolders } from "./node_folders/known_folders.ts";
 
 const STATUS_TEXTS: Readonly<Record<string, string>> = {
   pulled: "pulled; the next deploy uses it",
@@ -20,6 +21,7 @@ export async function pull(names: readonly string[], options: DeployOptions, io:
   const application = project.application.name;
   const wanted = selectServices(project.application, names);
   const api = connectApi(options, io);
+  await useDeployedFolders(project, { api, action: `Cannot pull the images of "${application}"` });
   // The name of an image can carry a variable to a registry.
   const consent = await Consent.of(project, { api, io });
   if (consent.isNeeded && !options.yes) await consent.ask(`Cannot pull the images of "${application}"`, io);

@@ -18,7 +18,7 @@ import type { RunOptions, SpawnMessage } from "../workloads/spawn_options.ts";
 import { Consent } from "./consent.ts";
 import { deployProject, neededBy, readProject, selectServices } from "./deploy.ts";
 import type { DeployOptions } from "./deployment.ts";
-import { useKnownFolders } from "./node_folders/known_folders.ts";
+import { useDeployedFolders } from "./node_folders/known_folders.ts";
 import { prepare } from "./prepare.ts";
 import { followRollout } from "./rollout.ts";
 
@@ -43,7 +43,7 @@ export async function startServiceJob(
   const options = { ...given, envFile: given.project?.envFile, backup: undefined };
   const project = await readProject({ ...options, services: [name] }, io);
   const { application } = project, action = `Cannot run "${application.name}/${name}"`;
-  await useKnownFolders(project, { api, action });
+  await useDeployedFolders(project, { api, action });
   const consent = await Consent.of(project, { api, io });
   if (consent.isNeeded && !options.yes) await consent.ask(action, io);
   await consent.remember(io);

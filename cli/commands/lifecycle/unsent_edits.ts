@@ -4,6 +4,7 @@ import { untilInterrupted } from "../../interrupt.ts";
 import { formatLines } from "../../output/mod.ts";
 import { Consent } from "../apps/consent.ts";
 import { neededBy, readProject, selectServices } from "../apps/deploy.ts";
+import { useDeployedFolders } from "../apps/node_folders/known_folders.ts";
 import { sourceOf } from "../apps/folders/local_folder.ts";
 import { findEdits } from "../apps/folders/send_edits.ts";
 import { outlineOfFiles } from "../project.ts";
@@ -28,6 +29,7 @@ async function unsentEdits({ selections, api, io, options }: Targets): Promise<s
   const { services } = selections.find(({ application }) => application === outline?.name) ?? {};
   if (services === undefined) return [];
   const project = await readProject({ ...options, services }, io), { application } = project;
+  await useDeployedFolders(project, { api, action: "Cannot look for unsent edits" });
   if ((await Consent.of(project, { api, io })).isNeeded) return [];
   using interrupt = untilInterrupted(io);
   const paths = new Set<string>();

@@ -136,7 +136,7 @@ function missingVoters(snapshot: Snapshot, { volumes, state }: WorkloadInfo): st
 }
 
 function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
-  const [{ outcome, reason }] = worst;
+  const [{ outcome, reason, lacksFiles }] = worst;
   // The line gives one reason, which must be true for all that it names.
   const named = worst.filter((fate) => fate.reason === reason);
   const nodes = new Set(named.map(({ nodeId }) => nodeName(snapshot, nodeId)));
@@ -147,6 +147,7 @@ function fateText(snapshot: Snapshot, worst: readonly Fate[]): string {
   const why = `${reason}${others.length === 0 ? "" : `; also at risk: ${someOf(others)}`}`;
   if (outcome === "lost") return `${cause}, ${who} lose${s} data: ${why}`;
   if (outcome === "waits") return `${cause}, ${who} stay${s} down${lossText(named)}: ${why}`;
+  if (lacksFiles) return `${cause}, ${who} may return without some files${lossText(named)}: ${why}`;
   if (reason !== undefined) return `${cause}, ${who} return${s} only if the registry answers: ${reason}`;
   const afterMs = named.reduce((most, { afterMs = 0 }) => Math.max(most, afterMs), 0);
   const after = afterMs === 0 ? "" : ` after ${durationText(afterMs)}`;

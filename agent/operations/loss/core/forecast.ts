@@ -5,7 +5,7 @@ import { brokenConstraint, parseConstraints } from "../../../cluster/state/const
 import { isVm, providerOf } from "../../../spec/vm.ts";
 import { majorityOf, type Register } from "../../../storage/volumes/core/register.ts";
 import { DEFAULT_BACKUPS } from "../../../spec/backup_plan.ts";
-import { namedNode, writtenFolders } from "../../../spec/folders.ts";
+import { namedNode, unpinnedPaths, writtenFolders } from "../../../spec/folders.ts";
 import {
   isInSyncOn,
   isMirrored,
@@ -45,12 +45,14 @@ export interface Obstacle {
   remedy: string;
 }
 
-/** The consequence of a node's death for a workload. One that `returns` has a `reason` if it needs its registry for that. */
+/** The consequence of a node's death for a workload. One that `returns` has a `reason` if it needs its registry for that, or lacks files then. */
 export interface Fate extends Partial<Obstacle> {
   workload: WorkloadInfo;
   /** Id of the node that dies. */
   nodeId: string;
   outcome: typeof OUTCOMES[number];
+  /** Whether it returns without the files of a path that it mounts from its node. */
+  lacksFiles?: boolean;
   /** Time for which the node is awaited before the volumes are restored, milliseconds. */
   afterMs?: number;
   /** The most changes that a restore loses, as a duration in milliseconds. */
@@ -138,7 +140,12 @@ export class Forecast {
       volumes.length > 0 && volumes.every(({ register }) => liveMirrors(this.#snapshot, register).length > 0)
     ) {
       if (obstacle !== undefined) return { workload, nodeId, outcome: "waits", ...obstacle };
-      return { workload, nodeId, outcome: "returns", ...this.#needOfRegistry(workload) };
+      return {
+        workload,
+        nodeId,
+        outcome: "returns",
+        ...this.#lackOfFiles(workload) ?? this.#needOfRegistry(workload),
+      };
     }
     const newest = volumes.map((volume) => Math.max(0, ...backupTimes(volume, new Set([nodeId]))));
     const unsaved = volumes.filter((_, at) => newest[at] === 0);
@@ -154,7 +161,12 @@ export class Forecast {
     }
     if (volumes.length === 0) {
       if (this.#isCovered(workload)) return { workload, nodeId, outcome: "serves" };
-      return { workload, nodeId, outcome: obstacle ? "waits" : "returns", ...obstacle };
+      return {
+        workload,
+        nodeId,
+        outcome: obstacle ? "waits" : "returns",
+        ...obstacle ?? this.#lackOfFiles(workload),
+      };
     }
     const { backup } = state.sourceRequest!;
     const everyMs = backup === undefined ? 0 : (backup.everySeconds || DEFAULT_BACKUPS.everySeconds) * 1000;
@@ -162,7 +174,38 @@ export class Forecast {
     if (obstacle !== undefined || !failover.failsOver) {
       return { workload, nodeId, outcome: "waits", maxLossMs, ...obstacle };
     }
-    return { workload, nodeId, outcome: "returns", maxLossMs, afterMs: failover.afterMs };
+    return {
+      workload,
+      nodeId,
+      outcome: "returns",
+      maxLossMs,
+      afterMs: failover.afterMs,
+      ...this.#lackOfFiles(workload),
+    };
+  }
+
+  /** Returns why a workload may not find the files of a path on the node that takes it over; undefined if it will. */
+  #lackOfFiles(workload: WorkloadInfo): Obstacle & Pick<Fate, "lacksFiles"> | undefined {
+    const lacks = (node: NodeInfo | undefined, path: string) => node?.probe?.emptyPaths.includes(path);
+    const paths = unpinnedPaths(workload.request).filter((path) =>
+      !lacks(this.#snapshot.nodes.get(workload.nodeId!), path)
+    );
+    if (paths.length === 0) return undefined;
+    const check = nodeCheck({ ...workload, judge: undefined });
+    const heirs = this.#live.filter((node) => node.id !== workload.nodeId && check(node) === undefined);
+    // Without volumes, the placement prefers a node that has the files.
+    const path = paths.find((path) =>
+      workload.volumes.length > 0
+        ? heirs.some((node) => lacks(node, path))
+        : heirs.every((node) => lacks(node, path))
+    );
+    const node = heirs.find((node) => lacks(node, path ?? ""));
+    return node &&
+      {
+        lacksFiles: true,
+        reason: `${node.name} has no files at ${path}, which it mounts`,
+        remedy: `copy ${path} to the other nodes`,
+      };
   }
 
   /** Returns why the failover of a mirrored workload would have to pull its image; undefined if it would not. */
@@ -371,6 +414,13 @@ export function nodeCheck(
     if (node.isCordoned) return refuse("it is cordoned", `run "hypercore uncordon ${node.name}"`);
     if (node.probe?.refusal) {
       return refuse("it cannot start containers", `see "hypercore info" on ${node.name}`);
+    }
+    const path = unpinnedPaths(request).find((each) => node.probe?.refusedPaths.includes(each));
+    if (path !== undefined) {
+      return refuse(
+        `it does not allow ${path}`,
+        `provide ${path} on the other nodes, and run "hypercore node allow" for it there`,
+      );
     }
     const behind = volumes.find(({ register }) => isMirrored(register) && !isInSyncOn(register, node.id));
     if (behind !== undefined) {

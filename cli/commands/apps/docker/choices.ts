@@ -1,6 +1,9 @@
 /** Decides which of Docker's volumes and host names an application takes, and what forbids the move. Without I/O. */
 
 import { posix } from "node:path";
+import { nearest } from "../../../../agent/spec/folder_volumes.ts";
+import { commonFolder } from "../../../../agent/spec/folders.ts";
+import { isSystemPath } from "../../../../agent/spec/mounts.ts";
 import { usesDefaultHostname } from "../../../../agent/scheduling/apps/core/host_names.ts";
 import { replicaCount } from "../../../../agent/scheduling/apps/core/releases.ts";
 import { slotId, slotVolumeName } from "../../../../agent/spec/volume_alias.ts";
@@ -12,7 +15,7 @@ import { type DockerProject, labelOf, nameOf, serviceOf } from "./project.ts";
 
 /** An application, and what Docker has of it. */
 export interface Move {
-  application: Pick<Application, "name" | "services">;
+  application: Pick<Application, "name" | "services" | "folders">;
   project: DockerProject;
   docker: DockerState;
 }
@@ -127,10 +130,24 @@ function containerProblem(
     if (shared !== undefined) {
       return `Docker's container ${name} writes to the volume ${shared.Name} too; run "docker stop ${name}"`;
     }
+    const [folder] = copiedFolders(container, application);
+    if (folder !== undefined) {
+      return `Docker's container ${name} writes to ${folder} too; run "docker stop ${name}", or add --exclude-folder ${folder}`;
+    }
     if (labelOf(container, "project") === project.name && labelOf(container, "oneoff") === "True") {
       return `Docker's container ${name} still runs a command of the project; wait for its end`;
     }
   }
+}
+
+/** Returns the folders of the node that are about to be copied into volumes, and to which a container can write. */
+function copiedFolders({ Mounts }: DockerContainer, { folders }: Move["application"]): string[] {
+  const all = folders?.volumes ?? [];
+  const written = Mounts.flatMap(({ Type, Source, RW }) => Type === "bind" && RW ? Source : [])
+    .filter((path) => !isSystemPath(path) && nearest(path, all)?.volume !== "");
+  return all.filter(({ path, node }) => node !== "" && commonFolder([path], written) !== undefined).map((
+    { path },
+  ) => path);
 }
 
 function copyProblem(

@@ -199,13 +199,26 @@ export class DockerMove {
     if (application.contents.length === 0) return;
     const fresh = (await readApplication(composeInput(options, io))).application;
     for (const { name, template } of application.services) {
-      const files = fresh.services.find((each) => each.name === name)?.template?.files ?? [];
+      const now = fresh.services.find((each) => each.name === name)?.template;
+      // Those that were sent in place of a path of the node are only read.
+      const sent = template!.files.filter(({ target }) =>
+        now?.mounts.some((each) => each.type === "bind" && each.target === target)
+      );
+      const files = [...now?.files ?? [], ...sent];
       if (files.map(({ target }) => target).join() !== template!.files.map(({ target }) => target).join()) {
         throw new CommandError(`the files that ${name} mounts have changed meanwhile; try again`);
       }
       template!.files = files;
     }
-    application.contents = fresh.contents;
+    const records = application.services.flatMap(({ template }) => template!.files).map(({ record }) =>
+      record
+    );
+    const all = new Map(
+      [...application.contents, ...fresh.contents].map((content) => [content.digest, content]),
+    );
+    application.contents = [...all.values()].filter(({ digest }) =>
+      records.some((each) => each.endsWith(`/${digest}`))
+    );
   }
 
   #idMapsOf({ service }: VolumeCopy): IdMaps | undefined {

@@ -147,10 +147,16 @@ function sourceOf(tree: readonly Bind[], situation: Situation): NodeView {
 }
 
 function readable(
-  { path }: Bind,
+  { path, mount }: Bind,
   { source: { node, facts }, situation }: { source: NodeView; situation: Situation },
 ): SourceFacts {
   const found = facts.get(path)!;
+  if (found.kind === "agent" && !mount.readOnly) {
+    throw refusal(
+      situation,
+      `${path} of ${node} overlaps the agent's data directory, which is never copied; ${leaveOut(path)}`,
+    );
+  }
   if (found.kind !== "refused") return found;
   throw refusal(situation, `${node} cannot read ${path}: ${found.refusal}`);
 }

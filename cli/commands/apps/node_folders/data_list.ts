@@ -8,6 +8,7 @@ import { formatBytes } from "../../../output/mod.ts";
 import { listFolder, sourceOf } from "../folders/local_folder.ts";
 import { type Bind, copiesOf, type Wanted } from "./binds.ts";
 import { type Conversion, hasSource, nameOf, usersOf } from "./conversions.ts";
+import type { Sent } from "./sent_paths.ts";
 
 /** An entry of `data` in the result of `deploy --json`. */
 export interface DataItem {
@@ -31,6 +32,7 @@ export interface FolderPlan {
   conversions: readonly Conversion[];
   /** Those of earlier deployments. */
   converted: readonly FolderVolume[];
+  sent: readonly Sent[];
   /** The mounts that stay. */
   staying: readonly (Bind & { reason: "excluded" | "system" | "read-only" | "unprotected" })[];
 }
@@ -119,8 +121,26 @@ export function conversionLines(conversion: Conversion, application: string): st
   ];
 }
 
+/** Returns the line of the question about a writable path that stays, from its mounts. */
+export function leftLine(binds: FolderPlan["staying"]): string {
+  const [{ path, reason }] = binds, why = reason === "excluded" ? "" : ", which belongs to the node";
+  return `= leaves out ${path}${why}: it has no copy and no backup, and keeps ${
+    namesOf(binds).join(", ")
+  } on its node`;
+}
+
+/** Returns the line of the question about a path that is sent with the application. */
+export function sentLine({ path, node, binds, state }: Sent): string {
+  const what = `${path} of ${node} (${namesOf(binds).join(", ")})`, again = `root deploys on ${node}`;
+  return state === "kept"
+    ? `= keeps ${what} as it was last sent; edits arrive when ${again}`
+    : `${
+      state === "new" ? "!" : "="
+    } sends ${what} to all nodes with the application; later edits arrive only when ${again}`;
+}
+
 /** Returns the names of the services with these mounts. */
-export function namesOf(binds: readonly Bind[]): string[] {
+function namesOf(binds: readonly Bind[]): string[] {
   return [...new Set(binds.map(({ service }) => service.name))];
 }
 

@@ -13,6 +13,7 @@ import { nodeMountNote } from "../../../compose/service/volumes.ts";
 import type { ComposeApplication } from "../../../compose/types.ts";
 import { shareCopies } from "../../../compose/volume_copies.ts";
 import { bindsOf } from "./binds.ts";
+import { keepSentPaths } from "./sent_paths.ts";
 
 /** Returns what the cluster remembers of a project's folders, and makes its services mount those that have become volumes. */
 export async function useKnownFolders(
@@ -28,6 +29,16 @@ export async function useKnownFolders(
   return known;
 }
 
+/** Gives a project's services the volumes and contents that earlier deployments have put in place of their folders. */
+export async function useDeployedFolders(
+  project: ComposeApplication,
+  options: { api: Api; action: string },
+): Promise<void> {
+  const known = await useKnownFolders(project, options);
+  keepSentPaths(bindsOf(project.application.services), known);
+  forgetUnmounted(project);
+}
+
 /** Makes the services of a project mount volumes in place of these folders. */
 export function useVolumes(project: ComposeApplication, folders: readonly Placed[]): void {
   if (folders.length === 0) return;
@@ -36,7 +47,6 @@ export function useVolumes(project: ComposeApplication, folders: readonly Placed
     service.template!.mounts = withFolderVolumes(service, folders).template!.mounts;
   }
   shareCopies(services.map(({ template }) => template!));
-  forgetUnmounted(project);
 }
 
 /** Removes the reaches and notes about paths of the node that no service mounts any more. */

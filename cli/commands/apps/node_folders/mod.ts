@@ -1,66 +1,89 @@
 /**
  * The folders and files of nodes that an application mounts. With copies or backups, those with data become volumes: binds.ts finds
- * them, conversions.ts decides, and copying.ts acts. Root allows the others on its node (allowances.ts).
+ * them, conversions.ts decides, and copying.ts acts. Small ones that are only read
+ * are sent along (sent_paths.ts). Root allows the others on its node (allowances.ts).
  * See docs/decisions/node-folders.md.
  */
 
 import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
-import { nearest } from "../../../../agent/spec/folder_volumes.ts";
+import { nearest, type Placed } from "../../../../agent/spec/folder_volumes.ts";
+import { isPinned } from "../../../../agent/spec/folders.ts";
 import { AppFoldersSchema, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { CommandError } from "../../../exit.ts";
-import { formatLines } from "../../../output/mod.ts";
+import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
 import { protectionOf } from "../protection.ts";
 import { planAllowances } from "./allowances.ts";
 import { type Bind, bindsOf, dataBinds, isProtected, treesToProtect, type Wanted } from "./binds.ts";
-import { type Conversion, planConversions } from "./conversions.ts";
+import { type Conversion, hasSource, planConversions } from "./conversions.ts";
 import { Copying } from "./copying.ts";
-import { conversionLines, dataLine, dataOf, type FolderPlan, namesOf } from "./data_list.ts";
+import { conversionLines, dataLine, dataOf, type FolderPlan, leftLine, sentLine } from "./data_list.ts";
 import { exclusionsOf } from "./exclusions.ts";
-import { useKnownFolders, useVolumes } from "./known_folders.ts";
+import { forgetUnmounted, useKnownFolders, useVolumes } from "./known_folders.ts";
+import { sendSmallPaths } from "./sent_paths.ts";
 import { measure, rootAccess, survey, type Surveyor } from "./survey.ts";
 import { belongsToNode } from "./system_paths.ts";
 
-/** Replaces the folders in the project's application by their volumes, and returns the tasks that lead there. */
+/** Replaces the folders in the project's application by their volumes or contents, and returns the tasks that lead there. */
 export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> {
-  const { project, project: { application } } = given;
-  const mounted = bindsOf(application.services);
-  const deployment = { ...given, root: mounted.length > 0 ? rootAccess(given) : undefined };
-  const known = await useKnownFolders(project, deployment);
-  const { volumes: converted = [], excluded: before = [] } = known.folders ?? {};
-  const excluded = exclusionsOf(deployment, { binds: mounted, before, volumes: converted });
+  const { project, project: { application } } = given, mounted = bindsOf(application.services);
+  const known = await useKnownFolders(project, given), before = known.folders ?? create(AppFoldersSchema);
+  const { all: excluded, remembered } = exclusionsOf(given, {
+    binds: mounted,
+    before: before.excluded,
+    volumes: before.volumes,
+  });
   if (mounted.length === 0 && !given.isDryRun) return [];
-  const wanted = await protectionOf(application, deployment);
-  const conversions = await convert({ ...deployment, known, wanted, excluded: excluded.all });
-  const added = conversions.flatMap((each) =>
-    each.places.map((place) => ({
-      ...place,
-      node: place.volume && each.facts.kind !== "absent" ? each.source.node : "",
-    }))
-  ).filter(({ path, volume }) => volume !== "" || !converted.some((each) => each.path === path));
+  const wanted = await protectionOf(application, given);
+  const deployment = {
+    ...given,
+    root: mounted.length > 0 ? rootAccess(given) : undefined,
+    known,
+    wanted,
+    excluded,
+  };
+  const conversions = await convert(deployment), added = placesOf(conversions, before.volumes);
   useVolumes(project, [
-    ...converted.filter(({ path }) => !added.some((each) => each.path === path)),
+    ...before.volumes.filter(({ path }) => !added.some((each) => each.path === path)),
     ...added,
   ]);
-  if (added.length > 0 || !isDeepStrictEqual(excluded.remembered, before)) {
-    application.folders = create(AppFoldersSchema, { volumes: added, excluded: excluded.remembered });
+  const sent = await sendSmallPaths(deployment);
+  forgetUnmounted(project);
+  const fresh = sent.filter(({ state }) => state === "new").map(({ path, node }) => ({ path, node }));
+  if (added.length + fresh.length > 0 || !isDeepStrictEqual(remembered, before.excluded)) {
+    application.folders = create(AppFoldersSchema, {
+      volumes: added,
+      excluded: remembered,
+      sent: [...before.sent, ...fresh],
+    });
   }
   const staying = bindsOf(application.services).map((bind) => ({
     ...bind,
-    reason: reasonOf(bind, excluded.all),
+    reason: reasonOf(bind, excluded),
   }));
-  const inUse = converted.filter((each) =>
-    each.volume !== "" && mounted.some(({ path }) => nearest(path, converted) === each)
+  const converted = before.volumes.filter((each) =>
+    each.volume !== "" && mounted.some(({ path }) => nearest(path, before.volumes) === each)
   );
-  const report = reportOf(deployment, { wanted, conversions, converted: inUse, staying });
-  const deployed = staying.filter((bind) => isDeployed(bind, given));
   return [
-    report,
-    ...await planAllowances(deployed, { ...deployment, homes: known.homes }),
-    ...conversions.length > 0 ? [new Copying(conversions, { ...deployment, wanted })] : [],
+    reportOf(deployment, { wanted, conversions, converted, sent, staying }),
+    ...await planAllowances(staying.filter((bind) => isDeployed(bind, given)), {
+      ...deployment,
+      homes: known.homes,
+    }),
+    ...conversions.length > 0 ? [new Copying(conversions, deployment)] : [],
   ];
+}
+
+/** Returns the entries that conversions add to those that the application has. */
+function placesOf(
+  conversions: readonly Conversion[],
+  before: readonly Placed[],
+): (Placed & { node: string })[] {
+  return conversions.flatMap((each) =>
+    each.places.map((place) => ({ ...place, node: place.volume && hasSource(each) ? each.source.node : "" }))
+  ).filter(({ path, volume }) => volume !== "" || !before.some((each) => each.path === path));
 }
 
 /** Returns the folders that become volumes now, with their sizes. Throws {@linkcode CommandError} if one cannot. */
@@ -68,12 +91,23 @@ async function convert(
   deployment: Surveyor & { known: GetFoldersResponse; wanted: Wanted; excluded: string[] },
 ): Promise<Conversion[]> {
   const { project: { application: { name, services } }, known, wanted, excluded, api, action } = deployment;
+  // Copies and backups apply to all services that run, whichever are named.
+  const used = known.homes.flatMap(({ paths }) => paths);
   const trees = treesToProtect(dataBinds(bindsOf(services), excluded), { services, wanted })
-    .filter((tree) => tree.some((bind) => isDeployed(bind, deployment)));
+    .filter((tree) => tree.some((bind) => isDeployed(bind, deployment) || used.includes(bind.path)));
   if (trees.length === 0) return [];
-  const { nodes, missing } = await survey([...new Set(trees.flat().map(({ path }) => path))], deployment);
-  if (nodes.length === 0) {
-    throw new CommandError(`${action}: this agent is too old to protect folders; upgrade its node`);
+  const { nodes, missing, outdated } = await survey(
+    [...new Set(trees.flat().map(({ path }) => path))],
+    deployment,
+  );
+  if (outdated.length > 0) {
+    const { path } = trees[0][0];
+    throw new CommandError(printable(
+      `${action}: ${
+        outdated[0]
+      } has version 0.1.0, and would go back to the folder ${path}; upgrade all nodes first`,
+      Infinity,
+    ));
   }
   const { volumes } = await api.client(VolumeService).list({}).catch(api.failure(action));
   const converted = (known.folders?.volumes ?? []).filter(({ volume }) => volume !== "");
@@ -93,27 +127,22 @@ async function convert(
 
 /** Returns the task that tells the user where the data is, and asks before a folder becomes a volume. */
 function reportOf({ project, isDryRun }: Deployment, plan: FolderPlan): DeployTask {
-  const { wanted, conversions, converted, staying } = plan, { name, services } = project.application;
+  const { wanted, conversions, converted, sent, staying } = plan, { name, services } = project.application;
   const isWanted = services.some((service) => isProtected(service, wanted));
   const data = isWanted && isDryRun ? dataOf(project, plan) : [];
-  const left = staying.filter(({ reason, mount }) =>
-    isWanted && reason === "excluded" && !mount.readOnly && mount.pinned !== false
+  const left = staying.filter(({ mount, service }) =>
+    isProtected(service, wanted) && !mount.readOnly && isPinned(mount)
   );
   const lines = [
     ...converted.map(({ path, volume }) =>
       `= keeps ${path} in the volume ${volume}; nothing is written to that path of a node`
     ),
-    ...Array.from(
-      Map.groupBy(left, ({ path }) => path),
-      ([path, binds]) =>
-        `= leaves out ${path}: it has no copy and no backup, and keeps ${
-          namesOf(binds).join(", ")
-        } on its node`,
-    ),
+    ...Array.from(Map.groupBy(left, ({ path }) => path).values(), leftLine),
     ...conversions.flatMap((each) => conversionLines(each, name)),
+    ...sent.map(sentLine),
     ...data.length > 0 ? ["data:", ...data.map(dataLine)] : [],
   ];
-  const needsConsent = conversions.length > 0;
+  const needsConsent = conversions.length > 0 || sent.some(({ state }) => state === "new");
   return {
     paragraph: {
       text: formatLines(lines),

@@ -22,11 +22,11 @@ export function rootAccess({ options, io }: Deployment): RootAccess | undefined 
   }
 }
 
-/** Asks all nodes what they have at these paths. Root sees what its own node does not allow yet. Version 0.1.0 reports no nodes. */
+/** Asks all nodes what they have at these paths. Root sees what its own node does not allow yet. `outdated` nodes have version 0.1.0. */
 export async function survey(
   paths: readonly string[],
   { api, action, root }: Surveyor,
-): Promise<Pick<Situation, "nodes" | "missing">> {
+): Promise<Pick<Situation, "nodes" | "missing"> & { outdated: string[] }> {
   const sources = paths.map((path) => ({ path }));
   const answer = await api.client(NodeFolderService).survey({ sources }).catch((error) => {
     const { code } = ConnectError.from(error);
@@ -38,7 +38,7 @@ export async function survey(
       } from a node; deploy once as root on the node that has it`,
     );
   });
-  if (answer === undefined) return { nodes: [], missing: {} };
+  if (answer === undefined) return { nodes: [], missing: {}, outdated: [api.address] };
   const nodes = answer.nodes.map((node): NodeView => ({
     ...node,
     facts: new Map(paths.map((path, at) => [path, { ...node.sources[at] }])),
@@ -50,7 +50,7 @@ export async function survey(
     using local = root.sources(await entriesToRead(refused, root));
     for (const path of refused) called.facts.set(path, await local.inspect(path));
   }
-  return { nodes, missing: answer.missing };
+  return { nodes, missing: answer.missing, outdated: answer.outdated };
 }
 
 /** Sets the sizes of the conversions' sources. */

@@ -4,7 +4,7 @@
 
 import type { GenFile, GenMessage, GenService } from "@bufbuild/protobuf/codegenv2";
 import { fileDesc, messageDesc, serviceDesc } from "@bufbuild/protobuf/codegenv2";
-import type { BackupPolicy, VmSpawnRequest, VmSpawnResponseSchema, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
+import type { BackupPolicy, ContentFile, VmSpawnRequest, VmSpawnResponseSchema, VolumeOutcome } from "../../cluster/services/api/cluster_pb.ts";
 import { file_cluster_services_api_cluster } from "../../cluster/services/api/cluster_pb.ts";
 import type { Message } from "@bufbuild/protobuf";
 
@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/app.proto.
  */
 export const file_hypercore_v1_app: GenFile = /*@__PURE__*/
-  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEimAEKC0FwcGxpY2F0aW9uEgwKBG5hbWUYASABKAkSJwoIc2VydmljZXMYAiADKAsyFS5oeXBlcmNvcmUudjEuU2VydmljZRInCghjb250ZW50cxgDIAMoCzIVLmh5cGVyY29yZS52MS5Db250ZW50EikKB2ZvbGRlcnMYCiABKAsyGC5oeXBlcmNvcmUudjEuQXBwRm9sZGVycyJLCgpBcHBGb2xkZXJzEisKB3ZvbHVtZXMYASADKAsyGi5oeXBlcmNvcmUudjEuRm9sZGVyVm9sdW1lEhAKCGV4Y2x1ZGVkGAIgAygJIksKDEZvbGRlclZvbHVtZRIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIPCgdzdWJwYXRoGAMgASgJEgwKBG5vZGUYBCABKAkiKAoRR2V0Rm9sZGVyc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiaAoSR2V0Rm9sZGVyc1Jlc3BvbnNlEikKB2ZvbGRlcnMYASABKAsyGC5oeXBlcmNvcmUudjEuQXBwRm9sZGVycxInCgVob21lcxgCIAMoCzIYLmh5cGVyY29yZS52MS5Gb2xkZXJIb21lIikKCkZvbGRlckhvbWUSDAoEbm9kZRgBIAEoCRINCgVwYXRocxgCIAMoCSIpChJBd2FpdENvcGllc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiJwoTQXdhaXRDb3BpZXNSZXNwb25zZRIQCghwcm9ibGVtcxgBIAMoCSLMAwoHU2VydmljZRIMCgRuYW1lGAEgASgJEjYKCHRlbXBsYXRlGAIgASgLMiQuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlcXVlc3QSEAoIcmVwbGljYXMYAyABKA0SEwoLaXNfZGlzYWJsZWQYBCABKAgSLAoKZGVwZW5kc19vbhgFIAMoCzIYLmh5cGVyY29yZS52MS5EZXBlbmRlbmN5EhIKCnN0b3BfZmlyc3QYBiABKAgSGgoSdXBkYXRlX3BhcmFsbGVsaXNtGCkgASgNEhcKD3VwZGF0ZV9kZWxheV9tcxgqIAEoDRIOCgZzdGlja3kYByABKAgSEwoLcHVsbF9wb2xpY3kYFCABKAkSHAoUcHVsbF9yZWZyZXNoX3NlY29uZHMYFSABKA0SGAoQZXh0ZXJuYWxfdm9sdW1lcxgIIAMoCRI7Cg9kZWNsYXJlZF9iYWNrdXAYCSABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kSEQoJaXNfZ2xvYmFsGCggASgIEhwKD2RlY2xhcmVkX2NvcGllcxgrIAEoDUgAiAEBQhIKEF9kZWNsYXJlZF9jb3BpZXMiUwoKRGVwZW5kZW5jeRIPCgdzZXJ2aWNlGAEgASgJEhEKCWNvbmRpdGlvbhgCIAEoCRIPCgdyZXN0YXJ0GAMgASgIEhAKCG9wdGlvbmFsGAQgASgIIicKB0NvbnRlbnQSDgoGZGlnZXN0GAEgASgJEgwKBGRhdGEYAiABKAwi+QEKDURlcGxveVJlcXVlc3QSLgoLYXBwbGljYXRpb24YASABKAsyGS5oeXBlcmNvcmUudjEuQXBwbGljYXRpb24SDwoHZHJ5X3J1bhgCIAEoCBIQCghzZXJ2aWNlcxgEIAMoCRIRCglyZWNyZWF0ZWQYBSADKAkSKQoJdGFrZV9vdmVyGBQgASgLMhYuaHlwZXJjb3JlLnYxLlRha2VPdmVyEhMKC3B1bGxfcG9saWN5GAogASgJEjIKBmJhY2t1cBgDIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRIOCgZjb3BpZXMYCyABKA0iTgoUR2V0UHJvdGVjdGlvblJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIc2VydmljZXMYAiADKAkSDwoHdm9sdW1lcxgDIAMoCSJQCgpQcm90ZWN0aW9uEg4KBmNvcGllcxgBIAEoDRIyCgZiYWNrdXAYAiABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3ki+wEKCFRha2VPdmVyEg0KBXBvcnRzGAEgAygNEjgKCWhvc3RuYW1lcxgCIAMoCzIlLmh5cGVyY29yZS52MS5UYWtlT3Zlci5Ib3N0bmFtZXNFbnRyeRI/Cg1pbWFnZV9kaWdlc3RzGAMgAygLMiguaHlwZXJjb3JlLnYxLlRha2VPdmVyLkltYWdlRGlnZXN0c0VudHJ5GjAKDkhvc3RuYW1lc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaMwoRSW1hZ2VEaWdlc3RzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASI4Cg9Sb2xsYmFja1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIcmV2aXNpb24YAiABKAQikAEKDFNjYWxlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRI6CghyZXBsaWNhcxgCIAMoCzIoLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QuUmVwbGljYXNFbnRyeRovCg1SZXBsaWNhc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoDToCOAEidwoRUmVzdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDwoHc2VydmljZRgCIAEoCRIYChBmdXJ0aGVyX3NlcnZpY2VzGAMgAygJEhUKCGdyYWNlX21zGAQgASgNSACIAQFCCwoJX2dyYWNlX21zIlsKDlN0b3BBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEhUKCGdyYWNlX21zGAMgASgNSACIAQFCCwoJX2dyYWNlX21zIjgKD1N0YXJ0QXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghzZXJ2aWNlcxgCIAMoCSJWChFSdW5TZXJ2aWNlUmVxdWVzdBIuCgthcHBsaWNhdGlvbhgBIAEoCzIZLmh5cGVyY29yZS52MS5BcHBsaWNhdGlvbhIRCgl0ZW1wb3JhcnkYAiABKAgiMwoSVXBkYXRlSW1hZ2VSZXF1ZXN0EgoKAmlkGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCSI9ChNQdWxsQXBwSW1hZ2VSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhEKCWltYWdlX3JlZhgCIAEoCSItCgtQdWxsZWRJbWFnZRIOCgZzdGF0dXMYASABKAkSDgoGZGlnZXN0GAIgASgJIj8KEFJlbW92ZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSFgoOcmVtb3ZlX3ZvbHVtZXMYAiABKAgiJwoQQmFja3VwQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJNChFCYWNrdXBBcHBSZXNwb25zZRInCgZtb21lbnQYASABKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50Eg8KB2ZvbGRlcnMYAiADKAkiOgoJQXBwTW9tZW50Eg0KBWF0X21zGAEgASgDEg8KB3ZvbHVtZXMYAiADKAkSDQoFbm9kZXMYAyADKAkiLAoVTGlzdEFwcEJhY2t1cHNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIlcKFkxpc3RBcHBCYWNrdXBzUmVzcG9uc2USKAoHbW9tZW50cxgBIAMoCzIXLmh5cGVyY29yZS52MS5BcHBNb21lbnQSEwoLdW5yZWFjaGFibGUYAiADKAkiNwoRUmVzdG9yZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSDQoFYXRfbXMYAiABKAMidwoSUmVzdG9yZUFwcFJlc3BvbnNlEg0KBWF0X21zGAEgASgDEi0KB3ZvbHVtZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuUmVwbGFjZWRWb2x1bWUSEQoJdW5jaGFuZ2VkGAMgAygJEhAKCHByb2JsZW1zGAQgAygJIj0KDlJlcGxhY2VkVm9sdW1lEgwKBG5hbWUYASABKAkSDAoEbm9kZRgCIAEoCRIPCgdrZXB0X2FzGAMgASgJIiwKFUFja25vd2xlZGdlQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSIpChZBY2tub3dsZWRnZUFwcFJlc3BvbnNlEg8KB3ZvbHVtZXMYASADKAkilwEKDFJvbGxvdXRFdmVudBIiCgRwbGFuGAEgASgLMhIuaHlwZXJjb3JlLnYxLlBsYW5IABIpCgRzdGVwGAIgASgLMhkuaHlwZXJjb3JlLnYxLlJvbGxvdXRTdGVwSAASLwoHb3V0Y29tZRgDIAEoCzIcLmh5cGVyY29yZS52MS5Sb2xsb3V0T3V0Y29tZUgAQgcKBWV2ZW50ItYBCgRQbGFuEhAKCHJldmlzaW9uGAEgASgEEiwKB2NoYW5nZXMYAiADKAsyGy5oeXBlcmNvcmUudjEuU2VydmljZUNoYW5nZRINCgVub3RlcxgDIAMoCRIQCgh3YXJuaW5ncxgEIAMoCRI5Cgx2b2x1bWVfbm9kZXMYCCADKAsyIy5oeXBlcmNvcmUudjEuUGxhbi5Wb2x1bWVOb2Rlc0VudHJ5GjIKEFZvbHVtZU5vZGVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ASJbCg1TZXJ2aWNlQ2hhbmdlEg8KB3NlcnZpY2UYASABKAkSDgoGYWN0aW9uGAIgASgJEikKBmZpZWxkcxgDIAMoCzIZLmh5cGVyY29yZS52MS5GaWVsZENoYW5nZSI7CgtGaWVsZENoYW5nZRINCgVmaWVsZBgBIAEoCRIOCgZiZWZvcmUYAiABKAkSDQoFYWZ0ZXIYAyABKAkiOgoLUm9sbG91dFN0ZXASDwoHc2VydmljZRgBIAEoCRIMCgRzbG90GAIgASgNEgwKBHRleHQYAyABKAkilwEKDlJvbGxvdXRPdXRjb21lEhAKCHJldmlzaW9uGAEgASgEEg8KB3Byb2JsZW0YAiABKAkSDAoEbG9ncxgDIAEoCRIMCgR1cmxzGAQgAygJEjQKB3ZvbHVtZXMYBSADKAsyIy5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Wb2x1bWVPdXRjb21lEhAKCHdhcm5pbmdzGAYgAygJIiYKD0xpc3RBcHBzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJAChBMaXN0QXBwc1Jlc3BvbnNlEiwKDGFwcGxpY2F0aW9ucxgBIAMoCzIWLmh5cGVyY29yZS52MS5BcHBTdGF0ZSLZAQoIQXBwU3RhdGUSDAoEbmFtZRgBIAEoCRIQCghyZXZpc2lvbhgCIAEoBBIOCgZzdGF0dXMYAyABKAkSDwoHcHJvYmxlbRgEIAEoCRIsCghzZXJ2aWNlcxgFIAMoCzIaLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUSLgoJcmV2aXNpb25zGAYgAygLMhsuaHlwZXJjb3JlLnYxLlJldmlzaW9uU3RhdGUSDAoEdXJscxgHIAMoCRIQCgh0cm91YmxlcxgKIAMoCRIOCgZjb3BpZXMYCyABKA0i1AMKDFNlcnZpY2VTdGF0ZRIMCgRuYW1lGAEgASgJEg0KBWltYWdlGAIgASgJEhMKC25ld2VyX2ltYWdlGA8gASgJEhAKCHJlcGxpY2FzGAMgASgNEg0KBXJlYWR5GAQgASgNEg8KB3N0b3BwZWQYCCABKA0SFAoMd29ya2xvYWRfaWRzGAUgAygJEjgKB3ZvbHVtZXMYBiADKAsyJy5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLlZvbHVtZXNFbnRyeRJECg5yZXN0b3JlZF9hdF9tcxgHIAMoCzIsLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuUmVzdG9yZWRBdE1zRW50cnkSNgoGY29waWVzGB4gAygLMiYuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5Db3BpZXNFbnRyeRouCgxWb2x1bWVzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4ARozChFSZXN0b3JlZEF0TXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAM6AjgBGi0KC0NvcGllc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiqAEKDVJldmlzaW9uU3RhdGUSDgoGbnVtYmVyGAEgASgEEhUKDWNyZWF0ZWRfYXRfbXMYAiABKAMSEgoKY3JlYXRlZF9ieRgDIAEoCRINCgVjYXVzZRgEIAEoCRIOCgZzdGF0dXMYBSABKAkSDwoHcHJvYmxlbRgGIAEoCRIsCgdjaGFuZ2VzGAcgAygLMhsuaHlwZXJjb3JlLnYxLlNlcnZpY2VDaGFuZ2UihwEKCUFwcFJlY29yZBIQCghyZXZpc2lvbhgBIAEoCRITCgtpc19yZW1vdmluZxgCIAEoCBIXCg9yZW1vdmVzX3ZvbHVtZXMYAyABKAgSEwoLYnlfbWlub3JpdHkYBCABKAgSEQoJYWRkcmVzc2VzGAUgAygJEhIKCmFkb3B0ZWRfaWQYBiABKAkioAQKC0FwcFJldmlzaW9uEg4KBm51bWJlchgBIAEoBBIuCghzZXJ2aWNlcxgCIAMoCzIcLmh5cGVyY29yZS52MS5TZXJ2aWNlUmVsZWFzZRIVCg1jcmVhdGVkX2F0X21zGAMgASgDEhIKCmNyZWF0ZWRfYnkYBCABKAkSDQoFY2F1c2UYBSABKAkSEAoIcHJldmlvdXMYBiABKAkSMgoGYmFja3VwGAcgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhMKC2NvbnRlbnRfa2V5GAggASgMEkIKDXBsYW5uZWRfbm9kZXMYDCADKAsyKy5oeXBlcmNvcmUudjEuQXBwUmV2aXNpb24uUGxhbm5lZE5vZGVzRW50cnkSFQoNZm9sbG93c19ub2RlcxgUIAEoCBJCCg1mb3JjZWRfb3JkZXJzGBUgAygLMisuaHlwZXJjb3JlLnYxLkFwcFJldmlzaW9uLkZvcmNlZE9yZGVyc0VudHJ5EhMKBmNvcGllcxgWIAEoDUgAiAEBEhMKC2lzX3dpdGhoZWxkGB4gASgIGjMKEVBsYW5uZWROb2Rlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaMwoRRm9yY2VkT3JkZXJzRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgJOgI4AUIJCgdfY29waWVzIukBCg5TZXJ2aWNlUmVsZWFzZRImCgdzZXJ2aWNlGAEgASgLMhUuaHlwZXJjb3JlLnYxLlNlcnZpY2USEwoLcmVwbGljYV9pZHMYAiADKAkSKAoFbm9kZXMYCiADKAsyGS5oeXBlcmNvcmUudjEuUmVwbGljYU5vZGUSPgoJaG9zdG5hbWVzGAsgAygLMisuaHlwZXJjb3JlLnYxLlNlcnZpY2VSZWxlYXNlLkhvc3RuYW1lc0VudHJ5GjAKDkhvc3RuYW1lc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiggMKCkFwcFJvbGxvdXQSEAoIcmV2aXNpb24YASABKAkSDQoFcGhhc2UYAiABKAkSDwoHcHJvYmxlbRgDIAEoCRIMCgRsb2dzGAQgASgJEg8KB3NlcnZpbmcYBSABKAkSEwoLc2VydmluZ19pZHMYBiADKAkSFQoNY2hhbmdlZF9hdF9tcxgHIAEoAxIrCgZoYWx0ZWQYCCADKAsyGy5oeXBlcmNvcmUudjEuSGFsdGVkUmVwbGljYRIVCg1jb21wbGV0ZWRfaWRzGAkgAygJEhUKDXN1c3BlbmRlZF9pZHMYDCADKAkSLgoIZmFpbHVyZXMYCiADKAsyHC5oeXBlcmNvcmUudjEuRmFpbGVkUmV2aXNpb24SGAoQc2VydmluZ19zZXJ2aWNlcxgLIAMoCRIVCg1uZXZlcl9oZWFsdGh5GA8gAygJEhEKCWFkZGVkX2lkcxgQIAMoCRITCgtkcmFpbmVkX2lkcxgRIAMoCRITCgtpc193aXRoaGVsZBgUIAEoCCJACg1IYWx0ZWRSZXBsaWNhEgoKAmlkGAEgASgJEhIKCmdlbmVyYXRpb24YAiABKAQSDwoHbm9kZV9pZBgDIAEoCSIzCg5GYWlsZWRSZXZpc2lvbhIQCghyZXZpc2lvbhgBIAEoCRIPCgdwcm9ibGVtGAIgASgJInIKDEFwcEhvc3RuYW1lcxI0CgVuYW1lcxgBIAMoCzIlLmh5cGVyY29yZS52MS5BcHBIb3N0bmFtZXMuTmFtZXNFbnRyeRosCgpOYW1lc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiOQoJQXBwSW1hZ2VzEiwKCHZlcnNpb25zGAEgAygLMhouaHlwZXJjb3JlLnYxLkltYWdlVmVyc2lvbiJyCgxJbWFnZVZlcnNpb24SEQoJaW1hZ2VfcmVmGAEgASgJEg4KBmRpZ2VzdBgCIAEoCRIUCgxwdWxsZWRfYXRfbXMYAyABKAMSEgoKaXNfcGVuZGluZxgEIAEoCBIVCg1sYXRlc3RfZGlnZXN0GAUgASgJIjUKC1JlcGxpY2FOb2RlEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSDAoEc2xvdBgDIAEoDTLgCgoKQXBwU2VydmljZRJDCgZEZXBsb3kSGy5oeXBlcmNvcmUudjEuRGVwbG95UmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJNCg1HZXRQcm90ZWN0aW9uEiIuaHlwZXJjb3JlLnYxLkdldFByb3RlY3Rpb25SZXF1ZXN0GhguaHlwZXJjb3JlLnYxLlByb3RlY3Rpb24STwoKR2V0Rm9sZGVycxIfLmh5cGVyY29yZS52MS5HZXRGb2xkZXJzUmVxdWVzdBogLmh5cGVyY29yZS52MS5HZXRGb2xkZXJzUmVzcG9uc2USUgoLQXdhaXRDb3BpZXMSIC5oeXBlcmNvcmUudjEuQXdhaXRDb3BpZXNSZXF1ZXN0GiEuaHlwZXJjb3JlLnYxLkF3YWl0Q29waWVzUmVzcG9uc2USRwoIUm9sbGJhY2sSHS5oeXBlcmNvcmUudjEuUm9sbGJhY2tSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkEKBVNjYWxlEhouaHlwZXJjb3JlLnYxLlNjYWxlUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgdSZXN0YXJ0Eh8uaHlwZXJjb3JlLnYxLlJlc3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkgKBlVwZGF0ZRIgLmh5cGVyY29yZS52MS5VcGRhdGVJbWFnZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESQgoEU3RvcBIcLmh5cGVyY29yZS52MS5TdG9wQXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJECgVTdGFydBIdLmh5cGVyY29yZS52MS5TdGFydEFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESTQoDUnVuEh8uaHlwZXJjb3JlLnYxLlJ1blNlcnZpY2VSZXF1ZXN0GiUuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm1TcGF3blJlc3BvbnNlEkYKBlJlbW92ZRIeLmh5cGVyY29yZS52MS5SZW1vdmVBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkUKBExpc3QSHS5oeXBlcmNvcmUudjEuTGlzdEFwcHNSZXF1ZXN0Gh4uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVzcG9uc2USRAoEUHVsbBIhLmh5cGVyY29yZS52MS5QdWxsQXBwSW1hZ2VSZXF1ZXN0GhkuaHlwZXJjb3JlLnYxLlB1bGxlZEltYWdlEkkKBkJhY2t1cBIeLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkJhY2t1cEFwcFJlc3BvbnNlElgKC0xpc3RCYWNrdXBzEiMuaHlwZXJjb3JlLnYxLkxpc3RBcHBCYWNrdXBzUmVxdWVzdBokLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1Jlc3BvbnNlEkwKB1Jlc3RvcmUSHy5oeXBlcmNvcmUudjEuUmVzdG9yZUFwcFJlcXVlc3QaIC5oeXBlcmNvcmUudjEuUmVzdG9yZUFwcFJlc3BvbnNlElgKC0Fja25vd2xlZGdlEiMuaHlwZXJjb3JlLnYxLkFja25vd2xlZGdlQXBwUmVxdWVzdBokLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlc3BvbnNlYgZwcm90bzM", [file_cluster_services_api_cluster]);
+  fileDesc("ChZoeXBlcmNvcmUvdjEvYXBwLnByb3RvEgxoeXBlcmNvcmUudjEimAEKC0FwcGxpY2F0aW9uEgwKBG5hbWUYASABKAkSJwoIc2VydmljZXMYAiADKAsyFS5oeXBlcmNvcmUudjEuU2VydmljZRInCghjb250ZW50cxgDIAMoCzIVLmh5cGVyY29yZS52MS5Db250ZW50EikKB2ZvbGRlcnMYCiABKAsyGC5oeXBlcmNvcmUudjEuQXBwRm9sZGVycyJxCgpBcHBGb2xkZXJzEisKB3ZvbHVtZXMYASADKAsyGi5oeXBlcmNvcmUudjEuRm9sZGVyVm9sdW1lEhAKCGV4Y2x1ZGVkGAIgAygJEiQKBHNlbnQYAyADKAsyFi5oeXBlcmNvcmUudjEuU2VudFBhdGgiJgoIU2VudFBhdGgSDAoEcGF0aBgBIAEoCRIMCgRub2RlGAIgASgJIksKDEZvbGRlclZvbHVtZRIMCgRwYXRoGAEgASgJEg4KBnZvbHVtZRgCIAEoCRIPCgdzdWJwYXRoGAMgASgJEgwKBG5vZGUYBCABKAkiKAoRR2V0Rm9sZGVyc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkikgEKEkdldEZvbGRlcnNSZXNwb25zZRIpCgdmb2xkZXJzGAEgASgLMhguaHlwZXJjb3JlLnYxLkFwcEZvbGRlcnMSJwoFaG9tZXMYAiADKAsyGC5oeXBlcmNvcmUudjEuRm9sZGVySG9tZRIoCgVmaWxlcxgDIAMoCzIZLmh5cGVyY29yZS52MS5TZXJ2aWNlRmlsZSJPCgtTZXJ2aWNlRmlsZRIPCgdzZXJ2aWNlGAEgASgJEi8KBGZpbGUYAiABKAsyIS5jbHVzdGVyLnNlcnZpY2VzLmFwaS5Db250ZW50RmlsZSIpCgpGb2xkZXJIb21lEgwKBG5vZGUYASABKAkSDQoFcGF0aHMYAiADKAkiKQoSQXdhaXRDb3BpZXNSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJIicKE0F3YWl0Q29waWVzUmVzcG9uc2USEAoIcHJvYmxlbXMYASADKAkizAMKB1NlcnZpY2USDAoEbmFtZRgBIAEoCRI2Cgh0ZW1wbGF0ZRgCIAEoCzIkLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXF1ZXN0EhAKCHJlcGxpY2FzGAMgASgNEhMKC2lzX2Rpc2FibGVkGAQgASgIEiwKCmRlcGVuZHNfb24YBSADKAsyGC5oeXBlcmNvcmUudjEuRGVwZW5kZW5jeRISCgpzdG9wX2ZpcnN0GAYgASgIEhoKEnVwZGF0ZV9wYXJhbGxlbGlzbRgpIAEoDRIXCg91cGRhdGVfZGVsYXlfbXMYKiABKA0SDgoGc3RpY2t5GAcgASgIEhMKC3B1bGxfcG9saWN5GBQgASgJEhwKFHB1bGxfcmVmcmVzaF9zZWNvbmRzGBUgASgNEhgKEGV4dGVybmFsX3ZvbHVtZXMYCCADKAkSOwoPZGVjbGFyZWRfYmFja3VwGAkgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5EhEKCWlzX2dsb2JhbBgoIAEoCBIcCg9kZWNsYXJlZF9jb3BpZXMYKyABKA1IAIgBAUISChBfZGVjbGFyZWRfY29waWVzIlMKCkRlcGVuZGVuY3kSDwoHc2VydmljZRgBIAEoCRIRCgljb25kaXRpb24YAiABKAkSDwoHcmVzdGFydBgDIAEoCBIQCghvcHRpb25hbBgEIAEoCCInCgdDb250ZW50Eg4KBmRpZ2VzdBgBIAEoCRIMCgRkYXRhGAIgASgMIvkBCg1EZXBsb3lSZXF1ZXN0Ei4KC2FwcGxpY2F0aW9uGAEgASgLMhkuaHlwZXJjb3JlLnYxLkFwcGxpY2F0aW9uEg8KB2RyeV9ydW4YAiABKAgSEAoIc2VydmljZXMYBCADKAkSEQoJcmVjcmVhdGVkGAUgAygJEikKCXRha2Vfb3ZlchgUIAEoCzIWLmh5cGVyY29yZS52MS5UYWtlT3ZlchITCgtwdWxsX3BvbGljeRgKIAEoCRIyCgZiYWNrdXAYAyABKAsyIi5jbHVzdGVyLnNlcnZpY2VzLmFwaS5CYWNrdXBQb2xpY3kSDgoGY29waWVzGAsgASgNIk4KFEdldFByb3RlY3Rpb25SZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHNlcnZpY2VzGAIgAygJEg8KB3ZvbHVtZXMYAyADKAkiUAoKUHJvdGVjdGlvbhIOCgZjb3BpZXMYASABKA0SMgoGYmFja3VwGAIgASgLMiIuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuQmFja3VwUG9saWN5IvsBCghUYWtlT3ZlchINCgVwb3J0cxgBIAMoDRI4Cglob3N0bmFtZXMYAiADKAsyJS5oeXBlcmNvcmUudjEuVGFrZU92ZXIuSG9zdG5hbWVzRW50cnkSPwoNaW1hZ2VfZGlnZXN0cxgDIAMoCzIoLmh5cGVyY29yZS52MS5UYWtlT3Zlci5JbWFnZURpZ2VzdHNFbnRyeRowCg5Ib3N0bmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEUltYWdlRGlnZXN0c0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiOAoPUm9sbGJhY2tSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhAKCHJldmlzaW9uGAIgASgEIpABCgxTY2FsZVJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSOgoIcmVwbGljYXMYAiADKAsyKC5oeXBlcmNvcmUudjEuU2NhbGVSZXF1ZXN0LlJlcGxpY2FzRW50cnkaLwoNUmVwbGljYXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKA06AjgBIncKEVJlc3RhcnRBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg8KB3NlcnZpY2UYAiABKAkSGAoQZnVydGhlcl9zZXJ2aWNlcxgDIAMoCRIVCghncmFjZV9tcxgEIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyJbCg5TdG9wQXBwUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIQCghzZXJ2aWNlcxgCIAMoCRIVCghncmFjZV9tcxgDIAEoDUgAiAEBQgsKCV9ncmFjZV9tcyI4Cg9TdGFydEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkSEAoIc2VydmljZXMYAiADKAkiVgoRUnVuU2VydmljZVJlcXVlc3QSLgoLYXBwbGljYXRpb24YASABKAsyGS5oeXBlcmNvcmUudjEuQXBwbGljYXRpb24SEQoJdGVtcG9yYXJ5GAIgASgIIjMKElVwZGF0ZUltYWdlUmVxdWVzdBIKCgJpZBgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkiPQoTUHVsbEFwcEltYWdlUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCRIRCglpbWFnZV9yZWYYAiABKAkiLQoLUHVsbGVkSW1hZ2USDgoGc3RhdHVzGAEgASgJEg4KBmRpZ2VzdBgCIAEoCSI/ChBSZW1vdmVBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEhYKDnJlbW92ZV92b2x1bWVzGAIgASgIIicKEEJhY2t1cEFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiTQoRQmFja3VwQXBwUmVzcG9uc2USJwoGbW9tZW50GAEgASgLMhcuaHlwZXJjb3JlLnYxLkFwcE1vbWVudBIPCgdmb2xkZXJzGAIgAygJIjoKCUFwcE1vbWVudBINCgVhdF9tcxgBIAEoAxIPCgd2b2x1bWVzGAIgAygJEg0KBW5vZGVzGAMgAygJIiwKFUxpc3RBcHBCYWNrdXBzUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSJXChZMaXN0QXBwQmFja3Vwc1Jlc3BvbnNlEigKB21vbWVudHMYASADKAsyFy5oeXBlcmNvcmUudjEuQXBwTW9tZW50EhMKC3VucmVhY2hhYmxlGAIgAygJIjcKEVJlc3RvcmVBcHBSZXF1ZXN0EhMKC2FwcGxpY2F0aW9uGAEgASgJEg0KBWF0X21zGAIgASgDIncKElJlc3RvcmVBcHBSZXNwb25zZRINCgVhdF9tcxgBIAEoAxItCgd2b2x1bWVzGAIgAygLMhwuaHlwZXJjb3JlLnYxLlJlcGxhY2VkVm9sdW1lEhEKCXVuY2hhbmdlZBgDIAMoCRIQCghwcm9ibGVtcxgEIAMoCSI9Cg5SZXBsYWNlZFZvbHVtZRIMCgRuYW1lGAEgASgJEgwKBG5vZGUYAiABKAkSDwoHa2VwdF9hcxgDIAEoCSIsChVBY2tub3dsZWRnZUFwcFJlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiKQoWQWNrbm93bGVkZ2VBcHBSZXNwb25zZRIPCgd2b2x1bWVzGAEgAygJIpcBCgxSb2xsb3V0RXZlbnQSIgoEcGxhbhgBIAEoCzISLmh5cGVyY29yZS52MS5QbGFuSAASKQoEc3RlcBgCIAEoCzIZLmh5cGVyY29yZS52MS5Sb2xsb3V0U3RlcEgAEi8KB291dGNvbWUYAyABKAsyHC5oeXBlcmNvcmUudjEuUm9sbG91dE91dGNvbWVIAEIHCgVldmVudCLWAQoEUGxhbhIQCghyZXZpc2lvbhgBIAEoBBIsCgdjaGFuZ2VzGAIgAygLMhsuaHlwZXJjb3JlLnYxLlNlcnZpY2VDaGFuZ2USDQoFbm90ZXMYAyADKAkSEAoId2FybmluZ3MYBCADKAkSOQoMdm9sdW1lX25vZGVzGAggAygLMiMuaHlwZXJjb3JlLnYxLlBsYW4uVm9sdW1lTm9kZXNFbnRyeRoyChBWb2x1bWVOb2Rlc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEiWwoNU2VydmljZUNoYW5nZRIPCgdzZXJ2aWNlGAEgASgJEg4KBmFjdGlvbhgCIAEoCRIpCgZmaWVsZHMYAyADKAsyGS5oeXBlcmNvcmUudjEuRmllbGRDaGFuZ2UiOwoLRmllbGRDaGFuZ2USDQoFZmllbGQYASABKAkSDgoGYmVmb3JlGAIgASgJEg0KBWFmdGVyGAMgASgJIjoKC1JvbGxvdXRTdGVwEg8KB3NlcnZpY2UYASABKAkSDAoEc2xvdBgCIAEoDRIMCgR0ZXh0GAMgASgJIpcBCg5Sb2xsb3V0T3V0Y29tZRIQCghyZXZpc2lvbhgBIAEoBBIPCgdwcm9ibGVtGAIgASgJEgwKBGxvZ3MYAyABKAkSDAoEdXJscxgEIAMoCRI0Cgd2b2x1bWVzGAUgAygLMiMuY2x1c3Rlci5zZXJ2aWNlcy5hcGkuVm9sdW1lT3V0Y29tZRIQCgh3YXJuaW5ncxgGIAMoCSImCg9MaXN0QXBwc1JlcXVlc3QSEwoLYXBwbGljYXRpb24YASABKAkiQAoQTGlzdEFwcHNSZXNwb25zZRIsCgxhcHBsaWNhdGlvbnMYASADKAsyFi5oeXBlcmNvcmUudjEuQXBwU3RhdGUi2QEKCEFwcFN0YXRlEgwKBG5hbWUYASABKAkSEAoIcmV2aXNpb24YAiABKAQSDgoGc3RhdHVzGAMgASgJEg8KB3Byb2JsZW0YBCABKAkSLAoIc2VydmljZXMYBSADKAsyGi5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlEi4KCXJldmlzaW9ucxgGIAMoCzIbLmh5cGVyY29yZS52MS5SZXZpc2lvblN0YXRlEgwKBHVybHMYByADKAkSEAoIdHJvdWJsZXMYCiADKAkSDgoGY29waWVzGAsgASgNItQDCgxTZXJ2aWNlU3RhdGUSDAoEbmFtZRgBIAEoCRINCgVpbWFnZRgCIAEoCRITCgtuZXdlcl9pbWFnZRgPIAEoCRIQCghyZXBsaWNhcxgDIAEoDRINCgVyZWFkeRgEIAEoDRIPCgdzdG9wcGVkGAggASgNEhQKDHdvcmtsb2FkX2lkcxgFIAMoCRI4Cgd2b2x1bWVzGAYgAygLMicuaHlwZXJjb3JlLnYxLlNlcnZpY2VTdGF0ZS5Wb2x1bWVzRW50cnkSRAoOcmVzdG9yZWRfYXRfbXMYByADKAsyLC5oeXBlcmNvcmUudjEuU2VydmljZVN0YXRlLlJlc3RvcmVkQXRNc0VudHJ5EjYKBmNvcGllcxgeIAMoCzImLmh5cGVyY29yZS52MS5TZXJ2aWNlU3RhdGUuQ29waWVzRW50cnkaLgoMVm9sdW1lc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAEaMwoRUmVzdG9yZWRBdE1zRW50cnkSCwoDa2V5GAEgASgJEg0KBXZhbHVlGAIgASgDOgI4ARotCgtDb3BpZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIqgBCg1SZXZpc2lvblN0YXRlEg4KBm51bWJlchgBIAEoBBIVCg1jcmVhdGVkX2F0X21zGAIgASgDEhIKCmNyZWF0ZWRfYnkYAyABKAkSDQoFY2F1c2UYBCABKAkSDgoGc3RhdHVzGAUgASgJEg8KB3Byb2JsZW0YBiABKAkSLAoHY2hhbmdlcxgHIAMoCzIbLmh5cGVyY29yZS52MS5TZXJ2aWNlQ2hhbmdlIocBCglBcHBSZWNvcmQSEAoIcmV2aXNpb24YASABKAkSEwoLaXNfcmVtb3ZpbmcYAiABKAgSFwoPcmVtb3Zlc192b2x1bWVzGAMgASgIEhMKC2J5X21pbm9yaXR5GAQgASgIEhEKCWFkZHJlc3NlcxgFIAMoCRISCgphZG9wdGVkX2lkGAYgASgJIqAECgtBcHBSZXZpc2lvbhIOCgZudW1iZXIYASABKAQSLgoIc2VydmljZXMYAiADKAsyHC5oeXBlcmNvcmUudjEuU2VydmljZVJlbGVhc2USFQoNY3JlYXRlZF9hdF9tcxgDIAEoAxISCgpjcmVhdGVkX2J5GAQgASgJEg0KBWNhdXNlGAUgASgJEhAKCHByZXZpb3VzGAYgASgJEjIKBmJhY2t1cBgHIAEoCzIiLmNsdXN0ZXIuc2VydmljZXMuYXBpLkJhY2t1cFBvbGljeRITCgtjb250ZW50X2tleRgIIAEoDBJCCg1wbGFubmVkX25vZGVzGAwgAygLMisuaHlwZXJjb3JlLnYxLkFwcFJldmlzaW9uLlBsYW5uZWROb2Rlc0VudHJ5EhUKDWZvbGxvd3Nfbm9kZXMYFCABKAgSQgoNZm9yY2VkX29yZGVycxgVIAMoCzIrLmh5cGVyY29yZS52MS5BcHBSZXZpc2lvbi5Gb3JjZWRPcmRlcnNFbnRyeRITCgZjb3BpZXMYFiABKA1IAIgBARITCgtpc193aXRoaGVsZBgeIAEoCBozChFQbGFubmVkTm9kZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBGjMKEUZvcmNlZE9yZGVyc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoCToCOAFCCQoHX2NvcGllcyLpAQoOU2VydmljZVJlbGVhc2USJgoHc2VydmljZRgBIAEoCzIVLmh5cGVyY29yZS52MS5TZXJ2aWNlEhMKC3JlcGxpY2FfaWRzGAIgAygJEigKBW5vZGVzGAogAygLMhkuaHlwZXJjb3JlLnYxLlJlcGxpY2FOb2RlEj4KCWhvc3RuYW1lcxgLIAMoCzIrLmh5cGVyY29yZS52MS5TZXJ2aWNlUmVsZWFzZS5Ib3N0bmFtZXNFbnRyeRowCg5Ib3N0bmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIoIDCgpBcHBSb2xsb3V0EhAKCHJldmlzaW9uGAEgASgJEg0KBXBoYXNlGAIgASgJEg8KB3Byb2JsZW0YAyABKAkSDAoEbG9ncxgEIAEoCRIPCgdzZXJ2aW5nGAUgASgJEhMKC3NlcnZpbmdfaWRzGAYgAygJEhUKDWNoYW5nZWRfYXRfbXMYByABKAMSKwoGaGFsdGVkGAggAygLMhsuaHlwZXJjb3JlLnYxLkhhbHRlZFJlcGxpY2ESFQoNY29tcGxldGVkX2lkcxgJIAMoCRIVCg1zdXNwZW5kZWRfaWRzGAwgAygJEi4KCGZhaWx1cmVzGAogAygLMhwuaHlwZXJjb3JlLnYxLkZhaWxlZFJldmlzaW9uEhgKEHNlcnZpbmdfc2VydmljZXMYCyADKAkSFQoNbmV2ZXJfaGVhbHRoeRgPIAMoCRIRCglhZGRlZF9pZHMYECADKAkSEwoLZHJhaW5lZF9pZHMYESADKAkSEwoLaXNfd2l0aGhlbGQYFCABKAgiQAoNSGFsdGVkUmVwbGljYRIKCgJpZBgBIAEoCRISCgpnZW5lcmF0aW9uGAIgASgEEg8KB25vZGVfaWQYAyABKAkiMwoORmFpbGVkUmV2aXNpb24SEAoIcmV2aXNpb24YASABKAkSDwoHcHJvYmxlbRgCIAEoCSJyCgxBcHBIb3N0bmFtZXMSNAoFbmFtZXMYASADKAsyJS5oeXBlcmNvcmUudjEuQXBwSG9zdG5hbWVzLk5hbWVzRW50cnkaLAoKTmFtZXNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBIjkKCUFwcEltYWdlcxIsCgh2ZXJzaW9ucxgBIAMoCzIaLmh5cGVyY29yZS52MS5JbWFnZVZlcnNpb24icgoMSW1hZ2VWZXJzaW9uEhEKCWltYWdlX3JlZhgBIAEoCRIOCgZkaWdlc3QYAiABKAkSFAoMcHVsbGVkX2F0X21zGAMgASgDEhIKCmlzX3BlbmRpbmcYBCABKAgSFQoNbGF0ZXN0X2RpZ2VzdBgFIAEoCSI1CgtSZXBsaWNhTm9kZRIKCgJpZBgBIAEoCRIMCgRuYW1lGAIgASgJEgwKBHNsb3QYAyABKA0y4AoKCkFwcFNlcnZpY2USQwoGRGVwbG95EhsuaHlwZXJjb3JlLnYxLkRlcGxveVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESTQoNR2V0UHJvdGVjdGlvbhIiLmh5cGVyY29yZS52MS5HZXRQcm90ZWN0aW9uUmVxdWVzdBoYLmh5cGVyY29yZS52MS5Qcm90ZWN0aW9uEk8KCkdldEZvbGRlcnMSHy5oeXBlcmNvcmUudjEuR2V0Rm9sZGVyc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuR2V0Rm9sZGVyc1Jlc3BvbnNlElIKC0F3YWl0Q29waWVzEiAuaHlwZXJjb3JlLnYxLkF3YWl0Q29waWVzUmVxdWVzdBohLmh5cGVyY29yZS52MS5Bd2FpdENvcGllc1Jlc3BvbnNlEkcKCFJvbGxiYWNrEh0uaHlwZXJjb3JlLnYxLlJvbGxiYWNrUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJBCgVTY2FsZRIaLmh5cGVyY29yZS52MS5TY2FsZVJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESSAoHUmVzdGFydBIfLmh5cGVyY29yZS52MS5SZXN0YXJ0QXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJICgZVcGRhdGUSIC5oeXBlcmNvcmUudjEuVXBkYXRlSW1hZ2VSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEkIKBFN0b3ASHC5oeXBlcmNvcmUudjEuU3RvcEFwcFJlcXVlc3QaGi5oeXBlcmNvcmUudjEuUm9sbG91dEV2ZW50MAESRAoFU3RhcnQSHS5oeXBlcmNvcmUudjEuU3RhcnRBcHBSZXF1ZXN0GhouaHlwZXJjb3JlLnYxLlJvbGxvdXRFdmVudDABEk0KA1J1bhIfLmh5cGVyY29yZS52MS5SdW5TZXJ2aWNlUmVxdWVzdBolLmNsdXN0ZXIuc2VydmljZXMuYXBpLlZtU3Bhd25SZXNwb25zZRJGCgZSZW1vdmUSHi5oeXBlcmNvcmUudjEuUmVtb3ZlQXBwUmVxdWVzdBoaLmh5cGVyY29yZS52MS5Sb2xsb3V0RXZlbnQwARJFCgRMaXN0Eh0uaHlwZXJjb3JlLnYxLkxpc3RBcHBzUmVxdWVzdBoeLmh5cGVyY29yZS52MS5MaXN0QXBwc1Jlc3BvbnNlEkQKBFB1bGwSIS5oeXBlcmNvcmUudjEuUHVsbEFwcEltYWdlUmVxdWVzdBoZLmh5cGVyY29yZS52MS5QdWxsZWRJbWFnZRJJCgZCYWNrdXASHi5oeXBlcmNvcmUudjEuQmFja3VwQXBwUmVxdWVzdBofLmh5cGVyY29yZS52MS5CYWNrdXBBcHBSZXNwb25zZRJYCgtMaXN0QmFja3VwcxIjLmh5cGVyY29yZS52MS5MaXN0QXBwQmFja3Vwc1JlcXVlc3QaJC5oeXBlcmNvcmUudjEuTGlzdEFwcEJhY2t1cHNSZXNwb25zZRJMCgdSZXN0b3JlEh8uaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXF1ZXN0GiAuaHlwZXJjb3JlLnYxLlJlc3RvcmVBcHBSZXNwb25zZRJYCgtBY2tub3dsZWRnZRIjLmh5cGVyY29yZS52MS5BY2tub3dsZWRnZUFwcFJlcXVlc3QaJC5oeXBlcmNvcmUudjEuQWNrbm93bGVkZ2VBcHBSZXNwb25zZWIGcHJvdG8z", [file_cluster_services_api_cluster]);
 
 /**
  * What `hypercore deploy` creates from a Compose file.
@@ -40,7 +40,7 @@ export type Application = Message<"hypercore.v1.Application"> & {
   contents: Content[];
 
   /**
-   * Folders that become volumes with this deployment, and all that are left out from now on. Absent for no change.
+   * Folders that become volumes with this deployment, and all that are left out or sent from now on. Absent for no change.
    *
    * @generated from field: hypercore.v1.AppFolders folders = 10;
    */
@@ -73,6 +73,11 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
    * @generated from field: repeated string excluded = 2;
    */
   excluded: string[];
+
+  /**
+   * @generated from field: repeated hypercore.v1.SentPath sent = 3;
+   */
+  sent: SentPath[];
 };
 
 /**
@@ -81,6 +86,32 @@ export type AppFolders = Message<"hypercore.v1.AppFolders"> & {
  */
 export const AppFoldersSchema: GenMessage<AppFolders> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_app, 1);
+
+/**
+ * A small file or folder that services only read, and that is sent with the application instead of being mounted.
+ *
+ * @generated from message hypercore.v1.SentPath
+ */
+export type SentPath = Message<"hypercore.v1.SentPath"> & {
+  /**
+   * @generated from field: string path = 1;
+   */
+  path: string;
+
+  /**
+   * Name of the node whose path it is.
+   *
+   * @generated from field: string node = 2;
+   */
+  node: string;
+};
+
+/**
+ * Describes the message hypercore.v1.SentPath.
+ * Use `create(SentPathSchema)` to create a new message.
+ */
+export const SentPathSchema: GenMessage<SentPath> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 2);
 
 /**
  * Where the files of a node's folder are, or a single file is. For a path in several, the innermost counts.
@@ -120,7 +151,7 @@ export type FolderVolume = Message<"hypercore.v1.FolderVolume"> & {
  * Use `create(FolderVolumeSchema)` to create a new message.
  */
 export const FolderVolumeSchema: GenMessage<FolderVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 2);
+  messageDesc(file_hypercore_v1_app, 3);
 
 /**
  * @generated from message hypercore.v1.GetFoldersRequest
@@ -137,7 +168,7 @@ export type GetFoldersRequest = Message<"hypercore.v1.GetFoldersRequest"> & {
  * Use `create(GetFoldersRequestSchema)` to create a new message.
  */
 export const GetFoldersRequestSchema: GenMessage<GetFoldersRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 3);
+  messageDesc(file_hypercore_v1_app, 4);
 
 /**
  * @generated from message hypercore.v1.GetFoldersResponse
@@ -152,6 +183,13 @@ export type GetFoldersResponse = Message<"hypercore.v1.GetFoldersResponse"> & {
    * @generated from field: repeated hypercore.v1.FolderHome homes = 2;
    */
   homes: FolderHome[];
+
+  /**
+   * The files of the current services, if paths are sent.
+   *
+   * @generated from field: repeated hypercore.v1.ServiceFile files = 3;
+   */
+  files: ServiceFile[];
 };
 
 /**
@@ -159,7 +197,29 @@ export type GetFoldersResponse = Message<"hypercore.v1.GetFoldersResponse"> & {
  * Use `create(GetFoldersResponseSchema)` to create a new message.
  */
 export const GetFoldersResponseSchema: GenMessage<GetFoldersResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 4);
+  messageDesc(file_hypercore_v1_app, 5);
+
+/**
+ * @generated from message hypercore.v1.ServiceFile
+ */
+export type ServiceFile = Message<"hypercore.v1.ServiceFile"> & {
+  /**
+   * @generated from field: string service = 1;
+   */
+  service: string;
+
+  /**
+   * @generated from field: cluster.services.api.ContentFile file = 2;
+   */
+  file?: ContentFile | undefined;
+};
+
+/**
+ * Describes the message hypercore.v1.ServiceFile.
+ * Use `create(ServiceFileSchema)` to create a new message.
+ */
+export const ServiceFileSchema: GenMessage<ServiceFile> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_app, 6);
 
 /**
  * A node on which a service has used pinned folders.
@@ -183,7 +243,7 @@ export type FolderHome = Message<"hypercore.v1.FolderHome"> & {
  * Use `create(FolderHomeSchema)` to create a new message.
  */
 export const FolderHomeSchema: GenMessage<FolderHome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 5);
+  messageDesc(file_hypercore_v1_app, 7);
 
 /**
  * @generated from message hypercore.v1.AwaitCopiesRequest
@@ -200,7 +260,7 @@ export type AwaitCopiesRequest = Message<"hypercore.v1.AwaitCopiesRequest"> & {
  * Use `create(AwaitCopiesRequestSchema)` to create a new message.
  */
 export const AwaitCopiesRequestSchema: GenMessage<AwaitCopiesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 6);
+  messageDesc(file_hypercore_v1_app, 8);
 
 /**
  * @generated from message hypercore.v1.AwaitCopiesResponse
@@ -219,7 +279,7 @@ export type AwaitCopiesResponse = Message<"hypercore.v1.AwaitCopiesResponse"> & 
  * Use `create(AwaitCopiesResponseSchema)` to create a new message.
  */
 export const AwaitCopiesResponseSchema: GenMessage<AwaitCopiesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 7);
+  messageDesc(file_hypercore_v1_app, 9);
 
 /**
  * @generated from message hypercore.v1.Service
@@ -329,7 +389,7 @@ export type Service = Message<"hypercore.v1.Service"> & {
  * Use `create(ServiceSchema)` to create a new message.
  */
 export const ServiceSchema: GenMessage<Service> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 8);
+  messageDesc(file_hypercore_v1_app, 10);
 
 /**
  * @generated from message hypercore.v1.Dependency
@@ -367,7 +427,7 @@ export type Dependency = Message<"hypercore.v1.Dependency"> & {
  * Use `create(DependencySchema)` to create a new message.
  */
 export const DependencySchema: GenMessage<Dependency> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 9);
+  messageDesc(file_hypercore_v1_app, 11);
 
 /**
  * Content of a config, a secret of the Compose file, or a small read-only folder.
@@ -393,7 +453,7 @@ export type Content = Message<"hypercore.v1.Content"> & {
  * Use `create(ContentSchema)` to create a new message.
  */
 export const ContentSchema: GenMessage<Content> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 10);
+  messageDesc(file_hypercore_v1_app, 12);
 
 /**
  * @generated from message hypercore.v1.DeployRequest
@@ -460,7 +520,7 @@ export type DeployRequest = Message<"hypercore.v1.DeployRequest"> & {
  * Use `create(DeployRequestSchema)` to create a new message.
  */
 export const DeployRequestSchema: GenMessage<DeployRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 11);
+  messageDesc(file_hypercore_v1_app, 13);
 
 /**
  * @generated from message hypercore.v1.GetProtectionRequest
@@ -489,7 +549,7 @@ export type GetProtectionRequest = Message<"hypercore.v1.GetProtectionRequest"> 
  * Use `create(GetProtectionRequestSchema)` to create a new message.
  */
 export const GetProtectionRequestSchema: GenMessage<GetProtectionRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 12);
+  messageDesc(file_hypercore_v1_app, 14);
 
 /**
  * Settings for the services of an application that declare none.
@@ -515,7 +575,7 @@ export type Protection = Message<"hypercore.v1.Protection"> & {
  * Use `create(ProtectionSchema)` to create a new message.
  */
 export const ProtectionSchema: GenMessage<Protection> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 13);
+  messageDesc(file_hypercore_v1_app, 15);
 
 /**
  * What an application takes over from the containers that it replaces. A dry run plans its volumes on the called node where it can.
@@ -551,7 +611,7 @@ export type TakeOver = Message<"hypercore.v1.TakeOver"> & {
  * Use `create(TakeOverSchema)` to create a new message.
  */
 export const TakeOverSchema: GenMessage<TakeOver> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 14);
+  messageDesc(file_hypercore_v1_app, 16);
 
 /**
  * @generated from message hypercore.v1.RollbackRequest
@@ -575,7 +635,7 @@ export type RollbackRequest = Message<"hypercore.v1.RollbackRequest"> & {
  * Use `create(RollbackRequestSchema)` to create a new message.
  */
 export const RollbackRequestSchema: GenMessage<RollbackRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 15);
+  messageDesc(file_hypercore_v1_app, 17);
 
 /**
  * @generated from message hypercore.v1.ScaleRequest
@@ -597,7 +657,7 @@ export type ScaleRequest = Message<"hypercore.v1.ScaleRequest"> & {
  * Use `create(ScaleRequestSchema)` to create a new message.
  */
 export const ScaleRequestSchema: GenMessage<ScaleRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 16);
+  messageDesc(file_hypercore_v1_app, 18);
 
 /**
  * @generated from message hypercore.v1.RestartAppRequest
@@ -633,7 +693,7 @@ export type RestartAppRequest = Message<"hypercore.v1.RestartAppRequest"> & {
  * Use `create(RestartAppRequestSchema)` to create a new message.
  */
 export const RestartAppRequestSchema: GenMessage<RestartAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 17);
+  messageDesc(file_hypercore_v1_app, 19);
 
 /**
  * @generated from message hypercore.v1.StopAppRequest
@@ -664,7 +724,7 @@ export type StopAppRequest = Message<"hypercore.v1.StopAppRequest"> & {
  * Use `create(StopAppRequestSchema)` to create a new message.
  */
 export const StopAppRequestSchema: GenMessage<StopAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 18);
+  messageDesc(file_hypercore_v1_app, 20);
 
 /**
  * @generated from message hypercore.v1.StartAppRequest
@@ -688,7 +748,7 @@ export type StartAppRequest = Message<"hypercore.v1.StartAppRequest"> & {
  * Use `create(StartAppRequestSchema)` to create a new message.
  */
 export const StartAppRequestSchema: GenMessage<StartAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 19);
+  messageDesc(file_hypercore_v1_app, 21);
 
 /**
  * @generated from message hypercore.v1.RunServiceRequest
@@ -714,7 +774,7 @@ export type RunServiceRequest = Message<"hypercore.v1.RunServiceRequest"> & {
  * Use `create(RunServiceRequestSchema)` to create a new message.
  */
 export const RunServiceRequestSchema: GenMessage<RunServiceRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 20);
+  messageDesc(file_hypercore_v1_app, 22);
 
 /**
  * @generated from message hypercore.v1.UpdateImageRequest
@@ -738,7 +798,7 @@ export type UpdateImageRequest = Message<"hypercore.v1.UpdateImageRequest"> & {
  * Use `create(UpdateImageRequestSchema)` to create a new message.
  */
 export const UpdateImageRequestSchema: GenMessage<UpdateImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 21);
+  messageDesc(file_hypercore_v1_app, 23);
 
 /**
  * @generated from message hypercore.v1.PullAppImageRequest
@@ -760,7 +820,7 @@ export type PullAppImageRequest = Message<"hypercore.v1.PullAppImageRequest"> & 
  * Use `create(PullAppImageRequestSchema)` to create a new message.
  */
 export const PullAppImageRequestSchema: GenMessage<PullAppImageRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 22);
+  messageDesc(file_hypercore_v1_app, 24);
 
 /**
  * @generated from message hypercore.v1.PulledImage
@@ -784,7 +844,7 @@ export type PulledImage = Message<"hypercore.v1.PulledImage"> & {
  * Use `create(PulledImageSchema)` to create a new message.
  */
 export const PulledImageSchema: GenMessage<PulledImage> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 23);
+  messageDesc(file_hypercore_v1_app, 25);
 
 /**
  * @generated from message hypercore.v1.RemoveAppRequest
@@ -808,7 +868,7 @@ export type RemoveAppRequest = Message<"hypercore.v1.RemoveAppRequest"> & {
  * Use `create(RemoveAppRequestSchema)` to create a new message.
  */
 export const RemoveAppRequestSchema: GenMessage<RemoveAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 24);
+  messageDesc(file_hypercore_v1_app, 26);
 
 /**
  * @generated from message hypercore.v1.BackupAppRequest
@@ -825,7 +885,7 @@ export type BackupAppRequest = Message<"hypercore.v1.BackupAppRequest"> & {
  * Use `create(BackupAppRequestSchema)` to create a new message.
  */
 export const BackupAppRequestSchema: GenMessage<BackupAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 25);
+  messageDesc(file_hypercore_v1_app, 27);
 
 /**
  * @generated from message hypercore.v1.BackupAppResponse
@@ -849,7 +909,7 @@ export type BackupAppResponse = Message<"hypercore.v1.BackupAppResponse"> & {
  * Use `create(BackupAppResponseSchema)` to create a new message.
  */
 export const BackupAppResponseSchema: GenMessage<BackupAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 26);
+  messageDesc(file_hypercore_v1_app, 28);
 
 /**
  * Backups of an application's volumes as of one time.
@@ -880,7 +940,7 @@ export type AppMoment = Message<"hypercore.v1.AppMoment"> & {
  * Use `create(AppMomentSchema)` to create a new message.
  */
 export const AppMomentSchema: GenMessage<AppMoment> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 27);
+  messageDesc(file_hypercore_v1_app, 29);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsRequest
@@ -897,7 +957,7 @@ export type ListAppBackupsRequest = Message<"hypercore.v1.ListAppBackupsRequest"
  * Use `create(ListAppBackupsRequestSchema)` to create a new message.
  */
 export const ListAppBackupsRequestSchema: GenMessage<ListAppBackupsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 28);
+  messageDesc(file_hypercore_v1_app, 30);
 
 /**
  * @generated from message hypercore.v1.ListAppBackupsResponse
@@ -923,7 +983,7 @@ export type ListAppBackupsResponse = Message<"hypercore.v1.ListAppBackupsRespons
  * Use `create(ListAppBackupsResponseSchema)` to create a new message.
  */
 export const ListAppBackupsResponseSchema: GenMessage<ListAppBackupsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 29);
+  messageDesc(file_hypercore_v1_app, 31);
 
 /**
  * @generated from message hypercore.v1.RestoreAppRequest
@@ -947,7 +1007,7 @@ export type RestoreAppRequest = Message<"hypercore.v1.RestoreAppRequest"> & {
  * Use `create(RestoreAppRequestSchema)` to create a new message.
  */
 export const RestoreAppRequestSchema: GenMessage<RestoreAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 30);
+  messageDesc(file_hypercore_v1_app, 32);
 
 /**
  * @generated from message hypercore.v1.RestoreAppResponse
@@ -985,7 +1045,7 @@ export type RestoreAppResponse = Message<"hypercore.v1.RestoreAppResponse"> & {
  * Use `create(RestoreAppResponseSchema)` to create a new message.
  */
 export const RestoreAppResponseSchema: GenMessage<RestoreAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 31);
+  messageDesc(file_hypercore_v1_app, 33);
 
 /**
  * @generated from message hypercore.v1.ReplacedVolume
@@ -1014,7 +1074,7 @@ export type ReplacedVolume = Message<"hypercore.v1.ReplacedVolume"> & {
  * Use `create(ReplacedVolumeSchema)` to create a new message.
  */
 export const ReplacedVolumeSchema: GenMessage<ReplacedVolume> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 32);
+  messageDesc(file_hypercore_v1_app, 34);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppRequest
@@ -1031,7 +1091,7 @@ export type AcknowledgeAppRequest = Message<"hypercore.v1.AcknowledgeAppRequest"
  * Use `create(AcknowledgeAppRequestSchema)` to create a new message.
  */
 export const AcknowledgeAppRequestSchema: GenMessage<AcknowledgeAppRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 33);
+  messageDesc(file_hypercore_v1_app, 35);
 
 /**
  * @generated from message hypercore.v1.AcknowledgeAppResponse
@@ -1050,7 +1110,7 @@ export type AcknowledgeAppResponse = Message<"hypercore.v1.AcknowledgeAppRespons
  * Use `create(AcknowledgeAppResponseSchema)` to create a new message.
  */
 export const AcknowledgeAppResponseSchema: GenMessage<AcknowledgeAppResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 34);
+  messageDesc(file_hypercore_v1_app, 36);
 
 /**
  * @generated from message hypercore.v1.RolloutEvent
@@ -1091,7 +1151,7 @@ export type RolloutEvent = Message<"hypercore.v1.RolloutEvent"> & {
  * Use `create(RolloutEventSchema)` to create a new message.
  */
 export const RolloutEventSchema: GenMessage<RolloutEvent> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 35);
+  messageDesc(file_hypercore_v1_app, 37);
 
 /**
  * Differences between the desired and the current revision.
@@ -1139,7 +1199,7 @@ export type Plan = Message<"hypercore.v1.Plan"> & {
  * Use `create(PlanSchema)` to create a new message.
  */
 export const PlanSchema: GenMessage<Plan> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 36);
+  messageDesc(file_hypercore_v1_app, 38);
 
 /**
  * @generated from message hypercore.v1.ServiceChange
@@ -1168,7 +1228,7 @@ export type ServiceChange = Message<"hypercore.v1.ServiceChange"> & {
  * Use `create(ServiceChangeSchema)` to create a new message.
  */
 export const ServiceChangeSchema: GenMessage<ServiceChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 37);
+  messageDesc(file_hypercore_v1_app, 39);
 
 /**
  * A changed setting. Values of environment variables are not included.
@@ -1197,7 +1257,7 @@ export type FieldChange = Message<"hypercore.v1.FieldChange"> & {
  * Use `create(FieldChangeSchema)` to create a new message.
  */
 export const FieldChangeSchema: GenMessage<FieldChange> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 38);
+  messageDesc(file_hypercore_v1_app, 40);
 
 /**
  * @generated from message hypercore.v1.RolloutStep
@@ -1226,7 +1286,7 @@ export type RolloutStep = Message<"hypercore.v1.RolloutStep"> & {
  * Use `create(RolloutStepSchema)` to create a new message.
  */
 export const RolloutStepSchema: GenMessage<RolloutStep> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 39);
+  messageDesc(file_hypercore_v1_app, 41);
 
 /**
  * @generated from message hypercore.v1.RolloutOutcome
@@ -1278,7 +1338,7 @@ export type RolloutOutcome = Message<"hypercore.v1.RolloutOutcome"> & {
  * Use `create(RolloutOutcomeSchema)` to create a new message.
  */
 export const RolloutOutcomeSchema: GenMessage<RolloutOutcome> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 40);
+  messageDesc(file_hypercore_v1_app, 42);
 
 /**
  * @generated from message hypercore.v1.ListAppsRequest
@@ -1297,7 +1357,7 @@ export type ListAppsRequest = Message<"hypercore.v1.ListAppsRequest"> & {
  * Use `create(ListAppsRequestSchema)` to create a new message.
  */
 export const ListAppsRequestSchema: GenMessage<ListAppsRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 41);
+  messageDesc(file_hypercore_v1_app, 43);
 
 /**
  * @generated from message hypercore.v1.ListAppsResponse
@@ -1314,7 +1374,7 @@ export type ListAppsResponse = Message<"hypercore.v1.ListAppsResponse"> & {
  * Use `create(ListAppsResponseSchema)` to create a new message.
  */
 export const ListAppsResponseSchema: GenMessage<ListAppsResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 42);
+  messageDesc(file_hypercore_v1_app, 44);
 
 /**
  * @generated from message hypercore.v1.AppState
@@ -1386,7 +1446,7 @@ export type AppState = Message<"hypercore.v1.AppState"> & {
  * Use `create(AppStateSchema)` to create a new message.
  */
 export const AppStateSchema: GenMessage<AppState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 43);
+  messageDesc(file_hypercore_v1_app, 45);
 
 /**
  * @generated from message hypercore.v1.ServiceState
@@ -1460,7 +1520,7 @@ export type ServiceState = Message<"hypercore.v1.ServiceState"> & {
  * Use `create(ServiceStateSchema)` to create a new message.
  */
 export const ServiceStateSchema: GenMessage<ServiceState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 44);
+  messageDesc(file_hypercore_v1_app, 46);
 
 /**
  * @generated from message hypercore.v1.RevisionState
@@ -1511,7 +1571,7 @@ export type RevisionState = Message<"hypercore.v1.RevisionState"> & {
  * Use `create(RevisionStateSchema)` to create a new message.
  */
 export const RevisionStateSchema: GenMessage<RevisionState> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 45);
+  messageDesc(file_hypercore_v1_app, 47);
 
 /**
  * Record "app/NAME", written by each change. Removed with the application.
@@ -1565,7 +1625,7 @@ export type AppRecord = Message<"hypercore.v1.AppRecord"> & {
  * Use `create(AppRecordSchema)` to create a new message.
  */
 export const AppRecordSchema: GenMessage<AppRecord> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 46);
+  messageDesc(file_hypercore_v1_app, 48);
 
 /**
  * Record "app-revision/NAME/NUMBER-RANDOM"; sealed, because environment variables can be secrets. Never
@@ -1663,7 +1723,7 @@ export type AppRevision = Message<"hypercore.v1.AppRevision"> & {
  * Use `create(AppRevisionSchema)` to create a new message.
  */
 export const AppRevisionSchema: GenMessage<AppRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 47);
+  messageDesc(file_hypercore_v1_app, 49);
 
 /**
  * @generated from message hypercore.v1.ServiceRelease
@@ -1701,7 +1761,7 @@ export type ServiceRelease = Message<"hypercore.v1.ServiceRelease"> & {
  * Use `create(ServiceReleaseSchema)` to create a new message.
  */
 export const ServiceReleaseSchema: GenMessage<ServiceRelease> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 48);
+  messageDesc(file_hypercore_v1_app, 50);
 
 /**
  * Record "app-rollout/NAME", written by the application's controller. Not sealed, because every node reads it at each change.
@@ -1821,7 +1881,7 @@ export type AppRollout = Message<"hypercore.v1.AppRollout"> & {
  * Use `create(AppRolloutSchema)` to create a new message.
  */
 export const AppRolloutSchema: GenMessage<AppRollout> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 49);
+  messageDesc(file_hypercore_v1_app, 51);
 
 /**
  * @generated from message hypercore.v1.HaltedReplica
@@ -1850,7 +1910,7 @@ export type HaltedReplica = Message<"hypercore.v1.HaltedReplica"> & {
  * Use `create(HaltedReplicaSchema)` to create a new message.
  */
 export const HaltedReplicaSchema: GenMessage<HaltedReplica> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 50);
+  messageDesc(file_hypercore_v1_app, 52);
 
 /**
  * @generated from message hypercore.v1.FailedRevision
@@ -1872,7 +1932,7 @@ export type FailedRevision = Message<"hypercore.v1.FailedRevision"> & {
  * Use `create(FailedRevisionSchema)` to create a new message.
  */
 export const FailedRevisionSchema: GenMessage<FailedRevision> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 51);
+  messageDesc(file_hypercore_v1_app, 53);
 
 /**
  * Record "app-hostnames/NAME". It outlives the application, as its volumes do.
@@ -1893,7 +1953,7 @@ export type AppHostnames = Message<"hypercore.v1.AppHostnames"> & {
  * Use `create(AppHostnamesSchema)` to create a new message.
  */
 export const AppHostnamesSchema: GenMessage<AppHostnames> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 52);
+  messageDesc(file_hypercore_v1_app, 54);
 
 /**
  * Record "app-images/NAME". It outlives the application.
@@ -1914,7 +1974,7 @@ export type AppImages = Message<"hypercore.v1.AppImages"> & {
  * Use `create(AppImagesSchema)` to create a new message.
  */
 export const AppImagesSchema: GenMessage<AppImages> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 53);
+  messageDesc(file_hypercore_v1_app, 55);
 
 /**
  * @generated from message hypercore.v1.ImageVersion
@@ -1957,7 +2017,7 @@ export type ImageVersion = Message<"hypercore.v1.ImageVersion"> & {
  * Use `create(ImageVersionSchema)` to create a new message.
  */
 export const ImageVersionSchema: GenMessage<ImageVersion> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 54);
+  messageDesc(file_hypercore_v1_app, 56);
 
 /**
  * The node of a global service's replica.
@@ -1988,7 +2048,7 @@ export type ReplicaNode = Message<"hypercore.v1.ReplicaNode"> & {
  * Use `create(ReplicaNodeSchema)` to create a new message.
  */
 export const ReplicaNodeSchema: GenMessage<ReplicaNode> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_app, 55);
+  messageDesc(file_hypercore_v1_app, 57);
 
 /**
  * Applications: services that are deployed, updated and removed together. Implemented in agent/scheduling/apps/.

@@ -1,0 +1,47 @@
+import assert from "node:assert/strict";
+import { create, type MessageInitShape } from "@bufbuild/protobuf";
+import { AppFoldersSchema, ServiceReleaseSchema } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
+import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
+
+const VOLUME = { type: "volume", source: "shop.a" }, BIND = { type: "bind", source: "/a/b" };
+
+/** Returns the folders of an application that has moved /a, and whose current revisions have one mount each. */
+function foldersOf(mounts: typeof BIND[], { exists = true } = {}): AppFolders {
+  const stored = create(AppFoldersSchema, {
+    volumes: [{ path: "/a", volume: "shop.a" }, { path: "/a/nfs" }],
+  });
+  const releases = mounts.map((mount) =>
+    create(ServiceReleaseSchema, { service: { template: { mounts: [mount] } } })
+  );
+  return new AppFolders(fake<AppFoldersOptions>({
+    store: { folders: () => stored, releases: () => releases },
+    volumeRecords: { holders: () => exists ? [{}] : [] },
+  }));
+}
+
+function after(given: MessageInitShape<typeof AppFoldersSchema>) {
+  return foldersOf([VOLUME]).after("shop", { given: create(AppFoldersSchema, given), action: "deploy" });
+}
+
+Deno.test("a folder's volume counts unless the services have gone on with the folder", () => {
+  const count = (...given: Parameters<typeof foldersOf>) => foldersOf(...given).of("shop").volumes.length;
+  assert.deepEqual([count([VOLUME, BIND]), count([VOLUME], { exists: false }), count([])], [2, 2, 2]);
+  assert.deepEqual([count([BIND]), count([], { exists: false })], [0, 0]);
+});
+
+Deno.test("a folder gets neither a second volume nor one of another application", () => {
+  assert.throws(
+    () => after({ volumes: [{ path: "/a", volume: "shop.a-2" }] }),
+    /has become the volume shop\.a meanwhile/,
+  );
+  assert.throws(() => after({ volumes: [{ path: "/b", volume: "blog.b" }] }), /a volume of the application/);
+});
+
+Deno.test("an application has a limited number of folders", () => {
+  assert.throws(
+    () => after({ excluded: Array.from({ length: MAX_FOLDERS }, (_, at) => `/${at}`) }),
+    /more than 1024/,
+  );
+});
