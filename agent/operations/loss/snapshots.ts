@@ -97,6 +97,7 @@ export class Snapshots {
       if (sourceRequest === undefined || sourceRequest.job !== undefined || !nodes.has(nodeId)) return [];
       if (hasEnded(state) || status === "stopping") return [];
       if (sourceRequest.replica?.isGlobal) return [];
+      if (status === "stopped" && this.#isReplaced(id, sourceRequest.replica?.application)) return [];
       const move = moves.get(nodeId)?.find((each) => each.id === id);
       const whole = template ?? completeRequest(state) ??
         this.#options.requestRecords.ofNode(move?.from ?? nodeId)?.instances.get(id)?.request;
@@ -140,6 +141,13 @@ export class Snapshots {
         });
       }
     }));
+  }
+
+  /** Reports whether a completed rollout has replaced a replica, which is about to be removed. */
+  #isReplaced(id: string, application = ""): boolean {
+    const { apps } = this.#options, rollout = apps.rollout(application)?.value;
+    const revision = rollout?.phase === "done" ? apps.revision(application, rollout.serving) : undefined;
+    return revision !== undefined && !desiredReplicas(revision).some((replica) => replica.id === id);
   }
 
   /** Returns the nodes that gossip or the records of members know, and those of `mentioned` that neither does. */
