@@ -1,13 +1,15 @@
 import assert from "node:assert/strict";
 import { existsSync } from "node:fs";
 import { dirname } from "node:path";
-import { runCli } from "../../cli/testing/run_cli.ts";
+import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
+import { TOKEN_FILE } from "../../cli/client/mod.ts";
 import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
 import { mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
+import { withoutShell } from "../../runtime/testing/memory_engine.ts";
 import { until } from "../support/until.ts";
 import { MirroredShop } from "./mirrored_shop.ts";
-import { clientOf, type TestNode, untilRecordsAgree } from "./nodes.ts";
+import { clientOf, startNodes, type TestNode, untilRecordsAgree } from "./nodes.ts";
 
 function write(path: string, text: string): void {
   Deno.mkdirSync(dirname(path), { recursive: true });
@@ -185,4 +187,42 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     define({ proxy });
     assert.match((await up(n3, ["--yes"])).err, /if n3 dies, proxy stays down: .* does not allow .*media/);
   });
+});
+
+Deno.test("a token with a scope keeps deploying what root has taken from the node", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const token = "the-token-in-the-data-dir", srv = `${await Deno.realPath(dir)}/srv`;
+  const { nodes: [node] } = stack.use(await startNodes(["n1"], () => ({ parts: { token } })));
+  node.engine.onExec = withoutShell();
+  const env = {
+    HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`,
+    HYPERCORE_DATA_DIR: node.dataDir,
+  };
+  const root = { env, files: { [`${node.dataDir}/${TOKEN_FILE}`]: token } };
+  const volumes = [`${srv}/rows:/rows`, `${srv}/site.conf:/site.conf:ro`];
+  const up = (flags: string[], world: CliWorld) => {
+    const web = { image: "web:1", healthcheck: { test: ["CMD", "true"] }, volumes };
+    write(`${dir}/site/compose.yaml`, JSON.stringify({ services: { web } }));
+    return runCli(["up", "-f", `${dir}/site/compose.yaml`, ...flags], world);
+  };
+  write(`${srv}/site.conf`, "settings");
+  const first = await up(["--backup", "every=1h", "--yes"], root);
+  assert.equal(first.code, 0, first.err);
+  const created = await runCli([
+    "token",
+    "create",
+    "ci",
+    "--role",
+    "operate",
+    "--scope",
+    "site",
+    "--image",
+    "web",
+  ], root);
+  const ci = { env: { ...env, HYPERCORE_TOKEN: created.out.trim() } };
+  const again = await up([], ci);
+  assert.match(again.out, /^= web +keep/m, again.err);
+  volumes.push(`${srv}/other:/other`);
+  assert.match((await up(["--yes"], ci)).err, /this token cannot copy .*other from a node/);
 });

@@ -53,7 +53,8 @@ const OPERATE = words(`
   /logs /spawn /stop
   AppService/Acknowledge AppService/Backup AppService/Pull AppService/Restore
   AppService/Deploy AppService/Remove AppService/Restart AppService/Rollback AppService/Scale AppService/Update
-  AppService/Run AppService/Start AppService/Stop
+  AppService/Run AppService/Start AppService/Stop AppService/AwaitCopies AppService/GetFolders
+  NodeFolderService/Fill NodeFolderService/Survey
   BackupService/Create BackupService/RemoveAll BackupService/Restore
   CertificateService/Renew
   ClusterAdminService/Move
@@ -242,7 +243,8 @@ Deno.test("each token can do what its role and scope say, on every node", async 
     assert.equal(await statusOf(n2, "ClusterAdminService/Members", shop), 403);
     for (
       const call of Object.keys(access).filter((call) =>
-        /^(Backup|Folder|Image|Schedule|Secret|Token|Volume)Service/.test(call) && !OF_DEPLOYS.includes(call)
+        /^(Backup|Folder|NodeFolder|Image|Schedule|Secret|Token|Volume)Service/.test(call) &&
+        !OF_DEPLOYS.includes(call)
       )
     ) {
       assert.equal(await statusOf(n2, call, shop), 403, call);
