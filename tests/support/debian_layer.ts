@@ -14,7 +14,9 @@ export async function debianLayer(options: DebianLayerOptions): Promise<Uint8Arr
   const { programs, files = [] } = options;
   const linked = new TextDecoder().decode(await output("ldd", programs));
   const libraries = [...linked.matchAll(/(?:=> |^\s+)(\/\S+) \(0x/gm)].map(([, path]) => path);
-  const paths = [...new Set([...programs, ...files, ...libraries])].map((path) => path.slice(1)).sort();
+  // Docker refuses a layer that has a file twice.
+  const paths = [...new Set([...programs, ...files, ...libraries])]
+    .filter((path) => !files.some((dir) => path.startsWith(`${dir}/`))).map((path) => path.slice(1)).sort();
   return await output("tar", [
     ...["--create", "--dereference", "--hard-dereference", "--directory=/", "--sort=name", "--mtime=@0"],
     ...["--numeric-owner", "--owner=0", "--group=0", "--", ...paths],

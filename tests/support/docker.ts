@@ -39,16 +39,16 @@ export class TestDocker implements AsyncDisposable {
 
   /**
    * Resolves once the engine responds. The caller disposes the host. `compose` is the path of a program named `docker-compose` to use
-   * instead of Debian's. `settings` are added to daemon.json. Throws if Docker cannot be downloaded or does not start.
+   * instead of Debian's. Throws if Docker cannot be downloaded or does not start.
    */
   static async start(
     host: TestHost,
-    { hostname = "n1", compose, settings }: { hostname?: string; compose?: string; settings?: object } = {},
+    { hostname = "n1", compose }: { hostname?: string; compose?: string } = {},
   ): Promise<TestDocker> {
     const binDir = await downloadDocker();
     await using undo = new AsyncDisposableStack();
     const docker = undo.use(new TestDocker(host, await makeStateDir("hc-docker-"), binDir));
-    await docker.#configure(compose === undefined ? binDir : dirname(compose), settings);
+    await docker.#configure(compose === undefined ? binDir : dirname(compose));
     await docker.#run(hostname);
     undo.move();
     return docker;
@@ -120,7 +120,7 @@ export class TestDocker implements AsyncDisposable {
     return `${this.dir}/containerd.sock`;
   }
 
-  async #configure(pluginDir: string, settings?: object): Promise<void> {
+  async #configure(pluginDir: string): Promise<void> {
     const { dir } = this, socket = this.#containerdSocket;
     const files = {
       "containerd.toml": containerdConfig({
@@ -135,7 +135,6 @@ export class TestDocker implements AsyncDisposable {
         "containerd": socket,
         "containerd-namespace": this.namespace,
         "cgroup-parent": `/${this.namespace}`,
-        ...settings,
       }),
       "config.json": JSON.stringify({ cliPluginsExtraDirs: [pluginDir] }),
     };
