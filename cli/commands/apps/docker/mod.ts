@@ -54,13 +54,14 @@ export async function planMove(deployment: Deployment): Promise<DeployTask> {
     imageDigests: pulledDigests(plan.images),
     ports: isLocalApi(deployment) ? portsOf(plan.project) : [],
   });
+  const text = planText(plan);
   const move = new DockerMove(plan, { ...deployment, action, engine });
   // Such a service would be refused before its image is there.
   const neverPulls = plan.images.some(({ services }) =>
     services.some(({ pullPolicy }) => pullPolicy === "never")
   );
   return {
-    paragraph: { text: planText(plan), needsConsent: true },
+    paragraph: { text, needsConsent: /^!/m.test(text) },
     json: { fromDocker: planJson(plan) },
     request: {
       takeOver,
