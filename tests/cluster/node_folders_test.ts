@@ -3,6 +3,7 @@ import { existsSync } from "node:fs";
 import { dirname } from "node:path";
 import { type CliWorld, runCli } from "../../cli/testing/run_cli.ts";
 import { TOKEN_FILE } from "../../cli/client/mod.ts";
+import { LossService } from "../../proto/gen/hypercore/v1/loss_pb.ts";
 import { NodeFolderService } from "../../proto/gen/hypercore/v1/node_folder_pb.ts";
 import { Allowlist } from "../../runtime/allowlist.ts";
 import { mirrorsInSync } from "../../agent/storage/volumes/core/mirroring.ts";
@@ -185,7 +186,13 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       /^~ db +update +file \/conf changed/m,
     );
     define({ proxy });
-    assert.match((await up(n3, ["--yes"])).err, /if n3 dies, proxy stays down: .* does not allow .*media/);
+    await up(n3, ["--yes"]);
+    const finding = async () =>
+      (await clientOf(n3, LossService).check({ application: "site" })).findings[0].text;
+    await until(
+      "only the proxy is at risk",
+      async () => /if n3 dies, proxy stays down: .* does not allow .*media/.test(await finding()),
+    );
   });
 });
 
