@@ -233,3 +233,28 @@ Deno.test("a token with a scope keeps deploying what root has taken from the nod
   volumes.push(`${srv}/other:/other`);
   assert.match((await up(["--yes"], ci)).err, /this token cannot copy .*other from a node/);
 });
+
+Deno.test("a folder for which the disk has no room is refused, and nothing changes", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { nodes: [node] } = stack.use(await startNodes(["n1"], () => ({ config: { diskReserve: 1 } })));
+  const rows = `${await Deno.realPath(dir)}/rows`, file = `${dir}/site/compose.yaml`;
+  write(`${rows}/1`, "row");
+  write(
+    file,
+    JSON.stringify({ services: { db: { image: "db:1", volumes: [`${rows}:/rows`, "/usr/bin:/bin:ro"] } } }),
+  );
+  const { code, err } = await runCli(["up", "-f", file, "--backup", "every=1h", "--yes"], {
+    env: { HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`, HYPERCORE_DATA_DIR: node.dataDir },
+    files: { [`${node.dataDir}/${TOKEN_FILE}`]: "root" },
+  });
+  assert.match(
+    err,
+    /^hypercore: .* MiB are free; free some space, or leave out a folder: --exclude-folder .*rows$/m,
+  );
+  assert.deepEqual([code, new Allowlist(node).list().stored, node.running.volumeRecords.holders()], [
+    1,
+    [],
+    [],
+  ]);
+});
