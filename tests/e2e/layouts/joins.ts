@@ -165,7 +165,7 @@ Deno.test(
     ${LAYOUTS.home.machine.replace("::$n/64 dev eth0", "$& mngtmpaddr")}`;
     const [n1, n2, n3] = await agentsIn({ ...LAYOUTS.home, machine }, stack);
     assert.doesNotMatch(
-      ((await n2.host.run("ip", "route", "get", "2001:db8:1::1")).stdout).stdout,
+      (await n2.host.run("ip", "route", "get", "2001:db8:1::1")).stdout,
       /src 2001:db8:1::2 /,
     );
     n1.flags = ["--tunnel", "vxlan"];
@@ -176,7 +176,7 @@ Deno.test(
     n3.flags = [...n1.flags, "--join", at(await joinAddress(n1), "192.168.1.1")];
     await n3.run();
     await untilListed([n1, n2, n3], [1, 2, 3].map((n) => `[2001:db8:1::${n}]:7946`));
-    assert.match(((await n2.host.run("ip", "link", "show", TUNNEL_INTERFACE)).stdout).stdout, /mtu 1430 /);
+    assert.match((await n2.host.run("ip", "link", "show", TUNNEL_INTERFACE)).stdout, /mtu 1430 /);
 
     await n1.load(busyboxImage(), "test/web:1");
     await Deno.writeTextFile(`${n1.dir}/compose.yaml`, COMPOSE);

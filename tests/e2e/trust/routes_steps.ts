@@ -66,7 +66,8 @@ export const steps: Steps = async (test, trust) => {
   await test.step("an update protects a path on every node, and closes the other ways to it", async () => {
     await n1.ok("deploy", "-f", fileOf("club", { web: service("web", { labels: OPEN }) }));
     await untilAll("/desk/", "web");
-    const replicaIds = async () => (await n2.list()).filter(({ name }) => /^club\//.test(`${name}`)).map(({ id }) => id);
+    const replicaIds = async () =>
+      (await n2.list()).filter(({ name }) => /^club\//.test(`${name}`)).map(({ id }) => id);
     const earlier = await replicaIds();
     const { code, out, err } = await n1.cli(["deploy", "-f", fileOf("club", PROTECTED)]);
     assert.equal(code, 0, plan = out + err);
