@@ -3,6 +3,7 @@ import { isServing } from "../../../cluster/state/core/instances.ts";
 import { TAG } from "../../../cluster/state/core/tags.ts";
 import type { RouteSet } from "../../../cluster/state/route_set.ts";
 import type { Destination, Outage, Route } from "../../../proxy/types.ts";
+import { httpPortsOf } from "../../../spec/routing.ts";
 
 export interface BypassOptions {
   core: Pick<ClusterCore, "find" | "nodes">;
@@ -27,7 +28,7 @@ export function withBypasses(set: RouteSet, { core, isAddressOf }: BypassOptions
     const found = isLost ? core.find(destination.id) : undefined;
     if (found?.kind !== "found" || namesOf(destination).some((name) => taken.has(name))) return undefined;
     const [{ nodeId, workload }] = found.instances, { address, sourceRequest: request } = workload;
-    const port = request?.ports[destination.hostPort];
+    const port = request && httpPortsOf(request)[destination.hostPort];
     // Nothing would wake one that sleeps.
     if (!stopped.has(nodeId) || !port || !isServing(workload) || request.sleepAfterMs > 0) return undefined;
     if (!isAddressOf(nodeId, address)) return undefined;

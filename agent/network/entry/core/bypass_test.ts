@@ -11,11 +11,12 @@ const USUAL = {
   sleepAfterMs: 0,
   address: "10.50.1.2",
   routes: [] as Route[],
+  http: { ports: { 80: 3000 } } as object,
 };
 
 function upstreamsWith(changes: Partial<typeof USUAL>) {
-  const { life, tags, status, sleepAfterMs, address, routes } = { ...USUAL, ...changes };
-  const sourceRequest = { ports: { 80: 3000 }, http2Ports: [], sleepAfterMs };
+  const { life, tags, status, sleepAfterMs, address, routes, http } = { ...USUAL, ...changes };
+  const sourceRequest = { routing: undefined, ...http, http2Ports: [], sleepAfterMs };
   const instances = [{ nodeId: "n2", workload: { status, health: "", address, sourceRequest } }];
   const set = withBypasses(
     { routes, outages: [OUTAGE] },
@@ -33,6 +34,10 @@ function upstreamsWith(changes: Partial<typeof USUAL>) {
 
 Deno.test("requests go straight to the running container of a stopped agent", () => {
   assert.deepEqual(upstreamsWith({}), [{ kind: "tcp", hostname: "10.50.1.2", port: 3000 }]);
+});
+
+Deno.test("so do those for a service with routes", () => {
+  assert.deepEqual(upstreamsWith({ http: { ports: {}, routing: { port: 3000 } } }), upstreamsWith({}));
 });
 
 Deno.test("other outages stay, and a bypass takes no name and no foreign address", () => {
