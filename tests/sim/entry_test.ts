@@ -113,6 +113,17 @@ Deno.test("a successor whose cable was out for a moment does not take the addres
   }, [2, 3]);
 });
 
+Deno.test("the address stays on a LAN that loses a fifth of its packets", () => {
+  forSeeds((world, what) => {
+    const holder = world.target!;
+    world.loss = 1 - 0.8 ** 2; // of a probe, or of its answer
+    for (let seconds = 0; seconds < 1_000; seconds++) {
+      world.run(1_000);
+      assert.ok(world.having.every((each) => each === holder), `${what}: it has moved after ${seconds} s`);
+    }
+  }, [3]);
+});
+
 Deno.test("an only node keeps the address through a restart, but not for ever", () => {
   const world = new EntryWorld(1, seededRandom(SEED)), [only] = world.machines;
   world.run(10_000);

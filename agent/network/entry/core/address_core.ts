@@ -5,6 +5,7 @@ import {
   CONFIRMING_PROBES,
   LIFETIME_S,
   LONE_LIFETIME_S,
+  PROBE_COPIES,
   PROBE_MS,
   RENEW_MS,
   TICK_MS,
@@ -137,7 +138,7 @@ export class AddressCore {
     if (nowMs - watch.askedMs < (watch.unanswered === 0 ? PROBE_MS : TICK_MS)) return false;
     if (role.kind === "elected" && watch.unanswered >= UNUSED_PROBES) return true;
     if (watch.unanswered >= (watch.reachedAt ?? Infinity) + CONFIRMING_PROBES) return true;
-    effects.push({ kind: "ask", mac: watch.unanswered === 0 ? watch.mac : undefined });
+    effects.push(...probesOf(watch));
     watch.askedMs = nowMs;
     // Silence proves nothing if the holder has never answered, or if this node's own cable is out.
     if (++watch.unanswered > UNUSED_PROBES && watch.mac !== undefined && watch.reachedAt === undefined) {
@@ -169,6 +170,12 @@ export class AddressCore {
     this.#announcement = { dueMs: nowMs + intervalMs, intervalMs: Math.min(2 * intervalMs, ANNOUNCE_MS) };
     return [...effects, { kind: "announce" }, { kind: "ask" }];
   }
+}
+
+/** Returns the packets of the next probe. After an unanswered one it asks all machines, and repeatedly the one that answered last. */
+function probesOf({ unanswered, mac }: Watch): AddressEffect[] {
+  if (unanswered === 0 || mac === undefined) return [{ kind: "ask", mac }];
+  return [{ kind: "ask" }, ...Array<AddressEffect>(PROBE_COPIES).fill({ kind: "ask", mac })];
 }
 
 /** Returns the reason why a node does not use an address for which the machine with this MAC address answers. */

@@ -19,6 +19,8 @@ export const ASSIGN_RETRY_MS = 10_000;
 export const ANNOUNCE_MS = 16_000;
 /** Interval at which the successor probes an address that answers, milliseconds. */
 export const PROBE_MS = 500;
+/** Number of further packets of a probe that follows an unanswered one, so that a lossy link does not look like a dead holder. */
+export const PROBE_COPIES = 4;
 /** Number of unanswered probes after which an address counts as unused. */
 export const UNUSED_PROBES = 3;
 /** Number of further unanswered probes after which a successor that is not cut off itself takes the address of a live holder. */
