@@ -119,6 +119,7 @@ export async function readApplication(input: ComposeInput): Promise<ComposeAppli
       contents: contents.all,
     }),
     notes: notes.texts,
+    warnings: notes.warnings,
     folderVolumes: project.folderVolumes,
     excludedFolders: project.excludedFolders,
     seeds: [...project.seeds.values()],

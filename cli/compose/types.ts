@@ -26,6 +26,8 @@ export interface ComposeApplication {
   application: Application;
   /** Notes for the user about differences from Docker Compose, in the order of the files. */
   notes: readonly string[];
+  /** What the files ask for and do not get, although the deployment succeeds. */
+  warnings: readonly string[];
   /** Volumes to create and fill from a local folder, unless they already exist. */
   seeds: readonly VolumeSeed[];
   folderVolumes: readonly FolderVolume[];

@@ -133,10 +133,21 @@ const MAX_LENGTH = 1_000;
 /** Collects notes for the user about an application, without duplicates. */
 export class Notes {
   readonly #texts = new Set<string>();
+  readonly #warnings = new Set<string>();
 
   /** Adds a note about a value, with its file, line, column and key. */
   add(value: Value, text: string): void {
-    this.#texts.add(`${positionOf(value)}: ${printable(`${value.path}: ${text}`, MAX_LENGTH)}`);
+    this.#texts.add(noteOf(value, text));
+  }
+
+  /** Removes a note that a later step has made untrue, if there is one. */
+  withdraw(value: Value, text: string): void {
+    this.#texts.delete(noteOf(value, text));
+  }
+
+  /** Adds a warning about a value. Unlike a note, each deployment prints it. */
+  warn(value: Value, text: string): void {
+    this.#warnings.add(noteOf(value, text));
   }
 
   /** Adds a note about the whole application, without a position. */
@@ -147,4 +158,12 @@ export class Notes {
   get texts(): string[] {
     return [...this.#texts];
   }
+
+  get warnings(): string[] {
+    return [...this.#warnings];
+  }
+}
+
+function noteOf(value: Value, text: string): string {
+  return `${positionOf(value)}: ${printable(`${value.path}: ${text}`, MAX_LENGTH)}`;
 }

@@ -85,6 +85,7 @@ async function plan(deployment: Deployment, notes: ProjectNotes): Promise<Deploy
   if (options.fromDocker) (await import("./docker/mod.ts")).checkMove(deployment);
   const folders = await planNodeFolders(deployment);
   await notes.print([...project.notes, ...kept]);
+  for (const warning of project.warnings) await io.err(`warning: ${warning}\n`);
   const move = await planDocker(deployment);
   const consent = await Consent.of(project, { api, io });
   return [

@@ -2,7 +2,7 @@ import { isDeepStrictEqual } from "node:util";
 import { claimOf, openRule, type PathRule } from "../../../agent/proxy/rules/path_rule.ts";
 import { MAX_DOMAINS, MAX_ROUTES } from "../../../agent/spec/limits.ts";
 import type { ReadService } from "../dependencies.ts";
-import { ownsUrlPort, URL_PORTS } from "../service/ports.ts";
+import { ownsUrlPort, URL_PORTS, withdrawUrlNote } from "../service/ports.ts";
 import { entryOf, invalid, itemsOf, type Notes, textOf, type Value } from "../value.ts";
 import { caddyRoutes } from "./caddy_sites.ts";
 import { type LabelRoute, labelsOf, portOf, text } from "./labels.ts";
@@ -25,14 +25,14 @@ export function readProxyLabels(
   const owner = services.find(({ service }) => ownsUrlPort(service.template!));
   const own = all.filter((route) => !isReplaced(route, notes));
   const { served, refused } = settleRoutes(own.map((route) => withObstacle(route, { all: own, owner })));
-  for (const { label, obstacle, rule, target } of refused) {
+  for (const { label, obstacle, rule, target, restriction } of refused) {
     const what = rule.domain === ""
       ? "no domain is created from this label"
       : `${claimOf(rule)} is not served`;
-    notes.add(
-      label,
-      `${what}, because ${obstacle}${target && !obstacleOf(target, owner) ? `; ${WAY_OUT}` : ""}`,
-    );
+    const hasWayOut = target !== undefined && obstacleOf(target, owner) === undefined;
+    const reason = `${what}, because ${obstacle}${hasWayOut ? `; ${WAY_OUT}` : ""}`;
+    if (hasWayOut && restriction === "protection") notes.warn(label, reason);
+    else notes.add(label, reason);
   }
   for (const read of services) {
     const isRestricted = own.some(({ target, restriction }) => target === read && restriction !== undefined);
@@ -117,6 +117,7 @@ function closeUrl({ service, section }: ReadService, notes: Notes): void {
   const { ports, ownPorts } = service.template!;
   for (const port of URL_PORTS.filter((each) => each in ports && !ownPorts.includes(each))) {
     delete ports[port];
+    withdrawUrlNote(section, notes);
     notes.add(
       entryOf(section, "ports") ?? section,
       "the service gets no URL, which would lack the restrictions of its labels",

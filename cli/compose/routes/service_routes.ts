@@ -1,5 +1,12 @@
 import { create } from "@bufbuild/protobuf";
-import { claimOf, isProtected, openRule, type PathRule } from "../../../agent/proxy/rules/path_rule.ts";
+import {
+  claimOf,
+  compareRules,
+  isProtected,
+  matchesPath,
+  openRule,
+  type PathRule,
+} from "../../../agent/proxy/rules/path_rule.ts";
 import { parseRoute } from "../../../agent/spec/routing.ts";
 import {
   HttpRedirectSchema,
@@ -12,7 +19,7 @@ import {
 import { isLoopback } from "../../../runtime/lib/hosts.ts";
 import { parseDomainName } from "../../parse/values.ts";
 import type { ReadService } from "../dependencies.ts";
-import { ownsUrlPort, servePortAtDomains, URL_PORTS } from "../service/ports.ts";
+import { ownsUrlPort, servePortAtDomains, URL_PORTS, withdrawUrlNote } from "../service/ports.ts";
 import type { ServiceDraft } from "../service/service_draft.ts";
 import {
   booleanOf,
@@ -115,7 +122,8 @@ function messageOf({ path, match, allow, users, stripPrefixes, redirects, ...res
 
 /**
  * Completes the routes of an application. A service that shares a domain with routes gets routes too, so that a node that knows none does
- * not send it the requests of the others. Throws if two services claim the same path, or one has the ports that routes need.
+ * not send it the requests of the others. Throws if two services claim the same path, one has the ports that routes need, or a
+ * redirect never ends.
  */
 export function completeRoutes(services: readonly ReadService[], notes: Notes): void {
   const routed = services.filter(({ service }) => service.template!.routing);
@@ -138,7 +146,7 @@ export function completeRoutes(services: readonly ReadService[], notes: Notes): 
         port: template.ports[URL_PORTS[0]],
       });
     }
-    const rules = template.routing?.routes.map(parseRoute) ?? [];
+    const rules = rulesOf(read);
     for (const claim of rules.filter(({ domain }) => domain !== "").map(claimOf)) {
       if (owners.has(claim)) {
         throw invalid(
@@ -149,6 +157,32 @@ export function completeRoutes(services: readonly ReadService[], notes: Notes): 
       owners.set(claim, read.key);
     }
     if (rules.some(isProtected)) noteBypasses(read, notes);
+    if (rules.length > 0 && rules.every(({ domain }) => domain !== "")) withdrawUrlNote(read.section, notes);
+  }
+  checkRedirects(services);
+}
+
+function rulesOf({ service }: ReadService): PathRule[] {
+  return service.template!.routing?.routes.map(parseRoute) ?? [];
+}
+
+/** Throws if a redirect leads to a path that its own route takes, so that clients would be redirected for ever. */
+function checkRedirects(services: readonly ReadService[]): void {
+  const rules = services.flatMap((read) => rulesOf(read).map((rule) => ({ ...rule, read })))
+    .sort(compareRules);
+  for (const rule of rules) {
+    const { domain, read } = rule, location = rule.redirects.find(({ pattern }) => pattern === "")?.location;
+    const base = new URL(`http://${domain || "service.invalid"}`);
+    const url = location === undefined ? null : URL.parse(location, base);
+    if (url?.host !== base.host) continue;
+    const next = rules.find((each) =>
+      each.domain === domain && (domain !== "" || each.read === read) && matchesPath(each, url.pathname)
+    );
+    if (next !== rule) continue;
+    throw invalid(
+      entryOf(read.section, "x-hypercore")!,
+      `the redirect to ${location} leads to its own route again; give it a path with exact: true, or another target`,
+    );
   }
 }
 

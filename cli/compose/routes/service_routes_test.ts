@@ -45,6 +45,23 @@ Deno.test("a host port of a service with routes is no way through the proxy, and
   assert.match(notes, /host port 8080 reaches the service without the protections of its routes/);
 });
 
+Deno.test("a redirect may lead to another route, host or port", async () => {
+  const web = (redirect: string) => service({ routes: [{ domain: "a.test", redirect }] });
+  const app = service({ routes: [{ domain: "a.test", path: "/app" }] });
+  for (const target of ["/app", "https://b.test", "https://a.test:8443"]) {
+    await readServices({ web: web(target), app });
+  }
+});
+
+Deno.test("no note promises a URL to a service whose routes give it none", async () => {
+  const { notes } = await readServices({
+    own: service({ routes: [{ basic_auth: ANN }] }),
+    named: service({ routes: [{ domain: "a.test", basic_auth: ANN }] }),
+    refused: { ports: ["3000"], labels: { "traefik.http.routers.a.middlewares": "sso@file" } },
+  });
+  assert.deepEqual(notes.match(/\w+(?=\.ports.*served at the service's URL)/g), ["own"]);
+});
+
 Deno.test("an invalid route is refused with its position and the reason", async () => {
   const many = (length: number) => Array.from({ length }, (_, i) => `10.0.0.${i}`);
   const cases: [unknown, RegExp, ports?: unknown[]][] = [
@@ -60,6 +77,8 @@ Deno.test("an invalid route is refused with its position and the reason", async 
     [[{ path: "/api/*" }], /contain no pattern/],
     [[{ path: "/".repeat(MAX_ROUTE_TEXT_LENGTH + 1) }], /more than 256 bytes/],
     [[{ redirect: "b.test" }], /cannot redirect to "b.test"/],
+    [[{ redirect: "/app" }], /the redirect to \/app leads to its own route again/],
+    [[{ domain: "a.test", path: "/a", redirect: "https://a.test/a/b" }], /leads to its own route again/],
     [[{ path: "/a" }, { path: "/%61/" }], /two routes have the path "\/a"/],
     [[{ path: "/a" }], /needs a TCP port/, []],
     [[{ path: "/a" }], /routes need port 443/, ["443:3000"]],

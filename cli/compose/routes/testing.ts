@@ -1,11 +1,11 @@
 import { readFiles } from "../testing.ts";
 
-/** Reads services, which need no image and no doubled `$`. Returns their templates, a line for each route, and the notes. */
+/** Reads services, which need no image and no doubled `$`. Returns their templates, a line for each route, and the notes and warnings. */
 export async function readServices(given: Record<string, object>) {
   const services = Object.fromEntries(
     Object.entries(given).map(([name, keys]) => [name, { image: name, ...keys }]),
   );
-  const { application, notes } = await readFiles({
+  const { application, notes, warnings } = await readFiles({
     "compose.yaml": JSON.stringify({ services }).split("$").join("$$"),
   });
   const routes = application.services.flatMap(({ name, template }) =>
@@ -26,6 +26,6 @@ export async function readServices(given: Record<string, object>) {
   return {
     templates: application.services.map(({ template }) => template!),
     routes,
-    notes: notes.join("\n"),
+    notes: [...notes, ...warnings].join("\n"),
   };
 }

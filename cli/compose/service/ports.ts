@@ -35,6 +35,7 @@ import type { ServiceDraft } from "./service_draft.ts";
 
 /** Host ports for HTTP and HTTPS. Several services can share them, because the proxies route by host name. */
 export const URL_PORTS = [80, 443];
+const SERVED_AT_URL = "no host port is given, so it is served at the service's URL, for HTTP only";
 /** Values of `app_protocol` with which a port goes through the HTTP proxy. */
 const HTTP_PROTOCOLS = ["http", "h2c", "http2", "grpc"];
 
@@ -147,10 +148,13 @@ function serveAtUrl(item: Value, { target }: PortEntry, { template, project }: S
   for (const hostPort of free) template.ports[hostPort] = port;
   project.notes.add(
     item,
-    free.length === 0 || count > 1
-      ? "the port is not opened, because no host port is given"
-      : "no host port is given, so it is served at the service's URL, for HTTP only",
+    free.length === 0 || count > 1 ? "the port is not opened, because no host port is given" : SERVED_AT_URL,
   );
+}
+
+/** Withdraws the note that a port is served at the URL of a service, which has none after all. */
+export function withdrawUrlNote(section: Value, notes: Notes): void {
+  for (const item of itemsOf(entryOf(section, "ports"))) notes.withdraw(item, SERVED_AT_URL);
 }
 
 /**
