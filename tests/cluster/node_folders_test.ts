@@ -52,8 +52,8 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
     const { holderName, name } = volumeOf(part);
     return `${shop.nodes.find((node) => node.name === holderName)!.dataDir}/volumes/${name}/data`;
   };
-  const mountsOf = (service: string) =>
-    n1.running.cluster.core.replicas("site").map(({ workload }) => workload)
+  const mountsOf = (service: string, application = "site") =>
+    n1.running.cluster.core.replicas(application).map(({ workload }) => workload)
       .filter(({ status, sourceRequest }) =>
         status === "running" && sourceRequest!.replica!.service === service
       )
@@ -170,6 +170,23 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       ]);
     },
   );
+
+  await step("a failed rollout keeps the volume on which a service has served", async () => {
+    const services = {
+      queue: { image: "db:1", healthcheck: { test: ["CMD", "true"] }, volumes: [`${srv}/jobs:/jobs`] },
+    };
+    const jobs = `${dir}/jobs/compose.yaml`;
+    const deploy = (services: object, ...flags: string[]) => {
+      write(jobs, JSON.stringify({ services }));
+      return cli(n2, ["up", "-f", jobs, "--yes", ...flags], { isRoot: true });
+    };
+    write(`${srv}/jobs/1`, "job");
+    assert.equal((await deploy(services)).code, 0);
+    const worker = { image: "broken:1", depends_on: { queue: { condition: "service_healthy" } } };
+    const { code, err } = await deploy({ ...services, worker }, "--copies", "2");
+    assert.match(err, /queue\.1: healthy(.*\n)*note: jobs keeps .*jobs in the volume/);
+    assert.deepEqual([code, mountsOf("queue", "jobs")], [1, ["/jobs volume"]]);
+  });
 
   await step("small configuration is sent along, and check names what stays on one node", async () => {
     write(`${srv}/conf/sub/site.conf`, "first");

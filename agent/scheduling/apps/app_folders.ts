@@ -14,7 +14,7 @@ import type { AppStore } from "./app_store.ts";
 import { refusal } from "./check_application.ts";
 
 export interface AppFoldersOptions {
-  store: Pick<AppStore, "releases" | "folders">;
+  store: Pick<AppStore, "releases" | "folders" | "rollout">;
   volumeRecords: Pick<VolumeRecords, "holders">;
 }
 
@@ -30,8 +30,8 @@ export class AppFolders {
   }
 
   /**
-   * Returns the folders that count now. Omits one whose volume was removed, and one that the services still use themselves because
-   * the rollout of its volume has failed.
+   * Returns the folders that count now. Omits one whose volume was removed, and one to which the services go back because the
+   * rollout of its volume has failed before any of them worked with it.
    */
   of(application: string): Folders {
     const { store, volumeRecords } = this.#options;
@@ -41,9 +41,11 @@ export class AppFolders {
     const used = new Set(templates.flatMap(requestedVolumes));
     const bound = templates.flatMap(({ mounts }) => mounts).filter(({ type }) => type === "bind")
       .map(({ source }) => nearest(posix.resolve("/", source), stored.volumes)?.volume);
+    const written = store.rollout(application)?.value.writtenVolumes ?? [];
+    const isAbandoned = (volume: string) => bound.includes(volume) && !written.includes(volume);
     const kept = stored.volumes.filter(({ volume }) =>
       volume !== "" &&
-      (used.has(volume) || (!bound.includes(volume) && volumeRecords.holders(volume).length > 0))
+      (used.has(volume) || (!isAbandoned(volume) && volumeRecords.holders(volume).length > 0))
     );
     const volumes = stored.volumes.filter((each) =>
       each.volume === "" ? nearest(each.path, kept) !== undefined : kept.includes(each)

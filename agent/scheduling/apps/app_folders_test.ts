@@ -8,7 +8,10 @@ import { AppFolders, type AppFoldersOptions } from "./app_folders.ts";
 const VOLUME = { type: "volume", source: "shop.a" }, BIND = { type: "bind", source: "/a/b" };
 
 /** Returns the folders of an application that has moved /a, and whose current revisions have one mount each. */
-function foldersOf(mounts: typeof BIND[], { exists = true } = {}): AppFolders {
+function foldersOf(
+  mounts: typeof BIND[],
+  { exists = true, writtenVolumes = [] as string[] } = {},
+): AppFolders {
   const stored = create(AppFoldersSchema, {
     volumes: [{ path: "/a", volume: "shop.a" }, { path: "/a/nfs" }],
   });
@@ -16,7 +19,11 @@ function foldersOf(mounts: typeof BIND[], { exists = true } = {}): AppFolders {
     create(ServiceReleaseSchema, { service: { template: { mounts: [mount] } } })
   );
   return new AppFolders(fake<AppFoldersOptions>({
-    store: { folders: () => stored, releases: () => releases },
+    store: {
+      folders: () => stored,
+      releases: () => releases,
+      rollout: () => ({ value: { writtenVolumes } }),
+    },
     volumeRecords: { holders: () => exists ? [{}] : [] },
   }));
 }
@@ -29,6 +36,7 @@ Deno.test("a folder's volume counts unless the services have gone on with the fo
   const count = (...given: Parameters<typeof foldersOf>) => foldersOf(...given).of("shop").volumes.length;
   assert.deepEqual([count([VOLUME, BIND]), count([VOLUME], { exists: false }), count([])], [2, 2, 2]);
   assert.deepEqual([count([BIND]), count([], { exists: false })], [0, 0]);
+  assert.equal(count([BIND], { writtenVolumes: ["shop.a"] }), 2);
 });
 
 Deno.test("a folder gets neither a second volume nor one of another application", () => {

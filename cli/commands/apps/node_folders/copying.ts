@@ -16,7 +16,7 @@ import { copiesOf, type Wanted } from "./binds.ts";
 import { type Conversion, hasSource, usersOf } from "./conversions.ts";
 import { entriesToRead, type Surveyor } from "./survey.ts";
 
-/** Stops the services that use folders, and copies these into their volumes. After a failure, the services use the folders again. */
+/** Stops the services that use folders, and copies these into their volumes. After a failure, it starts them again. */
 export class Copying implements DeployTask {
   readonly #deployment: Surveyor & { wanted: Wanted };
   readonly #conversions: readonly Conversion[];
@@ -94,24 +94,30 @@ export class Copying implements DeployTask {
   }
 
   async undo(): Promise<void> {
-    const { io } = this.#deployment;
+    const { project: { application: { name } }, api, io } = this.#deployment;
     try {
       if (this.#filled.length + this.#stopped.length === 0) return;
-      const used = await this.#usedVolumes(), unused = this.#filled.filter((name) => !used.includes(name));
-      if (this.#stopped.length > 0 && used.length === 0) await this.#switch("start", this.#stopped);
-      for (const name of unused) await this.#remove(name);
+      const state = await findApplication(api, name), used = state ? await this.#usedVolumes() : [];
+      const kept = this.#conversions.filter(({ volume }) => used.includes(volume));
+      await io.err(formatLines(
+        kept.map(({ path, volume }) =>
+          `note: ${name} keeps ${path} in the volume ${volume}, which may have newer data`
+        ),
+      ));
+      const isRolling = kept.length > 0 && state!.status === "rolling out";
+      if (this.#stopped.length > 0 && !isRolling) await this.#switch("start", this.#stopped);
+      for (const volume of this.#filled) if (!used.includes(volume)) await this.#remove(volume);
     } catch (error) {
       await io.err(formatLines([`warning: ${reasonOf(error)}`]));
     }
   }
 
-  /** Returns those of the new volumes that the application keeps: during its rollout, or if it has no earlier revision to go back to. */
+  /** Returns the volumes that take the place of folders now. The agent decides which of them outlast a failed rollout. */
   async #usedVolumes(): Promise<string[]> {
     const { project: { application: { name } }, api } = this.#deployment;
-    if (await findApplication(api, name) === undefined) return [];
     const { folders } = await api.client(AppService).getFolders({ application: name })
       .catch(api.failure(`Cannot find out whether "${name}" uses its new volumes`));
-    return this.#filled.filter((each) => folders?.volumes.some(({ volume }) => volume === each));
+    return folders?.volumes.map(({ volume }) => volume) ?? [];
   }
 
   async #remove(name: string): Promise<void> {
