@@ -113,6 +113,37 @@ Deno.test("a successor whose cable was out for a moment does not take the addres
   }, [2, 3]);
 });
 
+Deno.test("the address leaves a holder whose link comes and goes", () => {
+  forSeeds((world, what) => {
+    const first = Object.assign(world.target!, { noticesCable: true });
+    for (let flaps = 0; flaps < 10; flaps++) {
+      if (flaps === 2) world.longestGapMs = 0;
+      first.isPlugged = false;
+      world.run(300);
+      first.isPlugged = true;
+      world.run(1_700);
+    }
+    world.run(SETTLE_MS);
+    assert.notEqual(assertSettled(world, world.machines, what), first, what);
+    assert.equal(world.longestGapMs, 0, what);
+  }, [2, 3]);
+});
+
+Deno.test("after a switch has restarted, the address returns soon and then stays", () => {
+  forSeeds((world, what) => {
+    for (const machine of world.machines) Object.assign(machine, { noticesCable: true, isPlugged: false });
+    world.run(30_000);
+    for (const machine of world.machines.toReversed()) {
+      machine.isPlugged = true;
+      world.run(500);
+    }
+    world.run(3_000);
+    const { having } = world;
+    world.run(SETTLE_MS);
+    assert.deepEqual([assertSettled(world, world.machines, what)], having, what);
+  }, [1, 3]);
+});
+
 Deno.test("the address stays on a LAN that loses a fifth of its packets", () => {
   forSeeds((world, what) => {
     const holder = world.target!;

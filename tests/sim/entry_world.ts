@@ -42,6 +42,8 @@ export class Machine {
   agent?: Agent;
   isOn = true;
   isPlugged = true;
+  /** Whether its interface reports it when the machine is not plugged in. */
+  noticesCable = false;
   isFrozen = false;
   isCordoned = false;
   /** Machines hear each other's gossip only within a side. The LAN is not affected. */
@@ -127,7 +129,8 @@ export class EntryWorld {
   #tick(machine: Machine, agent: Agent): void {
     agent.tickMs = this.nowMs + TICK_MS;
     const ballots = { address: this.#ballot(machine, "address"), command: this.#ballot(machine, "command") };
-    const lan = { link: { mac: machine.id }, answers: agent.answers.splice(0) };
+    const link = machine.noticesCable && !machine.isPlugged ? { problem: "no link" } : { mac: machine.id };
+    const lan = { link, answers: agent.answers.splice(0) };
     for (const effect of agent.address.tick(this.nowMs, ballots.address, lan)) this.#perform(machine, effect);
     const takesClients = ballots.command.fitness === FITNESS.ready;
     const others = ballots.command.others.filter(({ isLive }) => isLive).map(({ id }) => id)

@@ -8,6 +8,7 @@ import {
   PROBE_COPIES,
   PROBE_MS,
   RENEW_MS,
+  STEADY_LINK_MS,
   TICK_MS,
   UNUSED_PROBES,
 } from "./limits.ts";
@@ -60,6 +61,8 @@ export class AddressCore {
   #watch: Watch | undefined;
   #stranger: { mac: string; untilMs: number } | undefined;
   #failure: { problem: string; untilMs: number } | undefined;
+  /** Time from which the link counts as steady again. */
+  #steadyMs = -Infinity;
 
   /** What this node publishes, as of the last tick. */
   get standing(): Standing {
@@ -85,7 +88,8 @@ export class AddressCore {
   tick(nowMs: number, ballot: Ballot, { link, answers }: LanView): AddressEffect[] {
     if (nowMs >= (this.#failure?.untilMs ?? Infinity)) this.#failure = undefined;
     const obstacle = "problem" in link ? link.problem : this.#failure?.problem;
-    const fitness = obstacle === undefined ? ballot.fitness : FITNESS.unfit;
+    if ("problem" in link) this.#steadyMs = nowMs + STEADY_LINK_MS;
+    const fitness = obstacle === undefined ? this.#fitness(nowMs, ballot) : FITNESS.unfit;
     const hadAddress = this.#term !== undefined || this.#isLeftOver;
     // After a stall of this agent, the address has expired, and what it knows of the others is outdated.
     const hasExpired = nowMs - this.#renewal.atMs >= this.#renewal.lifetimeS * 1_000;
@@ -108,6 +112,12 @@ export class AddressCore {
     const problem = obstacle ?? (this.#stranger && strangerProblem(this.#stranger.mac));
     this.#standing = { fitness, term: this.#term, mac: "mac" in link ? link.mac : undefined, problem };
     return effects;
+  }
+
+  /** A node whose link has just returned lets the others go first, or it would take the address back between all outages. */
+  #fitness(nowMs: number, { fitness }: Ballot): number {
+    const yields = nowMs < this.#steadyMs && this.#term === undefined;
+    return yields ? Math.min(fitness, FITNESS.lastResort) : fitness;
   }
 
   #noteStranger(nowMs: number, { others }: Ballot, answers: readonly string[]): void {

@@ -15,6 +15,8 @@ export const LONE_LIFETIME_S = 120;
 export const RENEW_MS = 1_000;
 /** Time for which a node that has failed to add an address leaves it to others, milliseconds. */
 export const ASSIGN_RETRY_MS = 10_000;
+/** Time for which a node whose link has returned takes an address only if no other one can, milliseconds. */
+export const STEADY_LINK_MS = 15_000;
 /** Longest interval between announcements, milliseconds. After a change it doubles from {@linkcode TICK_MS}. */
 export const ANNOUNCE_MS = 16_000;
 /** Interval at which the successor probes an address that answers, milliseconds. */
