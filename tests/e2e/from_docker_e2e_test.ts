@@ -93,5 +93,11 @@ Deno.test("a project moves in from Docker with its data, and back", async (t) =>
     assert.equal(await docker.ok("exec", "shop-db-1", "sh", "-c", read), `new\nnew\nnew\n${hostname}\n`);
     assert.equal(await describeFiles(`${data}/odd`), odd);
     await until("Docker serves the port", async () => await page() === "built");
+    const stale = await shop.hypercore(["up", "--yes"]);
+    assert.match(
+      stale.err,
+      /may be newer than the volumes here.*"hypercore volume remove" for .*shop_data.*--from-docker/,
+    );
+    assert.equal(stale.code, 2);
   });
 });

@@ -24,8 +24,8 @@ export interface DockerContainer {
   Name: string;
   /** Id of its image. */
   Image: string;
-  /** `Running` is also true while it is paused or waits for a restart. */
-  State: { Running: boolean; Paused: boolean; Health?: { Status: string } };
+  /** `Running` is also true while it is paused or waits for a restart. `StartedAt` is as in RFC 3339. */
+  State: { Running: boolean; Paused: boolean; StartedAt: string; Health?: { Status: string } };
   Config: { Hostname: string; Image: string; Labels: Record<string, string> | null };
   HostConfig: {
     RestartPolicy: { Name: string; MaximumRetryCount: number };

@@ -1,6 +1,7 @@
 /** Keeps the first deployment of a project from starting empty while Docker has its data. */
 
 import { Code, ConnectError } from "@connectrpc/connect";
+import type { Volume } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { findApplication } from "../../../client/names.ts";
 import { normalizedName } from "../../../compose/model/project_files.ts";
 import { CommandError, UsageError } from "../../../exit.ts";
@@ -21,6 +22,8 @@ interface Finding {
   text: string;
   /** How to take it along. */
   command: string;
+  /** When Docker has last started a container of the project, milliseconds since the epoch; absent if that is unknown. */
+  startedAtMs?: number;
 }
 
 /**
@@ -30,11 +33,12 @@ interface Finding {
 export async function noticeDockerData(deployment: Deployment, engine: DockerEngine): Promise<void> {
   const { project: { application }, options, isDryRun, action, api, io } = deployment;
   if (await findApplication(api, application.name) !== undefined) return;
-  const finding = await askEngine(deployment, engine).catch((error) => {
+  const found = await askEngine(deployment, engine).catch((error) => {
     if (!(error instanceof CommandError)) throw error;
     return searchDisk(deployment, error.message);
   });
-  if (finding === undefined || await hasVolumes(deployment)) return;
+  const finding = found && comparedWith(await ownVolumes(deployment), found);
+  if (finding === undefined) return;
   const text = printable(finding.text, Infinity),
     ways = `${finding.command} takes it along, and --no-from-docker starts without it`;
   if (isDryRun) return await io.err(`warning: ${text}; ${ways}\n`);
@@ -69,6 +73,7 @@ async function askEngine(deployment: Deployment, engine: DockerEngine): Promise<
   return project && {
     text: `Docker has data of this project, in ${[...new Set(dataOf(project))].join(" and ")}`,
     command: `"hypercore up --from-docker${others.includes(project) ? ` -p ${project.name}` : ""}"`,
+    startedAtMs: Math.max(0, ...project.containers.map(({ State }) => Date.parse(State.StartedAt))),
   };
 }
 
@@ -111,13 +116,24 @@ function dataRoot(io: Deployment["io"]): string {
   }
 }
 
-/** Reports whether the application has run here before, and was removed without its volumes. */
-async function hasVolumes({ project: { application }, api }: Deployment): Promise<boolean> {
+/** Returns a finding unless the cluster has volumes of the project that are newer than Docker's last start of it. */
+function comparedWith(volumes: readonly Volume[], found: Finding): Finding | undefined {
+  if (volumes.length === 0) return found;
+  const { command, startedAtMs = 0 } = found;
+  if (volumes.every(({ createdAtMs }) => createdAtMs >= startedAtMs)) return undefined;
+  return {
+    text: "Docker has started this project again, and its data may be newer than the volumes here",
+    command: `after "hypercore volume remove" for ${volumes.map(({ name }) => name).join(", ")}, ${command}`,
+  };
+}
+
+/** Returns the volumes that the application has left when it was removed. */
+async function ownVolumes({ project: { application }, api }: Deployment): Promise<Volume[]> {
   const external = application.services.flatMap(({ externalVolumes }) => externalVolumes);
   const present = await presentVolumes(application, api).catch((error) =>
     ConnectError.from(error).code === Code.PermissionDenied
       ? []
       : api.failure("Cannot list the volumes")(error)
   );
-  return present.some(({ name }) => !external.includes(name));
+  return present.filter(({ name }) => !external.includes(name));
 }

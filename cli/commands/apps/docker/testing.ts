@@ -30,7 +30,7 @@ export function dockerContainer(name: string, volumes: Record<string, DockerVolu
     Id: name,
     Name: `/${name}`,
     Image: "sha256:1",
-    State: { Running: true, Paused: false },
+    State: { Running: true, Paused: false, StartedAt: "2026-01-01T00:00:00Z" },
     Config: {
       Hostname: number.repeat(12),
       Image: service,
