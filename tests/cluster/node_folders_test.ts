@@ -251,6 +251,25 @@ Deno.test("a token with a scope keeps deploying what root has taken from the nod
   assert.match((await up(["--yes"], ci)).err, /this token cannot copy .*other from a node/);
 });
 
+Deno.test("each deployment fails while a copied folder has no backup", async () => {
+  await using stack = new AsyncDisposableStack();
+  const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));
+  const { nodes: [node] } = stack.use(await startNodes(["n1"]));
+  node.engine.onExec = withoutShell();
+  const rows = `${await Deno.realPath(dir)}/rows`, file = `${dir}/site/compose.yaml`;
+  const db = { image: "db:1", healthcheck: { test: ["CMD", "true"] }, volumes: [`${rows}:/rows`] };
+  write(`${rows}/1`, "row");
+  write(file, JSON.stringify({ services: { db } }));
+  for (const flags of [["--backup", "every=1h", "--yes"], []]) {
+    const { code, err } = await runCli(["up", "-f", file, ...flags], {
+      env: { HYPERCORE_API: `127.0.0.1:${node.running.apiAddress.port}`, HYPERCORE_DATA_DIR: node.dataDir },
+      files: { [`${node.dataDir}/${TOKEN_FILE}`]: "root" },
+    });
+    assert.match(err, /"site" is deployed, but its data has no backup yet.* no other node can be reached/);
+    assert.equal(code, 1);
+  }
+});
+
 Deno.test("a folder for which the disk has no room is refused, and nothing changes", async () => {
   await using stack = new AsyncDisposableStack();
   const dir = stack.adopt(await Deno.makeTempDir(), (dir) => Deno.remove(dir, { recursive: true }));

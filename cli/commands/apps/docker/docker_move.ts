@@ -3,7 +3,6 @@ import { groupWith } from "../../../../agent/spec/service_groups.ts";
 import { AppService } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { ImageService } from "../../../../proto/gen/hypercore/v1/image_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
-import { apiError } from "../../../client/mod.ts";
 import { findApplication } from "../../../client/names.ts";
 import { readApplication } from "../../../compose/mod.ts";
 import { CommandError } from "../../../exit.ts";
@@ -12,7 +11,8 @@ import { formatBytes, printable } from "../../../output/mod.ts";
 import { composeInput } from "../../project.ts";
 import { importVolume } from "../../volumes/volume.ts";
 import type { Deployment, Filling } from "../deployment.ts";
-import { copiesOf, isProtected } from "../node_folders/binds.ts";
+import { takeFirstBackup } from "../first_backup.ts";
+import { hasOnlyBackups } from "../node_folders/binds.ts";
 import { protectionOf } from "../protection.ts";
 import type { Room } from "../room.ts";
 import { ProjectContainers } from "./containers.ts";
@@ -125,19 +125,12 @@ export class DockerMove {
   /** Takes the first backup if that is all that protects the data. */
   async finish(): Promise<void> {
     await this.#end();
-    const { api, project: { application } } = this.#deployment,
-      wanted = await protectionOf(application, this.#deployment);
-    if (
-      !this.#plan.copies.some(({ service }) =>
-        isProtected(service, wanted) && copiesOf(service, wanted) === 1
-      )
-    ) return;
-    await api.client(AppService).backup({ application: application.name }, { timeoutMs: 0 }).catch(
-      (error) => {
-        const { message } = apiError(`Cannot back up "${application.name}"`, api, error);
-        throw new CommandError(`"${application.name}" has moved in, but has no backup yet. ${message}`);
-      },
+    const deployment = this.#deployment,
+      wanted = await protectionOf(deployment.project.application, deployment);
+    const volumes = this.#plan.copies.flatMap(({ service, volume }) =>
+      hasOnlyBackups(service, wanted) ? volume : []
     );
+    if (volumes.length > 0) await takeFirstBackup(volumes, deployment);
   }
 
   async #end(): Promise<void> {

@@ -42,6 +42,11 @@ export function isProtected(service: Service, wanted: Wanted): boolean {
   return copiesOf(service, wanted) > 1 || wanted.hasBackup || service.template!.backup !== undefined;
 }
 
+/** Reports whether backups are all that protects a service's data. */
+export function hasOnlyBackups(service: Service, wanted: Wanted): boolean {
+  return isProtected(service, wanted) && copiesOf(service, wanted) === 1;
+}
+
 /** Returns the mounts that see each other's files, in groups. `pathOf` returns a text in which "/" separates the levels. */
 export function treesOf<T>(items: readonly T[], pathOf: (item: T) => string): T[][] {
   const paths = items.map(pathOf).sort((a, b) => a.length - b.length);

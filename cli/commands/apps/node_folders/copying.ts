@@ -80,19 +80,6 @@ export class Copying implements DeployTask {
     }
   }
 
-  /** Takes the first backup of data that has no copies, so that it is protected when the command ends. */
-  async finish(): Promise<void> {
-    const { project: { application: { name: application } }, api } = this.#deployment;
-    if (this.#conversions.every((each) => this.#copiesOf(each) > 1)) return;
-    await api.client(AppService).backup({ application }, { timeoutMs: 0 })
-      .catch((error) => {
-        const { message } = apiError(`Cannot back up "${application}"`, api, error);
-        throw new CommandError(
-          `"${application}" is deployed, but its folders have no backup yet. ${message}`,
-        );
-      });
-  }
-
   async undo(): Promise<void> {
     const { project: { application: { name } }, api, io } = this.#deployment;
     try {

@@ -9,14 +9,24 @@ import { isDeepStrictEqual } from "node:util";
 import { create } from "@bufbuild/protobuf";
 import { nearest, type Placed } from "../../../../agent/spec/folder_volumes.ts";
 import { isPinned } from "../../../../agent/spec/folders.ts";
+import { requestedVolumes } from "../../../../agent/spec/mounts.ts";
 import { AppFoldersSchema, type GetFoldersResponse } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { VolumeService } from "../../../../proto/gen/hypercore/v1/volume_pb.ts";
 import { CommandError } from "../../../exit.ts";
 import { formatLines, printable } from "../../../output/mod.ts";
 import type { Deployment, DeployTask } from "../deployment.ts";
+import { takeFirstBackup } from "../first_backup.ts";
 import { protectionOf } from "../protection.ts";
 import { planAllowances } from "./allowances.ts";
-import { type Bind, bindsOf, dataBinds, isProtected, treesToProtect, type Wanted } from "./binds.ts";
+import {
+  type Bind,
+  bindsOf,
+  dataBinds,
+  hasOnlyBackups,
+  isProtected,
+  treesToProtect,
+  type Wanted,
+} from "./binds.ts";
 import { type Conversion, hasSource, planConversions } from "./conversions.ts";
 import { Copying } from "./copying.ts";
 import { conversionLines, dataLine, dataOf, type FolderPlan, leftLine, sentLine } from "./data_list.ts";
@@ -73,7 +83,22 @@ export async function planNodeFolders(given: Deployment): Promise<DeployTask[]> 
       homes: known.homes,
     }),
     ...conversions.length > 0 ? [new Copying(conversions, deployment)] : [],
+    ...planFirstBackup([...converted, ...added], deployment),
   ];
+}
+
+/** Returns the task that backs up the copied folders that get no mirrors; none if there are none. */
+function planFirstBackup(
+  folders: readonly (Placed & { node: string })[],
+  deployment: Deployment & { wanted: Wanted },
+): DeployTask[] {
+  const mounted = deployment.project.application.services
+    .filter((service) => hasOnlyBackups(service, deployment.wanted) && isDeployed({ service }, deployment))
+    .flatMap(({ template }) => requestedVolumes(template!));
+  const volumes = folders.flatMap(({ volume, node }) =>
+    node !== "" && mounted.includes(volume) ? volume : []
+  );
+  return volumes.length > 0 ? [{ finish: () => takeFirstBackup(volumes, deployment) }] : [];
 }
 
 /** Returns the entries that conversions add to those that the application has. */
@@ -161,6 +186,6 @@ function reasonOf(
   return belongsToNode(path) ? "system" : mount.readOnly ? "read-only" : "unprotected";
 }
 
-function isDeployed({ service }: Bind, { services }: Deployment): boolean {
+function isDeployed({ service }: Pick<Bind, "service">, { services }: Deployment): boolean {
   return services.length === 0 || services.includes(service.name);
 }

@@ -1,0 +1,24 @@
+import { AppService } from "../../../proto/gen/hypercore/v1/app_pb.ts";
+import { apiError } from "../../client/mod.ts";
+import { CommandError } from "../../exit.ts";
+import type { Deployment } from "./deployment.ts";
+
+/**
+ * Backs a deployed application up unless it has a restore point with these volumes. So a deployment that is repeated after a failure
+ * does not end before its data is protected either. Throws {@linkcode CommandError}.
+ */
+export async function takeFirstBackup(
+  volumes: readonly string[],
+  { project: { application: { name: application } }, api }: Deployment,
+): Promise<void> {
+  const client = api.client(AppService);
+  try {
+    const { moments, unreachable } = await client.listBackups({ application });
+    const exists = moments.some((moment) => volumes.every((name) => moment.volumes.includes(name)));
+    // A deployment must be possible while the node with the backups is down.
+    if (!exists && unreachable.length === 0) await client.backup({ application }, { timeoutMs: 0 });
+  } catch (error) {
+    const { message } = apiError(`Cannot back up "${application}"`, api, error);
+    throw new CommandError(`"${application}" is deployed, but its data has no backup yet. ${message}`);
+  }
+}
