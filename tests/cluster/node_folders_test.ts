@@ -114,8 +114,13 @@ Deno.test("with copies, the folders of a node become volumes for good", async ({
       engine.images = new Set(["web:1", "db:1"]);
     }
     define(site, "broken:1");
-    await up(n1, ["--copies", "2", "--yes"], { code: 1 });
+    const { err } = await up(n1, ["--copies", "2", "--yes"], { code: 1 });
     await until("the folder is in use", () => mountsOf("web").join() === "/up bind,/state.db bind");
+    const left = err.match(/(?<=the failed replicas wrote; to delete it: hypercore ).*/g) ?? [];
+    assert(left.some((command) => command.includes("uploads")), err);
+    for (const command of left) {
+      await until(`${command} succeeds`, async () => (await cli(n1, command.split(" "))).code === 0);
+    }
     write(`${srv}/uploads/images/a`, "later");
     define(site);
   });

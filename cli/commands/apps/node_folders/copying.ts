@@ -22,6 +22,8 @@ export class Copying implements DeployTask {
   readonly #conversions: readonly Conversion[];
   #stopped: string[] = [];
   readonly #filled: string[] = [];
+  /** Whether all folders are copied, so that services may have started on the volumes. */
+  #isComplete = false;
 
   constructor(conversions: readonly Conversion[], deployment: Surveyor & { wanted: Wanted }) {
     this.#conversions = conversions.filter(hasSource);
@@ -78,6 +80,7 @@ export class Copying implements DeployTask {
         .catch(api.failure(action, interrupt));
       for (const name of volumes) volumeNodes[name] ??= volumeNode;
     }
+    this.#isComplete = true;
   }
 
   async undo(): Promise<void> {
@@ -93,7 +96,10 @@ export class Copying implements DeployTask {
       ));
       const isRolling = kept.length > 0 && state!.status === "rolling out";
       if (this.#stopped.length > 0 && !isRolling) await this.#switch("start", this.#stopped);
-      for (const volume of this.#filled) if (!used.includes(volume)) await this.#remove(volume);
+      const mayBeWritten = this.#isComplete && state !== undefined;
+      for (const volume of this.#filled) {
+        if (!used.includes(volume)) await this.#discard(volume, { mayBeWritten });
+      }
     } catch (error) {
       await io.err(formatLines([`warning: ${reasonOf(error)}`]));
     }
@@ -107,19 +113,17 @@ export class Copying implements DeployTask {
     return folders?.volumes.map(({ volume }) => volume) ?? [];
   }
 
-  async #remove(name: string): Promise<void> {
+  /** Removes a volume that no deployment will use, unless a replica may have confirmed writes to it before it failed. */
+  async #discard(name: string, { mayBeWritten }: { mayBeWritten: boolean }): Promise<void> {
     const { api, io } = this.#deployment, client = api.client(VolumeService);
     const fail = api.failure(`Cannot remove the unused volume "${name}"`);
     const { volumes } = await client.list({ name }).catch(fail);
     if (volumes.length === 0) return;
-    // A replica of the failed rollout may still be stopping.
-    await client.remove({ name }, { timeoutMs: 0 }).catch(() =>
-      io.err(
-        formatLines([
-          `note: no later deployment uses the volume ${name}; to delete it: hypercore volume remove ${name}`,
-        ]),
-      )
-    );
+    if (!mayBeWritten) return void await client.remove({ name }, { timeoutMs: 0 }).catch(fail);
+    await io.err(formatLines([
+      `note: no later deployment uses the volume ${name}, which has anything that the failed replicas wrote; ` +
+      `to delete it: hypercore volume remove ${name}`,
+    ]));
   }
 
   #copiesOf({ binds }: Conversion): number {
