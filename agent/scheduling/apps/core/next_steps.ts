@@ -185,10 +185,14 @@ function keep(
     ...desired.map(({ id }) => id),
     ...(rollout.phase === "failed" ? rollout.servingIds : []),
   ]);
-  for (const instance of instances.values()) {
-    const { id } = instance.workload;
-    if (!isDesired.has(id) && !tolerated.has(id)) starts.stop(instance, delayOf(situation, instance));
-  }
+  const unwanted = [...instances.values()].filter(({ workload: { id } }) =>
+    !isDesired.has(id) && !tolerated.has(id)
+  );
+  for (const instance of unwanted) starts.stop(instance, delayOf(situation, instance));
+  // A rollout that this node does not know yet may have halted a replica again. Its start would stop its successor.
+  const mayBeOutdated = unwanted.some((instance) =>
+    instance.isLive && isOfNewerRevision(situation, instance)
+  );
   const steps: AppStep[] = [];
   for (const { id } of rollout.halted) {
     if (!isDesired.has(id) && !instances.has(id) && !isStopped(id)) steps.push({ kind: "stop", id });
@@ -198,6 +202,7 @@ function keep(
     const { id } = replica;
     if (instances.has(id) || hasCompleted(situation, id) || rollout.suspendedIds.includes(id)) continue;
     const isHalted = rollout.halted.some((each) => each.id === id);
+    if (isHalted && mayBeOutdated) continue;
     if (replica.node !== undefined && !isDue(situation, replica)) continue;
     // No other node can be about to report a global replica.
     if (!isHalted && replica.node === undefined && !memory.hasHeld(`missing ${id}`, MISSING_MS, nowMs)) {
@@ -269,12 +274,20 @@ function partedOwners({ instances, memory, nowMs }: Situation, desired: readonly
  * switch to the new replicas. Replicas of a newer revision are probably not obsolete: this node has not yet received the record that
  * makes the revision the desired one, or the revision itself, which can take much longer.
  */
-function delayOf({ revision: desired, rollout, isKnown }: Situation, { workload }: ListedInstance): number {
-  const revision = workload.sourceRequest?.replica?.revision ?? "";
-  if (revision !== desired && numberOf(revision) >= numberOf(desired)) {
-    return isKnown(revision) ? ARRIVAL_MS : UNKNOWN_MS;
+function delayOf(situation: Situation, instance: ListedInstance): number {
+  if (isOfNewerRevision(situation, instance)) {
+    return situation.isKnown(revisionOf(instance)) ? ARRIVAL_MS : UNKNOWN_MS;
   }
-  return rollout.phase === "done" ? DRAIN_MS : 0;
+  return situation.rollout.phase === "done" ? DRAIN_MS : 0;
+}
+
+function isOfNewerRevision({ revision: desired }: Situation, instance: ListedInstance): boolean {
+  const revision = revisionOf(instance);
+  return revision !== desired && numberOf(revision) >= numberOf(desired);
+}
+
+function revisionOf({ workload }: ListedInstance): string {
+  return workload.sourceRequest?.replica?.revision ?? "";
 }
 
 function succeeded(situation: Situation, desired: readonly DesiredReplica[]): AppStep & { kind: "write" } {

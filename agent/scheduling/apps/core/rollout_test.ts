@@ -502,6 +502,24 @@ Deno.test("replicas of a newer revision run on until this node knows that it is 
   assert.deepEqual([bench.phase, bench.running], ["done", ["web.1 v2"]]);
 });
 
+Deno.test("an outdated rollback does not take the volume from a replica of a newer revision", () => {
+  const db = (tag: string) => ({ db: { image: `db:${tag}`, volume: "data" } });
+  const bench = deployed(db("v1"));
+  bench.deploy(db("sick"));
+  bench.advance(SETTLED_MS);
+  const { app, latest } = bench;
+  bench.deploy(db("slow"));
+  bench.advance(1_000);
+  assert.deepEqual([bench.phase, bench.running], ["rolling", ["db.1 slow"]]);
+  Object.assign(bench, { app, latest });
+  bench.changed();
+  bench.advance(ARRIVAL_MS / 2);
+  assert.deepEqual(bench.running, ["db.1 slow"]);
+  // The newer records never arrive.
+  bench.advance(ARRIVAL_MS + SETTLED_MS);
+  assert.deepEqual(bench.running, ["db.1 v1"]);
+});
+
 Deno.test("an application is updated while one of its replicas fails again and again", () => {
   const bench = deployed({ web: { image: "web:v1" }, worker: { image: "worker:v1" } });
   const worker = bench.instances.values().find(({ workload }) =>
