@@ -16,6 +16,7 @@ import { parseDomain } from "./domain.ts";
 import { writtenFolders } from "./folders.ts";
 import { type HealthSpec, parseHealth } from "./health_check.ts";
 import { ifSet, inRange, invalid } from "./invalid.ts";
+import { reservedMilliCpus } from "./cpu_limit.ts";
 import * as limits from "./limits.ts";
 import { reservedMemoryMib, usesFreeMemory } from "./memory_limit.ts";
 import { checkCopies, checkFileTarget, parseMounts } from "./mounts.ts";
@@ -67,8 +68,10 @@ export interface WorkloadSpec extends ContainerOptions {
   image: string;
   /** Digest of the image at the time of the spawn; absent before the first run. */
   imageDigest?: string;
-  /** CPU allocation, thousandths of a vCPU. */
+  /** CPU limit, thousandths of a vCPU. */
   milliCpus: number;
+  /** CPU that the node allocates: `milliCpus`, or 0 if that is only the default. */
+  reservedMilliCpus: number;
   memoryBytes: number;
   /** Whether the workload may use more memory than `memoryBytes`: see `memoryLimit`. */
   usesFreeMemory: boolean;
@@ -186,6 +189,7 @@ export function parseSpawn(request: VmSpawnRequest, context: ParseContext): Work
     image: parseImage(request.imageRef),
     imageDigest: parseImageDigest(request),
     milliCpus: parseCpus(request.cores, request.milliCpus),
+    reservedMilliCpus: reservedMilliCpus(request),
     memoryBytes: MEBIBYTE * inRange(reservedMemoryMib(request), {
       field: "memory",
       min: limits.MIN_MEMORY_MIB,

@@ -29,7 +29,7 @@ export interface Usage extends Capacity {
 export type Allocation =
   & Pick<
     WorkloadSpec,
-    | "milliCpus"
+    | "reservedMilliCpus"
     | "memoryBytes"
     | "name"
     | "domains"
@@ -81,10 +81,12 @@ export class AdmissionLedger {
     if (used.workloads >= MAX_WORKLOADS) {
       return refuse("exhausted", `the node has ${MAX_WORKLOADS} workloads, its limit`);
     }
-    if (allocation.milliCpus > left.milliCpus) {
+    if (allocation.reservedMilliCpus > Math.max(0, left.milliCpus)) {
       return refuse(
         "exhausted",
-        `${allocation.milliCpus / 1000} vCPUs are asked for, ${Math.max(0, left.milliCpus) / 1000} of ` +
+        `${allocation.reservedMilliCpus / 1000} vCPUs are asked for, ${
+          Math.max(0, left.milliCpus) / 1000
+        } of ` +
           `${this.capacity.milliCpus / 1000} are left`,
       );
     }
@@ -169,7 +171,7 @@ export class AdmissionLedger {
     if (allocation !== undefined) {
       this.#allocations.set(id, {
         ...allocation,
-        milliCpus: 0,
+        reservedMilliCpus: 0,
         memoryBytes: 0,
         runtime: undefined,
         ports: [],
@@ -292,7 +294,7 @@ function conflictingPort({ published, ownPorts }: Allocation, other: Allocation)
 function usageOf(allocations: Iterable<Allocation>): Usage {
   const usage = { milliCpus: 0, memoryBytes: 0, workloads: 0 };
   for (const allocation of allocations) {
-    usage.milliCpus += allocation.milliCpus;
+    usage.milliCpus += allocation.reservedMilliCpus;
     usage.memoryBytes += allocatedBytes(allocation);
     usage.workloads++;
   }

@@ -26,7 +26,7 @@ Deno.test("rule 5c: the restart policy depends on exit code and consecutive fail
 Deno.test("a job that exits 0 completes and releases everything but its name and log", async () => {
   const { manager, engine, proxy, clock } = await startManager({ vcpus: 1 });
   await using _manager = manager;
-  const { id, ended } = await manager.spawn(request({ name: "job" }));
+  const { id, ended } = await manager.spawn(request({ cores: 1, name: "job" }));
   engine.exit(id, 0);
   await settle();
   const state = workloadState(manager.get("job"), "");
@@ -36,8 +36,8 @@ Deno.test("a job that exits 0 completes and releases everything but its name and
   assert.deepEqual([manager.usage.milliCpus, manager.usage.memoryBytes, manager.usage.workloads], [0, 0, 1]);
   assert.equal((await engine.get(id)).status, "no-task");
   assert.equal((await engine.findLog(id))?.id, id);
-  await assert.rejects(manager.spawn(request({ name: "job" })), { code: "already-exists" });
-  await manager.spawn(request());
+  await assert.rejects(manager.spawn(request({ cores: 1, name: "job" })), { code: "already-exists" });
+  await manager.spawn(request({ cores: 1 }));
   clock.advance(600_000);
   await settle();
   assert.equal(manager.get("job").phase, "completed");

@@ -7,10 +7,10 @@ import { decodeLabels, encodeLabels, PAYLOAD_LABEL } from "./labels.ts";
 import { type Belief, reconcile } from "./reconcile.ts";
 import { planRoutes, publishedUrl, workloadUrl } from "./routes.ts";
 import { request } from "./testing.ts";
-import type { ReplicaSpec } from "../spec/mod.ts";
+import { parseSpawn, type ReplicaSpec } from "../spec/mod.ts";
 
 const claim = {
-  milliCpus: 1000,
+  reservedMilliCpus: 1000,
   memoryBytes: 100,
   domains: [],
   ports: [],
@@ -19,10 +19,22 @@ const claim = {
   mounts: [],
 };
 
+Deno.test("a workload that names no CPU fits on a node whose vCPUs are all allocated", () => {
+  const ledger = new AdmissionLedger({ milliCpus: 1000, memoryBytes: 2 ** 40 });
+  ledger.adopt("large", { ...claim, reservedMilliCpus: 2000 });
+  const spec = (fields: Parameters<typeof request>[0]) =>
+    parseSpawn(request(fields), { nodeName: "n1", reservedPorts: new Set() });
+  ledger.reserve("spawned", spec({}));
+  ledger.reserve("service", spec({ exceedsDefaults: true }));
+  ledger.reserve("machine", spec({ exceedsDefaults: true, runtime: { name: "vm" } }));
+  assert.equal(ledger.usage.milliCpus, 2000);
+  assert.throws(() => ledger.reserve("limited", spec({ milliCpus: 1 })), /0.001 vCPUs/);
+});
+
 Deno.test("rule 6b: admission never allocates more than the capacity", () => {
   const ledger = new AdmissionLedger({ milliCpus: 2000, memoryBytes: 1000 });
   ledger.reserve("a", claim);
-  assert.throws(() => ledger.reserve("b", { ...claim, milliCpus: 1001 }), {
+  assert.throws(() => ledger.reserve("b", { ...claim, reservedMilliCpus: 1001 }), {
     code: "exhausted",
     message: /1.001 vCPUs/,
   });

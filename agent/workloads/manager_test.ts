@@ -28,8 +28,8 @@ Deno.test("refused spawns are counted as failed ones", async () => {
     observe: (observation) => void (observation.kind === "spawn" && outcomes.push(observation.outcome)),
   });
   await using _manager = manager;
-  await manager.spawn(request());
-  await assert.rejects(manager.spawn(request()), { code: "exhausted" });
+  await manager.spawn(request({ cores: 1 }));
+  await assert.rejects(manager.spawn(request({ cores: 1 })), { code: "exhausted" });
   assert.deepEqual(outcomes, ["ok", "failed"]);
 });
 
@@ -48,9 +48,9 @@ Deno.test("a failed spawn leaves nothing behind", async () => {
 Deno.test("a node accepts a workload whose older instance is still ending", async () => {
   const { manager } = await startManager({ vcpus: 1 });
   await using _manager = manager;
-  const { id } = await manager.spawn(request({ name: "web" }));
-  await manager.dryRun(request({ name: "web", workloadId: id }));
-  await assert.rejects(manager.dryRun(request({ name: "web" })), { code: "exhausted" });
+  const { id } = await manager.spawn(request({ cores: 1, name: "web" }));
+  await manager.dryRun(request({ cores: 1, name: "web", workloadId: id }));
+  await assert.rejects(manager.dryRun(request({ cores: 1, name: "web" })), { code: "exhausted" });
 });
 
 Deno.test("a spawn whose last step fails is rolled back", async () => {
@@ -71,7 +71,9 @@ Deno.test("a spawn whose last step fails is rolled back", async () => {
 Deno.test("rule 6d: concurrent spawns never exceed the node's capacity", async () => {
   const { manager } = await startManager({ vcpus: 3 });
   await using _manager = manager;
-  const results = await Promise.allSettled(Array.from({ length: 10 }, () => manager.spawn(request())));
+  const results = await Promise.allSettled(
+    Array.from({ length: 10 }, () => manager.spawn(request({ cores: 1 }))),
+  );
   assert.equal(results.filter((result) => result.status === "fulfilled").length, 3);
   assert.equal(manager.usage.milliCpus, 3000);
 });
@@ -120,10 +122,10 @@ Deno.test("moves that wait for their health delay no other starts", async () => 
 Deno.test("a dry run allocates nothing", async () => {
   const { manager, engine, proxy } = await startManager({ vcpus: 1 });
   await using _manager = manager;
-  await manager.dryRun(request());
+  await manager.dryRun(request({ cores: 1 }));
   await assert.rejects(manager.dryRun(request({ cores: 2 })), { code: "exhausted" });
   proxy.takenPorts.add(8080);
-  await assert.rejects(manager.dryRun(request()), { code: "precondition" });
+  await assert.rejects(manager.dryRun(request({ cores: 1 })), { code: "precondition" });
   assert.deepEqual([await engine.list(), manager.usage.workloads, proxy.reserved], [[], 0, []]);
 });
 

@@ -77,7 +77,15 @@ Deno.test("workloads are placed, controlled, moved and drained on three agents",
     assert.equal(await nodeOf("--constraint", "zone=b"), "n3");
     assert.equal(await nodeOf("--constraint", "zone!=a", "--constraint", "disk=~^s"), "n3");
     assert.equal(await nodeOf("--node", "n2"), "n2");
-    web = await n1.spawn("--image", "test/web:1", "--ports", "8080:8080", "--name", "web", "--node", "n3");
+    web = await n1.spawn(
+      "--image",
+      "test/web:1",
+      "--ports",
+      "8080:8080",
+      "--name=web",
+      "--node=n3",
+      "--cpu=1",
+    );
     await known(web);
     assert.notEqual(await nodeOf("--spread", "zone"), "n3");
   });

@@ -173,7 +173,7 @@ export class Snapshots {
         isCordoned: header?.cordoned ?? false,
         capabilities: header?.beacon?.nodeCapabilities,
         free: {
-          milliCpus: milliCpus - usedMilliCpus,
+          milliCpus: Math.max(0, milliCpus - usedMilliCpus),
           memoryMib: Number((memoryBytes - usedMemoryBytes) >> 20n),
         },
       });

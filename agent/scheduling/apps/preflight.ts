@@ -315,7 +315,7 @@ function newReplicas(starts: readonly Start[], { action }: Subject): Successor[]
 }
 
 function usageOf(spec: WorkloadSpec): Usage {
-  return { milliCpus: spec.milliCpus, memoryBytes: allocatedBytes(spec), workloads: 1 };
+  return { milliCpus: spec.reservedMilliCpus, memoryBytes: allocatedBytes(spec), workloads: 1 };
 }
 
 /** Returns each text once, after the names of its nodes. */

@@ -10,6 +10,7 @@ import { hasEnded } from "../../cluster/state/core/instances.ts";
 import { MAX_ASKED, MAX_REASONS } from "../../cluster/state/core/limits.ts";
 import type { ListedInstance, NodeSummary } from "../../cluster/state/core/reads.ts";
 import type { Judgement } from "../../trust/policy/evaluate.ts";
+import { reservedMilliCpus } from "../../spec/cpu_limit.ts";
 import { allocatedMib } from "../../spec/memory_limit.ts";
 import { isVm } from "../../spec/vm.ts";
 import {
@@ -297,9 +298,11 @@ export class OfferRanking {
     const { capacity } = candidate;
     const group = this.#preference(candidate) + this.#spreadPoints(candidate);
     if (capacity === undefined) return group;
-    const freeMilliCpus = capacity.milliCpus - capacity.usedMilliCpus;
+    const freeMilliCpus = Math.max(0, capacity.milliCpus - capacity.usedMilliCpus);
     const free = Number(capacity.memoryBytes - capacity.usedMemoryBytes) - this.#wantedBytes();
-    if (free < 0 || freeMilliCpus < this.#wantedMilliCpus()) return group + WEIGHT.spread / 2;
+    if (free < 0 || freeMilliCpus < reservedMilliCpus(this.#options.request)) {
+      return group + WEIGHT.spread / 2;
+    }
     return group + WEIGHT.freeMemory * (free / Number(capacity.memoryBytes));
   }
 
@@ -359,11 +362,6 @@ export class OfferRanking {
 
   #wantedBytes(): number {
     return allocatedMib(this.#options.request) * MEBIBYTE;
-  }
-
-  #wantedMilliCpus(): number {
-    const { milliCpus, cores } = this.#options.request;
-    return milliCpus || (cores || 1) * 1_000;
   }
 }
 

@@ -298,7 +298,7 @@ export class GroupRoom {
     const specs = [this.#round.request, ...companions].map((request) =>
       parseSpawn(request, { nodeName: request.node, reservedPorts: new Set() })
     );
-    const milliCpus = specs.reduce((sum, spec) => sum + spec.milliCpus, 0);
+    const milliCpus = specs.reduce((sum, spec) => sum + spec.reservedMilliCpus, 0);
     const memoryBytes = specs.reduce((sum, spec) => sum + allocatedBytes(spec), 0);
     if (milliCpus <= room.freeMilliCpus && memoryBytes <= room.freeMemoryBytes) return;
     const amounts = (cpu: number, bytes: number) =>

@@ -50,6 +50,8 @@ export interface PlacementRequest {
   name?: string;
   image: string;
   milliCpus: number;
+  /** CPU that a node allocates; by default `milliCpus`. */
+  reservedMilliCpus?: number;
   memoryBytes: number;
   /** Whether the workload may exceed `milliCpus` while CPUs are idle. */
   usesIdleCpus?: boolean;

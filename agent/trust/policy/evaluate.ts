@@ -173,10 +173,8 @@ function addState({ node, reasons }: Verdict, policy: Policy, request: Placement
     add("it does not verify signatures", "permissions.required_signatures");
   }
   if (capacity === undefined) return;
-  if (request.milliCpus > capacity.milliCpus) {
-    const left = Math.max(0, capacity.milliCpus) / 1000;
-    add(`${request.milliCpus / 1000} vCPUs are asked for, ${left} are left`);
-  }
+  const [asked, left] = [request.reservedMilliCpus ?? request.milliCpus, Math.max(0, capacity.milliCpus)];
+  if (asked > left) add(`${asked / 1000} vCPUs are asked for, ${left / 1000} are left`);
   if (allocatedBytes(request) > capacity.memoryBytes) {
     add(`${askedMemoryText(request)}, ${mebibytes(capacity.memoryBytes)} are left`);
   }

@@ -11,7 +11,9 @@ const ADDRESS = "192.168.127.2";
 /** Starts a manager with a workload that sleeps after a minute. */
 async function withWorkload(fields: { milliCpus?: number; networks?: string[] } = {}) {
   const given = await startManager();
-  const workload = await given.manager.spawn(request({ sleepAfterMs: SLEEP_AFTER_MS, ...fields }));
+  const workload = await given.manager.spawn(
+    request({ sleepAfterMs: SLEEP_AFTER_MS, milliCpus: 1000, ...fields }),
+  );
   const events: string[] = [];
   const closing = new AbortController();
   const watching = (async () => {
@@ -101,7 +103,7 @@ Deno.test("a workload whose node has no room stays asleep with a reason until th
   await using test = await withWorkload({ milliCpus: 8000 });
   const { manager, clock, proxy, workload, events } = test;
   await test.pass(SLEEP_AFTER_MS);
-  const other = await manager.spawn(request({ ports: { 81: 80 } }));
+  const other = await manager.spawn(request({ cores: 1, ports: { 81: 80 } }));
   for (let i = 0; i < 2; i++) {
     proxy.sleeping.held.get(ADDRESS)!();
     await settle();
@@ -254,7 +256,7 @@ Deno.test("a sleeping workload needs no CPU while it moves, and stays asleep on 
   await using test = await withWorkload({ milliCpus: 8000 });
   const { manager, clock, proxy, engine, workload } = test;
   await test.pass(SLEEP_AFTER_MS);
-  const other = await manager.spawn(request({ ports: { 81: 80 } }));
+  const other = await manager.spawn(request({ cores: 1, ports: { 81: 80 } }));
   const successor = { nodeId: "n2", generation: 2, leaseMs: 1000 };
   const generation = await drain(clock, manager.hold(workload.id, successor));
   assert.deepEqual([workload.phase, manager.usage.milliCpus], ["backing-off", 1000]);
@@ -293,7 +295,7 @@ Deno.test("a workload whose next start cannot be prepared does not start on a fu
   await using test = await withWorkload({ milliCpus: 8000 });
   const { manager, engine, clock, workload: { id } } = test;
   await test.pass(SLEEP_AFTER_MS);
-  await manager.spawn(request({ ports: { 81: 80 } }));
+  await manager.spawn(request({ cores: 1, ports: { 81: 80 } }));
   await engine.end(id, { graceMs: 0 }); // as after a reboot
   engine.failNext("prepare", new RuntimeError("failed", "Cannot prepare it: the disk is full"));
   const next = await startManager({ engine, clock });
@@ -312,7 +314,7 @@ Deno.test("a workload that cannot fall asleep does not start again on a full nod
   engine.end = async (...args) => {
     engine.end = end;
     await end.apply(engine, args);
-    await manager.spawn(request({ ports: { 81: 80 } }));
+    await manager.spawn(request({ cores: 1, ports: { 81: 80 } }));
     throw new RuntimeError("timeout", "Cannot end it: containerd does not answer");
   };
   await test.pass(SLEEP_AFTER_MS);

@@ -46,12 +46,12 @@ export function allocationOf(
     spec: Allocation;
   },
 ): Allocation {
-  if (phase === "stopped") return { ...spec, runtime: undefined, milliCpus: 0, memoryBytes: 0 };
+  if (phase === "stopped") return { ...spec, runtime: undefined, reservedMilliCpus: 0, memoryBytes: 0 };
   if (phase !== "sleeping" && !(phase === "backing-off" && isAsleep)) return spec;
   return {
     ...spec,
     runtime: undefined,
-    milliCpus: 0,
+    reservedMilliCpus: 0,
     memoryBytes: Math.min(spec.memoryBytes, SLEEPING_BYTES),
   };
 }

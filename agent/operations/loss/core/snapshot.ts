@@ -10,7 +10,7 @@ import { TAG } from "../../../cluster/state/core/tags.ts";
 import { isReplaced } from "../../../storage/volumes/core/epochs.ts";
 import type { MirrorCopy, Register, Voter } from "../../../storage/volumes/core/register.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
-import { DEFAULT_CORES } from "../../../spec/limits.ts";
+import { reservedMilliCpus } from "../../../spec/cpu_limit.ts";
 import { allocatedMib } from "../../../spec/memory_limit.ts";
 import { mirrorsInSync } from "../../../storage/volumes/core/mirroring.ts";
 import type { Stamp } from "../../../../runtime/mirror/stamp.ts";
@@ -139,7 +139,7 @@ export function isLiveVoter({ nodes }: Pick<Snapshot, "nodes">, { id, nodeId }: 
 export function resourcesOf(workloads: readonly Pick<WorkloadInfo, "request">[]): Resources {
   const sum = { milliCpus: 0, memoryMib: 0 };
   for (const { request } of workloads) {
-    sum.milliCpus += request.milliCpus || (request.cores || DEFAULT_CORES) * 1000;
+    sum.milliCpus += reservedMilliCpus(request);
     sum.memoryMib += allocatedMib(request);
   }
   return sum;
