@@ -5,6 +5,7 @@ import type { NetworkRules } from "../../runtime/network/mod.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
 import { commonFolder } from "../spec/folders.ts";
+import type { LimitUse } from "../spec/limit_use.ts";
 import { MAX_HOST_PORTS, MAX_WORKLOADS } from "../spec/limits.ts";
 import { allocatedBytes, askedMemoryText } from "../spec/memory_limit.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
@@ -13,6 +14,14 @@ import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts"
 import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
 
 const NONE: ReadonlySet<string> = new Set();
+
+/** What an operator does if a resource of a node runs out. */
+export const REMEDIES = {
+  milliCpus: "lower cpus or --cpu, or raise the agent's --vcpu-limit",
+  memoryBytes: "lower mem_reservation, mem_limit or --mem, or add memory or a node",
+  workloads: "remove ended workloads, or add a node",
+  hostPorts: "publish fewer ports, or reach services by domains on one port",
+} as const;
 
 /** CPU and memory of a node that are available to workloads. */
 export interface Capacity {
@@ -57,6 +66,28 @@ export class AdmissionLedger {
     return usageOf(this.#allocations.values());
   }
 
+  /** Use of each resource. */
+  get limits(): LimitUse[] {
+    const { usage, capacity } = this;
+    const ports = new Set(this.#allocations.values().flatMap(hostPorts));
+    return [
+      {
+        name: "vCPUs",
+        used: usage.milliCpus / 1000,
+        max: capacity.milliCpus / 1000,
+        remedy: REMEDIES.milliCpus,
+      },
+      {
+        name: "MiB of memory for reservations",
+        used: mebibytes(usage.memoryBytes),
+        max: mebibytes(capacity.memoryBytes),
+        remedy: REMEDIES.memoryBytes,
+      },
+      { name: "places for workloads", used: usage.workloads, max: MAX_WORKLOADS, remedy: REMEDIES.workloads },
+      { name: "host ports", used: ports.size, max: MAX_HOST_PORTS, remedy: REMEDIES.hostPorts },
+    ];
+  }
+
   /** Returns what is left once the workloads with these ids have ended. */
   room(without: ReadonlySet<string>): Usage {
     const used = usageOf([...this.#allocations].filter(([id]) => !without.has(id)).map(([, other]) => other));
@@ -79,7 +110,7 @@ export class AdmissionLedger {
       memoryBytes: this.capacity.memoryBytes - used.memoryBytes,
     };
     if (used.workloads >= MAX_WORKLOADS) {
-      return refuse("exhausted", `the node has ${MAX_WORKLOADS} workloads, its limit`);
+      return refuse("exhausted", `the node has ${MAX_WORKLOADS} workloads, its limit; ${REMEDIES.workloads}`);
     }
     if (allocation.reservedMilliCpus > Math.max(0, left.milliCpus)) {
       return refuse(
@@ -87,21 +118,24 @@ export class AdmissionLedger {
         `${allocation.reservedMilliCpus / 1000} vCPUs are asked for, ${
           Math.max(0, left.milliCpus) / 1000
         } of ` +
-          `${this.capacity.milliCpus / 1000} are left`,
+          `${this.capacity.milliCpus / 1000} are left; ${REMEDIES.milliCpus}`,
       );
     }
     if (allocatedBytes(allocation) > left.memoryBytes) {
       return refuse(
         "exhausted",
         `${askedMemoryText(allocation)}, ${mebibytes(left.memoryBytes)} of ` +
-          `${mebibytes(this.capacity.memoryBytes)} MiB are left`,
+          `${mebibytes(this.capacity.memoryBytes)} MiB are left; ${REMEDIES.memoryBytes}`,
       );
     }
     const ports = new Set(
       [...others.map(([, other]) => other), allocation].flatMap(hostPorts),
     );
     if (ports.size > MAX_HOST_PORTS) {
-      return refuse("exhausted", `the node would have more than ${MAX_HOST_PORTS} host ports open`);
+      return refuse(
+        "exhausted",
+        `the node would have more than ${MAX_HOST_PORTS} host ports open; ${REMEDIES.hostPorts}`,
+      );
     }
     for (const [id, other] of others) {
       if (allocation.name !== undefined && other.name === allocation.name) {

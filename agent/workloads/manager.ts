@@ -5,6 +5,7 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import { isAnonymous } from "../../runtime/volumes/names.ts";
 import type { PortFailure } from "../proxy/mod.ts";
 import { parseBackup } from "../spec/backup_plan.ts";
+import type { LimitUse } from "../spec/limit_use.ts";
 import { MAX_GRACE_MS } from "../spec/limits.ts";
 import { parseIdOrName, parseSpawn, type WorkloadSpec } from "../spec/mod.ts";
 import { volumeNames } from "../spec/mounts.ts";
@@ -428,6 +429,11 @@ export class WorkloadManager implements AsyncDisposable {
 
   get usage(): Usage {
     return this.#context.ledger.usage;
+  }
+
+  /** Use of everything that admission counts. */
+  get limits(): LimitUse[] {
+    return this.#context.ledger.limits;
   }
 
   /** Stops the processes of all workloads because the machine shuts down; see {@linkcode shutDown}. */

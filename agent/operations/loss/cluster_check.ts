@@ -33,6 +33,7 @@ import type { Ports } from "../../../runtime/network/firewall/mod.ts";
 import type { PortProber, PortTarget } from "../../../runtime/network/probe/port_prober.ts";
 import { MAX_FOLDERS } from "../../spec/folder_volumes.ts";
 import { unpinnedPaths } from "../../spec/folders.ts";
+import { isNearlyUsedUp, type LimitUse } from "../../spec/limit_use.ts";
 import { hostPortsOf, hostPortsText, tcpPort } from "../../spec/ports.ts";
 import { MAX_COMPARED_PORTS, MAX_SAMPLED_NODES } from "../connectivity/own_network.ts";
 import type { Groundwork, Survey } from "../connectivity/survey.ts";
@@ -287,6 +288,8 @@ export interface ProbeOptions {
   membership: Pick<SerfMember, "members" | "self" | "serf">;
   prober: Pick<PortProber, "probe">;
   subnets?: Pick<Subnets, "clashes">;
+  /** Returns the use of everything that can run out. */
+  limits?: () => LimitUse[];
   tunnel?: Pick<NodeTunnel, "check" | "failure">;
   log: Log;
 }
@@ -326,6 +329,7 @@ export async function probeNode(
     ),
     tunnelPaths,
     addressClashes: [...options.subnets?.clashes ?? []],
+    limits: options.limits?.().filter(isNearlyUsedUp),
     tunnelFailure: options.tunnel?.failure,
     addresses: peerIds.length === 0 ? [] : ownAddresses(options),
   });

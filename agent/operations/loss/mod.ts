@@ -91,6 +91,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     offsite,
     log,
   });
+  const limits = () => [...manager.limits];
   const check = new ClusterCheck({
     config,
     dataDir,
@@ -103,6 +104,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     membership,
     network,
     subnets: options.subnets,
+    limits,
     tunnel,
     prober,
     survey,
@@ -161,6 +163,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
         network,
         prober,
         subnets: options.subnets,
+        limits,
         tunnel,
         log,
         nodeId,

@@ -11,6 +11,7 @@ import { majorityOf } from "../../../storage/volumes/core/register.ts";
 import { copiesAdvice } from "./copies_advice.ts";
 import { type Finding, STATUSES } from "./finding.ts";
 import { type Fate, OUTCOMES } from "./forecast.ts";
+import { limitFindings } from "./limit_findings.ts";
 import { networkFindings } from "./network_findings.ts";
 import {
   backupCommand,
@@ -186,6 +187,7 @@ export function problemsOf(snapshot: Snapshot): Finding[] {
     ...majority(snapshot),
     ...unreachableNodes(snapshot),
     ...live.flatMap(ownProblems),
+    ...limitFindings(live),
     ...clocks(live),
     ...versions(live),
     ...networkFindings(snapshot),

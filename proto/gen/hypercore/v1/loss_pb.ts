@@ -12,7 +12,7 @@ import type { Message } from "@bufbuild/protobuf";
  * Describes the file hypercore/v1/loss.proto.
  */
 export const file_hypercore_v1_loss: GenFile = /*@__PURE__*/
-  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcijwEKB0ZpbmRpbmcSDgoGc3RhdHVzGAEgASgJEg0KBXRvcGljGAIgASgJEg8KB3N1YmplY3QYAyABKAkSDAoEdGV4dBgEIAEoCRIOCgZyZW1lZHkYBSABKAkSDwoHb3V0Y29tZRgGIAEoCRITCgttYXhfbG9zc19tcxgHIAEoBBIQCghjb21tYW5kcxgIIAMoCSIgCg9QbGFuTG9zc1JlcXVlc3QSDQoFbm9kZXMYASADKAkizwEKCExvc3NQbGFuEiUKBW5vZGVzGAEgAygLMhYuaHlwZXJjb3JlLnYxLkxvc3ROb2RlEhoKEm92ZXJyaWRlc19tYWpvcml0eRgCIAEoCBIpCgd2b2x1bWVzGAMgAygLMhguaHlwZXJjb3JlLnYxLkxvc3RWb2x1bWUSLQoJd29ya2xvYWRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkxvc3RXb3JrbG9hZBIUCgxsb3N0X2JhY2t1cHMYBSADKAkSEAoId2FybmluZ3MYBiADKAkiJAoITG9zdE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSJzCgpMb3N0Vm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFQoNcmVzdG9yZV9hdF9tcxgDIAEoAxIQCghtb3ZlZF90bxgEIAEoCRISCgppc19vZmZzaXRlGAUgASgIEg4KBm1pcnJvchgGIAEoCSJFCgxMb3N0V29ya2xvYWQSDAoEbmFtZRgBIAEoCRIQCghvYnN0YWNsZRgCIAEoCRIVCg1lbXB0eV92b2x1bWVzGAMgAygJIjwKEkRlY2xhcmVMb3N0UmVxdWVzdBINCgVub2RlcxgBIAMoCRIXCg9nb25lX3ZvbHVtZV9pZHMYAiADKAkiKAoITG9zc1N0ZXASDAoEdGV4dBgBIAEoCRIOCgZmYWlsZWQYAiABKAgiRgoMUHJvYmVSZXF1ZXN0EhUKDWltYWdlX2RpZ2VzdHMYASADKAkSEAoIcGVlcl9pZHMYAiADKAkSDQoFcGF0aHMYCiADKAkiigQKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhkKEW5lZWRzX25vX21ham9yaXR5GAUgASgIEhIKCmhhc19yZXN0aWMYBiABKAgSDwoHcmVmdXNhbBgHIAEoCRIVCg1pbWFnZV9kaWdlc3RzGAggAygJEi4KDGNsb3NlZF9wb3J0cxgJIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0Ei4KDHR1bm5lbF9wYXRocxgKIAMoCzIYLmh5cGVyY29yZS52MS5UdW5uZWxQYXRoEhYKDnR1bm5lbF9mYWlsdXJlGAsgASgJEhUKDXBvcnRfZmFpbHVyZXMYDCADKAkSMgoQY2xvc2VkX3VkcF9wb3J0cxgNIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0EjMKD2FkZHJlc3NfY2xhc2hlcxgUIAMoCzIaLmh5cGVyY29yZS52MS5BZGRyZXNzQ2xhc2gSFgoOcmVmdXNlc19jb3BpZXMYHiABKAgSFQoNcmVmdXNlZF9wYXRocxgyIAMoCRITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMt0BCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCghQbGFuTG9zcxIdLmh5cGVyY29yZS52MS5QbGFuTG9zc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9zc1BsYW4SSQoLRGVjbGFyZUxvc3QSIC5oeXBlcmNvcmUudjEuRGVjbGFyZUxvc3RSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NTdGVwMAEymQMKD0xvc3NQZWVyU2VydmljZRI8CgVQcm9iZRIaLmh5cGVyY29yZS52MS5Qcm9iZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTm9kZVByb2JlEmEKEFJlc3RvcmVBYmFuZG9uZWQSJS5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlEkwKCUxpc3RNb3ZlcxIeLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RNb3Zlc1Jlc3BvbnNlEkYKB0VuZE1vdmUSHC5oeXBlcmNvcmUudjEuRW5kTW92ZVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRW5kTW92ZVJlc3BvbnNlEk8KCkxpc3RDb3BpZXMSHy5oeXBlcmNvcmUudjEuTGlzdENvcGllc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_tunnel]);
+  fileDesc("ChdoeXBlcmNvcmUvdjEvbG9zcy5wcm90bxIMaHlwZXJjb3JlLnYxIiMKDENoZWNrUmVxdWVzdBITCgthcHBsaWNhdGlvbhgBIAEoCSI4Cg1DaGVja1Jlc3BvbnNlEicKCGZpbmRpbmdzGAEgAygLMhUuaHlwZXJjb3JlLnYxLkZpbmRpbmcijwEKB0ZpbmRpbmcSDgoGc3RhdHVzGAEgASgJEg0KBXRvcGljGAIgASgJEg8KB3N1YmplY3QYAyABKAkSDAoEdGV4dBgEIAEoCRIOCgZyZW1lZHkYBSABKAkSDwoHb3V0Y29tZRgGIAEoCRITCgttYXhfbG9zc19tcxgHIAEoBBIQCghjb21tYW5kcxgIIAMoCSIgCg9QbGFuTG9zc1JlcXVlc3QSDQoFbm9kZXMYASADKAkizwEKCExvc3NQbGFuEiUKBW5vZGVzGAEgAygLMhYuaHlwZXJjb3JlLnYxLkxvc3ROb2RlEhoKEm92ZXJyaWRlc19tYWpvcml0eRgCIAEoCBIpCgd2b2x1bWVzGAMgAygLMhguaHlwZXJjb3JlLnYxLkxvc3RWb2x1bWUSLQoJd29ya2xvYWRzGAQgAygLMhouaHlwZXJjb3JlLnYxLkxvc3RXb3JrbG9hZBIUCgxsb3N0X2JhY2t1cHMYBSADKAkSEAoId2FybmluZ3MYBiADKAkiJAoITG9zdE5vZGUSCgoCaWQYASABKAkSDAoEbmFtZRgCIAEoCSJzCgpMb3N0Vm9sdW1lEgoKAmlkGAEgASgJEgwKBG5hbWUYAiABKAkSFQoNcmVzdG9yZV9hdF9tcxgDIAEoAxIQCghtb3ZlZF90bxgEIAEoCRISCgppc19vZmZzaXRlGAUgASgIEg4KBm1pcnJvchgGIAEoCSJFCgxMb3N0V29ya2xvYWQSDAoEbmFtZRgBIAEoCRIQCghvYnN0YWNsZRgCIAEoCRIVCg1lbXB0eV92b2x1bWVzGAMgAygJIjwKEkRlY2xhcmVMb3N0UmVxdWVzdBINCgVub2RlcxgBIAMoCRIXCg9nb25lX3ZvbHVtZV9pZHMYAiADKAkiKAoITG9zc1N0ZXASDAoEdGV4dBgBIAEoCRIOCgZmYWlsZWQYAiABKAgiRgoMUHJvYmVSZXF1ZXN0EhUKDWltYWdlX2RpZ2VzdHMYASADKAkSEAoIcGVlcl9pZHMYAiADKAkSDQoFcGF0aHMYCiADKAkisgQKCU5vZGVQcm9iZRIOCgZub3dfbXMYASABKAMSFwoPZGlza19mcmVlX2J5dGVzGAIgASgEEhgKEGRpc2tfdG90YWxfYnl0ZXMYAyABKAQSFAoMZGlza19yZXNlcnZlGAQgASgBEhkKEW5lZWRzX25vX21ham9yaXR5GAUgASgIEhIKCmhhc19yZXN0aWMYBiABKAgSDwoHcmVmdXNhbBgHIAEoCRIVCg1pbWFnZV9kaWdlc3RzGAggAygJEi4KDGNsb3NlZF9wb3J0cxgJIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0Ei4KDHR1bm5lbF9wYXRocxgKIAMoCzIYLmh5cGVyY29yZS52MS5UdW5uZWxQYXRoEhYKDnR1bm5lbF9mYWlsdXJlGAsgASgJEhUKDXBvcnRfZmFpbHVyZXMYDCADKAkSMgoQY2xvc2VkX3VkcF9wb3J0cxgNIAMoCzIYLmh5cGVyY29yZS52MS5DbG9zZWRQb3J0EjMKD2FkZHJlc3NfY2xhc2hlcxgUIAMoCzIaLmh5cGVyY29yZS52MS5BZGRyZXNzQ2xhc2gSFgoOcmVmdXNlc19jb3BpZXMYHiABKAgSFQoNcmVmdXNlZF9wYXRocxgyIAMoCRITCgtlbXB0eV9wYXRocxgzIAMoCRIRCglhZGRyZXNzZXMYFSADKAkSJgoGbGltaXRzGBYgAygLMhYuaHlwZXJjb3JlLnYxLkxpbWl0VXNlIloKCExpbWl0VXNlEgwKBG5hbWUYASABKAkSDAoEdXNlZBgCIAEoARILCgNtYXgYAyABKAESDgoGcmVtZWR5GAQgASgJEhUKDWlzX29mX2NsdXN0ZXIYBSABKAgiLAoMQWRkcmVzc0NsYXNoEgwKBHRleHQYASABKAkSDgoGcmVtZWR5GAIgASgJIisKCkNsb3NlZFBvcnQSDwoHbm9kZV9pZBgBIAEoCRIMCgRwb3J0GAIgASgNIpsBChdSZXN0b3JlQWJhbmRvbmVkUmVxdWVzdBI+CgVhdF9tcxgBIAMoCzIvLmh5cGVyY29yZS52MS5SZXN0b3JlQWJhbmRvbmVkUmVxdWVzdC5BdE1zRW50cnkSEwoLb2Zmc2l0ZV9pZHMYAiADKAkaKwoJQXRNc0VudHJ5EgsKA2tleRgBIAEoCRINCgV2YWx1ZRgCIAEoAzoCOAEiGgoYUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlIiQKEExpc3RNb3Zlc1JlcXVlc3QSEAoIbm9kZV9pZHMYASADKAkiPgoRTGlzdE1vdmVzUmVzcG9uc2USKQoFbW92ZXMYASADKAsyGi5oeXBlcmNvcmUudjEuUmVjZWl2ZWRNb3ZlIksKDFJlY2VpdmVkTW92ZRIKCgJpZBgBIAEoCRIMCgRmcm9tGAIgASgJEhIKCnZvbHVtZV9pZHMYAyADKAkSDQoFYXRfbXMYBCABKAEiTwoORW5kTW92ZVJlcXVlc3QSCgoCaWQYASABKAkSDAoEZnJvbRgCIAEoCRISCgp2b2x1bWVfaWRzGAMgAygJEg8KB2lzX2tlcHQYBCABKAgiEQoPRW5kTW92ZVJlc3BvbnNlIhMKEUxpc3RDb3BpZXNSZXF1ZXN0IpkBChJMaXN0Q29waWVzUmVzcG9uc2USPAoGc3RhbXBzGAEgAygLMiwuaHlwZXJjb3JlLnYxLkxpc3RDb3BpZXNSZXNwb25zZS5TdGFtcHNFbnRyeRIWCg5yZWZ1c2VzX2NvcGllcxgCIAEoCBotCgtTdGFtcHNFbnRyeRILCgNrZXkYASABKAkSDQoFdmFsdWUYAiABKAk6AjgBMt0BCgtMb3NzU2VydmljZRJACgVDaGVjaxIaLmh5cGVyY29yZS52MS5DaGVja1JlcXVlc3QaGy5oeXBlcmNvcmUudjEuQ2hlY2tSZXNwb25zZRJBCghQbGFuTG9zcxIdLmh5cGVyY29yZS52MS5QbGFuTG9zc1JlcXVlc3QaFi5oeXBlcmNvcmUudjEuTG9zc1BsYW4SSQoLRGVjbGFyZUxvc3QSIC5oeXBlcmNvcmUudjEuRGVjbGFyZUxvc3RSZXF1ZXN0GhYuaHlwZXJjb3JlLnYxLkxvc3NTdGVwMAEymQMKD0xvc3NQZWVyU2VydmljZRI8CgVQcm9iZRIaLmh5cGVyY29yZS52MS5Qcm9iZVJlcXVlc3QaFy5oeXBlcmNvcmUudjEuTm9kZVByb2JlEmEKEFJlc3RvcmVBYmFuZG9uZWQSJS5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlcXVlc3QaJi5oeXBlcmNvcmUudjEuUmVzdG9yZUFiYW5kb25lZFJlc3BvbnNlEkwKCUxpc3RNb3ZlcxIeLmh5cGVyY29yZS52MS5MaXN0TW92ZXNSZXF1ZXN0Gh8uaHlwZXJjb3JlLnYxLkxpc3RNb3Zlc1Jlc3BvbnNlEkYKB0VuZE1vdmUSHC5oeXBlcmNvcmUudjEuRW5kTW92ZVJlcXVlc3QaHS5oeXBlcmNvcmUudjEuRW5kTW92ZVJlc3BvbnNlEk8KCkxpc3RDb3BpZXMSHy5oeXBlcmNvcmUudjEuTGlzdENvcGllc1JlcXVlc3QaIC5oeXBlcmNvcmUudjEuTGlzdENvcGllc1Jlc3BvbnNlYgZwcm90bzM", [file_hypercore_v1_tunnel]);
 
 /**
  * @generated from message hypercore.v1.CheckRequest
@@ -66,7 +66,7 @@ export type Finding = Message<"hypercore.v1.Finding"> & {
   /**
    * "node", "application" or "workload" for what happens if a node dies. Otherwise "majority", "unreachable", "runtime", "disk",
    * "clock", "version", "port", "addresses", "tunnel", "network", "firewall", "backup", "offsite",
-   * "restore", "volume", "entry", "domain", "suspended" or "policy".
+   * "restore", "volume", "entry", "domain", "suspended", "limit" or "policy".
    *
    * @generated from field: string topic = 2;
    */
@@ -493,6 +493,13 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
    * @generated from field: repeated string addresses = 21;
    */
   addresses: string[];
+
+  /**
+   * What is nearly used up on it, or in its cluster.
+   *
+   * @generated from field: repeated hypercore.v1.LimitUse limits = 22;
+   */
+  limits: LimitUse[];
 };
 
 /**
@@ -501,6 +508,49 @@ export type NodeProbe = Message<"hypercore.v1.NodeProbe"> & {
  */
 export const NodeProbeSchema: GenMessage<NodeProbe> = /*@__PURE__*/
   messageDesc(file_hypercore_v1_loss, 11);
+
+/**
+ * How much is used of something that can run out.
+ *
+ * @generated from message hypercore.v1.LimitUse
+ */
+export type LimitUse = Message<"hypercore.v1.LimitUse"> & {
+  /**
+   * What is counted, such as "vCPUs".
+   *
+   * @generated from field: string name = 1;
+   */
+  name: string;
+
+  /**
+   * @generated from field: double used = 2;
+   */
+  used: number;
+
+  /**
+   * @generated from field: double max = 3;
+   */
+  max: number;
+
+  /**
+   * @generated from field: string remedy = 4;
+   */
+  remedy: string;
+
+  /**
+   * Whether all nodes share the limit.
+   *
+   * @generated from field: bool is_of_cluster = 5;
+   */
+  isOfCluster: boolean;
+};
+
+/**
+ * Describes the message hypercore.v1.LimitUse.
+ * Use `create(LimitUseSchema)` to create a new message.
+ */
+export const LimitUseSchema: GenMessage<LimitUse> = /*@__PURE__*/
+  messageDesc(file_hypercore_v1_loss, 12);
 
 /**
  * @generated from message hypercore.v1.AddressClash
@@ -524,7 +574,7 @@ export type AddressClash = Message<"hypercore.v1.AddressClash"> & {
  * Use `create(AddressClashSchema)` to create a new message.
  */
 export const AddressClashSchema: GenMessage<AddressClash> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 12);
+  messageDesc(file_hypercore_v1_loss, 13);
 
 /**
  * @generated from message hypercore.v1.ClosedPort
@@ -546,7 +596,7 @@ export type ClosedPort = Message<"hypercore.v1.ClosedPort"> & {
  * Use `create(ClosedPortSchema)` to create a new message.
  */
 export const ClosedPortSchema: GenMessage<ClosedPort> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 13);
+  messageDesc(file_hypercore_v1_loss, 14);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedRequest
@@ -572,7 +622,7 @@ export type RestoreAbandonedRequest = Message<"hypercore.v1.RestoreAbandonedRequ
  * Use `create(RestoreAbandonedRequestSchema)` to create a new message.
  */
 export const RestoreAbandonedRequestSchema: GenMessage<RestoreAbandonedRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 14);
+  messageDesc(file_hypercore_v1_loss, 15);
 
 /**
  * @generated from message hypercore.v1.RestoreAbandonedResponse
@@ -585,7 +635,7 @@ export type RestoreAbandonedResponse = Message<"hypercore.v1.RestoreAbandonedRes
  * Use `create(RestoreAbandonedResponseSchema)` to create a new message.
  */
 export const RestoreAbandonedResponseSchema: GenMessage<RestoreAbandonedResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 15);
+  messageDesc(file_hypercore_v1_loss, 16);
 
 /**
  * @generated from message hypercore.v1.ListMovesRequest
@@ -604,7 +654,7 @@ export type ListMovesRequest = Message<"hypercore.v1.ListMovesRequest"> & {
  * Use `create(ListMovesRequestSchema)` to create a new message.
  */
 export const ListMovesRequestSchema: GenMessage<ListMovesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 16);
+  messageDesc(file_hypercore_v1_loss, 17);
 
 /**
  * @generated from message hypercore.v1.ListMovesResponse
@@ -621,7 +671,7 @@ export type ListMovesResponse = Message<"hypercore.v1.ListMovesResponse"> & {
  * Use `create(ListMovesResponseSchema)` to create a new message.
  */
 export const ListMovesResponseSchema: GenMessage<ListMovesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 17);
+  messageDesc(file_hypercore_v1_loss, 18);
 
 /**
  * @generated from message hypercore.v1.ReceivedMove
@@ -657,7 +707,7 @@ export type ReceivedMove = Message<"hypercore.v1.ReceivedMove"> & {
  * Use `create(ReceivedMoveSchema)` to create a new message.
  */
 export const ReceivedMoveSchema: GenMessage<ReceivedMove> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 18);
+  messageDesc(file_hypercore_v1_loss, 19);
 
 /**
  * @generated from message hypercore.v1.EndMoveRequest
@@ -693,7 +743,7 @@ export type EndMoveRequest = Message<"hypercore.v1.EndMoveRequest"> & {
  * Use `create(EndMoveRequestSchema)` to create a new message.
  */
 export const EndMoveRequestSchema: GenMessage<EndMoveRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 19);
+  messageDesc(file_hypercore_v1_loss, 20);
 
 /**
  * @generated from message hypercore.v1.EndMoveResponse
@@ -706,7 +756,7 @@ export type EndMoveResponse = Message<"hypercore.v1.EndMoveResponse"> & {
  * Use `create(EndMoveResponseSchema)` to create a new message.
  */
 export const EndMoveResponseSchema: GenMessage<EndMoveResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 20);
+  messageDesc(file_hypercore_v1_loss, 21);
 
 /**
  * @generated from message hypercore.v1.ListCopiesRequest
@@ -719,7 +769,7 @@ export type ListCopiesRequest = Message<"hypercore.v1.ListCopiesRequest"> & {
  * Use `create(ListCopiesRequestSchema)` to create a new message.
  */
 export const ListCopiesRequestSchema: GenMessage<ListCopiesRequest> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 21);
+  messageDesc(file_hypercore_v1_loss, 22);
 
 /**
  * @generated from message hypercore.v1.ListCopiesResponse
@@ -745,7 +795,7 @@ export type ListCopiesResponse = Message<"hypercore.v1.ListCopiesResponse"> & {
  * Use `create(ListCopiesResponseSchema)` to create a new message.
  */
 export const ListCopiesResponseSchema: GenMessage<ListCopiesResponse> = /*@__PURE__*/
-  messageDesc(file_hypercore_v1_loss, 22);
+  messageDesc(file_hypercore_v1_loss, 23);
 
 /**
  * What the loss of a node means, before and after it. Implemented in agent/operations/loss/loss_service.ts.
