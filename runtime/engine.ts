@@ -365,6 +365,11 @@ export interface ExecOptions {
   window?: WindowSize;
   /** Whether disposal of the session kills the whole process group of the exec process, not only the process itself. */
   endsGroup?: boolean;
+  /**
+   * Set for the process of a health check. The limits for exec processes do not apply to it; instead, it replaces the container's
+   * previous one. A `shell` needs `stdin`, and outlives the engine: the next engine returns it for the same `args`, with unread output.
+   */
+  healthCheck?: "command" | "shell";
   signal?: AbortSignal;
 }
 

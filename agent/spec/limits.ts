@@ -91,8 +91,8 @@ export const MAX_HEALTH_COMMAND_LENGTH = 16_384;
 export const MAX_HEALTH_PATH_LENGTH = 1_024;
 /** Maximum number of concurrent health checks per node. */
 export const MAX_CONCURRENT_CHECKS = 64;
-/** Maximum number of long-lived shells for health checks per node. */
-export const MAX_CHECK_SHELLS = 128;
+/** Maximum number of shells for health checks that start at the same time, apart from those of workloads that are starting. */
+export const MAX_CONCURRENT_SHELL_STARTS = 4;
 
 /** Delay after which the agent removes a completed temporary job, in milliseconds. Usually the client removes the job earlier. */
 export const TEMPORARY_MS = 60_000;

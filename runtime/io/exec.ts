@@ -1,3 +1,5 @@
+import { createHash } from "node:crypto";
+import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import { isProcessOf } from "../container/processes.ts";
 import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
@@ -17,10 +19,19 @@ const UNDO_TIMEOUT_MS = 10_000;
 
 const SIGKILL = 9;
 
+/** Prefix of the exec ids of health checks. */
+export const CHECK_PREFIX = "check-";
+
+/** Name of the file beside the FIFOs of a health check's shell that has its {@linkcode shellKey}. Written once the shell runs. */
+const SHELL_FILE = "shell";
+
 /** Runs exec processes where containerd cannot start them: in a virtual machine. */
 export interface ExecRelay {
   /** Returns the spec of the process that containerd starts instead of `process`, and that has its streams, signals and exit code. */
-  prepare(execId: string, options: { process: ProcessSpec; endsGroup?: boolean }): ProcessSpec;
+  prepare(
+    execId: string,
+    options: { process: ProcessSpec } & Pick<ExecOptions, "endsGroup" | "healthCheck">,
+  ): ProcessSpec;
   /** Waits until the actual process runs, or throws why it does not. `pid` is that of containerd's process. */
   untilRunning(execId: string, options: { pid: number; signal?: AbortSignal }): Promise<void>;
   /** Undoes {@linkcode prepare}, also if that has failed. */
@@ -64,12 +75,8 @@ export async function startExec(
   options.signal?.throwIfAborted();
 
   await using undo = new AsyncDisposableStack();
-  const cleanUp = async () => {
-    await removeDirectory(directory, context.log);
-    await relay?.release(execId);
-  };
-  undo.defer(cleanUp);
-  const spec = relay?.prepare(execId, { process: wanted, endsGroup: options.endsGroup }) ?? wanted;
+  undo.defer(() => cleanUp(context));
+  const spec = relay?.prepare(execId, { ...options, process: wanted }) ?? wanted;
   await makePrivateDirectory(directory);
   const fifo = (name: string) => {
     const path = `${directory}/${name}`;
@@ -87,8 +94,6 @@ export async function startExec(
   const stdin = paths.stdin ? undo.use(new FifoWriter(libc, paths.stdin, { reader: "absent" })) : undefined;
 
   const process = new TaskProcess(client, id, { execId });
-  const waiting = new AbortController();
-  undo.defer(() => waiting.abort());
   undo.defer(() => abandon(process, context.log));
   let pid: number;
   try {
@@ -108,22 +113,79 @@ export async function startExec(
     throw execStartError(error, options.args[0], id);
   }
   if (tty && options.window) await process.resize(options.window);
-  const exited = process.wait(waiting.signal);
+  if (options.healthCheck === "shell") {
+    // Without the file, the next agent replaces the shell.
+    await Deno.writeTextFile(`${directory}/${SHELL_FILE}`, shellKey(options)).catch(() => {});
+  }
   undo.move();
+  // The group of a relay has only its own helpers.
+  const endsGroup = relay !== undefined || options.endsGroup === true;
+  return openSession({ process, pid, tty, stdin, stdout, stderr, endsGroup }, context);
+}
+
+/**
+ * Connects to the shell of a health check that an earlier agent has started. The shim keeps its FIFOs open, so it has noticed nothing.
+ * Returns undefined if it no longer runs. Throws RuntimeError.
+ */
+export async function resumeShell(id: string, context: ExecContext): Promise<ExecSession | undefined> {
+  const { client, libc, execId, directory } = context;
+  const process = new TaskProcess(client, id, { execId });
+  const state = await process.state();
+  if (state?.status !== Status.RUNNING && state?.status !== Status.PAUSED) return undefined;
+  using undo = new DisposableStack();
+  const stdout = undo.use(new FifoReader(libc, `${directory}/stdout`));
+  const stderr = undo.use(new FifoReader(libc, `${directory}/stderr`));
+  const stdin = new FifoWriter(libc, `${directory}/stdin`, { reader: "present" });
+  undo.move();
+  return openSession(
+    { process, pid: state.pid, tty: false, stdin, stdout, stderr, endsGroup: true },
+    context,
+  );
+}
+
+/** Returns a hash of a shell's arguments. Another version of the agent may run another script. */
+export function shellKey({ args }: Pick<ExecOptions, "args">): string {
+  return createHash("sha256").update(JSON.stringify(args)).digest("hex");
+}
+
+/** Returns the {@linkcode shellKey} of the process with this directory; undefined unless it is a shell whose start was completed. */
+export function shellKeyIn(directory: string): string | undefined {
+  try {
+    return Deno.readTextFileSync(`${directory}/${SHELL_FILE}`);
+  } catch {
+    return undefined;
+  }
+}
+
+function openSession(
+  parts: Omit<ExecSessionOptions, "exited" | "stopWaiting" | "cleanUp" | "log">,
+  context: ExecContext,
+): ExecSession {
+  const waiting = new AbortController();
   return new ExecSession({
-    process,
-    pid,
-    tty,
-    stdin,
-    stdout,
-    stderr,
-    exited,
+    ...parts,
+    exited: parts.process.wait(waiting.signal),
     stopWaiting: () => waiting.abort(),
-    // The group of a relay has only its own helpers.
-    endsGroup: relay !== undefined || options.endsGroup === true,
-    cleanUp,
+    cleanUp: () => cleanUp(context),
     log: context.log,
   });
+}
+
+async function cleanUp({ directory, execId, relay, log }: ExecContext): Promise<void> {
+  await removeDirectory(directory, log);
+  await relay?.release(execId);
+}
+
+/** Kills the process group of an exec process that runs. Container runtimes start each exec process in its own group. */
+export async function killGroup(
+  { containerId, execId }: TaskProcess,
+  { pid, log }: { pid: number; log: Log },
+): Promise<void> {
+  try {
+    if (await isProcessOf(containerId, pid)) Deno.kill(-pid, "SIGKILL");
+  } catch (error) {
+    log.debug("an exec'd process is gone", { containerId, execId, error: reasonOf(error) });
+  }
 }
 
 /** Kills and removes a process whose start failed or was canceled. */
@@ -148,7 +210,8 @@ async function processOf(client: ContainerdClient, id: string, signal?: AbortSig
   }
 }
 
-async function removeDirectory(path: string, log: Log): Promise<void> {
+/** Removes the directory of an exec process. Only logs a failure. */
+export async function removeDirectory(path: string, log: Log): Promise<void> {
   try {
     await Deno.remove(path, { recursive: true });
   } catch (error) {
@@ -178,6 +241,7 @@ export interface ExecSessionOptions extends PipedProcessOptions {
 export class ExecSession extends PipedProcess {
   readonly #options: ExecSessionOptions;
   readonly #finished: Promise<void>;
+  #isDetached = false;
 
   constructor(options: ExecSessionOptions) {
     super(options);
@@ -195,7 +259,7 @@ export class ExecSession extends PipedProcess {
     this.queue.discard();
     if (!this.hasEnded) {
       try {
-        if (this.#options.endsGroup) await this.#killGroup();
+        if (this.#options.endsGroup) await killGroup(this.#options.process, this.#options);
         await this.#options.process.kill(SIGKILL);
       } catch (error) {
         this.#options.log.warn("cannot kill an exec'd process", this.#fields(error));
@@ -206,18 +270,17 @@ export class ExecSession extends PipedProcess {
     clearTimeout(timer);
   }
 
-  /** Kills the process group of the exec process. Container runtimes start each exec process in its own group. */
-  async #killGroup(): Promise<void> {
-    try {
-      const isOnHost = await isProcessOf(this.#options.process.containerId, this.pid);
-      if (isOnHost && !this.hasEnded) Deno.kill(-this.pid, "SIGKILL");
-    } catch (error) {
-      this.#options.log.debug("an exec'd process is gone", this.#fields(error));
-    }
+  /** Closes the session, but leaves the process and its FIFOs for {@linkcode resumeShell}. */
+  async detach(): Promise<void> {
+    this.#isDetached = !this.hasEnded;
+    this.queue.discard();
+    this.#options.stopWaiting();
+    await this.#finished;
   }
 
   async #release(): Promise<void> {
     this.#options.stopWaiting();
+    if (this.#isDetached) return;
     try {
       await this.#options.process.delete(DELETE_TIMEOUT_MS);
     } catch (error) {

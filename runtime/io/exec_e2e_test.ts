@@ -1,10 +1,14 @@
 import assert from "node:assert/strict";
+import { until as eventually } from "../../tests/support/until.ts";
+import { anyJson, RUNTIME_PROCESS_TYPE_URL } from "../containerd/any.ts";
+import type { ProcessSession } from "../engine.ts";
 import { ExecStartError } from "./exec_error.ts";
 import { MAX_DRAIN_BYTES } from "./piped_process.ts";
 import { finish, IoBench, isError, MAX_TEST_EXECS, text, until } from "./testing.ts";
 
 const SLEEP = { args: ["sleep", "1000"] };
 const SIGTERM = 15;
+const SHELL = { args: ["sh"], stdin: true, endsGroup: true, healthCheck: "shell" } as const;
 
 Deno.test("exec", async (t) => {
   await using bench = await IoBench.start();
@@ -149,10 +153,14 @@ Deno.test("exec", async (t) => {
 
   await t.step("rule 8: limits concurrent sessions", async () => {
     while (bench.io.execCount > 0) await bench.client.version.version({});
+    const shell = await bench.io.exec(id, SHELL);
     const all = await Promise.all(
       Array.from({ length: MAX_TEST_EXECS }, () => bench.io.exec(id, SLEEP)),
     );
     await assert.rejects(bench.io.exec(id, SLEEP), isError("exhausted", /52/));
+    const check = await bench.io.exec(id, { args: ["true"], healthCheck: "command" });
+    assert.equal((await finish(check)).exitCode, 0, "health checks neither count nor are refused");
+    assert.equal(await shell.exitCode, 137, "a container has one at a time");
     await Promise.all(all.map((session) => session[Symbol.asyncDispose]()));
     assert.equal((await finish(await bench.io.exec(id, { args: ["true"] }))).exitCode, 0);
   });
@@ -205,16 +213,65 @@ Deno.test("an exec survives a restart of containerd", async () => {
   assert.equal(await session.exitCode, 0);
 });
 
-Deno.test("a starting agent ends the exec processes of an earlier one", async () => {
+Deno.test("a starting agent ends the exec processes of an earlier one, but resumes shells", async (t) => {
   await using bench = await IoBench.start();
   const id = await bench.run(SLEEP);
-  const earlier = bench.io;
-  await earlier.exec(id, { args: ["sleep", "1000"] });
-  assert.equal(await execsOf(bench, id), 1);
-  await bench.replaceIo([id]);
-  assert.equal(await execsOf(bench, id), 0);
-  assert.deepEqual([...Deno.readDirSync(`${bench.stateDir}/exec/${id}`)], []);
-  await earlier[Symbol.asyncDispose]();
+  const directories = () => [...Deno.readDirSync(`${bench.stateDir}/exec/${id}`)].length;
+  const restart = async () => {
+    await bench.io[Symbol.asyncDispose]();
+    await bench.replaceIo([id]);
+  };
+  const ask = async (shell: ProcessSession, line: string, answer: RegExp) => {
+    await shell.write(new TextEncoder().encode(`${line}\n`));
+    await until(shell.output[Symbol.asyncIterator](), answer);
+  };
+
+  await t.step("it ends commands, and health checks with their children", async () => {
+    await using earlier = bench.io;
+    await earlier.exec(id, SLEEP);
+    await earlier.exec(id, { args: ["sh", "-c", "sleep 1000; true"], healthCheck: "command" });
+    await eventually("three processes", async () => await execsOf(bench, id) === 3);
+    await bench.replaceIo([id]);
+    await eventually("their end", async () => directories() === 0 && await execsOf(bench, id) === 0);
+  });
+
+  await t.step("it deletes a process that was never started", async () => {
+    const execId = "exec-unstarted";
+    await Deno.mkdir(`${bench.stateDir}/exec/${id}/${execId}`);
+    const spec = anyJson(RUNTIME_PROCESS_TYPE_URL, { args: ["true"], cwd: "/" });
+    await bench.client.tasks.exec({ containerId: id, execId, spec });
+    await restart();
+    await finish(await bench.io.exec(id, { args: ["true"] }));
+    await assert.rejects(bench.client.tasks.get({ containerId: id, execId }), isError("not-found"));
+  });
+
+  await t.step("the same shell serves each agent, also after one that has not used it", async () => {
+    const first = await bench.io.exec(id, SHELL);
+    await ask(first, "kept=yes; echo set", /set/);
+    for (const isUsed of [true, false, true]) {
+      await restart();
+      if (!isUsed) continue;
+      const shell = await bench.io.exec(id, SHELL);
+      assert.equal(shell.pid, first.pid);
+      await ask(shell, "echo $kept", /yes/);
+    }
+    assert.deepEqual([directories(), await execsOf(bench, id)], [1, 1]);
+  });
+
+  await t.step("a shell is replaced if it has other arguments, or has ended", async () => {
+    await restart();
+    const other = { ...SHELL, args: ["sh", "-s"] };
+    const { pid } = await bench.io.exec(id, other);
+    assert.deepEqual([directories(), await execsOf(bench, id)], [1, 1]);
+    await restart();
+    Deno.kill(pid, "SIGKILL");
+    const [{ name: execId }] = Deno.readDirSync(`${bench.stateDir}/exec/${id}`);
+    await bench.client.tasks.wait({ containerId: id, execId });
+    await ask(await bench.io.exec(id, other), "echo new", /new/);
+    assert.deepEqual([directories(), await execsOf(bench, id)], [1, 1]);
+  });
+
+  assert.deepEqual(bench.warnings, []);
 });
 
 Deno.test("attach", async (t) => {

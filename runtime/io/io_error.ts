@@ -28,3 +28,13 @@ function codeOf(error: unknown): RuntimeErrorCode {
   if (code === "EROFS") return "precondition";
   return "failed";
 }
+
+/** Returns the names in a directory; none if it is missing. Throws RuntimeError. */
+export function namesIn(path: string): string[] {
+  try {
+    return Array.from(Deno.readDirSync(path), (entry) => entry.name);
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory) return [];
+    throw errorFromIo(error, `list directory "${path}"`);
+  }
+}

@@ -1,5 +1,5 @@
 /**
- * The standard streams of containers: logs (`log_file.ts`, `log_reader.ts`), exec (`exec.ts`) and attach (`attach_session.ts`).
+ * The standard streams of containers: logs (`log_file.ts`, `log_reader.ts`), exec (`execs.ts`) and attach (`attach_session.ts`).
  * The shims write the logs, so output depends neither on the agent nor on containerd.
  * {@linkcode ContainerIo} offers all of this to the engine.
  */
@@ -11,11 +11,11 @@ import { RuntimeError } from "../lib/errors.ts";
 import type { Log } from "../lib/log.ts";
 import { AttachedSessions, AttachSession } from "./attach_session.ts";
 import { ClientSessions } from "./client_sessions.ts";
-import { type ExecRelay, type ExecSession, startExec } from "./exec.ts";
+import type { ExecRelay } from "./exec.ts";
+import { Execs } from "./execs.ts";
 import { FifoWriter, Libc } from "./fifo.ts";
 import { EndedLogs } from "./ended_logs.ts";
-import { errorFromIo, makePrivateDirectory } from "./io_error.ts";
-import { KeyedLock } from "../lib/locks.ts";
+import { errorFromIo, makePrivateDirectory, namesIn } from "./io_error.ts";
 import { canPunchHoles, LogFile } from "./log_file.ts";
 import { readDatedLog } from "./log_reader.ts";
 import type { LogLimits } from "./log_window.ts";
@@ -24,15 +24,8 @@ import { LogRotator, type RotationStats } from "./rotator.ts";
 import { type StdioOptions, type TaskStdio, taskStdio } from "./stdio.ts";
 import { TaskProcess } from "./task_process.ts";
 
-/** Default maximum number of concurrent exec processes per agent. */
-export const MAX_EXECS = 256;
-
-/** Timeout for killing an orphaned exec process of an earlier agent process, in milliseconds. */
-const LEFTOVER_TIMEOUT_MS = 5_000;
-
 const ID_PATTERN = /^[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,126}[A-Za-z0-9])?$/;
 const LOG_SUFFIX = ".log";
-const SIGKILL = 9;
 const TASK_STOPPED = 3;
 
 export interface ContainerIoOptions {
@@ -47,7 +40,7 @@ export interface ContainerIoOptions {
   /** Resolves `user[:group]` in a container to numeric ids, like `resolveContainerUser`. Throws RuntimeError. */
   resolveUser: (containerId: string, user: string, signal?: AbortSignal) => Promise<ContainerUser>;
   log: Log;
-  /** Maximum number of concurrent exec processes; {@linkcode MAX_EXECS} by default. */
+  /** Maximum number of concurrent exec processes; `MAX_EXECS` by default. */
   maxExecs?: number;
   /** Interval for checking the sizes of logs, milliseconds; for tests. */
   rotationIntervalMs?: number;
@@ -57,22 +50,19 @@ export interface ContainerIoOptions {
 export class ContainerIo implements AsyncDisposable {
   readonly #options: ContainerIoOptions;
   readonly #files = new Map<string, LogFile>();
-  readonly #execs = new Set<ExecSession>();
   readonly attached = new AttachedSessions();
   /**
    * Exit codes of containers whose task was deleted, by container id. Sessions need them if a task ends and is deleted before they have
    * reconnected to containerd.
    */
   readonly exitCodes = new Map<string, number>();
-  readonly #execDirectories = new Set<string>();
-  readonly #execStarts = new KeyedLock();
   readonly #rotator: LogRotator;
   readonly #ended: EndedLogs | undefined;
   readonly #stopped = new AbortController();
   #libc: Libc | undefined;
   #clients: ClientSessions | undefined;
   #rotating: Promise<void> | undefined;
-  #pendingExecs = 0;
+  #execs: Execs | undefined;
 
   constructor(options: ContainerIoOptions) {
     this.#options = options;
@@ -100,6 +90,7 @@ export class ContainerIo implements AsyncDisposable {
       root: this.#pipeRoot,
       log,
     });
+    this.#execs = new Execs({ ...this.#options, libc, root: this.#execRoot });
     if (await canPunchHoles({ logDir, log })) this.#rotating = this.#rotator.run(this.#stopped.signal);
   }
 
@@ -108,9 +99,9 @@ export class ContainerIo implements AsyncDisposable {
     return this.#rotator.stats;
   }
 
-  /** Current number of exec processes. */
+  /** Current number of exec processes, without those of health checks. */
   get execCount(): number {
-    return this.#execs.size + this.#pendingExecs;
+    return this.#execs?.count ?? 0;
   }
 
   /** Returns the path of the container's log. Throws `invalid` for an invalid id. */
@@ -138,7 +129,7 @@ export class ContainerIo implements AsyncDisposable {
   }
 
   /**
-   * Takes over the logs of existing containers, and kills orphaned exec processes of an earlier agent. Call it at start, before any
+   * Takes over the logs of existing containers, and begins to end the exec processes of an earlier agent. Call it at start, before any
    * exec. Failures are logged.
    */
   async adopt(containers: readonly { id: string; logLimits?: LogLimits }[]): Promise<void> {
@@ -153,7 +144,7 @@ export class ContainerIo implements AsyncDisposable {
         });
       }
     }
-    await this.#endLeftoverExecs();
+    this.#execs!.endLeftovers();
   }
 
   /** See `ContainerEngine.logs`. Throws `not-found` if the container has no log. */
@@ -180,40 +171,8 @@ export class ContainerIo implements AsyncDisposable {
 
   /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
   async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ProcessSession> {
-    checkedId(id);
-    const limit = this.#options.maxExecs ?? MAX_EXECS;
-    if (this.execCount >= limit) {
-      throw new RuntimeError(
-        "exhausted",
-        `Cannot exec in "${id}": ${limit} exec'd processes run already`,
-      );
-    }
-    const execId = `exec-${crypto.randomUUID()}`;
-    const directory = `${this.#execRoot}/${id}/${execId}`;
-    this.#pendingExecs++;
-    this.#execDirectories.add(directory);
-    try {
-      const session = await startExec(id, options, {
-        client: this.#options.client,
-        libc: this.#requireLibc(),
-        log: this.#options.log,
-        resolveUser: this.#options.resolveUser,
-        directory,
-        execId,
-        relay,
-        starts: this.#execStarts,
-      });
-      this.#track(session, directory, options.signal);
-      return session;
-    } catch (error) {
-      this.#execDirectories.delete(directory);
-      if (options.signal?.aborted && !(error instanceof RuntimeError)) {
-        throw new RuntimeError("canceled", `Cannot exec in "${id}": canceled`, { cause: error });
-      }
-      throw error;
-    } finally {
-      this.#pendingExecs--;
-    }
+    if (!this.#execs) throw new Error("ContainerIo is not started");
+    return await this.#execs.exec(checkedId(id), options, relay);
   }
 
   /** See `ContainerEngine.attach`. Throws `precondition` if the container is not running. */
@@ -276,26 +235,26 @@ export class ContainerIo implements AsyncDisposable {
   async collectGarbage(liveIds: ReadonlySet<string>): Promise<number> {
     const isLive = (id: string) => liveIds.has(id) || this.#files.has(id);
     let logs = await this.#ended?.sweep(Date.now()) ?? 0;
-    for (const name of await namesIn(this.#options.logDir)) {
+    for (const name of namesIn(this.#options.logDir)) {
       const id = name.replace(/\.log(\.base|\.times(\.new)?)?$/, "");
       if (id === name || !ID_PATTERN.test(id) || isLive(id)) continue;
       await removeIfThere(`${this.#options.logDir}/${name}`);
       if (name.endsWith(LOG_SUFFIX)) logs++;
     }
     for (const root of [this.#stdinRoot, this.#execRoot, this.#pipeRoot]) {
-      for (const id of await namesIn(root)) {
-        const used = [...this.#execDirectories].some((directory) => directory.startsWith(`${root}/${id}/`));
-        if (!isLive(id) && !used) await removeIfThere(`${root}/${id}`);
+      for (const id of namesIn(root)) {
+        if (!isLive(id) && !this.#execs?.has(id)) await removeIfThere(`${root}/${id}`);
       }
     }
     return logs;
   }
 
-  /** Kills exec processes and stops trimming logs. Containers keep running and writing their logs. */
+  /** Kills exec processes except for the shells of health checks, and stops trimming logs. Containers keep running and writing their logs. */
   async [Symbol.asyncDispose](): Promise<void> {
     this.#stopped.abort();
     await this.#rotating;
-    await Promise.all([...this.#execs].map((session) => session[Symbol.asyncDispose]()));
+    await this.#execs?.[Symbol.asyncDispose]();
+    this.#execs = undefined;
     this.#clients?.[Symbol.dispose]();
     this.#libc?.[Symbol.dispose]();
     this.#libc = undefined;
@@ -363,47 +322,9 @@ export class ContainerIo implements AsyncDisposable {
     }
   }
 
-  #track(session: ExecSession, directory: string, signal?: AbortSignal): void {
-    this.#execs.add(session);
-    const kill = () => {
-      session[Symbol.asyncDispose]().catch((error) =>
-        this.#options.log.warn("cannot end an exec'd process", { error: String(error) })
-      );
-    };
-    if (signal?.aborted) kill();
-    else signal?.addEventListener("abort", kill, { once: true });
-    void session.finished.then(() => {
-      signal?.removeEventListener("abort", kill);
-      this.#execs.delete(session);
-      this.#execDirectories.delete(directory);
-    });
-  }
-
   #reportGap(id: string): (bytes: number) => void {
     return (bytes) =>
       this.#options.log.warn("a slow reader missed log lines that were rotated away", { id, bytes });
-  }
-
-  async #endLeftoverExecs(): Promise<void> {
-    for (const id of await namesIn(this.#execRoot)) {
-      for (const execId of await namesIn(`${this.#execRoot}/${id}`)) {
-        const directory = `${this.#execRoot}/${id}/${execId}`;
-        if (this.#execDirectories.has(directory)) continue;
-        const process = new TaskProcess(this.#options.client, id, { execId });
-        try {
-          await process.kill(SIGKILL);
-          await process.wait(AbortSignal.timeout(LEFTOVER_TIMEOUT_MS));
-          await process.delete(LEFTOVER_TIMEOUT_MS);
-        } catch (error) {
-          this.#options.log.warn("cannot end a left over exec'd process", {
-            id,
-            execId,
-            error: String(error),
-          });
-        }
-        await removeIfThere(directory);
-      }
-    }
   }
 }
 
@@ -415,15 +336,6 @@ function checkedId(id: string): string {
 function checkCount(value: number | undefined, name: string): void {
   if (value === undefined || (Number.isSafeInteger(value) && value >= 0)) return;
   throw new RuntimeError("invalid", `Cannot read logs: ${name} ${value} is not a non-negative integer`);
-}
-
-async function namesIn(path: string): Promise<string[]> {
-  try {
-    return (await Array.fromAsync(Deno.readDir(path))).map((entry) => entry.name);
-  } catch (error) {
-    if (error instanceof Deno.errors.NotFound || error instanceof Deno.errors.NotADirectory) return [];
-    throw errorFromIo(error, `list directory "${path}"`);
-  }
 }
 
 async function removeIfThere(path: string): Promise<void> {

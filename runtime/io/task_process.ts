@@ -1,12 +1,16 @@
+import type { Process } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { NO_TIMEOUT } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { WindowSize } from "../engine.ts";
 import { sleep } from "../lib/async.ts";
+import { backoffMs } from "../lib/backoff.ts";
 import { isUnreachable, RuntimeError } from "../lib/errors.ts";
 
 /** Delay between retries of a failed containerd call, in milliseconds. */
 const RETRY_MS = 200;
+/** Exponential backoff of {@linkcode TaskProcess.wait} while containerd is unreachable. The shell of each health check waits. */
+const WAIT_BACKOFF = { firstMs: RETRY_MS, maxMs: 2_000 };
 
 /** Exit code that is reported if the real one was lost because the shim died. It is the same as after SIGKILL. */
 export const LOST_EXIT_CODE = 137;
@@ -31,12 +35,21 @@ export class TaskProcess {
     this.execId = execId;
   }
 
+  /** Returns containerd's status and pid of the process; undefined if it has none. Throws RuntimeError. */
+  async state(signal?: AbortSignal): Promise<Process | undefined> {
+    try {
+      return (await this.#client.tasks.get(this.#name(), { signal })).process;
+    } catch (error) {
+      if (!isNotFound(error)) throw error;
+    }
+  }
+
   /**
    * Returns the exit code once the process has ended. Retries while containerd is unreachable. Throws
    * `canceled` if aborted.
    */
   async wait(signal: AbortSignal): Promise<number> {
-    for (;;) {
+    for (let failures = 0;; failures++) {
       try {
         const reply = await this.#client.tasks.wait(this.#name(), { signal, timeoutMs: NO_TIMEOUT });
         return reply.exitStatus;
@@ -44,7 +57,7 @@ export class TaskProcess {
         if (isNotFound(error)) return this.#exitCodes?.get(this.containerId) ?? LOST_EXIT_CODE;
         if (!isUnreachable(error) || signal.aborted) throw error;
       }
-      await pause(RETRY_MS, signal);
+      await pause(backoffMs(failures, WAIT_BACKOFF), signal);
     }
   }
 

@@ -34,7 +34,7 @@ import {
 import { VmState } from "./state.ts";
 import supervisor from "./supervisor.sh" with { type: "text" };
 
-/** Maximum number of concurrent exec processes in a virtual machine. Each takes memory outside of the container's limit. */
+/** Maximum number of concurrent exec processes in a virtual machine, besides its health check. Each takes memory outside of the container's limit. */
 export const MAX_VM_EXECS = 16;
 
 /** Time that a supervisor gets beyond the boot timeout to report it, milliseconds. */
@@ -152,12 +152,12 @@ export class VirtualMachines {
   execRelay(id: string, overrides: ProcessSpec = {}): ExecRelay {
     const state = this.#state(id);
     return {
-      prepare: (execId, { process, endsGroup }) => {
-        if ([...this.#execs.values()].filter((each) => each === id).length >= MAX_VM_EXECS) {
+      prepare: (execId, { process, endsGroup, healthCheck }) => {
+        if (!healthCheck && [...this.#execs.values()].filter((each) => each === id).length >= MAX_VM_EXECS) {
           const reason = `its virtual machine runs ${MAX_VM_EXECS} exec'd processes already; end one`;
           throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${reason}`);
         }
-        this.#execs.set(execId, id);
+        if (!healthCheck) this.#execs.set(execId, id);
         state.create(`${execId}.json`, specJson(guestProcess({ ...process, ...overrides })));
         state.create(`${execId}.start`);
         return { ...supervisorProcess(process, [execId, ...endsGroup ? ["group"] : []]) };

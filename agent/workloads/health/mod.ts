@@ -7,12 +7,15 @@
 import { Mutex } from "async-mutex";
 import type { ContainerEngine, ContainerInfo } from "../../../runtime/engine.ts";
 import { AbortScope } from "../../../runtime/lib/async.ts";
-import { Semaphore, Slots } from "../../../runtime/lib/locks.ts";
+import { Semaphore } from "../../../runtime/lib/locks.ts";
 import { healthCheck } from "../../spec/health_check.ts";
-import { MAX_CHECK_SHELLS, MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
+import { MAX_CONCURRENT_CHECKS, MAX_CONCURRENT_SHELL_STARTS } from "../../spec/limits.ts";
 import type { Workload } from "../workload.ts";
 import { HealthSchedule } from "./schedule.ts";
 import { openProbe, type Probe } from "./probes.ts";
+
+/** Time after which the start of a shell no longer delays the others, milliseconds. Its container may hang. */
+export const SHELL_TURN_MS = 1_000;
 
 export interface HealthChecksOptions {
   engine: Pick<ContainerEngine, "exec">;
@@ -34,7 +37,7 @@ export class HealthChecks implements AsyncDisposable {
   readonly #options: HealthChecksOptions;
   /** Limits the concurrent checks of all workloads. */
   readonly #places = new Semaphore(MAX_CONCURRENT_CHECKS);
-  readonly #shells = new Slots("shells for health checks", MAX_CHECK_SHELLS);
+  readonly #shellStarts = new Semaphore(MAX_CONCURRENT_SHELL_STARTS);
   readonly #watches = new Map<string, HealthWatch>();
   /** Runs of workloads that are on probation, by workload id. */
   readonly #probations = new Map<string, { workload: Workload; container: ContainerInfo; cancel(): void }>();
@@ -69,8 +72,16 @@ export class HealthChecks implements AsyncDisposable {
     const { engine, nowMs, steadyMs, setTimer, random, onResult } = this.#options;
     const ageMs = nowMs() - record.startedAtMs;
     const schedule = new HealthSchedule(check.timing, { status, ageMs, nowMs: steadyMs(), random });
-    const probe = openProbe(check.test, { container, engine, shells: this.#shells });
-    const options = { schedule, probe, places: this.#places, steadyMs, setTimer, onResult };
+    const probe = openProbe(check.test, { container, engine });
+    const options = {
+      schedule,
+      probe,
+      places: this.#places,
+      shellStarts: this.#shellStarts,
+      steadyMs,
+      setTimer,
+      onResult,
+    };
     this.#watches.set(id, new HealthWatch(workload, container, options));
   }
 
@@ -101,7 +112,9 @@ export class HealthChecks implements AsyncDisposable {
     this.#ending.add(ending);
   }
 
+  /** Ends the checks. Their shells keep running for the next agent. */
   async [Symbol.asyncDispose](): Promise<void> {
+    for (const watch of this.#watches.values()) watch.detach();
     for (const { workload } of [...this.#watches.values(), ...this.#probations.values()]) this.end(workload);
     await Promise.all(this.#ending);
   }
@@ -111,6 +124,7 @@ interface HealthWatchOptions extends Pick<HealthChecksOptions, "steadyMs" | "set
   schedule: HealthSchedule;
   probe: Probe;
   places: Semaphore;
+  shellStarts: Semaphore;
 }
 
 /** Runs the health checks of a container until disposal. A {@linkcode HealthSchedule} determines when they run. */
@@ -143,6 +157,11 @@ class HealthWatch implements AsyncDisposable {
     await this.#probe[Symbol.asyncDispose]?.();
   }
 
+  /** Leaves the shell for the next agent, unless a check is in progress, which nobody would end at its timeout. */
+  detach(): void {
+    if (!this.#schedule.isChecking) this.#probe.detach?.();
+  }
+
   /** Suspends the checks. Resolves once a check in progress has ended. Disposing of the result resumes the checks. */
   async hold(): Promise<Disposable> {
     return { [Symbol.dispose]: await this.#checking.acquire() };
@@ -161,24 +180,46 @@ class HealthWatch implements AsyncDisposable {
         if (this.#schedule.poll(nowMs)?.kind === "cancel") this.#check?.abort(new Error("timed out"));
       });
     }
-    void this.#checking.runExclusive(() => this.#begin());
+    void this.#begin();
   }
 
-  /** Waits for the semaphore, then runs a check. The wait does not count towards the check's timeout. */
+  /** Waits for the semaphores, then runs a check. The wait does not count towards the check's timeout. */
   async #begin(): Promise<void> {
-    const closing = this.#closing.signal;
     try {
-      using _place = await this.#options.places.acquire(closing);
-      const action = this.#schedule.poll(this.#options.steadyMs());
-      this.#plan();
-      if (action === undefined) return;
-      this.#check = new AbortController();
-      using scope = new AbortScope([this.#check.signal, closing]);
-      const result = await this.#probe.run(scope.signal);
-      this.#update((nowMs) => this.#schedule.finish(action.check, result, nowMs));
+      using turn = await this.#awaitShellTurn();
+      await this.#checking.runExclusive(() => this.#run(turn));
     } catch (error) {
-      if (!closing.aborted) throw error;
+      if (!this.#closing.signal.aborted) throw error;
     }
+  }
+
+  /**
+   * Paces the starts of shells, which all workloads need at once after an upgrade. A workload that is starting does not wait, because a
+   * deploy waits for its first check.
+   */
+  async #awaitShellTurn(): Promise<DisposableStack> {
+    const { shellStarts, setTimer } = this.#options, turn = new DisposableStack();
+    if (!this.#probe.needsShell || this.#schedule.status === "starting") return turn;
+    turn.use(await shellStarts.acquire(this.#closing.signal));
+    turn.defer(setTimer(() => turn.dispose(), SHELL_TURN_MS));
+    return turn;
+  }
+
+  async #run(turn: DisposableStack): Promise<void> {
+    const closing = this.#closing.signal;
+    using _place = await this.#options.places.acquire(closing);
+    const action = this.#schedule.poll(this.#options.steadyMs());
+    this.#plan();
+    if (action === undefined) return;
+    this.#check = new AbortController();
+    using scope = new AbortScope([this.#check.signal, closing]);
+    const result = await this.#probe.run(scope.signal, () => {
+      turn.dispose();
+      if (scope.signal.aborted) return;
+      this.#schedule.launched(this.#options.steadyMs());
+      this.#plan();
+    });
+    this.#update((nowMs) => this.#schedule.finish(action.check, result, nowMs));
   }
 
   /** Applies `change` to the schedule. Then calls `onResult` if the status has changed or is "unhealthy". */

@@ -1,11 +1,13 @@
 import assert from "node:assert/strict";
 import type { ProcessSession } from "../../../runtime/engine.ts";
 import { MemoryEngine, withoutShell } from "../../../runtime/testing/memory_engine.ts";
-import { Slots } from "../../../runtime/lib/locks.ts";
+import { fake } from "../../../tests/support/fake.ts";
+import { OutputQueue } from "../../../runtime/io/piped_process.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import { workloadState } from "../convert.ts";
-import { MAX_CONCURRENT_CHECKS } from "../../spec/limits.ts";
+import { MAX_CONCURRENT_CHECKS, MAX_CONCURRENT_SHELL_STARTS } from "../../spec/limits.ts";
 import { FakeClock, request, settle, startManager } from "../testing.ts";
-import { CommandProbe } from "./probes.ts";
+import { SHELL_TURN_MS } from "./mod.ts";
 
 const INTERVAL_MS = 30_000;
 
@@ -113,20 +115,68 @@ Deno.test("rule 8: concurrent health checks are limited, and others wait without
   assert.ok(manager.list().every(({ health }) => health?.status === "starting"));
 });
 
-Deno.test("rule 8: beyond the limit of shells for health checks, each check is a process", async () => {
-  const engine = new MemoryEngine();
-  const { id } = await engine.create({
-    ...{ id: "a", image: "web:1", milliCpus: 1, memoryBytes: 1, pidsLimit: 1, env: [], args: [], labels: {} },
-    ...{ tty: false, stdin: false, hostname: "a", runtime: { name: "runc", options: {} } },
-  });
-  const commands: string[] = [];
-  engine.onExec = (_id, { args }) => {
-    commands.push(args[0]);
-    return { output: "", exitCode: 0 };
+/** An engine with shells whose checks pass. `counts` says what it has done; shells of containers in `hanging` never start. */
+function engineWithShells(clock: FakeClock) {
+  const { engine } = checkedEngine(clock);
+  const counts = { execs: 0, checks: 0, kills: 0 }, hanging = new Set<string>();
+  engine.exec = async (id, { healthCheck, signal }) => {
+    assert.equal(healthCheck, "shell");
+    counts.execs++;
+    if (hanging.has(id)) await untilAborted(new Promise(() => {}), signal);
+    const output = new OutputQueue();
+    return fake<ProcessSession>({
+      output,
+      write(line) {
+        const [requestId, verb] = new TextDecoder().decode(line).trim().split(" ");
+        if (verb === "run") counts.checks++;
+        return output.push({ stream: "stdout", data: new TextEncoder().encode(`\x1e${requestId} 0\n`) });
+      },
+      [Symbol.asyncDispose]: () => Promise.resolve(void counts.kills++),
+    });
   };
-  const shells = new Slots("shells", 1);
-  using _other = shells.take();
-  await using probe = new CommandProbe({ engine, id, args: ["check"], shells });
-  assert.equal((await probe.run(new AbortController().signal)).outcome, "passed");
-  assert.deepEqual(commands, ["check"]);
+  return { engine, counts, hanging };
+}
+
+const SMALL = { memory: 4, milliCpus: 10, ports: {} };
+
+Deno.test("each of 300 containers has one shell for all checks, which an agent's stop leaves", async () => {
+  const clock = new FakeClock();
+  const { engine, counts } = engineWithShells(clock);
+  {
+    const { manager } = await startManager({ engine, clock });
+    await using _manager = manager;
+    for (let i = 0; i < 300; i++) await manager.spawn(request(SMALL));
+    await pass(clock, 1_000);
+    await pass(clock, INTERVAL_MS);
+    assert.deepEqual(counts, { execs: 300, checks: 600, kills: 0 });
+    await manager.stop(manager.list()[0].id);
+  }
+  assert.equal(counts.kills, 1);
+});
+
+Deno.test("rule 8: few shells start at a time, but those of new workloads do not wait", async () => {
+  const clock = new FakeClock();
+  const { engine, counts, hanging } = engineWithShells(clock);
+  {
+    const { manager } = await startManager({ engine, clock });
+    await using _manager = manager;
+    for (let i = 0; i < 5 * MAX_CONCURRENT_SHELL_STARTS; i++) await manager.spawn(request(SMALL));
+    await pass(clock, 1_000);
+    for (const { id } of manager.list()) hanging.add(id);
+  }
+  const { manager } = await startManager({ engine, clock });
+  await using _manager = manager;
+  counts.execs = 0;
+  clock.advance(INTERVAL_MS);
+  await settle();
+  assert.equal(counts.execs, MAX_CONCURRENT_SHELL_STARTS);
+  const added = await manager.spawn(request(SMALL));
+  await pass(clock, SHELL_TURN_MS);
+  assert.equal(added.health?.status, "healthy");
+  assert.equal(
+    counts.execs,
+    2 * MAX_CONCURRENT_SHELL_STARTS + 1,
+    "shells that hang give way to the next ones",
+  );
+  assert.ok(manager.list().every(({ health }) => health?.status === "healthy"));
 });

@@ -2,7 +2,6 @@ import { Agent, get } from "node:http";
 import type { ContainerEngine, ProcessSession } from "../../../runtime/engine.ts";
 import { ExecStartError } from "../../../runtime/io/exec_error.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
-import type { Slots } from "../../../runtime/lib/locks.ts";
 import type { CheckResult } from "./schedule.ts";
 import type { ContainerInfo } from "../../../runtime/engine.ts";
 import type { HealthTest } from "../../spec/health_check.ts";
@@ -13,27 +12,37 @@ const MAX_REASON_OUTPUT = 160;
 /** Maximum length of a health check's output, characters. Only the end of a longer output is kept. */
 export const MAX_CHECK_OUTPUT = 4_096;
 
-/** Control character that precedes the number and exit code of each check in the shell's output. */
+/** Control character that precedes the id and exit code of each request in the shell's output. */
 const RECORD_SEPARATOR = "\x1e";
-/** Shell loop that runs the command in its arguments once for each number on stdin, then prints the number and the exit code. */
-const LOOP = `while read -r n; do "$@" </dev/null 2>&1; echo "${RECORD_SEPARATOR}$n $?"; done`;
+/** Shell loop that answers each line `ID` or `ID run` with the id and an exit code. For the latter, it runs the command in its arguments. */
+const LOOP = `while read -r check_id check_verb; do case $check_verb in run) "$@" </dev/null 2>&1;; esac; ` +
+  `echo "${RECORD_SEPARATOR}$check_id $?"; done`;
 
 /** Checks the health of one container. */
 export interface Probe extends Partial<AsyncDisposable> {
-  /** Runs a health check. Never rejects. */
-  run(signal: AbortSignal): Promise<CheckResult>;
+  /** Whether the next check must first start or resume a shell. */
+  readonly needsShell?: boolean;
+  /** Runs a health check. Calls `onLaunch` when its command runs or its request is sent. Never rejects. */
+  run(signal: AbortSignal, onLaunch: () => void): Promise<CheckResult>;
+  /** Leaves the shell running for the next agent, also after disposal. */
+  detach?(): void;
 }
 
 /** Returns the probe for a container's health check. */
 export function openProbe(
   test: HealthTest,
-  { container, engine, shells }: Pick<CommandProbeOptions, "engine" | "shells"> & {
+  { container, engine }: Pick<CommandProbeOptions, "engine"> & {
     container: ContainerInfo;
   },
 ): Probe {
   const { id, address: hostname = "" } = container;
-  if (test.kind === "command") return new CommandProbe({ engine, shells, id, args: test.args });
-  return { run: (signal) => httpCheck({ ...test, hostname }, signal) };
+  if (test.kind === "command") return new CommandProbe({ engine, id, args: test.args });
+  return {
+    run(signal, onLaunch) {
+      onLaunch();
+      return httpCheck({ ...test, hostname }, signal);
+    },
+  };
 }
 
 interface CommandProbeOptions {
@@ -41,71 +50,59 @@ interface CommandProbeOptions {
   /** Id of the container. */
   id: string;
   args: readonly string[];
-  /** Limits the open shells of all workloads. Without a free slot, each check starts an exec process. */
-  shells: Slots;
 }
 
 /** Checks a workload's health by running a command in its container. Runs one check at a time. */
 export class CommandProbe implements AsyncDisposable {
   readonly #options: CommandProbeOptions;
   #shell?: CheckShell;
-  #slot?: Disposable;
   #hasNoShell = false;
 
   constructor(options: CommandProbeOptions) {
     this.#options = options;
   }
 
+  get needsShell(): boolean {
+    return this.#shell === undefined && !this.#hasNoShell;
+  }
+
   /** Runs the command once. Aborting `signal` kills the command's process group. */
-  async run(signal: AbortSignal): Promise<CheckResult> {
+  async run(signal: AbortSignal, onLaunch: () => void): Promise<CheckResult> {
     try {
-      const shell = await this.#openShell(signal);
-      const result = shell === undefined ? await this.#runOnce(signal) : await this.#runIn(shell, signal);
-      return checkResult(result);
+      if (this.needsShell) await this.#openShell(signal);
+      if (this.#shell === undefined) return checkResult(await this.#runOnce(signal, onLaunch));
+      onLaunch();
+      return checkResult(await this.#shell.run(signal));
     } catch (error) {
+      await this[Symbol.asyncDispose]();
       return { outcome: error instanceof ExecStartError ? "failed" : "unknown", reason: reasonOf(error) };
     }
+  }
+
+  detach(): void {
+    this.#shell = undefined;
   }
 
   async [Symbol.asyncDispose](): Promise<void> {
     const shell = this.#shell;
     this.#shell = undefined;
     await shell?.[Symbol.asyncDispose]();
-    this.#slot?.[Symbol.dispose]();
-    this.#slot = undefined;
   }
 
-  /**
-   * Returns the shell for the checks, and starts it if necessary. Returns undefined if the container has no shell or the limit of
-   * open shells is reached.
-   */
-  async #openShell(signal: AbortSignal): Promise<CheckShell | undefined> {
-    if (this.#shell !== undefined) return this.#shell;
-    const { engine, id, args, shells } = this.#options;
-    if (this.#hasNoShell || shells.used >= shells.max) return undefined;
-    this.#slot = shells.take();
+  async #openShell(signal: AbortSignal): Promise<void> {
+    const { engine, id, args } = this.#options;
     try {
-      return this.#shell = await CheckShell.open(engine, id, { args, signal });
+      this.#shell = await CheckShell.open(engine, id, { args, signal });
     } catch (error) {
-      await this[Symbol.asyncDispose]();
       if (!(error instanceof ExecStartError)) throw error;
       this.#hasNoShell = true;
-      return undefined;
     }
   }
 
-  async #runIn(shell: CheckShell, signal: AbortSignal): Promise<CommandResult> {
-    try {
-      return await shell.run(signal);
-    } catch (error) {
-      await this[Symbol.asyncDispose]();
-      throw error;
-    }
-  }
-
-  async #runOnce(signal: AbortSignal): Promise<CommandResult> {
+  async #runOnce(signal: AbortSignal, onLaunch: () => void): Promise<CommandResult> {
     const { engine, id, args } = this.#options;
-    await using session = await engine.exec(id, { args, endsGroup: true, signal });
+    await using session = await engine.exec(id, { args, endsGroup: true, healthCheck: "command", signal });
+    onLaunch();
     const decoder = new TextDecoder();
     let output = "";
     for await (const { data } of session.output) {
@@ -136,7 +133,8 @@ export interface CommandResult {
  */
 export class CheckShell implements AsyncDisposable {
   readonly #session: ProcessSession;
-  #checks = 0;
+  /** Id of the latest request. It is random, because the output can begin with an answer to an earlier agent. */
+  #requestId = "";
   #output = "";
   #pending?: PromiseWithResolvers<CommandResult>;
   #hasEnded = false;
@@ -146,23 +144,43 @@ export class CheckShell implements AsyncDisposable {
     void this.#read();
   }
 
-  /** Starts a shell. Throws like {@linkcode ContainerEngine.exec}, also if the container has no `/bin/sh`. */
+  /**
+   * Starts a shell, or resumes that of an earlier agent and waits for the end of its last check. Throws like {@linkcode ContainerEngine.exec}, also if the container has no `/bin/sh`.
+   */
   static async open(
     engine: Pick<ContainerEngine, "exec">,
     id: string,
     options: { args: readonly string[]; signal: AbortSignal },
   ): Promise<CheckShell> {
     const args = ["/bin/sh", "-c", LOOP, "health-check", ...options.args];
-    return new CheckShell(
-      await engine.exec(id, { args, stdin: true, endsGroup: true, signal: options.signal }),
-    );
+    const { signal } = options;
+    await using undo = new AsyncDisposableStack();
+    const session = await engine.exec(id, {
+      args,
+      stdin: true,
+      endsGroup: true,
+      healthCheck: "shell",
+      signal,
+    });
+    const shell = undo.use(new CheckShell(session));
+    await shell.#request("", signal);
+    undo.move();
+    return shell;
   }
 
   /**
    * Runs the command of the health check. Calls must not overlap. Rejects if the shell ends or `signal` aborts; the shell must then
    * be disposed of.
    */
-  async run(signal: AbortSignal): Promise<CommandResult> {
+  run(signal: AbortSignal): Promise<CommandResult> {
+    return this.#request("run", signal);
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#session[Symbol.asyncDispose]();
+  }
+
+  async #request(verb: "run" | "", signal: AbortSignal): Promise<CommandResult> {
     if (this.#hasEnded) throw killed();
     const pending = this.#pending = Promise.withResolvers<CommandResult>();
     pending.promise.catch(() => {}); // awaited below, unless the write fails
@@ -170,16 +188,13 @@ export class CheckShell implements AsyncDisposable {
     signal.addEventListener("abort", abort, { once: true });
     if (signal.aborted) abort();
     this.#output = "";
+    this.#requestId = crypto.randomUUID();
     try {
-      await this.#session.write(new TextEncoder().encode(`${++this.#checks}\n`));
+      await this.#session.write(new TextEncoder().encode(`${this.#requestId} ${verb}\n`));
       return await pending.promise;
     } finally {
       signal.removeEventListener("abort", abort);
     }
-  }
-
-  async [Symbol.asyncDispose](): Promise<void> {
-    await this.#session[Symbol.asyncDispose]();
   }
 
   async #read(): Promise<void> {
@@ -199,7 +214,7 @@ export class CheckShell implements AsyncDisposable {
 
   /** Resolves the check in progress if its exit code has been printed. */
   #finish(): void {
-    const end = this.#output.lastIndexOf(`${RECORD_SEPARATOR}${this.#checks} `);
+    const end = this.#output.lastIndexOf(`${RECORD_SEPARATOR}${this.#requestId} `);
     const exitCode = /^\S+ ([0-9]{1,3})\n/.exec(this.#output.slice(end))?.[1];
     if (end < 0 || exitCode === undefined) return;
     this.#pending?.resolve({

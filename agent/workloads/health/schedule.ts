@@ -4,6 +4,9 @@ import type { HealthStatus, HealthTiming } from "../../spec/health_check.ts";
 /** Delay before the first health check after a start, milliseconds. Doubles with each check, up to the start interval. */
 export const FIRST_CHECK_MS = 250;
 
+/** Minimum time that the process of a check may take to start, milliseconds. As in Docker, the check's timeout begins afterwards. */
+export const LAUNCH_TIMEOUT_MS = 30_000;
+
 /** Result of a health check; `unknown` if the node could not run it. */
 export interface CheckResult {
   outcome: "passed" | "failed" | "unknown";
@@ -45,6 +48,8 @@ export class HealthSchedule {
   #dueMs: number;
   /** Start of the check in progress. */
   #checkingMs?: number;
+  /** Time at which its command began to run. */
+  #launchedMs?: number;
 
   constructor(timing: HealthTiming, { status, ageMs, nowMs, random }: HealthScheduleOptions) {
     this.#timing = timing;
@@ -69,7 +74,13 @@ export class HealthSchedule {
 
   /** Time at which {@linkcode poll} must be called next. */
   get nextMs(): number {
-    return this.#checkingMs === undefined ? this.#dueMs : this.#checkingMs + this.#timing.timeoutMs;
+    return this.#checkingMs === undefined
+      ? this.#dueMs
+      : (this.#launchedMs ?? this.#checkingMs) + this.#timeoutMs;
+  }
+
+  get #timeoutMs(): number {
+    return Math.max(this.#timing.timeoutMs, this.#launchedMs === undefined ? LAUNCH_TIMEOUT_MS : 0);
   }
 
   /** Returns the action that is due, if any. A check that has timed out counts as failed. */
@@ -77,12 +88,18 @@ export class HealthSchedule {
     if (nowMs < this.nextMs) return undefined;
     if (this.#checkingMs === undefined) {
       this.#checkingMs = nowMs;
+      this.#launchedMs = undefined;
       return { kind: "begin", check: ++this.#checks };
     }
     const check = this.#checks;
-    const reason = `no result within ${this.#timing.timeoutMs / 1000} s`;
+    const reason = `no result within ${this.#timeoutMs / 1000} s`;
     this.finish(check, { outcome: "failed", reason }, nowMs);
     return { kind: "cancel", check };
+  }
+
+  /** Begins the timeout of the check in progress, because its command runs or its request is sent. */
+  launched(nowMs: number): void {
+    this.#launchedMs = nowMs;
   }
 
   /** Records the result of a check. Ignores the results of canceled checks. */

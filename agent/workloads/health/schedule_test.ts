@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { healthCheck, type HealthStatus } from "../../spec/health_check.ts";
-import { type CheckResult, FIRST_CHECK_MS, HealthSchedule } from "./schedule.ts";
+import { type CheckResult, FIRST_CHECK_MS, HealthSchedule, LAUNCH_TIMEOUT_MS } from "./schedule.ts";
 
 const S = 1_000;
 const MINUTE = 60 * S;
@@ -71,12 +71,27 @@ Deno.test("a hanging check is canceled, counts as failed and never overlaps with
   const { schedule } = bench({ timing: { retries: 1, timeoutMs: 2 * S }, status: "healthy", ageMs: MINUTE });
   const beganMs = schedule.nextMs;
   const { check } = schedule.poll(beganMs)!;
+  schedule.launched(beganMs);
   assert.equal(schedule.poll(beganMs + 1_999), undefined);
   assert.deepEqual(schedule.poll(beganMs + 2_000), { kind: "cancel", check });
   assert.deepEqual([schedule.status, schedule.reason], ["unhealthy", "no result within 2 s"]);
   schedule.finish(check, { outcome: "passed", reason: "" }, beganMs + 2_001);
   assert.equal(schedule.status, "unhealthy", "a late result is ignored");
   assert.equal(schedule.nextMs, beganMs + 32_000);
+});
+
+Deno.test("the start of a check's process has its own timeout", () => {
+  const { schedule } = bench({ timing: { retries: 1, timeoutMs: 2 * S }, status: "healthy", ageMs: MINUTE });
+  const beganMs = schedule.nextMs;
+  const { check } = schedule.poll(beganMs)!;
+  assert.equal(schedule.poll(beganMs + 10 * S), undefined);
+  schedule.launched(beganMs + 10 * S);
+  assert.equal(schedule.nextMs, beganMs + 12 * S);
+  schedule.finish(check, { outcome: "passed", reason: "" }, beganMs + 11 * S);
+  const nextMs = schedule.nextMs;
+  schedule.poll(nextMs);
+  assert.equal(schedule.poll(nextMs + LAUNCH_TIMEOUT_MS)?.kind, "cancel");
+  assert.deepEqual([schedule.status, schedule.reason], ["unhealthy", "no result within 30 s"]);
 });
 
 Deno.test("an adopted workload keeps its status, and the clock may have been changed", () => {

@@ -1,0 +1,136 @@
+import type { ExecOptions } from "../engine.ts";
+import { untilAborted } from "../lib/async.ts";
+import { RuntimeError } from "../lib/errors.ts";
+import { KeyedLock } from "../lib/locks.ts";
+import {
+  CHECK_PREFIX,
+  type ExecContext,
+  type ExecRelay,
+  type ExecSession,
+  resumeShell,
+  shellKey,
+  startExec,
+} from "./exec.ts";
+import { LeftoverExecs } from "./leftover_execs.ts";
+
+/** Default maximum number of concurrent exec processes per agent. Health checks do not count. */
+export const MAX_EXECS = 256;
+
+export interface ExecsOptions extends Pick<ExecContext, "client" | "libc" | "log" | "resolveUser"> {
+  /** Directory for the FIFOs, `<container id>/<exec id>/`. */
+  root: string;
+  /** Maximum number of concurrent exec processes; {@linkcode MAX_EXECS} by default. */
+  maxExecs?: number;
+}
+
+/** The exec processes of a node. Each container has room for the process of one health check; all others share a limit. */
+export class Execs implements AsyncDisposable {
+  readonly #options: ExecsOptions;
+  readonly #leftovers: LeftoverExecs;
+  readonly #starts = new KeyedLock();
+  /** Processes that start or run, by exec id. */
+  readonly #open = new Map<string, { id: string; options: ExecOptions; session?: ExecSession }>();
+  /** The latest process of each container's health check, until it ends. */
+  readonly #checks = new Map<string, ExecSession>();
+
+  constructor(options: ExecsOptions) {
+    this.#options = options;
+    this.#leftovers = new LeftoverExecs(options);
+  }
+
+  /** Number of processes that count towards the limit. */
+  get count(): number {
+    return this.#open.values().reduce((count, { options }) => count + (options.healthCheck ? 0 : 1), 0);
+  }
+
+  /** Reports whether a process starts or runs in a container. */
+  has(id: string): boolean {
+    return this.#open.values().some((each) => each.id === id);
+  }
+
+  /** Begins to end the processes of an earlier agent; see {@linkcode LeftoverExecs}. */
+  endLeftovers(): void {
+    this.#leftovers.start();
+  }
+
+  /** See `ContainerEngine.exec`. Aborting `options.signal` kills the process. */
+  async exec(id: string, options: ExecOptions, relay?: ExecRelay): Promise<ExecSession> {
+    const { root, maxExecs = MAX_EXECS } = this.#options, { healthCheck, signal } = options;
+    if (!healthCheck && this.count >= maxExecs) {
+      throw new RuntimeError("exhausted", `Cannot exec in "${id}": ${maxExecs} exec'd processes run already`);
+    }
+    const execId = `${healthCheck ? CHECK_PREFIX : "exec-"}${crypto.randomUUID()}`;
+    const context = {
+      ...this.#options,
+      directory: `${root}/${id}/${execId}`,
+      execId,
+      relay,
+      starts: this.#starts,
+    };
+    this.#open.set(execId, { id, options });
+    try {
+      // A command that is repeated after a restart of the agent must not run beside its first attempt.
+      await untilAborted(this.#leftovers.ended(id), signal);
+      const resumed = healthCheck === "shell" ? await this.#resumeShell(id, options, context) : undefined;
+      const session = resumed ?? await startExec(id, options, context);
+      this.#track(execId, session);
+      return session;
+    } catch (error) {
+      this.#open.delete(execId);
+      if (!signal?.aborted || error instanceof RuntimeError) throw error;
+      throw new RuntimeError("canceled", `Cannot exec in "${id}": canceled`, { cause: error });
+    }
+  }
+
+  /** Kills the processes, except for the shells of health checks, which the next agent resumes. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    await this.#leftovers[Symbol.asyncDispose]();
+    await Promise.all(
+      [...this.#open.values()].map(({ options, session }) =>
+        options.healthCheck === "shell" ? session?.detach() : session?.[Symbol.asyncDispose]()
+      ),
+    );
+  }
+
+  /** Returns the shell that an earlier agent has left, if it still runs with these arguments. Ends any other. */
+  async #resumeShell(
+    id: string,
+    options: ExecOptions,
+    context: ExecContext,
+  ): Promise<ExecSession | undefined> {
+    const shell = this.#leftovers.takeShell(id);
+    if (shell === undefined) return undefined;
+    const { execId, key } = shell, { root, log } = this.#options;
+    try {
+      const directory = `${root}/${id}/${execId}`;
+      const session = key === shellKey(options) && await resumeShell(id, { ...context, execId, directory });
+      if (session) return session;
+    } catch (error) {
+      log.debug("cannot resume the shell of a health check", { id, error: String(error) });
+    }
+    await this.#leftovers.end(id, execId);
+  }
+
+  #track(execId: string, session: ExecSession): void {
+    const open = this.#open.get(execId)!, { id, options: { healthCheck, signal } } = open;
+    open.session = session;
+    if (healthCheck) {
+      this.#kill(this.#checks.get(id));
+      this.#checks.set(id, session);
+    }
+    const kill = () => this.#kill(session);
+    if (signal?.aborted) kill();
+    else signal?.addEventListener("abort", kill, { once: true });
+    void session.finished.then(() => {
+      signal?.removeEventListener("abort", kill);
+      this.#open.delete(execId);
+      if (this.#checks.get(id) === session) this.#checks.delete(id);
+    });
+  }
+
+  #kill(session: ExecSession | undefined): void {
+    session?.[Symbol.asyncDispose]().catch((error) =>
+      this.#options.log.warn("cannot end an exec'd process", { error: String(error) })
+    );
+  }
+}

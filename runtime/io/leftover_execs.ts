@@ -1,0 +1,112 @@
+import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
+import type { ContainerdClient } from "../containerd/client.ts";
+import { AbortScope, untilAborted } from "../lib/async.ts";
+import { reasonOf } from "../lib/errors.ts";
+import { Semaphore } from "../lib/locks.ts";
+import type { Log } from "../lib/log.ts";
+import { CHECK_PREFIX, killGroup, removeDirectory, shellKeyIn } from "./exec.ts";
+import { namesIn } from "./io_error.ts";
+import { TaskProcess } from "./task_process.ts";
+
+/** Number of containers whose leftover processes are ended at the same time in the background. */
+const CONCURRENT_CLEAN_UPS = 4;
+
+/** Timeout for the end of a killed process, and for its deletion, in milliseconds. */
+const TIMEOUT_MS = 5_000;
+
+const SIGKILL = 9;
+
+export interface LeftoverExecsOptions {
+  client: ContainerdClient;
+  /** Directory with the FIFOs of exec processes, `<container id>/<exec id>/`. */
+  root: string;
+  log: Log;
+}
+
+/** What an earlier agent has left in one container. */
+interface Leftovers {
+  /** Exec ids of the processes to end. */
+  execIds: string[];
+  ending?: Promise<void>;
+  /** The shell of the health checks, which keeps running. */
+  shell?: { execId: string; key: string };
+}
+
+/** The exec processes of an earlier agent. Ends them in the background, except for one shell for health checks per container. */
+export class LeftoverExecs implements AsyncDisposable {
+  readonly #options: LeftoverExecsOptions;
+  readonly #containers = new Map<string, Leftovers>();
+  readonly #closing = new AbortController();
+  #background?: Promise<unknown>;
+
+  constructor(options: LeftoverExecsOptions) {
+    this.#options = options;
+  }
+
+  /** Finds the processes, and begins to end them. Must be called before this agent starts any. */
+  start(): void {
+    const { root } = this.#options, places = new Semaphore(CONCURRENT_CLEAN_UPS);
+    for (const id of namesIn(root)) {
+      const found: Leftovers = { execIds: [] };
+      for (const execId of namesIn(`${root}/${id}`)) {
+        const key = found.shell === undefined ? shellKeyIn(`${root}/${id}/${execId}`) : undefined;
+        if (key === undefined) found.execIds.push(execId);
+        else found.shell = { execId, key };
+      }
+      this.#containers.set(id, found);
+    }
+    this.#background = Promise.all(
+      [...this.#containers.keys()].map((id) => places.run(() => this.ended(id))),
+    );
+  }
+
+  /** Ends the processes in one container without waiting for its turn. Resolves once they have ended; failures are logged. */
+  async ended(id: string): Promise<void> {
+    const found = this.#containers.get(id);
+    if (found === undefined) return;
+    await (found.ending ??= Promise.all(found.execIds.map((execId) => this.end(id, execId))).then(() => {}));
+  }
+
+  /** Returns the shell that was left in a container, at most once. The caller must resume or end it. */
+  takeShell(id: string): Leftovers["shell"] {
+    const found = this.#containers.get(id), shell = found?.shell;
+    delete found?.shell;
+    return shell;
+  }
+
+  /** Kills and deletes a process. If that fails, logs it, and keeps the directory for the next agent. */
+  async end(id: string, execId: string): Promise<void> {
+    const { client, root, log } = this.#options, { signal } = this.#closing;
+    if (signal.aborted) return;
+    try {
+      await untilAborted(endProcess(new TaskProcess(client, id, { execId }), { signal, log }), signal);
+      await removeDirectory(`${root}/${id}/${execId}`, log);
+    } catch (error) {
+      if (!signal.aborted) {
+        log.warn("cannot end a leftover exec process", { id, execId, error: reasonOf(error) });
+      }
+    }
+  }
+
+  /** Stops the work. The next agent continues it. */
+  async [Symbol.asyncDispose](): Promise<void> {
+    this.#closing.abort();
+    await this.#background;
+  }
+}
+
+async function endProcess(
+  process: TaskProcess,
+  { signal, log }: { signal: AbortSignal; log: Log },
+): Promise<void> {
+  const state = await process.state(signal);
+  if (state === undefined) return;
+  // A process that was never started reports no exit.
+  if (state.status !== Status.CREATED && state.status !== Status.STOPPED) {
+    if (process.execId.startsWith(CHECK_PREFIX)) await killGroup(process, { pid: state.pid, log });
+    await process.kill(SIGKILL);
+    using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
+    await process.wait(scope.signal);
+  }
+  await process.delete(TIMEOUT_MS);
+}
