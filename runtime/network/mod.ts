@@ -58,7 +58,7 @@ import { ManagedTable, type Table } from "./tables.ts";
 import {
   mayRedirect,
   misdirectedFlows,
-  privateChains,
+  PrivateChains,
   type PrivateNetworkRules,
 } from "./virtual_addresses.ts";
 
@@ -117,6 +117,7 @@ export class ContainerNetworks implements Network {
   readonly #isolation: Isolation;
   readonly #forwarding: Forwarding;
   readonly #tables = new Map<string, ManagedTable>();
+  readonly #privateChains = new PrivateChains();
   #privateRules?: PrivateNetworkRules;
   readonly #containers = new KeyedLock();
   readonly #resets = new Mutex();
@@ -302,7 +303,7 @@ export class ContainerNetworks implements Network {
   async setPrivateNetworks(rules: PrivateNetworkRules): Promise<void> {
     const interfaces = this.#isolation.interfaces(), { virtualNetwork } = this;
     await this.table("private").set(
-      privateChains(rules, { subnet: this.#subnet, virtualNetwork, interfaces }),
+      this.#privateChains.of(rules, { subnet: this.#subnet, virtualNetwork, interfaces }),
     );
     const before = this.#privateRules;
     this.#privateRules = rules;
@@ -532,7 +533,8 @@ export class ContainerNetworks implements Network {
     // Without this lock, a concurrent garbage collection that has already listed the network as unused could remove it.
     return await this.#containers.run(preparedId, async () => {
       try {
-        await this.#records.rename(preparedId, id);
+        // A check that listed the records before the rename and read them after it would remove the container from the table.
+        await this.#tableLock.share(() => this.#records.rename(preparedId, id));
         (await this.#records.knownRanges)?.rename(preparedId, id);
         await this.#netns.rename(preparedId, id);
         await this.#setRules(id, options.rules);

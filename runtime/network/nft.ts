@@ -31,7 +31,7 @@ export class Nft {
     const { chain, signal } = options;
     const { table } = this.options;
     const what = chain === undefined ? ["table", this.family, table] : ["chain", this.family, table, chain];
-    const result = await this.#run(["--stateless", "list", ...what], { signal });
+    const result = await this.#run(["--stateless", "--numeric-protocol", "list", ...what], { signal });
     if (result.code === 0) return result.stdout;
     if (/No such file or directory/.test(result.stderr)) return undefined;
     throw this.#error("list", await this.#reason(result));

@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { until } from "../../tests/support/until.ts";
-import { MAX_PREPARED } from "./prepared_networks.ts";
+import { isPreparedId, MAX_PREPARED } from "./prepared_networks.ts";
+import { NetworkRecords } from "./records.ts";
 import { assertCutOff, assertReaches, NOTHING, OUTSIDE, serve, Site } from "./testing.ts";
 
 /** Waits until networks are ready for the next containers; returns their addresses. */
@@ -41,8 +42,23 @@ Deno.test("a container takes a prepared network, isolated by its own rules", asy
     assert.equal((await prepared(site)).length, MAX_PREPARED, "replaced");
     await networks.check(site.id("a"));
     assert.deepEqual(await site.networks().get(site.id("a")), a, "the next agent finds it");
+
+    // The check has listed the records, and reads them only after the container has had the time to take one.
+    const { read } = NetworkRecords.prototype;
+    let taking: Promise<unknown> | undefined;
+    using stack = new DisposableStack();
+    stack.defer(() => NetworkRecords.prototype.read = read);
+    NetworkRecords.prototype.read = async function (id) {
+      if (isPreparedId(id)) {
+        taking ??= networks.attach(site.id("d"), options);
+        await Promise.race([taking, site.host.run("nft", "list", "ruleset")]);
+      }
+      return await read.call(this, id);
+    };
+    assert.equal(await networks.ensureHost(), false, "a network that changes hands is not damaged");
+    await taking;
   }
-  for (const name of ["first", "a", "b", "c"]) await networks.detach(site.id(name));
+  for (const name of ["first", "a", "b", "c", "d"]) await networks.detach(site.id(name));
   assert.deepEqual(await site.traces(), NOTHING);
 });
 

@@ -10,7 +10,15 @@ import { MAX_LISTING_BYTES } from "./nft.ts";
 import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import type { Subnet } from "./subnet.ts";
-import { ADMIT, type Chain, type ManagedTable, PUBLISHED_BIT, setOf, type Table } from "./tables.ts";
+import {
+  ADMIT,
+  type Chain,
+  type ManagedTable,
+  type NamedSet,
+  PUBLISHED_BIT,
+  setOf,
+  type Table,
+} from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
 /** Both ends of the loop have this MAC address, so that they need no ARP. */
@@ -24,6 +32,10 @@ const LOOP_HOP_IPV6 = "100::6863";
 /** Size of the packets that pass every tunnel, bytes. */
 const MIN_MTU = 576;
 const IS_PUBLISHED = `ct mark & ${PUBLISHED_BIT} != 0`;
+/** Key of the sets of ports. */
+const TO_PORT = "meta l4proto . th dport";
+/** Numbers of the protocols, for elements of sets. nft lists their names only on machines that have /etc/protocols. */
+const PROTOCOLS = { tcp: 6, udp: 17 };
 
 /** `count` consecutive ports of a container, from `containerPort`. */
 interface ContainerPorts {
@@ -305,9 +317,18 @@ function exposingChain(exposed: PortRules["exposed"]): Chain {
   return {
     name: "from_nodes",
     hook: "type nat hook prerouting priority dstnat - 2",
+    sets: [{
+      name: "exposed",
+      type: `ip daddr . ${TO_PORT}`,
+      elements: exposed.filter(({ count }) => count === 1)
+        .map(({ address, protocol, containerPort }) =>
+          `${address} . ${PROTOCOLS[protocol]} . ${containerPort}`
+        ),
+    }],
     rules: [
       `iifname != "${TUNNEL_INTERFACE}" return`,
-      ...exposed.map(({ address, protocol, containerPort, count }) =>
+      `ip daddr . ${TO_PORT} @exposed ${ADMIT}`,
+      ...exposed.filter(({ count }) => count > 1).map(({ address, protocol, containerPort, count }) =>
         `ip daddr ${address} ${protocol} dport ${range(containerPort, count)} ${ADMIT}`
       ),
     ],
@@ -321,7 +342,7 @@ function forwardingChains(
   const { exit } = portLoopNames(subnet);
   const ours = `"${INTERFACE_PREFIX}*"`, tunnel = `"${TUNNEL_INTERFACE}"`;
   const fromContainer = `iifname ${ours} iifname != ${tunnel} ip saddr ${subnet.cidr}`;
-  const served = ports.filter(({ targets }) => targets.length > 0);
+  const { sets, admitted, served, translations, reservations } = portMatches(ports, "ip");
   const toNodeOnly = [
     "fib daddr type != local return",
     "ip daddr 127.0.0.0/8 return",
@@ -331,14 +352,15 @@ function forwardingChains(
   const notForgotten = "tcp flags & syn == 0 return";
   return [{
     name: "translate",
+    sets,
     rules: [
       notForgotten,
       ...toNodeOnly,
-      ...served.map((port) => `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`),
+      ...translations,
     ],
   }, {
     name: "admit",
-    rules: [...toNodeOnly, ...ports.map((port) => `${match(port)} ${ADMIT}`)],
+    rules: [...toNodeOnly, ...admitted.map((match) => `${match} ${ADMIT}`)],
   }, {
     name: "from_containers",
     hook: "type filter hook prerouting priority mangle - 1",
@@ -353,7 +375,7 @@ function forwardingChains(
       `iifname "lo" return`,
       `iifname ${ours} return`,
       ...toNodeOnly,
-      ...served.map((port) => `${match(port)} dup to ${LOOP_HOP} device ${loopIndex} drop`),
+      ...served.map((match) => `${match} dup to ${LOOP_HOP} device ${loopIndex} drop`),
     ],
   }, {
     name: "arriving",
@@ -379,7 +401,7 @@ function forwardingChains(
       `ip saddr != ${subnet.cidr} return`,
       `oifname ${ours} return`,
       `oifname "lo" return`,
-      ...ports.map((port) => reserveSourcePorts(port, "ip")),
+      ...reservations,
     ],
   }];
 }
@@ -393,21 +415,22 @@ function ipv6Chains(
   { subnet, loopIndex }: { subnet: Subnet; loopIndex: number },
 ): Chain[] {
   const { exit } = portLoopNames(subnet), ours = `"${INTERFACE_PREFIX}*"`, containers = ipv6Of(subnet.cidr);
-  const served = ports.filter(({ targets }) => targets.length > 0);
+  const { sets, admitted, served, translations, reservations } = portMatches(ports, "ip6");
   const toNodeOnly = ["fib daddr type != local return", "ip6 daddr { ::1, fe80::/10 } return"];
   const isForwardable = ["tcp flags & syn == 0 return", "ip6 saddr { ::1, fe80::/10 } return", ...toNodeOnly];
   const intoLoop = `meta mark set meta mark | ${LOOP_MARK} dup to ${LOOP_HOP_IPV6} device ${loopIndex} drop`;
   return [{
     name: "translate",
+    sets,
     rules: [
       ...isForwardable,
-      ...served.map((port) => `${match(port)} ${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT} ${dnat(port)}`),
+      ...translations,
     ],
   }, {
     name: "admit",
     rules: [
       ...toNodeOnly,
-      ...ports.filter(({ hasNoRelay }) => !hasNoRelay).map((port) => `${match(port)} ${ADMIT}`),
+      ...admitted.map((match) => `${match} ${ADMIT}`),
     ],
   }, {
     name: "from_containers",
@@ -423,7 +446,7 @@ function ipv6Chains(
       `iifname ${ours} return`,
       `ip6 saddr ${containers} return`,
       ...isForwardable,
-      ...served.map((port) => `${match(port)} ${intoLoop}`),
+      ...served.map((match) => `${match} ${intoLoop}`),
     ],
   }, {
     name: "arriving",
@@ -440,9 +463,68 @@ function ipv6Chains(
       `${IS_PUBLISHED} oifname != ${ours} drop`,
       `ip6 saddr != ${containers} return`,
       `oifname ${ours} return`,
-      ...ports.map((port) => reserveSourcePorts(port, "ip6")),
+      ...reservations,
     ],
   }];
+}
+
+/** The parts of the chains that depend on the ports. */
+interface PortMatches {
+  sets: NamedSet[];
+  /** Conditions for the ports at which the node has a socket. */
+  admitted: string[];
+  /** Conditions for the ports that have targets. */
+  served: string[];
+  /** Rules that translate those ports. */
+  translations: string[];
+  /** Rules of {@linkcode reserveSourcePorts}. */
+  reservations: string[];
+}
+
+/**
+ * Keeps single ports on all addresses in sets, so that a change of one does not rewrite the others. Ranges and ports on certain addresses
+ * have their own rules, and so has the choice among several targets.
+ */
+function portMatches(ports: readonly Ipv6Port[], ip: "ip" | "ip6"): PortMatches {
+  const { single = [], others = [] } = Object.groupBy(
+    ports,
+    ({ count, hosts, except }) =>
+      count === 1 && hosts === undefined && except.length === 0 ? "single" : "others",
+  );
+  const key = ({ protocol, hostPort }: ForwardedPort) => `${PROTOCOLS[protocol]} . ${hostPort}`;
+  const hasRelay = ({ hasNoRelay }: Ipv6Port) => !hasNoRelay;
+  const isServed = ({ targets }: ForwardedPort) => targets.length > 0;
+  const direct = single.filter(({ targets }) => targets.length === 1);
+  const withOwnRule = [...single.filter(({ targets }) => targets.length > 1), ...others.filter(isServed)];
+  const publish = `${ADMIT} ct mark set ct mark | ${PUBLISHED_BIT}`, fromPort = "meta l4proto . th sport";
+  return {
+    sets: [
+      { name: "ports", type: TO_PORT, elements: single.map(key) },
+      { name: "relayed", type: TO_PORT, elements: single.filter(hasRelay).map(key) },
+      { name: "served", type: TO_PORT, elements: single.filter(isServed).map(key) },
+      { name: "direct", type: TO_PORT, elements: direct.map(key) },
+      {
+        name: "targets",
+        type: `${TO_PORT} : ${ip} daddr . th dport`,
+        elements: direct.map((port) => `${key(port)} : ${port.targets[0]} . ${port.containerPort}`),
+      },
+      {
+        name: "senders",
+        type: `${fromPort} . ${ip} saddr`,
+        elements: single.flatMap((port) => port.targets.map((address) => `${key(port)} . ${address}`)),
+      },
+    ],
+    admitted: [`${TO_PORT} @relayed`, ...others.filter(hasRelay).map(match)],
+    served: [`${TO_PORT} @served`, ...others.filter(isServed).map(match)],
+    translations: [
+      `meta l4proto { tcp, udp } ${TO_PORT} @direct ${publish} dnat ${ip} to ${TO_PORT} map @targets`,
+      ...withOwnRule.map((port) => `${match(port)} ${publish} ${dnat(port)}`),
+    ],
+    reservations: [
+      `${fromPort} @ports ${fromPort} . ${ip} saddr != @senders masquerade fully-random`,
+      ...others.map((port) => reserveSourcePorts(port, ip)),
+    ],
+  };
 }
 
 /** Returns the rule that keeps other containers from sending from a published port of the node. Its clients' packets would count as replies. */

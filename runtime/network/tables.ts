@@ -1,6 +1,16 @@
-import { createHash } from "node:crypto";
 import { Mutex } from "async-mutex";
 import { Nft } from "./nft.ts";
+import {
+  canChange,
+  type Chain,
+  contentOf,
+  difference,
+  isListed,
+  replacement,
+  type TableContent,
+} from "./changes/table_script.ts";
+
+export type { Chain, NamedSet } from "./changes/table_script.ts";
 
 /** Bits of the conntrack mark. */
 export const ADMITTED_BIT = 0x0100_0000;
@@ -32,15 +42,6 @@ export const NOTE_REAL_HOST = `ct mark set ct mark | ${REAL_HOST_BIT}`;
 /** nft condition that matches the packets of connections without that note. */
 export const MAY_BE_VIRTUAL = `ct mark & ${REAL_HOST_BIT} == 0`;
 
-/** A chain of an nft table. */
-export interface Chain {
-  name: string;
-  /** Declaration of a base chain, such as `type nat hook prerouting priority dstnat`; absent for a regular chain. */
-  hook?: string;
-  /** Rules in nft's syntax, without comments and named sets. */
-  rules: readonly string[];
-}
-
 /** An nft table for one concern, beside the one that isolates the containers. */
 export interface Table {
   /**
@@ -50,14 +51,14 @@ export interface Table {
   set(chains: readonly Chain[]): Promise<void>;
 }
 
-/** Keeps an nft table as it was set. Each rule has a digest of the whole table as its comment, which reveals foreign and outdated rules. */
+/** Keeps an nft table as it was set. After the first write, only the differences are sent to the kernel. */
 export class ManagedTable implements Table {
   readonly #nft: Nft;
   readonly #sets: readonly string[];
   readonly #lock = new Mutex();
-  #wanted?: readonly Chain[];
-  /** Digests of what the kernel has: of everything, and of the chains without their rules. */
-  #written?: { all: string; declarations: string };
+  #wanted?: TableContent;
+  /** What the kernel has; absent if unknown. */
+  #written?: TableContent;
 
   /** `sets` are declarations of nft sets that the rules fill. Their elements outlast changes of the rules. */
   constructor(options: Nft["options"] & { sets?: readonly string[] }) {
@@ -66,59 +67,40 @@ export class ManagedTable implements Table {
   }
 
   set(chains: readonly Chain[]): Promise<void> {
-    this.#wanted = chains;
+    this.#wanted = contentOf(chains);
     return this.#lock.runExclusive(() => this.#write());
   }
 
-  /** Writes the table again if it is not as it was set. Returns whether it did. Throws `failed`. */
+  /** Writes the table again if it is not as it was set. Returns whether it was damaged. Throws `failed`. */
   restore(): Promise<boolean> {
     return this.#lock.runExclusive(async () => {
-      const wanted = this.#wanted;
-      if (wanted === undefined) return false;
-      const isDamaged = digestOf(wanted) === this.#written?.all && !await this.#has(wanted);
+      if (this.#wanted === undefined) return false;
+      const isDamaged = this.#written !== undefined && !isListed(this.#written, await this.#nft.list() ?? "");
       if (isDamaged) this.#written = undefined;
       await this.#write();
       return isDamaged;
     });
   }
 
-  async #has(chains: readonly Chain[]): Promise<boolean> {
-    const listing = (await this.#nft.list())?.replace(/^\tset [^]*?^\t\}/gm, "");
-    const rules = listing?.match(/^\t\t(?!type \w+ hook )\S.*$/gm) ?? [];
-    const comment = `comment "${digestOf(chains)}"`;
-    return rules.length === chains.flatMap(({ rules }) => rules).length &&
-      rules.every((rule) => rule.endsWith(comment));
+  async #write(): Promise<void> {
+    const after = this.#wanted!, before = this.#written;
+    if (after === before) return;
+    const table = `${this.#nft.family} ${this.#nft.options.table}`;
+    const replace = () => this.#run(replacement(table, { content: after, declarations: this.#sets }));
+    this.#written = undefined;
+    // The differences fail if another program has changed the table.
+    if (before && canChange(before, after)) {
+      await this.#run(difference(table, { before, after })).catch(replace);
+    } else await replace();
+    this.#written = after;
   }
 
-  async #write(): Promise<void> {
-    const chains = this.#wanted!, before = this.#written;
-    const all = digestOf(chains), declarations = digestOf(chains.map((chain) => ({ ...chain, rules: [] })));
-    if (all === before?.all) return;
-    const table = `table ${this.#nft.family} ${this.#nft.options.table}`;
-    const blocks = chains.flatMap(({ name, hook, rules }) => [
-      `chain ${name} {`,
-      ...hook === undefined ? [] : [`${hook}; policy accept;`],
-      ...rules.map((rule) => `${rule} comment "${all}"`),
-      "}",
-    ]);
-    // A flush keeps the hooks, so that no packet passes while they are exchanged.
-    const clear = declarations === before?.declarations ? "flush" : "delete";
-    const script = [
-      table,
-      `${clear} ${table}`,
-      ...chains.length > 0 ? [`${table} {`, ...this.#sets, ...blocks, "}"] : [],
-    ];
-    this.#written = undefined;
-    await this.#nft.change(`${script.join("\n")}\n`);
-    this.#written = { all, declarations };
+  async #run(commands: readonly string[]): Promise<void> {
+    if (commands.length > 0) await this.#nft.change(`${commands.join("\n")}\n`);
   }
 }
 
 /** Returns an anonymous nft set or map of the distinct elements, of which there must be at least one. */
 export function setOf(elements: Iterable<string | number>): string {
   return `{ ${[...new Set(elements)].sort().join(", ")} }`;
-}
-
-function digestOf(chains: readonly Chain[]): string {
-  return createHash("sha256").update(JSON.stringify(chains)).digest("hex").slice(0, 16);
 }

@@ -1,6 +1,7 @@
+import { AddressGroups } from "./changes/address_groups.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
 import type { Subnet } from "./subnet.ts";
-import { ADMIT_PRIVATE, type Chain, NOTE_REAL_HOST, setOf } from "./tables.ts";
+import { ADMIT_PRIVATE, type Chain, NOTE_REAL_HOST } from "./tables.ts";
 
 /** The private networks that have members on this node. All addresses are IPv4. */
 export interface PrivateNetworkRules {
@@ -21,61 +22,101 @@ export interface DnatTarget {
   container: string;
 }
 
+/** What {@linkcode PrivateChains} needs to know of the node. */
+export interface PrivateChainsOptions {
+  subnet: Subnet;
+  virtualNetwork: string;
+  /**
+   * The node's end of each local container's link, by the container's address. A local member counts only on that interface, whose name
+   * is never used again, so the next container with its address inherits nothing.
+   */
+  interfaces: ReadonlyMap<string, string>;
+  /** Whether other chains have further networks. Only those can then tell which addresses belong to real hosts. */
+  isPartial?: boolean;
+}
+
 /**
- * Returns the nft chains that translate virtual addresses, and admit connections between the members of a network. The nodes of both
- * ends apply them.
- *
- * `interfaces` has the node's end of each local container's link, by the container's address. A local member counts only on that
- * interface, whose name is never used again, so the next container with its address inherits nothing.
- *
- * With `isPartial`, other chains have further networks, and only those can tell which addresses belong to real hosts.
+ * The nft chains that translate virtual addresses, and admit connections between the members of a network. The nodes of both ends apply
+ * them. All addresses are in sets, so that a workload changes only its own elements.
  */
-export function privateChains(
-  { networks, views, idle = [] }: PrivateNetworkRules,
-  { subnet, virtualNetwork, interfaces, isPartial }: {
-    subnet: Subnet;
-    virtualNetwork: string;
-    interfaces: ReadonlyMap<string, string>;
-    isPartial?: boolean;
-  },
-): Chain[] {
-  const local = networks.flatMap(({ members }) => members).filter((address) => interfaces.has(address));
+export class PrivateChains {
+  readonly #networks = new AddressGroups("networks");
+  readonly #views = new AddressGroups("views");
+
+  /** Returns the chains for the current networks. */
+  of(rules: PrivateNetworkRules, options: PrivateChainsOptions): Chain[] {
+    const { subnet, interfaces } = options;
+    const local = rules.networks.flatMap(({ members }) => members).filter((address) =>
+      interfaces.has(address)
+    );
+    if (local.length === 0) return [translatingChain(rules, options)];
+    const { sets, levels } = this.#networks.lookup(
+      rules.networks.map(({ members }) => ({ sources: members, destinations: members })),
+    );
+    const veths = local.map((address) => `"${interfaces.get(address)}"`);
+    return [translatingChain(rules, { ...options, translations: this.#translations(rules) }), {
+      name: "admit",
+      hook: "type filter hook forward priority filter - 20",
+      sets: [{ name: "veths", type: "iifname", elements: veths }, ...sets],
+      rules: [
+        "ct state != new accept",
+        `iifname != @veths iifname != "${TUNNEL_INTERFACE}" accept`,
+        `ip daddr ${subnet.cidr} oifname != @veths accept`,
+        ...levels.map(({ match }) => `${match} ${ADMIT_PRIVATE} accept`),
+      ],
+    }, {
+      // The responses of a container to itself must pass the node, which translates their addresses back.
+      name: "hairpin",
+      hook: "type nat hook postrouting priority srcnat",
+      sets: [{
+        name: "selves",
+        type: "ip saddr . ip daddr",
+        elements: local.map((each) => `${each} . ${each}`),
+      }],
+      rules: ["ip saddr . ip daddr @selves masquerade"],
+    }];
+  }
+
+  #translations({ views }: PrivateNetworkRules): Translations {
+    const maps = views.map(({ targets }) =>
+      new Map(targets.map(({ address, container }) => [address, container]))
+    );
+    const { sets, levels } = this.#views.lookup(
+      views.map(({ containers }, index) => ({ sources: containers, destinations: [...maps[index].keys()] })),
+    );
+    const targets = levels.map(({ groups }, level) => ({
+      name: `targets_${level}`,
+      type: "ip daddr : ip daddr",
+      elements: Array.from(groups, ([address, index]) => `${address} : ${maps[index].get(address)}`),
+    }));
+    return {
+      sets: [...sets, ...targets],
+      rules: [
+        "iifname != @veths accept",
+        ...levels.map(({ match }, level) => `${match} dnat ip to ip daddr map @${targets[level].name}`),
+      ],
+    };
+  }
+}
+
+type Translations = Required<Pick<Chain, "rules" | "sets">>;
+
+function translatingChain(
+  { views, idle = [] }: PrivateNetworkRules,
+  { virtualNetwork, isPartial, translations }: PrivateChainsOptions & { translations?: Translations },
+): Chain {
   const used = [...idle, ...views.flatMap(({ targets }) => targets.map(({ address }) => address))];
-  const isUnused = used.length > 0 ? `ip daddr != ${setOf(used)} ` : "";
-  const translate = (...rules: string[]) => ({
+  return {
     name: "translate",
     hook: "type nat hook prerouting priority dstnat",
+    sets: [{ name: "used", type: "ip daddr", elements: used }, ...translations?.sets ?? []],
     rules: [
       "meta nfproto ipv6 accept",
       `ip daddr != ${virtualNetwork} accept`,
-      ...isPartial ? [] : [`iifname "${INTERFACE_PREFIX}*" ${isUnused}${NOTE_REAL_HOST}`],
-      ...rules,
+      ...isPartial ? [] : [`iifname "${INTERFACE_PREFIX}*" ip daddr != @used ${NOTE_REAL_HOST}`],
+      ...translations?.rules ?? [],
     ],
-  });
-  if (local.length === 0) return [translate()];
-  const veths = local.map((address) => `"${interfaces.get(address)}"`);
-  const translations = views.filter(({ containers, targets }) => containers.length > 0 && targets.length > 0)
-    .map(({ containers, targets }) => {
-      const map = setOf(targets.map(({ address, container }) => `${address} : ${container}`));
-      return `ip saddr ${setOf(containers)} dnat ip to ip daddr map ${map}`;
-    });
-  const admissions = networks.filter(({ members }) => members.length > 0)
-    .map(({ members }) => `ip saddr ${setOf(members)} ip daddr ${setOf(members)} ${ADMIT_PRIVATE} accept`);
-  return [translate(`iifname != ${setOf(veths)} accept`, ...translations), {
-    name: "admit",
-    hook: "type filter hook forward priority filter - 20",
-    rules: [
-      "ct state != new accept",
-      `iifname != ${setOf([...veths, `"${TUNNEL_INTERFACE}"`])} accept`,
-      `ip daddr ${subnet.cidr} oifname != ${setOf(veths)} accept`,
-      ...admissions,
-    ],
-  }, {
-    // The responses of a container to itself must pass the node, which translates their addresses back.
-    name: "hairpin",
-    hook: "type nat hook postrouting priority srcnat",
-    rules: [`ip saddr . ip daddr ${setOf(local.map((address) => `${address} . ${address}`))} masquerade`],
-  }];
+  };
 }
 
 /** Reports whether a virtual address may lead one of the remaining containers elsewhere than before. `before` is undefined if unknown. */
@@ -110,10 +151,10 @@ export function misdirectedFlows(listing: string, rules: PrivateNetworkRules): s
 function destinations(
   { views }: PrivateNetworkRules,
 ): (client: string, address: string) => string | undefined {
-  const maps = views.map(({ containers, targets }) => ({
-    clients: new Set(containers),
-    targets: new Map(targets.map(({ address, container }) => [address, container])),
-  }));
-  return (client, address) =>
-    maps.find(({ clients, targets }) => clients.has(client) && targets.has(address))?.targets.get(address);
+  const targets = views.flatMap(({ containers, targets }) => {
+    const clients = new Set(containers);
+    return targets.map(({ address, container }) => ({ address, container, clients }));
+  });
+  const byAddress = Map.groupBy(targets, ({ address }) => address);
+  return (client, address) => byAddress.get(address)?.find(({ clients }) => clients.has(client))?.container;
 }

@@ -7,6 +7,7 @@ import { assertCutOff, assertReaches, OUTSIDE, serve, Site, SUBNET } from "./tes
 import type { PrivateNetworkRules } from "./virtual_addresses.ts";
 
 const [DB, UNUSED, OF_OTHERS] = ["10.127.0.5", "10.127.0.6", "10.127.0.7"];
+const TABLE = "inet hypercore_192_168_127_0_24_private";
 const FAR_SUBNET = "10.48.1.0/24";
 /** Timeouts for responses that should arrive, long enough for a busy machine, and for those that should not; seconds. */
 const [PATIENT_S, BRIEF_S] = [60, 1];
@@ -122,12 +123,20 @@ Deno.test("only members of a private network reach each other at virtual address
   await assertReaches(app.netnsPath, { host: DB, what: "before a restarted agent knows the workloads" });
   await next.setPrivateNetworks(rules);
   for (
-    const damage of ["insert rule inet hypercore_192_168_127_0_24_private admit accept", "flush ruleset"]
+    const damage of [
+      `insert rule ${TABLE} admit accept`,
+      `flush map ${TABLE} targets_0`,
+      `add element ${TABLE} networks_sources { 0:1 . ${outsider.address} }`,
+      "flush ruleset",
+    ]
   ) {
     await site.host.run("nft", damage);
     assert.equal(await next.ensureHost(), true, damage);
     await assertReaches(app.netnsPath, { host: DB, what: damage });
   }
+  await site.host.run("nft", `delete table ${TABLE}`);
+  await next.setPrivateNetworks({ ...rules, idle: [UNUSED] });
+  await assertReaches(app.netnsPath, { host: DB, what: "after a change of a table that was missing" });
   await next.detach(site.id("db"));
   await assertCutOff(app.netnsPath, { host: DB, what: "after the end of db" });
   assert.equal(await next.ensureHost(), false);

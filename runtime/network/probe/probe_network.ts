@@ -3,7 +3,7 @@ import type { ContainerNetwork } from "../contract.ts";
 import { TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Subnet } from "../subnet.ts";
 import { ADMIT_PRIVATE, type Chain } from "../tables.ts";
-import { privateChains } from "../virtual_addresses.ts";
+import { PrivateChains } from "../virtual_addresses.ts";
 
 /** The only TCP port at which probe networks of different nodes reach each other. */
 export const PROBE_PORT = 7;
@@ -25,7 +25,7 @@ export function probeRules(
   ranges: { subnet: Subnet; virtualNetwork: string },
 ): { chains: Chain[]; virtualAddress: string } {
   const virtualAddress = ipv4Text(ipv4Number(ranges.virtualNetwork.split("/")[0]) + 1);
-  const own = privateChains({
+  const own = new PrivateChains().of({
     networks: [{ members: [address] }],
     views: [{ containers: [address], targets: [{ address: virtualAddress, container: address }] }],
   }, { ...ranges, interfaces: new Map([[address, hostInterface]]), isPartial: true });

@@ -5,7 +5,7 @@ import { ipv4Of, ipv6Of } from "../ipv6/addresses.ts";
 import { MAX_LISTING_BYTES } from "../nft.ts";
 import { tableName } from "../ruleset.ts";
 import type { Subnet } from "../subnet.ts";
-import { ADMITTED_BIT, type Chain, IS_ADMITTED, ManagedTable, setOf } from "../tables.ts";
+import { ADMITTED_BIT, type Chain, IS_ADMITTED, ManagedTable, type NamedSet } from "../tables.ts";
 import type { ForwardedActivity, Gate, GateState } from "./gate.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -18,6 +18,7 @@ const USED_DAYS = 8;
 /** An IP version, with the names that nft and iptables have for its parts. */
 const IPV4 = {
   ip: "ip",
+  suffix: "",
   used: "used",
   closed: "icmp type destination-unreachable icmp code",
   iptables: "iptables",
@@ -25,6 +26,7 @@ const IPV4 = {
 };
 const IPV6 = {
   ip: "ip6",
+  suffix: "6",
   used: "used6",
   closed: "icmpv6 type destination-unreachable icmpv6 code",
   iptables: "ip6tables",
@@ -158,34 +160,46 @@ export class SleepRules {
 }
 
 function chainsOf(gates: readonly Gate[]): Chain[] {
-  return [{ name: "gates6", rules: gateRules(gates, IPV6) }, {
+  return [{ name: "gates6", sets: gateSets(gates, IPV6), rules: gateRules(IPV6) }, {
     name: "gates",
     hook: "type filter hook postrouting priority mangle - 1",
-    rules: ["meta nfproto ipv6 goto gates6", ...gateRules(gates, IPV4)],
+    sets: gateSets(gates, IPV4),
+    rules: ["meta nfproto ipv6 goto gates6", ...gateRules(IPV4)],
   }];
 }
 
-function gateRules(gates: readonly Gate[], { ip, used, closed, of }: Family): string[] {
-  const addresses = (kind: GateState["kind"]) =>
-    gates.filter(({ state }) => state.kind === kind).map(({ address }) => of(address));
-  const [asleep, waking] = [addresses("asleep"), addresses("waking")];
+function gateSets(gates: readonly Gate[], { ip, suffix, of }: Family): NamedSet[] {
+  const addresses = (name: string, members: readonly Gate[]) => ({
+    name: `${name}${suffix}`,
+    type: `${ip} daddr`,
+    elements: members.map(({ address }) => of(address)),
+  });
+  const inState = (...kinds: GateState["kind"][]) => gates.filter(({ state }) => kinds.includes(state.kind));
   const listening = gates.flatMap(({ address, state }) =>
     state.kind === "waking" ? Array.from(state.listening, (port) => `${of(address)} . ${port}`) : []
   );
-  const rule = (key: string, elements: string[], rest: string) =>
-    elements.length === 0 ? [] : [`${key} ${setOf(elements)} ${rest}`];
+  return [
+    addresses("gated", gates),
+    addresses("held", inState("asleep", "waking")),
+    addresses("asleep", inState("asleep")),
+    addresses("waking", inState("waking")),
+    { name: `listening${suffix}`, type: `${ip} daddr . tcp dport`, elements: listening },
+  ];
+}
+
+function gateRules({ ip, suffix, used, closed }: Family): string[] {
   const mark = (bit: string) => `${IS_ADMITTED} meta mark set meta mark | ${bit}`;
   return [
     // A UDP client that is told of a closed port gives up, instead of sending again.
-    ...rule(`${closed} port-unreachable ${ip} saddr`, [...asleep, ...waking], "drop"),
+    `${closed} port-unreachable ${ip} saddr @held${suffix} drop`,
     "ct direction reply accept",
-    ...rule(`${ip} daddr !=`, gates.map(({ address }) => of(address)), "accept"),
+    `${ip} daddr != @gated${suffix} accept`,
     "meta l4proto != { tcp, udp } accept",
     `${IS_ADMITTED} update @${used} { ${ip} daddr }`,
     "tcp flags & syn == 0 accept",
-    ...rule(`${ip} daddr`, asleep, mark(ASLEEP_MARK)),
-    ...rule(`${ip} daddr . tcp dport`, listening, "accept"),
-    ...rule(`meta l4proto tcp ${ip} daddr`, waking, mark(WAKING_MARK)),
+    `${ip} daddr @asleep${suffix} ${mark(ASLEEP_MARK)}`,
+    `${ip} daddr . tcp dport @listening${suffix} accept`,
+    `meta l4proto tcp ${ip} daddr @waking${suffix} ${mark(WAKING_MARK)}`,
   ];
 }
 

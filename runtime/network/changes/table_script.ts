@@ -1,0 +1,127 @@
+/** The nft commands that turn one content of a table into another, and the comparison of a content with the kernel's. */
+
+import { createHash } from "node:crypto";
+
+/** A chain of an nft table. */
+export interface Chain {
+  name: string;
+  /** Declaration of a base chain, such as `type nat hook prerouting priority dstnat`; absent for a regular chain. */
+  hook?: string;
+  /** Rules in nft's syntax, without comments. */
+  rules: readonly string[];
+  /** Sets that the rules use. Other chains of the table may use them too, without listing them. */
+  sets?: readonly NamedSet[];
+}
+
+/** A named nft set or map. What changes with workloads belongs in one, because its elements can be changed one by one. */
+export interface NamedSet {
+  name: string;
+  /** Argument of `typeof`, such as `ip saddr . tcp dport`, or `ip daddr : ip daddr` for a map. A name always has the same type. */
+  type: string;
+  /** Elements exactly as `nft --numeric-protocol` lists them, without ranges. Those of a map are `KEY : VALUE`, with one value per key. */
+  elements: readonly string[];
+}
+
+/** What a table holds, by name. Each rule has a digest of its chain as its comment, which reveals foreign and outdated rules. */
+export interface TableContent {
+  chains: ReadonlyMap<string, { hook?: string; rules: readonly string[]; digest: string }>;
+  sets: ReadonlyMap<string, { type: string; elements: ReadonlySet<string> }>;
+}
+
+/** Returns the content of a table with these chains. */
+export function contentOf(chains: readonly Chain[]): TableContent {
+  const sets = chains.flatMap(({ sets = [] }) => sets);
+  return {
+    chains: new Map(chains.map(({ name, hook, rules }) => {
+      const digest = createHash("sha256").update(JSON.stringify([name, hook, rules])).digest("hex");
+      return [name, { hook, rules, digest: digest.slice(0, 16) }];
+    })),
+    sets: new Map(sets.map(({ name, type, elements }) => [name, { type, elements: new Set(elements) }])),
+  };
+}
+
+/**
+ * Returns the commands that replace a table, whatever it holds; without chains, they remove it. `table` is `FAMILY NAME`, and
+ * `declarations` are those of further sets.
+ */
+export function replacement(
+  table: string,
+  { content, declarations }: { content: TableContent; declarations: readonly string[] },
+): string[] {
+  const removal = [`table ${table}`, `delete table ${table}`];
+  if (content.chains.size === 0) return removal;
+  return [...removal, `table ${table} {`, ...declarations, "}", ...difference(table, { after: content })];
+}
+
+/** Reports whether {@linkcode difference} can lead from one content to the other: the table stays, and no chain gets another hook. */
+export function canChange(before: TableContent, after: TableContent): boolean {
+  return (before.chains.size === 0) === (after.chains.size === 0) &&
+    after.chains.entries().every(([name, { hook }]) => (before.chains.get(name) ?? { hook }).hook === hook);
+}
+
+/**
+ * Returns the commands that change only the elements, sets and chains that differ. A chain that stays keeps its hook, so that no packet
+ * passes while its rules are exchanged.
+ */
+export function difference(
+  table: string,
+  { before = contentOf([]), after }: { before?: TableContent; after: TableContent },
+): string[] {
+  const outdated = [...before.chains].filter(([name, { digest }]) =>
+    after.chains.get(name)?.digest !== digest
+  );
+  const written = [...after.chains].filter(([name, { digest }]) =>
+    before.chains.get(name)?.digest !== digest
+  );
+  const missing = <T>(from: ReadonlyMap<string, T>, others: ReadonlyMap<string, T>) =>
+    [...from].filter(([name]) => !others.has(name));
+  return [
+    ...outdated.map(([name]) => `flush chain ${table} ${name}`),
+    ...missing(before.chains, after.chains).map(([name]) => `delete chain ${table} ${name}`),
+    ...missing(before.sets, after.sets).map(([name, { type }]) => `delete ${kindOf(type)} ${table} ${name}`),
+    ...missing(after.sets, before.sets).map(([name, { type }]) =>
+      `add ${kindOf(type)} ${table} ${name} { typeof ${type}; }`
+    ),
+    ...[...after.sets].flatMap(([name, { elements }]) =>
+      elementChanges(`${table} ${name}`, { before: before.sets.get(name)?.elements, after: elements })
+    ),
+    ...missing(after.chains, before.chains).map(([name, { hook }]) =>
+      `add chain ${table} ${name}${hook === undefined ? "" : ` { ${hook}; policy accept; }`}`
+    ),
+    ...written.flatMap(([name, { rules, digest }]) =>
+      rules.map((rule) => `add rule ${table} ${name} ${rule} comment "${digest}"`)
+    ),
+  ];
+}
+
+/** Reports whether the output of `nft list table` has exactly the rules and elements of a content. It may have further sets. */
+export function isListed({ chains, sets }: TableContent, listing: string): boolean {
+  const blocks = Array.from(listing.matchAll(/^\t(chain|set|map) (\S+) \{\n([^]*?)^\t\}/gm));
+  const rulesOf = (body: string) => body.match(/^\t\t(?!type \w+ hook )\S.*$/gm) ?? [];
+  const bodies = new Map(blocks.map(([, kind, name, body]) => [`${kind} ${name}`, body]));
+  const hasForeignRules = blocks.some(([, kind, name, body]) =>
+    kind === "chain" && !chains.has(name) && rulesOf(body).length > 0
+  );
+  return !hasForeignRules && chains.entries().every(([name, { rules, digest }]) => {
+    const listed = rulesOf(bodies.get(`chain ${name}`) ?? "");
+    return listed.length === rules.length && listed.every((rule) => rule.endsWith(`comment "${digest}"`));
+  }) && sets.entries().every(([name, { type, elements }]) => {
+    const body = bodies.get(`${kindOf(type)} ${name}`) ?? "";
+    const listed = /elements = \{ ([^}]*) \}/.exec(body)?.[1].split(/,\s+/) ?? [];
+    return listed.length === elements.size && listed.every((element) => elements.has(element));
+  });
+}
+
+function elementChanges(
+  set: string,
+  { before = new Set(), after }: { before?: ReadonlySet<string>; after: ReadonlySet<string> },
+): string[] {
+  const removed = Array.from(before.difference(after), (element) => element.split(" : ")[0]);
+  const command = (verb: string, elements: string[]) =>
+    elements.length === 0 ? [] : [`${verb} element ${set} { ${elements.join(", ")} }`];
+  return [...command("delete", removed), ...command("add", [...after.difference(before)])];
+}
+
+function kindOf(type: string): "set" | "map" {
+  return type.includes(" : ") ? "map" : "set";
+}
