@@ -30,6 +30,10 @@ export class LaterWings {
   /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
   isServing = false;
   readonly #node: NodeContext;
+  readonly #start = Promise.withResolvers<void>();
+  /** Resolves once the node serves clients and its API. Work for each workload that can wait does so until then. */
+  readonly started = this.#start.promise;
+  readonly endStart = () => this.#start.resolve();
 
   constructor(node: NodeContext) {
     this.#node = node;

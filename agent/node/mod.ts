@@ -142,9 +142,9 @@ export async function startNode(
   const { manager, workloadSecrets } = workloads, { signatures } = localTrust;
   later.opened.manager = manager;
   const proofs = recordUsage(node, { ...machine, manager, later });
-  await adoptWorkloads(node, { ...machine, manager, signal });
+  await adoptWorkloads(node, { ...machine, manager, later, signal });
   const discovery = await openPrivateNetworks(node, { ...machine, manager });
-  await resumeTrust(node, { localTrust, proofs, manager });
+  resumeTrust(node, { localTrust, proofs, manager, later });
 
   // 2. Membership, the records and what they hold, and gossip.
   const endWorkloads = () => manager.shutDown();
@@ -209,6 +209,7 @@ export async function startNode(
   const api = openApi(node, { ...machine, cluster, scheduling, tokens, audit, addresses, ready, metrics });
   later.opened.api = api;
   const { apiAddress, httpAddress } = stack.use(await api);
+  later.endStart();
   // First of all at the end, while this node still serves.
   stack.defer(() => network.prepareStop());
 

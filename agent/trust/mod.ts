@@ -58,14 +58,14 @@ export function recordUsage(
   return proofs;
 }
 
-/** Applies the policies to the adopted workloads, now and after each change, and continues their proofs. */
-export async function resumeTrust(
+/** Applies the policies to the adopted workloads, now and after each change, and continues their proofs once the node has started. */
+export function resumeTrust(
   { stack }: NodeContext,
-  { localTrust: { policies }, proofs, manager }: Omit<TrustOptions, "cluster">,
-): Promise<void> {
-  manager.applyNetworkPolicies();
+  { localTrust: { policies }, proofs, manager, later }: Omit<TrustOptions, "cluster"> & { later: { started: Promise<void> } },
+): void {
+  manager.applyNetworkPolicies({ isFirst: true });
   stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));
-  await proofs.recorder.resume();
+  proofs.recorder.resume(later.started);
 }
 
 export interface TrustOptions {

@@ -36,6 +36,8 @@ const RESOURCES = ["bytes", "inodes"] as const;
 export interface DiskWatchOptions {
   /** Fraction of the bytes and inodes of a disk that workloads must leave free; 0 for no check. */
   reserve: number;
+  /** Routine measurements wait for this, so that they do not delay the node's start. Those after a loss of space do not. */
+  started?: Promise<void>;
 }
 
 /** The guard of one resource of one file system. */
@@ -72,12 +74,15 @@ export class DiskWatch implements AsyncDisposable {
   #watched?: Watched[];
   #cancelTimer = () => {};
   #hasFailed = false;
+  #hasStarted: boolean;
   #polling?: Promise<void>;
 
   constructor(context: WorkloadContext, options: DiskWatchOptions, supervisor: Pick<Supervisor, "fail">) {
     this.#context = context;
     this.#options = options;
     this.#supervisor = supervisor;
+    this.#hasStarted = options.started === undefined;
+    void options.started?.then(() => this.#hasStarted = true);
     this.#schedule(0);
   }
 
@@ -167,7 +172,7 @@ export class DiskWatch implements AsyncDisposable {
     if (mayExceed || urgencies.includes("soon")) {
       return elapsedMs >= Math.max(DISK_POLL_MS, FAST_FACTOR * last.tookMs);
     }
-    if (workload.phase !== "running" && version === workload.version) return false;
+    if (!this.#hasStarted || workload.phase !== "running" && version === workload.version) return false;
     const intervalMs = limit === undefined ? IDLE_INTERVAL_MS : LIMITED_INTERVAL_MS;
     return elapsedMs >= Math.max(intervalMs, SLOW_FACTOR * last.tookMs);
   }

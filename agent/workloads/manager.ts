@@ -128,23 +128,26 @@ export class WorkloadManager implements AsyncDisposable {
     this.#context.emit("connections-dropped", id, reason);
   }
 
-  /** Applies the network rules of the current policies to all workloads, in the background. */
-  applyNetworkPolicies(): void {
+  /**
+   * Applies the network rules of the current policies to all workloads, in the background. `isFirst` says that no rules have changed since
+   * the containers were adopted, which saves reading each of them again.
+   */
+  applyNetworkPolicies({ isFirst = false } = {}): void {
     const context = this.#context;
     for (const workload of context.workloads.values()) {
       context.background("cannot change the network rules of a workload", workload.id, () => {
-        return context.queue.run(workload.id, () => this.#applyNetworkPolicy(workload));
+        return context.queue.run(workload.id, () => this.#applyNetworkPolicy(workload, isFirst));
       });
     }
   }
 
-  async #applyNetworkPolicy(workload: Workload): Promise<void> {
+  async #applyNetworkPolicy(workload: Workload, isFirst: boolean): Promise<void> {
     const { engine, log, policies } = this.#context.options;
     const { id, record } = workload;
     if (workload.phase === "stopping" || this.find(id) !== workload) return;
     const { own } = await policies.choose(record.request);
     const rules = networkRulesFor(workload.spec, policies.networkRules(own));
-    const { networkRules } = await engine.get(id);
+    const { networkRules } = isFirst && workload.container || await engine.get(id);
     if (JSON.stringify(networkRules) === JSON.stringify(rules)) return;
     await engine.setNetworkRules(id, rules);
     log.info("network rules of a workload changed", { id });

@@ -116,6 +116,7 @@ export interface AdoptOptions {
   manager: WorkloadManager;
   networks: Pick<ContainerNetworks, "guardConnections">;
   sleepGates: Pick<ContainerNetworks["sleepGates"], "start">;
+  later: { started: Promise<void> };
   signal: AbortSignal;
 }
 
@@ -128,7 +129,7 @@ export async function adoptWorkloads({ config, stack }: NodeContext, options: Ad
     share: config.connectionShare,
     onRefused: (address, reason) => manager.reportRefusedConnections(address, reason),
   }));
-  stack.use(manager.watchDisk({ reserve: config.diskReserve }));
+  stack.use(manager.watchDisk({ reserve: config.diskReserve, started: options.later.started }));
 }
 
 /** Returns a random id for a workload, schedule or revision: 12 hexadecimal digits. */

@@ -8,6 +8,7 @@ import type { ContainerdClient } from "../containerd/client.ts";
 import { isNotFound } from "../containerd/errors.ts";
 import type { AttachOptions, ExecOptions, FoundLog, LogOptions, LogPart, ProcessSession } from "../engine.ts";
 import { RuntimeError } from "../lib/errors.ts";
+import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { AttachedSessions, AttachSession } from "./attach_session.ts";
 import { ClientSessions } from "./client_sessions.ts";
@@ -23,6 +24,9 @@ import type { ContainerUser } from "./process_spec.ts";
 import { LogRotator, type RotationStats } from "./rotator.ts";
 import { type StdioOptions, type TaskStdio, taskStdio } from "./stdio.ts";
 import { TaskProcess } from "./task_process.ts";
+
+/** Number of logs that a starting agent opens at the same time. */
+const CONCURRENT_ADOPTIONS = 16;
 
 const ID_PATTERN = /^[A-Za-z0-9](?:[A-Za-z0-9_.-]{0,126}[A-Za-z0-9])?$/;
 const LOG_SUFFIX = ".log";
@@ -133,17 +137,15 @@ export class ContainerIo implements AsyncDisposable {
    * exec. Failures are logged.
    */
   async adopt(containers: readonly { id: string; logLimits?: LogLimits }[]): Promise<void> {
-    for (const { id, logLimits } of containers) {
-      try {
+    const places = new Semaphore(CONCURRENT_ADOPTIONS);
+    await Promise.all(containers.map(({ id, logLimits }) =>
+      places.run(async () => {
         await this.#file(id, logLimits);
         await this.#clients?.adopt(id, this.logPath(id));
-      } catch (error) {
-        this.#options.log.error("cannot reopen the log of an existing container", {
-          id,
-          error: String(error),
-        });
-      }
-    }
+      }).catch((error) =>
+        this.#options.log.error("cannot reopen the log of an existing container", { id, error: String(error) })
+      )
+    ));
     this.#execs!.endLeftovers();
   }
 

@@ -1,4 +1,5 @@
 import type { ContainerEngine, ContainerMetrics } from "../../../runtime/engine.ts";
+import { untilAborted } from "../../../runtime/lib/async.ts";
 import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
 import { canonicalJson, type CanonicalValue } from "../../../runtime/lib/json.ts";
 import { KeyedLock, Semaphore } from "../../../runtime/lib/locks.ts";
@@ -97,21 +98,23 @@ export class ProofRecorder implements AsyncDisposable {
 
   /**
    * Continues the proof logs after a restart of the agent. Call this after the running workloads were adopted. The new proofs are
-   * written in the background.
+   * written in the background after `started`, because they would delay the start of a full node.
    */
-  async resume(): Promise<void> {
-    const { workloads, logs, log } = this.#options;
+  resume(started: Promise<void>): void {
+    const { workloads, logs, log } = this.#options, { signal } = this.#closing;
+    const after = untilAborted(started, signal);
     for (const workload of workloads.list()) {
       if (workload.phase === "running" && !this.#tracked.has(workload.id)) {
-        void this.#note({ id: workload.id, kind: "resume", workload, run: this.#runOf(workload) });
+        void this.#note({ id: workload.id, kind: "resume", workload, run: this.#runOf(workload) }, after);
       }
     }
-    try {
+    this.#ticking = after.then(async () => {
       await this.#sweep();
       this.#noteGone(await logs.ids());
-    } catch (error) {
+    }).catch((error) => {
+      if (signal.aborted) return;
       log.warn("cannot read the proofs from before the agent's restart", { error: reasonOf(error) });
-    }
+    }).finally(() => this.#ticking = undefined);
     this.#arm();
   }
 
@@ -162,7 +165,7 @@ export class ProofRecorder implements AsyncDisposable {
     this.#cancelTimer();
     this.#cancelNotification?.();
     await this.#watching;
-    await this.#queue.idle();
+    await this.settled();
   }
 
   // ---- Events.
@@ -236,13 +239,14 @@ export class ProofRecorder implements AsyncDisposable {
 
   // ---- Proofs.
 
-  /** Queues a proof; never rejects. */
-  async #note(occasion: Occasion): Promise<void> {
+  /** Queues a proof, which waits for `after`; never rejects. */
+  async #note(occasion: Occasion, after?: Promise<void>): Promise<void> {
     const { id, kind } = occasion;
     const tracked = this.#tracked.get(id) ?? {};
     this.#tracked.set(id, tracked);
     try {
       await this.#queue.run(id, async () => {
+        await after;
         using _place = await this.#places.acquire(this.#closing.signal);
         if (isCurrent(occasion)) await this.#prove(tracked, occasion);
       });

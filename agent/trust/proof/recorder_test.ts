@@ -76,7 +76,7 @@ async function startRecorder(
       recorder.start();
     },
   });
-  await recorder.resume();
+  recorder.resume(Promise.resolve());
   const quiet = async () => {
     for (let i = 0; i < 3; i++) {
       await settle();
