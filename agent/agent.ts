@@ -142,33 +142,34 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
   const nameServer = stack.use(await NameServer.open({ stateDir, subnet, log }));
   const own: { node?: RunningNode; access?: FirewallPorts } = {};
   const accessLog = config.accessLog && stack.use(new AccessLogFile(config.accessLog.file, { log }));
-  const [proxy, { engine, images, networks, check: runtimeCheck }] = await openTogether(stack, [
-    openProxy({
-      bindHosts: config.proxyBindHosts,
-      workers: config.proxyWorkers,
-      tls: config.proxyTls,
-      baseDomain: config.baseUrl,
-      trustedProxies: config.trustedProxies,
-      hstsSeconds: config.hstsSeconds,
-      accessLog: config.accessLog && {
-        hasQueries: config.accessLog.hasQueries,
-        write: (lines) => accessLog?.write(lines),
-      },
-      // Deno raises the soft limit to the hard one.
-      openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
-      onStale: ({ node }) => void own.node?.cluster.states.fetch({ nodeId: node }),
-      onPorts: (ports) => own.access?.proxyListens(ports),
-      log,
-    }),
-    openRuntime<NodeImages>({
-      ...runtimeSettings(config, subnet),
-      virtualNetwork,
-      diskReserve: config.diskReserve,
-      isService: options.isService,
-      log,
-      ...options.openImages && { openImages: options.openImages },
-    }, signal),
-  ]);
+  const [proxy, { engine, images, networks, check: runtimeCheck, adopted, watchResolvers }] =
+    await openTogether(stack, [
+      openProxy({
+        bindHosts: config.proxyBindHosts,
+        workers: config.proxyWorkers,
+        tls: config.proxyTls,
+        baseDomain: config.baseUrl,
+        trustedProxies: config.trustedProxies,
+        hstsSeconds: config.hstsSeconds,
+        accessLog: config.accessLog && {
+          hasQueries: config.accessLog.hasQueries,
+          write: (lines) => accessLog?.write(lines),
+        },
+        // Deno raises the soft limit to the hard one.
+        openFiles: openFilesLimit(Deno.readTextFileSync("/proc/self/limits")),
+        onStale: ({ node }) => void own.node?.cluster.states.fetch({ nodeId: node }),
+        onPorts: (ports) => own.access?.proxyListens(ports),
+        log,
+      }),
+      openRuntime<NodeImages>({
+        ...runtimeSettings(config, subnet),
+        virtualNetwork,
+        diskReserve: config.diskReserve,
+        isService: options.isService,
+        log,
+        ...options.openImages && { openImages: options.openImages },
+      }, signal),
+    ]);
   runtimeCheck.start(options.onRuntimeResult);
   const access = own.access = new FirewallPorts({ networks, agentPorts: agentPorts(config), log });
   stack.use(access.follow(new Allowlist({ dataDir })));
@@ -180,6 +181,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
       config,
       {
         engine,
+        adopted,
         runtimeCheck,
         images,
         fence,
@@ -214,6 +216,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
     ]);
   stack.defer(membership.listen({ members: membersAre }));
   membersAre();
+  stack.use(watchResolvers());
   stack.use(collectPeriodically(engine, log));
   if (config.insecure) log.warn("the API requires no token: every client that reaches it controls this node");
   log.info("ready", {

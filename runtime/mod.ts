@@ -14,7 +14,7 @@ import { ContainerdClient } from "./containerd/client.ts";
 import { type ContainerdInfo, ContainerdSupervisor } from "./containerd/mod.ts";
 import { shimCgroup } from "./containerd/shim_cgroup.ts";
 import { TimeSlices } from "./deno/time_slices.ts";
-import type { ContainerEngine } from "./engine.ts";
+import type { ContainerEngine, ContainerInfo } from "./engine.ts";
 import { RamFiles } from "./files/ram_files.ts";
 import { ImageStore, type ImageStoreOptions } from "./image/mod.ts";
 import { resolveContainerUser } from "./io/process_spec.ts";
@@ -97,6 +97,10 @@ export interface Runtime<I extends Images & AsyncDisposable> extends AsyncDispos
   readonly containerd: ContainerdInfo;
   /** Check whether containers can be started. The caller starts it. */
   readonly check: RuntimeCheck;
+  /** The containers that existed when the runtime was opened. */
+  readonly adopted: readonly ContainerInfo[];
+  /** Keeps the resolv.conf of containers in step with the host's, until disposal. It begins by visiting each container. */
+  watchResolvers(): AsyncDisposable;
 }
 
 /**
@@ -223,8 +227,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
       observe: options.observe,
     }),
   );
-  await io.adopt(await engine.list());
-  stack.use(watchResolvers((host, signal) => engine.renewResolvers(host, signal), log));
+  const adopted = await engine.list();
+  await io.adopt(adopted);
   const owned = stack.move();
   return {
     engine,
@@ -233,6 +237,8 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
     io,
     containerd,
     check,
+    adopted,
+    watchResolvers: () => watchResolvers((host, signal) => engine.renewResolvers(host, signal), log),
     [Symbol.asyncDispose]: () => owned.disposeAsync(),
   };
 }

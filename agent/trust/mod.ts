@@ -61,7 +61,9 @@ export function recordUsage(
 /** Applies the policies to the adopted workloads, now and after each change, and continues their proofs once the node has started. */
 export function resumeTrust(
   { stack }: NodeContext,
-  { localTrust: { policies }, proofs, manager, later }: Omit<TrustOptions, "cluster"> & { later: { started: Promise<void> } },
+  { localTrust: { policies }, proofs, manager, later }: Omit<TrustOptions, "cluster"> & {
+    later: { started: Promise<void> };
+  },
 ): void {
   manager.applyNetworkPolicies({ isFirst: true });
   stack.defer(policies.store.onChange(() => manager.applyNetworkPolicies()));

@@ -8,7 +8,7 @@ import { request, settle, startManager } from "./testing.ts";
 const MIB = 1 << 20;
 
 /** Starts a manager whose disk is watched. `ballast.isReleased` tells whether room was made for workloads. */
-async function startWatch(engine = new MemoryEngine()) {
+async function startWatch(engine = new MemoryEngine(), started?: Promise<void>) {
   const ballast = {
     isReleased: false,
     isFull: () => Promise.resolve(false),
@@ -22,7 +22,7 @@ async function startWatch(engine = new MemoryEngine()) {
   const { manager, clock } = await startManager({ engine, ballast });
   const stack = new AsyncDisposableStack();
   stack.use(manager);
-  stack.use(manager.watchDisk({ reserve: 0.05 }));
+  stack.use(manager.watchDisk({ reserve: 0.05, started }));
   /** Lets the watch poll after this time, and handle the measurements that it starts. */
   const poll = async (afterMs = DISK_POLL_MS) => {
     for (const ms of [afterMs, FAST_POLL_MS]) {
@@ -33,6 +33,20 @@ async function startWatch(engine = new MemoryEngine()) {
   await poll();
   return { manager, engine, ballast, poll, [Symbol.asyncDispose]: () => stack.disposeAsync() };
 }
+
+Deno.test("while the node starts, workloads are measured only after a loss of space", async () => {
+  await using watch = await startWatch(undefined, new Promise(() => {}));
+  const { manager, engine, poll } = watch;
+  const hog = await manager.spawn(request());
+  const diskUsage = engine.diskUsage.bind(engine);
+  let measurements = 0;
+  engine.diskUsage = (id) => (measurements++, diskUsage(id));
+  await poll();
+  assert.equal(measurements, 0);
+  engine.diskUsages.set(hog.id, { layer: { bytes: 0.97 * engine.diskTotal.bytes, inodes: 1 } });
+  await poll();
+  assert.equal(hog.phase, "failed");
+});
 
 Deno.test("a workload that takes the reserve is killed, and ballast is released", async () => {
   for (const resource of ["bytes", "inodes"] as const) {

@@ -5,7 +5,7 @@
  */
 
 import { Counter, Gauge, Histogram, type Registry } from "prom-client";
-import type { ContainerEngine } from "../../runtime/engine.ts";
+import type { ContainerInfo } from "../../runtime/engine.ts";
 import { setTimer } from "../../runtime/lib/async.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import { WorkloadSecrets } from "../cluster/secrets/workload_secrets.ts";
@@ -46,6 +46,8 @@ export interface WorkloadsOptions extends
   Required<
     Pick<WorkloadManagerOptions, "engine" | "proxy" | "sleepGates" | "ports" | "runtimeCheck" | "ballast">
   > {
+  /** The containers of an earlier agent, if the caller has listed them. */
+  adopted?: readonly ContainerInfo[];
   localTrust: { policies: { gate: AdmissionPolicies } };
   disk: { volumes: VolumeProvider; restic: WorkloadManagerOptions["backupProgram"] };
   later: Pick<
@@ -96,7 +98,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     capacity: nodeCapacity({
       cpus: navigator.hardwareConcurrency,
       memory: parseMeminfo(await Deno.readTextFile("/proc/meminfo")),
-      grantedBytes: await grantedBytes(engine),
+      grantedBytes: grantedBytes(options.adopted ?? await engine.list()),
       vcpuLimit: config.vcpuLimit,
     }),
     nowMs: Date.now,
@@ -176,9 +178,9 @@ function parseMeminfo(text: string): MemoryInfo {
 }
 
 /** Returns the memory allocated to workloads that a previous agent process started, bytes. */
-async function grantedBytes(engine: ContainerEngine): Promise<number> {
+function grantedBytes(containers: readonly ContainerInfo[]): number {
   let sum = 0;
-  for (const { labels } of await engine.list()) {
+  for (const { labels } of containers) {
     const record = decodeLabels(labels);
     if (record === undefined || record instanceof Error) continue;
     sum += record.isAsleep ? SLEEPING_BYTES : allocatedMib(record.request) * MEBIBYTE;

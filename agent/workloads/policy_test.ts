@@ -118,7 +118,7 @@ Deno.test("an adopted workload gets the current network rules", async () => {
   await before.manager[Symbol.asyncDispose]();
   const { manager } = await setUp({ network: { ingress_ports: [80] } }, { engine });
   await using _manager = manager;
-  manager.applyNetworkPolicies();
+  manager.applyNetworkPolicies({ isFirst: true });
   await settle();
   assert.deepEqual((await engine.get(id)).networkRules, { ingressPorts: [{ from: 80, to: 80 }] });
 });

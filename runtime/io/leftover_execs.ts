@@ -1,7 +1,7 @@
 import { Status } from "../../proto/gen/containerd/v1/types/task_pb.ts";
 import type { ContainerdClient } from "../containerd/client.ts";
 import { AbortScope, untilAborted } from "../lib/async.ts";
-import { reasonOf } from "../lib/errors.ts";
+import { reasonOf, RuntimeError } from "../lib/errors.ts";
 import { Semaphore } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import { CHECK_PREFIX, killGroup, removeDirectory, shellKeyIn } from "./exec.ts";
@@ -108,5 +108,8 @@ async function endProcess(
     using scope = new AbortScope([signal], { timeoutMs: TIMEOUT_MS });
     await process.wait(scope.signal);
   }
-  await process.delete(TIMEOUT_MS);
+  await process.delete(TIMEOUT_MS).catch((error) => {
+    // After a timeout the process has ended, but a child keeps its output open.
+    if (!(error instanceof RuntimeError && error.code === "timeout")) throw error;
+  });
 }

@@ -143,7 +143,10 @@ export class ContainerIo implements AsyncDisposable {
         await this.#file(id, logLimits);
         await this.#clients?.adopt(id, this.logPath(id));
       }).catch((error) =>
-        this.#options.log.error("cannot reopen the log of an existing container", { id, error: String(error) })
+        this.#options.log.error("cannot reopen the log of an existing container", {
+          id,
+          error: String(error),
+        })
       )
     ));
     this.#execs!.endLeftovers();

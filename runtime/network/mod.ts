@@ -31,6 +31,7 @@ import { HostWatch } from "./host_watch.ts";
 import { CONTAINER_INTERFACE, PORT_LOOP_PREFIX } from "./interface_names.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
 import { guestListeners, type Listener, namespaceListeners, type Server } from "./ipv6/listeners.ts";
+import { SocketListing } from "./ipv6/socket_listing.ts";
 import { HostIpv6 } from "./ipv6/mod.ts";
 import { Isolation } from "./isolation.ts";
 import {
@@ -121,6 +122,7 @@ export class ContainerNetworks implements Network {
   #privateRules?: PrivateNetworkRules;
   readonly #containers = new KeyedLock();
   readonly #resets = new Mutex();
+  readonly #sockets = new SocketListing();
   readonly #changes = new Semaphore(MAX_CONCURRENT_CHANGES);
   /** Lock of the nft table. Shared by changes for single containers. */
   readonly #tableLock = new SharedLock();
@@ -238,17 +240,22 @@ export class ContainerNetworks implements Network {
    * removes or changes them, restores them within seconds.
    */
   watch(): AsyncDisposable {
-    return new HostWatch({
-      table: tableName(this.#subnet),
-      ensure: () => this.ensureHost(),
-      restoreLinks: () => this.#restoreLinks(),
-      hasIpv6: () => this.#links.hasIpv6,
-      poll: () => this.#ports.followListeners(),
-      harmsLinks: (event) =>
-        this.#links.isHarmedBy(event) ||
-        event.kind === "interface" && event.name.startsWith(PORT_LOOP_PREFIX),
-      log: this.#log,
-    });
+    const stack = new AsyncDisposableStack();
+    stack.use(this.#sockets);
+    stack.use(
+      new HostWatch({
+        table: tableName(this.#subnet),
+        ensure: () => this.ensureHost(),
+        restoreLinks: () => this.#restoreLinks(),
+        hasIpv6: () => this.#links.hasIpv6,
+        poll: () => this.#ports.followListeners(),
+        harmsLinks: (event) =>
+          this.#links.isHarmedBy(event) ||
+          event.kind === "interface" && event.name.startsWith(PORT_LOOP_PREFIX),
+        log: this.#log,
+      }),
+    );
+    return stack;
   }
 
   /**
@@ -450,7 +457,10 @@ export class ContainerNetworks implements Network {
     const record = await this.#records.withAddress(address);
     if (record === undefined) return [];
     if (record.tap) return await guestListeners(address, servers);
-    return await namespaceListeners(address, { netnsPath: this.#netns.path(record.id), run: this.#run });
+    return namespaceListeners(address, servers, {
+      netnsPath: this.#netns.path(record.id),
+      sockets: this.#sockets,
+    });
   }
 
   /** Restores the node's ends of all links, the gateway's address and the routing rules. Returns the names of what was damaged. */

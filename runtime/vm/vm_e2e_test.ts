@@ -152,6 +152,8 @@ Deno.test("a container in a virtual machine works like one on the node", async (
       Array.from({ length: MAX_VM_EXECS }, async () => stack.use(await open("cat", { stdin: true }))),
     );
     await assert.rejects(open("true"), { code: "exhausted" });
+    await using check = await open("true", { healthCheck: "command" });
+    assert.equal(await check.exitCode, 0, "a health check has its own place");
   });
 
   await t.step("files are copied, also those that only the guest has", async () => {

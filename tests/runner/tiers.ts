@@ -65,7 +65,7 @@ const WITH_REAL_PARTS = [
   "agent/proxy/(tls/\\w+|upstream/(exchange|hostile_workload))",
   // They wait for the real clock, or for many syncs of the disk.
   "agent/storage/backups/(backup_run|in_place_restores)",
-  "agent/(network/certificates/certificate_orders|node/mod|trust/proof/log)",
+  "agent/(network/certificates/certificate_orders|node/(mod|start)|trust/proof/log)",
   "agent/storage/volumes/(groups|leases|one_history)",
   // Their subject is the real event loop, or timers inside of Deno that no fake clock reaches.
   "agent/(api/(idle|listener)|cluster/peer/upheaval|proxy/http2/stream)",

@@ -50,6 +50,25 @@ Deno.test("a shell runs checks one after the other and keeps the end of their ou
   await Deno.remove(file);
 });
 
+Deno.test("a resumed shell finishes the check of an earlier agent, whose result is ignored", async () => {
+  const dir = await Deno.makeTempDir();
+  const { signal } = new AbortController();
+  const resuming: typeof engine = {
+    async exec(id, options) {
+      const session = await engine.exec(id, options);
+      await session.write(new TextEncoder().encode("earlier run\n"));
+      return session;
+    },
+  };
+  {
+    const args = ["/bin/sh", "-c", `test -e ${dir}/ran || { echo old; touch ${dir}/ran; exit 3; }`];
+    await using shell = await CheckShell.open(resuming, "a", { args, signal });
+    await Deno.stat(`${dir}/ran`);
+    assert.deepEqual(await shell.run(signal), { exitCode: 0, output: "" });
+  }
+  await Deno.remove(dir, { recursive: true });
+});
+
 Deno.test("a GET request passes with a status from 200 to 399", async () => {
   const asked = Promise.withResolvers<void>();
   const server = createServer((request, response) => {

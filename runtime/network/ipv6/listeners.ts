@@ -1,11 +1,8 @@
-import type { RunCommand } from "../../lib/command.ts";
 import { isLoopback } from "../../lib/hosts.ts";
-import { parseAddress } from "../../lib/ip_address.ts";
 import { ipv6Of } from "./addresses.ts";
-import { MAX_LISTING_BYTES } from "../nft.ts";
 import { listeningPorts } from "../sleep/port_probe.ts";
+import type { SocketListing } from "./socket_listing.ts";
 
-const TIMEOUT_MS = 10_000;
 /** Delay until the next look at a server, as a fraction of the time since its last change, and its maximum in milliseconds. */
 const DELAY_SHARE = 1 / 4, MAX_DELAY_MS = 60_000;
 
@@ -85,28 +82,23 @@ function keyOf({ address, protocol, containerPort, count }: Server): string {
 }
 
 /** Lists the sockets in a container's network namespace. None counts as IPv6 if the container has removed its address. */
-export async function namespaceListeners(
+export function namespaceListeners(
   address: string,
-  { netnsPath, run }: { netnsPath: string; run: RunCommand },
-): Promise<Listener[]> {
-  const { stdout } = await run({
-    program: "nsenter",
-    args: [
-      `--net=${netnsPath}`,
-      "sh",
-      "-c",
-      "while read -r line; do echo $line; done </proc/net/if_inet6; exec ss -Hlntu",
-    ],
-    timeoutMs: TIMEOUT_MS,
-    maxOutputBytes: MAX_LISTING_BYTES,
-  }).catch(() => ({ stdout: "" })); // a container can have too many sockets to list
-  const own = ipv6Of(address), hasAddress = stdout.includes(parseAddress(own)!.toHex());
-  const sockets = stdout.matchAll(/^(tcp|udp) +\S+ +\d+ +\d+ +\[?([^\s\]%]+)\S*:(\d+) /gm);
-  return [...sockets].filter(([, , host]) => !isLoopback(host)).map(([, protocol, host, port]) => ({
-    protocol: protocol as Listener["protocol"],
-    port: Number(port),
-    isIpv6: hasAddress && ["*", "::", own].includes(host),
-  }));
+  servers: readonly Server[],
+  { netnsPath, sockets }: { netnsPath: string; sockets: Pick<SocketListing, "servers" | "hasAddress"> },
+): Listener[] {
+  try {
+    const protocols = [...new Set(servers.map(({ protocol }) => protocol))];
+    const found = protocols.flatMap((protocol) => sockets.servers(netnsPath, protocol));
+    const own = ipv6Of(address), hasAddress = sockets.hasAddress(netnsPath, own);
+    return found.filter(({ host }) => !isLoopback(host)).map(({ protocol, host, port }) => ({
+      protocol,
+      port,
+      isIpv6: hasAddress && (host === "::" || host === own),
+    }));
+  } catch {
+    return []; // the container has ended, or has too many sockets to list
+  }
 }
 
 /** Probes the first TCP port of each server in a virtual machine, whose sockets the node cannot see. UDP cannot be probed unnoticed. */

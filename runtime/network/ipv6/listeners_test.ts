@@ -1,5 +1,4 @@
 import assert from "node:assert/strict";
-import { RuntimeError } from "../../lib/errors.ts";
 import { Ipv6Listeners, type Listener, namespaceListeners, type Server } from "./listeners.ts";
 
 const SERVER: Server = { address: "10.48.0.2", protocol: "tcp", containerPort: 80, count: 2 };
@@ -42,26 +41,19 @@ Deno.test("a server that does not change is looked at once a minute in the end",
   assert.equal(await looksUntil(600_000, 1_200_000), 10);
 });
 
-Deno.test("a container whose sockets cannot be listed fails no other", async () => {
-  const run = () => Promise.reject(new RuntimeError("timeout", "timed out"));
-  assert.deepEqual(await namespaceListeners(SERVER.address, { netnsPath: "", run }), []);
+Deno.test("a container whose sockets cannot be listed fails no other", () => {
+  const sockets = { servers: () => assert.fail("too many"), hasAddress: () => true };
+  assert.deepEqual(namespaceListeners(SERVER.address, [SERVER], { netnsPath: "", sockets }), []);
 });
 
-Deno.test("only sockets that the container's IPv6 address reaches count as IPv6", async () => {
-  const hosts = [
-    "*",
-    "[::]",
-    "[fd3c:9a41:7be6::a30:2]",
-    "0.0.0.0",
-    "[::ffff:10.48.0.2]",
-    "[::1]",
-    "127.0.0.1%lo",
-  ];
-  const stdout = "fd3c9a417be60000000000000a300002 02 80 00 82 eth0\n" +
-    hosts.map((host, index) => `tcp LISTEN 0 9 ${host}:${index} *:*\n`).join("");
-  const run = () => Promise.resolve({ code: 0, stdout, stderr: "" });
-  assert.deepEqual(
-    await namespaceListeners(SERVER.address, { netnsPath: "", run }),
-    [on(0, true), on(1, true), on(2, true), on(3, false), on(4, false)],
-  );
+Deno.test("only sockets that the container's IPv6 address reaches count as IPv6", () => {
+  const hosts = ["::", "fd3c:9a41:7be6::a30:2", "0.0.0.0", "10.48.0.2", "::1", "127.0.0.1"];
+  const servers = () => hosts.map((host, port) => ({ protocol: "tcp" as const, host, port }));
+  const list = (hasAddress: boolean) =>
+    namespaceListeners(SERVER.address, [SERVER], {
+      netnsPath: "",
+      sockets: { servers, hasAddress: () => hasAddress },
+    });
+  assert.deepEqual(list(true), [on(0, true), on(1, true), on(2, false), on(3, false)]);
+  assert.ok(list(false).every(({ isIpv6 }) => !isIpv6));
 });

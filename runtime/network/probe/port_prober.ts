@@ -1,7 +1,8 @@
 import { setTimeout } from "node:timers/promises";
-import { cString, errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
 import { RuntimeError } from "../../lib/errors.ts";
 import { parseAddress } from "../../lib/ip_address.ts";
+import { NAMESPACE_SYMBOLS, withinNamespace } from "./enter_namespace.ts";
 
 /** Default time for an answer, milliseconds. It is counted in polls, so that a stall of this process decides nothing. */
 const ANSWER_MS = 5_000;
@@ -11,21 +12,18 @@ const ATTEMPT_MS = 1_000;
 const FIRST_POLL_MS = 5, POLL_MS = 20;
 
 const AF_INET = 2, AF_INET6 = 10, SOCK_STREAM = 1, SOCK_DGRAM = 2;
-const SOCK_NONBLOCK = 0o4000, O_CLOEXEC = 0o2000000, CLONE_NEWNET = 0x4000_0000;
+const SOCK_NONBLOCK = 0o4000, O_CLOEXEC = 0o2000000;
 const SOL_SOCKET = 1, SO_ERROR = 4, SO_LINGER = 13, IPPROTO_TCP = 6, TCP_QUICKACK = 12;
 const POLLIN = 1, POLLOUT = 4;
 const EAFNOSUPPORT = 97, EADDRNOTAVAIL = 99, ENETUNREACH = 101, ECONNREFUSED = 111, EINPROGRESS = 115;
 const SYMBOLS = {
-  open: { parameters: ["buffer", "i32"], result: "i32" },
-  setns: { parameters: ["i32", "i32"], result: "i32" },
+  ...NAMESPACE_SYMBOLS,
   socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
   setsockopt: { parameters: ["i32", "i32", "i32", "buffer", "u32"], result: "i32" },
   getsockopt: { parameters: ["i32", "i32", "i32", "buffer", "buffer"], result: "i32" },
   connect: { parameters: ["i32", "buffer", "u32"], result: "i32" },
   send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
   poll: { parameters: ["buffer", "usize", "i32"], result: "i32" },
-  close: { parameters: ["i32"], result: "i32" },
-  __errno_location: { parameters: [], result: "pointer" },
 } as const;
 
 /**
@@ -89,22 +87,9 @@ export class PortProber implements Disposable {
     }
   }
 
-  /** Calls `create` in a network namespace. A socket that it creates before it returns stays in there. Throws `failed`. */
+  /** See {@linkcode withinNamespace}. Without a path, `create` is called in the namespace of this process. */
   within<T>(netnsPath: string | undefined, create: () => T): T {
-    if (netnsPath === undefined) return create();
-    const { open, setns, close } = this.#library.symbols;
-    using stack = new DisposableStack();
-    const [own, other] = ["/proc/thread-self/ns/net", netnsPath].map((path) =>
-      stack.adopt(this.#must(open(cString(path), O_CLOEXEC), `open "${path}"`), close)
-    );
-    // The first call shows that this thread may return to its namespace.
-    for (const fd of [own, other]) this.#must(setns(fd, CLONE_NEWNET), "setns");
-    try {
-      return create();
-    } finally {
-      // The agent must not continue in another network.
-      if (setns(own, CLONE_NEWNET) !== 0) Deno.kill(Deno.pid, "SIGKILL");
-    }
+    return netnsPath === undefined ? create() : withinNamespace(this.#library, netnsPath, create);
   }
 
   /** Probes in progress go on, and the last of them closes the library. */

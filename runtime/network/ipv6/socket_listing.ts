@@ -1,0 +1,113 @@
+import { errnoOf, openCLibrary } from "../../deno/c_library.ts";
+import { RuntimeError } from "../../lib/errors.ts";
+import { formatAddress } from "../../lib/ip_address.ts";
+import { NAMESPACE_SYMBOLS, withinNamespace } from "../probe/enter_namespace.ts";
+import { parseMessages, viewOf } from "../netlink_socket.ts";
+
+/** Constants of linux/netlink.h, linux/sock_diag.h and linux/inet_diag.h. */
+const AF_INET = 2, AF_INET6 = 10, AF_NETLINK = 16, NETLINK_SOCK_DIAG = 4, SOCK_DIAG_BY_FAMILY = 20;
+const SOCK_RAW = 3, SOCK_NONBLOCK = 0o4000, SOCK_CLOEXEC = 0o2000000;
+const NLM_F_REQUEST = 1, NLM_F_DUMP = 0x300, NLMSG_ERROR = 2, NLMSG_DONE = 3;
+/** Number of each protocol, and the state of its servers' sockets: TCP_LISTEN and TCP_CLOSE. */
+const PROTOCOLS = { tcp: { number: 6, state: 10 }, udp: { number: 17, state: 7 } } as const;
+/** Size of `struct nlmsghdr` with `struct inet_diag_req_v2`, and offsets of port and address in `struct inet_diag_msg`, bytes. */
+const REQUEST_BYTES = 72, PORT_AT = 4, ADDRESS_AT = 8;
+
+const BUFFER_BYTES = 32 << 10;
+/** Number of reads after which a listing is given up, because it blocks this thread. That is about 40,000 sockets. */
+const MAX_READS = 128;
+
+const SYMBOLS = {
+  ...NAMESPACE_SYMBOLS,
+  socket: { parameters: ["i32", "i32", "i32"], result: "i32" },
+  send: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+  recv: { parameters: ["i32", "buffer", "usize", "i32"], result: "isize" },
+} as const;
+
+/** A socket that waits for clients. An IPv4-mapped `host` is given as IPv4. */
+export interface ServerSocket {
+  protocol: keyof typeof PROTOCOLS;
+  host: string;
+  port: number;
+}
+
+/** Lists the sockets of other network namespaces as `ss -l` does, but without a process; see sock_diag(7). */
+export class SocketListing implements Disposable {
+  #opened?: Deno.DynamicLibrary<typeof SYMBOLS>;
+  readonly #buffer = new Uint8Array(BUFFER_BYTES);
+
+  /** Returns the servers' sockets of one protocol in a namespace. Throws RuntimeError, also if there are too many. */
+  servers(netnsPath: string, protocol: ServerSocket["protocol"]): ServerSocket[] {
+    const { socket, close } = this.#library.symbols;
+    const fd = withinNamespace(
+      this.#library,
+      netnsPath,
+      () => socket(AF_NETLINK, SOCK_RAW | SOCK_NONBLOCK | SOCK_CLOEXEC, NETLINK_SOCK_DIAG),
+    );
+    try {
+      return [AF_INET, AF_INET6].flatMap((family) => [...this.#dump(fd, { family, protocol })]);
+    } finally {
+      if (fd >= 0) close(fd);
+    }
+  }
+
+  /** Reports whether a namespace has an IP address. */
+  hasAddress(netnsPath: string, hostname: string): boolean {
+    try {
+      withinNamespace(
+        this.#library,
+        netnsPath,
+        () => Deno.listenDatagram({ transport: "udp", hostname, port: 0 }),
+      )
+        .close();
+      return true;
+    } catch {
+      return false;
+    }
+  }
+
+  /** Closes the C library. The next call opens it again. */
+  [Symbol.dispose](): void {
+    this.#opened?.close();
+    this.#opened = undefined;
+  }
+
+  get #library(): Deno.DynamicLibrary<typeof SYMBOLS> {
+    return this.#opened ??= openCLibrary(SYMBOLS);
+  }
+
+  *#dump(fd: number, { family, protocol }: { family: number; protocol: ServerSocket["protocol"] }) {
+    const { send, recv } = this.#library.symbols;
+    const failed = (reason: string) =>
+      new RuntimeError("failed", `Cannot list ${protocol} sockets: ${reason}`);
+    send(fd, dumpRequest(family, PROTOCOLS[protocol]), BigInt(REQUEST_BYTES), 0);
+    for (let reads = 0; reads < MAX_READS; reads++) {
+      // The kernel writes each part of its answer during the call, so none has to be awaited.
+      const length = Number(recv(fd, this.#buffer, BigInt(BUFFER_BYTES), 0));
+      if (length < 0) throw failed(`system error (errno ${errnoOf(this.#library)})`);
+      for (const { type, body } of parseMessages(this.#buffer.subarray(0, length))) {
+        if (type === NLMSG_DONE || type === NLMSG_ERROR) {
+          const errno = -viewOf(body).getInt32(0, true);
+          if (errno === 0) return;
+          throw failed(`system error (errno ${errno})`);
+        }
+        const host = formatAddress(body.subarray(ADDRESS_AT, ADDRESS_AT + (family === AF_INET ? 4 : 16)));
+        yield { protocol, host, port: viewOf(body).getUint16(PORT_AT) };
+      }
+    }
+    throw failed("there are too many");
+  }
+}
+
+function dumpRequest(
+  family: number,
+  { number, state }: { number: number; state: number },
+): Uint8Array<ArrayBuffer> {
+  const request = new Uint8Array(REQUEST_BYTES), view = viewOf(request);
+  view.setUint32(0, REQUEST_BYTES, true);
+  view.setUint16(4, SOCK_DIAG_BY_FAMILY, true);
+  view.setUint16(6, NLM_F_REQUEST | NLM_F_DUMP, true);
+  request.set([family, number], 16);
+  view.setUint32(20, 1 << state, true);
+  return request;
+}
