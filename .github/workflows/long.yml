@@ -20,6 +20,7 @@ jobs:
           docker,
           entry,
           faults,
+          forty-nodes,
           fuzz,
           layouts,
           machine,

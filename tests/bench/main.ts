@@ -19,6 +19,8 @@ import { honoBench, proxyBench, proxyChangeBench } from "./proxy.ts";
 import { proxyMemoryBench } from "./proxy_memory.ts";
 import { pullsBench } from "./pulls.ts";
 import { resyncBench } from "./failover/resync.ts";
+import { densityBench } from "./scale/density.ts";
+import { nodesBench } from "./scale/nodes.ts";
 import { sleepBench } from "./sleep.ts";
 import { spawnBench, spawnChangeBench } from "./spawn.ts";
 import { entryBench } from "./failover/entry.ts";
@@ -65,6 +67,8 @@ const BENCHES = {
   detection: { title: "Failure detection, simulated", run: () => Promise.resolve(detectionBench()) },
   volumes: { title: "Idle volumes, simulated", run: volumesBench },
   join: { title: "Joins and idle nodes", run: joinBench },
+  density: { title: "A full node, beside Docker", run: densityBench },
+  nodes: { title: "Idle clusters, beside Swarm", run: nodesBench },
   scale: { title: "Large clusters, simulated", run: () => Promise.resolve(clusterScaleBench()) },
 };
 

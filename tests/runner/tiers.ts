@@ -20,6 +20,7 @@ export const LONG_TASKS = [
   "docker",
   "entry",
   "faults",
+  "forty-nodes",
   "fuzz",
   "layouts",
   "machine",

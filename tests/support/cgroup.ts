@@ -1,3 +1,6 @@
+import { existsSync } from "node:fs";
+import { until } from "./until.ts";
+
 const ROOT = "/sys/fs/cgroup";
 
 /** Identifies a container's cgroup. */
@@ -61,6 +64,49 @@ export function readCgroupLimits(of: CgroupOf): CgroupLimits {
     ...both && { swapBytes: Number(both) - memoryBytes },
     pids,
   };
+}
+
+/** Moves a process into the cgroup with this directory, unless it has ended. */
+export function enterCgroup(dir: string, pid: number): void {
+  try {
+    Deno.writeTextFileSync(`${dir}/cgroup.procs`, `${pid}`);
+  } catch (error) {
+    if (existsSync(`/proc/${pid}`)) throw error;
+  }
+}
+
+/** Returns the processes in the cgroup with this directory and in its children; none if it is gone. */
+export function cgroupPids(dir: string): number[] {
+  return [dir, ...childCgroups(dir)]
+    .flatMap((each) => readUnlessGone(`${each}/cgroup.procs`).match(/\d+/g) ?? []).map(Number);
+}
+
+/** Removes a cgroup without children, after it has moved its processes into the cgroup with the directory `heir`. */
+export async function removeCgroup(dir: string, { heir }: { heir: string }): Promise<void> {
+  await until(`${dir} is removed`, () => {
+    for (const pid of cgroupPids(dir)) enterCgroup(heir, pid);
+    return Deno.remove(dir).then(() => true, () => false); // busy while a process ends
+  });
+}
+
+/** Reads a file of a process or a cgroup; empty if that has ended. */
+export function readUnlessGone(path: string): string {
+  try {
+    return Deno.readTextFileSync(path);
+  } catch {
+    return ""; // ENODEV and ESRCH have no error class
+  }
+}
+
+function childCgroups(dir: string): string[] {
+  try {
+    return [...Deno.readDirSync(dir)].filter((entry) => entry.isDirectory).map(({ name }) =>
+      `${dir}/${name}`
+    );
+  } catch (error) {
+    if (error instanceof Deno.errors.NotFound) return [];
+    throw error;
+  }
 }
 
 function readIfThere(path: string): string | undefined {

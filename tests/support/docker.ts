@@ -17,6 +17,19 @@ hostname "$2"
 setpriv --pdeathsig KILL containerd --config "$1/containerd.toml" &
 exec dockerd --config-file "$1/daemon.json"`;
 
+export interface TestDockerOptions {
+  /** n1 by default. */
+  hostname?: string;
+  /** Path of a program named `docker-compose` to use instead of Debian's. */
+  compose?: string;
+  /** Namespace of containerd; a random one by default. */
+  namespace?: string;
+  /** Command that runs the daemons; none by default. */
+  wrapper?: readonly string[];
+  /** Further entries of daemon.json. */
+  settings?: Readonly<Record<string, unknown>>;
+}
+
 /**
  * Docker Engine with Compose in the network of a host, with its own containerd, mounts, host name and directory, and otherwise with default
  * settings. Dispose kills it with its containers, and removes their files; interfaces and firewall rules end with the host.
@@ -31,25 +44,29 @@ exec dockerd --config-file "$1/daemon.json"`;
  */
 export class TestDocker implements AsyncDisposable {
   /** Namespace of containerd, and parent of the containers' cgroups. */
-  readonly namespace = `docker-${crypto.randomUUID().slice(0, 8)}`;
+  readonly namespace: string;
   /** dockerd, while it runs. */
   #process?: Deno.ChildProcess;
 
-  private constructor(readonly host: TestHost, readonly dir: string, private readonly binDir: string) {}
+  private constructor(
+    readonly host: TestHost,
+    readonly dir: string,
+    private readonly binDir: string,
+    private readonly options: TestDockerOptions,
+  ) {
+    this.namespace = options.namespace ?? `docker-${crypto.randomUUID().slice(0, 8)}`;
+  }
 
-  /**
-   * Resolves once the engine responds. The caller disposes the host. `compose` is the path of a program named `docker-compose` to use
-   * instead of Debian's. Throws if Docker cannot be downloaded or does not start.
-   */
+  /** Resolves once the engine responds. The caller disposes the host. Throws if Docker cannot be downloaded or does not start. */
   static async start(
     host: TestHost,
-    { hostname = "n1", compose }: { hostname?: string; compose?: string } = {},
+    options: TestDockerOptions = {},
   ): Promise<TestDocker> {
     const binDir = await downloadDocker();
     await using undo = new AsyncDisposableStack();
-    const docker = undo.use(new TestDocker(host, await makeStateDir("hc-docker-"), binDir));
-    await docker.#configure(compose === undefined ? binDir : dirname(compose));
-    await docker.#run(hostname);
+    const docker = undo.use(new TestDocker(host, await makeStateDir("hc-docker-"), binDir, options));
+    await docker.#configure(options.compose === undefined ? binDir : dirname(options.compose));
+    await docker.#run();
     undo.move();
     return docker;
   }
@@ -102,7 +119,7 @@ export class TestDocker implements AsyncDisposable {
     try {
       await meanwhile?.();
     } finally {
-      await this.#run("n1");
+      await this.#run();
     }
   }
 
@@ -135,15 +152,18 @@ export class TestDocker implements AsyncDisposable {
         "containerd": socket,
         "containerd-namespace": this.namespace,
         "cgroup-parent": `/${this.namespace}`,
+        ...this.options.settings,
       }),
       "config.json": JSON.stringify({ cliPluginsExtraDirs: [pluginDir] }),
     };
     for (const [name, text] of Object.entries(files)) await Deno.writeTextFile(`${dir}/${name}`, text);
   }
 
-  async #run(hostname: string): Promise<void> {
+  async #run(): Promise<void> {
+    const { hostname = "n1", wrapper = [] } = this.options;
     this.#process = this.host.spawn("unshare", [
       ...["--mount", "--uts", "--propagation", "slave"],
+      ...wrapper,
       ...["sh", "-c", START_SCRIPT, "docker", this.dir, hostname],
     ], { stdin: "null", clearEnv: true, env: { PATH: `${this.binDir}:${Deno.env.get("PATH")}` } });
     void this.#process.status.then(() => this.#process = undefined);

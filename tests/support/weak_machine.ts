@@ -1,6 +1,5 @@
 import { existsSync } from "node:fs";
-import { isUnified } from "./cgroup.ts";
-import { until } from "./until.ts";
+import { cgroupPids, enterCgroup, isUnified, readUnlessGone, removeCgroup } from "./cgroup.ts";
 
 const PERIOD_US = 100_000;
 /** Unit of the times in `/proc/PID/stat`. */
@@ -42,7 +41,7 @@ export class WeakMachine implements AsyncDisposable {
 
   /** Moves running processes to this machine. Only their future children follow. */
   adopt(pids: readonly number[]): void {
-    for (const pid of pids) enter(`${this.dir}/system`, pid);
+    for (const pid of pids) enterCgroup(`${this.dir}/system`, pid);
   }
 
   /** Sets the quota in cores; `Infinity` lifts it. */
@@ -54,7 +53,7 @@ export class WeakMachine implements AsyncDisposable {
 
   /** Returns the name of each running process, its CPU time so far, and that of its children that have ended. */
   usage(): { name: string; seconds: number; childSeconds: number }[] {
-    return pidsBelow(this.dir).flatMap((pid) => {
+    return cgroupPids(this.dir).flatMap((pid) => {
       const [, name, rest] = /\((.*)\) (.*)/.exec(readUnlessGone(`/proc/${pid}/stat`)) ?? [];
       if (name === undefined) return [];
       const [user, system, childUser, childSystem] = rest.split(" ").slice(11, 15)
@@ -65,32 +64,7 @@ export class WeakMachine implements AsyncDisposable {
 
   async [Symbol.asyncDispose](): Promise<void> {
     for (const dir of [`${this.dir}/system`, this.dir].filter((each) => existsSync(each))) {
-      await until(`${dir} is removed`, () => {
-        for (const pid of pidsBelow(dir)) enter(`${this.dir}/..`, pid);
-        return Deno.remove(dir).then(() => true, () => false); // busy while a process ends
-      });
+      await removeCgroup(dir, { heir: `${this.dir}/..` });
     }
-  }
-}
-
-function enter(dir: string, pid: number): void {
-  try {
-    Deno.writeTextFileSync(`${dir}/cgroup.procs`, `${pid}`);
-  } catch (error) {
-    if (existsSync(`/proc/${pid}`)) throw error;
-  }
-}
-
-function pidsBelow(dir: string): number[] {
-  const children = [...Deno.readDirSync(dir)].filter((entry) => entry.isDirectory);
-  return [dir, ...children.map(({ name }) => `${dir}/${name}`)]
-    .flatMap((each) => readUnlessGone(`${each}/cgroup.procs`).match(/\d+/g) ?? []).map(Number);
-}
-
-function readUnlessGone(path: string): string {
-  try {
-    return Deno.readTextFileSync(path);
-  } catch {
-    return ""; // the process or container has ended meanwhile
   }
 }

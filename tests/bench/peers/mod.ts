@@ -4,6 +4,7 @@
 
 import { TestHost } from "../../support/host.ts";
 import { machineFacts, startBenchAgent } from "../support/agent.ts";
+import { setting } from "../support/setting.ts";
 import { PORTS } from "./application.ts";
 import { tunnelByHand } from "./by_hand.ts";
 import { commands, idleMemory } from "./commands.ts";
@@ -175,10 +176,4 @@ async function spawnsOfBoth(owned: AsyncDisposableStack, bundle: string): Promis
     });
   }
   return comparisons;
-}
-
-function setting(variable: string, fallback: number): number {
-  const value = Number(Deno.env.get(variable) ?? fallback);
-  if (!(value > 0)) throw new Error(`Cannot use "${variable}": it must be a positive number`);
-  return value;
 }

@@ -1,0 +1,194 @@
+/** Nodes of Hypercore and of Docker behind one interface, each with a meter. */
+
+import { invocation } from "../../e2e/deno_args.ts";
+import { LiveAgent } from "../../e2e/live_agent.ts";
+import { isWhole } from "../../e2e/live_cluster.ts";
+import { TestDocker } from "../../support/docker.ts";
+import { busyboxImage, dockerArchiveTar } from "../../support/images.ts";
+import { TestLan } from "../../support/lan.ts";
+import { NodeMeter } from "../../support/node_meter.ts";
+import { until } from "../../support/until.ts";
+
+const IMAGE_NAME = "docker.io/bench/scale:1";
+/** Number of nodes that join at the same time. */
+const JOINING = 4;
+/** Swarm's managers; the other nodes are workers. */
+const MANAGERS = 3;
+/** Time after which a step counts as hanging, milliseconds. A full node of an earlier build takes minutes for some. */
+export const PATIENCE_MS = 600_000;
+
+/** A Compose service with one small web server, which is checked every 30 s. */
+export const SERVICE = {
+  image: IMAGE_NAME,
+  restart: "always",
+  healthcheck: { test: ["CMD", "wget", "-qO/dev/null", "http://127.0.0.1/"], interval: "30s" },
+  deploy: { resources: { reservations: { memory: "16M" } } },
+};
+
+/** Nodes on one LAN. Dispose kills them, and removes all traces. */
+export abstract class System implements AsyncDisposable {
+  /** One for each node, in the order of their starts. */
+  readonly meters: NodeMeter[] = [];
+  protected readonly owned = new AsyncDisposableStack();
+
+  /** Takes over `lan`, which needs a host for each node. */
+  constructor(readonly lan: TestLan) {
+    this.owned.use(lan);
+  }
+
+  /** Starts nodes until there are so many, and resolves once they form a cluster. The first one gets the image of {@linkcode SERVICE}. */
+  async growTo(size: number): Promise<void> {
+    while (this.meters.length < size) {
+      const have = this.meters.length, count = have < MANAGERS ? 1 : Math.min(JOINING, size - have);
+      const hosts = this.lan.hosts.slice(have, have + count);
+      this.meters.push(...hosts.map((host) => this.owned.use(NodeMeter.create(host))));
+      await Promise.all(hosts.map((_, i) => this.start(have + i)));
+      if (have === 0) await this.#loadImage();
+    }
+    await this.formed();
+  }
+
+  /** Deploys a Compose application through the first node. Throws if that fails. */
+  async up(project: string, services: Record<string, object>): Promise<void> {
+    const file = `${this.dir}/${project}.json`;
+    await Deno.writeTextFile(file, JSON.stringify({ services }));
+    await this.command(...this.upArgs(["--file", file, "--project-name", project]));
+  }
+
+  async [Symbol.asyncDispose](): Promise<void> {
+    for (const meter of this.meters) meter.killAll();
+    await this.owned.disposeAsync();
+  }
+
+  /** A directory of the first node. */
+  protected abstract get dir(): string;
+  /** Starts the node on the host with this index; all but the first one join. */
+  protected abstract start(index: number): Promise<void>;
+  /** Resolves once all started nodes are members. */
+  protected abstract formed(): Promise<void>;
+  /** Runs the command line on the first node, and returns its output. Throws if it fails. */
+  protected abstract command(...args: string[]): Promise<string>;
+  protected abstract upArgs(project: string[]): string[];
+  protected abstract loadArgs(file: string): string[];
+
+  async #loadImage(): Promise<void> {
+    const config = {
+      Cmd: ["httpd", "-f", "-p", "80", "-h", "/www"],
+      StopSignal: "SIGKILL",
+      ExposedPorts: {},
+    };
+    const file = `${this.dir}/image.tar`;
+    await Deno.writeFile(file, dockerArchiveTar([{ image: busyboxImage({ config }), names: [IMAGE_NAME] }]));
+    await this.command(...this.loadArgs(file));
+  }
+}
+
+/** Agents with default settings, which include a proxy worker for each core. */
+export class Hypercore extends System {
+  readonly agents: LiveAgent[] = [];
+
+  /** `bundle` is the directory of another build, and `flags` are further ones of each agent. */
+  constructor(lan: TestLan, private readonly options: { bundle?: string; flags?: readonly string[] } = {}) {
+    super(lan);
+  }
+
+  protected get dir(): string {
+    return this.agents[0].dir;
+  }
+
+  protected async start(index: number): Promise<void> {
+    const { host, wrapper, namespace } = this.meters[index], { bundle, flags = [] } = this.options;
+    const join = index === 0
+      ? []
+      : ["--join", JSON.parse(await this.command("join-token", "create", "--json")).join];
+    this.agents[index] = this.owned.use(
+      await LiveAgent.prepare({
+        host,
+        wrapper,
+        namespace,
+        bundle,
+        name: `n${index + 1}`,
+        flags: [
+          ...["--cluster-bind-addr", `${TestLan.address(index)}:7946`, ...join],
+          ...["--proxy-workers", "0", ...flags],
+        ],
+      }),
+    );
+    await this.agents[index].run();
+  }
+
+  protected formed(): Promise<void> {
+    return isWhole(this.agents);
+  }
+
+  protected async command(...words: string[]): Promise<string> {
+    const [agent] = this.agents, [program, args] = invocation(words, [], this.options.bundle);
+    const request = { program, args, env: agent.cliEnv(), timeoutMs: PATIENCE_MS };
+    const { code, stdout, stderr } = await agent.host.runCommand(request);
+    if (code !== 0) throw new Error(`hypercore ${words.join(" ")} ended with ${code}: ${stderr}${stdout}`);
+    return stdout;
+  }
+
+  protected upArgs(project: string[]): string[] {
+    return ["deploy", ...project];
+  }
+
+  protected loadArgs(file: string): string[] {
+    return ["image", "load", file];
+  }
+}
+
+/** One Docker engine, or several that form a Swarm. */
+export class Docker extends System {
+  readonly #engines: TestDocker[] = [];
+
+  protected get dir(): string {
+    return this.#engines[0].dir;
+  }
+
+  protected async start(index: number): Promise<void> {
+    const { host, wrapper, namespace } = this.meters[index];
+    // Docker's default pools have room for about 30 networks.
+    const settings = { "default-address-pools": [{ base: "172.16.0.0/12", size: 24 }] };
+    const engine = await TestDocker.start(host, { hostname: `n${index + 1}`, wrapper, namespace, settings });
+    this.#engines[index] = this.owned.use(engine);
+    if (index === 0) return;
+    if (index === 1) await this.command("swarm", "init", "--advertise-addr", TestLan.address(0));
+    const token = await this.command(
+      "swarm",
+      "join-token",
+      "--quiet",
+      index < MANAGERS ? "manager" : "worker",
+    );
+    const address = TestLan.address(index);
+    await engine.ok(
+      "swarm",
+      "join",
+      "--token",
+      token.trim(),
+      "--advertise-addr",
+      address,
+      TestLan.address(0),
+    );
+  }
+
+  protected async formed(): Promise<void> {
+    const { length } = this.#engines;
+    if (length === 1) return;
+    await until(`${length} nodes of the Swarm are ready`, async () => {
+      return (await this.command("node", "ls", "--format", "{{.Status}}")).match(/Ready/g)?.length === length;
+    });
+  }
+
+  protected command(...args: string[]): Promise<string> {
+    return this.#engines[0].ok(...args);
+  }
+
+  protected upArgs(project: string[]): string[] {
+    return ["compose", ...project, "up", "--detach"];
+  }
+
+  protected loadArgs(file: string): string[] {
+    return ["load", "--input", file];
+  }
+}

@@ -1,0 +1,93 @@
+/**
+ * Forty real agents with default settings on one machine. $NODES and $IDLE_SECONDS change the size and the ten minutes.
+ * It asks the kernel which containers run, so that watching adds no load to the agents.
+ */
+
+import assert from "node:assert/strict";
+import { setTimeout as delay } from "node:timers/promises";
+import { idleFigures, usedDuring } from "../bench/scale/figures.ts";
+import { Hypercore, PATIENCE_MS, SERVICE } from "../bench/scale/systems.ts";
+import { setting } from "../bench/support/setting.ts";
+import { TestLan } from "../support/lan.ts";
+import { until } from "../support/until.ts";
+import { isWhole, step } from "./live_cluster.ts";
+
+const SIZE = setting("NODES", 40), IDLE_SECONDS = setting("IDLE_SECONDS", 600);
+assert.ok(SIZE >= 7, "NODES must be at least 7, so that a majority survives");
+/** Time in which a needless start or end of a container would show, milliseconds. */
+const AFTERMATH_MS = 30_000;
+/** A line of an agent's log that gives a node up, with that node's name. */
+const GIVEN_UP = /Node \\?"(\w+)\\?" (?:failed|sends no heartbeats)/g;
+
+Deno.test("a cluster of many agents idles quietly, and survives the death of a third", async (test) => {
+  await using cluster = new Hypercore(await TestLan.create(SIZE));
+  const all = Array.from({ length: SIZE }, (_, i) => i), dead: number[] = [];
+  const alive = () => all.filter((i) => !dead.includes(i));
+  /** Returns the main process of each container that runs on these nodes. */
+  const containers = (nodes: readonly number[]) => nodes.flatMap((i) => cluster.meters[i].containers());
+  const logs = () => cluster.agents.map(({ logFile }) => Deno.readTextFileSync(logFile));
+
+  /** Runs `work`. Fails if meanwhile a node that lives is given up, or one of its containers ends. */
+  async function undisturbed(work: () => Promise<void>): Promise<void> {
+    const before = { containers: containers(alive()), logs: logs() };
+    await work();
+    const living = alive().map((i) => cluster.agents[i].name);
+    const accusations = logs().flatMap((log, i) =>
+      [...log.slice(before.logs[i].length).matchAll(GIVEN_UP)]
+        .filter(([, name]) => living.includes(name)).map(([line]) => `${cluster.agents[i].name}: ${line}`)
+    );
+    assert.deepEqual(accusations, []);
+    const running = containers(all);
+    assert.deepEqual(before.containers.filter((pid) => !running.includes(pid)), [], "containers ended");
+    assert.equal(running.length, SIZE);
+  }
+
+  async function cutPower(victims: readonly number[]): Promise<void> {
+    const lost = containers(victims).length;
+    assert.ok(lost > 0);
+    dead.push(...victims);
+    await undisturbed(async () => {
+      await cluster.lan.unplug(victims);
+      for (const i of victims) cluster.meters[i].killAll();
+      const { seconds } = await usedDuring([], async () => {
+        await until("all replicas run", () => containers(alive()).length >= SIZE, PATIENCE_MS, {
+          isUrgent: true,
+        });
+      });
+      console.log(`${lost} replicas of ${victims.length} nodes ran again after ${seconds.toFixed(1)} s`);
+      await delay(AFTERMATH_MS);
+    });
+  }
+
+  await step(test, `${SIZE} agents form a cluster`, () => cluster.growTo(SIZE));
+
+  await step(test, "each node gets one replica of a service", async () => {
+    await cluster.up("wide", { web: { ...SERVICE, deploy: { ...SERVICE.deploy, replicas: SIZE } } });
+    assert.deepEqual(all.map((i) => containers([i]).length), all.map(() => 1));
+  });
+
+  await step(test, `no node is given up in ${IDLE_SECONDS} s`, () =>
+    undisturbed(async () => {
+      console.log("each node:", await idleFigures(cluster.meters, IDLE_SECONDS));
+    }));
+
+  await step(test, "the replica of a dead machine is replaced", () => cutPower(all.slice(-1)));
+
+  await step(
+    test,
+    "so are those of a third of the machines, which die at once",
+    () => cutPower(alive().filter((i) => i % 3 === 1)),
+  );
+
+  await step(test, "the machines return, and displace no container", () =>
+    undisturbed(async () => {
+      await cluster.lan.plug(dead);
+      for (const i of dead) {
+        await cluster.agents[i].end("SIGKILL");
+        await cluster.agents[i].loseState();
+        await cluster.agents[i].run();
+      }
+      await isWhole(cluster.agents);
+      await delay(AFTERMATH_MS);
+    }));
+});
