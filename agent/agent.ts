@@ -30,7 +30,13 @@ import { agentPorts } from "./spec/agent_ports.ts";
 import { AccessLogFile, openProxy } from "./proxy/mod.ts";
 import { classifyRoutes } from "./cluster/subnets/core/ranges.ts";
 import { hostRoutes } from "./cluster/subnets/host_routes.ts";
-import { checkSubnetSettings, OwnSubnet, subnetInUse } from "./cluster/subnets/own_subnet.ts";
+import {
+  checkSubnetSettings,
+  type MachineSubnets,
+  machineSubnets,
+  OwnSubnet,
+  subnetsInUse,
+} from "./cluster/subnets/own_subnet.ts";
 import { shutDownUnattended } from "./workloads/shutdown.ts";
 import { SECRETS_FILE } from "./cluster/members/cluster_secrets.ts";
 import { refuseRemoved } from "./cluster/members/removal_mark.ts";
@@ -162,7 +168,7 @@ export async function openAgent(config: AgentConfig, options: AgentOptions): Pro
         log,
       }),
       openRuntime<NodeImages>({
-        ...runtimeSettings(config, subnet),
+        ...runtimeSettings(config, machineSubnets(ownSubnet.stored)),
         virtualNetwork,
         diskReserve: config.diskReserve,
         isService: options.isService,
@@ -268,7 +274,7 @@ async function leaveFormerSubnet(
     reason: former.reason,
   });
   await endProcesses(config, options);
-  await removeSubnet({ dataDir: config.dataDir, subnet: former.cidr });
+  await removeSubnet({ dataDir: config.dataDir, ...machineSubnets(former) });
   await ownSubnet.forgetFormer();
 }
 
@@ -278,21 +284,21 @@ async function endProcesses(
 ): Promise<void> {
   if (!await hasContainers(config.containerdNamespace)) return;
   await using runtime = await openRuntime({
-    ...runtimeSettings(config, await subnetInUse(config)),
+    ...runtimeSettings(config, await subnetsInUse(config)),
     isService,
     log,
   });
   await shutDownUnattended(runtime.engine, log);
 }
 
-function runtimeSettings(config: AgentConfig, subnet: string) {
+function runtimeSettings(config: AgentConfig, subnets: MachineSubnets) {
   const logLimits = { maxBytes: config.logMaxBytes, maxFiles: config.logMaxFiles };
   const openImages = imageStore({
     mirrors: config.registryMirrors,
     insecureRegistries: config.insecureRegistries,
     credentials: dockerConfigCredentials(dockerConfigFile()),
   });
-  return { ...config, subnet, proxyHosts: config.proxyBindHosts, logLimits, openImages };
+  return { ...config, ...subnets, proxyHosts: config.proxyBindHosts, logLimits, openImages };
 }
 
 /**

@@ -51,6 +51,8 @@ export interface RuntimeOptions<I extends Images & AsyncDisposable> {
   cniPath: readonly string[];
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
+  /** Their further subnets; none if absent. */
+  furtherSubnets?: readonly string[];
   /** Network of the virtual addresses, IPv4 CIDR; the default one if absent. */
   virtualNetwork?: string;
   /** Default name servers of containers; empty or absent means the host's. */
@@ -131,6 +133,7 @@ export async function openRuntime<I extends Images & AsyncDisposable>(
   const networks = new ContainerNetworks({
     dataDir,
     subnet: options.subnet,
+    furtherSubnets: options.furtherSubnets,
     virtualNetwork: options.virtualNetwork,
     cniPath: options.cniPath,
     proxyHosts: options.proxyHosts,

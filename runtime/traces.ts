@@ -45,6 +45,8 @@ export interface TraceOptions {
   containerdNamespace: string;
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
+  /** Their further subnets; none if absent. */
+  furtherSubnets?: readonly string[];
   run?: RunCommand;
   writeSysctl?: WriteSysctl;
   appArmor?: Pick<AppArmor, "isLoaded" | "unload">;
@@ -97,9 +99,12 @@ export async function findFloatingTraces(addresses: readonly string[]): Promise<
   return traces;
 }
 
-type NetworkTraceOptions = Pick<TraceOptions, "dataDir" | "subnet" | "run" | "writeSysctl">;
+type NetworkTraceOptions = Pick<
+  TraceOptions,
+  "dataDir" | "subnet" | "furtherSubnets" | "run" | "writeSysctl"
+>;
 
-/** Removes a subnet from the machine, with the networks and leases of its containers, whose processes must have ended. */
+/** Removes a node's subnets from the machine, with the networks and leases of their containers, whose processes must have ended. */
 export async function removeSubnet(options: NetworkTraceOptions): Promise<void> {
   // A namespace that is still in use keeps its link, which no table would isolate any more.
   for (const { hostInterface } of await new NetworkRecords(`${options.dataDir}/network/records`).links()) {
@@ -115,7 +120,7 @@ export async function removeSubnet(options: NetworkTraceOptions): Promise<void> 
 
 async function findNetworkTraces(options: NetworkTraceOptions): Promise<Trace[]> {
   const { dataDir, run = runCommand } = options;
-  const subnet = parseSubnet(options.subnet);
+  const subnet = { ...parseSubnet(options.subnet), further: options.furtherSubnets };
   const must = mustRun(run);
   const traces: Trace[] = [];
   const add = (name: string, remove: Trace["remove"]) => traces.push({ name, remove });

@@ -33,12 +33,13 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
     (await host.run("sh", "-c", `{ ${listings}; } | sed s/linkdown.// | sort`)).stdout;
   const before = await network();
 
-  const networks = site.networks();
+  const furtherSubnets = ["10.48.2.0/24"], networks = site.networks({ furtherSubnets });
   await networks.ensureHost();
   const guest = await networks.attach(site.id("a"));
   await networks.setPrivateNetworks({ networks: [{ members: [guest.address] }], views: [] });
   await networks.setPeerSubnets(["10.48.1.0/24"]);
-  await new SleepRules({ subnet: parseSubnet(SUBNET), run: host.runCommand }).ensureQueueRules();
+  await new SleepRules({ subnet: { ...parseSubnet(SUBNET), further: furtherSubnets }, run: host.runCommand })
+    .ensureQueueRules();
   await sh(`mkdir -p '${stateDir}/a volume' ${cgroup}/a ${dir}/volume; echo kept >${dir}/volume/file
     mount --bind ${dir}/volume '${stateDir}/a volume'`);
   const process = host.spawn("sleep", ["600"]);
@@ -58,6 +59,7 @@ Deno.test("removing an agent's traces restores the machine, and keeps its data",
     stateDir,
     containerdNamespace: namespace,
     subnet: SUBNET,
+    furtherSubnets,
     run: host.runCommand,
     writeSysctl: host.writeSysctl,
     appArmor,

@@ -8,6 +8,7 @@ import { Mutex } from "async-mutex";
 import { reasonOf } from "../../runtime/lib/errors.ts";
 import type { ContainerNetworks } from "../../runtime/network/mod.ts";
 import type { Tunnel } from "../../runtime/network/tunnel/contract.ts";
+import { ignoresFurtherSubnets } from "../cluster/state/core/tags.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
 import type { RouteSet } from "../cluster/state/route_set.ts";
 import type { Proxy } from "../proxy/types.ts";
@@ -157,7 +158,7 @@ export function openNetwork(node: NodeContext, options: NetworkOptions): Network
       return certificates.complete(hasBypasses ? withBypasses(all, { core, isAddressOf }) : all);
     },
     async followAddresses(addresses) {
-      stack.use(await subnets.follow(cluster));
+      stack.use(await subnets.follow({ membership, events: cluster.events, ignoresFurtherSubnets }));
       cluster.driver.input((nowMs) => core.beginServing(nowMs));
       // Disposed before the node leaves, so that the kernel keeps the ports of other nodes' workloads.
       stack.use(ports);

@@ -1,3 +1,4 @@
+import type { Subnets } from "../cluster/subnets/mod.ts";
 import type { HandlerContext } from "@connectrpc/connect";
 import type { Api } from "../api/mod.ts";
 import type { ClusterWing } from "../cluster/mod.ts";
@@ -29,6 +30,8 @@ export class LaterWings {
   readonly opened: { manager?: WorkloadManager; wings?: ClusterWings; api?: Promise<Api> } = {};
   /** Whether the proxy serves clients. During startup its routes are incomplete, so it serves only other nodes. */
   isServing = false;
+  /** Resolved once the node has joined, and knows the claims of the other nodes. */
+  readonly subnets = Promise.withResolvers<Pick<Subnets, "claimFurther">>();
   readonly #node: NodeContext;
   readonly #start = Promise.withResolvers<void>();
   /** Resolves once the node serves clients and its API. Work for each workload that can wait does so until then. */
@@ -43,6 +46,9 @@ export class LaterWings {
 
   /** Publishes this node's state. */
   readonly onChange = () => this.opened.wings?.scheduling.placement.local.changed();
+  readonly addressSupply = () => this.opened.wings?.cluster.subnets.supply;
+  /** After a change of the subnet, more workloads can start than fit into the first. They wait for the cluster. */
+  readonly claimSubnet = async () => await (await this.subnets.promise).claimFurther();
   readonly hopPort = () => this.opened.wings?.cluster.hop.port;
   readonly transfers = () => this.opened.wings?.scheduling.transfers.calls;
   readonly dependenciesOf = (replica: ReplicaSpec) => this.#apps?.dependenciesOf(replica);

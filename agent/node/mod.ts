@@ -59,6 +59,7 @@ export interface NodeOptions {
   networks: Pick<
     ContainerNetworks,
     | "attachProbe"
+    | "claimSubnet"
     | "gateway"
     | "guardConnections"
     | "hasIpv6"
@@ -134,6 +135,7 @@ export async function startNode(
   const node: NodeContext = { config, nodeId, version, stack, registry: metrics.registry, log };
   const audit = await openAudit(node);
   const later = new LaterWings(node);
+  networks.claimSubnet = later.claimSubnet;
   const makeRoom = () => ballast.makeRoom("routine");
 
   // 1. This machine. Its workloads run before the cluster is there.
@@ -204,6 +206,7 @@ export async function startNode(
   // 5. Start the background work, and serve clients.
   storage.collectGarbage({ everyMs: GARBAGE_INTERVAL_MS, makeRoom });
   await network.followAddresses(addresses);
+  later.subnets.resolve(cluster.subnets);
   later.isServing = true;
   for (const feature of stack.features) await feature.start?.();
   await network.serve();

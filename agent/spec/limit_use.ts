@@ -17,3 +17,11 @@ export const WARNING_SHARE = 0.8;
 export function isNearlyUsedUp({ used, max }: LimitUse): boolean {
   return used > 0 && used / max >= WARNING_SHARE;
 }
+
+/** What an operator does if a resource of a node runs out. */
+export const REMEDIES = {
+  milliCpus: "lower cpus or --cpu, or raise the agent's --vcpu-limit",
+  memoryBytes: "lower mem_reservation, mem_limit or --mem, or add memory or a node",
+  workloads: "remove ended workloads, or add a node",
+  hostPorts: "publish fewer ports, or reach services by domains on one port",
+} as const;

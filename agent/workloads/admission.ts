@@ -4,8 +4,9 @@ import { RuntimeError } from "../../runtime/lib/errors.ts";
 import type { NetworkRules } from "../../runtime/network/mod.ts";
 import { cdiChanges, isCdiName } from "../../runtime/oci/cdi.ts";
 import { deviceMounts } from "../../runtime/oci/devices.ts";
+import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
 import { commonFolder } from "../spec/folders.ts";
-import type { LimitUse } from "../spec/limit_use.ts";
+import { type LimitUse, REMEDIES } from "../spec/limit_use.ts";
 import { MAX_HOST_PORTS, MAX_WORKLOADS } from "../spec/limits.ts";
 import { allocatedBytes, askedMemoryText } from "../spec/memory_limit.ts";
 import type { ReplicaSpec, WorkloadSpec } from "../spec/mod.ts";
@@ -14,14 +15,6 @@ import { hostPortsText, overlap, relayedPorts, tcpPort } from "../spec/ports.ts"
 import { type Allowlist, deviceEntry, notAllowed } from "../../runtime/allowlist.ts";
 
 const NONE: ReadonlySet<string> = new Set();
-
-/** What an operator does if a resource of a node runs out. */
-export const REMEDIES = {
-  milliCpus: "lower cpus or --cpu, or raise the agent's --vcpu-limit",
-  memoryBytes: "lower mem_reservation, mem_limit or --mem, or add memory or a node",
-  workloads: "remove ended workloads, or add a node",
-  hostPorts: "publish fewer ports, or reach services by domains on one port",
-} as const;
 
 /** CPU and memory of a node that are available to workloads. */
 export interface Capacity {
@@ -32,6 +25,8 @@ export interface Capacity {
 /** Resources that an {@linkcode AdmissionLedger} has allocated. */
 export interface Usage extends Capacity {
   workloads: number;
+  /** Addresses of the node's subnets. */
+  addresses: number;
 }
 
 /** The properties of a workload that admission checks. `runtime` is absent while it has no process, and thus no virtual machine. */
@@ -50,7 +45,7 @@ export type Allocation =
     | "replica"
     | "job"
   >
-  & Partial<Pick<WorkloadSpec, "runtime">>;
+  & Partial<Pick<WorkloadSpec, "runtime" | "networkMode">>;
 
 /**
  * Allocates this node's resources to workloads. Each method is synchronous, so that concurrent spawns cannot both allocate the last
@@ -59,7 +54,16 @@ export type Allocation =
 export class AdmissionLedger {
   readonly #allocations = new Map<string, Allocation>();
 
-  constructor(readonly capacity: Capacity) {}
+  /** `addressSupply` returns how many addresses the node can have. They are not counted while it returns undefined. */
+  constructor(
+    readonly capacity: Capacity,
+    private readonly addressSupply?: () => AddressSupply | undefined,
+  ) {}
+
+  /** The addresses that the node can have. */
+  get addresses(): AddressSupply {
+    return this.addressSupply?.() ?? { max: MAX_WORKLOADS, remedy: REMEDIES.workloads };
+  }
 
   /** Sum of all allocations. */
   get usage(): Usage {
@@ -84,6 +88,7 @@ export class AdmissionLedger {
         remedy: REMEDIES.memoryBytes,
       },
       { name: "places for workloads", used: usage.workloads, max: MAX_WORKLOADS, remedy: REMEDIES.workloads },
+      { name: "addresses", used: usage.addresses, ...this.addresses },
       { name: "host ports", used: ports.size, max: MAX_HOST_PORTS, remedy: REMEDIES.hostPorts },
     ];
   }
@@ -95,6 +100,7 @@ export class AdmissionLedger {
       milliCpus: Math.max(0, this.capacity.milliCpus - used.milliCpus),
       memoryBytes: Math.max(0, this.capacity.memoryBytes - used.memoryBytes),
       workloads: Math.max(0, MAX_WORKLOADS - used.workloads),
+      addresses: Math.max(0, this.addresses.max - used.addresses),
     };
   }
 
@@ -127,6 +133,10 @@ export class AdmissionLedger {
         `${askedMemoryText(allocation)}, ${mebibytes(left.memoryBytes)} of ` +
           `${mebibytes(this.capacity.memoryBytes)} MiB are left; ${REMEDIES.memoryBytes}`,
       );
+    }
+    const { max, remedy } = this.addresses;
+    if (usageOf([allocation]).addresses > Math.max(0, max - used.addresses)) {
+      return refuse("exhausted", `all ${max} addresses of the node are in use; ${remedy}`);
     }
     const ports = new Set(
       [...others.map(([, other]) => other), allocation].flatMap(hostPorts),
@@ -199,7 +209,7 @@ export class AdmissionLedger {
     this.#allocations.set(id, allocation);
   }
 
-  /** Releases the CPU, memory, ports and volumes of a workload that has ended permanently. Its name and domains stay reserved. */
+  /** Releases the CPU, memory, address, ports and volumes of a workload that has ended permanently. Its name and domains stay reserved. */
   retire(id: string): void {
     const allocation = this.#allocations.get(id);
     if (allocation !== undefined) {
@@ -208,6 +218,7 @@ export class AdmissionLedger {
         reservedMilliCpus: 0,
         memoryBytes: 0,
         runtime: undefined,
+        networkMode: { type: "none" },
         ports: [],
         ownPorts: [],
         published: [],
@@ -325,12 +336,14 @@ function conflictingPort({ published, ownPorts }: Allocation, other: Allocation)
   return port && hostPortsText(port);
 }
 
-function usageOf(allocations: Iterable<Allocation>): Usage {
-  const usage = { milliCpus: 0, memoryBytes: 0, workloads: 0 };
+/** Returns what these workloads take of a node. */
+export function usageOf(allocations: Iterable<Allocation>): Usage {
+  const usage = { milliCpus: 0, memoryBytes: 0, workloads: 0, addresses: 0 };
   for (const allocation of allocations) {
     usage.milliCpus += allocation.reservedMilliCpus;
     usage.memoryBytes += allocatedBytes(allocation);
     usage.workloads++;
+    if (allocation.networkMode === undefined) usage.addresses++;
   }
   return usage;
 }

@@ -1,3 +1,4 @@
+import type { AddressSupply } from "../cluster/subnets/core/address_supply.ts";
 import type { Ballast } from "../../runtime/ballast.ts";
 import type { ContainerEngine } from "../../runtime/engine.ts";
 import { AbortScope, untilAborted } from "../../runtime/lib/async.ts";
@@ -40,6 +41,8 @@ export interface WorkloadManagerOptions {
   node: ParseContext & UrlOptions;
   /** Total CPU and memory that the workloads of this node can use. */
   capacity: Capacity;
+  /** Returns how many addresses the node can have. They are not counted while that is unknown. */
+  addressSupply?: () => AddressSupply | undefined;
   /** Returns the current time, milliseconds since the epoch. */
   nowMs: () => number;
   /** Starts a timer. Returns a function that cancels it. */
@@ -142,7 +145,7 @@ export class WorkloadContext {
   resume: (workload: Workload) => Promise<void> = () => Promise.resolve();
 
   constructor(readonly options: WorkloadManagerOptions) {
-    this.ledger = new AdmissionLedger(options.capacity);
+    this.ledger = new AdmissionLedger(options.capacity, options.addressSupply);
     this.routes = new RouteSync({
       proxy: options.proxy,
       ports: options.ports,

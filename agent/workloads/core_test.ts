@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import type { ContainerInfo } from "../../runtime/engine.ts";
+import { isNearlyUsedUp } from "../spec/limit_use.ts";
 import { MAX_WORKLOADS } from "../spec/limits.ts";
 import { AdmissionLedger } from "./admission.ts";
 import { BACKOFF_MAX_MS, BACKOFF_RESET_MS, planRestart } from "../spec/restart_policy.ts";
@@ -31,6 +32,18 @@ Deno.test("a workload that names no CPU fits on a node whose vCPUs are all alloc
   assert.throws(() => ledger.reserve("limited", spec({ milliCpus: 1 })), /0.001 vCPUs/);
 });
 
+Deno.test("only workloads with a network of their own need one of the node's addresses", () => {
+  const supply = { max: 2, remedy: "enlarge the pool" };
+  const ledger = new AdmissionLedger({ milliCpus: 9000, memoryBytes: 1000 }, () => supply);
+  for (const id of ["a", "b"]) ledger.reserve(id, claim);
+  assert.throws(() => ledger.reserve("c", claim), /all 2 addresses of the node are in use; enlarge the pool/);
+  ledger.reserve("c", { ...claim, networkMode: { type: "host" } });
+  assert.deepEqual(ledger.limits.filter(isNearlyUsedUp), [{ name: "addresses", used: 2, ...supply }]);
+  assert.equal(ledger.room(new Set(["a"])).addresses, 1);
+  ledger.retire("b");
+  ledger.reserve("d", claim);
+});
+
 Deno.test("rule 6b: admission never allocates more than the capacity", () => {
   const ledger = new AdmissionLedger({ milliCpus: 2000, memoryBytes: 1000 });
   ledger.reserve("a", claim);
@@ -44,7 +57,7 @@ Deno.test("rule 6b: admission never allocates more than the capacity", () => {
   });
   ledger.reserve("b", { ...claim, memoryBytes: 900 });
   ledger.release("b");
-  assert.deepEqual(ledger.usage, { milliCpus: 1000, memoryBytes: 100, workloads: 1 });
+  assert.deepEqual(ledger.usage, { milliCpus: 1000, memoryBytes: 100, workloads: 1, addresses: 1 });
 });
 
 Deno.test("admission rejects a name in use", () => {

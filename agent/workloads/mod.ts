@@ -52,7 +52,7 @@ export interface WorkloadsOptions extends
   disk: { volumes: VolumeProvider; restic: WorkloadManagerOptions["backupProgram"] };
   later: Pick<
     WorkloadManagerOptions,
-    "transfers" | "dependenciesOf" | "groupOf" | "isRemoving" | "routes" | "onChange"
+    "addressSupply" | "transfers" | "dependenciesOf" | "groupOf" | "isRemoving" | "routes" | "onChange"
   >;
 }
 
@@ -66,7 +66,7 @@ export interface WorkloadsWing {
 export async function openWorkloads(node: NodeContext, options: WorkloadsOptions): Promise<WorkloadsWing> {
   const { config, stack, registry, log } = node;
   const { engine, proxy, ports, runtimeCheck, ballast, disk: { volumes, restic: backupProgram } } = options;
-  const { transfers, dependenciesOf, groupOf, isRemoving, routes, onChange } = options.later;
+  const { addressSupply, transfers, dependenciesOf, groupOf, isRemoving, routes, onChange } = options.later;
   const policies = options.localTrust.policies.gate, secrets = new WorkloadSecrets();
   const allowlist = new Allowlist(config);
   await allowlist.recordFlags();
@@ -81,6 +81,7 @@ export async function openWorkloads(node: NodeContext, options: WorkloadsOptions
     backupProgram,
     runtimeCheck,
     ballast,
+    addressSupply,
     transfers,
     dependenciesOf,
     groupOf,

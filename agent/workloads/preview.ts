@@ -27,12 +27,16 @@ export async function preview(
       portRefusal: arePortsFree ? "" : await portRefusal(context, [request]),
     });
   }
-  const { milliCpus, memoryBytes, workloads } = context.ledger.room(new Set([...endingIds, ...stopping]));
+  const { milliCpus, memoryBytes, workloads, addresses } = context.ledger.room(
+    new Set([...endingIds, ...stopping]),
+  );
   return create(PreviewResponseSchema, {
     verdicts,
     freeMilliCpus: milliCpus,
     freeMemoryBytes: BigInt(memoryBytes),
     freeWorkloads: workloads,
+    freeAddresses: addresses,
+    addressRemedy: context.ledger.addresses.remedy,
   });
 }
 

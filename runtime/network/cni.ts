@@ -1,7 +1,7 @@
 import type { RunCommand } from "../lib/command.ts";
 import { RuntimeError } from "../lib/errors.ts";
 import { CONTAINER_INTERFACE, newVethName } from "./interface_names.ts";
-import type { AddressRange } from "./resting_addresses.ts";
+import { type AddressRange, addressRanges } from "./resting_addresses.ts";
 import type { Subnet } from "./subnet.ts";
 
 /** Version of the CNI specification; the newest that all plugins of Debian 12 support. */
@@ -57,6 +57,9 @@ export interface CniCall {
   /** Cancels the call. A running plugin has {@linkcode CNI_CANCELED_MS} to finish before it is killed. */
   signal?: AbortSignal;
 }
+
+/** Thrown if the IPAM plugin has no free address. Its code is `exhausted`. */
+export class NoAddressError extends RuntimeError {}
 
 /** Runs CNI plugins: passes the configuration on stdin and reads the result from stdout. */
 export class CniDriver {
@@ -123,11 +126,11 @@ function pluginError(call: CniCall, output: string): RuntimeError {
   } catch (error) {
     if (!(error instanceof SyntaxError)) throw error;
   }
-  const isFull = /no IP addresses available/.test(reason);
-  return new RuntimeError(
-    isFull ? "exhausted" : "failed",
-    `Cannot ${call.verb} network of "${call.containerId}": CNI plugin ${call.plugin.type}: ${reason}`,
-  );
+  const message =
+    `Cannot ${call.verb} network of "${call.containerId}": CNI plugin ${call.plugin.type}: ${reason}`;
+  return /no IP addresses available/.test(reason)
+    ? new NoAddressError("exhausted", message)
+    : new RuntimeError("failed", message);
 }
 
 const MAX_REASON_LENGTH = 2000;
@@ -180,13 +183,17 @@ export const NETWORK_NAME = "hypercore";
  * if a network namespace disappears, and can be restored all at once.
  */
 export function ipamPlugin(
-  { subnet, ipamDir, ranges = [{}] }: { subnet: Subnet; ipamDir: string; ranges?: Partial<AddressRange>[] },
+  { subnet, ipamDir, ranges = addressRanges(subnet.cidr) }: {
+    subnet: Subnet;
+    ipamDir: string;
+    ranges?: AddressRange[];
+  },
 ): CniPlugin {
   return {
     type: "host-local",
     ipam: {
       type: "host-local",
-      ranges: [ranges.map((range) => ({ ...range, subnet: subnet.cidr, gateway: subnet.gateway }))],
+      ranges: [ranges.map((range) => ({ ...range, gateway: subnet.gateway }))],
       routes: [{ dst: "0.0.0.0/0" }],
       dataDir: ipamDir,
     },

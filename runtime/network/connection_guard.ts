@@ -4,7 +4,7 @@ import type { Log } from "../lib/log.ts";
 import { conntrack } from "./forwarding.ts";
 import { ipv4Of, ipv6Of } from "./ipv6/addresses.ts";
 import type { Isolation } from "./isolation.ts";
-import type { Subnet } from "./subnet.ts";
+import { cidrsOf, type Subnet } from "./subnet.ts";
 import { setOf, type Table } from "./tables.ts";
 
 /** Interval between two readings of the table's level, milliseconds. */
@@ -95,7 +95,8 @@ export class ConnectionGuard implements AsyncDisposable {
     const fromBoth = async (verb: string, source: string) =>
       await conntrack(run, [verb, "--orig-src", source]) +
       await conntrack(run, [verb, "--orig-src", ipv6Of(source)]);
-    const held = countBySource(isCrowded ? await fromBoth("-L", subnet.cidr) : "");
+    const listings = isCrowded ? await Promise.all(cidrsOf(subnet).map((cidr) => fromBoth("-L", cidr))) : [];
+    const held = countBySource(listings.join(""));
     const interfaces = isolation.interfaces();
     const over = [...held].filter(([address, own]) =>
       interfaces.has(address) && own > Math.max(GUARANTEED * max, share * (max - count + own))

@@ -3,7 +3,7 @@ import { RuntimeError } from "../lib/errors.ts";
 import { INTERFACE_PREFIX, portLoopNames, TUNNEL_INTERFACE } from "./interface_names.ts";
 import { ipv6Of } from "./ipv6/addresses.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
-import type { Subnet } from "./subnet.ts";
+import { cidrsOf, type Subnet } from "./subnet.ts";
 import { PUBLISHED_BIT } from "./tables.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -20,31 +20,44 @@ const LOCK_WAIT_S = "20";
  */
 export class Forwarding {
   readonly #run: RunCommand;
-  readonly #cidr: string;
+  readonly #subnet: Subnet;
+  readonly #isIpv6: boolean;
   readonly #program: string;
-  /** Rules by chain, as `iptables -S` prints them, without `-A` and the chain. */
-  readonly #rules: Readonly<Record<string, readonly string[]>>;
 
-  constructor(options: { subnet: Subnet; run: RunCommand; isIpv6?: boolean }) {
-    this.#run = options.run;
-    const { subnet, isIpv6 } = options;
-    const cidr = this.#cidr = isIpv6 ? ipv6Of(subnet.cidr) : subnet.cidr;
+  constructor({ subnet, run, isIpv6 = false }: { subnet: Subnet; run: RunCommand; isIpv6?: boolean }) {
+    this.#run = run;
+    this.#subnet = subnet;
+    this.#isIpv6 = isIpv6;
     this.#program = isIpv6 ? "ip6tables" : "iptables";
+  }
+
+  /** Networks of the containers in this IP version, CIDR. */
+  get #cidrs(): string[] {
+    return cidrsOf(this.#subnet).map((cidr) => this.#isIpv6 ? ipv6Of(cidr) : cidr);
+  }
+
+  /** Rules by chain, as `iptables -S` prints them, without `-A` and the chain. */
+  get #rules(): Record<string, string[]> {
+    const subnet = this.#subnet, isIpv6 = this.#isIpv6;
     const icmp = `${INTERFACE_PREFIX}v+ -p ipv6-icmp -j ACCEPT`;
     const published = `0x${PUBLISHED_BIT.toString(16)}`;
     const fromTunnel = `-i ${TUNNEL_INTERFACE} -j ACCEPT`;
-    this.#rules = {
+    return {
       FORWARD: [
-        `-d ${cidr} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`,
-        `-s ${cidr} -j ACCEPT`,
+        ...this.#cidrs.flatMap((cidr) => [
+          `-d ${cidr} -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT`,
+          `-s ${cidr} -j ACCEPT`,
+        ]),
         ...isIpv6 ? [] : [fromTunnel],
         // The chain INPUT has accepted the first packet of these connections (published_ports.ts).
         `-m connmark --mark ${published}/${published} -j ACCEPT`,
       ],
       OUTPUT: [`-o ${portLoopNames(subnet).entry} -j ACCEPT`, ...isIpv6 ? [`-o ${icmp}`] : []],
       INPUT: isIpv6 ? [`-i ${icmp}`] : [
-        ...["udp", "tcp"].map((name) =>
-          `-s ${cidr} -d ${subnet.gateway}/32 -p ${name} -m ${name} --dport 53 -j ACCEPT`
+        ...this.#cidrs.flatMap((cidr) =>
+          ["udp", "tcp"].map((name) =>
+            `-s ${cidr} -d ${subnet.gateway}/32 -p ${name} -m ${name} --dport 53 -j ACCEPT`
+          )
         ),
         fromTunnel,
       ],
@@ -97,8 +110,10 @@ export class Forwarding {
    * conntrack is not installed.
    */
   async forgetUnmasked(): Promise<void> {
-    const listing = await conntrack(this.#run, ["-L", "--orig-src", this.#cidr]);
-    for (const flows of unmaskedFlows(listing)) await conntrack(this.#run, ["-D", ...flows.split(" ")]);
+    for (const cidr of this.#cidrs) {
+      const listing = await conntrack(this.#run, ["-L", "--orig-src", cidr]);
+      for (const flows of unmaskedFlows(listing)) await conntrack(this.#run, ["-D", ...flows.split(" ")]);
+    }
   }
 
   async #iptables(request: Omit<CommandRequest, "timeoutMs">): Promise<string> {

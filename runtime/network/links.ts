@@ -6,7 +6,7 @@ import { CONTAINER_INTERFACE } from "./interface_names.ts";
 import { ipv4Of, IPV6_GATEWAY, IPV6_LINK_LOCAL, ipv6Of } from "./ipv6/addresses.ts";
 import type { LinkEvent } from "./link_events.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
-import type { Subnet } from "./subnet.ts";
+import { cidrsOf, type Subnet } from "./subnet.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
 import { DATA_TAP, REDIRECT_COMMANDS, TAP_USER, tapCommands } from "./taps.ts";
 
@@ -147,15 +147,14 @@ export class VethLinks {
 
   /** Lists all interfaces, or only the one with this name, and the routes to containers. */
   async list(name?: string): Promise<LinkListing> {
-    const commands = [`route show root ${this.#subnet.cidr}`, `address show${name ? ` dev ${name}` : ""}`];
-    const output = await this.#ip("list interfaces", { commands, mayBeMissing: name !== undefined });
-    const [routes = [], interfaces = []] = output.split("\n").filter(Boolean).map((line) => JSON.parse(line));
+    const cidrs = cidrsOf(this.#subnet), show = (cidr: string) => `route show root ${cidr}`;
+    const parse = (output: string) => output.split("\n").filter(Boolean).map((line) => JSON.parse(line));
+    const commands = [...cidrs.map(show), `address show${name ? ` dev ${name}` : ""}`];
+    const lists = parse(await this.#ip("list interfaces", { commands, mayBeMissing: name !== undefined }));
+    const routes = lists.slice(0, cidrs.length).flat(), interfaces = lists[cidrs.length] ?? [];
     if (!this.hasIpv6) return { routes, interfaces };
-    const ipv6 = await this.#ip("list routes", {
-      commands: [`route show root ${ipv6Of(this.#subnet.cidr)}`],
-      isIpv6: true,
-    });
-    return { routes: [...routes, ...JSON.parse(ipv6 || "[]")], interfaces };
+    const ipv6 = await this.#ip("list routes", { commands: cidrs.map(ipv6Of).map(show), isIpv6: true });
+    return { routes: [...routes, ...parse(ipv6).flat()], interfaces };
   }
 
   /** Restores the gateway's address on `lo` if the listing lacks it. Returns whether it did. */

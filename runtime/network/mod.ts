@@ -5,10 +5,9 @@
  */
 
 import { Mutex } from "async-mutex";
-import { allDone } from "../lib/async.ts";
+import { allDone, untilAborted } from "../lib/async.ts";
 import { type RunCommand, runCommand } from "../lib/command.ts";
 import { reasonOf, RuntimeError } from "../lib/errors.ts";
-import { networkSize } from "../lib/ipv4.ts";
 import { KeyedLock, Semaphore, SharedLock } from "../lib/locks.ts";
 import type { Log } from "../lib/log.ts";
 import {
@@ -19,6 +18,7 @@ import {
   inNetns,
   ipamPlugin,
   NETWORK_NAME,
+  NoAddressError,
   type VethLink,
   vethLink,
   withInterfaces,
@@ -49,12 +49,12 @@ import { isPreparedId, PreparedNetworks } from "./prepared_networks.ts";
 import { PROBE_ID_PREFIX, type ProbeNetwork, probeRules } from "./probe/probe_network.ts";
 import { PortForwarding } from "./published_ports.ts";
 import { resetClients, resetConnections } from "./resets.ts";
-import { RestingAddresses } from "./resting_addresses.ts";
+import { addressRanges, RestingAddresses } from "./resting_addresses.ts";
 import { Routing, type WriteSysctl, writeSysctl } from "./routing.ts";
 import type { NetworkRules } from "./rules.ts";
 import { type HostAccess, tableName } from "./ruleset.ts";
 import { SleepGates } from "./sleep/mod.ts";
-import { DEFAULT_VIRTUAL_NETWORK, parseSubnet, type Subnet } from "./subnet.ts";
+import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK, parseSubnet, type Subnet } from "./subnet.ts";
 import { ManagedTable, type Table } from "./tables.ts";
 import {
   mayRedirect,
@@ -71,8 +71,8 @@ export type { DnatTarget, PrivateNetworkRules } from "./virtual_addresses.ts";
 /** Maximum number of concurrent attach and detach operations; others are queued. */
 export const MAX_CONCURRENT_CHANGES = 8;
 
-/** Number of unused addresses, including those of the network, gateway and broadcast, below which a subnet has none for probes. */
-const SPARE_ADDRESSES = 12;
+/** Number of unused addresses below which a node has none for probes. */
+const SPARE_ADDRESSES = 9;
 const NO_LINK = { address: "", gateway: "127.0.0.1" };
 
 export interface ContainerNetworksOptions {
@@ -80,6 +80,8 @@ export interface ContainerNetworksOptions {
   dataDir: string;
   /** Subnet of the containers, IPv4 CIDR. */
   subnet: string;
+  /** The further subnets that {@linkcode ContainerNetworks.claimSubnet} has given to earlier agents, IPv4 CIDR. */
+  furtherSubnets?: readonly string[];
   /** Network of the virtual addresses, IPv4 CIDR; {@linkcode DEFAULT_VIRTUAL_NETWORK} if absent. */
   virtualNetwork?: string;
   /** Directories with CNI plugins. */
@@ -106,13 +108,21 @@ export class ContainerNetworks implements Network {
   readonly virtualNetwork: string;
   readonly sleepGates: SleepGates;
   readonly ports: Pick<PortForwarding, "set" | "foreignSockets" | "followListeners">;
+  /**
+   * Returns a further subnet (IPv4 CIDR) when all addresses are in use, or throws `exhausted`. It must store the subnet for
+   * `furtherSubnets` first. While it is absent, the node gets none.
+   */
+  claimSubnet?: () => Promise<string>;
   readonly #ports: PortForwarding;
+  /** Shared with all parts that write rules. */
   readonly #subnet: Subnet;
+  /** The subnets that the rules know for sure. Only their addresses are leased. */
+  #usable: readonly string[];
+  readonly #adding = new Mutex();
   readonly #ipamDir: string;
   readonly #records: NetworkRecords;
   readonly #netns: NetnsDriver;
   readonly #cni: CniDriver;
-  readonly #plugin: CniPlugin;
   readonly #resting: RestingAddresses;
   readonly #links: VethLinks;
   readonly #isolation: Isolation;
@@ -120,6 +130,8 @@ export class ContainerNetworks implements Network {
   readonly #tables = new Map<string, ManagedTable>();
   readonly #privateChains = new PrivateChains();
   #privateRules?: PrivateNetworkRules;
+  /** Writes the newest private networks, for the present subnets. */
+  #writePrivate?: () => Promise<void>;
   readonly #containers = new KeyedLock();
   readonly #resets = new Mutex();
   readonly #sockets = new SocketListing();
@@ -138,15 +150,15 @@ export class ContainerNetworks implements Network {
   /** Throws `invalid` for an invalid subnet. */
   constructor(options: ContainerNetworksOptions) {
     const run = this.#run = options.run ?? runCommand;
-    this.#subnet = parseSubnet(options.subnet);
+    this.#subnet = { ...parseSubnet(options.subnet), further: options.furtherSubnets };
+    this.#usable = cidrsOf(this.#subnet);
     this.gateway = this.#subnet.gateway;
     const virtualNetwork = this.virtualNetwork = options.virtualNetwork ?? DEFAULT_VIRTUAL_NETWORK;
     this.#ipamDir = `${options.dataDir}/network/ipam`;
     this.#records = new NetworkRecords(`${options.dataDir}/network/records`);
     this.#netns = new NetnsDriver({ mounts: options.mounts });
     this.#cni = new CniDriver({ cniPath: options.cniPath, run });
-    this.#plugin = ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir });
-    this.#resting = new RestingAddresses(this.#subnet);
+    this.#resting = new RestingAddresses(() => this.#usable);
     this.#isolation = new Isolation({
       subnet: this.#subnet,
       virtualNetwork,
@@ -206,6 +218,7 @@ export class ContainerNetworks implements Network {
   }
 
   async ensureHost(signal?: AbortSignal): Promise<boolean> {
+    const usable = this.#usable;
     await Deno.mkdir(this.#records.dir, { recursive: true, mode: 0o700 });
     await this.#netns.prepareDirectory();
     await this.#links.addGateway(signal);
@@ -215,7 +228,9 @@ export class ContainerNetworks implements Network {
     });
     if (restored) await this.#forwarding.forgetUnmasked();
     await this.#policyRouting.ensure().catch((error) => this.#warnOfRules(error));
-    return await this.#restoreOtherRules(signal) || restored;
+    const wereMissing = await this.#restoreOtherRules(signal) || restored;
+    // Nobody has removed the rules of a subnet that is being added.
+    return wereMissing && usable.length === cidrsOf(this.#subnet).length;
   }
 
   /**
@@ -309,9 +324,12 @@ export class ContainerNetworks implements Network {
    */
   async setPrivateNetworks(rules: PrivateNetworkRules): Promise<void> {
     const interfaces = this.#isolation.interfaces(), { virtualNetwork } = this;
-    await this.table("private").set(
-      this.#privateChains.of(rules, { subnet: this.#subnet, virtualNetwork, interfaces }),
-    );
+    this.#writePrivate = () => {
+      return this.table("private").set(
+        this.#privateChains.of(rules, { subnet: this.#subnet, virtualNetwork, interfaces }),
+      );
+    };
+    await this.#writePrivate();
     const before = this.#privateRules;
     this.#privateRules = rules;
     if (!mayRedirect(before, rules)) return;
@@ -343,6 +361,34 @@ export class ContainerNetworks implements Network {
 
   attach(id: string, options: NetworkAttachOptions = {}): Promise<ContainerNetwork> {
     checkId(id);
+    const usable = this.#usable;
+    return this.#attachInSubnets(id, options).catch(async (error) => {
+      const { claimSubnet } = this;
+      if (!(error instanceof NoAddressError) || claimSubnet === undefined) throw error;
+      // Outside the container's lock, which a repair of the rules may need.
+      const adding = this.#adding.runExclusive(() =>
+        usable === this.#usable ? this.#addSubnet(claimSubnet) : undefined
+      );
+      await untilAborted(adding, options.signal);
+      return await this.attach(id, options);
+    });
+  }
+
+  /** Claims a further subnet, and adds it to all rules. If these fail, the next call tries the same subnet again. */
+  async #addSubnet(claim: () => Promise<string>): Promise<void> {
+    const subnet = this.#subnet;
+    if (cidrsOf(subnet).length === this.#usable.length) {
+      subnet.further = [...subnet.further ?? [], await claim()];
+    }
+    await this.#tableLock.run(async () => this.#isolation.apply(await this.#records.links()));
+    await this.ensureHost();
+    await this.#ports.restore();
+    await this.#writePrivate?.();
+    this.#usable = cidrsOf(subnet);
+  }
+
+  /** Like {@linkcode attach}, but throws `NoAddressError` if the present subnets are full. */
+  #attachInSubnets(id: string, options: NetworkAttachOptions): Promise<ContainerNetwork> {
     return this.#change(id, async () => {
       using _pause = this.pause();
       const existing = await this.#existing(id);
@@ -369,9 +415,8 @@ export class ContainerNetworks implements Network {
 
   /** Creates the probe network, of which there can be one at a time. Throws `exhausted` if containers may need its address, and `failed`. */
   async attachProbe(): Promise<ProbeNetwork> {
-    const { cidr } = this.#subnet;
-    if (networkSize(Number(cidr.split("/")[1])) - this.#isolation.interfaces().size < SPARE_ADDRESSES) {
-      throw new RuntimeError("exhausted", `the subnet ${cidr} is nearly full`);
+    if (addressCount(this.#usable) - this.#isolation.interfaces().size < SPARE_ADDRESSES) {
+      throw new RuntimeError("exhausted", `the subnet ${this.#usable.at(-1)} is nearly full`);
     }
     const id = this.#probeId = PROBE_ID_PREFIX + crypto.randomUUID().slice(0, 8);
     await using stack = new AsyncDisposableStack();
@@ -592,7 +637,7 @@ export class ContainerNetworks implements Network {
   /** Leases an address: a resting one only if there is no other. */
   async #lease(context: CniContext): Promise<CniResult> {
     const ranges = this.#resting.others(performance.now());
-    const plugin = ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir, ranges });
+    const plugin = ranges && ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir, ranges });
     try {
       return await this.#caller(context, plugin)({ verb: "ADD" }) as CniResult;
     } catch (error) {
@@ -682,6 +727,12 @@ export class ContainerNetworks implements Network {
     if (link) removed.veths = 1;
     if (result) removed.rules = 1;
     return removed;
+  }
+
+  /** The IPAM plugin, for all usable addresses. */
+  get #plugin(): CniPlugin {
+    const ranges = this.#usable.flatMap((cidr) => addressRanges(cidr));
+    return ipamPlugin({ subnet: this.#subnet, ipamDir: this.#ipamDir, ranges });
   }
 
   #removeEmptyLeases(): Promise<void> {

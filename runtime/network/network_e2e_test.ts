@@ -350,15 +350,50 @@ Deno.test("twenty containers attached concurrently get unique addresses and leav
   assert.deepEqual(await site.traces(), NOTHING);
 });
 
-Deno.test("a full subnet is reported as exhausted without leftovers", async () => {
+Deno.test("a full subnet leaves nothing behind, and a further one works like the first", async () => {
   await using site = await Site.create();
-  const networks = site.networks({ subnet: "192.168.127.0/28" });
+  await site.addIpv6();
+  // A VPN that captures the further subnet, and a firewall as Docker leaves it.
+  await site.host.run(
+    "sh",
+    "-ec",
+    `ip rule add priority 5000 lookup 52; ip route add unreachable 10.48.0.0/12 table 52
+    iptables -P FORWARD DROP; ip6tables -P FORWARD DROP`,
+  );
+  const subnet = "192.168.127.0/28", further = "10.48.3.16/28";
+  const networks = site.networks({ subnet });
   await networks.ensureHost();
-  for (let index = 0; index < 13; index++) await networks.attach(site.id(`n${index}`));
+  const [old] = await Promise.all(
+    Array.from({ length: 13 }, (_, index) => networks.attach(site.id(`n${index}`))),
+  );
   await rejectsWith(networks.attach(site.id("over")), "exhausted", /over-.*no IP addresses available/);
   const traces = await site.traces();
   assert.equal(traces.veths, 13);
   assert.equal((traces.records as string[]).length, 13);
+
+  let claims = 0;
+  networks.claimSubnet = () => (claims++, Promise.resolve(further));
+  const [a, b] = await Promise.all(["a", "b"].map((name) => networks.attach(site.id(name))));
+  assert.deepEqual([claims, a.gateway, ...[a.address, b.address].sort()], [
+    1,
+    old.gateway,
+    "10.48.3.18",
+    "10.48.3.19",
+  ]);
+  await networks.setPrivateNetworks({ networks: [{ members: [old.address, a.address] }], views: [] });
+  await using _outside = await serve(site.outside.netnsPath);
+  await using _container = await serve(a.netnsPath);
+  await assertReaches(old.netnsPath, { host: a.address, what: "a member in the further subnet" });
+  await assertCutOff(b.netnsPath, { host: a.address, what: "a stranger in the further subnet" });
+  for (const host of [OUTSIDE, `[${OUTSIDE_IPV6}]`]) await assertReaches(a.netnsPath, { host });
+  assert.equal(await networks.ensureHost(), false);
+
+  await site.host.run("nft", "flush", "ruleset");
+  const next = site.networks({ subnet, furtherSubnets: [further] });
+  await next.ensureHost();
+  await next.check(site.id("a"));
+  await assertReaches(a.netnsPath, { host: OUTSIDE, what: "the outside, with the next agent" });
+  assert.equal((await next.attach(site.id("c"))).address, "10.48.3.20");
 });
 
 Deno.test("a missing plugin is reported with its search path before any change", async () => {

@@ -9,7 +9,7 @@ import { type FindListeners, Ipv6Listeners } from "./ipv6/listeners.ts";
 import { MAX_LISTING_BYTES } from "./nft.ts";
 import { LOOP_MARK, LOOP_TABLE } from "./policy/rules.ts";
 import { vethSettings, type WriteSysctl } from "./routing.ts";
-import type { Subnet } from "./subnet.ts";
+import { nftNetworks, type Subnet } from "./subnet.ts";
 import {
   ADMIT,
   type Chain,
@@ -341,7 +341,7 @@ function forwardingChains(
 ): Chain[] {
   const { exit } = portLoopNames(subnet);
   const ours = `"${INTERFACE_PREFIX}*"`, tunnel = `"${TUNNEL_INTERFACE}"`;
-  const fromContainer = `iifname ${ours} iifname != ${tunnel} ip saddr ${subnet.cidr}`;
+  const fromContainer = `iifname ${ours} iifname != ${tunnel} ip saddr ${nftNetworks(subnet)}`;
   const { sets, admitted, served, translations, reservations } = portMatches(ports, "ip");
   const toNodeOnly = [
     "fib daddr type != local return",
@@ -397,8 +397,8 @@ function forwardingChains(
       // Without a route to the target, the packet would take the default route.
       `${IS_PUBLISHED} oifname != ${ours} drop`,
       `${IS_PUBLISHED} oifname ${tunnel} snat to ${subnet.gateway}`,
-      `${IS_PUBLISHED} ip saddr ${subnet.cidr} snat to ${subnet.gateway}`,
-      `ip saddr != ${subnet.cidr} return`,
+      `${IS_PUBLISHED} ip saddr ${nftNetworks(subnet)} snat to ${subnet.gateway}`,
+      `ip saddr != ${nftNetworks(subnet)} return`,
       `oifname ${ours} return`,
       `oifname "lo" return`,
       ...reservations,
@@ -414,7 +414,9 @@ function ipv6Chains(
   ports: readonly Ipv6Port[],
   { subnet, loopIndex }: { subnet: Subnet; loopIndex: number },
 ): Chain[] {
-  const { exit } = portLoopNames(subnet), ours = `"${INTERFACE_PREFIX}*"`, containers = ipv6Of(subnet.cidr);
+  const { exit } = portLoopNames(subnet),
+    ours = `"${INTERFACE_PREFIX}*"`,
+    containers = nftNetworks(subnet, ipv6Of);
   const { sets, admitted, served, translations, reservations } = portMatches(ports, "ip6");
   const toNodeOnly = ["fib daddr type != local return", "ip6 daddr { ::1, fe80::/10 } return"];
   const isForwardable = ["tcp flags & syn == 0 return", "ip6 saddr { ::1, fe80::/10 } return", ...toNodeOnly];

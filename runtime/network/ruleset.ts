@@ -15,7 +15,7 @@ import { METADATA_NETWORKS } from "./private_address.ts";
 import { PROBE_MARK } from "./resets.ts";
 import { type Routed, routingChain } from "./routing.ts";
 import { type EgressRule, formatPorts, type NetworkRules, type PortRange } from "./rules.ts";
-import { DEFAULT_VIRTUAL_NETWORK, type Subnet } from "./subnet.ts";
+import { DEFAULT_VIRTUAL_NETWORK, nftNetworks, type Subnet } from "./subnet.ts";
 import { IS_ADMITTED, IS_PRIVATE, MAY_BE_VIRTUAL, OPEN_PORT_MARK } from "./tables.ts";
 
 /** A container's entry in the nft table. */
@@ -96,7 +96,7 @@ export interface RulesetOptions {
 export function ruleset(options: RulesetOptions): string {
   const { subnet, proxyHosts, containers, access = NO_ACCESS, routed = [] } = options;
   const { virtualNetwork = DEFAULT_VIRTUAL_NETWORK } = options;
-  const table = `inet ${tableName(subnet)}`;
+  const table = `inet ${tableName(subnet)}`, own = nftNetworks(subnet);
   const toDns = `ip daddr { ${subnet.gateway}, ${DOCKER_RESOLVER} } meta l4proto { tcp, udp } th dport 53`;
   const toVirtual = `ip daddr ${virtualNetwork} ${MAY_BE_VIRTUAL}`;
   const toProxy = `${hostCondition(proxyHosts)}fib daddr type local tcp dport @open_ports`;
@@ -116,7 +116,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
   }
   chain internal {
     ${toDns} return
-    ip daddr ${subnet.cidr} ip daddr != ${subnet.gateway} return
+    ip daddr ${own} ip daddr != ${subnet.gateway} return
     ${toVirtual} fib daddr type != local return
     fib daddr oifname ${tunnel} return
     goto rejected
@@ -155,7 +155,7 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
     tcp dport @node_ports fib daddr type local drop
     meta l4proto { tcp, udp } th dport @allowed_ports fib daddr type local goto by_policy
     fib daddr type != unicast drop
-    ip daddr ${subnet.cidr} goto by_policy
+    ip daddr ${own} goto by_policy
     fib daddr oifname ${tunnel} goto by_policy
     ip daddr { ${METADATA_NETWORKS.ipv4.join(", ")} } jump metadata
     meta l4proto { tcp, udp } th dport @closed_ports drop
@@ -166,8 +166,8 @@ ${setBlocks(containers, access)}${chainBlocks(containers)}${
 ${ipv6Chains(proxyHosts)}  chain from_tunnel {
     ct state established,related ct direction reply accept
     meta nfproto ipv6 drop
-    ip saddr ${subnet.cidr} drop
-    ip daddr != ${subnet.cidr} drop
+    ip saddr ${own} drop
+    ip daddr != ${own} drop
     ip daddr != ${subnet.gateway} accept
     icmp type echo-request accept
     drop
@@ -183,7 +183,7 @@ ${ipv6Chains(proxyHosts)}  chain from_tunnel {
     ip daddr ${virtualNetwork} iifname @veths goto to_real_addresses
   }
   chain admitted {
-    ip saddr ${subnet.cidr} iifname != @veths drop
+    ip saddr ${own} iifname != @veths drop
     tcp flags & syn == 0 goto rejected
     ct timeout set "closed"
     oifname @veths ip daddr vmap @ingress
@@ -199,8 +199,8 @@ ${ipv6Chains(proxyHosts)}  chain from_tunnel {
     ct state new ${IS_ADMITTED} jump admitted
     ${IS_PRIVATE} oifname ${ours} accept
     ${IS_PRIVATE} goto rejected
-    ip saddr ${subnet.cidr} iifname != @veths drop
-    ip daddr ${subnet.cidr} oifname != @veths drop
+    ip saddr ${own} iifname != @veths drop
+    ip daddr ${own} oifname != @veths drop
     oifname != @veths oifname != ${tunnel} accept
     ${IS_ADMITTED} accept
     ct state established,related ct direction reply accept
@@ -229,7 +229,7 @@ ${ipv6Chains(proxyHosts)}  chain from_tunnel {
   }
   chain containers_out {
     type nat hook postrouting priority srcnat; policy accept;
-    ip saddr ${subnet.cidr} ip daddr != ${subnet.cidr} oifname != ${tunnel} masquerade
+    ip saddr ${own} ip daddr != ${own} oifname != ${tunnel} masquerade
   }
 ${routingChain(routed)}}
 `;

@@ -1,5 +1,5 @@
 import { RuntimeError } from "../lib/errors.ts";
-import { ipv4Number, ipv4Text, networkBase } from "../lib/ipv4.ts";
+import { ipv4Number, ipv4Text, networkBase, networkSize } from "../lib/ipv4.ts";
 
 /**
  * Maximum prefix length of the containers' subnet. It leaves 13 addresses for containers, besides the network, gateway and
@@ -22,6 +22,27 @@ export interface Subnet {
   cidr: string;
   /** First address of the subnet, assigned to the host's end of every container's interface. */
   gateway: string;
+  /**
+   * Further networks of the node's containers, IPv4 CIDR; none if absent. They have the same gateway and firewall tables. The list grows
+   * while the agent runs, so read it anew for each change of rules.
+   */
+  further?: readonly string[];
+}
+
+/** Returns all networks of a node's containers, IPv4 CIDR, beginning with the first. */
+export function cidrsOf({ cidr, further = [] }: Pick<Subnet, "cidr" | "further">): string[] {
+  return [cidr, ...further];
+}
+
+/** Returns the nft expression for all networks of a node's containers. `convert` can turn each into its IPv6 network. */
+export function nftNetworks(subnet: Subnet, convert = (cidr: string) => cidr): string {
+  const all = cidrsOf(subnet).map((cidr) => convert(cidr));
+  return all.length === 1 ? all[0] : `{ ${all.join(", ")} }`;
+}
+
+/** Returns the number of containers for which these IPv4 networks have addresses. Each loses its first two and its last one. */
+export function addressCount(cidrs: readonly string[]): number {
+  return cidrs.reduce((sum, cidr) => sum + networkSize(Number(cidr.split("/")[1])) - 3, 0);
 }
 
 /**

@@ -48,8 +48,9 @@ export class Site implements AsyncDisposable {
   }
 
   networks(
-    options: Partial<Pick<ContainerNetworksOptions, "run" | "writeSysctl" | "cniPath" | "subnet" | "log">> =
-      {},
+    options: Partial<
+      Pick<ContainerNetworksOptions, "run" | "writeSysctl" | "cniPath" | "subnet" | "furtherSubnets" | "log">
+    > = {},
   ): ContainerNetworks {
     return new ContainerNetworks({
       dataDir: this.dir,

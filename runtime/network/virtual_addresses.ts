@@ -1,6 +1,6 @@
 import { AddressGroups } from "./changes/address_groups.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "./interface_names.ts";
-import type { Subnet } from "./subnet.ts";
+import { nftNetworks, type Subnet } from "./subnet.ts";
 import { ADMIT_PRIVATE, type Chain, NOTE_REAL_HOST } from "./tables.ts";
 
 /** The private networks that have members on this node. All addresses are IPv4. */
@@ -61,7 +61,7 @@ export class PrivateChains {
       rules: [
         "ct state != new accept",
         `iifname != @veths iifname != "${TUNNEL_INTERFACE}" accept`,
-        `ip daddr ${subnet.cidr} oifname != @veths accept`,
+        `ip daddr ${nftNetworks(subnet)} oifname != @veths accept`,
         ...levels.map(({ match }) => `${match} ${ADMIT_PRIVATE} accept`),
       ],
     }, {

@@ -1,4 +1,8 @@
 import assert from "node:assert/strict";
+import { toBinary } from "@bufbuild/protobuf";
+import { TAG } from "../../agent/cluster/state/core/tags.ts";
+import { claimMessage } from "../../agent/cluster/subnets/subnet_records.ts";
+import { SubnetRecordSchema } from "../../proto/gen/hypercore/v1/member_pb.ts";
 import { memoryIdentity } from "../../agent/trust/beacon/testing.ts";
 import { openKeys } from "../../agent/node/keys.ts";
 import { OwnSubnet } from "../../agent/cluster/subnets/own_subnet.ts";
@@ -153,3 +157,31 @@ for (const isEnrolled of [true, false]) {
     await until("the pool is the cluster's", () => n1.running.records.get("pool/subnets"));
   });
 }
+
+Deno.test("further subnets are known to all, wait for upgrades, and yield to a first one", async () => {
+  await using undo = new AsyncDisposableStack();
+  const config = { ...TEST_CONFIG, subnetPool: "10.1.0.0/22" }, restarts = new Set<string>();
+  const ownSubnet = await OwnSubnet.open({ ...config, dataDir: tempDir(undo) }, { routes: [] });
+  const [n1, n2] = undo.use(
+    await startNodes(["n1", "n2"], (name) => ({
+      config: { subnetPool: config.subnetPool },
+      parts: { restart: () => void restarts.add(name), ...name === "n1" && { ownSubnet } },
+    })),
+  ).nodes;
+  const { subnets } = n1.running, { nodeId } = n1.identity, { serf } = n2.running.cluster.membership;
+  const further = await subnets.claimFurther(), address = further.replace("0/24", "9");
+  await until("n2 knows it", () => n2.running.subnets.isAddressOf(nodeId, address));
+  assert.deepEqual([address, further].map((each) => subnets.isAddressOf(nodeId, each)), [true, false]);
+  assert.equal(subnets.isAddressOf(n2.identity.nodeId, address), false);
+
+  const { [TAG.furtherSubnets]: _, ...earlier } = n2.running.cluster.membership.self.tags;
+  await serf.setTags(earlier);
+  await until("n1 warns", () => /further subnets, whose workloads node "n2" cannot reach/.test(notesOf(n1)));
+  await assert.rejects(subnets.claimFurther(), /all 506 of the node are in use; upgrade node "n2"/);
+
+  const claim = claimMessage({ cidr: further, sinceMs: Date.now() });
+  await n2.running.records.put("subnet/another", toBinary(SubnetRecordSchema, claim));
+  await until("n1 must restart", () => restarts.has("n1"));
+  const { cidr, further: kept, former } = ownSubnet.stored;
+  assert.deepEqual([cidr, kept, former?.further?.[0].cidr], [subnets.own, undefined, further]);
+});

@@ -1,6 +1,6 @@
 import assert from "node:assert/strict";
 import { API_CERT_FILE } from "../../agent/api/tls/key_pin.ts";
-import { subnetInUse } from "../../agent/cluster/subnets/own_subnet.ts";
+import { subnetsInUse } from "../../agent/cluster/subnets/own_subnet.ts";
 import { parseSubnet } from "../../runtime/network/subnet.ts";
 import { busyboxImage } from "../support/images.ts";
 import type { LiveAgent } from "./live_agent.ts";
@@ -48,7 +48,7 @@ Deno.test("a node follows the address of its machine", async (test) => {
       await cluster.until(`${agent.name} serves it`, async () => /Hello/.test(await agent.page(id)));
       await cluster.until(`${agent.name} calls it`, async () => (await agent.cli(["logs", id])).code === 0);
       const { gateway } = parseSubnet(
-        await subnetInUse({ dataDir: (agent === n1 ? n2 : n1).dataDir, subnet: "" }),
+        (await subnetsInUse({ dataDir: (agent === n1 ? n2 : n1).dataDir, subnet: "" })).subnet,
       );
       await cluster.until(
         `the tunnel of ${agent.name} works`,

@@ -1,4 +1,4 @@
-import { subnetInUse } from "../../agent/cluster/subnets/own_subnet.ts";
+import { subnetsInUse } from "../../agent/cluster/subnets/own_subnet.ts";
 import { DEADLINE_MS, until } from "../support/until.ts";
 import type { LiveAgent } from "./live_agent.ts";
 
@@ -47,7 +47,7 @@ async function everything(agent: LiveAgent): Promise<Inventory> {
   const run = async (program: string, ...args: string[]) => (await host.run(program, ...args)).stdout;
   const links = await run("ip", "-br", "link");
   const rules = await run("nft", "--stateless", "list", "ruleset");
-  const network = (await subnetInUse({ dataDir })).replace(/\d+\/\d+$/, "");
+  const network = (await subnetsInUse({ dataDir })).subnet.replace(/\d+\/\d+$/, "");
   const ofGuests = new RegExp(`hc-v[0-9a-f]{10}|${RegExp.escape(network)}\\d+(?![\\d/])`, "g");
   return {
     workloads: (await agent.list()).map(({ id }) => String(id)),

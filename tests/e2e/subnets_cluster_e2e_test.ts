@@ -96,3 +96,82 @@ Deno.test("a node with workloads restarts them in a new subnet", async (test) =>
     );
   });
 });
+
+for (const tunnel of ["wireguard", "vxlan"]) {
+  Deno.test(`a full node takes a further subnet, which others reach by ${tunnel}`, async (test) => {
+    await using undo = new AsyncDisposableStack();
+    const lan = undo.use(await TestLan.create(2));
+    const start = async (i: number, ...more: string[]) => {
+      const address = `${TestLan.address(i)}:7946`;
+      const flags = ["--insecure", "--cluster-bind-addr", address, "--tunnel", tunnel, ...more];
+      const agent = undo.use(await LiveAgent.prepare({ host: lan.hosts[i], name: `n${i + 1}`, flags }));
+      await agent.run();
+      await agent.load(busyboxImage(), "test/web:1");
+      return agent;
+    };
+    // The pool has the first subnet of n2, and one further subnet. Each has 13 addresses.
+    const pool = ["--subnet-pool", "10.1.0.0/27"];
+    const n1 = await start(0, "--subnet", "192.168.127.0/28", ...pool);
+    const n2 = await start(1, "--subnet", "192.168.127.0/28", ...pool, TestLan.address(0));
+    const spawn = (node: string, ...more: string[]) =>
+      n1.spawn("--image", "test/web:1", "--network", "shop", "--mem", "16m", "--node", node, ...more);
+    const client = await spawn("n2", "--name", "client");
+    const early = await Promise.all(Array.from({ length: 13 }, () => spawn("n1")));
+    const pids = () => early.map((id) => Math.min(...n1.workloadPids(id)));
+    const before = pids();
+    const late = await spawn("n1", "--name", "late", "--publish", "9000:8080");
+
+    const assertReached = async () => {
+      const fetches = (agent: LiveAgent, id: string, target: string) =>
+        until(
+          `${id} reaches ${target}`,
+          async () =>
+            /Hello/.test((await agent.cli(["exec", id, "--", "timeout", "3", "wget", "-qO-", target])).out),
+        );
+      await fetches(n2, client, "late:8080");
+      await fetches(n1, early[0], "late:8080");
+      await fetches(n1, late, "client:8080");
+      for (const [from, to] of [[0, 1], [1, 0]]) {
+        await until(`n${to + 1} serves the published port`, async () => {
+          const fetch = `curl -sm 3 ${TestLan.address(to)}:9000 || true`;
+          return /Hello/.test((await lan.hosts[from].run("sh", "-c", fetch)).stdout);
+        });
+      }
+    };
+    const dryRun = async (scale: number) => {
+      const file = `${n1.dataDir}/compose.yaml`;
+      const deploy = { placement: { constraints: ["node.hostname == n1"] } };
+      const web = { image: "test/web:1", mem_reservation: "8m", scale, deploy };
+      await Deno.writeTextFile(file, JSON.stringify({ services: { web } }));
+      return await n2.cli(["deploy", "-f", file, "-p", "more", "--dry-run"]);
+    };
+
+    await step(test, "by name and by published port, while its workloads keep running", async () => {
+      assert.match(await n1.ok("exec", late, "--", "ip", "-4", "address"), /inet 10\.1\.0\./);
+      await assertReached();
+      assert.deepEqual(pids(), before);
+    });
+    await step(test, "also after a restart of its agent", async () => {
+      await n1.end("SIGKILL");
+      await n1.run();
+      await assertReached();
+      assert.deepEqual(pids(), before);
+    });
+    if (tunnel === "vxlan") return;
+    await step(test, "a dry run counts the addresses, and check warns of the full pool", async () => {
+      assert.equal((await dryRun(12)).code, 0);
+      assert.match((await dryRun(13)).err, /only 12 of the 13 addresses .*--subnet-pool that is larger/);
+      assert.match(
+        (await n2.cli(["check"])).out,
+        /limit +cluster .*2 of its 2 \/28 subnets in 10\.1\.0\.0\/27/,
+      );
+    });
+    await step(test, "all workloads start again after a change of its first subnet", async () => {
+      await n1.end("SIGKILL");
+      n1.flags = n1.flags.map((flag) => flag.replace("192.168.127.", "192.168.126."));
+      await n1.run();
+      await until("all run", () => [...early, late].every((id) => n1.workloadPids(id).length > 0));
+      await assertReached();
+    });
+  });
+}

@@ -26,7 +26,7 @@ import {
 import type { Instance } from "../peer/instances.ts";
 import type { RecordStore } from "../records/records.ts";
 import { toWire } from "../records/wire.ts";
-import type { SubnetRecords } from "../subnets/subnet_records.ts";
+import { claimMessage, type SubnetRecords } from "../subnets/subnet_records.ts";
 import { callBack, isNeeded } from "./call_back.ts";
 import { type EnrolRefusal, MAX_REQUEST_BYTES, readFrame, writeFrame } from "./enrol_protocol.ts";
 import type { KeysId } from "./cluster_keyring.ts";
@@ -144,7 +144,7 @@ export class EnrolServer {
     return {
       ...own,
       ...admission.response,
-      subnet: claim && { ...claim, sinceMs: BigInt(claim.sinceMs) },
+      subnet: claim && claimMessage(claim),
       keys: keys(),
       records: [
         ...request.recordsDigest === memberDigest(records) ? [] : memberRecords(records),

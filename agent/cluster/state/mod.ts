@@ -178,6 +178,7 @@ function startGossip(options: ClusterOptions): Promise<SerfMember> {
       [TAG.voter]: voterId,
       [TAG.minCopies]: "1",
       [TAG.routes]: "1",
+      [TAG.furtherSubnets]: "1",
       ...(acme && { [TAG.certificates]: "1" }),
     },
     keys: members.gossipKeys,

@@ -1,17 +1,20 @@
 /**
- * Which addresses the workloads of each node have: one IPv4 subnet per node, from the cluster's pool.
+ * Which addresses the workloads of each node have: one IPv4 subnet per node, and further ones when that is full, from the cluster's pool.
  * core/ decides which ranges and subnets are free and who wins a conflict; subnet_records.ts and own_subnet.ts store the claims.
  * This file publishes the claim of this node, and moves the node to another subnet if it loses.
  */
 
 import { isIPv4 } from "node:net";
 import { Mutex } from "async-mutex";
-import { reasonOf } from "../../../runtime/lib/errors.ts";
+import { reasonOf, RuntimeError } from "../../../runtime/lib/errors.ts";
+import { networkSize } from "../../../runtime/lib/ipv4.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
-import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
+import { addressCount, cidrsOf, DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import type { AgentConfig } from "../../config.ts";
+import type { LimitUse } from "../../spec/limit_use.ts";
+import { type AddressSupply, addressSupply } from "./core/address_supply.ts";
 import { overlaps, prefixOf } from "./core/cidr.ts";
-import { describeOverlap, inNetwork, virtualNetworkOf } from "./core/claims.ts";
+import { type Claim, describeOverlap, inNetwork, virtualNetworkOf } from "./core/claims.ts";
 import { type Clash, findClashes } from "./core/clashes.ts";
 import { DEFAULT_POOL } from "./core/ranges.ts";
 import type { OwnSubnet } from "./own_subnet.ts";
@@ -24,7 +27,10 @@ const RETRY_MS = 10_000;
 
 /** Gossip, as {@linkcode Subnets} uses it; see `SerfMember`. */
 interface SubnetGossip {
-  members(): ReadonlyMap<string, { id: string; name: string; status: string }>;
+  members(): ReadonlyMap<
+    string,
+    { id: string; name: string; status: string; tags: Readonly<Record<string, string>> }
+  >;
   listen(listener: { memberEvent(member: unknown, what: string): void }): () => void;
 }
 
@@ -43,6 +49,8 @@ export interface SubnetsOptions {
 /** What {@linkcode Subnets.follow} needs of the cluster. */
 export interface SubnetCluster {
   membership: SubnetGossip;
+  /** Reports whether the agent of a member with these tags would not route further subnets. */
+  ignoresFurtherSubnets: (tags: Readonly<Record<string, string>>) => boolean;
   events: { emit(node: string, event: { case: "note"; value: string }): void };
 }
 
@@ -54,6 +62,13 @@ export class Subnets {
   readonly #changing = new Mutex();
   /** Problems that the last review has found, so that each is reported once. */
   #problems = new Set<string>();
+  /** Absent until {@linkcode follow} is called. */
+  #cluster?: SubnetCluster;
+  /** Number of free subnets of this node's size; absent after a change of the claims. */
+  #freeSubnets?: number;
+  /** Whether the agent is about to start again with other subnets. */
+  #isMoving = false;
+  #reviewSoon = () => {};
 
   private constructor(options: SubnetsOptions) {
     this.#options = options;
@@ -64,6 +79,7 @@ export class Subnets {
     const { config, nodeId, own, records, log } = options;
     const subnets = new Subnets(options);
     records.own = own;
+    records.listen(() => subnets.#freeSubnets = undefined);
     try {
       if (config.cluster.joins.length > 0 && !options.isEnforced()) await subnets.prepareJoin();
       await records.put(nodeId, own.stored);
@@ -73,7 +89,7 @@ export class Subnets {
     return subnets;
   }
 
-  /** Subnet of this node. It does not change while the agent runs. */
+  /** First subnet of this node. It does not change while the agent runs. */
   get own(): string {
     return this.#options.own.cidr;
   }
@@ -84,7 +100,7 @@ export class Subnets {
   }
 
   /**
-   * Returns the subnet of a member; undefined if it has none, has lost it to another one, or if this machine uses these addresses
+   * Returns the first subnet of a member; undefined if it has none, has lost it to another one, or if this machine uses these addresses
    * itself. The results for two nodes never overlap.
    */
   of(nodeId: string): string | undefined {
@@ -92,13 +108,72 @@ export class Subnets {
     const cidr = claims.get(nodeId)?.cidr;
     if (cidr === undefined || claims.rivalOf(nodeId) !== undefined) return undefined;
     if (nodeId === this.#options.nodeId) return own.cidr;
-    return !overlaps(cidr, own.cidr) && describeOverlap(cidr, own) === undefined ? cidr : undefined;
+    return this.#isRoutable(cidr) ? cidr : undefined;
   }
 
-  /** Reports whether an IPv4 address is in the subnet that {@linkcode of} returns for a node. */
+  /** Like {@linkcode of}, for the further subnets of another member. It has none without a first one. */
+  furtherOf(nodeId: string): string[] {
+    const further = this.#options.records.claims.furtherOf(nodeId);
+    if (further.length === 0 || this.of(nodeId) === undefined) return [];
+    return further.filter(({ cidr, rival }) => rival === undefined && this.#isRoutable(cidr)).map((
+      { cidr },
+    ) => cidr);
+  }
+
+  /** Reports whether an IPv4 address is in a subnet that {@linkcode of} or {@linkcode furtherOf} returns, or in one of this node. */
   isAddressOf(nodeId: string, address: string): boolean {
-    const subnet = this.of(nodeId);
-    return subnet !== undefined && isIPv4(address) && overlaps(`${address}/32`, subnet);
+    const subnets = nodeId === this.#options.nodeId
+      ? this.#ownSubnets
+      : [this.of(nodeId), ...this.furtherOf(nodeId)];
+    return isIPv4(address) && subnets.some((cidr) => cidr !== undefined && overlaps(`${address}/32`, cidr));
+  }
+
+  /** How many addresses this node can have. */
+  get supply(): AddressSupply {
+    const outdatedNode = this.#outdatedNode();
+    return addressSupply({
+      cidrs: this.#ownSubnets,
+      pool: this.pool,
+      freeSubnets: this.#countFree(),
+      outdatedNode,
+    });
+  }
+
+  /** Use of the pool, in subnets of this node's size. */
+  get limits(): LimitUse[] {
+    const { pool, own } = this, max = Math.floor(networkSize(prefixOf(pool)) / networkSize(prefixOf(own)));
+    return [{
+      name: `/${prefixOf(own)} subnets in ${pool}`,
+      used: Math.max(0, max - this.#countFree()),
+      max,
+      remedy: "revoke nodes that are gone, or start an agent with a larger --subnet-pool",
+      isOfCluster: true,
+    }];
+  }
+
+  /** Claims a further subnet for this node, stores and publishes the claim, and returns the subnet. Throws `exhausted` with the remedy. */
+  claimFurther(): Promise<string> {
+    const { nodeId, own, records, log } = this.#options;
+    return this.#changing.runExclusive(async () => {
+      if (this.#isMoving) {
+        throw new RuntimeError("unavailable", "Cannot get an address: the node is changing its subnet");
+      }
+      const { max, remedy } = this.supply;
+      if (max <= addressCount(this.#ownSubnets)) {
+        throw new RuntimeError(
+          "exhausted",
+          `Cannot get an address: all ${max} of the node are in use; ${remedy}`,
+        );
+      }
+      const claim = records.choose(this.#ownRequest());
+      await own.add(claim);
+      log.info("this node has a further subnet", { subnet: claim.cidr });
+      await records.put(nodeId, own.stored).catch((error) => {
+        log.warn("cannot publish this node's subnet", { reason: reasonOf(error) });
+        this.#reviewSoon();
+      });
+      return claim.cidr;
+    });
   }
 
   /** Reports whether an IPv4 address is in the subnet of any node. */
@@ -123,6 +198,7 @@ export class Subnets {
 
   /** Sets the pool, and reviews the claims after each change until the result is disposed. Call it when the records are current. */
   async follow(cluster: SubnetCluster): Promise<AsyncDisposable> {
+    this.#cluster = cluster;
     const { config: { subnetPool }, own: { cidr, former }, records, log } = this.#options;
     if (subnetPool !== undefined) {
       await records.putPool(subnetPool).catch((error) =>
@@ -148,12 +224,47 @@ export class Subnets {
     };
     stack.defer(() => this.#changing.runExclusive(() => Promise.resolve()));
     stack.defer(() => clearTimeout(timer));
-    stack.defer(records.listen(() => schedule(REVIEW_DELAY_MS)));
+    this.#reviewSoon = () => schedule(REVIEW_DELAY_MS);
+    stack.defer(records.listen(this.#reviewSoon));
     stack.defer(cluster.membership.listen({
-      memberEvent: (_member, what) => what === "reaped" && this.#freeForgotten(cluster.membership),
+      memberEvent: (_member, what) => {
+        if (what === "reaped") this.#freeForgotten(cluster.membership);
+        // The member may have another version now.
+        if (this.#ownSubnets.length > 1) this.#reviewSoon();
+      },
     }));
-    schedule(REVIEW_DELAY_MS);
+    this.#reviewSoon();
     return stack;
+  }
+
+  get #ownSubnets(): string[] {
+    const { cidr, stored } = this.#options.own;
+    const { further } = this.#isMoving ? stored.former! : stored;
+    return cidrsOf({ cidr, further: further?.map((each) => each.cidr) });
+  }
+
+  /** Reports whether this machine can route another node's subnet, because it does not use these addresses itself. */
+  #isRoutable(cidr: string): boolean {
+    const isOwn = this.#ownSubnets.some((own) => overlaps(cidr, own));
+    return !isOwn && describeOverlap(cidr, this.#options.own) === undefined;
+  }
+
+  /** Returns what this node needs of a new subnet, if its virtual addresses are in `virtualNetwork`. */
+  #ownRequest(virtualNetwork = this.#options.own.virtualNetwork) {
+    const { own } = this.#options, routes = [...own.routes, ...this.#ownSubnets, virtualNetwork];
+    return { pool: "", prefix: prefixOf(own.cidr), routes, wideRoutes: [] };
+  }
+
+  #countFree(): number {
+    return this.#freeSubnets ??= this.#options.records.countFree(this.#ownRequest());
+  }
+
+  #outdatedNode(): string | undefined {
+    if (this.#cluster === undefined) return undefined;
+    const { membership, ignoresFurtherSubnets } = this.#cluster;
+    return membership.members().values().find(({ status, tags }) =>
+      status === "alive" && ignoresFurtherSubnets(tags)
+    )?.name;
   }
 
   /** Defends or gives up this node's claim, and reports new problems. Returns false if it must be repeated. */
@@ -161,7 +272,7 @@ export class Subnets {
     const { nodeId, own, records: { claims }, log } = this.#options;
     const nameOf = (id: string) => cluster.membership.members().get(id)?.name ?? id;
     const failure = await this.#keepOrMove(nameOf).then(() => undefined, reasonOf);
-    this.clashes = findClashes(claims, { nodeId, own, nameOf });
+    this.clashes = findClashes(claims, { nodeId, own, nameOf, outdatedNode: this.#outdatedNode() });
     const problems = new Set([
       ...failure === undefined ? [] : [`has no subnet that other nodes reach: ${failure}`],
       ...this.clashes.map(({ text, remedy }) => `${text}; ${remedy}`),
@@ -175,8 +286,8 @@ export class Subnets {
   }
 
   async #keepOrMove(nameOf: (nodeId: string) => string): Promise<void> {
-    const { config, nodeId, own, records, restart } = this.#options;
-    if (own.stored.cidr !== own.cidr || virtualNetworkOf(own.stored) !== own.virtualNetwork) return;
+    const { config, nodeId, own, records } = this.#options;
+    if (this.#isMoving) return;
     // Another member may have removed or replaced the record.
     await records.put(nodeId, own.stored);
     await this.#publishChosenPool();
@@ -186,20 +297,33 @@ export class Subnets {
     const isOutside = pool !== undefined && pool.sinceMs <= sinceMs && !overlaps(own.cidr, pool.cidr);
     // The pool may arrive after the claim that names the virtual addresses, and the node should move only once.
     const hasOtherAddresses = pool !== undefined && virtualNetwork !== own.virtualNetwork;
-    if (rival === undefined && !(isGuess && (isOutside || hasOtherAddresses))) return;
-    const claim = records.choose({
-      pool: "",
-      prefix: prefixOf(own.cidr),
-      routes: [...own.routes, virtualNetwork],
-      wideRoutes: [],
-    });
+    if (rival === undefined && !(isGuess && (isOutside || hasOtherAddresses))) {
+      return await this.#keepFurther(nameOf);
+    }
+    const claim = records.choose(this.#ownRequest(virtualNetwork));
     const reason = rival !== undefined
       ? `node "${nameOf(rival)}" had it first`
       : isOutside
       ? `the cluster's pool is ${this.pool}`
       : `the cluster's virtual addresses are in ${virtualNetwork}`;
-    await own.moveTo(inNetwork(claim, virtualNetwork), reason);
-    restart();
+    await this.#move(inNetwork(claim, virtualNetwork), reason);
+  }
+
+  /** Gives up the further subnets if another node has won one of them. The workloads then start again, and new ones are claimed. */
+  async #keepFurther(nameOf: (nodeId: string) => string): Promise<void> {
+    const { nodeId, own, records: { claims } } = this.#options;
+    const lost = claims.furtherOf(nodeId).find(({ rival }) => rival !== undefined);
+    if (lost === undefined) return;
+    await this.#move(
+      inNetwork({ ...own.stored, further: [] }),
+      `node "${nameOf(lost.rival!)}" has ${lost.cidr} too`,
+    );
+  }
+
+  async #move(claim: Claim, reason: string): Promise<void> {
+    await this.#options.own.moveTo(claim, reason);
+    this.#isMoving = true;
+    this.#options.restart();
   }
 
   /**

@@ -10,6 +10,7 @@ import {
   Claims,
   describeOverlap,
   inNetwork,
+  type SubnetClaim,
   virtualNetworkOf,
 } from "./core/claims.ts";
 import {
@@ -33,8 +34,8 @@ export interface StoredSubnet extends Claim {
   pool?: string;
   /** Whether the node chose it without knowing its cluster's pool. */
   isGuess?: boolean;
-  /** The subnet that the machine still has, and why the node leaves it. */
-  former?: { cidr: string; reason: string };
+  /** The subnets that the machine still has, and why the node leaves them. */
+  former?: Pick<Claim, "cidr" | "further"> & { reason: string };
 }
 
 export interface OwnSubnetOptions extends MachineRoutes {
@@ -85,16 +86,23 @@ export class OwnSubnet {
 
   /** Stores the claim with which the agent starts the next time. */
   moveTo(claim: Claim, reason: string): Promise<void> {
+    const { further } = this.#stored;
     return this.#store({
       ...claim,
       configured: this.#stored.configured,
-      former: { cidr: this.cidr, reason },
+      former: { cidr: this.cidr, ...further && { further }, reason },
     });
   }
 
-  /** Makes the claim younger than all that exist. */
+  /** Stores the claim to a further subnet. */
+  add({ cidr, sinceMs }: SubnetClaim): Promise<void> {
+    return this.#store({ ...this.#stored, further: [...this.#stored.further ?? [], { cidr, sinceMs }] });
+  }
+
+  /** Makes the claims younger than all that exist. */
   renew(): Promise<void> {
-    return this.#store({ ...this.#stored, sinceMs: Date.now() });
+    const sinceMs = Date.now(), further = this.#stored.further?.map(({ cidr }) => ({ cidr, sinceMs }));
+    return this.#store({ ...this.#stored, sinceMs, further });
   }
 
   /** Notes that nothing of the former subnet is left on the machine. */
@@ -133,10 +141,21 @@ export async function checkSubnetSettings(config: AgentConfig, all: readonly Hos
   });
 }
 
-/** Returns the subnet that the last agent has set up on this machine, IPv4 CIDR. Throws an Error if its file is damaged. */
-export async function subnetInUse(config: Pick<AgentConfig, "dataDir" | "subnet">): Promise<string> {
+/** A node's subnets as the runtime takes them, IPv4 CIDR. */
+export interface MachineSubnets {
+  subnet: string;
+  furtherSubnets: string[];
+}
+
+/** Returns the subnets of a claim. */
+export function machineSubnets({ cidr, further = [] }: Pick<Claim, "cidr" | "further">): MachineSubnets {
+  return { subnet: cidr, furtherSubnets: further.map((each) => each.cidr) };
+}
+
+/** Returns the subnets that the last agent has set up on this machine. Throws an Error if their file is damaged. */
+export async function subnetsInUse(config: Pick<AgentConfig, "dataDir" | "subnet">): Promise<MachineSubnets> {
   const stored = await readSubnet(config.dataDir);
-  return (stored?.former ?? stored)?.cidr ?? config.subnet ?? DEFAULT_SUBNET;
+  return machineSubnets(stored?.former ?? stored ?? { cidr: config.subnet ?? DEFAULT_SUBNET });
 }
 
 function firstSubnet(config: AgentConfig, { assigned, ...routes }: OwnSubnetOptions): StoredSubnet {
@@ -180,13 +199,15 @@ function nextSubnet(
   const reason = assigned
     ? "it has joined a cluster"
     : `${hasNewFlag ? "--subnet" : "--virtual-network"} has changed`;
-  const former = { cidr: (before.former ?? before).cidr, reason };
+  const inUse = before.former ?? before;
+  const former = { cidr: inUse.cidr, ...inUse.further && { further: inUse.further }, reason };
+  const isMoving = former.cidr !== cidr || hasNewNetwork || before.former?.cidr === before.cidr;
   return {
-    ...inNetwork({ cidr, sinceMs }, virtualNetwork),
+    ...inNetwork({ cidr, sinceMs, further: isMoving ? [] : inUse.further }, virtualNetwork),
     configured,
     ...assigned === undefined &&
       { pool: before.pool, isChosen: hasNewFlag ? cidr !== configured : before.isChosen },
-    ...(former.cidr !== cidr || hasNewNetwork || before.former?.cidr === before.cidr) && { former },
+    ...isMoving && { former },
   };
 }
 
@@ -196,6 +217,7 @@ async function readSubnet(dataDir: string): Promise<StoredSubnet | undefined> {
   try {
     const stored: StoredSubnet = JSON.parse(text);
     for (const cidr of [stored.cidr, stored.pool ?? DEFAULT_POOL]) parseSubnet(cidr);
+    for (const { cidr } of stored.further ?? []) parseSubnet(cidr);
     parseVirtualNetwork(virtualNetworkOf(stored));
     if (!Number.isSafeInteger(stored.sinceMs)) throw new Error("it has no valid timestamp");
     return stored;

@@ -10,7 +10,7 @@ import {
 import { parseSubnet, parseVirtualNetwork } from "../../../runtime/network/subnet.ts";
 import { DENIED_PREFIX, MEMBER_PREFIX, type SignedRecord } from "../records/core/record.ts";
 import type { RecordStore } from "../records/records.ts";
-import { type Claim, Claims, inNetwork } from "./core/claims.ts";
+import { type Claim, Claims, inNetwork, MAX_FURTHER_SUBNETS, type SubnetNeeds } from "./core/claims.ts";
 import { DEFAULT_POOL } from "./core/ranges.ts";
 import type { OwnSubnet } from "./own_subnet.ts";
 
@@ -66,8 +66,20 @@ export class SubnetRecords {
   }
 
   /** Returns a claim to a free subnet without storing it. Throws `invalid` or `exhausted`. */
-  choose({ pool, prefix, routes, wideRoutes }: Omit<SubnetRequest, "$typeName">): Claim {
-    const needs = {
+  choose(request: Omit<SubnetRequest, "$typeName">): Claim {
+    const needs = this.#needsOf(request);
+    const claim = this.claims.choose(needs, { random: this.#random, nowMs: Date.now() });
+    parseSubnet(claim.cidr); // the prefix length can be from another node
+    return inNetwork(claim, needs.virtualNetwork);
+  }
+
+  /** Returns the number of subnets among which {@linkcode choose} chooses. */
+  countFree(request: Omit<SubnetRequest, "$typeName">): number {
+    return this.claims.countFree(this.#needsOf(request));
+  }
+
+  #needsOf({ pool, prefix, routes, wideRoutes }: Omit<SubnetRequest, "$typeName">): SubnetNeeds {
+    return {
       pool: parseSubnet(pool || this.poolInUse).cidr,
       isPoolGiven: pool !== "",
       prefix,
@@ -76,9 +88,6 @@ export class SubnetRecords {
       memberRoutes: this.own?.routes,
       virtualNetwork: this.own?.virtualNetwork,
     };
-    const claim = this.claims.choose(needs, { random: this.#random, nowMs: Date.now() });
-    parseSubnet(claim.cidr); // the prefix length can be from another node
-    return inNetwork(claim, needs.virtualNetwork);
   }
 
   /**
@@ -127,14 +136,30 @@ export class SubnetRecords {
     }
   }
 
-  async #write(key: string, { cidr, sinceMs, virtualNetwork }: Claim): Promise<void> {
-    const record = create(SubnetRecordSchema, { cidr, sinceMs: BigInt(sinceMs), virtualNetwork });
-    await this.#records.put(key, toBinary(SubnetRecordSchema, record));
+  async #write(key: string, claim: Claim): Promise<void> {
+    await this.#records.put(key, toBinary(SubnetRecordSchema, claimMessage(claim)));
   }
 }
 
+/** Returns a claim as it is stored and sent. */
+export function claimMessage({ cidr, sinceMs, virtualNetwork, further }: Claim): SubnetRecord {
+  return create(SubnetRecordSchema, {
+    cidr,
+    sinceMs: BigInt(sinceMs),
+    virtualNetwork,
+    further: further?.map(claimMessage),
+  });
+}
+
 /** Validates a claim from another node. Throws `invalid`. */
-export function parseClaim({ cidr, sinceMs, virtualNetwork }: SubnetRecord): Claim {
-  const claim = { cidr: parseSubnet(cidr).cidr, sinceMs: Number(sinceMs) };
-  return virtualNetwork === "" ? claim : inNetwork(claim, parseVirtualNetwork(virtualNetwork));
+export function parseClaim(record: SubnetRecord): Claim {
+  const parse = ({ cidr, sinceMs }: SubnetRecord) => ({
+    cidr: parseSubnet(cidr).cidr,
+    sinceMs: Number(sinceMs),
+  });
+  const further = record.further.slice(0, MAX_FURTHER_SUBNETS).map(parse), { virtualNetwork } = record;
+  return inNetwork(
+    { ...parse(record), further },
+    virtualNetwork === "" ? undefined : parseVirtualNetwork(virtualNetwork),
+  );
 }

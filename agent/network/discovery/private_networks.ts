@@ -6,8 +6,7 @@ import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
 import { DEFAULT_VIRTUAL_NETWORK } from "../../../runtime/network/subnet.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
-import type { MemberInstance, NetworkMember } from "../../cluster/state/core/network_plan.ts";
-import { overlaps } from "../../cluster/subnets/core/cidr.ts";
+import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
 import type { Subnets } from "../../cluster/subnets/mod.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import type { Workload } from "../../workloads/workload.ts";
@@ -41,7 +40,7 @@ export interface PrivateNetworksOptions extends Pick<AgentConfig, "stateDir"> {
 export interface NetworkCluster {
   selfId: string;
   core: Pick<ClusterCore, "networkMembers" | "root" | "isStopped">;
-  subnets: Pick<Subnets, "own" | "of" | "covers" | "listen">;
+  subnets: Pick<Subnets, "of" | "isAddressOf" | "covers" | "listen">;
   /** Resolves once this node has had the time to receive the states of all live nodes. Rejects if `signal` aborts. */
   joined: (signal: AbortSignal) => Promise<void>;
 }
@@ -187,7 +186,9 @@ export class PrivateNetworks implements AsyncDisposable {
     const members = withRemembered(core.networkMembers(), this.#remembered).map((member) => ({
       ...member,
       copies: member.copies.map((instance) =>
-        isRightful(instance, cluster) ? instance : { ...instance, address: "" }
+        cluster.subnets.isAddressOf(instance.nodeId, instance.address)
+          ? instance
+          : { ...instance, address: "" }
       ),
     }));
     const { virtualNetwork } = networks, before = this.#directory.state;
@@ -222,10 +223,4 @@ export class PrivateNetworks implements AsyncDisposable {
     if (this.#remembered.length === 0) clearInterval(this.#rememberedPoll);
     return !isDeepStrictEqual(before, this.#remembered);
   }
-}
-
-/** Reports whether a node has published a valid address of its own subnet. */
-function isRightful({ nodeId, address }: MemberInstance, { selfId, subnets }: NetworkCluster): boolean {
-  const subnet = nodeId === selfId ? subnets.own : subnets.of(nodeId);
-  return subnet !== undefined && isIPv4(address) && overlaps(`${address}/32`, subnet);
 }

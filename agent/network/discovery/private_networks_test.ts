@@ -1,9 +1,11 @@
 import assert from "node:assert/strict";
+import { isIPv4 } from "node:net";
 import { silentLog } from "../../../runtime/lib/log.ts";
 import type { PrivateNetworkRules } from "../../../runtime/network/mod.ts";
 import { FakeTime } from "../../../tests/support/fake_time.ts";
 import { until } from "../../../tests/support/until.ts";
 import type { NetworkMember } from "../../cluster/state/core/network_plan.ts";
+import { overlaps } from "../../cluster/subnets/core/cidr.ts";
 import { Claims } from "../../cluster/subnets/core/claims.ts";
 import type { Workload } from "../../workloads/workload.ts";
 import { DirectoryFile } from "./directory_file.ts";
@@ -45,7 +47,7 @@ async function start(
       isStopped: () => false,
     },
     subnets: {
-      own: claims.get(SELF)!.cidr,
+      isAddressOf: (id, address) => isIPv4(address) && overlaps(`${address}/32`, claims.get(id)?.cidr ?? ""),
       of: (id) => claims.get(id)?.cidr,
       covers: (address) => claims.covers(address),
       listen: () => () => {},

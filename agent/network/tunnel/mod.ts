@@ -11,7 +11,7 @@ import { type TunnelPath, TunnelPathSchema } from "../../../proto/gen/hypercore/
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import type { ContainerNetworks } from "../../../runtime/network/mod.ts";
-import type { Tunnel, TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
+import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { NodeIdentity } from "../../trust/beacon/identity.ts";
 import type { ClusterCore } from "../../cluster/state/core/cluster_core.ts";
 import type { ClusterConfig } from "../../config.ts";
@@ -43,7 +43,7 @@ export interface NodeTunnelOptions {
   port: number;
   tunnel: Tunnel;
   networks: Pick<ContainerNetworks, "gateway" | "resetConnections" | "setPeerSubnets">;
-  subnets: Pick<Subnets, "of" | "listen">;
+  subnets: Pick<Subnets, "of" | "furtherOf" | "listen">;
   records: Pick<Records, "list" | "put" | "listen">;
   enrolled: Pick<EnrolledNodes, "isMember" | "listen">;
   core: Pick<ClusterCore, "lifeOf">;
@@ -201,12 +201,13 @@ export class NodeTunnel implements Feature {
     const former = this.#peers;
     this.#choosePeers(addresses);
     // Resets need the route.
-    for (const [id, { subnet }] of former) {
-      if (this.#peers.get(id)?.subnet !== subnet) await this.#reset(subnet);
+    for (const [id, peer] of former) {
+      const kept = this.#peers.has(id) ? subnetsOf(this.#peers.get(id)!) : [];
+      for (const subnet of subnetsOf(peer)) if (!kept.includes(subnet)) await this.#reset(subnet);
     }
     const remote = [...this.#peers.keys(), ...this.#obstacles.keys()]
       .filter((id) => !isOnMachine(this.#ends.get(id)!.host, addresses)).flatMap((id) =>
-        subnets.of(id) ?? []
+        [subnets.of(id) ?? [], subnets.furtherOf(id)].flat()
       );
     await networks.setPeerSubnets(remote);
     await tunnel.set({
@@ -239,7 +240,8 @@ export class NodeTunnel implements Feature {
       if (!enrolled.isMember(id)) continue;
       const subnet = subnets.of(id), reason = obstacleOf(end, own);
       if (subnet !== undefined && reason === undefined) {
-        this.#peers.set(id, { subnet, host: end.host, port: end.port, publicKey: end.publicKey });
+        const { host, port, publicKey } = end, further = subnets.furtherOf(id);
+        this.#peers.set(id, { subnet, ...further.length > 0 && { further }, host, port, publicKey });
         own.keys.add(end.publicKey);
         continue;
       }

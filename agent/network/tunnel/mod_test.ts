@@ -60,6 +60,7 @@ async function setUp(stored: StoredRecord[]) {
     },
     subnets: {
       of: (id) => id === "1" ? "192.168.127.0/24" : `10.48.${id}.0/24`,
+      furtherOf: () => [],
       listen: () => () => true,
     },
     records: {

@@ -1,7 +1,7 @@
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import type { Log } from "../../../runtime/lib/log.ts";
 import { parseSubnet } from "../../../runtime/network/subnet.ts";
-import type { Tunnel, TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
+import { subnetsOf, type Tunnel, type TunnelPeer } from "../../../runtime/network/tunnel/contract.ts";
 import type { Life } from "../../cluster/state/core/state_table.ts";
 
 /** Maximum number of probes that one tick starts. */
@@ -39,7 +39,7 @@ export interface PathsOptions {
   lifeOf: (nodeId: string) => Life;
   /** Called when the result of {@linkcode Paths.mtuOf} or {@linkcode Paths.isDead} changes. */
   onChange: () => void;
-  /** Called once when a node is not live and its kernel does not answer either. */
+  /** Called once for each of its subnets when a node is not live and its kernel does not answer either. */
   onDead: (subnet: string) => void;
   /** Monotonic clock, milliseconds. */
   nowMs: () => number;
@@ -63,7 +63,12 @@ export class Paths {
         const known = this.#paths.get(id);
         const isSame = known &&
           (["subnet", "host", "port", "publicKey"] as const).every((key) => known.peer[key] === peer[key]);
-        return [id, isSame ? known : { peer, life: "live", misses: 0, probedMs: -Infinity, dueMs: 0 }];
+        return [
+          id,
+          isSame
+            ? Object.assign(known, { peer })
+            : { peer, life: "live", misses: 0, probedMs: -Infinity, dueMs: 0 },
+        ];
       }),
     );
   }
@@ -158,6 +163,6 @@ export class Paths {
     if (path.misses < needed || nowMs() - path.probedMs > EVIDENCE_MS) return;
     path.isDead = true;
     onChange();
-    onDead(path.peer.subnet);
+    for (const subnet of subnetsOf(path.peer)) onDead(subnet);
   }
 }

@@ -91,7 +91,7 @@ export function openLoss(options: LossOptions): Feature & { snapshots: Snapshots
     offsite,
     log,
   });
-  const limits = () => [...manager.limits];
+  const limits = () => [...manager.limits, ...options.subnets.limits];
   const check = new ClusterCheck({
     config,
     dataDir,

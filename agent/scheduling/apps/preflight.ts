@@ -14,10 +14,10 @@ import { couldTake } from "../placement/offer_ranking.ts";
 import { CALL_WAIT_MS, withoutSecrets } from "../placement/offers.ts";
 import type { Eligibility, Placer } from "../placement/placer.ts";
 import { pinnedFolders } from "../../spec/folders.ts";
-import { allocatedBytes } from "../../spec/memory_limit.ts";
-import { parseStored, type WorkloadSpec } from "../../spec/mod.ts";
+import { parseStored } from "../../spec/mod.ts";
 import { joinedService } from "../../spec/namespaces.ts";
-import type { Usage } from "../../workloads/admission.ts";
+import type { Room } from "./core/packing.ts";
+import { usageOf } from "../../workloads/admission.ts";
 import type { WorkloadManager } from "../../workloads/manager.ts";
 import { newId } from "../../workloads/mod.ts";
 import type { AppStore, StoredRevision } from "./app_store.ts";
@@ -106,7 +106,7 @@ export class Preflight {
     );
     // Nodes that get no replica still open the host ports.
     const unasked = [...new Set([...scarcestFirst.flat(), ...names.keys()])].filter((id) => names.has(id));
-    const rooms = new Map<string, Usage>(), warned: { name: string; text: string }[] = [];
+    const rooms = new Map<string, Room>(), warned: { name: string; text: string }[] = [];
     const takeOver = subject.isDryRun ? subject.takeOver : undefined, nameOf = (id: string) => names.get(id)!;
     for (;;) {
       await Promise.all(
@@ -236,7 +236,7 @@ export class Preflight {
         service: release.service!.name,
         slot,
         nodeId,
-        usage: usageOf(parseStored(release.service!.template!)),
+        usage: usageOf([parseStored(release.service!.template!)]),
       };
     });
   }
@@ -245,7 +245,7 @@ export class Preflight {
   async #survey(
     nodeId: string,
     options: Turnover & { vacatedPorts: readonly number[]; signal?: AbortSignal },
-  ): Promise<{ room?: Usage; warnings: string[] }> {
+  ): Promise<{ room?: Room; warnings: string[] }> {
     const { starts, signal } = options;
     const own = starts.filter(({ service }) => !service.isGlobal || service.template!.node === nodeId);
     const services = [...Map.groupBy(own, ({ service }) => service).values()];
@@ -262,8 +262,7 @@ export class Preflight {
           warnings.push(`clients will not reach "${replicas[0].service.name}" there: ${portRefusal}`);
         }
       }
-      const { freeMilliCpus: milliCpus, freeMemoryBytes, freeWorkloads: workloads } = answer;
-      return { room: { milliCpus, memoryBytes: Number(freeMemoryBytes), workloads }, warnings };
+      return { room: roomOf(answer), warnings };
     } catch (error) {
       signal?.throwIfAborted();
       for (const { eligibility } of starts) eligibility.refuse(nodeId, reasonOf(error));
@@ -299,7 +298,7 @@ export class Preflight {
 /** Returns the replicas with the nodes that have not refused them so far. Throws if one has none. */
 function newReplicas(starts: readonly Start[], { action }: Subject): Successor[] {
   return starts.map(({ service, eligibility, ...rest }) => {
-    const needs = usageOf(specOf(service));
+    const needs = usageOf([specOf(service)]);
     try {
       return {
         ...rest,
@@ -314,8 +313,15 @@ function newReplicas(starts: readonly Start[], { action }: Subject): Successor[]
   });
 }
 
-function usageOf(spec: WorkloadSpec): Usage {
-  return { milliCpus: spec.reservedMilliCpus, memoryBytes: allocatedBytes(spec), workloads: 1 };
+function roomOf(answer: PreviewResponse): Room {
+  const { freeMilliCpus: milliCpus, freeWorkloads: workloads, freeAddresses: addresses = workloads } = answer;
+  return {
+    milliCpus,
+    memoryBytes: Number(answer.freeMemoryBytes),
+    workloads,
+    addresses,
+    addressRemedy: answer.addressRemedy,
+  };
 }
 
 /** Returns each text once, after the names of its nodes. */

@@ -60,7 +60,7 @@ Deno.test("an unused workload sleeps without CPU and memory, keeps its route, an
   assert.equal(workload.phase, "sleeping");
   const { status, pid } = await engine.get(workload.id);
   assert.equal(status, "created");
-  assert.deepEqual(manager.usage, { milliCpus: 0, memoryBytes: SLEEPING_BYTES, workloads: 1 });
+  assert.deepEqual(manager.usage, { milliCpus: 0, memoryBytes: SLEEPING_BYTES, workloads: 1, addresses: 1 });
   assert.equal(proxy.routes.length, 1);
 
   const requested = proxy.sleeping.held.get(ADDRESS)!;

@@ -164,7 +164,7 @@ function addContainerOptions(command: Command) {
     .addOption(
       parsed(
         "--subnet-pool <cidr>",
-        `set the network from which joining nodes get their subnets (initially ${DEFAULT_POOL}, if free)`,
+        `set the network from which joining and full nodes get subnets (initially ${DEFAULT_POOL}, if free)`,
         parseSubnet,
       ),
     )

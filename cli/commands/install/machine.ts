@@ -6,7 +6,7 @@ import { readDataFormat } from "../../../agent/node/data_format.ts";
 import { reasonOf } from "../../../runtime/lib/errors.ts";
 import { makeDirectory, syncDirectory, syncFile } from "../../../runtime/lib/files.ts";
 import { DEFAULT_SUBNET } from "../../../agent/cluster/subnets/core/ranges.ts";
-import { subnetInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
+import { subnetsInUse } from "../../../agent/cluster/subnets/own_subnet.ts";
 import type { Firewall, Site } from "../../../runtime/network/firewall/mod.ts";
 import { findFloatingTraces, findTraces, hasContainers } from "../../../runtime/traces.ts";
 import { CommandError } from "../../exit.ts";
@@ -267,7 +267,7 @@ export async function removeTraces(
   const isInUse = pid !== undefined || await hasContainers(settings.containerdNamespace);
   const traces = [
     ...pid === undefined ? await findFloatingTraces(settings.floatingAddresses ?? []) : [],
-    ...isInUse ? [] : await findTraces({ ...settings, subnet: await subnetInUse(settings) }),
+    ...isInUse ? [] : await findTraces({ ...settings, ...await subnetsInUse(settings) }),
   ];
   for (const { name, remove } of traces) {
     try {

@@ -4,7 +4,7 @@ import { ignoreMissing, readIfExists, writeAtomically } from "../../lib/files.ts
 import { INTERFACE_PREFIX } from "../interface_names.ts";
 import { IPV6_NETWORK, ipv6Of } from "./addresses.ts";
 import type { Routed } from "../routing.ts";
-import type { Subnet } from "../subnet.ts";
+import { nftNetworks, type Subnet } from "../subnet.ts";
 import type { Chain } from "../tables.ts";
 
 const TIMEOUT_MS = 30_000;
@@ -113,7 +113,7 @@ export class Ipv6Routing {
  * `routingChain` does for IPv4. The table is one of its own, so that it outlasts a rollback to 0.1.0, as the kernel's setting does.
  */
 export function ipv6RoutingChains(subnet: Subnet, routed: Routed): Chain[] {
-  const ours = `"${INTERFACE_PREFIX}*"`, own = ipv6Of(subnet.cidr);
+  const ours = `"${INTERFACE_PREFIX}*"`, own = nftNetworks(subnet, ipv6Of);
   const chains: Chain[] = [{
     name: "to_containers",
     hook: "type filter hook forward priority filter - 11",

@@ -18,7 +18,7 @@ import {
   type Uplink,
   uplinkChains,
 } from "./rules.ts";
-import type { Subnet } from "../subnet.ts";
+import { cidrsOf, type Subnet } from "../subnet.ts";
 import type { Table } from "../tables.ts";
 import { Commands } from "../tunnel/commands.ts";
 
@@ -87,9 +87,9 @@ export async function findRoutingRules(
   return () => commands.batch("ip", rules.map((rule) => `rule delete ${ruleText(rule)}`), flag);
 }
 
-/** Returns the option of `ip` for an IP version, and the containers' network in it. */
-function familyOf({ cidr }: Subnet, isIpv6?: boolean): { flag: string; own: string } {
-  return isIpv6 ? { flag: "-6", own: ipv6Of(cidr) } : { flag: "-4", own: cidr };
+/** Returns the option of `ip` for an IP version, and the containers' networks in it. */
+function familyOf(subnet: Subnet, isIpv6?: boolean): { flag: string; own: string[] } {
+  return isIpv6 ? { flag: "-6", own: cidrsOf(subnet).map(ipv6Of) } : { flag: "-4", own: cidrsOf(subnet) };
 }
 
 function listRules(commands: Commands, flag: string): Promise<ListedRule[]> {

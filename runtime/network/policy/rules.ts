@@ -56,7 +56,8 @@ export interface Uplink {
 
 /** The subnets that the main table must route, CIDR. */
 export interface RoutedSubnets {
-  own: string;
+  /** Those of this node; at least one. */
+  own: readonly string[];
   /** Those of other nodes; if absent, their rules stay as an earlier agent has left them. */
   peers?: readonly string[];
 }
@@ -67,7 +68,7 @@ export function planRules(
   { own, peers }: RoutedSubnets,
 ): { commands: string[]; uplinks: Uplink[] } {
   const foreign = listed.filter(({ protocol }) => protocol !== `${ROUTE_PROTOCOL}`);
-  const present = ownRules(listed, own), isIpv6 = own.includes(":");
+  const present = ownRules(listed, own), isIpv6 = own[0].includes(":");
   // The first rule of IPv4 makes the kernel route every packet by a slower path, until the next boot.
   if (!isIpv6 && present.length === 0 && !hasForeignRules(listed)) return { commands: [], uplinks: [] };
   const first = Math.min(...foreign.map(({ priority }) => priority || Infinity));
@@ -75,7 +76,7 @@ export function planRules(
   const { uplinks, copies } = copySourceRules(foreign);
   const ofPeers = peers === undefined ? present.filter(isOfPeers) : peerRules(peers);
   const wanted = new Set([
-    ...[toMain(own), ...ofPeers].map((rule) => ({ ...rule, priority })),
+    ...[...own.map(toMain), ...ofPeers].map((rule) => ({ ...rule, priority })),
     ...isIpv6
       ? [{
         priority: priority + 1,
@@ -103,11 +104,11 @@ export function hasForeignRules(listed: readonly ListedRule[]): boolean {
   );
 }
 
-/** Returns the rules of the agent with the subnet `own`. The rule for the subnet of another agent on the machine is not among them. */
-export function ownRules(listed: readonly ListedRule[], own: string): ListedRule[] {
+/** Returns the rules of the agent with the subnets `own`. The rule for the subnet of another agent on the machine is not among them. */
+export function ownRules(listed: readonly ListedRule[], own: readonly string[]): ListedRule[] {
   return listed.filter((rule) =>
     rule.protocol === `${ROUTE_PROTOCOL}` &&
-    (rule.fwmark !== undefined || isOfPeers(rule) || cidrOf(rule.dst, rule.dstlen) === own)
+    (rule.fwmark !== undefined || isOfPeers(rule) || own.includes(cidrOf(rule.dst, rule.dstlen)))
   );
 }
 

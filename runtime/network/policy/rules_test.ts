@@ -1,7 +1,7 @@
 import assert from "node:assert/strict";
 import { contains, type ListedRule, MAX_PEER_RULES, MAX_UPLINKS, planRules } from "./rules.ts";
 
-const own = "192.168.127.0/24";
+const own = ["192.168.127.0/24"];
 const rule = (priority: number, fields: Partial<ListedRule> = {}) => ({
   priority,
   src: "all",

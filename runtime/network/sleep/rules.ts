@@ -4,7 +4,7 @@ import { RuntimeError } from "../../lib/errors.ts";
 import { ipv4Of, ipv6Of } from "../ipv6/addresses.ts";
 import { MAX_LISTING_BYTES } from "../nft.ts";
 import { tableName } from "../ruleset.ts";
-import type { Subnet } from "../subnet.ts";
+import { cidrsOf, type Subnet } from "../subnet.ts";
 import { ADMITTED_BIT, type Chain, IS_ADMITTED, ManagedTable, type NamedSet } from "../tables.ts";
 import type { ForwardedActivity, Gate, GateState } from "./gate.ts";
 
@@ -47,14 +47,14 @@ export class SleepRules {
   readonly #run: RunCommand;
   readonly #name: string;
   readonly #table: ManagedTable;
-  readonly #cidr: string;
+  readonly #subnet: Subnet;
   readonly #hasIpv6: () => boolean;
 
   /** `hasIpv6` reports whether containers have IPv6 by now. */
   constructor(
     { subnet, run, hasIpv6 = () => false }: { subnet: Subnet; run: RunCommand; hasIpv6?: () => boolean },
   ) {
-    this.#cidr = subnet.cidr;
+    this.#subnet = subnet;
     this.#hasIpv6 = hasIpv6;
     this.queue = createHash("sha256").update(subnet.cidr).digest().readUint16BE() | 0x8000;
     this.#run = run;
@@ -133,9 +133,11 @@ export class SleepRules {
 
   /** Returns the rules of the iptables table `mangle`, as `iptables -S` prints them, without `-A`. */
   #queueRules({ of }: Family): string[] {
-    const rule = (mark: string) =>
-      `POSTROUTING -d ${of(this.#cidr)} -m mark --mark ${mark}/${mark} -j NFQUEUE --queue-num ${this.queue}`;
-    return [rule(ASLEEP_MARK), `${rule(WAKING_MARK)} --queue-bypass`];
+    const rule = (cidr: string, mark: string) =>
+      `POSTROUTING -d ${of(cidr)} -m mark --mark ${mark}/${mark} -j NFQUEUE --queue-num ${this.queue}`;
+    return cidrsOf(this.#subnet).flatMap((
+      cidr,
+    ) => [rule(cidr, ASLEEP_MARK), `${rule(cidr, WAKING_MARK)} --queue-bypass`]);
   }
 
   #change(verb: "-A" | "-D", rule: string): Promise<string> {

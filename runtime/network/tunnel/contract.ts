@@ -6,6 +6,8 @@ export type TunnelKind = typeof TUNNEL_KINDS[number];
 export interface TunnelPeer {
   /** Subnet of its containers, IPv4 CIDR. */
   subnet: string;
+  /** Further subnets of its containers, which have the gateway of the first; none if absent. */
+  further?: readonly string[];
   /** IP address, without brackets, and UDP port of its end of the tunnel. */
   host: string;
   port: number;
@@ -15,6 +17,11 @@ export interface TunnelPeer {
   mtu?: number;
   /** Whether its machine is gone. Connections to its workloads are then refused, so that their clients do not wait. */
   isDead?: boolean;
+}
+
+/** Returns all subnets of a peer, IPv4 CIDR. */
+export function subnetsOf({ subnet, further = [] }: Pick<TunnelPeer, "subnet" | "further">): string[] {
+  return [subnet, ...further];
 }
 
 /** The desired state of a node's end of the tunnel. */

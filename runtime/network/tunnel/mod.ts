@@ -14,7 +14,14 @@ import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import { type LinkEvent, LinkEvents } from "../link_events.ts";
 import { type Chain, setOf, type Table } from "../tables.ts";
 import { Commands } from "./commands.ts";
-import type { Link, Tunnel, TunnelDriver, TunnelKind, TunnelPlan } from "./contract.ts";
+import {
+  type Link,
+  subnetsOf,
+  type Tunnel,
+  type TunnelDriver,
+  type TunnelKind,
+  type TunnelPlan,
+} from "./contract.ts";
 import { echo } from "./echo.ts";
 import { reserveNetworks, type Route, routePeers } from "./routes.ts";
 import { Vxlan, vxlanChains } from "./vxlan.ts";
@@ -182,7 +189,7 @@ function chainsOf(plan: TunnelPlan): Chain[] {
 }
 
 function refusingChains({ peers }: TunnelPlan): Chain[] {
-  const dead = peers.filter(({ isDead }) => isDead).map(({ subnet }) => subnet);
+  const dead = peers.filter(({ isDead }) => isDead).flatMap(subnetsOf);
   if (dead.length === 0) return [];
   const toDead = `ct state new ip daddr ${setOf(dead)}`;
   const rules = [`${toDead} meta l4proto tcp reject with tcp reset`, `${toDead} meta l4proto udp reject`];
@@ -209,7 +216,7 @@ function harms(event: LinkEvent, { peers, reserved }: TunnelPlan): boolean {
   // The routes of containers come and go, and no network has the address of a container.
   const prefix = `${event.destination}/`;
   return reserved.some((cidr) => cidr.startsWith(prefix)) ||
-    peers.some(({ subnet }) => subnet.startsWith(prefix));
+    peers.some((peer) => subnetsOf(peer).some((cidr) => cidr.startsWith(prefix)));
 }
 
 function isInstalled(program: string): boolean {

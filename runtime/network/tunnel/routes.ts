@@ -1,7 +1,7 @@
 import { TUNNEL_INTERFACE } from "../interface_names.ts";
 import { parseSubnet } from "../subnet.ts";
 import { changesOf, type Commands } from "./commands.ts";
-import type { TunnelPlan } from "./contract.ts";
+import { subnetsOf, type TunnelPlan } from "./contract.ts";
 
 /** Routing protocol number that marks the agent's routes to other nodes; unassigned in linux/rtnetlink.h. */
 export const ROUTE_PROTOCOL = 104;
@@ -32,9 +32,10 @@ export async function routePeers(commands: Commands, plan: TunnelPlan & { mtu: n
   const routes = await commands.list<Route>("ip", listed);
   const present = new Map(routes.map(entryOf));
   const mtus = new Map(routes.map(({ dst, metrics }) => [dst, metrics?.[0]?.mtu]));
-  const wanted = new Map(plan.peers.map(({ subnet, mtu = mtus.get(subnet) ?? plan.mtu }) => {
+  const wanted = new Map(plan.peers.flatMap((peer) => {
+    const { subnet, mtu = mtus.get(subnet) ?? plan.mtu } = peer, metrics = mtu < plan.mtu ? [{ mtu }] : [];
     const gateway = plan.kind === "vxlan" ? parseSubnet(subnet).gateway : undefined;
-    return entryOf({ dst: subnet, gateway, prefsrc: plan.gateway, metrics: mtu < plan.mtu ? [{ mtu }] : [] });
+    return subnetsOf(peer).map((dst) => entryOf({ dst, gateway, prefsrc: plan.gateway, metrics }));
   }));
   return await commands.batch("ip", changesOf("route", { present, wanted }));
 }

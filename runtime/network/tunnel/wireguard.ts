@@ -3,7 +3,7 @@ import { cgroupEntries } from "../../containerd/shim_cgroup.ts";
 import { reasonOf, RuntimeError } from "../../lib/errors.ts";
 import { INTERFACE_PREFIX, TUNNEL_INTERFACE } from "../interface_names.ts";
 import type { Commands } from "./commands.ts";
-import type { Link, TunnelDriver, TunnelPeer, TunnelPlan } from "./contract.ts";
+import { type Link, subnetsOf, type TunnelDriver, type TunnelPeer, type TunnelPlan } from "./contract.ts";
 
 /** Maximum number of peers to which a node behind NAT sends keepalives. With more, the NAT must forward the tunnel's port. */
 export const MAX_KEPT_ALIVE = 256;
@@ -91,11 +91,14 @@ export class WireGuard implements TunnelDriver {
     // WireGuard learns where a peer's packets come from, which behind NAT is not what the peer announces.
     const keepsEndpoint = endpoint === wanted ||
       (!hasMoved && Date.now() / 1_000 - Number(handshakeS) < SESSION_S);
-    if (keepsEndpoint && allowed === peer.subnet && presentKeepalive === keepalive) return [];
+    const subnets = subnetsOf(peer).sort().join();
+    if (keepsEndpoint && allowed?.split(",").sort().join() === subnets && presentKeepalive === keepalive) {
+      return [];
+    }
     return [
       "[Peer]",
       `PublicKey=${peer.publicKey}`,
-      `AllowedIPs=${peer.subnet}`,
+      `AllowedIPs=${subnets}`,
       `PersistentKeepalive=${keepalive}`,
       ...keepsEndpoint ? [] : [`Endpoint=${wanted}`],
     ];

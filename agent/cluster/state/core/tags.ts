@@ -20,6 +20,8 @@ export const TAG = {
   minCopies: "hc.min",
   /** "1" if the agent knows the `routing` of services. Version 0.1.0 serves nothing for such a service. */
   routes: "hc.rt",
+  /** "1" if the agent routes the further subnets of other nodes. Version 0.1.0 knows only their first. */
+  furtherSubnets: "hc.sn",
   /** CPU architecture in OCI notation: "amd64", "arm64". */
   arch: "arch",
   /** "1" while `node remove` empties the node. It is only in the node's signed state, so that the gossip key cannot set it. */
@@ -70,4 +72,9 @@ export function ignoresMinCopies(tags: Readonly<Record<string, string>> = {}): b
 /** Reports whether a member with these tags runs an agent that does not know the `routing` of services. */
 export function ignoresRoutes(tags: Readonly<Record<string, string>> = {}): boolean {
   return !isForeign({ tags }) && tags[TAG.routes] === undefined;
+}
+
+/** Reports whether a member with these tags runs an agent that knows only the first subnet of each node. */
+export function ignoresFurtherSubnets(tags: Readonly<Record<string, string>> = {}): boolean {
+  return !isForeign({ tags }) && tags[TAG.furtherSubnets] === undefined;
 }

@@ -5,12 +5,21 @@ import { DEFAULT_VIRTUAL_NETWORK } from "../../../../runtime/network/subnet.ts";
 import { type AddressRange, cidrAt, overlaps, prefixOf, rangeOf } from "./cidr.ts";
 import { type MachineRoutes, POOLS } from "./ranges.ts";
 
-/** A node's claim to a subnet. */
-export interface Claim {
+/** Maximum number of subnets of a node besides its first. Those of the default size then have room for `MAX_WORKLOADS`. */
+export const MAX_FURTHER_SUBNETS = 16;
+
+/** A claim to one subnet. */
+export interface SubnetClaim {
   /** IPv4 CIDR. */
   cidr: string;
   /** Time of the claim, milliseconds since the epoch. */
   sinceMs: number;
+}
+
+/** A node's claim to its first subnet, and to those that it has taken later. */
+export interface Claim extends SubnetClaim {
+  /** Absent if it has only one. */
+  further?: readonly SubnetClaim[];
   /** Network of the node's virtual addresses, IPv4 CIDR; absent for the default one. */
   virtualNetwork?: string;
 }
@@ -27,24 +36,25 @@ export interface SubnetNeeds extends MachineRoutes, Pick<Claim, "virtualNetwork"
   memberRoutes?: readonly string[];
 }
 
-type Entry = AddressRange & { nodeId: string; claim: Claim };
+type Entry = AddressRange & { nodeId: string; claim: SubnetClaim; isFurther: boolean };
 
 /**
  * The claims of all nodes. Of two that overlap, the older one wins, and then that of the lower node id. So all nodes that know the
- * same claims agree on the holders, in whichever order they have learned of them.
+ * same claims agree on the holders, in whichever order they have learned of them. A first subnet wins over any further one, because
+ * nodes of 0.1.0 know only the former.
  */
 export class Claims {
-  readonly #entries = new Map<string, Entry>();
+  readonly #claims = new Map<string, Claim>();
   /** Ordered by first address, and so that a subnet follows those that contain it. */
-  readonly #sorted: Entry[] = [];
-  #rivals: Map<string, string> | undefined;
+  #sorted: Entry[] = [];
+  #rivals: Map<SubnetClaim, string> | undefined;
 
   get nodeIds(): string[] {
-    return [...this.#entries.keys()];
+    return [...this.#claims.keys()];
   }
 
   get(nodeId: string): Claim | undefined {
-    return this.#entries.get(nodeId)?.claim;
+    return this.#claims.get(nodeId);
   }
 
   /** Id of the node with the claim that wins over all others; undefined without claims. */
@@ -55,15 +65,16 @@ export class Claims {
   /** Replaces the claim of a node; undefined removes it. */
   set(nodeId: string, claim: Claim | undefined): void {
     this.#rivals = undefined;
-    const before = this.#entries.get(nodeId);
-    if (before !== undefined) this.#sorted.splice(this.#sorted.indexOf(before), 1);
-    this.#entries.delete(nodeId);
+    if (this.#claims.delete(nodeId)) this.#sorted = this.#sorted.filter((each) => each.nodeId !== nodeId);
     if (claim === undefined) return;
-    const { start, end } = rangeOf(claim.cidr);
-    const entry = { nodeId, claim, start, end };
-    const last = this.#sorted.findLastIndex((each) => (each.start - start || end - each.end) <= 0);
-    this.#sorted.splice(last + 1, 0, entry);
-    this.#entries.set(nodeId, entry);
+    // Copied, because the rivals are found by the identity of each claim.
+    const own = structuredClone(claim);
+    this.#claims.set(nodeId, own);
+    for (const each of [own, ...own.further ?? []]) {
+      const { start, end } = rangeOf(each.cidr);
+      const last = this.#sorted.findLastIndex((other) => (other.start - start || end - other.end) <= 0);
+      this.#sorted.splice(last + 1, 0, { nodeId, claim: each, isFurther: each !== own, start, end });
+    }
   }
 
   /** Reports whether any node claims an IPv4 address. */
@@ -72,9 +83,21 @@ export class Claims {
     return this.#sorted.some(({ start, end }) => start <= at && at < end);
   }
 
-  /** Returns the id of a node whose claim wins over that of `nodeId`; undefined if there is none. */
+  /** Returns the id of a node whose claim wins over the first subnet of `nodeId`; undefined if there is none. */
   rivalOf(nodeId: string): string | undefined {
-    return (this.#rivals ??= findRivals(this.#sorted)).get(nodeId);
+    const claim = this.#claims.get(nodeId);
+    return claim && this.#rivalOf(claim);
+  }
+
+  /** Returns the further subnets of a node, each with the id of a node whose claim wins over it, if there is one. */
+  furtherOf(nodeId: string): { cidr: string; rival?: string }[] {
+    const { further = [] } = this.#claims.get(nodeId) ?? {};
+    return further.map((claim) => ({ cidr: claim.cidr, rival: this.#rivalOf(claim) }));
+  }
+
+  /** Returns the number of subnets among which {@linkcode choose} chooses. */
+  countFree(needs: SubnetNeeds): number {
+    return subnetCount(this.#bestGaps(needs), needs.prefix);
   }
 
   /**
@@ -85,7 +108,7 @@ export class Claims {
   choose(needs: SubnetNeeds, { random, nowMs }: { random: Pick<Random, "int">; nowMs: number }): Claim {
     if (needs.isPoolGiven) checkPool(needs);
     const size = networkSize(needs.prefix), gaps = this.#bestGaps(needs);
-    let offset = size * random.int(gaps.reduce((sum, { start, end }) => sum + (end - start) / size, 0));
+    let offset = size * random.int(subnetCount(gaps, needs.prefix));
     for (const { start, end } of gaps) {
       if (offset < end - start) return { cidr: cidrAt(start + offset, needs.prefix), sinceMs: nowMs };
       offset -= end - start;
@@ -96,6 +119,10 @@ export class Claims {
       `Cannot use subnet pool "${needs.pool}": it has no free /${needs.prefix} subnet; ` +
         "revoke nodes that are gone, or start this agent with a larger --subnet-pool",
     );
+  }
+
+  #rivalOf(claim: SubnetClaim): string | undefined {
+    return (this.#rivals ??= findRivals(this.#sorted)).get(claim);
   }
 
   #bestGaps(needs: SubnetNeeds): AddressRange[] {
@@ -117,6 +144,10 @@ export class Claims {
     }
     return [];
   }
+}
+
+function subnetCount(gaps: readonly AddressRange[], prefix: number): number {
+  return gaps.reduce((sum, { start, end }) => sum + (end - start) / networkSize(prefix), 0);
 }
 
 /** Returns what is left of `ranges`, cut to whole subnets of `size` addresses. `taken` is ordered by first address. */
@@ -168,20 +199,25 @@ export function virtualNetworkOf({ virtualNetwork = DEFAULT_VIRTUAL_NETWORK }: C
 
 /** Returns a claim with another network of virtual addresses, or by default with its own. */
 export function inNetwork(claim: Claim, virtualNetwork = virtualNetworkOf(claim)): Claim {
-  const { cidr, sinceMs } = claim;
-  return { cidr, sinceMs, ...virtualNetwork !== DEFAULT_VIRTUAL_NETWORK && { virtualNetwork } };
+  const { cidr, sinceMs, further = [] } = claim;
+  return {
+    cidr,
+    sinceMs,
+    ...further.length > 0 && { further },
+    ...virtualNetwork !== DEFAULT_VIRTUAL_NETWORK && { virtualNetwork },
+  };
 }
 
-/** Returns a winner's id for the id of each loser. */
-function findRivals(sorted: readonly Entry[]): Map<string, string> {
-  const rivals = new Map<string, string>();
+/** Returns a winner's id for each claim that loses. */
+function findRivals(sorted: readonly Entry[]): Map<SubnetClaim, string> {
+  const rivals = new Map<SubnetClaim, string>();
   // Two subnets overlap only if one contains the other.
   const containing: Entry[] = [];
   for (const entry of sorted) {
     while (containing.length > 0 && containing.at(-1)!.end <= entry.start) containing.pop();
     for (const other of containing) {
-      if (wins(entry, other)) rivals.set(other.nodeId, entry.nodeId);
-      else rivals.set(entry.nodeId, other.nodeId);
+      if (wins(entry, other)) rivals.set(other.claim, entry.nodeId);
+      else rivals.set(entry.claim, other.nodeId);
     }
     containing.push(entry);
   }
@@ -189,5 +225,6 @@ function findRivals(sorted: readonly Entry[]): Map<string, string> {
 }
 
 function wins(a: Entry, b: Entry): boolean {
+  if (a.isFurther !== b.isFurther) return b.isFurther;
   return a.claim.sinceMs === b.claim.sinceMs ? a.nodeId < b.nodeId : a.claim.sinceMs < b.claim.sinceMs;
 }

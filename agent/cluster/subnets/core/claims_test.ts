@@ -41,3 +41,15 @@ Deno.test("an unusable pool is refused with the reason", () => {
   assert.throws(() => check("10.48.0.0/25"), /smaller than this node's \/24 subnet/);
   check("172.18.0.0/16");
 });
+
+Deno.test("a further subnet loses to any first one, and to an older further one", () => {
+  const claims = new Claims(), at = (n: number, sinceMs: number) => ({ cidr: `10.48.${n}.0/24`, sinceMs });
+  claims.set("a", { ...at(0, 1), further: [at(1, 2), at(2, 3), at(3, 5)] });
+  claims.set("b", { ...at(1, 9), further: [at(2, 4)] });
+  const rivals = (id: string) => [claims.rivalOf(id), ...claims.furtherOf(id).map(({ rival }) => rival)];
+  assert.deepEqual([rivals("a"), rivals("b")], [[undefined, "b", undefined, undefined], [undefined, "a"]]);
+  const needs = { pool: "10.48.0.0/22", prefix: 24, routes: [] };
+  assert.deepEqual([claims.countFree(needs), claims.covers("10.48.3.9")], [0, true]);
+  claims.set("a", undefined);
+  assert.deepEqual([rivals("b"), claims.countFree(needs)], [[undefined, undefined], 2]);
+});

@@ -15,20 +15,28 @@ export interface ClashOptions {
   nodeId: string;
   own: { cidr: string; virtualNetwork: string; routes: readonly string[] };
   nameOf: (nodeId: string) => string;
+  /** Name of a member whose agent does not route further subnets; absent if there is none. */
+  outdatedNode?: string;
 }
 
 /** Returns the clashes of a node's ranges and of the other nodes' subnets with its routes, and with the ranges of the oldest node. */
-export function findClashes(claims: Claims, { nodeId, own, nameOf }: ClashOptions): Clash[] {
+export function findClashes(claims: Claims, { nodeId, own, nameOf, outdatedNode }: ClashOptions): Clash[] {
   const clashes: Clash[] = [];
-  const [hidden, shared] = [own.cidr, own.virtualNetwork].map((cidr) =>
-    own.routes.find((route) => overlaps(cidr, route))
-  );
-  if (hidden !== undefined) {
+  const furtherOf = (id: string) => claims.furtherOf(id).map(({ cidr }) => cidr);
+  const routeInto = (cidr: string) => own.routes.find((route) => overlaps(cidr, route));
+  for (const cidr of [own.cidr, ...furtherOf(nodeId)].filter(routeInto)) {
     clashes.push({
-      text: `has the subnet ${own.cidr}, which overlaps its route to ${hidden}`,
+      text: `has the subnet ${cidr}, which overlaps its route to ${routeInto(cidr)}`,
       remedy: "give it another --subnet",
     });
   }
+  if (outdatedNode !== undefined && furtherOf(nodeId).length > 0) {
+    clashes.push({
+      text: `has further subnets, whose workloads node "${outdatedNode}" cannot reach`,
+      remedy: "upgrade that node",
+    });
+  }
+  const shared = routeInto(own.virtualNetwork);
   if (shared !== undefined) {
     clashes.push({
       text:
@@ -45,12 +53,14 @@ export function findClashes(claims: Claims, { nodeId, own, nameOf }: ClashOption
     });
   }
   for (const id of claims.nodeIds.filter((id) => id !== nodeId)) {
-    const { cidr } = claims.get(id)!, overlap = describeOverlap(cidr, own);
-    if (overlap === undefined) continue;
-    clashes.push({
-      text: `cannot reach subnet ${cidr} of node "${nameOf(id)}": ${overlap}`,
-      remedy: "give that node another --subnet",
-    });
+    for (const cidr of [claims.get(id)!.cidr, ...furtherOf(id)]) {
+      const overlap = describeOverlap(cidr, own);
+      if (overlap === undefined) continue;
+      clashes.push({
+        text: `cannot reach subnet ${cidr} of node "${nameOf(id)}": ${overlap}`,
+        remedy: "give that node another --subnet",
+      });
+    }
   }
   return clashes.slice(0, MAX_CLASHES);
 }

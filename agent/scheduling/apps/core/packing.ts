@@ -1,6 +1,7 @@
 import type { Usage } from "../../../workloads/admission.ts";
 
-const RESOURCES = ["memoryBytes", "milliCpus", "workloads"] as const;
+/** What the replicas on a node compete for. */
+export const RESOURCES = ["memoryBytes", "milliCpus", "workloads", "addresses"] as const;
 /** Maximum number of assignments that one search tries. */
 export const MAX_PACKING_TRIES = 5_000;
 
@@ -21,8 +22,14 @@ export interface Bundle {
   preferenceOf: (nodeId: string) => number;
 }
 
+/** What is left on a node. */
+export interface Room extends Usage {
+  /** What an operator does to give it more addresses. */
+  addressRemedy?: string;
+}
+
 /** What is left on each node, by id. */
-export type Rooms = ReadonlyMap<string, Usage>;
+export type Rooms = ReadonlyMap<string, Room>;
 
 /**
  * Returns the id of a node for each bundle, so that all fit; undefined if it finds no such assignment. Bin packing by backtracking: the
@@ -115,5 +122,6 @@ function usageBy(amount: (resource: keyof Usage) => number): Usage {
     memoryBytes: amount("memoryBytes"),
     milliCpus: amount("milliCpus"),
     workloads: amount("workloads"),
+    addresses: amount("addresses"),
   };
 }

@@ -153,7 +153,12 @@ Deno.test("an old replica that comes back unhealthy holds up neither global serv
 });
 
 Deno.test("without room for all new replicas, only the services that need it are rolled", () => {
-  const usage = (memoryBytes: number, workloads = 1) => ({ memoryBytes, milliCpus: 0, workloads });
+  const usage = (memoryBytes: number, workloads = 1) => ({
+    memoryBytes,
+    milliCpus: 0,
+    workloads,
+    addresses: workloads,
+  });
   /** Four replicas of `web` have 10 bytes each, and four of `tiny` none. */
   const orders = (
     free: number,

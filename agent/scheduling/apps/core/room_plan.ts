@@ -1,11 +1,22 @@
 import type { Service } from "../../../../proto/gen/hypercore/v1/app_pb.ts";
 import { commonFolder, pinnedFolders } from "../../../spec/folders.ts";
+import { REMEDIES } from "../../../spec/limit_use.ts";
 import { requestedVolumes } from "../../../spec/mounts.ts";
 import { joinedWorkload } from "../../../spec/namespaces.ts";
 import { groupsOf } from "../../../spec/service_groups.ts";
 import { imageKeys } from "../../../storage/volumes/stateful_sets.ts";
 import type { Usage } from "../../../workloads/admission.ts";
-import { type Bundle, fitInAnyOrder, fits, minus, pack, type Rooms, total } from "./packing.ts";
+import {
+  type Bundle,
+  fitInAnyOrder,
+  fits,
+  minus,
+  pack,
+  RESOURCES,
+  type Room,
+  type Rooms,
+  total,
+} from "./packing.ts";
 
 /** Maximum number of nodes whose room a message lists. */
 const LISTED_NODES = 5;
@@ -124,17 +135,33 @@ function lackOfRoom(all: readonly Bundle[], { rooms, nameOf }: Parameters<typeof
   const tooLarge = all.find((bundle) => pack([bundle], rooms) === undefined);
   const bundles = tooLarge === undefined ? all : [tooLarge];
   const needs = total(bundles.map((bundle) => bundle.needs));
-  const left = Array.from(new Set(bundles.flatMap(({ nodeIds }) => nodeIds)), (id) => {
-    const room = rooms.get(id)!;
-    return `${nameOf(id)} has ${amounts(room)} left${
-      room.workloads < needs.workloads ? ` for ${room.workloads} workloads` : ""
-    }`;
-  }).sort();
+  const nodeIds = [...new Set(bundles.flatMap(({ nodeIds }) => nodeIds))];
+  const left = nodeIds.map((id) => `${nameOf(id)} has ${roomText(rooms.get(id)!, needs)}`).sort();
   const listed = left.slice(0, LISTED_NODES).join(", ") + (left.length > LISTED_NODES ? ", …" : "");
+  const remedies = [...new Set(nodeIds.flatMap((id) => remediesOf(rooms.get(id)!, needs)))].slice(
+    0,
+    LISTED_NODES,
+  );
   return `the new replicas of ${namesOf(bundles)} need ${amounts(needs)}${
     tooLarge ? " on one node" : ""
   }, and do not fit beside what ` +
-    `runs (${listed}); reserve less, add a node, or stop all old replicas first with deploy.update_config: {order: stop-first, parallelism: 0}`;
+    `runs (${listed}); ${remedies.join("; ") || "add a node"}; ` +
+    "or stop all old replicas first with deploy.update_config: {order: stop-first, parallelism: 0}";
+}
+
+/** Describes what is left on a node. Mentions places and addresses only if it has too few. */
+function roomText(room: Room, needs: Usage): string {
+  if (room.workloads < needs.workloads) return `${amounts(room)} left for ${room.workloads} workloads`;
+  const addresses = `, but only ${room.addresses} of the ${needs.addresses} addresses that they need`;
+  return `${amounts(room)} left${room.addresses < needs.addresses ? addresses : ""}`;
+}
+
+/** Returns the remedy for each resource of which a node has too little. */
+function remediesOf(room: Room, needs: Usage): string[] {
+  const remedies = { ...REMEDIES, addresses: room.addressRemedy || REMEDIES.workloads };
+  return RESOURCES.filter((resource) => room[resource] < needs[resource]).map((resource) =>
+    remedies[resource]
+  );
 }
 
 function namesOf(bundles: readonly Bundle[]): string {

@@ -2,7 +2,12 @@ import assert from "node:assert/strict";
 import { type NewReplica, planRoom } from "./room_plan.ts";
 import { type Services, servicesOf } from "./testing.ts";
 
-const usage = (mib: number, workloads = 1) => ({ memoryBytes: mib * 2 ** 20, milliCpus: 0, workloads });
+const usage = (mib: number, workloads = 1) => ({
+  memoryBytes: mib * 2 ** 20,
+  milliCpus: 0,
+  workloads,
+  addresses: workloads,
+});
 
 /** Returns a replica of a service with the same name. `on` are the nodes that take it. */
 function replica(
@@ -44,6 +49,23 @@ Deno.test("the search for room goes back on choices, and gives up on hopeless ca
   assert.throws(
     () => plan(...sized(Array(67).fill(3))),
     /201 MiB, and do not fit.*n1 has 0 vCPUs and 100 MiB left/,
+  );
+});
+
+Deno.test("a lack of room is reported with the remedy of what is missing", () => {
+  const problem = (room: object) => {
+    const rooms = new Map([["n1", { ...usage(100, 100), addressRemedy: "enlarge the pool", ...room }]]);
+    const needs = { ...usage(1), milliCpus: 1000 };
+    const replicas = ["a", "b"].map((name) => ({ ...replica(name, 1, { on: ["n1"] }), needs }));
+    return Object.values(planRoom(replicas, { rooms, nameOf: (id) => id })).join();
+  };
+  assert.match(
+    problem({ milliCpus: 1000 }),
+    /MiB left\); lower cpus or --cpu, or raise the agent's --vcpu-limit; or stop/,
+  );
+  assert.match(
+    problem({ milliCpus: 2000, addresses: 1 }),
+    /only 1 of the 2 addresses that they need\); enlarge the pool; or stop/,
   );
 });
 
